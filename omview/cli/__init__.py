@@ -1,1 +1,1 @@
-"""The command line: one file for each family of verbs, loaded only when its verb is used."""
+"""The command line: one module for each family of commands, imported only when one of them is used."""

@@ -20,7 +20,7 @@ from omview.ssh_join import bring_in
 AT_ONCE = 8
 MAX_HOSTS = 1000
 MAX_BYTES = 10 << 20
-MOST_S = 1200.0  # for one machine, an installation over a slow line included
+MOST_S = 1200.0  # timeout per machine, including an installation over a slow link
 
 
 class Failed(msgspec.Struct, frozen=True):

@@ -1,7 +1,7 @@
 """`omview seat`, which `omview add` runs on the new machine.
 
-It starts the engine so that it stays, prints this node's public key, reads the signed list of members from standard
-input, and waits until this node hears the one that admitted it.
+It starts a persistent engine, prints this node's public key, reads the signed member list from standard input, and
+waits until this node hears from the node that admitted it.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ MAX_SEAT_BYTES = 256 * 1024
 @click.option("--again", is_flag=True)
 @click.option("--equip", is_flag=True)
 def seat(again: bool, equip: bool) -> None:
-    """What `omview add` calls on the other machine: print this node's public key, read a seat from standard input."""
+    """Print this node's public key and read its admission from standard input. Run remotely by `omview add`."""
     equipped = False
     if equip:  # before the engine starts, which looks for CRIU then
         from omcore.setup.remote.bring_criu import be_equipped
@@ -44,7 +44,7 @@ def seat(again: bool, equip: bool) -> None:
     if view is None:
         print("alone", flush=True)
     else:
-        if not has_criu(view) and not (equipped and asyncio.run(hears(has_criu))):  # one that ran takes it up soon
+        if not has_criu(view) and not (equipped and asyncio.run(hears(has_criu))):  # a running engine soon finds it
             print(NO_CRIU, flush=True)
         print("met", view.number, flush=True)
     for note in asyncio.run(closed_ways()):
@@ -74,12 +74,12 @@ async def _seat(again: bool) -> tuple[str, str]:
 
 
 def is_up(view: ClusterView, node_id: str) -> bool:
-    """True if the node with this number is heard."""
+    """Return True if the node with this id is up."""
     return any(node.id == node_id and node.state is NodeState.UP for node in view.nodes)
 
 
 def has_criu(view: ClusterView) -> bool:
-    """True if jobs can come to this node and leave it."""
+    """Return True if this node has CRIU, so that jobs can arrive and leave."""
     return all(node.info.criu for node in view.nodes if node.me)
 
 

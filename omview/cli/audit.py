@@ -17,7 +17,7 @@ from omview.cli.find import SHORT_ID
 from omview.cli.listing import as_json
 from omview.cli.output import Column, print_json, print_table
 
-BARE = ("what", "target", "job", "to", "result", "why")  # come first, and explain themselves without their names
+BARE = ("what", "target", "job", "to", "result", "why")  # self-explanatory fields, printed first and without names
 JOB_ID = re.compile("[0-9a-f]{32}")
 COLUMNS = (Column("WHEN"), Column("EVENT"), Column("WHAT", wrap=True))
 
@@ -59,7 +59,7 @@ def _row(line: dict[str, str | int | float | bool | None]) -> list[str]:
 
 
 def _word(name: str, value: object) -> str:
-    """Shorten a job's id for people; pipes and --json get the whole."""
+    """Format one field of an audit entry. Job ids are shortened on a terminal only."""
     text = str(value)
     if name in ("target", "job") and JOB_ID.fullmatch(text) and sys.stdout.isatty():
         text = text[:SHORT_ID]

@@ -44,7 +44,7 @@ def board(everybody: bool, as_json: bool) -> None:
 
 
 def histogram(ages_s: Iterable[float]) -> list[tuple[float, float | None, int]]:
-    """Return how many ages lie in each range, without its end; the last range has no end."""
+    """Return (start, end, count) for each range of ages. The end is exclusive, and None for the last range."""
     counted: Counter[int] = Counter(sum(age_s >= bound for bound in BOUNDS_S) - 1 for age_s in ages_s)
     ends: list[float | None] = [end for _, end in pairwise(BOUNDS_S)]
     return [(start, end, counted[at]) for at, (start, end) in enumerate(zip(BOUNDS_S, [*ends, None], strict=True))]

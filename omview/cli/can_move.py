@@ -67,7 +67,7 @@ def can_move(
 
 
 def whole_verdict(plan: MovePlan, targets: list[Forecast]) -> Verdict:
-    """Return the best answer among the targets; without targets the job's own."""
+    """Return the best verdict among the targets, or the job's own verdict if there are no targets."""
     verdicts = [verdict((*plan.checks, *target.checks)) for target in targets]
     return next((one for one in Verdict if one in verdicts), verdict(plan.checks))
 

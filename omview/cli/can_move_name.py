@@ -1,4 +1,4 @@
-"""`omview can-move --name`: what is known of a program before it runs, from the tried ones and from this cluster."""
+"""`omview can-move --name`: looks a program up among the tested programs and this cluster's past moves."""
 
 from __future__ import annotations
 
@@ -18,11 +18,11 @@ from omview.cli.output import print_json
 PAGE = manual() / "what-moves.md"
 """A link to the page in docs/; a wheel has a copy."""
 NO_SUBJECTS = {"", "a", "the", "three", "common", "mkdir", "chmod"}
-"""Rows begin with these words, too.  The commands only prepare the trial."""
+"""Leading words of a row that do not name the tested program. `mkdir` and `chmod` only set up the test."""
 
 
 class Tried(msgspec.Struct, frozen=True):
-    """A row of the page's table of programs."""
+    """A row of the table of tested programs in docs/what-moves.md."""
 
     program: str
     command: str
@@ -32,7 +32,7 @@ class Tried(msgspec.Struct, frozen=True):
     note: str
 
     def is_about(self, name: str) -> bool:
-        """Test if the row's title begins with this program, or its command does."""
+        """Return True if the row's title begins with this program, or its command does."""
         title = re.sub(r"^a (program (in|under) )?|^GNU ", "", self.program).lower()
         command = re.sub(r"^(omview run .*? -- )?(… \| )?(\w+=\S* )*", "", self.command).partition(" ")[0]
         names = {re.split(r"[ ,']", title)[0], os.path.basename(command).lower()}
@@ -47,7 +47,7 @@ def tried() -> list[Tried]:
 
 
 def by_name(name: str, as_json: bool) -> int:
-    """Print what is known; the exit code is 0 if the program is known to have moved."""
+    """Print what is known about moving the program `name`. Return 0 if it is known to have moved, otherwise 1."""
     name = clean(os.path.basename(name), 64)
     rows = [row for row in tried() if row.is_about(name)]
     try:

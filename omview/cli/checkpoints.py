@@ -1,4 +1,4 @@
-"""`omview checkpoint`, `checkpoints` and `restore`: save a running job, list what is kept, let a lost job go on."""
+"""`omview checkpoint`, `checkpoints` and `restore`: take and list checkpoints, and restore a lost job."""
 
 from __future__ import annotations
 
@@ -131,7 +131,7 @@ def number_at(kept: Sequence[CheckpointView], word: str, now: float) -> int:
 
 
 def _find(view: ClusterView, kept: Sequence[CheckpointView], word: str) -> JobView:
-    """Find a job also by its checkpoints: nobody lists one whose home is gone."""
+    """Find a job in the view or by its checkpoints, because no node lists a job whose home is gone."""
     known = {one.job: JobView(one.job, one.name, (), "", 0, 0, 0, JobState.LOST) for one in kept}
     known |= {job.id: job for job in view.jobs}
     return find_job(replace(view, jobs=tuple(known.values())), word)

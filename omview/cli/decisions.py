@@ -36,7 +36,7 @@ from omview.model.typed import moment
 
 SHOWN = 5
 FOLLOW_S = 1.0
-REMEMBERED = 4000  # decisions that are not said again
+REMEMBERED = 4000  # decisions remembered, so that none is printed twice
 STYLES = {Thought.ACCEPTED: "good", Thought.REFUSED: "bad", Thought.ACCEPTABLE: ""}
 
 until = click.option(
@@ -95,7 +95,7 @@ def _age_s(until: str) -> float:
 
 
 async def _follow(client: Client, here: bool, as_json: bool) -> None:
-    """Print new decisions every second; a known decision is recognised by its figures, which no other one has."""
+    """Print new decisions every second. Those already printed are recognised by their values, which are unique."""
     seen: dict[tuple[object, ...], None] = {}
     silent: tuple[str, ...] = ()
     while True:
@@ -153,7 +153,7 @@ def why(job: str, until: str, as_json: bool) -> None:
 
 
 async def _about(client: Client, word: str, age_s: float) -> tuple[ClusterView, Decisions, str, str]:
-    """Return what is known about a job, its name, and a part's note.  One that is in no list is sought in the log."""
+    """Return the cluster view and a job's decisions, name and note. An unlisted job is looked up in the log."""
     view = await view_with(client, word)
     try:
         job = find_job(view, word)
@@ -163,12 +163,12 @@ async def _about(client: Client, word: str, age_s: float) -> tuple[ClusterView, 
             raise
         return view, found, found.moves[0].name, ""
     found = await client.decisions(job=job.id, age_s=age_s)
-    own = tuple(one for one in found.decisions if one.job == job.id)  # an older engine tells all
+    own = tuple(one for one in found.decisions if one.job == job.id)  # older engines do not filter by job
     return view, replace(found, decisions=own), job.name, _note(job)
 
 
 def _note(job: JobView) -> str:
-    """Why a job does not compute now, or what there is to say of a part."""
+    """Return why a job is not running, or the note of a part."""
     if job.queue is not None:
         return "; ".join(filter(None, (job.queue.words * job.queue.is_list, job.note))) or "it is about to start"
     if job.suspended:

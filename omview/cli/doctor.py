@@ -1,4 +1,4 @@
-"""`omview doctor`: what this machine can do, and what to do about the rest."""
+"""`omview doctor`: checks this machine and suggests fixes."""
 
 from __future__ import annotations
 

@@ -30,7 +30,7 @@ WAITS_FOR = {
 
 
 def say_doubts(jobs: Iterable[JobView]) -> None:
-    """Print below a listing each doubt: when the move was cut, who holds what, and what each choice means."""
+    """Print notes on the jobs that need attention, such as those in doubt, lost or suspended."""
     for job in jobs:
         if job.doubt is not None:
             for line in doubt_lines(job, job.doubt):
@@ -53,7 +53,7 @@ def _say_checkpoints(job: JobView, checkpoints: Protection) -> None:
 
 
 def doubt_lines(job: JobView, doubt: DoubtView) -> list[str]:
-    """Return a doubt as lines of text."""
+    """Return the lines that describe a job in doubt and the user's choices."""
     name = job.name or job.id[:SHORT_ID]
     head = "without a home" if doubt.runs else "waits" if doubt.waits else "in doubt"
     head = head if doubt.unheard_s is None else "may be lost"
@@ -71,7 +71,7 @@ def doubt_lines(job: JobView, doubt: DoubtView) -> list[str]:
 
 
 def cut_time(age_s: float) -> str:
-    """Return the time of a cut, with the day if it was not today."""
+    """Format the time of a freeze `age_s` seconds ago, with the date unless it was today."""
     then, now = time.localtime(time.time() - age_s), time.localtime()
     return time.strftime("%H:%M:%S" if then[:3] == now[:3] else "%Y-%m-%d %H:%M:%S", then)
 

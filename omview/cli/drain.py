@@ -97,7 +97,7 @@ class _Teller:
         self._told: set[str] = set()
 
     def tell(self, now: DrainView) -> None:
-        """Print what is new in the node's latest report."""
+        """Print what has changed in the latest drain report."""
         if self._what == "look":
             self._fates(now)
             return

@@ -14,7 +14,7 @@ REASON: SuspendReason = "for a drain"
 
 
 class DrainToDisk:
-    """Does that for one node, and prints each job unless it is `quiet`."""
+    """Suspends and resumes the jobs that cannot leave a drained node. Prints each result unless `quiet` is set."""
 
     def __init__(self, quiet: bool) -> None:
         self._quiet = quiet
@@ -23,7 +23,7 @@ class DrainToDisk:
         self.failed = False
 
     async def suspend(self, client: Client, drained: DrainView) -> DrainView:
-        """Return the drain without the jobs that are suspended now."""
+        """Suspend the jobs that could not leave, and return the drain report without them."""
         rows = {row.job: row for row in drained.rows}
         left = {job.id: job.part_of for job in (await client.snapshot()).jobs if job.part_of}
         for row in drained.staying:

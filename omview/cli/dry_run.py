@@ -1,4 +1,4 @@
-"""`omview migrate --dry-run`: all that would happen, step by step, and what stands in the way; touches nothing."""
+"""`omview migrate --dry-run`: prints the steps of a move and any obstacles, without changing anything."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from omview.cli.output import print_json
 def foretell(
     what: str, node: str, choice: MoveChoice, container: bool, as_json: bool, allow_unknown: bool = False
 ) -> int:
-    """Print what `migrate` would do; 1 where it would refuse."""
+    """Print what `omview migrate` would do. Return 1 if it would refuse the move."""
 
     async def ask(client: Client) -> tuple[ClusterView, MovePlan, int]:
         view = await view_with(client, what)
@@ -56,7 +56,7 @@ def _home(view: ClusterView, plan: MovePlan) -> int:
 
 
 def _steps(view: ClusterView, plan: MovePlan, dest: int) -> list[str]:
-    """What a move does, in order."""
+    """Describe the steps of a planned move, in order."""
     here, there = node_name(view, plan.source), node_name(view, dest)
     target = next((one for one in plan.targets if one.node == dest), None)
     steps = []

@@ -30,11 +30,11 @@ def at_the_edge(work: Callable[[], Any]) -> int:
     except KeyboardInterrupt:
         return INTERRUPTED
     except BrokenPipeError:
-        # The reader of our output went away (`| head`): not worth a word, and Python must not flush again.
+        # The reader closed the pipe (`| head`). Exit quietly, and keep Python from flushing into it again.
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
         return 1
     except Exception as error:
-        # Whatever nobody foresaw becomes one line here, and the whole of it in the crash log.
+        # Print one line for an unexpected error, and write the traceback to the crash log.
         return _crash(error)
     return result if isinstance(result, int) else 0
 

@@ -1,4 +1,4 @@
-"""Which job or node a word on the command line means, and what was probably meant when it means none."""
+"""Resolves command-line arguments to jobs and nodes, and suggests close matches for unknown names."""
 
 from __future__ import annotations
 
@@ -11,14 +11,14 @@ from omcore.types import ClusterView, JobState, JobView, NodeView, replace
 from omcore.types.queue import MOST_TASKS
 from omview.model.cluster import node_name as node_name
 
-SHORTEST_PREFIX = 2  # characters of an id; one would be luck
+SHORTEST_PREFIX = 2  # characters of an id; a single one could match by accident
 SHORT_ID = 8
 
 
 def find_job(view: ClusterView, word: str) -> JobView:
-    """The job that `word` means: its name, its id, or the beginning of its id if only one job begins so.
+    """Return the job whose id, name or unique id prefix is `word`.
 
-    A job that has ended is found only where no live one fits. Raises UsageError, with what was probably meant.
+    An ended job is returned only if no live job matches. Raises UsageError with a suggestion.
     """
     jobs = sorted(view.jobs, key=lambda job: job.state is JobState.ENDED)
     for fits in (
@@ -43,7 +43,7 @@ def find_job(view: ClusterView, word: str) -> JobView:
 
 
 def find_task(view: ClusterView, word: str) -> tuple[JobView, int | None]:
-    """As `find_job`; but for a task that does not run, its list and its number."""
+    """Return (list, task number) if `word` names a task that is not running, otherwise (job, None)."""
     return _task(view, word) or (find_job(view, word), None)
 
 
@@ -58,7 +58,7 @@ def _task(view: ClusterView, word: str) -> tuple[JobView, int] | None:
 
 
 def names_live_job(view: ClusterView, word: str) -> bool:
-    """Test if JOB or JOB/PID means exactly one job, and that job has not ended."""
+    """Return True if JOB or JOB/PID means exactly one job, and that job has not ended."""
     try:
         part = find_part(view, word)
         return (part[0] if part else find_job(view, word)).state is not JobState.ENDED
@@ -67,7 +67,7 @@ def names_live_job(view: ClusterView, word: str) -> bool:
 
 
 def find_part(view: ClusterView, word: str) -> tuple[JobView, int] | None:
-    """The job and the process that JOB/PID means; None where the word is no such, or the name of a part."""
+    """Parse JOB/PID into a job and a PID. Return None if `word` has another form or is the name of a part."""
     job, slash, pid = word.rpartition("/")
     if not slash or not pid.isdecimal() or len(pid) > 10 or any(found.name == word for found in view.jobs):
         return None
@@ -75,7 +75,7 @@ def find_part(view: ClusterView, word: str) -> tuple[JobView, int] | None:
 
 
 def find_node(view: ClusterView, word: str) -> NodeView:
-    """The node of this name or number. Raises UsageError, with what was probably meant."""
+    """Return the node with this name or number. Raises UsageError with a suggestion."""
     for node in view.nodes:
         if word == (str(node.number) if word.isdecimal() else node.name):
             return node
@@ -88,10 +88,10 @@ def find_node(view: ClusterView, word: str) -> NodeView:
 
 
 def find_nodes(view: ClusterView, words: str) -> list[NodeView]:
-    """The nodes of a list such as `gpu[1-4],birch`, or `all` that have an engine.  Raises UsageError."""
+    """Return the nodes in a list such as `gpu[1-4],birch`; `all` means all with an engine. Raises UsageError."""
     if words == "all":
         return [node for node in view.nodes if not node.view_only]
-    if any(node.name == words for node in view.nodes):  # it may have brackets: two are called alike
+    if any(node.name == words for node in view.nodes):  # names of duplicate nodes contain brackets
         return [find_node(view, words)]
     return [find_node(view, word) for word in expand(words)]
 

@@ -1,4 +1,4 @@
-"""Reads a file that the user names, which may have no end."""
+"""Reads user-supplied files with a size limit, because they may be endless."""
 
 from __future__ import annotations
 
@@ -8,12 +8,12 @@ _PIECE = 1 << 20
 
 
 def read_at_most(file: BinaryIO, most: int) -> bytes | None:
-    """Return all of it, or None if it is larger.  One large read would reserve the whole limit, also for a line."""
+    """Return the file's contents, or None above `most` bytes. Reads in chunks to avoid allocating the whole limit."""
     data = bytearray()
     while piece := file.read(_PIECE):
         data += piece
         if len(data) > most:
             return None
-        if len(piece) < _PIECE:  # a terminal gives its end only once
+        if len(piece) < _PIECE:  # a terminal reports EOF only once
             break
     return bytes(data)

@@ -193,7 +193,7 @@ async def _accept(fingerprint: str) -> str:
 
 
 def _passphrase(confirm: bool) -> str:
-    """Ask for a passphrase at the terminal, or read a line from a pipe.  It is no argument because ps shows those."""
+    """Read a passphrase from the terminal or a pipe. It is not an argument, because ps would show it."""
     if not sys.stdin.isatty():
         return sys.stdin.readline(1024).rstrip("\n")
     answer: str = click.prompt("Passphrase", hide_input=True, confirmation_prompt=confirm)

@@ -68,7 +68,7 @@ def up(
     if settings and engine_command:
         raise click.UsageError("--set is for real engines; leave --engine-command out.")
     if not engine_command:
-        from omview.cli.fetch_criu import fetch  # here: it would slow down `lab exec`
+        from omview.cli.fetch_criu import fetch  # imported late to keep `lab exec` fast
 
         fetch()
     share = _fair_share(hosts) if cpu is None else cpu or None
@@ -179,7 +179,7 @@ def status_json(found: LabStatus) -> Json:
 
 
 def _show(found: LabStatus, jobs: Mapping[str, Sequence[str]] | None = None) -> None:
-    """Print the hosts, a line each; with `jobs` say what was started where, instead of process numbers."""
+    """Print a table of the lab's hosts. With `jobs`, show the jobs started on each host instead of PIDs."""
     columns = [Column("HOST"), Column("ADDRESS"), Column("CPU", "right")]
     columns += [Column("PID", "right"), Column("ENGINE")] if jobs is None else [Column("JOBS")]
     rows: list[list[Cell | str]] = []
@@ -210,6 +210,6 @@ def _fair_share(hosts: int) -> float:
 
 
 def _progress(line: str) -> None:
-    """Show a line on standard error that disappears again, if it is a terminal."""
+    """Show a transient status line on standard error, if that is a terminal."""
     if sys.stderr.isatty():
         click.echo(f"\r\x1b[K{line}{' ...' if line else ''}", nl=False, err=True)

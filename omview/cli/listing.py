@@ -42,9 +42,9 @@ from omview.model.parts import Families, is_deputy
 
 PROCESSES_WITHIN_S = 4.0  # a node that has not answered by then is named as missing
 SILENT_S = 1.0
-"""The same for a node that has said nothing so long after the last of the others: live ones begin within 0.1 s."""
+"""How long to wait for silent nodes after the last other node answered. Live nodes start answering within 0.1 s."""
 WHERE_USED = ("disk_bps", "net_bps", "gpu_percent", "gpu_bytes", "container")  # fields that idle processes lack
-RATES = re.compile(r"\b(?:disk|net|gpu)[<>=!]", re.IGNORECASE)  # filters by what a first list cannot know
+RATES = re.compile(r"\b(?:disk|net|gpu)[<>=!]", re.IGNORECASE)  # filters on rates, which the first sample lacks
 SORTS = {
     "cpu": lambda row: -row.cpu_percent,
     "mem": lambda row: -row.rss_bytes,
@@ -162,10 +162,10 @@ def _seen(view: ClusterView, row: ProcView, job: JobView | None) -> Seen:
 
 
 async def gather_processes(client: Client, wanted: set[int], rates: bool = False) -> tuple[list[ProcView], set[int]]:
-    """The process lists of these nodes, and the nodes that did not answer in time.
+    """Return the processes of the `wanted` nodes, and the nodes that did not answer in time.
 
-    CPU shares need two looks of the node at its processes: one more round is awaited where a list that is the
-    first one has none yet.  With `rates` all the time is used, because traffic is read every few seconds only.
+    CPU usage takes two samples, so wait for a second list if a node's first shows none. With `rates`, wait for the full
+    timeout, because traffic is only sampled every few seconds.
     """
     rows: dict[ProcKey, ProcView] = {}
     rounds = dict.fromkeys(wanted, 0)
@@ -180,7 +180,7 @@ async def gather_processes(client: Client, wanted: set[int], rates: bool = False
 
     try:
         async with asyncio.timeout(PROCESSES_WITHIN_S) as patience:
-            last = began  # when one answered for the first time
+            last = began  # the latest time at which a node first answered
             async for delta in stream:
                 if delta.full:
                     rows = {key: row for key, row in rows.items() if key.node not in delta.nodes}
@@ -193,7 +193,7 @@ async def gather_processes(client: Client, wanted: set[int], rates: bool = False
                     rounds[node] = rounds.get(node, 0) + 1
                 if complete(rounds):
                     break
-                if complete({node: n for node, n in rounds.items() if n}):  # only silent ones are lacking
+                if complete({node: n for node, n in rounds.items() if n}):  # only silent nodes remain
                     patience.reschedule(min(last + SILENT_S, began + PROCESSES_WITHIN_S))
     except TimeoutError:
         missing |= {node for node, heard in rounds.items() if not heard}
@@ -203,7 +203,7 @@ async def gather_processes(client: Client, wanted: set[int], rates: bool = False
 
 
 def node_fields(node: NodeView) -> Json:
-    """A node for --json; figures of a node never heard of are null."""
+    """Return a node for --json. The metrics are null if the node has never reported."""
     sample = node.sample
     heard = node.age_s is not None
     return {
@@ -224,7 +224,7 @@ def node_fields(node: NodeView) -> Json:
 
 
 def settings_fields(node: NodeView) -> Json:
-    """What people set of a node, for --json."""
+    """Return a node's settings for --json."""
     settings = node.info.settings
     return {
         "balance": bool(settings.balance),
@@ -242,7 +242,7 @@ def settings_fields(node: NodeView) -> Json:
 
 
 def job_fields(view: ClusterView, job: JobView) -> Json:
-    """A job for --json; `command` is one line that a shell reads back into the same words."""
+    """Return a job for --json, with `command` as a single shell-quoted string."""
     return {
         "id": job.id,
         "name": job.name,
@@ -293,7 +293,7 @@ def _checkpoint_cell(one: Protection | None) -> Cell:
 
 
 def proc_fields(view: ClusterView, row: ProcView) -> Json:
-    """A process for --json."""
+    """Return a process for --json."""
     return {
         "node": node_name(view, row.key.node),
         "pid": row.key.pid,
@@ -314,7 +314,7 @@ def proc_fields(view: ClusterView, row: ProcView) -> Json:
 
 
 def ending(status: int) -> str:
-    """How a job ended, for people: its exit code, or the signal that ended it."""
+    """Describe how a job ended: its exit code, or the signal that killed it."""
     if status >= 0:
         return str(status)
     try:
@@ -441,7 +441,7 @@ def _job_row(view: ClusterView, families: Families, job: JobView, with_ports: bo
 
 
 def _queued_row(view: ClusterView, job: JobView, queue: QueueView, blanks: int) -> list[Cell | str]:
-    """A list has its counts in the place of a command."""
+    """Return the table row of a queued job or list. A list shows its task counts instead of a command."""
     tasks = [one for one in view.jobs if one.task_of == job.id and not one.suspended] if queue.running else []
     nodes = sorted({node_name(view, one.node) for one in tasks})
     state = job.state_word if job.status is None else f"ended {ending(job.status)}"

@@ -29,8 +29,8 @@ WORDS = {
     "kernel_older": ("k", "older kernel there"),
     "system": ("s", "another distribution or C library"),
 }
-"""Code of a check: its letter where there is little room, and what it means. The first that holds is shown."""
-MOST_WORDS = 5  # nodes with words in the cells; more get letters
+"""The one-letter abbreviation and the meaning of each check code. A cell shows the first that applies."""
+MOST_WORDS = 5  # with more nodes than this, cells show letters instead of words
 NAME = 12
 
 
@@ -128,7 +128,7 @@ def _print_machines(view: MatrixView) -> None:
 
 
 def matrix_lines(view: MatrixView, colour: bool) -> list[str]:
-    """Return the table: words for a few nodes, a letter a pair for more, with an explanation below."""
+    """Return the lines of the compatibility table and its legend. Large tables use one letter per pair of nodes."""
     nodes, letters = view.nodes, len(view.nodes) > MOST_WORDS
     cells = {(cell.source, cell.dest): cell.checks for cell in view.cells}
     head = max(4, *(fmt.cells(_heading(node)) for node in nodes)) if nodes else 4
@@ -156,7 +156,7 @@ def matrix_lines(view: MatrixView, colour: bool) -> list[str]:
 
 
 def _processors(nodes: tuple[MatrixNode, ...]) -> list[str]:
-    """Return a sentence for each further kind of processor, as seen from the first."""
+    """Return lines that compare each kind of processor with that of the first node."""
     kinds: dict[Kind, list[str]] = {}
     for node in nodes:
         if node.machine and (kind := kind_of(node.machine.processor)):

@@ -99,7 +99,7 @@ def forget(node: str, with_invited: bool, yes: bool) -> None:
 
 
 def confirmed(question: str) -> bool:
-    """Ask for a yes; the end of the input means no."""
+    """Ask the user for confirmation. End of input counts as no."""
     try:
         return click.confirm(question, err=True)
     except click.Abort:

@@ -1,4 +1,4 @@
-"""`omview metrics`: the figures of the cluster as OpenMetrics."""
+"""`omview metrics`: the metrics of the cluster as OpenMetrics."""
 
 from __future__ import annotations
 

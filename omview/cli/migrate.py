@@ -129,13 +129,13 @@ def migrate(
         return foretell(job, node, choice, container, as_json, allow_unknown)
     watched = sys.stdout.isatty() and not as_json
     name = job
-    told: list[str] = []  # steps on the line that is not ended yet
+    told: list[str] = []  # steps printed on the current line
 
     def tell(step: str) -> None:
         if told and told[-1].startswith(COPY_AHEAD) and step.startswith(COPY_AHEAD):
             click.echo("\r\x1b[K", nl=False, err=True)
         elif told and step.startswith(COPY_AHEAD):
-            click.echo(err=True)  # its figures change, so it has a line to itself
+            click.echo(err=True)  # its values change, so it has a line to itself
         told.append(step)
         _step_line(step)
 
@@ -210,7 +210,7 @@ async def _adopt(
 
 
 def move_fields(name: str, result: MoveResult) -> Json:
-    """A move for --json; `error` and `hint` are there only where it failed, and `losses` where it had some."""
+    """Return a move for --json. `error` and `hint` appear only on failure, and `losses` only if there are any."""
     fields: dict[str, Json] = {
         "job": result.job or name,
         "from": result.source,
@@ -239,7 +239,7 @@ async def _cancel(client: Client, word: str) -> str:
 
 
 def _rate(text: str | None) -> int:
-    """Bytes a second from "50M"; 0 for None. Raises `click.UsageError`."""
+    """Parse a rate such as "50M" into bytes per second; None gives 0. Raises `click.UsageError`."""
     if text is None:
         return 0
     found = re.fullmatch(r"(\d{1,12})([KMG]?)(?:i?B)?(?:/s)?", text.strip(), re.IGNORECASE)
@@ -262,7 +262,7 @@ async def _move(client: Client, order: requests.Migrate, say: Say | None, old_no
 
 
 async def _watch(client: Client, job: JobId, say: Say, old_note: str) -> None:
-    """Say each step of the job's running move once, as it begins, and whom it waits for, if it does."""
+    """Print each step of the job's move as it begins, and what the move is waiting for, if anything."""
     said: list[Step] = []
     noted, promised = "", False
     stream = client.snapshots()
@@ -281,7 +281,7 @@ async def _watch(client: Client, job: JobId, say: Say, old_note: str) -> None:
                     say(move.step.value)
             note = next((one.note for one in view.jobs if one.id == job), "")
             is_open = any(move.job == job and move.step not in ENDS for move in view.moves)
-            # Why a try has failed comes with the result.
+            # The reason for a failed attempt is printed with the result.
             of_a_try = any(move.job == job and move.step in ENDS and note in move.error for move in view.moves)
             if note not in ("", old_note) and not noted and is_open and not of_a_try:
                 noted = note
@@ -291,7 +291,7 @@ async def _watch(client: Client, job: JobId, say: Say, old_note: str) -> None:
 
 
 def _quiet(step: str) -> None:
-    """Into a pipe no steps are told."""
+    """Ignore a step of the move. Used when the output is not a terminal."""
 
 
 def _step_line(step: str) -> None:
@@ -299,7 +299,7 @@ def _step_line(step: str) -> None:
 
 
 def _promise(move: MoveView) -> str:
-    """What is expected, as soon as both ends have been asked."""
+    """Return the forecast of a move as text, or "" until both nodes have been asked."""
     if move.forecast_freeze_s is None or move.forecast_total_s is None:
         return ""
     return f"forecast: frozen {move.forecast_freeze_s:.2f} s, {move.forecast_total_s:.1f} s in all "

@@ -1,4 +1,4 @@
-"""What a mistyped command line probably meant."""
+"""Hints for mistyped commands and options."""
 
 from __future__ import annotations
 

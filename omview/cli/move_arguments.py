@@ -1,4 +1,4 @@
-"""What the JOB and NODE of `omview migrate` mean."""
+"""Interprets the JOB and NODE arguments of `omview migrate`."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from omview.cli.find import SHORT_ID, find_job, find_part, names_live_job
 
 
 def is_process(view: ClusterView, word: str) -> bool:
-    """Whether a word means a process of this machine: a number that is no job's name and too short for a job's id."""
+    """Return True if `word` is a local PID: a number that is not a job's name and is too short for a job id."""
     return word.isdecimal() and len(word) < SHORT_ID and all(job.name != word for job in view.jobs)
 
 
@@ -30,7 +30,7 @@ async def plan_for(client: Client, view: ClusterView, word: str, choice: MoveCho
 
 
 def means_best(view: ClusterView, word: str) -> bool:
-    """Whether omview is to choose the node. A node that is named `best` takes precedence."""
+    """Return True if `word` asks omview to choose the node. A node named `best` takes precedence."""
     return word == "best" and all(node.name != word for node in view.nodes)
 
 

@@ -1,4 +1,4 @@
-"""`omview net`: what goes to and comes from each node. Fields of its --json: docs/json.md."""
+"""`omview net`: shows the traffic with each node. docs/json.md describes --json."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ def net(as_json: bool) -> None:
 
 
 def net_fields(view: NetView) -> Json:
-    """What `omview net --json` prints."""
+    """Return the network statistics for --json."""
     return {
         "node": view.name,
         "number": view.node,
@@ -145,5 +145,5 @@ def _row(peer: PeerNet) -> list[Cell | str]:
         str(link.failures) if link.failures else "·",
         _words(link.dropped) or "·",
         link.address or "?",
-        "" if link.state is LinkState.UP else link.error,  # it is over
+        "" if link.state is LinkState.UP else link.error,  # the error is outdated once the link is up
     ]

@@ -1,4 +1,4 @@
-"""`omview node`: what a node does, set while it runs. Fields of its --json: docs/json.md."""
+"""`omview node`: shows and changes a node's settings at run time. docs/json.md describes --json."""
 
 from __future__ import annotations
 
@@ -79,12 +79,12 @@ def node(node: str, words: tuple[str, ...], as_json: bool) -> int:
 
 
 async def _change(where: str, words: tuple[str, ...], client: Client) -> int:
-    """Tell each of the nodes; 1 if one did not do it."""
+    """Apply settings to each node in the list `where`. Return 1 if any node failed."""
     view, failed = await first_view(client), 0
     for found in find_nodes(view, where):
         try:
             click.echo(await client.set_node(str(found.number), words))
-        except UsageError:  # what makes no sense for one makes none for all
+        except UsageError:  # a setting that is invalid for one node is invalid for all
             raise
         except OmError as error:
             failed += 1
@@ -97,7 +97,7 @@ def _fields(found: NodeView) -> Json:
 
 
 def lines(found: NodeView) -> list[str]:
-    """The settings of a node for people, each with what it does."""
+    """Return one line for each setting of a node, with its value and effect."""
     settings = found.info.settings
     *said, together = (_switch(name, bool(getattr(settings, name))) for name in SWITCHES)
     if settings.drain or settings.isolated:

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from omview.saved_layouts import View
 
 MOUNTED_S = 10.0
-LOOK_S = 2.0  # how often it is seen whether the terminal is still there
+LOOK_S = 2.0  # interval between checks that the terminal still exists
 
 
 def open_app(
@@ -94,7 +94,7 @@ async def _open(slow: bool, mosmon: bool, plain: bool, first: int, begin: View |
 
 
 def _told_to_end() -> asyncio.Queue[int]:
-    """Return where the signals that end the app arrive from now on."""
+    """Install handlers for SIGHUP and SIGTERM, and return the queue that receives these signals."""
     told: asyncio.Queue[int] = asyncio.Queue()
     for number in (signal.SIGHUP, signal.SIGTERM):
         asyncio.get_running_loop().add_signal_handler(number, told.put_nowait, number)
@@ -102,7 +102,7 @@ def _told_to_end() -> asyncio.Queue[int]:
 
 
 async def _leave_in_time(app: OmView, told: asyncio.Queue[int], early: FirstFrame | None) -> None:
-    """End the app in order when it is told to end or its terminal goes away.
+    """Shut the app down cleanly when it is signalled or loses its terminal.
 
     A vanished terminal is reported by SIGHUP, but not to processes started by nohup or in a host of a lab.
     """

@@ -1,4 +1,4 @@
-"""Printing for people as tables, and for programs as JSON."""
+"""Prints tables and JSON. Tables are laid out here rather than by a library, to keep listings fast."""
 
 from __future__ import annotations
 
@@ -15,19 +15,19 @@ from omview.format import cells, cut_middle, wrap
 from omview.json_text import Json, json_text
 
 GAP = "  "
-NARROWEST = 12  # cells that a column which may be cut keeps
+NARROWEST = 12  # minimum width of a truncated column, in cells
 STYLES = {"": "", "bold": "1", "faint": "2", "bad": "31", "busy": "33", "good": "32"}
 
 
 class Column(msgspec.Struct, frozen=True):
-    """One column of a table.  If room is short the column with the highest `keep` goes first; 0 stays."""
+    """A table column. When space is short, the column with the highest `keep` is dropped first; 0 is never dropped."""
 
     head: str
     align: Literal["left", "right"] = "left"
     keep: int = 0
-    cut: bool = False  # cut in the middle where the line is too long
-    wrap: bool = False  # goes on below, in its column, where the line is too long
-    least: int = 0  # cells that it keeps when it is cut
+    cut: bool = False  # truncate in the middle if the line is too long
+    wrap: bool = False  # wrap within the column if the line is too long
+    least: int = 0  # minimum width when truncated
 
 
 class Cell(msgspec.Struct, frozen=True):
@@ -49,7 +49,7 @@ def print_line(value: Json) -> None:
 
 
 def print_table(columns: Sequence[Column], rows: Sequence[Sequence[Cell | str]]) -> None:
-    """Print a table; it fits the width of a terminal, elsewhere each line is whole."""
+    """Print a table. It is fitted to the width of a terminal; other output is not truncated."""
     width = shutil.get_terminal_size().columns if sys.stdout.isatty() else None
     for line in table_lines(columns, rows, width, wants_colour()):
         sys.stdout.write(line + "\n")
@@ -81,12 +81,12 @@ def _wrapped(row: Sequence[Cell], columns: Sequence[Column], widths: Sequence[in
 
 
 def wants_colour() -> bool:
-    """True if standard output is a terminal and NO_COLOR is not set (https://no-color.org)."""
+    """Return True if standard output is a terminal and NO_COLOR is not set (https://no-color.org)."""
     return sys.stdout.isatty() and not os.environ.get("NO_COLOR") and os.environ.get("TERM", "dumb") != "dumb"
 
 
 def paint(text: str, style: str, colour: bool) -> str:
-    """Return a text in a style."""
+    """Wrap `text` in the ANSI codes for `style`, if `colour` is set."""
     code = STYLES[style]
     return f"\x1b[{code}m{text}\x1b[0m" if colour and code else text
 

@@ -1,4 +1,4 @@
-"""The line that shows in a terminal how far a list of commands is."""
+"""The terminal progress bar for a list of commands."""
 
 from __future__ import annotations
 
@@ -12,14 +12,14 @@ CLEAR = "\r\x1b[K"
 
 
 def bar(ended: int, total: int, words: str, left_s: float | None) -> str:
-    """Return a bar with these words and the time left."""
+    """Return a progress bar followed by `words` and the time left."""
     full = BAR * ended // max(1, total)
     left = "" if left_s is None else f", {fmt.age(max(1, round(left_s)))} left"
     return f"{'━' * full}{'─' * (BAR - full)} {words}{left}"
 
 
 def show(line: str = "") -> None:
-    """Replace the last line of standard error, if that is a terminal.  One that wraps could not be replaced."""
+    """Overwrite the status line on standard error, if that is a terminal. Long lines are cut, so they never wrap."""
     if sys.stderr.isatty() and os.environ.get("TERM", "dumb") != "dumb":
         width = os.get_terminal_size(2).columns or 80
         sys.stderr.write(CLEAR + (line if len(line) < width else line[BAR + 1 : BAR + width]))

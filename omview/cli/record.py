@@ -38,7 +38,7 @@ def record(file: str, length_s: float) -> None:
     async def session(client: Client) -> Recording:
         recorder, stop = Recorder(), asyncio.Event()
         asyncio.get_running_loop().add_signal_handler(signal.SIGINT, stop.set)
-        _save(path, recorder.recording())  # before an hour is spent on what cannot be written
+        _save(path, recorder.recording())  # fail early if the file cannot be written
         work = asyncio.create_task(_follow(client, recorder, path))
         waiting = asyncio.create_task(stop.wait())
         try:

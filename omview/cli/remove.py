@@ -101,7 +101,7 @@ async def _emptied(client: SocketClient, view: ClusterView, node: NodeView, anyw
 
 
 async def _greeted(session: Session) -> str:
-    """Return the node at the other end, skipping what its login prints."""
+    """Read the remote greeting and return the node's id, skipping any login messages."""
     refusal = ""
     try:
         for _ in range(MAX_LINES):
@@ -113,7 +113,7 @@ async def _greeted(session: Session) -> str:
                 return found[1]
     except TimeoutError:
         raise OmError(f"{session.host} did not answer within {LOGIN_S:.0f} s.") from None
-    except ValueError:  # a line without end
+    except ValueError:  # the line is too long
         pass
     raise OmError(f"What answered on {session.host} is not omview, or another version of it.")
 

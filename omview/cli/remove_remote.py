@@ -22,7 +22,7 @@ AGAIN_S = 15.0
 
 @click.command(hidden=True)
 def unseat() -> None:
-    """What `omview remove` calls on the other machine: print which node this is; leave once told to."""
+    """Print this node's id, then leave the cluster on confirmation. Run remotely by `omview remove`."""
     try:
         text = asyncio.run(_unseat())
     except OmError as error:
@@ -62,7 +62,7 @@ def _jobs(view: ClusterView) -> str:
 
 
 async def _in_its_new_life() -> SocketClient:
-    """True if the engine has started again after it left."""
+    """Wait for the engine to restart after leaving the cluster, and return a client for it."""
     try:
         async with asyncio.timeout(AGAIN_S):
             while True:
@@ -79,7 +79,7 @@ async def _in_its_new_life() -> SocketClient:
 
 
 async def last_of(stream: AsyncIterator[DrainView]) -> DrainView | None:
-    """Return the last report of what a node was told to do."""
+    """Consume a stream of drain reports and return the last one."""
     last: DrainView | None = None
     try:
         async for view in stream:

@@ -96,7 +96,7 @@ def resolve(job: str, choice: str, word: str, here: bool, yes: bool) -> None:
 
 
 async def _take_over(client: Client, view: ClusterView, job: JobView, yes: bool) -> str:
-    """Make the node that runs a job its home, if the user confirms even when the old home is up."""
+    """Make a job's current node its home. With the user's confirmation, this works even if the old home is up."""
     if job.node == job.home:
         raise OmError(f"{job.name} runs at its home.", "Only a job that runs away from its home can be taken over.")
     up = any(node.number == job.home and node.state is NodeState.UP for node in view.nodes)
@@ -107,7 +107,7 @@ async def _take_over(client: Client, view: ClusterView, job: JobView, yes: bool)
 
 
 def ask(text: str) -> None:
-    """Ask for a yes.  Raises UsageError if nobody can be asked, and OmError after a no."""
+    """Ask for confirmation. Raises UsageError without a terminal, and OmError if the user declines."""
     if not sys.stdin.isatty():
         raise UsageError(text, "To confirm, repeat the command with --yes.")
     click.echo(text, err=True)
@@ -116,14 +116,14 @@ def ask(text: str) -> None:
 
 
 def _doubted(found: JobView, choice: str) -> JobId:
-    """Return the job if it needs a decision; otherwise its home refuses with the reason."""
+    """Return the job's id, but reject `off` unless the job is in doubt. The job's home checks the other choices."""
     if choice == "off" and found.doubt is None:
         raise OmError(f"{found.name} is not in doubt: there is nothing to decide.", "See: omview jobs")
     return found.id
 
 
 async def _held(client: Client, view: ClusterView, word: str) -> JobId:
-    """Return the job of which this node holds a stopped copy; if its home is silent nobody knows its name."""
+    """Return the id of the job whose local stopped copy matches `word`. Names are unknown while the home is down."""
     mine = {copy.job for node in [await anext(client.stopped())] for copy in node.copies}
     fits = {one.id for one in view.jobs if one.id in mine and word in (one.name, one.id)}
     if len(word) >= SHORTEST_PREFIX:

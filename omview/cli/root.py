@@ -1,4 +1,4 @@
-"""The root of the command line: which verb lives where."""
+"""The root of the command line: the global options and the table of commands."""
 
 from __future__ import annotations
 
@@ -19,14 +19,14 @@ from omview.cli.errors import INTERRUPTED, at_the_edge, complain
 from omview.cli.examples import add_examples
 from omview.cli.overview import GROUPS, overview
 
-WORDS = "omview.words"  # in the context: the verb and what follows it
-HOSTS = "omview.hosts"  # those behind --agentless
-FIRST = "omview.first"  # the node at which the app begins
+WORDS = "omview.words"  # context key: the command and its arguments
+HOSTS = "omview.hosts"  # context key: the hosts after --agentless
+FIRST = "omview.first"  # context key: the node that the app selects at startup
 AGENTLESS = "--agentless"
 
 
 class Reach(Enum):
-    """What --host makes of a verb."""
+    """How a command behaves with --host."""
 
     ENGINE = "asks an engine: the one there"
     THERE = "is run there, by ssh"
@@ -34,13 +34,13 @@ class Reach(Enum):
 
 
 class Entry(msgspec.Struct, frozen=True):
-    """Where a verb's command is found, and its line in the help (so that the help loads none of them)."""
+    """A command's location and help line, stored here so that the help does not import the command."""
 
     module: str
     attribute: str
     help: str
     reach: Reach = Reach.ENGINE
-    acts: bool = False  # always changes something: not with --look
+    acts: bool = False  # always changes something, so --look refuses it
 
 
 VERBS = {
@@ -120,18 +120,18 @@ VERBS = {
 
 
 LOOKED_AT = ("nodes", "ps", "sessions")
-"""What can be asked of machines without an engine."""
+"""The commands that work with --agentless."""
 
 
 class LazyGroup(click.Group):
-    """A group that imports a verb's module only when that verb is used: a listing starts in a blink."""
+    """A click group that imports a command's module on demand, so that listings start quickly."""
 
     def list_commands(self, ctx: click.Context) -> list[str]:
-        """All verbs, in the order of the table."""
+        """Return the names of the visible commands, in table order."""
         return [name for name, verb in VERBS.items() if verb.help]
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
-        """The command of one verb."""
+        """Import and return a command, or None if the name is unknown."""
         verb = VERBS.get(cmd_name)
         if verb is None:
             return None
@@ -148,7 +148,7 @@ class LazyGroup(click.Group):
         return command
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
-        """Take out what is no verb: the hosts behind --agentless, up to a verb or an option, and mosmon's `+N`."""
+        """Extract the hosts after --agentless and mosmon's `+N`, then let click parse the remaining arguments."""
         verb = next((place for place, word in enumerate(args) if word in VERBS), len(args))
         if AGENTLESS in args[:verb]:
             start = args.index(AGENTLESS) + 1
@@ -163,7 +163,7 @@ class LazyGroup(click.Group):
     def resolve_command(
         self, ctx: click.Context, args: list[str]
     ) -> tuple[str | None, click.Command | None, list[str]]:
-        """Find the verb, or fail with the nearest one there is."""
+        """Look up the command, or exit with a suggestion if it is unknown."""
         if args and args[0] not in VERBS and not args[0].startswith("-") and not ctx.resilient_parsing:
             from omview.cli.mistakes import command_hint
 
@@ -242,7 +242,7 @@ def root(
 
 
 def _show_in_browser(port: int, control: bool, words: list[str], host: str | None) -> None:
-    """The app as a page, until ^C."""
+    """Serve the app as a web page until ^C."""
     if words or host is not None:
         raise click.UsageError("--web shows the app of this machine; it cannot be used with a command or --host.")
     try:
@@ -253,7 +253,7 @@ def _show_in_browser(port: int, control: bool, words: list[str], host: str | Non
 
 
 def _go(host: str, words: list[str], look: bool) -> None:
-    """Have a verb and its words, or the app, done on another machine."""
+    """Direct a command, or the app if `words` is empty, to another machine."""
     from omcore.client import Elsewhere
     from omcore.common import ssh
 
@@ -269,7 +269,7 @@ def _go(host: str, words: list[str], look: bool) -> None:
 
 
 def _look_at(hosts: tuple[str, ...], words: list[str]) -> None:
-    """Have a verb, or the app, look at machines on which nothing is installed."""
+    """Set up a command, or the app, to watch machines that have no omview installed."""
     from omcore.client import Elsewhere
     from omcore.common import ssh
     from omcore.engine.agentless.engine import Onlooker

@@ -273,7 +273,7 @@ def _say(text: str) -> None:
 
 
 def _policy(every_s: float, restart: Restart | None, keep: int | None) -> CheckpointPolicy | None:
-    """Return what is asked of checkpoints, if the engine takes any: an older one would start the job without."""
+    """Return the checkpoint policy after checking that the engine supports it; an older one would ignore it."""
 
     async def probe() -> None:
         async with await connect_or_start() as client:
@@ -291,7 +291,7 @@ def _policy(every_s: float, restart: Restart | None, keep: int | None) -> Checkp
 
 
 def _ask_consent() -> None:
-    """Ask once for each cluster whether its nodes may use this node's network.  In a script the option is the yes."""
+    """Ask once per cluster whether other nodes may use this node's network. In scripts, the option implies consent."""
 
     async def look() -> ClusterView:
         async with await connect_or_start() as client:
@@ -379,7 +379,7 @@ async def _logs(word: str, follow: bool) -> None:
         elif follow and found.status is None:
             raise UsageError("Only a running task can be followed.", f"See: omview tasks {found.name}")
         else:
-            from omview.cli.tasks import print_output  # here: it would slow the start of every job
+            from omview.cli.tasks import print_output  # imported late, so that jobs start fast
 
             await print_output(client, found, number)
 

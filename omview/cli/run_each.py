@@ -34,10 +34,10 @@ from omview.terminal.courier import Courier
 from omview.terminal.repeats import Repeats
 
 MOST_AT_ONCE = 200
-PER_CONNECTION = 32  # an engine takes 64 requests on one
+PER_CONNECTION = 32  # the engine allows 64 requests per connection
 MOST_LINES = 1_000_000
 MOST_BYTES = 512 << 20
-LINE_MOST = 1 << 20  # a line without an end is passed on in pieces of so much
+LINE_MOST = 1 << 20  # unterminated lines are flushed at this size
 FDS = {"out": 1, "err": 2, "tty": 1}
 
 Connect = Callable[[], Awaitable[SocketClient]]
@@ -60,7 +60,7 @@ class Tally(msgspec.Struct):
         return [self.bad[number] for number in sorted(self.bad)]
 
     def bar(self) -> str:
-        """Return the progress in a line."""
+        """Return the progress bar for the list of commands."""
         ended = self.done + len(self.bad)
         left_s = (time.monotonic() - self.began) * (self.total - ended) / ended if ended else None
         bad = f", {len(self.bad)} failed" if self.bad else ""
@@ -69,7 +69,7 @@ class Tally(msgspec.Struct):
         )
 
     def summary(self, where: str) -> str:
-        """Return the result."""
+        """Return the final counts as one line. `where` is the file that holds the failed commands."""
         took = fmt.age(time.monotonic() - self.began)
         words = f"{self.total} commands in {took}: {self.done} done, {len(self.bad)} failed"
         return words + (f", they are in {where}" if where else "")
@@ -130,7 +130,7 @@ def _read(file: BinaryIO, where: str) -> bytes:
 
 
 class Each:
-    """Runs the commands.  `make(line)` returns how to start one; `at_once` 0 means one for each core of the cluster."""
+    """Runs a list of commands as jobs. `make(line)` builds each RunSpec; `at_once=0` means one per cluster core."""
 
     def __init__(
         self, lines: Sequence[str], make: Make, at_once: int, descriptors: Sequence[Descriptor] = (), retries: int = 0
@@ -143,7 +143,7 @@ class Each:
         self._at_once = at_once
         self._streams: set[Stream] = set()
         self._lost: EngineUnreachable | None = None
-        self._told = False  # why lines wait
+        self._told = False  # whether the reason for waiting was printed
         self.stopping = False
         self.tally = Tally(len(lines))
 
@@ -268,11 +268,11 @@ class _Lines:
 
     @property
     def differs(self) -> bool:
-        """Whether the job went on from an earlier moment, and then wrote something else."""
+        """Whether the job was restored to an earlier point and then wrote different output."""
         return any(one.differs for one in self._repeats.values())
 
     def take(self, item: requests.Output) -> None:
-        """Add bytes at an offset; known bytes are skipped."""
+        """Add a chunk of output and print any complete lines. Bytes already received are skipped."""
         new = item.data[max(0, self._had[item.stream] - item.offset) :]
         self._had[item.stream] = max(self._had[item.stream], item.offset + len(item.data))
         kept = self._kept[item.stream] + self._repeats[item.stream].take(self._had[item.stream] - len(new), new)
@@ -287,7 +287,7 @@ class _Lines:
         self._repeats[item.stream].rewind(item.offset)
 
     def flush(self) -> None:
-        """Print the rest, with a newline if it has none, because another job's line may follow."""
+        """Print the buffered output, with a final newline because another job's output may follow."""
         for name, kept in self._kept.items():
             if rest := kept + self._repeats[name].finish():
                 self._write(name, rest + b"\n")

@@ -16,7 +16,7 @@ from omview.terminal.descriptors import Passing
 
 
 async def connect_to_queue() -> SocketClient:
-    """Return the engine, unless it is an older one, which would start a job without waiting."""
+    """Connect to the engine. Raises UsageError if it has no queue, since it would start jobs immediately."""
     client = await connect_or_start()
     if client.other_version and any(one.me and one.info.knows < KNOWS_QUEUE for one in (await client.snapshot()).nodes):
         await client.close()

@@ -108,7 +108,7 @@ def resume(
 
 
 def _job_meant(view: ClusterView, word: str, is_path: bool) -> JobView | None:
-    """A suspended job comes first, because it often has the name of its program's file."""
+    """Return the job that `word` names, or None for a file. A suspended job wins: it is often named after a file."""
     if not is_path:
         try:
             return find_job(view, word)

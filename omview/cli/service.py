@@ -63,7 +63,7 @@ def drain(system: bool | None) -> None:
         return
     limit_s = found.leaving_s(shutdown_s(places, config))
     need_time(limit_s)
-    with contextlib.suppress(EngineUnreachable):  # it ended by itself
+    with contextlib.suppress(EngineUnreachable):  # the engine has already exited
         drain_here(limit_s)
 
 

@@ -411,6 +411,6 @@ def _figure(value: float | None) -> str:
 
 
 def _progress(what: str, part: float) -> None:
-    """Show a line on standard error that disappears again, if it is a terminal."""
+    """Show a transient progress line on standard error, if that is a terminal."""
     if sys.stderr.isatty():
         click.echo(f"\r\x1b[K{what}{f' {100 * part:.0f} %' if what else ''}", nl=False, err=True)

@@ -12,7 +12,7 @@ MOST_DAYS = 7
 
 
 def seconds(ctx: click.Context, param: click.Parameter, value: str | None) -> float:
-    """Parse a duration: 90, 90s, 5m, 2h; "" means 0."""
+    """Parse a duration such as 90, 90s, 5m or 2h into seconds; None gives 0."""
     if value is None:
         return 0.0
     found = re.fullmatch(r"(\d{1,6}(?:\.\d+)?)([smhd]?)", value)

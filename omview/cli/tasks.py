@@ -49,7 +49,7 @@ def _row(name: str, task: TaskView) -> list[Cell | str]:
 
 
 def task_fields(task: TaskView) -> Json:
-    """A task for --json."""
+    """Return a task for --json."""
     return {
         "number": task.number,
         "command": task.command,
@@ -75,7 +75,7 @@ def retry(job: str) -> None:
 
 
 async def print_output(client: Client, found: JobView, number: int | None) -> None:
-    """Print what one task has printed, or all of them in their order."""
+    """Print the saved output of one task, or of all tasks in order if `number` is None."""
     numbers = [task.number async for task in client.tasks(found.id) if task.runs] if number is None else [number]
     for one in numbers:
         offsets, more = [0, 0], True

@@ -18,7 +18,7 @@ from omview.cli.connect import view_with, with_client
 from omview.cli.find import find_job
 
 LOST = 255
-PATIENCE_S = 60  # for an engine that restarts
+PATIENCE_S = 60  # how long to wait for a restarting engine
 
 
 @click.command()
@@ -60,7 +60,7 @@ def _follow(found: dict[JobId, JobView]) -> None:
 
 
 def _line(jobs: Iterable[JobView]) -> str:
-    """The progress of the first list that has not ended."""
+    """Return the progress bar of the first unfinished list."""
     queue = next((job.queue for job in jobs if job.queue and job.queue.is_list and not has_ended(job)), None)
     return progress.bar(queue.ended, queue.total, queue.words, queue.left_s) if queue else ""
 

@@ -1,1 +1,1 @@
-"""Questions to the user, and what the app asks of the engine when they are answered."""
+"""The app's dialogs, and the engine requests that follow from their answers."""

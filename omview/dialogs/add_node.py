@@ -25,7 +25,7 @@ EXAMPLE = "ana@ash"
 
 
 class AddDialog(Confirm):
-    """Answers True to add the machine.  `leave` is the text for No."""
+    """Asks whether to add a machine to the cluster. `leave` is the label of the No button."""
 
     WIDTH, HEIGHT = 76, 11
 
@@ -43,7 +43,7 @@ class AddDialog(Confirm):
 
 
 class NameDialog(TypedDialog[str]):
-    """Answers with the name by which ssh reaches a machine."""
+    """Asks for the ssh host name of a machine to add."""
 
     WIDTH, HEIGHT = 76, 11
     BINDINGS: ClassVar[list[BindingType]] = [Binding("enter", "take", show=False)]
@@ -99,7 +99,7 @@ def _ask(om: AppContext, host: str, leave: str) -> None:
 async def _add(om: AppContext, host: str) -> None:
     """Add a machine like `omview add`, but never ask for a password.
 
-    Machines that are only looked at have no cluster.  Then the new machine joins that of this machine's own engine.
+    Machines watched with --agentless form no cluster. In that mode, the new machine joins the local engine's cluster.
     """
     from omcore.engine.launch import connect_or_start
     from omview.ssh_join import bring_in
@@ -117,6 +117,6 @@ async def _add(om: AppContext, host: str) -> None:
         async with await connect_or_start(here=looking) as client:
             text = await bring_in(client, host, again=False, look=False, program=None, say=say, alone=True)
     except OmError:
-        om.toasts = [toast for toast in om.toasts if toast.key != key]  # it is not logging in any more
+        om.toasts = [toast for toast in om.toasts if toast.key != key]  # remove the progress toast
         raise
     om.sentence(key, f"{text} To see it: {key_for('app.quit')}, then omview." if looking else text)

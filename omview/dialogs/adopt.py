@@ -14,7 +14,7 @@ WHAT = (
 
 
 class AdoptDialog(Confirm):
-    """Answers True: adopt it."""
+    """Asks whether to adopt a process as a job."""
 
     BAR = "move"
     WIDTH, HEIGHT = 76, 13

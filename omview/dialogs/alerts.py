@@ -1,4 +1,4 @@
-"""Alert rules: what they apply to now, and a line to try another rule without keeping it."""
+"""The dialog that shows the alert rules with their current matches, and tests new rules."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ EXAMPLE = "load>4 for 60s -> notify, migrate best"
 
 
 class AlertDialog(ScrolledDialog):
-    """Letters are typed into the rule.  `enter` asks the engine what the rule would mean, which changes nothing."""
+    """Lists the alert rules. The user can type another rule and press Enter for a dry run."""
 
     WIDTH, HEIGHT = 100, 26
     BINDINGS: ClassVar[list[BindingType]] = [
@@ -51,7 +51,7 @@ class AlertDialog(ScrolledDialog):
             self.redraw()
 
     def action_try(self) -> None:
-        """Ask what the typed rule would mean."""
+        """Ask the engine for a dry run of the typed rule."""
         if self.text.strip():
             self.om.ask(self._ask(self.text), "alerts")
 

@@ -14,7 +14,7 @@ ENDS = "Jobs then leave a node only on request. Moves in progress finish."
 
 
 class BalanceDialog(Confirm):
-    """Answers True to switch it on, or off without `on`."""
+    """Asks whether to turn automatic balancing on or off for all nodes."""
 
     BAR = "busy"
     WIDTH, HEIGHT = 76, 11

@@ -1,4 +1,4 @@
-"""The frame of all dialogs: a sentence, details, and two buttons."""
+"""Base classes for dialogs, which consist of a title, details and two buttons."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ Figure = TypeVar("Figure", int, float)
 
 
 class Doable(Protocol):
-    """A line about a thing for which an action is possible or not."""
+    """An item in a `ListQuestion`, to which the action may or may not apply."""
 
     @property
     def able(self) -> bool:
@@ -32,7 +32,7 @@ LEAST_BESIDE = 8
 
 
 class Dialog(ModalScreen[Answer], Generic[Answer]):
-    """A window with keys of its own.  Subclasses draw it, and answer with `dismiss`."""
+    """A modal window with its own keys. Subclasses implement `draw` and return their result with `dismiss`."""
 
     AUTO_FOCUS = ""
     BINDINGS: ClassVar[list[BindingType]] = [
@@ -49,11 +49,11 @@ class Dialog(ModalScreen[Answer], Generic[Answer]):
         return cast(AppContext, self.app)
 
     def compose(self) -> ComposeResult:
-        """One canvas, as large as `wanted` says."""
+        """Create the dialog's canvas, whose size comes from `wanted`."""
         yield Canvas(self.om.paint, id="dialog")
 
     def wanted(self) -> tuple[int, int]:
-        """Return the best width and height."""
+        """Return the dialog's preferred width and height."""
         return self.WIDTH, self.HEIGHT
 
     def draw(self, sheet: Sheet) -> None:
@@ -61,12 +61,12 @@ class Dialog(ModalScreen[Answer], Generic[Answer]):
         raise NotImplementedError
 
     def redraw(self) -> None:
-        """Draw the present picture, as large as fits."""
+        """Redraw the dialog at its preferred size, limited to the window."""
         width, height = self.wanted()
         width, height = min(width, self.size.width), min(height, self.size.height)
-        if self.size.width - width < LEAST_BESIDE:  # a few cells of what is behind it are no picture
+        if self.size.width - width < LEAST_BESIDE:  # a sliver of the screen behind is useless
             width = self.size.width
-        if not self.query("#dialog"):  # not yet, or no more: an app that ends mounts nothing
+        if not self.query("#dialog"):  # not mounted yet, or the app is exiting
             return
         canvas = self.query_one("#dialog", Canvas)
         if canvas.styles.width is None or (canvas.size.width, canvas.size.height) != (width, height):
@@ -83,15 +83,15 @@ class Dialog(ModalScreen[Answer], Generic[Answer]):
         return super().dismiss(result) if top else AwaitComplete()
 
     def on_mount(self) -> None:
-        """Draw the first picture."""
+        """Draw the dialog for the first time."""
         self.redraw()
 
     def on_resize(self) -> None:
-        """Fit into the new size."""
+        """Redraw the dialog for the new window size."""
         self.call_after_refresh(self.redraw)
 
     def action_shot(self) -> None:
-        """Save a picture of the screen; the note about it is visible after the dialog."""
+        """Save a screenshot. Its toast becomes visible when the dialog closes."""
         self.om.save_shot()
 
     def action_next_theme(self) -> None:
@@ -113,7 +113,7 @@ class Dialog(ModalScreen[Answer], Generic[Answer]):
             self.clicked(event.hit)
 
     def clicked(self, hit: Hit) -> None:
-        """Handle a click on a spot of the dialog's own."""
+        """Handle a click on an area that the subclass has defined."""
 
     def on_paste(self, event: events.Paste) -> None:
         """Ignore pasted text, which would act like keys."""
@@ -139,7 +139,7 @@ class Question(Dialog[Answer | None], Generic[Answer]):
 
     @property
     def ready(self) -> bool:
-        """True if there is something to say yes to; until then Yes cannot be chosen."""
+        """Whether the Yes button is enabled."""
         return True
 
     def answer(self) -> Answer:
@@ -166,7 +166,7 @@ class Question(Dialog[Answer | None], Generic[Answer]):
             self.action_yes()
 
     def action_choose(self, step: int) -> None:
-        """Go to the line above or below, if there are lines to choose from."""
+        """Move the selection by `step` rows, in dialogs that have rows."""
 
     def action_switch(self) -> None:
         """Choose the other button."""
@@ -182,7 +182,7 @@ class Confirm(Question[bool]):
 
 
 class ConfirmAction(Confirm):
-    """Asks "Stop nap?", and says what that does."""
+    """Asks for confirmation of an action, such as "Stop nap?", and explains its effect."""
 
     BAR = "busy"
     WIDTH, HEIGHT = 64, 10
@@ -199,21 +199,21 @@ class ConfirmAction(Confirm):
 
 
 class ListQuestion(Question[Answer], Generic[Answer, Item]):
-    """A question about many things with a line each; `items` may change while it is open."""
+    """Asks for confirmation of an action on a list of items. `items` may change while the dialog is open."""
 
     WIDTH, HEIGHT = 92, 24
 
     def __init__(self, items: list[Item]) -> None:
         super().__init__()
         self.items = items
-        self.at = 0  # the first line that is seen
+        self.at = 0  # the first visible line
 
     def wanted(self) -> tuple[int, int]:
         return self.WIDTH, min(self.HEIGHT, 8 + len(self.items))
 
     @property
     def able(self) -> list[Item]:
-        """Return the things for which the action is possible."""
+        """The items to which the action can be applied."""
         return [item for item in self.items if item.able]
 
     @property
@@ -221,16 +221,16 @@ class ListQuestion(Question[Answer], Generic[Answer, Item]):
         return bool(self.able)
 
     def action_choose(self, step: int) -> None:
-        """Scroll."""
+        """Scroll the list by `step` lines."""
         self.at = max(0, self.at + step)
         self.redraw()
 
     def draw_line(self, sheet: Sheet, y: int, item: Item) -> None:
-        """Draw the line of one thing, with what will happen to it."""
+        """Draw one item and what will happen to it."""
         raise NotImplementedError
 
     def draw_list(self, sheet: Sheet, title: str, foot: Ink, yes: str) -> None:
-        """Draw the sentence, the lines, their sum and the buttons."""
+        """Draw the title, the visible items, a summary and the buttons."""
         sheet.put(3, 1, fmt.cut(title, sheet.width - 6), "text b")
         room, total = sheet.height - 8, len(self.items)
         self.at = max(0, min(self.at, total - room))
@@ -243,7 +243,7 @@ class ListQuestion(Question[Answer], Generic[Answer, Item]):
 
 
 def buttons(sheet: Sheet, y: int, no: str, yes: str, *, on_no: bool | None) -> None:
-    """Draw two buttons at the right, `no` first.  The chosen one is filled; their keys stand below."""
+    """Draw the No and Yes buttons at the right, with their keys below. The selected button is highlighted."""
     end = sheet.width - 4
     for text, below, chosen, key in ((yes, "y", on_no is False, "y"), (no, "esc", on_no, "n")):
         block = f"  {text}  "
@@ -257,7 +257,7 @@ def buttons(sheet: Sheet, y: int, no: str, yes: str, *, on_no: bool | None) -> N
 
 
 def next_choice(choices: tuple[Figure, ...], now: Figure, step: int) -> Figure:
-    """Return the next choice above `now`, or below it if `step` is negative; the choices go round."""
+    """Return the next choice above `now`, or below it if `step` is negative, wrapping around at the ends."""
     if step > 0:
         return next((choice for choice in choices if choice > now), choices[0])
     return next((choice for choice in reversed(choices) if choice < now), choices[-1])

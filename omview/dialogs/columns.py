@@ -13,7 +13,7 @@ from omview.widgets.sheet import Hit, Sheet
 
 
 class ColumnsDialog(Dialog[None]):
-    """Changes `hidden` at once, visible behind the dialog."""
+    """Lets the user show and hide columns. It updates `hidden` in place, so the table changes immediately."""
 
     WIDTH, HEIGHT = 46, len(CHOICES) + 6
     BINDINGS: ClassVar[list[BindingType]] = [

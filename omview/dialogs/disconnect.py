@@ -10,7 +10,7 @@ from omview.widgets.sheet import Ink, Sheet
 
 
 class DisconnectDialog(Confirm):
-    """Answers True to end the session."""
+    """Asks whether to end a login session."""
 
     BAR = "bad"
     WIDTH, HEIGHT = 76, 18

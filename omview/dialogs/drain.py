@@ -17,7 +17,7 @@ BARS = 22
 
 
 class DrainDialog(Confirm):
-    """Answers True to begin.  Yes cannot be chosen before the plan has come."""
+    """Shows a drain plan and asks for confirmation. Yes is disabled until the plan arrives."""
 
     BAR = "busy"
     WIDTH = 104
@@ -30,7 +30,7 @@ class DrainDialog(Confirm):
         self.first = 0
 
     def arrived(self, plan: DrainView) -> None:
-        """Show the plan."""
+        """Show the drain plan that the engine has returned."""
         self.plan = plan
         self.redraw()
 
@@ -190,7 +190,7 @@ def summary(name: str, plan: DrainView | None) -> str:
 
 
 class UndrainDialog(Confirm):
-    """Answers True: the node takes part again, and the jobs that its drain sent away come back."""
+    """Asks whether to undrain a node, which lets it accept jobs again and brings its drained jobs back."""
 
     BAR = "move"
     WIDTH, HEIGHT = 76, 11

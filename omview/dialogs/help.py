@@ -1,4 +1,4 @@
-"""Help, made from the table of commands: keys of this screen, keys of every screen, signs."""
+"""The help dialog, built from the command table: this screen's keys, the global keys and the symbols."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ _EXAMPLES = (
 
 
 class HelpDialog(ScrolledDialog):
-    """Closes with `esc`; typing searches."""
+    """Lists the keys and symbols of a screen. Typing searches, and Esc closes the dialog."""
 
     BINDINGS: ClassVar[list[BindingType]] = [Binding("escape,f1,question_mark", "close", show=False)]
 

@@ -1,4 +1,4 @@
-"""Commands on a job, or on a process that is none: a dialog if there is something to decide, then the request."""
+"""Actions on a job or an ordinary process. Each opens a dialog if necessary, then sends the request."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ from omview.model.cluster import as_job, forbidden, job_label, move_share, node_
 from omview.widgets.sheet import Ink
 
 Answer = tuple[int, MoveChoice] | None
-"""Of the dialog that asks where to: the node's number, and what else was chosen."""
+"""The result of the move dialog: the destination's number and the move options, or None if cancelled."""
 
 
 # ---- move
@@ -66,7 +66,7 @@ async def _ask_migrate(om: AppContext, job: JobView, to: int | None, verb: str, 
             fmt.with_pid(child.name, child.key.pid),
             lambda: om.ask(_ask_adopt(om, child, dialog.view, job), "plan"),
         )
-    # At once, so that what is typed next is meant for it; it moves nothing before it knows the answer.
+    # Open the dialog now, so that it receives the next keys. It cannot start a move until the plan arrives.
     om.push_screen(dialog, answered)
     await planned(NO_CHOICE)
 
@@ -82,7 +82,7 @@ async def _migrate(om: AppContext, job: JobView, number: int, choice: MoveChoice
     note = f"move {job.id}"
     om.toast(note, _moving_lines(job, source, name, "asked", None, ""), spec="move", sticky=True)
     try:
-        # Names may be alike, numbers are not.
+        # Node numbers are unique; names may not be.
         result = await om.feed.client.migrate(job.id, str(number), choice.tcp, choice.files, lazy=choice.lazy)
     except OmError as error:
         result = MoveResult(job.id, source, name, False, error=error.text, hint=error.hint)
@@ -102,7 +102,7 @@ def _name(om: AppContext, number: int) -> str:
 
 
 def tell_progress(om: AppContext, view: ClusterView) -> None:
-    """Show notes with the progress of moves that were asked for in this app."""
+    """Update the progress toasts of the moves that were requested in this app."""
     for running in running_moves(view):
         job = next((job for job in view.jobs if job.id == running.job), None)
         if running.job in om.moving_by_hand and job is not None:
@@ -126,13 +126,13 @@ async def _told(om: AppContext, note: str, answer: Coroutine[Any, Any, str]) -> 
 
 
 def ask_adopt(om: AppContext, proc: ProcView) -> None:
-    """Open the dialog for a move of a process that is no job, which would be adopted first."""
+    """Open the dialog for a move of a process that is not a job, which would be adopted first."""
     if om.view is not None and _is_ours(om, proc, om.view):
         om.ask(_ask_adopt(om, proc, om.view), "plan")
 
 
 def ask_make_job(om: AppContext, proc: ProcView) -> None:
-    """Ask whether a process shall become a job that stays on its node."""
+    """Ask whether to adopt a process as a job without moving it."""
     from omview.dialogs.adopt import AdoptDialog
 
     def answered(yes: bool | None) -> None:
@@ -153,7 +153,7 @@ async def _make_job(om: AppContext, proc: ProcView) -> None:
 
 
 def _is_ours(om: AppContext, proc: ProcView, view: ClusterView) -> bool:
-    """True if this node could adopt the process; else says why not."""
+    """Return True if this node could adopt the process; otherwise show the reason in a toast."""
     if proc.command.startswith("["):
         om.sentence("no-job", f"{proc.name} is a kernel thread and cannot move.", spec="busy")
     elif proc.key.node != view.number:
@@ -166,7 +166,7 @@ def _is_ours(om: AppContext, proc: ProcView, view: ClusterView) -> bool:
 
 
 async def _ask_adopt(om: AppContext, proc: ProcView, view: ClusterView, whole: JobView | None = None) -> None:
-    """Ask where a process shall go that is no job: one of a shell, or one of the job `whole`."""
+    """Ask where to move a single process: either an ordinary one, or a member of the job `whole`."""
     from omview.dialogs.migrate import MigrateDialog
 
     job, client = replace(as_job(proc), part_of=whole.id, home=whole.home) if whole else as_job(proc), om.feed.client
@@ -201,7 +201,7 @@ async def _adopt(om: AppContext, job: JobView, number: int) -> None:
 
 
 def ask_decision(om: AppContext, job: JobView) -> None:
-    """Show a doubt that only a person can settle, and what each choice means."""
+    """Open the dialog that resolves a job in doubt, and send the user's choice."""
     from omview.dialogs.resolve import DecideDialog
 
     doubt = job.doubt
@@ -211,7 +211,7 @@ def ask_decision(om: AppContext, job: JobView) -> None:
     def decided(word: str | None) -> None:
         if word is not None:
             choice, _, node = word.partition(" ")
-            number = str(doubt.missing) if node else ""  # names may be alike, numbers are not
+            number = str(doubt.missing) if node else ""  # numbers are unique; names may not be
             om.ask(_told(om, f"decide {job.id}", om.feed.client.resolve(job.id, choice, number)), "decide")
 
     om.push_screen(DecideDialog(job, doubt, om.view), decided)
@@ -245,7 +245,7 @@ def stop_or_continue(om: AppContext, job: JobView) -> None:
 
 
 def ask_signal(om: AppContext, job: JobView | None, proc: ProcView | None, warning: str = "") -> None:
-    """Choose a signal for a job, or for a process that is no job; `warning` says what else would end."""
+    """Choose a signal for a job, or for a process that is not a job; `warning` says what else would end."""
     from omview.dialogs.signals import SignalDialog
 
     if om.view is None or (job is None and proc is None):
@@ -294,7 +294,7 @@ async def _signal_process(om: AppContext, proc: ProcView, number: int, text: str
     om.sentence(f"signal {proc.key}", text)
 
 
-# ---- notes
+# ---- toasts
 
 
 def _moving_lines(job: JobView, source: str, dest: str, step: str, share: float | None, far: str) -> list[Ink]:

@@ -27,18 +27,18 @@ HINTS = {
 FIRST = ("priority", "max-moves", "hint")
 MAY, ONLY, NOT = "may", "only", "not"
 MEANINGS = {MAY: "it may run here", ONLY: "only on nodes marked only", NOT: "never here"}
-MOST_NODES = 10  # seen at once; the others by moving down
+MOST_NODES = 10  # visible at once; the rest are reached by scrolling
 
 
 class JobSettings(msgspec.Struct, frozen=True):
-    """What the dialog shows and changes: the settings, and what they mean for each node."""
+    """The state of the job settings dialog: the job's settings and the placement rule for each node."""
 
     wishes: JobWishes
-    nodes: tuple[str, ...]  # MAY, ONLY or NOT, as the nodes stand
+    nodes: tuple[str, ...]  # MAY, ONLY or NOT, in node order
 
 
 class JobSettingsDialog(Question[tuple[str, ...]]):
-    """Answers with the words that `omview job` would need for the changes, or None."""
+    """Edits a job's settings. The result is the changes as `omview job` arguments, or None if cancelled."""
 
     on_no: bool | None = None
     BAR = "accent"
@@ -107,7 +107,7 @@ class JobSettingsDialog(Question[tuple[str, ...]]):
 
 
 def ask_job_settings(om: AppContext, job: JobView) -> None:
-    """Show the settings, and send what was changed."""
+    """Open a job's settings dialog and send the changes to the engine."""
     assert om.view is not None
 
     def answered(said: tuple[str, ...] | None) -> None:
@@ -123,7 +123,7 @@ async def _send(om: AppContext, job: JobView, said: tuple[str, ...]) -> None:
 
 
 def states(wishes: JobWishes, view: ClusterView) -> tuple[str, ...]:
-    """Return what the settings mean for each node."""
+    """Return the job's placement rule (MAY, ONLY or NOT) for each node."""
     known = {node_name(view, node.number): node.number for node in view.nodes}
     known |= {str(node.number): node.number for node in view.nodes}
     only, never = policy.numbers(wishes.only, known), policy.numbers(wishes.never, known)
@@ -131,7 +131,7 @@ def states(wishes: JobWishes, view: ClusterView) -> tuple[str, ...]:
 
 
 def lines(state: JobSettings, names: Sequence[str]) -> list[tuple[str, str, str]]:
-    """Return name, value and meaning of each line."""
+    """Return the name, value and description for each row of the job settings dialog."""
     wishes = state.wishes
     most = "any" if wishes.moves_hour < 0 else str(wishes.moves_hour)
     limited = ONLY in state.nodes
@@ -147,7 +147,7 @@ def lines(state: JobSettings, names: Sequence[str]) -> list[tuple[str, str, str]
 
 
 def changed(state: JobSettings, at: int, step: int) -> JobSettings:
-    """Return the settings after one line changed by a step; the choices go round."""
+    """Return the settings with row `at` advanced by `step` choices, wrapping around at the ends."""
     wishes = state.wishes
     match at:
         case 0:
@@ -166,7 +166,7 @@ def changed(state: JobSettings, at: int, step: int) -> JobSettings:
 
 
 def words(before: JobSettings, after: JobSettings, names: Sequence[str]) -> tuple[str, ...]:
-    """Return the words that `omview job` would need to change one state into the other."""
+    """Return the `omview job` arguments that change `before` into `after`."""
     old, new = before.wishes, after.wishes
     found: list[str] = []
     for state, word, none in ((ONLY, "only", "any"), (NOT, "not", "none")):

@@ -1,4 +1,4 @@
-"""Jump letters: each spot that can be clicked shows a letter, and typing the letter clicks it."""
+"""Jump mode: labels each clickable area with a letter, which the user types to click it."""
 
 from __future__ import annotations
 
@@ -18,17 +18,17 @@ LETTERS = string.ascii_lowercase + string.ascii_uppercase + string.digits
 
 
 def labelled(areas: list[Area]) -> dict[str, Area]:
-    """Return a letter for each spot, from the top; if there are too many spots, rows come first."""
+    """Assign letters to the clickable areas, top to bottom. If letters run out, rows take priority over key hints."""
     spots: dict[tuple[int, int], Area] = {}
     for area in areas:
-        if area.hit != ("key", by_id("app.escape").keys[0]) and area.hit[0] != TIME:  # a note; a letter is no place
+        if area.hit != ("key", by_id("app.escape").keys[0]) and area.hit[0] != TIME:  # skip toasts, timelines
             spots[area.x, area.y] = area  # what was drawn last is on top
     chosen = sorted(spots.values(), key=lambda area: (area.hit[0] == "key", area.y, area.x))[: len(LETTERS)]
     return dict(zip(LETTERS, sorted(chosen, key=lambda area: (area.y, area.x)), strict=False))
 
 
 class JumpScreen(ModalScreen[Hit | None]):
-    """Answers with the chosen spot; any other key closes it."""
+    """Overlays the screen with jump letters and returns the chosen area. Any other key cancels."""
 
     AUTO_FOCUS = ""
 
@@ -38,11 +38,11 @@ class JumpScreen(ModalScreen[Hit | None]):
         self.spots = labelled(sheet.areas)
 
     def compose(self) -> ComposeResult:
-        """Show the picture of the screen below, with letters."""
+        """Create the canvas for the jump overlay."""
         yield Canvas(cast(AppContext, self.app).paint, id="jump")
 
     def on_mount(self) -> None:
-        """Draw once; nothing changes while somebody looks for a letter."""
+        """Draw the overlay once, so that nothing moves while the user looks for a letter."""
         below = self._below
         sheet = Sheet(below.width, below.height)
         for y in range(below.height):
@@ -56,13 +56,13 @@ class JumpScreen(ModalScreen[Hit | None]):
         canvas.show(sheet, cast(AppContext, self.app).paint)
 
     def on_key(self, event: events.Key) -> None:
-        """Answer with the spot of the typed letter."""
+        """Close the overlay and return the area labelled with the typed letter, if any."""
         event.stop()
         spot = self.spots.get(event.character or "")
         self._answer(spot.hit if spot is not None else None)
 
     def on_resize(self, event: events.Resize) -> None:
-        """Close, because the picture is outdated."""
+        """Close the overlay, because a resize invalidates it."""
         if (event.size.width, event.size.height) != (self._below.width, self._below.height):
             self._answer(None)
 

@@ -32,7 +32,7 @@ PLANS_AT_ONCE = 8
 
 
 class ManyDialog(ListQuestion[tuple[list[Item], int], Item]):
-    """Answers with the jobs for which the action is possible, and the signal; or None."""
+    """Confirms an action on several jobs. The result is the eligible items and the signal, or None if cancelled."""
 
     def __init__(self, verb: Verb, found: list[Item]) -> None:
         super().__init__(found)
@@ -106,7 +106,7 @@ def ask_many(om: AppContext, verb: Verb, chosen: Sequence[Seen]) -> None:
 
 
 def ask_all_home(om: AppContext, nodes: Sequence[NodeView]) -> None:
-    """Bring the jobs home that have their home on these nodes and run elsewhere; asks first."""
+    """Bring the jobs home that have their home on these nodes and run elsewhere, after confirmation."""
     away = [job for node in nodes for job in jobs_away(om.view, node.number)] if om.view is not None else []
     if away:
         _ask(om, "home", of_jobs("home", away))
@@ -115,7 +115,7 @@ def ask_all_home(om: AppContext, nodes: Sequence[NodeView]) -> None:
 
 
 def ask_gather(om: AppContext, family: Sequence[JobView]) -> None:
-    """Bring a job and its parts home; asks first."""
+    """Bring a job and its parts home, after confirmation."""
     _ask(om, "home", of_jobs("home", family))
 
 
@@ -136,7 +136,7 @@ def _answered(om: AppContext, verb: Verb, answer: tuple[list[Item], int] | None)
 
 
 async def _do(om: AppContext, verb: Verb, able: list[Item], number: int) -> None:
-    """Act on one after the other.  After the first error the others go on."""
+    """Apply the action to each item in turn, continuing after errors."""
     client, done, wrong = om.feed.client, 0, ""
     number = {"stop": int(signal.SIGSTOP), "continue": int(signal.SIGCONT)}.get(verb, number)
     for item in able:

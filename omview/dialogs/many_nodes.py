@@ -53,7 +53,7 @@ class Subject(msgspec.Struct, frozen=True):
 
 
 class NodesDialog(ListQuestion[list[NodeView], Subject]):
-    """Answers with the nodes for which the action is possible, or None."""
+    """Confirms an action on several nodes. The result is the eligible nodes, or None if cancelled."""
 
     BAR = "busy"
 
@@ -103,7 +103,7 @@ class NodesDialog(ListQuestion[list[NodeView], Subject]):
         self.draw_list(sheet, title, foot, f"Yes, {yes.format(len(self.able))}")
 
     def _others(self, view: ClusterView) -> bool:
-        """True if a node is left that may take jobs."""
+        """Return True if a node is left that may take jobs."""
         these = {subject.node.number for subject in self.items}
         return any(node.number not in these and node.state is NodeState.UP and node.can_guest for node in view.nodes)
 

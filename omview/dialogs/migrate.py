@@ -1,4 +1,4 @@
-"""The dialog for a move: possible targets, what would happen, and a Yes without which nothing moves."""
+"""The move dialog: shows the possible destinations with their forecasts, and asks for confirmation."""
 
 from __future__ import annotations
 
@@ -29,14 +29,14 @@ from omview.widgets.sheet import Hit, Ink, Sheet
 _FILE_CODES = frozenset({"file_missing", "file_mode", "file_size", "file_build", "cwd_missing", "files_along"})
 _TCP_CODES = frozenset({"tcp_established", "tcp_inside", "tcp_closes"})
 BIG_BYTES = 256 << 20
-"""From this size on a person may rather have a slow job than a long freeze."""
+"""From this memory size on, a lazy move is offered: the user may prefer a slow job to a long freeze."""
 
 
 class MigrateDialog(Question[tuple[int, MoveChoice]]):
-    """Answers with a node number and the options of the move, or None.
+    """Asks where to move a job. The result is a node number and the move options, or None if cancelled.
 
-    `verb` is "move", "adopt", "home" or "back".  `ask` is called when the user changes an option; its caller then has
-    another plan arrive.  None if there are no options.
+    `verb` is "move", "adopt", "home" or "back". `ask` is called when the user changes an option, and must deliver a new
+    plan to `arrived`. It is None if the move has no options.
     """
 
     on_no: bool | None = None
@@ -58,20 +58,20 @@ class MigrateDialog(Question[tuple[int, MoveChoice]]):
     ) -> None:
         super().__init__()
         self.job, self.view, self.verb, self.ask = job, view, verb, ask
-        self.alone: tuple[str, Callable[[], object]] | None = None  # a process of the job, and what asks about it alone
+        self.alone: tuple[str, Callable[[], object]] | None = None  # label and callback to move just one process
         self.choice = NO_CHOICE
-        self.asking = False  # for a plan of another choice
+        self.asking = False  # waiting for a new plan after an option changed
         self.preferred = to
         self.plan: MovePlan | None = None
         self.able: list[Forecast] = []
         self.others: list[Forecast] = []
         self.here: Forecast | None = None
         self.at = 0
-        self.no_target = ""  # why the node that was asked for cannot be had; then nothing else moves either
+        self.no_target = ""  # why the requested node is unavailable; blocks the move while set
         self._typed = ""
 
     def arrived(self, plan: MovePlan) -> None:
-        """Show the engine's answer; from now on a target can be chosen."""
+        """Show the engine's move plan and enable the choice of a destination."""
         at = self.target.node if self.target is not None else self.preferred
         self.plan, self.asking = plan, False
         self.able = [target for target in plan.targets if target.ok]
@@ -97,7 +97,7 @@ class MigrateDialog(Question[tuple[int, MoveChoice]]):
         return (104 if self.size.width >= 108 else self.size.width), min(self.size.height, 22 + rows)
 
     def _want(self, node: int) -> None:
-        """Choose a node by number; an impossible one leaves nothing chosen, so that no other is taken by mistake."""
+        """Select a node by number. If it is unavailable, select nothing, so that no other node is used by mistake."""
         refusing = next((target for target in self.others if target.node == node), None)
         place = next((index for index, target in enumerate(self.able) if target.node == node), None)
         self.no_target = ""
@@ -143,7 +143,7 @@ class MigrateDialog(Question[tuple[int, MoveChoice]]):
         self.redraw()
 
     def action_alone(self) -> None:
-        """Ask about the one process instead of all of its job."""
+        """Switch to a dialog that moves only the selected process instead of its whole job."""
         if self.alone is not None:
             self.dismiss(None)
             self.alone[1]()
@@ -299,7 +299,7 @@ class MigrateDialog(Question[tuple[int, MoveChoice]]):
             best, verdict, room = target.verdict.startswith("best"), target.verdict, sheet.width - freeze - 6
             if fmt.cells(verdict) > room:  # the row names the node already
                 verdict = verdict.replace(f" {node_name(self.view, target.node)} gets", " gets")
-            if fmt.cells(verdict) > room:  # and has the sign of a home
+            if fmt.cells(verdict) > room:  # the row also shows the home symbol
                 verdict = verdict.removesuffix(", its home")
             sheet.put(freeze + 3, y, fmt.cut(verdict, room), "accent" if best else "muted")
         if self.here is not None and wide:
@@ -318,7 +318,7 @@ class MigrateDialog(Question[tuple[int, MoveChoice]]):
         return y + 1
 
     def _how(self, sheet: Sheet, y: int, plan: MovePlan) -> int:
-        """Return the line with the options, their keys and present values."""
+        """Draw the move options with their keys and current values; return the next free row."""
         now: dict[str, tuple[str, str, str]] = {
             "files": ("f", "files ", plan.files),
             "tcp": ("c", "connections ", plan.tcp),

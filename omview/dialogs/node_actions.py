@@ -40,7 +40,7 @@ def toggle(om: AppContext, name: Setting, tagged: Sequence[NodeView]) -> None:
 
 
 def ask_settings(om: AppContext, tagged: Sequence[NodeView]) -> None:
-    """Show all settings, and send what was changed."""
+    """Open the settings dialog for the tagged nodes or the selected one, and send the changes."""
     from omview.dialogs.node_settings import SettingsDialog
 
     node = node_at(om)
@@ -76,13 +76,13 @@ def _ask_nodes(om: AppContext, name: Setting, tagged: Sequence[NodeView]) -> Non
 
 
 async def _set(om: AppContext, node: NodeView, words: tuple[str, ...], text: str) -> None:
-    said = await om.feed.client.set_node(str(node.number), words)  # names may be alike, numbers are not
+    said = await om.feed.client.set_node(str(node.number), words)  # numbers are unique; names may not be
     verb = f"node.{words[0]}" if words[0] in {"stay", "block"} else "node.settings"
     om.sentence(f"set {node.number}", f"{text or said + '.'} Press {key_for(verb, om.current_mode)} to undo.")
 
 
 def ask_balance(om: AppContext) -> None:
-    """Ask, then let all nodes balance by themselves; if all do already, none."""
+    """After confirmation, turn automatic balancing on for all nodes, or off if it is already on everywhere."""
     from omview.dialogs.balance import BalanceDialog
 
     nodes = [node for node in om.view.nodes if not node.view_only] if om.view is not None else []
@@ -98,7 +98,7 @@ def ask_balance(om: AppContext) -> None:
 
 
 async def _set_all(om: AppContext, nodes: Sequence[NodeView], words: tuple[str, ...], text: str, verb: str) -> None:
-    """Tell each node, and name those that did not hear or refused.  `text` has a place for the number of the others."""
+    """Apply settings to each node and report failures. `text` has a placeholder for the count that succeeded."""
     client = om.feed.client
     told = await asyncio.gather(*(client.set_node(str(node.number), words) for node in nodes), return_exceptions=True)
     failed = [(node, error) for node, error in zip(nodes, told, strict=True) if isinstance(error, BaseException)]
@@ -112,7 +112,7 @@ async def _set_all(om: AppContext, nodes: Sequence[NodeView], words: tuple[str, 
 
 
 def ask_drain(om: AppContext, tagged: Sequence[NodeView]) -> None:
-    """Show the plan and ask; for a drained node ask whether jobs may come again."""
+    """Ask whether to drain the selected or tagged nodes, or to undrain them if they are drained."""
     node = node_at(om)
     if tagged:
         _ask_nodes(om, "drain", tagged)
@@ -137,7 +137,7 @@ async def _plan(om: AppContext, node: NodeView) -> None:
         if dialog.is_current:
             dialog.dismiss(None)
         raise
-    with suppress(OmError):  # then nobody is named
+    with suppress(OmError):  # on failure, no sessions are listed
         dialog.seen(tuple(one for one in (await om.feed.client.sessions(node.number)).sessions if one.tty))
 
 

@@ -28,7 +28,7 @@ GUESTS = (-1, 0, 1, 2, 3, 4, 6, 8, 12, 16, 32, 64, 128)
 LENDS = {"": "it takes guests at any time", "idle": "it takes guests while nobody uses it"}
 NIGHT = "19:00-07:00"
 NAMES = ("balance", "stay", "lstay", "block", "quiet", "max-guests", "speed", "together", "lend")
-"""A new setting comes last: people reach the others by a number of keys."""
+"""The settings in display order. Append new ones, because users reach the others by a fixed number of key presses."""
 
 
 class Line(msgspec.Struct, frozen=True):
@@ -40,7 +40,7 @@ class Line(msgspec.Struct, frozen=True):
 
 
 class SettingsDialog(Question[tuple[str, ...]]):
-    """Answers with the words that `omview node` would need for the changes, or None."""
+    """Edits node settings. The result is the changes as `omview node` arguments, or None if cancelled."""
 
     on_no: bool | None = None
     BAR = "busy"
@@ -51,7 +51,7 @@ class SettingsDialog(Question[tuple[str, ...]]):
     ]
 
     def __init__(self, nodes: Sequence[NodeView]) -> None:
-        """Take one node or several.  A setting that differs between them stays so until it is changed here."""
+        """Edit one or more nodes. A setting that differs between them is left alone unless the user changes it."""
         super().__init__()
         self.nodes, self.node = nodes, nodes[0]
         self.chosen = self.node.info.settings
@@ -60,7 +60,7 @@ class SettingsDialog(Question[tuple[str, ...]]):
         self.mixed = {
             line.name for line, *others in zip(*told, strict=True) if {each.value for each in others} - {line.value}
         }
-        self.evened: set[str] = set()  # of these, what will be alike on all
+        self.evened: set[str] = set()  # mixed settings that will get the same value on all nodes
 
     def answer(self) -> tuple[str, ...]:
         return words(self.node.info.settings, self.chosen, self.evened)
@@ -71,7 +71,7 @@ class SettingsDialog(Question[tuple[str, ...]]):
         self.redraw()
 
     def action_change(self, step: int) -> None:
-        """Change the chosen setting, without sending it yet; one that differs first becomes that of the first node."""
+        """Change the selected setting without sending it. A mixed setting first takes the first node's value."""
         name = NAMES[self.at]
         if name in self.mixed - self.evened:
             self.evened.add(name)
@@ -132,7 +132,7 @@ def lines(settings: NodeSettings, nodes: Sequence[NodeView]) -> list[Line]:
 
 
 def changed(settings: NodeSettings, name: str, step: int) -> NodeSettings:
-    """Return the settings after one changed by a step: a flag is switched, a number takes the next value."""
+    """Return the settings with `name` changed: a flag is toggled, and a number moves to the next choice."""
     match name:
         case "balance":
             return replace(settings, balance=not settings.balance)
@@ -152,7 +152,7 @@ def changed(settings: NodeSettings, name: str, step: int) -> NodeSettings:
 
 
 def words(before: NodeSettings, after: NodeSettings, also: Container[str] = ()) -> tuple[str, ...]:
-    """Return the words that `omview node` would need to change one state into the other.
+    """Return the `omview node` arguments that change `before` into `after`.
 
     Names in `also` are included even if they did not change.
     """

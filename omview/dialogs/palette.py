@@ -1,4 +1,4 @@
-"""All commands by name: type a few letters, enter does it; what cannot be done now is there with its reason."""
+"""The command palette: finds and runs commands by name. Unavailable commands are listed with the reason."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from omview.widgets.sheet import Hit, Sheet
 
 
 class Palette(ChosenDialog[Offer]):
-    """Answers with what to do, or None."""
+    """Lets the user search for a command. The result is the selected offer, or None if cancelled."""
 
     BINDINGS: ClassVar[list[BindingType]] = [
         Binding("escape,ctrl+p", "close", show=False),
@@ -29,18 +29,18 @@ class Palette(ChosenDialog[Offer]):
 
     @property
     def hits(self) -> list[Offer]:
-        """What matches."""
+        """The offers that match the typed text."""
         return search(self.all if self.text else self.here, self.text)
 
     def count(self) -> int:
         return len(self.hits)
 
     def action_close(self) -> None:
-        """Do nothing."""
+        """Close the palette without running a command."""
         self.dismiss(None)
 
     def action_run(self) -> None:
-        """Do the chosen one, if it can be done."""
+        """Close the palette and return the selected command, if it is available."""
         hits = self.hits
         if hits and hits[self.at].able:
             self.dismiss(hits[self.at])

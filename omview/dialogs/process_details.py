@@ -1,4 +1,4 @@
-"""What a process has: place, files, sockets, threads, limits, environment. Typing searches."""
+"""The searchable details of a process: location, files, sockets, threads, limits and environment."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from omview.widgets.sheet import Ink, Sheet
 
 
 class InsideDialog(ScrolledDialog):
-    """One list with a heading for each kind; it is asked for once, and again by enter."""
+    """Shows a process's details in sections. They are fetched on opening, and Enter refreshes them."""
 
     BINDINGS: ClassVar[list[BindingType]] = [
         Binding("enter", "ask", show=False),
@@ -35,7 +35,7 @@ class InsideDialog(ScrolledDialog):
         self.action_ask()
 
     def action_ask(self) -> None:
-        """As it is now."""
+        """Fetch the current details of the process."""
         self.run_worker(self._ask(), group="inside", exclusive=True)
 
     async def _ask(self) -> None:

@@ -15,13 +15,13 @@ from omview.widgets.sheet import Sheet
 
 
 class Prompt(TypedDialog[Answer], Generic[Answer]):
-    """Answers with what `read` makes of the line.  It stays open while that raises `UsageError`."""
+    """Asks for a line of text and returns it parsed by `read`. Stays open if `read` raises `UsageError`."""
 
     WIDTH, HEIGHT = 70, 10
     BINDINGS: ClassVar[list[BindingType]] = [Binding("enter", "take", show=False)]
 
     def __init__(self, question: str, about: str, verb: str, read: Callable[[str], Answer], usual: str = "") -> None:
-        """`usual` is taken when nothing is typed."""
+        """Create the prompt. `usual` is the default for empty input."""
         super().__init__()
         self._question, self._about, self._verb, self._read, self._usual = question, about, verb, read, usual
         self._error = ""
@@ -30,7 +30,7 @@ class Prompt(TypedDialog[Answer], Generic[Answer]):
         self._error = ""
 
     def action_take(self) -> None:
-        """Answer, or say what is wrong."""
+        """Parse the input and close the prompt, or show the error."""
         try:
             self.dismiss(self._read(self.text.strip() or self._usual))
         except UsageError as error:

@@ -19,7 +19,7 @@ QUEUE_STOPS = (
 
 
 class QuitDialog(Confirm):
-    """Answers True: quit. `embedded`: the engine ends with this window.  `queued` names what stops with it."""
+    """Confirms quitting. `embedded` means that the engine exits with the app; `queued` names the affected jobs."""
 
     BAR = "busy"
     WIDTH = 72

@@ -1,4 +1,4 @@
-"""A doubt: when the job was cut, who holds what, and what each choice means. Nothing is chosen for anybody."""
+"""The dialog for a job in doubt: when it was frozen, where its copy is, and the choices. None is preselected."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from omview.widgets.sheet import Hit, Ink, Sheet
 
 
 class DecideDialog(Question[str]):
-    """Answers with the word of the choice, or None: leave it as it is."""
+    """Asks how to resolve a job in doubt. The result is the choice's keyword, or None to change nothing."""
 
     on_no: bool | None = None
     BAR = "bad"
@@ -34,7 +34,7 @@ class DecideDialog(Question[str]):
         return self.doubt.choices[self.at].word
 
     def action_choose(self, step: int) -> None:
-        """The choice above or below."""
+        """Select the previous or next choice."""
         last = len(self.doubt.choices) - 1
         if last < 0:
             return
@@ -42,7 +42,7 @@ class DecideDialog(Question[str]):
         self.redraw()
 
     def on_key(self, event: events.Key) -> None:
-        """A digit makes a choice."""
+        """Select a choice by its digit."""
         if event.key.isdigit() and 1 <= int(event.key) <= len(self.doubt.choices):
             event.stop()
             self.at = int(event.key) - 1

@@ -1,4 +1,4 @@
-"""Run something new: its command, where it begins, and the answer of the engine."""
+"""The dialog that starts a new job: its command, its node, and the engine's response."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from omview.model import typed
 from omview.model.output import Printed, ending
 from omview.widgets.sheet import Hit, Sheet
 
-AT_ONCE_S = 2.0  # a job that ends so soon is told of, with its last line
+AT_ONCE_S = 2.0  # a job that ends within this time is reported with its last line of output
 NETS = {
     "": "as configured",
     "home": "home: its connections move with it",
@@ -32,7 +32,7 @@ NETS = {
 }
 EXAMPLE = "make -j8 all"
 Place = tuple[str, str, str, str]
-"""One line: what the engine is told, the name, how it is there, why it is none."""
+"""A row of the node list: the value for the engine, the name, its load, and why it is unavailable."""
 
 
 class HomeNetDialog(Confirm):
@@ -49,7 +49,7 @@ class HomeNetDialog(Confirm):
 
 
 class RunDialog(ChosenDialog[None]):
-    """Letters are typed into the command; up and down choose where; it stays open until the engine has started it."""
+    """Asks for a command and a node to run it on. Stays open until the engine has started the job."""
 
     WIDTH, HEIGHT = 90, 22
     LONGEST = 4000
@@ -60,7 +60,7 @@ class RunDialog(ChosenDialog[None]):
     ]
 
     def __init__(self, nodes: tuple[NodeView, ...], here: int) -> None:
-        """`nodes`: as they are now, so that no line moves below the cursor; `here`: the node that is asked."""
+        """Create the dialog. `nodes` is a snapshot, so rows do not shift; `here` is the connected node's number."""
         super().__init__()
         self.best, self.error, self.asked = "", "", False
         self.net = ""
@@ -71,7 +71,7 @@ class RunDialog(ChosenDialog[None]):
         self.home = own[0].name if own else "this node"
         self.places: list[Place] = [("best", "best", "", "")]
         self.places += [("", node.name, "this node, " + _figures(node), "") for node in own]
-        # Names may be alike, numbers are not.
+        # Node numbers are unique; names may not be.
         self.places += [(str(node.number), node.name, _figures(node), _why_not(node)) for node in others]
 
     def count(self) -> int:
@@ -85,7 +85,7 @@ class RunDialog(ChosenDialog[None]):
         self.om.ask(self._find_best(), "best")
 
     async def _find_best(self) -> None:
-        with suppress(OmError):  # then it is not named
+        with suppress(OmError):  # on failure, the best node is not named
             found = await self.om.feed.client.best()
             self.best = found[0].name if found else ""
             if self.is_current:
@@ -103,7 +103,7 @@ class RunDialog(ChosenDialog[None]):
         self.redraw()
 
     def action_ports(self) -> None:
-        """Ask which ports of the home lead to the job; they need home's network."""
+        """Ask which of the home's ports to forward to the job. Forwarding implies the home network."""
 
         def answered(ports: tuple[JobPort, ...] | None) -> None:
             if ports is not None:
@@ -119,7 +119,7 @@ class RunDialog(ChosenDialog[None]):
             self.action_start(agreed=True)
 
     def action_start(self, agreed: bool = False) -> None:
-        """Start it; a command that cannot be is said here."""
+        """Start the typed command, or show why it is invalid."""
         if self.asked:
             return
         try:
@@ -149,7 +149,7 @@ class RunDialog(ChosenDialog[None]):
         if self.is_current:
             self.dismiss(None)
         name, seen = begun.name or words[0], ""
-        if self.om.current_mode != "processes":  # there the cursor must not leave what it is on
+        if self.om.current_mode != "processes":  # on that screen, the cursor must stay on its row
             self.om.chosen_job, seen = begun.job, f" {key_for('go.processes')} shows it."
         self.om.just_run = begun.job, name
         self.om.sentence(f"run {begun.job}", f"{name} is started.{seen} {_to_output(self.om)}")
@@ -208,7 +208,7 @@ def _to_output(om: AppContext) -> str:
 
 async def _tell_early_end(om: AppContext, job: JobId, name: str) -> None:
     printed = Printed()
-    with suppress(TimeoutError, OmError):  # it runs on, or its output cannot be had
+    with suppress(TimeoutError, OmError):  # the job is still running, or its output is unavailable
         async with asyncio.timeout(AT_ONCE_S):
             await om.feed.output(job, printed, 4096, 0.2)
         last = fmt.cut(printed.last_line().rstrip("."), 130)
@@ -223,14 +223,14 @@ def _figures(node: NodeView) -> str:
 
 
 def _why_not(node: NodeView) -> str:
-    """Why nothing of another node starts there; "" it does."""
+    """Return why another node's job cannot start on `node`, or "" if it can."""
     if node.state is NodeState.LOST:
         return "it is not responding"
     return "" if node.can_guest else node.why_not or "it takes no guests"
 
 
 def _spec(words: tuple[str, ...], name: str, on: str) -> RunSpec:
-    """What `omview run --detach --on` would ask for here; its terminal is a new one, not as this app has set ours."""
+    """Build the RunSpec of `omview run --detach --on`, with default terminal settings instead of the app's."""
     from omview.terminal.caller import make_spec
 
     return replace(make_spec(words, name=name, on=on, detach=True, tty=True), term=b"", ignored=(), blocked=())

@@ -1,4 +1,4 @@
-"""Saved views: a screen as somebody likes to see it, under a name."""
+"""The dialog for saved views, which are named screen layouts."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from omview.widgets.sheet import Hit, Sheet
 
 
 class ViewsDialog(ChosenDialog[str]):
-    """Answers with the name of the view to show. A name that is typed and is new saves the screen as it is."""
+    """Lets the user pick a saved view and returns its name. Typing a new name saves the current layout."""
 
     WIDTH, HEIGHT = 72, 20
     LONGEST = 40
@@ -28,18 +28,18 @@ class ViewsDialog(ChosenDialog[str]):
 
     @property
     def names(self) -> list[str]:
-        """Those that have what is typed in their names."""
+        """The names of the saved views that contain the typed text."""
         return [name for name in self.om.memory.views if self.text.lower() in name.lower()]
 
     def count(self) -> int:
         return len(self.names)
 
     def action_close(self) -> None:
-        """All stays as it is."""
+        """Close the dialog without changing the view."""
         self.dismiss(None)
 
     def action_take(self) -> None:
-        """Show the chosen one; save under a new name."""
+        """Open the selected view, or save the current one if the typed name is new."""
         names, name = self.names, self.text.strip()
         if names:
             self.dismiss(names[min(self.at, len(names) - 1)])
@@ -50,7 +50,7 @@ class ViewsDialog(ChosenDialog[str]):
             self.om.sentence("views", f"Saved this view as {name}.")
 
     def action_forget(self) -> None:
-        """Remove the chosen one."""
+        """Delete the selected view."""
         if names := self.names:
             del self.om.memory.views[names[min(self.at, len(names) - 1)]]
             self.om.memory.save()

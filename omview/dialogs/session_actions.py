@@ -1,4 +1,4 @@
-"""What can be asked of a session: its processes, a line for its terminal, its end."""
+"""Actions on a login session: show its processes, write to its terminal, or disconnect it."""
 
 from __future__ import annotations
 
@@ -10,14 +10,14 @@ from omview.model.cluster import node_name
 
 
 def show(om: AppContext, session: SessionView, key: ProcKey) -> None:
-    """The processes of a session as a tree, the cursor on one of them."""
+    """Show a session's processes as a tree, with the cursor on the process `key`."""
     text = f"tty={session.tty}" if session.tty else " or ".join(f"pid={proc.key.pid}" for proc in session.procs)
     om.processes_to_show = ProcessesToShow(session.key.node, text, key)
     om.go("processes")
 
 
 def ask_disconnect(om: AppContext, session: SessionView) -> None:
-    """End a session after a yes; the processes on its terminal get the hangup that ends them."""
+    """End a session after confirmation. The processes on its terminal receive a hangup."""
     from omview.dialogs.disconnect import DisconnectDialog
 
     def answered(yes: bool | None) -> None:
@@ -35,7 +35,7 @@ async def _end(om: AppContext, session: SessionView) -> None:
 
 
 def ask_tell(om: AppContext, session: SessionView) -> None:
-    """Type a line for a terminal."""
+    """Ask for a message and write it to the session's terminal."""
     from omview.dialogs.tell import TellDialog
 
     def answered(text: str | None) -> None:

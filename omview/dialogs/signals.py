@@ -1,4 +1,4 @@
-"""The signal menu: which one, what it does, and nothing without a yes."""
+"""The signal menu: lists signals with their effects and asks for confirmation."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ CANCELLING = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGKILL)
 
 
 class SignalDialog(Question[int]):
-    """Answers with a signal number, or None."""
+    """Asks which signal to send. The result is its number, or None if cancelled."""
 
     on_no: bool | None = None
     BAR = "bad"
@@ -64,12 +64,12 @@ class SignalDialog(Question[int]):
             self.redraw()
 
     def action_choose(self, step: int) -> None:
-        """The signal above or below."""
+        """Select the previous or next signal."""
         self.at = max(0, min(len(self.signals) - 1, self.at + step))
         self.redraw()
 
     def on_key(self, event: events.Key) -> None:
-        """A digit chooses a line."""
+        """Select a signal by the digit of its row."""
         if event.key.isdigit() and 1 <= int(event.key) <= len(self.signals):
             event.stop()
             self.at = int(event.key) - 1

@@ -1,4 +1,4 @@
-"""A line for somebody's terminal."""
+"""The dialog for writing a message to a user's terminal."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ MOST = 400
 
 
 class TellDialog(Dialog[str | None]):
-    """Answers with the line, or None."""
+    """Asks for a one-line message. The result is the text, or None if cancelled."""
 
     WIDTH, HEIGHT = 76, 9
     AUTO_FOCUS = "#entry"
@@ -43,12 +43,12 @@ class TellDialog(Dialog[str | None]):
         super().on_mount()
 
     def action_close(self) -> None:
-        """Say nothing."""
+        """Close the dialog without sending the message."""
         self.dismiss(None)
 
     @on(Input.Submitted, "#entry")
     def submitted(self, event: Input.Submitted) -> None:
-        """The line is done."""
+        """Close the dialog and return the typed message."""
         self.dismiss(event.value.strip() or None)
 
     def draw(self, sheet: Sheet) -> None:

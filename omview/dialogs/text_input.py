@@ -1,4 +1,4 @@
-"""Dialogs into which letters are typed: one that shows lines to scroll, one that shows lines to choose from."""
+"""Base classes for dialogs with text input, optionally with a scrollable or selectable list."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ END = 1_000_000  # more lines than any list has
 
 
 class TypedDialog(Dialog[Answer | None], Generic[Answer]):
-    """`text` is what was typed; subclasses say in `typed` what follows from it.  Esc takes it back, then closes."""
+    """A dialog that collects input in `text` and calls `typed` on each change. Esc clears the text, then closes."""
 
     BINDINGS: ClassVar[list[BindingType]] = [
         Binding("escape", "close", show=False),
@@ -29,7 +29,7 @@ class TypedDialog(Dialog[Answer | None], Generic[Answer]):
         self.text = ""
 
     def typed(self) -> None:
-        """The text has changed; it is drawn after this."""
+        """React to a change of `text`. The dialog is redrawn afterwards."""
 
     def _type(self, text: str) -> None:
         self.text = text[: self.LONGEST]
@@ -37,7 +37,7 @@ class TypedDialog(Dialog[Answer | None], Generic[Answer]):
         self.redraw()
 
     def on_key(self, event: events.Key) -> None:
-        """Letters are typed, whatever else they mean elsewhere."""
+        """Append printable characters to the text, overriding any key bindings."""
         if event.is_printable and event.character:
             event.stop()
             self._type(self.text + event.character)
@@ -47,15 +47,15 @@ class TypedDialog(Dialog[Answer | None], Generic[Answer]):
         self._type(self.text + "".join(char if char.isprintable() else " " for char in event.text.rstrip()))
 
     def action_erase(self) -> None:
-        """Take back a letter."""
+        """Delete the last character."""
         self._type(self.text[:-1])
 
     def action_clear(self) -> None:
-        """Take back all."""
+        """Clear the typed text."""
         self._type("")
 
     def action_close(self) -> None:
-        """Take back what was typed, then close."""
+        """Clear the typed text, or close the dialog if it is already empty."""
         if self.text:
             self._type("")
         else:
@@ -63,7 +63,7 @@ class TypedDialog(Dialog[Answer | None], Generic[Answer]):
 
 
 class ScrolledDialog(TypedDialog[None]):
-    """Lines of which a part is seen; arrows and pages show the rest."""
+    """A text input dialog with a list that the arrow and page keys scroll."""
 
     BINDINGS: ClassVar[list[BindingType]] = [
         Binding("down", "scroll(1)", show=False),
@@ -82,22 +82,22 @@ class ScrolledDialog(TypedDialog[None]):
         self.top = 0
 
     def action_scroll(self, lines: int) -> None:
-        """See more."""
-        self.top = max(0, self.top + lines)  # how far down it can go is known when it is drawn
+        """Scroll by this many lines."""
+        self.top = max(0, self.top + lines)  # the upper limit is applied when drawing
         self.redraw()
 
     def action_page(self, pages: int) -> None:
-        """As many lines as are seen, but one."""
+        """Scroll by pages, with one line of overlap."""
         self.action_scroll(pages * max(1, self._room - 1))
 
     def scrolled(self, count: int, room: int) -> range:
-        """Which of `count` lines are seen where there is room for so many."""
+        """Clamp the scroll position and return which of `count` lines are visible in `room` rows."""
         self._room = room
         self.top = max(0, min(self.top, count - room))
         return range(self.top, min(count, self.top + room))
 
     def draw_lines(self, sheet: Sheet, y: int, lines: Sequence[Ink]) -> None:
-        """Draw from row `y` down to the keys at the foot, and beside these which lines are seen."""
+        """Draw the visible lines from row `y` down to the footer, and show the scroll position there."""
         seen = self.scrolled(len(lines), sheet.height - 3 - y)
         for row, index in enumerate(seen):
             sheet.ink(3, y + row, lines[index])
@@ -107,7 +107,7 @@ class ScrolledDialog(TypedDialog[None]):
 
 
 class ChosenDialog(TypedDialog[Answer], Generic[Answer]):
-    """Lines with a cursor; `at` is the line it is on."""
+    """A text input dialog with a selectable list. `at` is the index of the selected line."""
 
     BINDINGS: ClassVar[list[BindingType]] = [
         Binding("down,ctrl+n", "choose(1)", show=False),
@@ -121,25 +121,25 @@ class ChosenDialog(TypedDialog[Answer], Generic[Answer]):
         self.at = 0
 
     def count(self) -> int:
-        """How many lines there are to choose from."""
+        """Return the number of selectable lines."""
         raise NotImplementedError
 
     def typed(self) -> None:
         self.at = 0
 
     def action_choose(self, step: int) -> None:
-        """A line above or below."""
+        """Move the selection by `step` lines."""
         self.at = max(0, min(self.count() - 1, self.at + step))
         self.redraw()
 
     def seen(self, room: int) -> range:
-        """Which lines are seen where there is room for so many: those around the cursor."""
+        """Return the range of lines that fits in `room` rows and includes the selection."""
         first = max(0, min(self.at - room + 1, self.count() - room))
         return range(first, min(self.count(), first + room))
 
 
 def draw_keys(sheet: Sheet, keys: Sequence[tuple[str, str]]) -> None:
-    """What can be pressed in this dialog, at its foot."""
+    """Draw key hints at the bottom of a dialog."""
     sheet.ink(
         3, sheet.height - 2, [part for key, text in keys for part in ((key, "accent b"), (f" {text}   ", "muted"))]
     )

@@ -1,4 +1,4 @@
-"""One figure of all nodes, or the cores of one node, in a large chart with axes."""
+"""One metric of all nodes, or the cores of one node, in a large chart with axes."""
 
 from __future__ import annotations
 
@@ -30,11 +30,11 @@ SCALES: dict[Metric, Scale] = {
     "temp": Scale("Temperature", "°C", 1.0, 100.0),
     "cores": Scale("Cores", "%", 1.0, 100.0),
 }
-"""What is drawn, and how; only of nodes that were looked at their disks, swap and temperature are known."""
+"""The title and scale of each metric. Disk, swap and temperature are known only for nodes that the user has viewed."""
 
 
 class ZoomDialog(Dialog[None]):
-    """Closes with esc or enter; left and right choose the node on top, or the one whose cores are drawn."""
+    """Shows one metric in a large chart. Left and right select the node; Esc or Enter closes the dialog."""
 
     BINDINGS: ClassVar[list[BindingType]] = [
         Binding("escape,enter,q,g", "close", show=False),
@@ -47,11 +47,11 @@ class ZoomDialog(Dialog[None]):
     def __init__(
         self, metric: Metric = "load", window_s: float = WINDOW_S, moved: Callable[[], None] | None = None
     ) -> None:
-        """`moved`: called when another node was chosen."""
+        """Create the chart dialog. `moved` is called when the user selects another node."""
         super().__init__()
         self.metric, self.window_s, self._moved = metric, window_s, moved
-        self._core: int | None = None  # the one on top; None: the busiest
-        self._cores: list[int] = []  # those that are drawn
+        self._core: int | None = None  # the highlighted core; None: the busiest
+        self._cores: list[int] = []  # the cores that are drawn
 
     def wanted(self) -> tuple[int, int]:
         margin = 8 if self.size.width >= 100 else 0
@@ -62,11 +62,11 @@ class ZoomDialog(Dialog[None]):
         self.set_interval(1.0, self.redraw)
 
     def action_close(self) -> None:
-        """Back to the screen."""
+        """Close the chart."""
         self.dismiss(None)
 
     def action_step(self, step: int) -> None:
-        """Another node on top."""
+        """Highlight the previous or next node."""
         view = self.om.view
         if view is not None and view.nodes:
             numbers = [node.number for node in view.nodes]
@@ -77,7 +77,7 @@ class ZoomDialog(Dialog[None]):
             self.redraw()
 
     def action_line(self, step: int) -> None:
-        """Another line on top: a core, else a node."""
+        """Highlight the previous or next line of the chart, which is a core or a node."""
         if self.metric != "cores":
             self.action_step(step)
         elif self._cores:
@@ -114,7 +114,7 @@ class ZoomDialog(Dialog[None]):
         sheet.right(sheet.width - 3, sheet.height - 2, [("minutes", "faint")])
 
     def _of_nodes(self, look: Look, count: int) -> tuple[list[Line], int, float]:
-        """The lines, which of them is on top, and how many seconds a value stands for."""
+        """Return the nodes' chart lines, the index of the highlighted one, and the seconds per value."""
         nodes = sorted(look.view.nodes, key=lambda node: (node.number != look.node, -node.sample.load))[:MOST]
         columns = {
             node.number: look.book.columns(node.number, self.metric, count, look.now, self.window_s) for node in nodes
@@ -134,7 +134,7 @@ class ZoomDialog(Dialog[None]):
         return lines, chosen, columns[drawn[0].number].span_s if drawn else 1.0
 
     def _of_cores(self, look: Look) -> tuple[list[Line], int, float]:
-        """The same of the cores of one node, of many those that were busiest."""
+        """Return lines for a node's busiest cores, the index of the highlighted one, and the seconds per value."""
         known = look.book.hardware.get(look.node, HardwareView())
         past = [step for step in known.past if len(step) == len(known.cores)]
         busiest = sorted(range(len(known.cores)), key=lambda core: -sum(step[core] for step in past))[:MOST]

@@ -1,1 +1,1 @@
-"""What screens show, computed from the engine's figures.  Pure."""
+"""What screens show, computed from the engine's metrics.  Pure."""

@@ -1,6 +1,6 @@
-"""Whether `m` would take a process that is no job.  Pure.
+"""Tracks whether ordinary processes can be adopted as jobs.  Pure.
 
-Plain cases are decided here.  The engine looks at the others one by one, so they are `?` for a moment.
+Obvious cases are decided here. The engine checks the others one by one, so they briefly show `?`.
 """
 
 from __future__ import annotations
@@ -15,17 +15,17 @@ from omview.commands import key_for
 from omview.model.cluster import node_name, since
 from omview.model.machinery import is_kernel, is_ours
 
-CURSOR_S, OTHERS_S = 30.0, 600.0  # how long an answer holds for the row under the cursor, and for the rest
+CURSOR_S, OTHERS_S = 30.0, 600.0  # how long a verdict is cached: for the selected row, and for other rows
 _OF_THE_ENGINE = frozenset(("no_root", "arch", "no_criu", "no_freezer"))  # these hold for every process
 
 
 class Verdict(msgspec.Struct, frozen=True):
-    """The word in the column `move?` with its token, and why."""
+    """Whether a process can be adopted: the text and colour token for the `move?` column, and the reason."""
 
     word: str
     token: str
     why: str = ""
-    own: bool = False  # the reason is this process's own, and worth a place in its row
+    own: bool = False  # the reason is specific to this process, so its row shows it
 
     @property
     def able(self) -> bool:
@@ -36,20 +36,20 @@ UNKNOWN = Verdict("?", "faint")
 
 
 class Adoptable:
-    """The engine's answers."""
+    """A cache of the engine's verdicts on whether processes can be adopted."""
 
     def __init__(self) -> None:
         self._known: dict[ProcKey, tuple[float, Verdict]] = {}
         self._for_all: Verdict | None = None
 
     def of(self, proc: ProcView, view: ClusterView) -> Verdict:
-        """Return what is known now."""
+        """Return the current verdict for a process, or `UNKNOWN`."""
         if why := _plainly_not(proc, view):
             return Verdict("no", "faint", why)
         return self._for_all or self._known.get(proc.key, (0.0, UNKNOWN))[1]
 
     def due(self, procs: Iterable[ProcView], view: ClusterView, now: float, *, cursor: bool) -> ProcKey | None:
-        """Return the first of these processes that the engine should look at."""
+        """Return the key of the first process whose verdict is missing or outdated."""
         for proc in procs if cursor or self._for_all is None else ():
             old = since(self._known.get(proc.key, (0.0, UNKNOWN))[0], now) > (CURSOR_S if cursor else OTHERS_S)
             if old and proc.job is None and proc.key.pid > 0 and not _plainly_not(proc, view):
@@ -57,7 +57,7 @@ class Adoptable:
         return None
 
     def take(self, key: ProcKey, checks: Sequence[Check] | None, now: float, alive: Container[ProcKey]) -> None:
-        """Keep an answer, None for one that failed, and forget those about processes that have ended."""
+        """Cache a verdict, and drop those of ended processes. `checks` is None if the request failed."""
         fatal = next((check for check in checks or () if check.fatal), None)
         loss = next((check for check in checks or () if check.loss), None)
         if fatal is not None:

@@ -1,4 +1,4 @@
-"""One command on many processes: a line for each, with what will happen or why nothing can.  Pure."""
+"""Plans a bulk action: what will happen to each selected process, or why it is skipped.  Pure."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ ASKING = "asking …"
 
 
 class Item(msgspec.Struct, frozen=True):
-    """A job, or a process that is none, in such a list."""
+    """A job or ordinary process in a bulk action."""
 
     name: str
     pid: int
@@ -25,14 +25,14 @@ class Item(msgspec.Struct, frozen=True):
     key: ProcKey
     job: JobView | None
     able: bool = True
-    note: str = ""  # why not; while a plan is awaited: that
+    note: str = ""  # why the action is impossible, or `ASKING` until the plan arrives
     dest: int | None = None
     freeze_s: float | None = None
     targets: tuple[Forecast, ...] = ()  # where it could go
 
 
 def items(verb: Verb, chosen: Sequence[Seen]) -> list[Item]:
-    """Return a line for each job, whichever of its processes were chosen; impossible ones first, with their reason."""
+    """Return one item per selected job or ordinary process. Ineligible items come first, with the reason."""
     found: dict[object, Item] = {}
     for seen in chosen:
         item = _item(verb, seen.job, seen.proc.key, seen.proc.name)
@@ -43,7 +43,7 @@ def items(verb: Verb, chosen: Sequence[Seen]) -> list[Item]:
 
 
 def of_jobs(verb: Verb, jobs: Iterable[JobView]) -> list[Item]:
-    """Return a line for each of these jobs."""
+    """Return a bulk action item for each job."""
     return in_order(_item(verb, job, ProcKey(job.node, job.pid, 0), job.name) for job in jobs)
 
 
@@ -58,12 +58,12 @@ def _item(verb: Verb, job: JobView | None, key: ProcKey, name: str) -> Item:
 
 
 def in_order(some: Iterable[Item]) -> list[Item]:
-    """Sort the lines so that impossible ones come first, then those with a warning."""
+    """Sort the items: ineligible ones first, then those with a warning."""
     return sorted(some, key=lambda item: (item.able, not item.note))
 
 
 def planned(item: Item, verb: Verb, plan: MovePlan | str) -> Item:
-    """Add to each line where the job would go, or why it stays."""
+    """Return the item with its planned destination, or with the reason why the job stays."""
     if isinstance(plan, str):
         return replace(item, able=False, note=plan)
     fatal = next((check.text for check in plan.checks if check.fatal), "")

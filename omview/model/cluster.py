@@ -36,8 +36,8 @@ from omview.model.seconds import Seconds
 Metric = Literal["load", "cpu", "mem", "in", "out", "read", "written", "wait", "swap", "temp", "cores"]
 WINDOW_S = 600.0
 KEEP_S = 1000
-IDLE = 0.25  # load: under it nothing is there to be spread, and the percentage would jump
-MANY = 1000  # of so many nodes only the loads are kept: 8 MB for each thousand
+IDLE = 0.25  # below this load there is nothing to balance, and the percentage would be erratic
+MANY = 1000  # with more nodes than this, only loads are recorded: 8 MB per thousand nodes
 ENDS = frozenset({Step.DONE, Step.BACK, Step.REFUSED})
 STEPS = (Step.CHECK, Step.PREPARE, Step.FREEZE, Step.SHIP, Step.RESTORE, Step.COMMIT)
 
@@ -50,7 +50,7 @@ class Columns(msgspec.Struct, frozen=True):
 
 
 def span_for(columns: int, window_s: float = WINDOW_S) -> float:
-    """Return the whole seconds of one column, so that `columns` of them cover the window and little more."""
+    """Return the smallest whole number of seconds per column with which `columns` columns cover the window."""
     return float(max(1, -(-int(window_s) // max(1, columns))))
 
 
@@ -60,30 +60,30 @@ def since(then: float, now: float) -> float:
 
 
 class Book:
-    """The recent load of every node, as the app saw it and as the engine remembered it."""
+    """The recent metrics of every node, from the app's own samples and the engine's history."""
 
     def __init__(self, step_s: float = 0.0) -> None:
-        """`step_s`: charts step only so often; 0: when a column is over."""
+        """Start with no data. Charts advance every `step_s` seconds, or with each complete column if it is 0."""
         self._step_s = step_s
         self._figures: dict[tuple[int, Metric], Seconds] = {}
         self._cache: dict[tuple[int, Metric, int, float], tuple[float, Columns]] = {}
-        self._told: set[int] = set()  # the nodes whose past was taken in
-        self.hardware: dict[int, HardwareView] = {}  # what nodes that were looked at said last, their cores among it
+        self._told: set[int] = set()  # nodes whose history has been loaded
+        self.hardware: dict[int, HardwareView] = {}  # the latest report of each viewed node, including its cores
 
     def seed(self, history: Iterable[Series], now: float) -> None:
-        """Replace what is known of these nodes by the engine's memory."""
+        """Replace the recorded loads of the nodes in `history` with the engine's series."""
         self._told.clear()
         for series in history:
             fresh = self._figures[series.node, "load"] = Seconds(KEEP_S)
             start = now - len(series.values) * series.step_s
             for index, value in enumerate(series.values):
-                if value is not None:  # one figure a second, or narrow columns would have holes
+                if value is not None:  # one value a second, or narrow columns would have holes
                     for offset in range(max(1, int(series.step_s))):
                         fresh.put(int(start + index * series.step_s + offset), value, highest=True)
         self._cache.clear()
 
     def record(self, view: ClusterView, now: float) -> None:
-        """Add the current figures; a node that is not up leaves a gap."""
+        """Add the current metrics; a node that is not up leaves a gap."""
         for node in view.nodes:
             if node.state is NodeState.UP:
                 sample = node.sample
@@ -98,7 +98,7 @@ class Book:
                     self._add(node.number, "wait", now, sample.wait_percent)
 
     def look_at(self, node: int, hardware: HardwareView, now: float) -> None:
-        """Add details of the node that is looked at; the first time also what it remembers."""
+        """Record a node's hardware report. The first report also fills in the node's recent history."""
         self.hardware[node] = hardware
         past, step = hardware.past_figures, int(hardware.past_step_s)
         if past and node not in self._told:
@@ -151,7 +151,7 @@ class Book:
         figures.put(int(now), value, highest=metric == "load")
 
     def columns(self, node: int, metric: Metric, count: int, now: float, window_s: float = WINDOW_S) -> Columns:
-        """Return the last `count` complete columns: of loads the highest in each span, else the mean."""
+        """Return the last `count` complete chart columns: the maximum of each span for load, otherwise the mean."""
         span = span_for(count, window_s)
         end = (now - now % self._step_s if self._step_s else now) // span
         cached = self._cache.get((node, metric, count, window_s))
@@ -207,12 +207,12 @@ class Sums(msgspec.Struct, frozen=True):
 
 
 def live_jobs(view: ClusterView) -> tuple[JobView, ...]:
-    """The jobs that have started and not ended.  A list is not one, but its running tasks are."""
+    """Return the jobs that have started and not ended. This excludes lists, but includes their running tasks."""
     return tuple(job for job in view.jobs if job.queue is None and job.state is not JobState.ENDED)
 
 
 def queued_here(view: ClusterView) -> tuple[JobView, ...]:
-    """The unfinished lists and waiting jobs that only this engine can start."""
+    """Return the unfinished lists and waiting jobs that only this engine can start."""
     return tuple(job for job in view.jobs if job.queue and job.home == view.number and job.state is not JobState.ENDED)
 
 
@@ -229,12 +229,12 @@ def restorable_jobs(view: ClusterView) -> tuple[JobView, ...]:
 
 
 def doubt_word(doubt: DoubtView) -> str:
-    """Return in two or three words what is the matter with a job."""
+    """Return a short label for a job in doubt."""
     return "in doubt" if doubt.unheard_s is None else "may be lost"
 
 
 def sums(view: ClusterView) -> Sums:
-    """Add up the figures of all nodes but lost ones."""
+    """Add up the metrics of all nodes but lost ones."""
     known = [node for node in view.nodes if node.state is not NodeState.LOST and node.age_s is not None]
     cores = sum(node.sample.cores for node in known) or 1.0
     jobs = live_jobs(view)
@@ -266,7 +266,7 @@ def balance(nodes: Iterable[NodeView]) -> float | None:
 
 
 def job_sign(job: JobView | None, here: int | None = None) -> tuple[str, str]:
-    """Return the sign of a job and its token.  `here` is the node whose list this is; jobs away from it are hollow."""
+    """Return a job's symbol and colour token. Jobs away from their home `here` get a hollow symbol."""
     if job is None:
         return "·", "faint"
     if job.state is JobState.LOST:
@@ -294,7 +294,7 @@ _MOVE_TOKENS = {
 
 
 def movable(job: JobView | None) -> tuple[str, str]:
-    """Return the word in the column `move?`, and its token."""
+    """Return a job's text and colour token for the `move?` column."""
     if job is None:
         return "no", "faint"
     if job.state is JobState.DOUBT:
@@ -306,12 +306,12 @@ def movable(job: JobView | None) -> tuple[str, str]:
 
 
 def job_label(job: JobView) -> str:
-    """What people call a job: its name, else the program it runs."""
+    """Return a job's display name: its name if it has one, otherwise its program."""
     return job.name or (job.command[0].rsplit("/", 1)[-1] if job.command else job.id[:8])
 
 
 def node_sign(node: NodeView, view: ClusterView | None = None) -> tuple[str, str]:
-    """Return the sign of a node: a small dot normally, a loud one for the rest; `view` holds alerts that mark nodes."""
+    """Return a node's status symbol and style. With `view`, a node that an alert has marked gets `!`."""
     alerts = view.alerts if view is not None and node.state is NodeState.UP else ()
     if any(alert.node == node.number and not (alert.job or alert.pid) and "mark" in alert.deeds for alert in alerts):
         return "!", "busy b"
@@ -324,7 +324,7 @@ def node_name(view: ClusterView, number: int) -> str:
 
 
 def per_core(view: ClusterView, number: int, load: float) -> float:
-    """Convert a load per core and speed, as balancers count, to one per core, as people see it."""
+    """Convert the balancer's speed-adjusted load to the load per core that users see."""
     speed = next((node.sample.speed for node in view.nodes if node.number == number), 1.0)
     return load * speed
 
@@ -341,18 +341,18 @@ def jobs_away(view: ClusterView, number: int) -> list[JobView]:
 
 
 def running_moves(view: ClusterView) -> list[MoveView]:
-    """Moves that have not ended, newest first."""
+    """Return the moves in progress, newest first."""
     return [move for move in view.moves if move.step not in ENDS]
 
 
 def doings(view: ClusterView) -> object:
-    """Return what people wait for after a key.  Ages and figures are left out: they are drawn once a second."""
+    """Return the job and move state whose changes need an immediate redraw. Metrics are redrawn once a second."""
     jobs = [(job.id, job.node, job.state, job.locked, job.movable, job.wishes, job.doubt is None) for job in view.jobs]
     return jobs, [(move.id, move.step, move.bytes_done) for move in view.moves]
 
 
 def ended_moves(view: ClusterView) -> list[MoveView]:
-    """Moves that have ended, newest first."""
+    """Return the moves that have ended, newest first."""
     return [move for move in view.moves if move.step in ENDS]
 
 
@@ -367,15 +367,15 @@ class Moments(msgspec.Struct):
     _known: dict[str, float] = {}
 
     def of_event(self, event: EventView, now: float) -> float:
-        """The moment of an event."""
+        """Return the Unix time of an event."""
         return self._known.setdefault(f"e{event.serial}", now - event.age_s)
 
     def of_move(self, move: MoveView, now: float) -> float:
-        """The moment a move started."""
+        """Return the Unix time at which a move started."""
         return self._known.setdefault(f"m{move.id}", now - move.started_age_s)
 
     def forget_except(self, view: ClusterView) -> None:
-        """Forget the times of what no view shows any more."""
+        """Forget the times of events and moves that are no longer in `view`."""
         keep = {f"e{event.serial}" for event in view.events} | {f"m{move.id}" for move in view.moves}
         for key in self._known.keys() - keep:
             del self._known[key]
@@ -398,14 +398,14 @@ def refusal(view: ClusterView, job: JobView, number: int) -> str:
 
 
 def as_job(proc: ProcView) -> JobView:
-    """Return a process that is no job as the job that it would become."""
+    """Return the job that an ordinary process would become if it were adopted."""
     words = tuple(proc.command.split()) or (proc.name,)
     node, pid = proc.key.node, proc.key.pid
     return JobView(JobId(""), proc.name, words, proc.user, node, node, pid, JobState.RUNNING, rss_bytes=proc.rss_bytes)
 
 
 def forbidden(plan: MovePlan) -> MovePlan:
-    """Return a plan without targets if something forbids the move to any node."""
+    """Return the plan with all targets refused if the job itself fails a fatal check."""
     fatal = next((check for check in plan.checks if check.fatal), None)
     if fatal is None:
         return plan

@@ -31,7 +31,7 @@ Views = Literal["all", "moved", "left alone", "events"]
 VIEWS: tuple[Views, ...] = ("all", "moved", "left alone", "events")
 
 NEAR_S = 5.0
-"""A move that began so soon after a decision, or ended so near an event, is the one that they speak of."""
+"""A move is matched to a decision if it starts within this time of it, and to an event if it ends within this time."""
 
 RESULTS = {Step.DONE: "moved", Step.BACK: "taken back", Step.REFUSED: "refused"}
 """How a move ended, in a word."""
@@ -56,15 +56,15 @@ class Entry(msgspec.Struct, frozen=True):
     subject: str
     where: str
     why: str
-    loud: bool  # something was done; the rest is muted
+    loud: bool  # an action was taken; other entries are dimmed
     decision: DecisionView | None = None
     event: EventView | None = None
-    user: str = ""  # whose job, or who came and went
-    nodes: tuple[str, ...] = ()  # by name: where it was, and where it went or was to go
+    user: str = ""  # the job's owner, or the user who logged in or out
+    nodes: tuple[str, ...] = ()  # names of the source and of the actual or intended destination
 
     @property
     def word(self) -> str:
-        """`what` as lists say it: a bare "left" would read as if the job had gone."""
+        """The display label for `what`. A bare "left" would suggest that the job had gone."""
         if self.decision is None or self.decision.dest is not None:
             return self.what
         return "left alone" if self.decision.job else "no move"
@@ -81,7 +81,7 @@ def _names(entry: Entry, job: JobView) -> bool:
 
 
 class Counts(msgspec.Struct, frozen=True):
-    """The figures above the list."""
+    """The counts of decisions shown above the list on screen 6."""
 
     decisions: int
     moved: int
@@ -92,7 +92,7 @@ class Counts(msgspec.Struct, frozen=True):
 def entries(
     decisions: Sequence[DecisionView], events: Iterable[tuple[EventView, float]], view: ClusterView, now: float
 ) -> tuple[Entry, ...]:
-    """Return decisions and events, newest first.  An event that a decision tells already is left out."""
+    """Return decisions and events, newest first, omitting events that duplicate a decision."""
     users = {job.id: job.user for job in view.jobs}
     decided = [
         replace(
@@ -136,7 +136,7 @@ def counts(decisions: Iterable[DecisionView]) -> Counts:
 
 
 def failed(one: DecisionView) -> bool:
-    """True if a job should have moved and did not."""
+    """Return True if a job should have moved and did not."""
     return one.dest is not None and bool(one.outcome) and one.outcome != "done"
 
 
@@ -266,7 +266,7 @@ def entry_fields(entry: Entry, view: ClusterView, move: MoveView | None = None) 
 
 
 def question(entry: Entry, view: ClusterView) -> str:
-    """Return the headline of the explanation."""
+    """Return the headline for the explanation of a decision or event."""
     one = entry.decision
     if one is None:
         return f"What happened to {entry.subject}?"
@@ -278,7 +278,7 @@ def question(entry: Entry, view: ClusterView) -> str:
 
 
 def answer(entry: Entry, view: ClusterView) -> str:
-    """Return the explanation in a sentence or two."""
+    """Explain a decision or event in a sentence or two."""
     one = entry.decision
     if one is None:
         teller = entry.event.node if entry.event else 0
@@ -313,14 +313,14 @@ def _sentence(text: str) -> str:
 
 
 def stands(job: Weighed, one: DecisionView) -> tuple[str, str]:
-    """Return sign and token of a job that was considered."""
+    """Return the symbol and colour token for a job that the balancer considered."""
     if job.job != one.job:
         return fmt.ZERO, "muted"
     return ("✓", "accent") if one.dest is not None else ("×", "busy")
 
 
 def verdict(seen: Considered) -> tuple[str, str, str]:
-    """Return sign, token and words for a node that was considered."""
+    """Return the symbol, colour token and verdict for a node that the balancer considered."""
     words = seen.thought.value + (f": {seen.why}" if seen.why else "")
     if seen.thought is Thought.ACCEPTED:
         return "✓", "accent", words

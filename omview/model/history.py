@@ -20,7 +20,7 @@ SPANS: tuple[tuple[str, float], ...] = (
 
 
 class Mark(msgspec.Struct, frozen=True):
-    """A time below the chart."""
+    """A label on the time axis of the history chart."""
 
     column: int
     text: str
@@ -46,31 +46,31 @@ def marks(past: PastView, columns: int) -> list[Mark]:
 
 
 def span_words(past: PastView, columns: int) -> str:
-    """From when to when."""
+    """Return the start and end time of the history chart as text."""
     end = past.start + columns * past.step_s
     return f"{fmt.day(past.start)} {fmt.clock(past.start, False)} to {fmt.day(end)} {fmt.clock(end, False)}"
 
 
 def step_words(past: PastView) -> str:
-    """What one column stands for."""
+    """Return a caption that says how much time one chart column covers."""
     minutes = max(1, round(past.step_s / 60))
     step = f"{minutes} min" if minutes < 120 else f"{minutes / 60:.0f} h"
     return f"one column is {step}: its highest value"
 
 
 def around(events: Iterable[PastEvent], at: float, count: int) -> list[PastEvent]:
-    """The events nearest to a moment, in their order."""
+    """Return the `count` events nearest to the time `at`, in chronological order."""
     near = sorted(dict.fromkeys(events), key=lambda event: abs(event.at - at))[:count]
     return sorted(near, key=lambda event: event.at)
 
 
 def stretched(values: Sequence[float | None], cells: int) -> list[float | None]:
-    """Return a value for each cell of a chart that is at least as wide as they are many."""
+    """Repeat values to fill `cells` cells, which must be at least the number of values."""
     return [values[cell * len(values) // cells] for cell in range(cells)] if values else []
 
 
 def span_for(age_s: float) -> int:
-    """Return the index of the shortest span that reaches so far back."""
+    """Return the index of the shortest span that reaches back `age_s` seconds."""
     return next((index for index, (_, span_s) in enumerate(SPANS) if age_s < span_s), len(SPANS) - 1)
 
 
@@ -81,7 +81,7 @@ def mean(values: Iterable[float | None]) -> float | None:
 
 
 def moves_per_column(past: PastView, columns: int) -> list[float | None]:
-    """How many moves ended well in each column."""
+    """Return the number of successful moves in each chart column."""
     found: list[float | None] = [0.0] * columns
     for event in past.events:
         place = column_of(past, event.at)
@@ -96,13 +96,13 @@ def at(values: Sequence[float | None], column: int) -> float | None:
 
 
 def newest(past: PastView, columns: int) -> int:
-    """Return the column of now: the last one, or the one before until its time is over."""
+    """Return the column for the present: the last one, or the previous one while the last has no data."""
     known = [any(at(one.loads, column) is not None for one in past.nodes) for column in (columns - 2, columns - 1)]
     return columns - 2 if known == [True, False] else columns - 1
 
 
 def change(then: float | None, other: float | None, form: Callable[[float | None], str]) -> str:
-    """Return the difference to another moment with its sign; `=` if both look alike."""
+    """Format the signed difference between two values, or return `=` if they format identically."""
     if then is None or other is None:
         return form(None)
     if form(then) == form(other):

@@ -1,4 +1,4 @@
-"""The rows of the Jobs screen: their order, their words, and what a filter knows of them.  Pure."""
+"""The rows of the Jobs screen: their order, labels and filter fields.  Pure."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def list_of(job: JobView | None) -> QueueView | None:
 
 
 def _place(job: JobView) -> tuple[float, ...]:
-    """A list keeps its place between two tasks, and a job during a move, so that rows do not jump."""
+    """Return a job's sort key. It is stable during moves and between a list's tasks, so that rows do not jump."""
     if job.state in (JobState.ENDED, JobState.LOST):
         return 5, job.age_s
     if job.queue is not None:
@@ -64,7 +64,7 @@ def ordered(view: ClusterView) -> list[JobView]:
 
 
 def as_seen(job: JobView, names: dict[int, str]) -> Seen:
-    """Return a job as filters take it."""
+    """Convert a job to the `Seen` value that filters test."""
     return Seen(root_of(job), job, names.get(job.node, str(job.node)), names.get(job.home, str(job.home)))
 
 

@@ -1,4 +1,4 @@
-"""omview's own processes and the kernel's: which they are, and what ends with them.  Pure."""
+"""Identifies omview's own processes and kernel threads, and warns about the effects of killing them.  Pure."""
 
 from __future__ import annotations
 
@@ -9,36 +9,36 @@ from omcore.types import ClusterView, ProcView
 from omview.model.cluster import job_label, live_jobs
 from omview.model.parts import DEPUTY
 
-BUSY_PERCENT = 50.0  # from here on they are listed all the same: any program can take such a name
+BUSY_PERCENT = 50.0  # processes this busy are always listed, because any program can use such a name
 _PYTHON_WITH_OURS = re.compile(
     r"\S*python[\d.]* (?:-\w )*(?:omview|from omview\.__main__|omcore\.\S+|\S*/omview|\S*/omcore/\S+\.py)(?: |$)"
 )
 
 
 def has_our_name(name: str) -> bool:
-    """True for omview, omview-pod and their like."""
+    """Return True for omview's own process names, such as omview and omview-pod."""
     return name.partition("-")[0] == "omview"
 
 
 def is_ours(proc: ProcView) -> bool:
-    """True for engines, pods, deputies, workers and front ends."""
+    """Return True for engines, pods, deputies, workers and front ends."""
     if proc.job is not None:
         return False
     return has_our_name(proc.name) or _PYTHON_WITH_OURS.match(proc.command) is not None
 
 
 def is_kernel(proc: ProcView) -> bool:
-    """True for a thread of the kernel."""
+    """Return True for a thread of the kernel."""
     return not proc.rss_bytes and proc.command.startswith("[") and proc.state != "Z" and proc.job is None
 
 
 def is_hidden(proc: ProcView) -> bool:
-    """True if the list leaves a process out until somebody asks for it."""
+    """Return True if the process list hides this process by default."""
     return proc.cpu_percent < BUSY_PERCENT and (is_kernel(proc) or is_ours(proc))
 
 
 def holds(proc: ProcView, every: Iterable[ProcView] = (), view: ClusterView | None = None) -> str:
-    """Return what else suffers when this process is killed; "" if it is none of ours."""
+    """Return a warning about the effects of killing one of omview's processes, or "" for any other process."""
     if not is_ours(proc):
         return ""
     if proc.name == "omview-pod":

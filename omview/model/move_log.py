@@ -1,4 +1,4 @@
-"""The one list of screen 4: ended moves, and between them what was left alone and what became of nodes.  Pure."""
+"""The log on screen 4: ended moves, interleaved with node events and decisions not to move.  Pure."""
 
 from __future__ import annotations
 
@@ -24,11 +24,11 @@ _ASKED = {
 }
 
 Line = MoveView | Entry | int
-"""A number stands for so many entries that are left out."""
+"""A line of the move log. An integer is a count of omitted entries."""
 
 
 def lines(moves: Sequence[tuple[MoveView, float]], entries: Sequence[Entry]) -> list[Line]:
-    """Return moves, which come with their times, and entries as one list; all are newest first."""
+    """Merge (move, start time) pairs and log entries into one list. Inputs and result are newest first."""
     others = [entry for entry in entries if entry.what in _OF_NODES]
     found: list[Line] = []
     for move, began in moves:
@@ -66,7 +66,7 @@ def outcomes(ended: Sequence[MoveView]) -> str:
 
 
 def is_about_job(entry: Entry, view: ClusterView) -> bool:
-    """False for an entry about a node, which may have left the cluster since."""
+    """Return False for an entry about a node, which may have left the cluster since."""
     if entry.decision is not None:
         return bool(entry.decision.job)
     return entry.what not in ("joined", "left") and all(node.name != entry.subject for node in view.nodes)

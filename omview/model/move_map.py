@@ -42,7 +42,7 @@ class Tile(msgspec.Struct, frozen=True):
 
 
 class Trail(msgspec.Struct, frozen=True):
-    """The cells of a link, from source to target."""
+    """The map cells that a move's line passes through, from source to destination."""
 
     link: Link
     cells: tuple[Cell, ...]
@@ -85,7 +85,7 @@ def room_for(width: int, height: int) -> int:
 
 
 def tiles(numbers: Sequence[int], x: int, y: int, width: int, height: int) -> list[Tile]:
-    """Two columns with room for moves between them."""
+    """Lay out the nodes' tiles in two columns, leaving room for moves between them."""
     rows = max(1, -(-len(numbers) // 2))
     each = min(12, (height + 1) // rows - 1)
     wide = max(28, min(50, width // 4))
@@ -129,7 +129,7 @@ def _row(tile: Tile, taken: set[int], *, from_top: bool) -> int | None:
         near = min((abs(row - other) for other in taken), default=3)
         return min(near, 3) - (row == tile.y + 1)
 
-    return max(order, key=room, default=None)  # of equals the first
+    return max(order, key=room, default=None)  # the first row wins a tie
 
 
 def _way(source: Tile, dest: Tile, rows: tuple[int, int], bends: int) -> Iterable[Cell]:

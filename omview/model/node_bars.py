@@ -1,4 +1,4 @@
-"""What bars and cells of screen 1 can show of a node, by mosmon's letters, and groups of similar names.  Pure."""
+"""The node metrics that screen 1 can display, keyed by mosmon's letters, and grouping of nodes by name.  Pure."""
 
 from __future__ import annotations
 
@@ -13,22 +13,22 @@ from omview import format as fmt
 
 
 class Display(msgspec.Struct, frozen=True):
-    """One figure of a node, and how to draw it.  `colour` "load" depends on the level; any other is one token."""
+    """A node metric and how to draw it. `colour` is a colour token, or "load" to colour by level."""
 
     key: str
     title: str
     value: Callable[[LoadSample], float | None]
     form: Callable[[float | None], str]
-    least: float  # the scale reaches at least so far
+    least: float  # minimum upper end of the scale
     colour: str = "load"
     log: bool = False
 
     def of(self, node: NodeView) -> float | None:
-        """Return the figure of a node; None if it is unknown now."""
+        """Return the metric of a node; None if it is unknown now."""
         return self.value(node.sample) if node.age_s is not None and node.state is not NodeState.LOST else None
 
     def drawn(self, value: float) -> float:
-        """Return the figure's place on the scale; a logarithmic one keeps 1.0 at 1.0."""
+        """Return the value's place on the scale; a logarithmic one keeps 1.0 at 1.0."""
         return math.log2(1 + max(0.0, value)) if self.log else value
 
 

@@ -7,7 +7,7 @@ from omview import format as fmt
 
 
 def settings_sentence(settings: NodeSettings) -> str:
-    """Return what all switches together come to: who may come, and who leaves."""
+    """Summarise a node's settings in one sentence: which jobs may arrive, and which may leave."""
     if settings.drain:
         return "It is drained: no job arrives or starts."
     if settings.isolated:
@@ -22,7 +22,7 @@ def settings_sentence(settings: NodeSettings) -> str:
 
 
 def state_words(node: NodeView) -> tuple[str, ...]:
-    """Return what is unusual about a node, the weightiest first."""
+    """Return labels for a node's unusual states, most important first."""
     settings = node.info.settings
     if node.view_only:
         return (VIEW_ONLY,)

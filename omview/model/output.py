@@ -1,6 +1,6 @@
-"""What a job printed, as lines of plain text.  Pure.
+"""Converts a job's output to lines of plain text.  Pure.
 
-Colours and other control sequences are dropped.  A carriage return begins its line anew, as progress bars expect.
+Colours and other control sequences are dropped. A carriage return restarts the line, as progress bars expect.
 """
 
 from __future__ import annotations
@@ -20,14 +20,14 @@ class Printed:
 
     def __init__(self) -> None:
         self.offsets = (0, 0, 0)
-        self.dropped = 0  # lines before the first one that is still here
+        self.dropped = 0  # number of old lines discarded
         self.heard = self.ended = False
         self.status: int | None = None
         self._whole: list[str] = []
         self._begun = [b"", b"", b""]
 
     def take(self, piece: JobOutput) -> None:
-        """Add the next piece."""
+        """Append the next chunk of the job's output."""
         for stream, (offset, data) in enumerate(piece.streams):
             if offset > self.offsets[stream]:
                 self._whole.append("… earlier output is left out")
@@ -49,7 +49,7 @@ class Printed:
         return self._whole + [part for line in self._begun if line for part in _plain(line)]
 
     def last_line(self) -> str:
-        """Return the last line that says something; "Try --help" follows the one that does."""
+        """Return the last informative line of output, skipping blank lines and hints such as "Try --help"."""
         return next((line for line in reversed(self.lines()) if line.strip() and not line.startswith("Try ")), "")
 
 

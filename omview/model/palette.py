@@ -37,7 +37,7 @@ OTHER_WORDS = {
     "theme": "colours colors dark light",
     "quit": "exit",
 }
-"""What else people call a word of a command's title."""
+"""Search synonyms for words in command titles."""
 
 
 class Offer(msgspec.Struct, frozen=True):
@@ -69,7 +69,7 @@ def offers(now: Situation) -> list[Offer]:
 
 
 def further(now: Situation) -> list[Offer]:
-    """Return what only typing finds: the commands of other screens, those that need a row, and orders without a key."""
+    """Return the offers shown only in searches: commands of other screens or for a row, and unbound sort orders."""
     known = {offer.command.name for offer in offers(now)}
     found = []
     for screen in ("processes", *ALL):
@@ -89,9 +89,9 @@ def further(now: Situation) -> list[Offer]:
 
 
 def search(found: list[Offer], text: str) -> list[Offer]:
-    """Return the offers that have every typed word, or another word for it.
+    """Return the offers that contain every typed word or a synonym of it.
 
-    First come those of this screen, of them those that begin with the text; impossible ones come last.
+    Offers for this screen come first, led by those that start with the text. Unavailable offers come last.
     """
     words, start = text.lower().split(), text.lower().strip()
     ranked = []
@@ -100,7 +100,7 @@ def search(found: list[Offer], text: str) -> list[Offer]:
         others = " ".join(OTHER_WORDS.get(word, "") for word in offer.title.lower().split())
         if all(word in own or f" {word}" in f" {others}" for word in words):
             literal = all(word in own for word in words)
-            # Later commands stand behind, so that the letters which people are used to find the same first.
+            # Newer commands rank lower, so that familiar searches keep their first result.
             place = not offer.able, bool(offer.screen), not literal, not own.startswith(start), offer.command.yields
             ranked.append((place, offer))
     return [offer for _, offer in sorted(ranked, key=lambda pair: pair[0])]

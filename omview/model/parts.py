@@ -1,4 +1,4 @@
-"""A job with its parts, as one thing over several nodes.  Pure."""
+"""Combines a job and its parts on other nodes into one unit.  Pure."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ DEPUTY = "omview-deputy"
 
 
 class Families:
-    """Which parts belong to which job, in one picture of the cluster."""
+    """An index of the parts of each job in one cluster snapshot."""
 
     def __init__(self, view: ClusterView) -> None:
         self._below: dict[JobId, list[JobView]] = {}
@@ -19,9 +19,9 @@ class Families:
                 self._below.setdefault(job.part_of, []).append(job)
 
     def parts_of(self, job: JobView) -> list[JobView]:
-        """Return the running parts of a job, and theirs, by name."""
-        found, seen = [job], set()  # other nodes name the jobs, and could name a circle
-        for one in found:  # grows
+        """Return a job's live parts, including nested ones, sorted by name."""
+        found, seen = [job], set()  # the data comes from other nodes and could contain a cycle
+        for one in found:  # the list grows during the loop
             if one.id not in seen:
                 seen.add(one.id)
                 found += self._below.get(one.id, ())
@@ -41,7 +41,7 @@ class Families:
 
 
 def is_deputy(proc: ProcView) -> bool:
-    """Test if a process only stands for a part.  Lists show the part instead."""
+    """Return True if the process is the deputy of a part. Listings show the part instead."""
     return proc.job is not None and proc.name == DEPUTY
 
 
@@ -57,7 +57,7 @@ def parents(procs: Iterable[ProcView]) -> dict[JobId, tuple[int, int]]:
 
 
 def whole_jobs(procs: Iterable[ProcView], view: ClusterView, *, parts: bool) -> list[tuple[ProcView, int]]:
-    """Return the first process of each job with the figures of all, and how many others these are."""
+    """Return each job's root process with the totals of the whole job, and the number of its other processes."""
     members: dict[JobId, list[ProcView]] = {}
     for proc in procs:
         if proc.job and not is_deputy(proc):
@@ -78,7 +78,7 @@ def whole_jobs(procs: Iterable[ProcView], view: ClusterView, *, parts: bool) -> 
 
 
 def added_up(row: ProcView, procs: Sequence[ProcView]) -> ProcView:
-    """Return a row with the sums of these processes, and the liveliest of their states."""
+    """Return `row` with the summed metrics of `procs` and the most active of their states."""
     return replace(
         row,
         state=min((proc.state for proc in procs), key="RDSTtZI".find),

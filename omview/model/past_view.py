@@ -46,13 +46,13 @@ def view_then(now: ClusterView, past: PastView, at: float, moves: tuple[tuple[Mo
 
 
 def held(past: PastView, at: float) -> bool:
-    """True if the history has anything of this minute."""
+    """Return True if the history has data for the minute that contains `at`."""
     column = logic.column_of(past, at // 60 * 60)
     return any(logic.at(series.loads, column) is not None for series in past.nodes)
 
 
 def covers(past: PastView, at: float) -> bool:
-    """True if the loaded part of the history is enough to draw this moment and a chart before it."""
+    """Return True if the loaded part of the history is enough to draw this moment and a chart before it."""
     return past.start <= at - WINDOW_S - 60 and at < past.start + len(past.mem_percent) * past.step_s
 
 
@@ -72,7 +72,7 @@ def _node(node: NodeView, series: PastSeries | None, column: int) -> NodeView:
     sample = LoadSample(
         load=load,
         cpu_percent=cpu,
-        mem_used_bytes=round(mem),  # a share is kept, no size: of 100
+        mem_used_bytes=round(mem),  # the history stores a percentage, not a size
         mem_total_bytes=100,
         jobs_here=round(jobs),
         jobs_guest=round(guests),
@@ -86,7 +86,7 @@ def _event(number: int, event: PastEvent, at: float) -> EventView:
 
 
 class PastBook(Book):
-    """Charts that end at a past moment; each minute is as wide as it lasted."""
+    """Chart data that ends at a past moment, taken from the engine's per-minute history."""
 
     def __init__(self, past: PastView) -> None:
         super().__init__()
@@ -94,7 +94,7 @@ class PastBook(Book):
         self._series = {series.node: series for series in past.nodes}
 
     def columns(self, node: int, metric: Metric, count: int, now: float, window_s: float = WINDOW_S) -> Columns:
-        """Return columns like `Book.columns`; nothing for figures that the history lacks."""
+        """Return columns like `Book.columns`; nothing for metrics that the history lacks."""
         span, series = span_for(count, window_s), self._series.get(node)
         kept = {} if series is None else {"load": series.loads, "cpu": series.cpu_percent, "mem": series.mem_percent}
         values = kept.get(metric, ())

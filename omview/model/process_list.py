@@ -24,11 +24,11 @@ REORDER_S = 2.0  # rows that jump every second cannot be read
 HOLD_S = 3.0  # after the cursor was moved
 SETTLE_S = 3.0  # the first list knows no CPU yet: it is ordered each second, and the cursor stays on top
 FOLLOW_S = 4.0  # how long the cursor waits for its job to turn up on the node it went to
-MANY = 10_000  # a second more for each so many processes until they are ordered again
+MANY = 10_000  # the interval between sorts grows by one second per this many processes
 
 
 class ProcList:
-    """The list.  Call `update` after setting `stale`, or after the book got news."""
+    """The state of the process table. Call `update` after setting `stale` or changing `book`."""
 
     def __init__(self) -> None:
         self.book = ProcBook()
@@ -38,16 +38,16 @@ class ProcList:
         self.machinery = False  # omview's own processes and the kernel's are listed
         self.adoptable = Adoptable()
         self.pinned: tuple[ProcKey, str] | None = None  # the row that is out of order, and an arrow to its place
-        self.seeking = False  # the window shall go to the cursor, once
+        self.seeking = False  # scroll to the cursor once
         self.has_gpus = False
         self.filter = Filter(PROCESSES, EXAMPLES)
-        self.stale = True  # what is shown was changed by hand: it is ordered at once
-        self.total = self.hits = 0  # processes before filtering; those found, where the filter only finds
+        self.stale = True  # the user changed the view, so sort immediately
+        self.total = self.hits = 0  # processes before filtering; matches in find mode
         self.asked_at = self.moved_at = 0.0
         self.touched = False  # whether anybody pressed a key here yet
         self.key: ProcKey | None = None  # the row under the cursor
-        self.top, self.line = 0, 0  # the first row that is seen; on which line from there the cursor is
-        self.room = 1  # how many rows are seen
+        self.top, self.line = 0, 0  # the first visible row; the cursor's offset from it
+        self.room = 1  # number of visible rows
         self.tagged: Tags[ProcKey, Seen] = Tags()
         self.followed: Seen | None = None
         self._seen: dict[ProcKey, Seen] = {}  # what the filter lets through
@@ -55,8 +55,8 @@ class ProcList:
         self._keys: list[ProcKey] = []  # the rows
         self._branches: dict[ProcKey, str] = {}
         self._at, self._gone_at, self._ordered_at = 0, 0.0, 0.0
-        self._held: Seen | None = None  # what the cursor is on; kept while its job is between two nodes
-        self._due = False  # something has changed since it was ordered
+        self._held: Seen | None = None  # the selected process; kept while its job is between two nodes
+        self._due = False  # something has changed since the last sort
         self._view: ClusterView | None = None
         self._how: object = None
         self._jobs: dict[JobId, JobView] = {}
@@ -83,12 +83,12 @@ class ProcList:
         return self._programs[key][1] if key in self._programs else ()
 
     def show_node(self, number: int | None) -> None:
-        """Show the processes of another node, or of all, and forget those known."""
+        """Switch to one node's processes, or all nodes' for None, and discard the known processes."""
         self.only, self.stale = number, True
         self.book.clear()
 
     def update(self, view: ClusterView, now: float) -> None:
-        """Take in what is new.  Sorts again if the last time is long ago and nobody moves the cursor."""
+        """Apply pending changes to the rows. Sort again if that is due and the cursor has not moved recently."""
         changed, came, left = self._take_in(view)
         self._due = self._due or changed
         settling = since(self.asked_at, now) < SETTLE_S
@@ -111,7 +111,7 @@ class ProcList:
 
     @property
     def hides_machinery(self) -> bool:
-        """True unless it is asked for.  A filter looks through everything."""
+        """Whether omview's processes and kernel threads are hidden. A filter always searches them too."""
         return not self.machinery and self.filter.test is None
 
     @property
@@ -120,13 +120,13 @@ class ProcList:
         return self.total - len(self._seen)
 
     def to_top(self, *, cursor: bool) -> None:
-        """Order anew and show the first rows; with `cursor` that goes to the first one, unless it follows a process."""
+        """Sort again and scroll to the top. With `cursor`, select the first row unless following a process."""
         self.top, self._at, self.stale = 0, 0, True
         if cursor and self.followed is None:
             self.key, self._held, self._gone_at = None, None, 0.0
 
     def _take_in(self, view: ClusterView) -> tuple[bool, list[ProcKey], bool]:
-        """Apply changes; return if there were any, which rows came, and if any left."""
+        """Apply pending changes. Return whether there were any, the new rows, and whether any rows were removed."""
         touched, followed = self.book.touched(), self.followed.proc.key if self.followed else None
         names = tuple((node.number, node.name) for node in view.nodes)
         how = (self.filter.hides, self.jobs_only, self.by_program, self.only, followed, names, self.hides_machinery)
@@ -183,7 +183,7 @@ class ProcList:
     # ---- cursor
 
     def index(self) -> int:
-        """The row of the cursor, or where it was."""
+        """Return the index of the selected row, or its last position if the row is gone."""
         if self._at < len(self._keys) and self._keys[self._at] == self.key:
             return self._at
         if self.key in self._programs or self.key in self._seen:
@@ -191,7 +191,7 @@ class ProcList:
         return max(0, min(self._at, len(self._keys) - 1))
 
     def current(self) -> Seen | None:
-        """The process under the cursor; a job between two nodes stays current."""
+        """Return the process under the cursor; a job between two nodes stays current."""
         if self._keys and self._keys[self.index()] == self.key:
             return self._row(self.key)
         return self._held if self._gone_at else None
@@ -211,7 +211,7 @@ class ProcList:
         )
 
     def find(self, start: int, now: float) -> None:
-        """Move the cursor to the next row that matches the filter, beginning again at the top if need be."""
+        """Move the cursor to the next row that matches the filter, wrapping around."""
         if self.filter.test is not None and self._keys:
             place = procs.next_hit([self._row(key) for key in self._keys], self.filter.test, start)
             if place is not None:
@@ -245,7 +245,7 @@ class ProcList:
             self._held = None
 
     def _heir(self, view: ClusterView, now: float) -> ProcKey | None:
-        """Return where the cursor goes when its process moved away, with its job or as a part: to the new process."""
+        """Return the row that replaces the selected process after it has moved, with its job or as a part."""
         if self._held is None or self._held.job is None or self.key is None:
             return None
         proc, remains = self._held.proc, self.book.procs.get(self.key)
@@ -256,13 +256,13 @@ class ProcList:
             return None  # one of many processes of a job that stays: its neighbour will do
         root = next((key for key, each in self._seen.items() if each.proc.job == job.id and each.proc.root), None)
         if root is not None or not left:
-            self.stale = True  # new rows stand at the end
+            self.stale = True  # new rows are appended unsorted
             return root
         self._gone_at = self._gone_at or now
         self._held = replace(self._held, job=job)
         return self.key if now - self._gone_at < FOLLOW_S else None
 
-    # ---- one that is followed
+    # ---- following a process
 
     def follow(self) -> None:
         """Keep the process under the cursor visible whatever the filter says, or stop doing so."""
@@ -285,13 +285,13 @@ class ProcList:
         return list(self.tagged.values()) or list(self.members(self.key))
 
     def is_tagged(self, key: ProcKey) -> bool:
-        """True if a row and all processes behind it are tagged."""
+        """Return True if a row is tagged. A grouped row counts as tagged if all its processes are."""
         if not self.tagged or key not in self._programs:
             return key in self.tagged
         return all(seen.proc.key in self.tagged for seen in self._programs[key][1])
 
     def _behind(self, keys: Iterable[ProcKey]) -> dict[ProcKey, Seen]:
-        """Return the processes behind these rows."""
+        """Return the processes that these rows represent, expanding grouped rows."""
         rows = (self._programs[key][1] if key in self._programs else (self._seen[key],) for key in keys)
         return {seen.proc.key: seen for some in rows for seen in some}
 

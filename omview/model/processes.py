@@ -34,10 +34,10 @@ class ProcBook:
         self.missing: tuple[int, ...] = ()
         self.asked = False  # whether any answer has come yet
         self.trails = Trails()
-        self._touched: set[ProcKey] | None = None  # since somebody asked last; None: everything
+        self._touched: set[ProcKey] | None = None  # since the last call of `touched`; None: everything
 
     def apply(self, delta: ProcDelta, now: float = 0.0) -> None:
-        """Apply one change at `now` (Unix seconds)."""
+        """Apply an update of the process list, received at `now` (Unix seconds)."""
         self.asked = True
         self.trails.take(delta, self.procs, now)
         self.missing = tuple(sorted(set(self.missing) - set(delta.nodes) | set(delta.missing)))
@@ -53,7 +53,7 @@ class ProcBook:
             self._touched.update(delta.gone, (proc.key for proc in delta.changed))
 
     def clear(self) -> None:
-        """Forget everything, because other nodes are asked now."""
+        """Discard all processes. Called when the set of watched nodes changes."""
         self.procs, self.missing, self.asked, self._touched = {}, (), False, None
         self.trails.pause()
 
@@ -123,7 +123,7 @@ def doubtful(view: ClusterView, only: int | None) -> list[ProcView]:
 
 
 class Filter(msgspec.Struct, Generic[Item]):
-    """A filter as it is typed.  It hides other rows, or only finds matching ones."""
+    """A filter that the user types. It either hides non-matching rows or, in find mode, jumps to matches."""
 
     words: Vocabulary[Item]
     examples: tuple[str, ...]  # shown where nothing is typed
@@ -152,7 +152,7 @@ class Filter(msgspec.Struct, Generic[Item]):
 
 
 def next_hit(rows: Sequence[Item], test: Callable[[Item], bool], start: int, step: int = 1) -> int | None:
-    """Return the first matching row from `start` on, beginning again at the top; None if there is none."""
+    """Return the first matching row from `start` on, wrapping around; None if there is none."""
     count = len(rows)
     places = ((start + step * offset) % count for offset in range(count))
     return next((place for place in places if test(rows[place])), None)
@@ -162,9 +162,7 @@ def next_hit(rows: Sequence[Item], test: Callable[[Item], bool], start: int, ste
 
 
 _KEYS: dict[str, Callable[[Seen], float | str]] = {
-    "cpu": lambda seen: (
-        -round(seen.proc.cpu_percent) - seen.proc.root / 2
-    ),  # an idle job stands above all else that idles
+    "cpu": lambda seen: -round(seen.proc.cpu_percent) - seen.proc.root / 2,  # idle jobs sort above other idle processes
     "mem": lambda seen: -seen.proc.rss_bytes,
     "time": lambda seen: -seen.proc.cpu_time_s,
     "pid": lambda seen: seen.proc.key.pid,
@@ -232,8 +230,8 @@ def tree(seen: list[Seen], of_parts: Mapping[JobId, tuple[int, int]] | None = No
             children.setdefault(parent, []).append(place)
     rows: list[tuple[Seen, str]] = []
     done = bytearray(len(seen))
-    for start in (*roots, *range(len(seen))):  # the second time: what is in a circle of parents, by a reused PID
-        waiting = [(start, "", "")]  # not by recursion: some programs start each other a thousand deep
+    for start in (*roots, *range(len(seen))):  # the second pass catches parent cycles caused by PID reuse
+        waiting = [(start, "", "")]  # iterative, because process trees can be a thousand levels deep
         while waiting:
             place, lead, branch = waiting.pop()
             if done[place]:
@@ -248,14 +246,14 @@ def tree(seen: list[Seen], of_parts: Mapping[JobId, tuple[int, int]] | None = No
 
 
 _UNDER = {"": "", "├ ": "│ ", "└ ": "  "}
-"""What stands below a branch, before the branches of its children."""
+"""The indentation that each kind of tree branch adds for its children."""
 
 
 # ---- rows
 
 
 class Row(msgspec.Struct, frozen=True):
-    """One line of the table as words; a token for each says how it looks."""
+    """The formatted cells of a row in the process table. Pairs are (text, style)."""
 
     key: ProcKey
     job: JobId | None
@@ -302,7 +300,7 @@ def see(procs: Iterable[ProcView], view: ClusterView, test: Test | None, jobs_on
 
 
 def row(seen: Seen, branch: str, names: Mapping[int, str], here: int | None, stale: bool = False) -> Row:
-    """Return the words of one line.  `here` is the node whose list this is, None for all nodes."""
+    """Format a process as a table row. `here` is the node being listed, or None for all nodes."""
     proc, job = seen.proc, seen.job
     elsewhere = proc.key.pid == 0
     nowhere = job is not None and (job.state is JobState.DOUBT or bool(job.suspended))

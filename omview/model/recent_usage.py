@@ -12,13 +12,13 @@ SPAN_S = 300.0
 
 
 class Trail:
-    """The CPU figures of one process, each with the time from which on it holds; NaN: not known."""
+    """The CPU history of one process. Each value applies from its timestamp on; NaN means unknown."""
 
     def __init__(self) -> None:
         self._times, self._values = array("d"), array("f")
 
     def put(self, now: float, percent: float) -> None:
-        """Store a new figure, which holds from now on."""
+        """Record a CPU percentage that applies from `now` on."""
         times, values = self._times, self._values
         if times and now < times[-1]:  # the clock was set back
             del times[:], values[:]
@@ -29,7 +29,7 @@ class Trail:
         values.append(percent)
 
     def ended(self, now: float) -> bool:
-        """True if nothing is known of the process in the whole span."""
+        """Return True if nothing is known of the process in the whole span."""
         return isnan(self._values[-1]) and self._times[-1] < now - SPAN_S
 
     def means(self, start: float, step_s: float, count: int) -> tuple[float | None, ...]:
@@ -49,7 +49,7 @@ class Trail:
 
 
 class Trails:
-    """The figures of all processes seen at work.  Those of a job's first process go on when the job moves."""
+    """The CPU histories of all processes seen active. The history of a job's root process continues across moves."""
 
     def __init__(self) -> None:
         self._trails: dict[ProcKey | JobId, Trail] = {}
@@ -57,7 +57,7 @@ class Trails:
 
     def take(self, delta: ProcDelta, known: Mapping[ProcKey, ProcView], now: float) -> None:
         """Apply one change of the list; `known` is the state before it."""
-        if delta.full:  # what was since we heard last is not told
+        if delta.full:  # a full list says nothing about the time since the last update
             told = set(delta.nodes)
             self._end((proc for key, proc in known.items() if key.node in told), self._heard)
         self._end((known[key] for key in delta.gone if key in known), now)
@@ -75,7 +75,7 @@ class Trails:
         self._heard = now
 
     def pause(self) -> None:
-        """Note that no more changes come."""
+        """Mark all CPU histories as unknown from the last update on, because updates have stopped."""
         for trail in self._trails.values():
             trail.put(self._heard, nan)
 

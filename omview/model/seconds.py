@@ -1,4 +1,4 @@
-"""One figure for each of the last seconds in eight bytes each; the app keeps five such series for every node.  Pure."""
+"""A compact time series with eight bytes per second. The app keeps five for every node.  Pure."""
 
 from __future__ import annotations
 
@@ -7,16 +7,16 @@ from math import nan
 
 
 class Seconds:
-    """A ring of `keep` seconds.  Times are whole Unix seconds; a second without a figure is a gap."""
+    """A ring of `keep` seconds.  Times are whole Unix seconds; a second without a value is a gap."""
 
     def __init__(self, keep: int) -> None:
         self._values = array("d", (nan,)) * keep
         self._newest = -keep
 
     def put(self, second: int, value: float, highest: bool = False) -> None:
-        """Store a figure; of two in one second the later counts, or the higher.
+        """Store the value for a second, replacing any earlier one. With `highest`, keep the higher of the two.
 
-        A time before the whole ring means that the clock was set back: the ring begins anew.
+        A time older than the whole ring means that the clock was set back, and clears the ring.
         """
         keep, values = len(self._values), self._values
         if second <= self._newest - keep:
@@ -28,7 +28,7 @@ class Seconds:
         values[second % keep] = old if highest and old > value else value
 
     def between(self, start: int, end: int) -> list[float]:
-        """Return the figures from `start` up to but without `end`, oldest first, without gaps."""
+        """Return the values from `start` to `end` (exclusive), oldest first, skipping gaps."""
         keep, values = len(self._values), self._values
         span = range(max(start, self._newest - keep + 1), min(end, self._newest + 1))
         return [value for second in span if (value := values[second % keep]) == value]

@@ -15,14 +15,14 @@ from omview.model.cluster import node_name
 GroupBy = Literal["person", "node", "origin"]
 GROUPS: tuple[GroupBy, ...] = ("person", "node", "origin")
 IDLE_S = 3600.0
-"""From here on somebody is called idle."""
+"""A session counts as idle after this many seconds."""
 MOST_HOPS = 16
 CONSOLE = "console"
 UNKNOWN = "?"
 
 
 class Hop(msgspec.Struct, frozen=True):
-    """One place on the path of a person."""
+    """One host in a chain of logins."""
 
     name: str
     node: int | None = None  # None: outside of the cluster
@@ -30,14 +30,14 @@ class Hop(msgspec.Struct, frozen=True):
 
 
 class Path(msgspec.Struct, frozen=True):
-    """A session with its path: from where the person sits to the session's own node."""
+    """A session and the chain of logins that leads from the user's machine to its node."""
 
     session: SessionView
     hops: tuple[Hop, ...]
 
     @property
     def origin(self) -> Hop:
-        """The place where the person sits, as far as it is known."""
+        """The earliest known host in the chain of logins."""
         return self.hops[0]
 
     @property
@@ -90,15 +90,15 @@ def _outside(session: SessionView, nodes: dict[str, int], view: ClusterView) -> 
 
 
 class Group(msgspec.Struct, frozen=True):
-    """Sessions that belong together."""
+    """Sessions with the same user, node or origin."""
 
     name: str
-    note: str  # where a person sits, or how many people
+    note: str  # the user's origin, or the number of users
     paths: tuple[Path, ...]
 
 
 def groups(every: Iterable[Path], by: GroupBy, view: ClusterView) -> tuple[Group, ...]:
-    """Return the sessions in groups, sorted by name; in a group the longest first, and below each those it opened."""
+    """Return the sessions in groups sorted by name. Each group is sorted by origin, number of hops, then age."""
     found: dict[str, list[Path]] = {}
     for path in every:
         found.setdefault(_group_of(path, by, view), []).append(path)
@@ -137,7 +137,7 @@ def _order(path: Path) -> tuple[str, int, float]:
 
 
 def in_words(path: Path) -> str:
-    """Return a session as a line of text: user, path, terminal, program in front."""
+    """Return a session as a line of text: user, path, terminal, foreground program."""
     way = " → ".join(hop.name for hop in path.hops)
     return "  ".join(word for word in (path.session.user, way, path.session.tty, path.session.front) if word)
 
@@ -148,7 +148,7 @@ def through(every: Iterable[Path], node: int) -> list[Path]:
 
 
 class Sums(msgspec.Struct, frozen=True):
-    """The figures above the list."""
+    """The session counts shown above the list on screen 5."""
 
     sessions: int
     people: int

@@ -1,4 +1,4 @@
-"""Tagged things in a list, on which commands act together.  Pure."""
+"""The tagged items of a list, on which bulk commands act.  Pure."""
 
 from __future__ import annotations
 
@@ -10,12 +10,12 @@ Thing = TypeVar("Thing")
 
 
 class Tags(dict[Key, Thing]):
-    """The tagged things by key.  `last` was tagged last; a range begins there."""
+    """The tagged items by key.  `last` was tagged last; a range begins there."""
 
     last: Key | None = None
 
     def turn(self, some: Mapping[Key, Thing], last: Key) -> None:
-        """Tag these things, or untag them if all are tagged."""
+        """Tag these items, or untag them if all are tagged."""
         if self.keys() >= some.keys():
             for key in some:
                 del self[key]
@@ -24,7 +24,7 @@ class Tags(dict[Key, Thing]):
         self.last = last
 
     def turn_all(self, shown: Mapping[Key, Thing]) -> None:
-        """Tag all visible things; if all are tagged, remove every tag, also of hidden things."""
+        """Tag all visible items; if all are tagged, remove every tag, also of hidden items."""
         if self.keys() >= shown.keys():
             self.clear()
         else:
@@ -36,7 +36,7 @@ class Tags(dict[Key, Thing]):
         return order[min(start, here) : max(start, here) + 1]
 
     def renew(self, now: Mapping[Key, Thing], known: Container[Key]) -> None:
-        """Update the tagged things, and forget those that no longer exist."""
+        """Update the tagged items, and forget those that no longer exist."""
         for key in list(self):
             if key not in known:
                 del self[key]

@@ -1,4 +1,4 @@
-"""Reads what people type into the app's questions.  Pure; all raise `UsageError`."""
+"""Parsers for the text typed into the app's dialogs.  Pure; invalid input raises `UsageError`."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from datetime import datetime, timedelta
 
 from omcore.errors import UsageError
 
-TIMES = "For example 03:00, 3am, yesterday 22:15, 2026-11-20 14:00, or 90m, 2h, 3d for so long ago."
+TIMES = "For example 03:00, 3am, yesterday 22:15, 2026-11-20 14:00, or 90m, 2h, 3d ago."
 _AGO_S = {"m": 60, "min": 60, "h": 3600, "d": 86400}
 _TIME = re.compile(r"(?:(yesterday|\d{4}-\d\d-\d\d) +)?(\d\d?)(?:[:.]?(\d\d))? *(?:([ap])\.?m\.?)?")
 _QUOTED = re.compile(r"""\\.|'[^']*'|"((?:\\.|[^"\\])*)\"""")
@@ -17,13 +17,13 @@ _FOR_A_SHELL = re.compile(r"[|&;<>()$`*?\[{]|(?:^|\s)[~#]|^\s*(?:\w+=|(?:!|\.|cd
 
 
 def moment(text: str, now: float) -> float:
-    """Return the Unix time that is meant; a time of day means the last one that has been."""
+    """Parse a past time into Unix seconds. A time of day means its most recent occurrence."""
     text = text.lower()
     if ago := re.fullmatch(r"-?(\d{1,4}) *(m|min|h|d)(?: ago)?", text):
         return now - int(ago[1]) * _AGO_S[ago[2]]
     found = _TIME.fullmatch(text)
     if found is None or (found[4] and int(found[2]) > 12):
-        raise UsageError("That is no time.", TIMES)
+        raise UsageError("That is not a time.", TIMES)
     day, hour, minute, half = found.groups("")
     try:
         base = datetime.fromisoformat(day) if "-" in day else datetime.fromtimestamp(now)
@@ -35,12 +35,12 @@ def moment(text: str, now: float) -> float:
     except ValueError:
         raise UsageError("There is no such time.", TIMES) from None
     if at > now:
-        raise UsageError("That is still to come.", TIMES)
+        raise UsageError("That is in the future.", TIMES)
     return at
 
 
 def niceness(text: str) -> int:
-    """Return a niceness."""
+    """Parse a nice value from -20 to 19."""
     if not re.fullmatch(r"[-+]?\d\d?", text) or not -20 <= int(text) <= 19:
         raise UsageError("A niceness is a whole number from -20 to 19.")
     return int(text)
@@ -62,13 +62,13 @@ def signal_number(text: str) -> int:
 
 
 def needs_shell(line: str) -> bool:
-    """True if a shell would do more with a line than split it into words."""
+    """Return True if a shell would do more with a line than split it into words."""
     bare = _QUOTED.sub(lambda quoted: "$" if re.search(r"[$`]", quoted[1] or "") else "-", line)
     return _FOR_A_SHELL.search(bare) is not None
 
 
 def command(line: str, shell: str) -> tuple[tuple[str, ...], str]:
-    """Return the words that run a line, and the job's name: that of its first program, "" for the usual one."""
+    """Return the argv for a command line, and a job name taken from its first program ("" for the default)."""
     try:
         words = tuple(shlex.split(line))
     except ValueError as error:

@@ -37,7 +37,7 @@ class OmScreen(PointingScreen):
     # ---- time
 
     def action_time(self, steps: int) -> None:
-        """Go steps forward in time, or back; all screens show that moment."""
+        """Step forward or back in time. All screens then show that moment."""
         self.om.travel.step(steps)
 
     def action_now(self) -> None:
@@ -61,7 +61,7 @@ class OmScreen(PointingScreen):
     # ---- actions everywhere
 
     def action_go(self, screen: str) -> None:
-        """Switch to another screen, and begin a new way there."""
+        """Switch to another screen and clear the navigation history."""
         self.om.go(screen)
         self.om.came_from = []
 
@@ -72,11 +72,11 @@ class OmScreen(PointingScreen):
         handover.suspend(self)
 
     def action_pause(self) -> None:
-        """Hold the picture, or go on."""
+        """Pause or resume the display."""
         self.om.toggle_pause()
 
     def copied(self) -> tuple[str, str]:
-        """Return what to copy, as a name and the text: the command of the job, else the name of the node."""
+        """Return a description and the text to copy: the selected job's command, or else the node's name."""
         job, node = self.job_at_cursor(), node_actions.node_at(self.om)
         if job is not None:
             return f"the command of {job_label(job)}", " ".join(job.command)
@@ -105,7 +105,7 @@ class OmScreen(PointingScreen):
             body.refresh()
 
     def action_leave(self) -> None:
-        """Close the newest note, else go back to the screen that has led here."""
+        """Close the newest toast, or else return to the previous screen."""
         if self.om.toasts or not self.om.came_from:
             self.om.drop_toast()
         else:
@@ -118,8 +118,8 @@ class OmScreen(PointingScreen):
         self.om.quit_or_ask()
 
     def action_help(self) -> None:
-        """Show the keys and signs of this screen."""
-        from omview.dialogs.help import HelpDialog  # with its screen: not needed for the first picture
+        """Show the keys and symbols of this screen."""
+        from omview.dialogs.help import HelpDialog  # imported late: the first frame does not need it
 
         self.app.push_screen(HelpDialog(self.NAME))
 
@@ -142,7 +142,7 @@ class OmScreen(PointingScreen):
 
             self.app.push_screen(AlertDialog())
 
-    # ---- verbs on a node
+    # ---- commands on a node
 
     def action_settings(self) -> None:
         """Show the settings of the node, and change them."""
@@ -150,7 +150,7 @@ class OmScreen(PointingScreen):
             node_actions.ask_settings(self.om, self.nodes_tagged())
 
     def _may_there(self, action: str) -> bool:
-        """Choose the node under the cursor, and return if a command can work on it."""
+        """Select the node under the cursor, and return whether `action` is available for it."""
         self.om.node = self.node_of_row() or self.om.node
         return self.may(action)
 
@@ -166,7 +166,7 @@ class OmScreen(PointingScreen):
             handover.shell(self, node)
 
     def action_stay(self) -> None:
-        """Forbid that jobs leave the node by themselves, or allow it again; at once, as it can be undone."""
+        """Toggle whether jobs may leave the node automatically. Does not ask, since this is easy to undo."""
         if self._may_there("stay"):
             node_actions.toggle(self.om, "stay", self.nodes_tagged())
 
@@ -176,31 +176,31 @@ class OmScreen(PointingScreen):
             node_actions.toggle(self.om, "block", self.nodes_tagged())
 
     def action_balance(self) -> None:
-        """Let all nodes balance by themselves, or none; asks first."""
+        """Toggle automatic balancing on all nodes, after confirmation."""
         if self.may("balance"):
             node_actions.ask_balance(self.om)
 
     def action_drain(self) -> None:
-        """Empty the node, after showing the plan; or let jobs come again."""
+        """Drain the node after showing the plan, or undrain it."""
         if self._may_there("drain"):
             node_actions.ask_drain(self.om, self.nodes_tagged())
 
     def action_all_home(self) -> None:
-        """Bring all jobs of the node home that are away; asks first."""
+        """Bring all jobs of the node home that are away, after confirmation."""
         if self._may_there("all_home") and (node := node_actions.node_at(self.om)) is not None:
             from omview.dialogs.many_jobs import ask_all_home
 
             ask_all_home(self.om, self.nodes_tagged() or [node])
 
     def action_add_machine(self) -> None:
-        """Install omview on a machine that is only looked at, and make it a member; asks first."""
+        """Install omview on a machine watched without an engine and add it to the cluster, after confirmation."""
         if self.may("add_machine"):
             from omview.dialogs.add_node import ask_add
 
             ask_add(self.om)
 
     def action_add_named(self) -> None:
-        """Add any machine that ssh reaches, by its name; asks first."""
+        """Add any machine that ssh reaches, by its name, after confirmation."""
         if self.may("add_named"):
             from omview.dialogs.add_node import ask_name
 
@@ -220,10 +220,10 @@ class OmScreen(PointingScreen):
 
             self.app.push_screen(RunDialog(self.om.view.nodes, self.om.view.number))
 
-    # ---- verbs on a job
+    # ---- commands on a job
 
     def action_migrate(self) -> None:
-        """Choose a node for the job; a process that is no job is adopted first."""
+        """Choose a node for the job; a process that is not a job is adopted first."""
         job, proc = self.job_at_cursor(), self.proc_at_cursor()
         if not self.may("migrate"):
             return
@@ -233,7 +233,7 @@ class OmScreen(PointingScreen):
             job_actions.ask_adopt(self.om, proc)
 
     def action_output(self) -> None:
-        """Show what the job prints; while a note tells of one that was just started, that one."""
+        """Show the selected job's output, or that of a newly started job while its toast is visible."""
         from omview.screens.output import OutputDialog
 
         job, run = self.job_at_cursor(), self.just_run()
@@ -254,13 +254,13 @@ class OmScreen(PointingScreen):
             handover.attach(self, job)
 
     def action_adopt(self) -> None:
-        """Make a process a job that stays on its node; asks first."""
+        """Make a process a job that stays on its node, after confirmation."""
         proc = self.proc_at_cursor()
         if self.may("adopt") and proc is not None:
             job_actions.ask_make_job(self.om, proc)
 
     def action_home(self) -> None:
-        """Bring the job home; asks first."""
+        """Bring the job home, after confirmation."""
         job = self.job_at_cursor()
         if not self.may("home") or job is None:
             return
@@ -272,7 +272,7 @@ class OmScreen(PointingScreen):
             job_actions.ask_migrate(self.om, job, to=job.home, verb="home")
 
     def action_undo(self) -> None:
-        """Take the last move back; asks first."""
+        """Undo the last move, after confirmation."""
         undo = self.undoable()
         if self.may("undo") and self.om.view is not None and undo is not None:
             job = next((job for job in live_jobs(self.om.view) if job.id == undo.job), None)
@@ -301,13 +301,13 @@ class OmScreen(PointingScreen):
             ask_job_settings(self.om, job)
 
     def action_stop(self) -> None:
-        """Stop the job, or let it go on."""
+        """Stop the selected job, or continue it if it is stopped."""
         job = self.job_at_cursor()
         if self.may("stop") and job is not None:
             job_actions.stop_or_continue(self.om, job)
 
     def action_cancel(self) -> None:
-        """Cancel the job's running move; it goes on where it was."""
+        """Cancel the selected job's move. The job continues where it was."""
         job = self.job_at_cursor()
         if self.may("cancel") and job is not None:
             job_actions.cancel_move(self.om, job)

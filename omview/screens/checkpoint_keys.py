@@ -15,7 +15,7 @@ from omview.widgets.sheet import Hit, Sheet
 
 
 class CheckpointsDialog(Question[int]):
-    """Answers with the number of the checkpoint to restore."""
+    """Lists a job's checkpoints. The result is the number of the checkpoint to restore."""
 
     on_no: bool | None = False  # Enter takes the row at once, because `RestoreDialog` asks next
 
@@ -71,7 +71,7 @@ class CheckpointsDialog(Question[int]):
 
 
 class RestoreDialog(Confirm):
-    """Says what a restart costs, and what the user vouches for."""
+    """Confirms a restore, showing its cost and the risk that the user accepts."""
 
     BAR = "bad"
     WIDTH, HEIGHT = 80, 15

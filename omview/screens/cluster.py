@@ -18,7 +18,7 @@ from omview.widgets.sheet import Hit, Sheet
 
 
 class ClusterScreen(FilteredScreen):
-    """The nodes in the first layout in which all fit, or in the chosen one."""
+    """Shows all nodes in the selected layout, or in the first layout that fits them."""
 
     NAME = "cluster"
     BINDINGS = bindings("cluster")
@@ -92,7 +92,7 @@ class ClusterScreen(FilteredScreen):
 
     def _go(self, number: int) -> None:
         self.om.node = number
-        self.picture.ordered_at = self.om.clock() + HOLD_S - ORDER_S  # rows do not run away from the cursor
+        self.picture.ordered_at = self.om.clock() + HOLD_S - ORDER_S  # delay sorting while the cursor moves
         self.redraw()
 
     def action_down(self, lines: int) -> None:
@@ -143,7 +143,7 @@ class ClusterScreen(FilteredScreen):
     # ---- what is shown
 
     def action_display(self, letter: str) -> None:
-        """Choose the figure that bars and cells show.  Cards show all figures, so bars replace them."""
+        """Choose the metric that bars and cells show.  Cards show all metrics, so bars replace them."""
         self.picture.display = letter
         if self.picture.shown == "cards" and letter != "l":
             self.picture.layout = "bars"

@@ -24,24 +24,24 @@ from omview.widgets.sums import best_strip, sums_line
 
 ORDER_S, HOLD_S = 2.0, 3.0
 LAYOUTS = ("auto", "cards", "rows", "bars", "map")
-HIGHEST = 36  # rows of a card: a higher chart tells no more
-WITH_PROGRAMS = 16  # rows; a lower card does not say who makes the load
+HIGHEST = 36  # maximum card height; a taller chart adds nothing
+WITH_PROGRAMS = 16  # minimum height at which a card lists the busiest programs
 EXAMPLES = ("gpu", "load>1", "free>8G", "name=atlas[1-4]", "!lost", "stay")
 MAP_LEAST = 10  # rows; below that a list tells more
 
 
 class ClusterPicture:
-    """How the nodes shall be laid out, and where they were drawn last."""
+    """Draws screen 1, and holds its layout options and the nodes' last positions."""
 
     def __init__(self) -> None:
         self.layout = "auto"
         self.display = "l"  # what bars and cells show, by its letter
-        self.cell = 0  # of the map's cells
+        self.cell = 0  # index of the map's cell size
         self.by_load, self.ordered_at = False, 0.0
         self._order: dict[int, int] = {}
         self.lost, self.totals = True, False
         self.filter = Filter(NODES, EXAMPLES)
-        self.grid: list[list[int]] = []  # the nodes as they lie on the screen
+        self.grid: list[list[int]] = []  # node numbers by screen position
         self.line: int | None = None
         self.shown, self.fit = "rows", False
 

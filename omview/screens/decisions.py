@@ -27,7 +27,7 @@ EXAMPLES = ("ffmpeg", "kind=refused", "node=atlas", "to=gpu[1-4]", "user=ana", "
 
 
 class DecisionScreen(FilteredScreen, LogScreen):
-    """The list, newest first, and the explanation of the chosen entry."""
+    """Lists decisions and events, newest first, and explains the selected entry."""
 
     NAME = "decisions"
     BINDINGS = bindings("decisions")

@@ -19,14 +19,14 @@ from omview.widgets.sheet import Sheet
 
 
 class FilteredScreen(OmScreen):
-    """Subclasses apply the filter to what they list, and draw its bar with `draw_filter`."""
+    """A screen with a filter. Subclasses apply it to their rows and draw its bar with `draw_filter`."""
 
-    FINDS: ClassVar[bool] = True  # there is a cursor that can go to what is found
+    FINDS: ClassVar[bool] = True  # whether the screen has a cursor that can jump to matches
 
     def __init__(self) -> None:
         super().__init__()
-        self.entry_at = (0, 0, 0)  # column, row and width of the line one types into
-        self._found_from = 0  # the row from which each letter looks anew
+        self.entry_at = (0, 0, 0)  # column, row and width of the input field
+        self._found_from = 0  # the row at which the incremental search starts
 
     def compose(self) -> ComposeResult:
         yield from super().compose()
@@ -38,7 +38,7 @@ class FilteredScreen(OmScreen):
         raise NotImplementedError
 
     def listed(self) -> Sequence[Any]:
-        """Return the listed things in their order, as the filter sees them."""
+        """Return the listed items in their order, as the filter sees them."""
         return ()
 
     def row(self) -> int:
@@ -46,7 +46,7 @@ class FilteredScreen(OmScreen):
         return 0
 
     def find(self, start: int) -> None:
-        """Go to the next row that the filter finds, from `start` on and beginning again at the top."""
+        """Go to the next row that the filter finds, from `start` on and wrapping around."""
         rows = self.listed()
         place = next_hit(rows, self.filter.test, start) if self.filter.test is not None else None
         if place is not None:
@@ -57,7 +57,7 @@ class FilteredScreen(OmScreen):
         self.action_down(place - self.row())
 
     def filter_changed(self, *, typed: bool) -> None:
-        """React to another filter; `typed` if a letter was typed."""
+        """React to a change of the filter. `typed` is True if a key press caused it."""
         if typed and self.filter.finds is not None:
             self.find(self._found_from)
 
@@ -72,7 +72,7 @@ class FilteredScreen(OmScreen):
         self.filter.type(str(state.get("filter") or ""))
 
     def draw_filter(self, sheet: Sheet, y: int, total: int) -> int:
-        """Draw the bar if there is a filter; return the row below.  `total` counts things before filtering."""
+        """Draw the bar if there is a filter; return the row below.  `total` counts items before filtering."""
         typing = self.focused is not None
         if not typing and not self.text:
             return y
@@ -82,7 +82,7 @@ class FilteredScreen(OmScreen):
         return y + 1
 
     def no_match(self) -> str:
-        """Draw a message in place of an empty list."""
+        """Return the message to show when no row matches the filter."""
         return f"Nothing matches {self.text}. {key_for('app.escape')} clears the filter."
 
     @property
@@ -98,12 +98,12 @@ class FilteredScreen(OmScreen):
         self.redraw()
 
     def open_entry(self, *, finding: bool) -> None:
-        """Open the line for typing.  With `finding` the filter hides nothing, and the cursor jumps to matches."""
+        """Open the filter input. With `finding`, no rows are hidden and the cursor jumps to matches."""
         self.filter.finding = finding
         entry = self.query_one("#entry", Input)
         entry.value = self.text
         entry.cursor_position = len(self.text)
-        # At once and not by `focus()`, which waits its turn: what is typed behind the slash belongs into the line.
+        # `focus()` is deferred, so set the focus directly: keys typed right after the slash belong in the input.
         entry.add_class("-open")
         entry.display = True
         self.set_focus(entry)
@@ -133,12 +133,12 @@ class FilteredScreen(OmScreen):
         return True
 
     def close_entry(self) -> None:
-        """Close the line for typing; the filter stays."""
+        """Close the filter input, keeping the filter."""
         entry = self.query_one("#entry", Input)
         entry.remove_class("-open")
         entry.display = False
         self.set_focus(None)
-        self.set_filter(entry.value)  # the news of the last letter may still be under way
+        self.set_filter(entry.value)  # the change event for the last key may still be queued
 
     @on(Input.Changed, "#entry")
     def typed(self, event: Input.Changed) -> None:
@@ -160,7 +160,7 @@ class FilteredScreen(OmScreen):
             self.find(self.row() + 1)
 
     def action_leave(self) -> None:
-        """Close the line for typing, then the notes, then clear the filter."""
+        """Close the filter input if it is open, otherwise a toast, otherwise clear the filter."""
         if self.focused is not None:
             self.close_entry()
         elif self.om.toasts or not self.text:

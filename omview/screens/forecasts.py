@@ -1,4 +1,4 @@
-"""Forecasts of a move for the thing under the cursor, asked for while somebody looks at it."""
+"""Fetches move forecasts for the selected job or process on demand."""
 
 from __future__ import annotations
 
@@ -17,8 +17,8 @@ from omview.widgets.draw_context import Look
 if TYPE_CHECKING:
     from omview.screens.base import OmScreen
 
-PLAN_S = 6.0  # how long one stays good
-REST_S = 0.2  # so long the cursor must rest: who runs through a list asks nothing
+PLAN_S = 6.0  # how long a forecast is cached
+REST_S = 0.2  # how long the cursor must rest, so that scrolling sends no requests
 
 
 class Forecasts:
@@ -30,9 +30,9 @@ class Forecasts:
         self._asking: Worker[None] | None = None
 
     def of(self, seen: Seen | None, look: Look, moved_at: float, *, full: bool) -> MovePlan | str | None:
-        """Return the forecast, or in words why there is none; None if it has not come, or there is nothing to ask.
+        """Return the move forecast or the reason why there is none; None if it is pending or does not apply.
 
-        `full` if details fill the screen.  Only then the engine is asked about processes that are no jobs.
+        `full` means that the details fill the screen. Only then are forecasts requested for ordinary processes.
         """
         job = seen.job if seen is not None else None
         wanted: JobId | ProcKey | None = job.id if job is not None else _stranger(seen, look) if full else None
@@ -62,7 +62,7 @@ class Forecasts:
 
 
 def _stranger(seen: Seen | None, look: Look) -> ProcKey | None:
-    """Return why a process that is no job cannot be asked about; only those of this node can."""
+    """Return the key of an ordinary process if it can have a forecast, else None. Only local processes can."""
     if seen is None or seen.proc.key.node != look.view.number or seen.proc.key.pid <= 1:
         return None
     return None if seen.proc.command.startswith("[") else seen.proc.key

@@ -22,7 +22,7 @@ from omview.dialogs.prompt import Prompt
 from omview.model.cluster import job_label, live_jobs, queued_here
 from omview.screens.picture import PictureScreen
 
-SOON_S = 2.0  # a program that fails so soon has printed why
+SOON_S = 2.0  # a program that fails within this time has printed an error
 SSH_FAILED = 255
 FROM_THE_KEYBOARD = signal.SIGINT, signal.SIGQUIT, signal.SIGTSTP
 
@@ -77,7 +77,7 @@ def _on_node(
 
 
 async def _lend(screen: PictureScreen, banner: str, words: Sequence[str]) -> None:
-    """Run a program on the terminal.  The loop goes on meanwhile, because the engine may be in it."""
+    """Run a program on the terminal.  The loop keeps running meanwhile, because the engine may be in it."""
     om, app = screen.om, screen.app
     if Elsewhere.looking:
         raise Refused("This omview is read-only.", "It was started with --look.")
@@ -113,7 +113,7 @@ def _run(banner: str, words: Sequence[str]) -> None:
 
 
 def _call(words: Sequence[str]) -> int:
-    """Run a program to its end.  One that stops goes on at once: there is no shell in between to say `fg` to."""
+    """Run a program until it exits. If it stops, continue it at once, because there is no shell for `fg`."""
     with subprocess.Popen(words) as child:
         while (state := os.waitid(os.P_PID, child.pid, os.WEXITED | os.WSTOPPED | os.WNOWAIT)) and (
             state.si_code == os.CLD_STOPPED

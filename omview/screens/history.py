@@ -33,10 +33,10 @@ from omview.widgets.sheet import Hit, Ink, Sheet
 EXAMPLES = ("gpu", "name=atlas[1-4]", "load>1", "!lost")
 ASK_S = 20.0
 PLAY_S = 0.5
-REST_S = 0.1  # the cursor stands so long before nodes are asked
+REST_S = 0.1  # how long the cursor must rest before nodes are queried
 MOST_ASKED = 16
 MANY_EVENTS = 100  # with more in a span the engine may have left older ones out
-BESIDE = 120  # columns from which on what ran stands beside what happened
+BESIDE = 120  # minimum width for showing programs and events side by side
 Form = Callable[[float | None], str]
 LEFT = 15
 RIGHT = 20
@@ -71,14 +71,14 @@ class HistoryScreen(FilteredScreen):
         self.past: PastView | None = None
         self.error = ""
         self.span = 1
-        self._fitted = False  # a young history begins with the span that it fills
+        self._fitted = False  # whether the initial span was fitted to the available history
         self.marker: float | None = None  # the moment that the cursor is compared with; None: now
         self.changes = False  # show what changed instead of the values there
         self._playing: Timer | None = None
         self._asked: tuple[int, int] = (0, 0)
         self._asked_at = 0.0
         self._work: Worker[None] | None = None
-        self.then: ThenSeen | None = None  # what the nodes kept of themselves where the cursor stands
+        self.then: ThenSeen | None = None  # the nodes' own records for the time at the cursor
         self._then_of: tuple[float, tuple[int, ...]] | None = None
         self._near: tuple[PastEvent, ...] = ()  # the events at the cursor
         self._filter = Filter(NODES, EXAMPLES)
@@ -151,7 +151,7 @@ class HistoryScreen(FilteredScreen):
         except OmError:
             self.then = ThenSeen((), nodes)
         if self.past is not None and len(self.past.events) > MANY_EVENTS:
-            with suppress(OmError):  # then those of the whole span must do
+            with suppress(OmError):  # fall back to the events of the whole span
                 self._near = (await self.om.feed.client.past(3 * span_s, 1, self.om.clock() - end - span_s)).events
         self.redraw()
 
@@ -159,7 +159,7 @@ class HistoryScreen(FilteredScreen):
         self._asked, self._then_of = (0, 0), None
 
     def on_screen_suspend(self) -> None:
-        """Stop playing when nobody looks."""
+        """Stop playback when the screen is hidden."""
         self._stop()
         if not isinstance(self.app.screen, ModalScreen) and self._work is not None:
             self._work.cancel()
@@ -390,7 +390,7 @@ class HistoryScreen(FilteredScreen):
         return f"the loads of {fmt.clock(at, False)}", "\n".join((f"{fmt.day(at)} {fmt.clock(at, False)}", *lines))
 
     def action_marker(self) -> None:
-        """Compare with the moment under the cursor from now on; the second time compare with now again."""
+        """Set the comparison marker at the cursor. If it is already there, compare with the present again."""
         at = self.om.travel.at
         self.marker = None if at == self.marker else at
         self.redraw()
@@ -401,7 +401,7 @@ class HistoryScreen(FilteredScreen):
         self.redraw()
 
     def action_play(self) -> None:
-        """Move the cursor a column every half second until now, or stop."""
+        """Start or stop playback, which advances one column every half second up to the present."""
         if self._playing is None:
             self._playing = self.set_interval(PLAY_S, self._play)
         else:

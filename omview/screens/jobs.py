@@ -83,7 +83,7 @@ class JobScreen(FilteredScreen):
         self._at = next(found, max(0, min(place, len(self._jobs) - 1)))
 
     def _failed_tasks(self, job: JobView, look: Look) -> Sequence[TaskView] | str:
-        """Return what is known of a list's failed tasks, and ask if that is old."""
+        """Return the cached failed tasks of a list, and refresh them if they are outdated."""
         if (queue := logic.list_of(job)) is None or not queue.failed:
             return ()
         known, asked_at, tasks = self._failed
@@ -188,7 +188,7 @@ class JobScreen(FilteredScreen):
         return next((" ".join(job.command) for job in self._jobs if hit == ("row", job.id)), "")
 
     def action_retry(self) -> None:
-        """Queue the failed and cancelled tasks of the list again; asks first."""
+        """Queue the failed and cancelled tasks of the list again, after confirmation."""
         job = self.job_at_cursor()
         if not self.may("retry") or job is None or job.queue is None:
             return

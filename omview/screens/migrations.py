@@ -39,7 +39,7 @@ class MigrationScreen(FilteredScreen, LogScreen):
     def __init__(self) -> None:
         super().__init__()
         self.chosen = ""  # a move's id
-        self.job: str | None = None  # a job's id, on the map; "" of a node without jobs; None: nothing was chosen yet
+        self.job: str | None = None  # id of the job selected on the map; "" on an empty node; None at first
         self.on_map = True  # which part has the cursor, where there is a map
         self.aiming: JobView | None = None
         self.target = 0
@@ -142,7 +142,7 @@ class MigrationScreen(FilteredScreen, LogScreen):
             self.redraw()
 
     def action_right(self, cells: int) -> None:
-        """Go to the tile beside."""
+        """Move to the tile on the left or right."""
         step = 1 if cells > 0 else -1
         if self.aiming is not None:
             self._aim(step, 0)
@@ -213,7 +213,7 @@ class MigrationScreen(FilteredScreen, LogScreen):
         self.redraw()
 
     def action_leave(self) -> None:
-        """Put a picked up job back, or else do what `esc` does on all screens."""
+        """Cancel the choice of a destination, or else handle Esc as on other screens."""
         if self.aiming is None:
             super().action_leave()
         self.aiming = None
@@ -274,7 +274,7 @@ class MigrationScreen(FilteredScreen, LogScreen):
         if not most or len(look.view.nodes) < 2:
             self._tiles, self.aiming = [], None
             return y
-        if self.aiming is not None:  # as it is now; one that ended or moves by now is no longer aimed with
+        if self.aiming is not None:  # refresh the job, and stop choosing a target if it has ended or moved
             job = next((job for job in live_jobs(look.view) if job.id == self.aiming.id), None)
             self.aiming = job if job is not None and job.node == self.aiming.node else None
         aim = (self.aiming, self.target) if self.aiming is not None else None

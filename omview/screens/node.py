@@ -37,7 +37,7 @@ TRENDS_LEAST = 18  # rows: with fewer the lists need them
 
 
 class NodeScreen(AskingScreen):
-    """`[` and `]` change the node, `tab` chooses a chart, `enter` enlarges it, up and down choose a job."""
+    """Shows one node. `[` and `]` switch nodes, Tab selects a chart, Enter zooms it, up and down select a job."""
 
     NAME = "node"
     BINDINGS = bindings("node")
@@ -47,7 +47,7 @@ class NodeScreen(AskingScreen):
         self.job = ""
         self.hardware: HardwareView | None = None
         self.seen: SessionsSeen | None = None
-        self._asked = 0  # the node that the two are of
+        self._asked = 0  # the node that `hardware` and `seen` describe
         self._recalled = 0  # the node whose last minutes were asked for
         self._line: int | None = None
         self.window_s = WINDOW_S
@@ -82,14 +82,14 @@ class NodeScreen(AskingScreen):
         self.hardware, self.seen = hardware, seen
         if hardware is not None:
             self.om.book.look_at(self._asked, hardware, self.om.clock())
-        if self._recalled != self._asked:  # after its own word, which is finer
+        if self._recalled != self._asked:  # after the node's own history, which has a finer resolution
             self._recalled = self._asked
             self.run_worker(self._recall(self._asked), group="recall", exclusive=True)
         if first:
-            self.redraw()  # later ones wait for the next second
+            self.redraw()  # later updates wait for the next tick
 
     async def _recall(self, number: int) -> None:
-        """Load the minutes that our engine's history has of a node, once, if the node itself cannot tell."""
+        """Fill the gaps in a node's recent metrics from the local engine's history."""
         with suppress(OmError):  # then they stay unknown
             past = await self.om.feed.client.past(WINDOW_S + 60, int(WINDOW_S) // 60 + 1, 0.0, True)
             node = next((node for node in self.om.view.nodes if node.number == number), None) if self.om.view else None
@@ -101,7 +101,7 @@ class NodeScreen(AskingScreen):
         return None if self._hidden(look) else self.hardware
 
     def _hidden(self, look: Look) -> bool:
-        """True if the node's last answer belongs to another moment than the one shown."""
+        """Return True if the node's last answer belongs to another moment than the one shown."""
         node = look.node_view(look.node)
         return look.past or node is None or node.state is NodeState.LOST or self._asked != look.node
 
@@ -205,7 +205,7 @@ class NodeScreen(AskingScreen):
             sheet.put(x - 1, self._line, "▌", "accent")
 
     def _settings_line(self, sheet: Sheet, y: int, node: NodeView, look: Look) -> None:
-        """Draw what holds for the node in one sentence, and the key that changes it."""
+        """Draw a one-sentence summary of the node's settings, and the key that edits them."""
         settings, x = node.info.settings, 2 if sheet.width >= 120 else 1
         if look.past:
             sheet.put(x, y, "Past settings are not recorded.", "faint")
@@ -272,6 +272,6 @@ class NodeScreen(AskingScreen):
             self.redraw()
 
     def action_span(self, step: int) -> None:
-        """Let the charts go back further, or less far."""
+        """Lengthen or shorten the time span of the charts."""
         self.window_s = SPANS_S[max(0, min(len(SPANS_S) - 1, SPANS_S.index(self.window_s) + step))]
         self.redraw()

@@ -24,16 +24,16 @@ from omview.widgets.sheet import Sheet
 if TYPE_CHECKING:
     from omcore.cluster.protocol.requests import SessionsSeen
 
-PROGRAM_ROWS = 8  # kept free in a high window: programs come and go, and what stands below must not jump
+PROGRAM_ROWS = 8  # reserved in tall windows, so that lower sections do not jump as programs come and go
 
 
 class Section(msgspec.Struct, frozen=True):
-    """A title with its lines; each draws itself, given sheet, column, row and width."""
+    """A titled list on screen 2. Each line is a drawing function that takes sheet, column, row and width."""
 
     title: str
     lines: Sequence[Callable[[Sheet, int, int, int], None]]
     figure: str = ""
-    chosen: int = 0  # the line that must be seen
+    chosen: int = 0  # the line to keep visible
 
 
 def draw_sections(
@@ -66,7 +66,7 @@ def draw_sections(
 
 
 def _share(wanted: Sequence[int], room: int, frame: int) -> list[int]:
-    """Return the rows of each section that fits; the first one gets three for each one of the others."""
+    """Return the height of each section that fits. The first section gets three times the share of the others."""
     rows: list[int] = []
     for index, count in enumerate(wanted):
         least = min(count, 1 if index else 3)

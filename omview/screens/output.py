@@ -27,7 +27,7 @@ ASK_S, RETRY_S = 0.3, 2.0
 
 
 class OutputDialog(Dialog[JobView | None]):
-    """Answers with the job if the user wants to attach to it."""
+    """A pager for a job's output. The result is the job if the user wants to attach to it, otherwise None."""
 
     WIDTH = HEIGHT = END
     BINDINGS: ClassVar[list[BindingType]] = [
@@ -49,9 +49,9 @@ class OutputDialog(Dialog[JobView | None]):
         super().__init__()
         self._job, self._label = job, name
         self._printed = Printed()
-        self._top: int | None = None  # the first line that is seen, dropped ones counted; None: it follows the end
-        self._last_top = 0  # the one at which the end is seen
-        self._seen = 1  # how many lines are
+        self._top: int | None = None  # first visible line, counting dropped ones; None: follow the output
+        self._last_top = 0  # the value of `_top` that shows the last line
+        self._seen = 1  # number of visible lines
         self._hit: int | None = None
         self._wraps, self._typing = True, False
         self._sought = self._error = ""
@@ -80,7 +80,7 @@ class OutputDialog(Dialog[JobView | None]):
     # ---- keys
 
     def on_key(self, event: events.Key) -> None:
-        """Handle the search here: a binding would act after the letters that were typed right behind its key."""
+        """Handle the search keys directly. A binding would run too late to catch the letters typed right after it."""
         if self._typing and event.key in ("enter", "escape"):
             self._typing, self._sought = False, self._sought if event.key == "enter" else ""
         elif self._typing and (event.is_printable or event.key == "backspace"):
@@ -106,11 +106,11 @@ class OutputDialog(Dialog[JobView | None]):
             self._top = self._hit - 2
 
     def action_close(self) -> None:
-        """Go back."""
+        """Close the output pager."""
         self.dismiss(None)
 
     def action_attach(self) -> None:
-        """Leave for the job's terminal."""
+        """Close the pager and attach to the job's terminal."""
         if (job := self._live_job()) is not None:
             self.dismiss(job)
 
@@ -130,7 +130,7 @@ class OutputDialog(Dialog[JobView | None]):
         self.action_scroll(event.lines)
 
     def action_follow(self) -> None:
-        """Stand still, or follow the end."""
+        """Toggle whether the pager follows new output."""
         self._top = self._last_top if self._top is None else None
         self.redraw()
 
@@ -162,7 +162,7 @@ class OutputDialog(Dialog[JobView | None]):
         return (chop_cells(line, width) or [""]) if self._wraps else [fmt.cut(line, width)]
 
     def _first(self, lines: list[str], width: int, room: int) -> int:
-        """Return the index of the first line that is seen."""
+        """Return the index of the first visible line."""
         last, dropped = len(lines), self._printed.dropped
         while last > 0 and (room := room - len(self._rows(lines[last - 1], width))) >= 0:
             last -= 1

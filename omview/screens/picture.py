@@ -1,4 +1,4 @@
-"""The picture of a screen: header, body, footer and notes on one canvas, and which commands can work now."""
+"""Draws a screen's header, body, footer and toasts on one canvas, and checks which commands are available."""
 
 from __future__ import annotations
 
@@ -31,8 +31,8 @@ class PictureScreen(Screen[None]):
     NAME: ClassVar[str] = ""
     AUTO_FOCUS = ""
 
-    TRAVELS: ClassVar[bool] = True  # shows the time that is set, not always now
-    UNKEPT: ClassVar[str] = ""  # what this screen shows and no history holds; "": it draws then as it draws now
+    TRAVELS: ClassVar[bool] = True  # whether the screen can show a past moment
+    UNKEPT: ClassVar[str] = ""  # names this screen's data if the history does not record it, otherwise ""
 
     @property
     def om(self) -> AppContext:
@@ -41,11 +41,11 @@ class PictureScreen(Screen[None]):
 
     def __init__(self) -> None:
         super().__init__()
-        self.carrying: Carrying | None = None  # the job that the mouse holds
-        self.hint: Hint | None = None  # the whole text of what is cut where the mouse rests
+        self.carrying: Carrying | None = None  # the job being dragged
+        self.hint: Hint | None = None  # tooltip with the full text under the mouse
 
     def compose(self) -> ComposeResult:
-        """One canvas."""
+        """Create the screen's canvas."""
         yield Canvas(self.om.paint, id="body")
 
     # ---- what subclasses fill in
@@ -71,29 +71,29 @@ class PictureScreen(Screen[None]):
         return 0
 
     def engine_back(self) -> None:
-        """Ask again for the data of this screen, because the engine was gone and answers now."""
+        """Request this screen's data again after reconnecting to the engine."""
 
     def state(self) -> State:
         """Return the layout, to be stored."""
         return {}
 
     def restore(self, state: State) -> None:
-        """Apply a stored layout, and skip what makes no sense."""
+        """Apply a stored layout, ignoring invalid values."""
 
     def take_early(self, event: events.Key) -> bool:
         """Take a key that was typed before a text line had the focus; False if it belongs elsewhere."""
         return False
 
     def cursor_line(self) -> int | None:
-        """Return the row of the cursor on the screen; notes do not cover it."""
+        """Return the screen row of the cursor, which toasts must not cover."""
         return None
 
     def undoable(self) -> Undo | None:
-        """Return the move that `U` takes back."""
+        """Return the move that `U` would undo."""
         return self.om.undo
 
     def situation(self) -> Situation:
-        """Return what decides which commands can work now."""
+        """Return the state that determines which commands are available."""
         view, job = self.om.view, self.job_at_cursor()
         lost = {node.number for node in view.nodes if node.state is NodeState.LOST} if view else set()
         number = self.node_of_row() or self.om.node
@@ -125,20 +125,20 @@ class PictureScreen(Screen[None]):
         )
 
     def just_run(self) -> tuple[JobId, str] | None:
-        """Return id and name of the job that was started here, as long as a note tells of it."""
+        """Return the id and name of the job just started from this app, while its toast is visible."""
         run = self.om.just_run
         return run if run and any(toast.key == f"run {run[0]}" for toast in self.om.toasts) else None
 
     # ---- drawing
 
     def redraw(self) -> None:
-        """Draw the present picture; the terminal gets only what changed."""
+        """Redraw the screen. Only changed cells are sent to the terminal."""
         body = self._body()
         if body is None or not self.is_mounted or not self.is_current or self.size.width == 0:
             return
         look, now = self.om.look(), self.om.clock()
         if look is None and not self.om.waits:
-            return  # most times the first news come before anybody could read that we wait for them
+            return  # the first snapshot usually arrives before a waiting message could be read
         width, height = self.size
         sheet = Sheet(width, height)
         self.notes_corner = width, height - 1  # `draw` moves it, so that notes do not cover a details pane
@@ -179,7 +179,7 @@ class PictureScreen(Screen[None]):
             self.draw(sheet, then)
 
     def on_resize(self) -> None:
-        """One relayout, data kept."""
+        """Redraw the screen for the new window size, keeping its data."""
         self.call_after_refresh(self.redraw)
 
     def on_screen_resume(self) -> None:
@@ -195,17 +195,17 @@ class PictureScreen(Screen[None]):
     # ---- which commands can work
 
     def check_action(self, action: str, parameters: tuple[object, ...]) -> bool | None:
-        """False for commands that make no sense here; one that only cannot work now says why when pressed."""
+        """Return False for commands that do not apply here. Temporarily unavailable ones explain why when used."""
         text = f"{action}({', '.join(map(repr, parameters))})" if parameters else action
         command = commands.by_action(self.NAME, text)
         return command is None or commands.why_not(command, self.situation()) != HIDDEN
 
     def may(self, action: str) -> bool:
-        """True if a command can work now; else says why not."""
+        """Return True if `action` is available now; otherwise show the reason."""
         return not self.hindered(commands.by_action(self.NAME, action), self.situation())
 
     def hindered(self, command: Command | None, now: Situation) -> bool:
-        """True, after saying why, if a command cannot work now."""
+        """Return True, and show the reason, if the command is unavailable now."""
         reason = commands.why_not(command, now) if command else ""
         if reason == commands.PAST:
             self.om.say_past()

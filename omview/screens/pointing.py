@@ -20,7 +20,7 @@ from omview.widgets.sheet import Hit
 if TYPE_CHECKING:
     from omview.model.palette import Offer
 
-HINT_S = 0.5  # the mouse rests somewhere
+HINT_S = 0.5  # hover delay before a tooltip appears
 
 
 class PointingScreen(PictureScreen):
@@ -38,14 +38,14 @@ class PointingScreen(PictureScreen):
             self.action_palette()
 
     def _press(self, hit: Hit | None, count: int = 1) -> None:
-        """Press the key of a clicked tab or footer entry; other spots belong to the screen."""
+        """Press the key of a clicked tab or footer entry; other areas belong to the screen."""
         if hit is not None and hit[0] == "key":
             self.app.simulate_key(str(hit[1]))
         elif hit is not None:
             self.clicked(hit, count)
 
     def action_jump(self) -> None:
-        """Show a letter on each spot that can be clicked."""
+        """Show a letter on each clickable area."""
         from omview.dialogs.jump import JumpScreen
 
         if (body := self._body()) is not None:
@@ -67,18 +67,18 @@ class PointingScreen(PictureScreen):
         self.redraw()
 
     def _may_move(self, job: JobView) -> bool:
-        """True if `m` would work for this job; else says why not."""
+        """Return True if the move command is available for this job; otherwise show the reason."""
         return not self.hindered(commands.by_id("job.migrate"), replace(self.situation(), job=job))
 
     @on(Canvas.Hovered)
     def hovered(self, event: Canvas.Hovered) -> None:
-        """Show the whole of a text that is cut where the mouse rests."""
+        """Schedule a tooltip for any truncated text under the mouse."""
         self._drop_hint()
         if event.hit is not None:
             self._hint_soon = self.set_timer(HINT_S, partial(self._show_hint, event.hit, event.x, event.y))
 
     def on_key(self) -> None:
-        """Hide that text when somebody types."""
+        """Hide the tooltip when a key is pressed."""
         self._drop_hint()
 
     def _drop_hint(self) -> None:
@@ -96,7 +96,7 @@ class PointingScreen(PictureScreen):
             self.redraw()
 
     def uncut(self, hit: Hit) -> str:
-        """Return the whole text of a spot."""
+        """Return the untruncated text of a clickable area."""
         kind, value = hit
         if self.om.view is None:
             return ""
@@ -106,7 +106,7 @@ class PointingScreen(PictureScreen):
         return " ".join(job.command) if job is not None else ""
 
     def clicked(self, hit: Hit, count: int) -> None:
-        """Handle `count` clicks on a spot of the screen's own."""
+        """Handle `count` clicks on an area that the subclass has defined."""
 
     @on(Canvas.Wheeled)
     def wheeled(self, event: Canvas.Wheeled) -> None:

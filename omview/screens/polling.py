@@ -1,4 +1,4 @@
-"""Screens that ask the engine for data of their own while somebody looks at them."""
+"""Base classes for screens that poll the engine while they are visible."""
 
 from __future__ import annotations
 
@@ -15,22 +15,22 @@ from omview.widgets.draw_context import Look
 if TYPE_CHECKING:
     from omcore.cluster.protocol.requests import Decisions
 
-AHEAD_S = 300.0  # beyond a past moment, so that steps forward find their decisions here
+AHEAD_S = 300.0  # prefetch this far beyond a past moment, for stepping forward
 
 
 class AskingScreen(OmScreen):
-    """Runs `follow` of its subclass until the screen is left or the engine goes."""
+    """A screen that runs `follow` until the user leaves it or the engine disconnects."""
 
     def __init__(self) -> None:
         super().__init__()
         self._stream: Worker[None] | None = None
 
     async def follow(self) -> None:
-        """Ask the engine again and again, until cancelled."""
+        """Poll the engine until cancelled."""
         raise NotImplementedError
 
     def ask(self, anew: bool = False) -> None:
-        """Start asking, unless that is under way; `anew` if the question has changed."""
+        """Start polling unless it is already running. `anew` restarts it, for a changed request."""
         if anew or self._stream is None or self._stream.is_finished:
             self._stream = self.run_worker(self.follow, group=self.NAME, exclusive=True)
 
@@ -39,7 +39,7 @@ class AskingScreen(OmScreen):
         super().on_screen_resume()
 
     def on_screen_suspend(self) -> None:
-        """Stop asking when another screen is shown, but not below a dialog."""
+        """Stop polling when another screen is shown, but not when a dialog opens."""
         if not isinstance(self.app.screen, ModalScreen) and self._stream is not None:
             self._stream.cancel()
             self._stream = None
@@ -50,14 +50,14 @@ class AskingScreen(OmScreen):
 
 
 class LogScreen(AskingScreen):
-    """Knows the decisions of all balancers and the events of all nodes, as one log."""
+    """A screen that merges the decisions of all balancers and the events of all nodes into one log."""
 
     def __init__(self) -> None:
         super().__init__()
         self.told: Decisions | None = None
         self.error = ""
         self._arrived = 0.0
-        self._job = ""  # whose decisions are wanted, however old
+        self._job = ""  # the job whose decisions are fetched regardless of age
 
     def on_screen_resume(self) -> None:
         if self.om.asked_why is not None:
@@ -78,7 +78,7 @@ class LogScreen(AskingScreen):
         return replace(told, decisions=told.decisions + about, moves=told.moves + older.moves)
 
     def with_kept_moves(self, look: Look) -> Look:
-        """Return the picture with the older moves, too, that explanations speak of."""
+        """Return `look` extended with the older moves that the explanations refer to."""
         late = look.now - self._arrived
         kept = (replace(one, started_age_s=one.started_age_s + late) for one in (self.told.moves if self.told else ()))
         return replace(look, view=replace(look.view, moves=(*look.view.moves, *kept)))
@@ -87,10 +87,10 @@ class LogScreen(AskingScreen):
         first = self.told is None
         self.told, self.error, self._arrived = told, "", self.om.clock()
         if first:
-            self.first_told()  # later ones wait for the next second
+            self.first_told()  # later updates wait for the next tick
 
     def first_told(self) -> None:
-        """Show the first answer."""
+        """Redraw the screen when the first decisions arrive."""
         self.redraw()
 
     def _failed(self, reason: str) -> None:

@@ -32,11 +32,11 @@ from omview.widgets.filter_bar import draw_bar
 from omview.widgets.sheet import Hit, Ink, Sheet
 
 SIDE_WIDTH = 54
-ORDERS_S = 4.0  # so long after `o` the empty filter line lists the orders
+ORDERS_S = 4.0  # how long the empty filter bar lists the sort orders after `o`
 
 
 class ProcessScreen(FilteredScreen):
-    """The list, its filter, and details of the process under the cursor."""
+    """Shows the process table, its filter, and details of the selected process."""
 
     NAME = "processes"
     UNKEPT = "processes"
@@ -108,7 +108,7 @@ class ProcessScreen(FilteredScreen):
         super().on_screen_resume()
 
     def on_screen_suspend(self) -> None:
-        """Stop asking when another screen is shown, but not below a dialog."""
+        """Stop the process updates when another screen is shown, but not when a dialog opens."""
         if not isinstance(self.app.screen, ModalScreen) and self._stream is not None:
             self._questions.tail(None, 0.0)
             self._stream.cancel()
@@ -132,7 +132,7 @@ class ProcessScreen(FilteredScreen):
         if first:
             self.list.stale, self.list.asked_at = True, self.om.clock()
             self._find_chosen_job()
-            self.redraw()  # later ones wait for the next second
+            self.redraw()  # later updates wait for the next tick
 
     def _find_chosen_job(self) -> None:
         if self.om.chosen_job:
@@ -158,7 +158,7 @@ class ProcessScreen(FilteredScreen):
         if node is None:
             self.list.followed = None
             text = f"{fmt.with_pid(followed.proc.name, followed.proc.key.pid)} has ended."
-            self.call_next(self.om.sentence, "follow", text, spec="move")  # not within the picture that is drawn now
+            self.call_next(self.om.sentence, "follow", text, spec="move")  # deferred until this frame is drawn
         elif self.list.only not in {None, node} and followed.job is not None:
             self.om.chosen_job = followed.job.id
             self.call_next(self._show_node, node)
@@ -264,7 +264,7 @@ class ProcessScreen(FilteredScreen):
         self.action_down(pages * max(1, self.list.room - 1))
 
     def action_open(self) -> None:
-        """Show details on the whole screen, and back; of a program show its processes."""
+        """Toggle full-screen details, or list the processes of a grouped row."""
         if self.list.by_program:
             seen = self.list.current()
             self.list.by_program = False
@@ -275,7 +275,7 @@ class ProcessScreen(FilteredScreen):
         self.redraw()
 
     def action_leave(self) -> None:
-        """Close the line for typing, then the details, then notes, the filter, the view of jobs only; then go back."""
+        """Dismiss the first of: filter input, details, toasts, filter, tags, jobs-only mode. Otherwise go back."""
         if self.full and self.focused is None:
             self.full = False
         elif self.focused is not None or self.om.toasts or self.text:
@@ -465,29 +465,29 @@ class ProcessScreen(FilteredScreen):
         return [seen.job for seen in self.list.subjects() if seen.job]
 
     def action_migrate(self) -> None:
-        """Move each job to its best node; without tags open the dialog for one job."""
+        """Move each tagged job to its best node. Without tags, open the move dialog for the selected job."""
         if not self._ask_many("move"):
             super().action_migrate()
 
     def action_home(self) -> None:
-        """Bring all jobs home."""
+        """Bring the tagged jobs, or the selected one, home."""
         if not self._ask_many("home"):
             super().action_home()
 
     def action_lock(self) -> None:
-        """Lock all jobs; unlock them if all are locked."""
+        """Lock the tagged jobs or the selected one; unlock them if all are locked."""
         jobs = self._jobs()
         if not self._ask_many("unlock" if jobs and all(job.locked for job in jobs) else "lock"):
             super().action_lock()
 
     def action_stop(self) -> None:
-        """Stop all jobs; let them go on if all are stopped."""
+        """Stop the tagged jobs or the selected one; continue them if all are stopped."""
         jobs = self._jobs()
         stopped = bool(jobs) and all(job.state is JobState.STOPPED for job in jobs)
         if not self._ask_many("continue" if stopped else "stop"):
             super().action_stop()
 
     def action_kill(self) -> None:
-        """Send one signal to all."""
+        """Send a signal to the tagged processes or the selected one."""
         if not self._ask_many("kill"):
             super().action_kill()

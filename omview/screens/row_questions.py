@@ -17,12 +17,12 @@ from omview.screens.base import OmScreen
 from omview.screens.forecasts import REST_S
 from omview.widgets.draw_context import Look
 
-CREDIT_S, SHARE = 2.0, 0.01  # the engine's time for rows beside the cursor: at first, and of each second after
+CREDIT_S, SHARE = 2.0, 0.01  # engine time for unselected rows: the initial budget, and the share of each second
 TAIL_BYTES, TAIL_S = 4096, 1.0
 
 
 class RowQuestions:
-    """Asks one question of each kind at a time, and only about what is seen."""
+    """Fetches adoption verdicts and job output for visible rows, with one request of each kind at a time."""
 
     def __init__(self, screen: OmScreen, shown: ProcList) -> None:
         self._screen, self._list = screen, shown
@@ -32,9 +32,9 @@ class RowQuestions:
         self._tail: tuple[JobId, Printed] | None = None
 
     def check_rows(self, look: Look, *, column: bool) -> None:
-        """Have the row under the cursor looked at, and with `column` the visible ones that work or have a terminal.
+        """Check whether the selected row can be adopted; with `column`, also visible busy or terminal processes.
 
-        One look costs as much as a second of the whole app, which idle daemons are not worth.
+        One check costs as much as running the app for a second, so idle daemons are skipped.
         """
         idle = self._checking is None or self._checking.is_finished
         if idle and self._screen.om.feed.current and look.live and self._next(look, column):

@@ -1,4 +1,4 @@
-"""Screen 5: who is logged in to which node, from where, and which programs hang on each session."""
+"""Screen 5: who is logged in to which node, from where, and which programs run in each session."""
 
 from __future__ import annotations
 
@@ -62,7 +62,7 @@ class SessionScreen(FilteredScreen, AskingScreen):
         first = self.seen is None
         self.seen, self.error, self._arrived = seen, "", self.om.clock()
         if first:
-            self.redraw()  # later ones wait for the next second
+            self.redraw()  # later updates wait for the next tick
 
     def _failed(self, reason: str) -> None:
         self.error = reason
@@ -84,7 +84,7 @@ class SessionScreen(FilteredScreen, AskingScreen):
         return [path for group in self._groups() for path in group.paths]
 
     def current(self) -> Path | None:
-        """The session under the cursor."""
+        """Return the session under the cursor."""
         flat = self.listed()
         return next((path for path in flat if path.session.key == self.key), flat[self._index(flat)] if flat else None)
 
@@ -113,7 +113,7 @@ class SessionScreen(FilteredScreen, AskingScreen):
         if self.seen is None:
             sheet.put(2, y, self.error or "Asking the nodes who is logged in …", "muted")
             return
-        look = replace(look, now=self._arrived)  # ages were counted until then: no moment shifts between two answers
+        look = replace(look, now=self._arrived)  # ages are relative to this, so times do not drift between polls
         drained = {node.number for node in look.view.nodes if node.info.settings.drain}
         blocking = sum(path.session.key.node in drained for path in every)
         drawing.sums_line(sheet, y, sums(every), self.by, blocking)
@@ -220,7 +220,7 @@ class SessionScreen(FilteredScreen, AskingScreen):
             session_actions.show(self.om, path.session, path.session.key)
 
     def action_follow(self) -> None:
-        """Show the session's processes on screen 3, with the cursor on the program in front."""
+        """Show the session's processes on screen 3, with the cursor on the foreground program."""
         path = self.current()
         if path is not None:
             front = next((proc.key for proc in path.session.procs if proc.front), path.session.key)

@@ -1,1 +1,1 @@
-"""What draws: rows, bars, charts and tables.  Widgets get their data from screens and never ask the engine."""
+"""Draws rows, bars, charts and tables. Widgets get their data from screens and never query the engine."""

@@ -1,4 +1,4 @@
-"""Bars, trends and area charts.  Length and signs carry the meaning, colour only adds to it."""
+"""Bars, trends and area charts.  Length and symbols carry the meaning, colour only adds to it."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ _TOPS = (1.0, 1.5, 2.0, 3.0, 4.0, 5.0, 6.0, 8.0, 10.0)
 
 
 def level(load: float | None) -> str:
-    """Return the token for a load: plain up to 1.0, then busy, over 2.0 hot; judged by the rounded figure."""
+    """Return the colour token for a load, after rounding: plain up to 1.0, busy up to 2.0, and hot above."""
     if load is None:
         return "muted"
     shown = round(load, 2)
@@ -62,7 +62,7 @@ def plain_bar(sheet: Sheet, x: int, y: int, width: int, load: float, scale: floa
 
 
 def gain_bar(sheet: Sheet, x: int, y: int, width: int, now: float, with_it: float, scale: float) -> None:
-    """Draw a load before and after a move: thin what there is, heavy what the job adds, with a tick at 1.0."""
+    """Draw a load bar with a thin line for the current load, a heavy one for the job's, and a tick at 1.0."""
     step = scale / width
     tick = min(width - 1, round(1.0 / step))
     for cell in range(width):
@@ -77,7 +77,7 @@ def gain_bar(sheet: Sheet, x: int, y: int, width: int, now: float, with_it: floa
 
 
 def share_bar(sheet: Sheet, x: int, y: int, width: int, share: float, spec: str) -> None:
-    """Draw a part of a whole, 0..1, in half steps; more than nothing shows at least half a step."""
+    """Draw a fraction from 0 to 1 as a bar in half cells. Any positive value gets at least half a cell."""
     halves = round(max(0.0, min(1.0, share)) * width * 2)
     halves = max(halves, 1 if share > 0 else 0)
     full, half = divmod(halves, 2)
@@ -86,7 +86,7 @@ def share_bar(sheet: Sheet, x: int, y: int, width: int, share: float, spec: str)
 
 
 def trend(values: Sequence[float | None], top: float) -> str:
-    """Draw one row of `▁`…`▇`, with a blank for a gap."""
+    """Return a sparkline of `▁`…`▇`, with blanks for gaps."""
     signs = []
     for value in values:
         if value is None:
@@ -97,11 +97,11 @@ def trend(values: Sequence[float | None], top: float) -> str:
 
 
 LOAD_TOP = 2.0
-"""Charts of load reach at least so far: 1.0, from where on somebody waits, is then in their middle."""
+"""The minimum upper end of a load chart. It puts 1.0, where tasks start to wait, in the middle."""
 
 
 def nice_top(values: Sequence[float | None], least: float) -> float:
-    """Return the upper end of a scale: at least `least`, else the next round figure above the values."""
+    """Return the upper end of a scale: at least `least`, else the next round number above the values."""
     highest = max((value for value in values if value is not None), default=0.0)
     if highest <= least:
         return least

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 
 def draw_busiest(sheet: Sheet, x: int, y: int, width: int, bottom: int, then: ThenSeen | None, look: Look) -> None:
-    """Draw the busiest first: name, user, node and CPU then; for jobs that still run also their CPU now."""
+    """Draw the busiest programs of a past moment with user, node and CPU, plus the current CPU of live jobs."""
     silent = [node_name(look.view, number) for number in then.silent] if then is not None else []
     head = f"no answer: {', '.join(silent)}" if silent else ""
     sheet.title(x, y, width, "Top programs then", [(fmt.cut(head, width // 2), "busy")] if head else [])

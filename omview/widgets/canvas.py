@@ -30,7 +30,7 @@ from omview.widgets.pen import Pen, Span, runs, written
 from omview.widgets.sheet import Hit, Sheet
 
 RIGHT = 3  # the number of the right button of a mouse
-TIME = "time"  # kind of a spot along which the mouse can be drawn; its value is its left edge
+TIME = "time"  # hit kind of a draggable timeline; its value is the left edge
 _FRAME_S = 1 / 60  # changes that follow each other faster are left to Textual, which joins them
 _GAP = 10  # unchanged cells that are cheaper to write again than to jump over
 
@@ -91,7 +91,7 @@ class TightFrame(LayoutUpdate):
 
 
 class CellsUpdate(CompositorUpdate):
-    """Some cells of a sheet that fills the terminal."""
+    """A terminal update with the changed cells of a full-screen sheet."""
 
     def __init__(self, sheet: Sheet, paint: Paint, changed: list[Span]) -> None:
         self._cells = sheet, paint, changed
@@ -141,14 +141,14 @@ class Canvas(Widget):
     ALLOW_SELECT = False
 
     class Pressed(Message):
-        """A spot was clicked; `menu` if with the right button."""
+        """An area was clicked. `menu` is True for the right button."""
 
         def __init__(self, hit: Hit, count: int, menu: bool = False) -> None:
             super().__init__()
             self.hit, self.count, self.menu = hit, count, menu
 
     class Hovered(Message):
-        """The mouse is over another spot without a button; None if it is over none."""
+        """The mouse moved to another area with no button pressed. `hit` is None outside all areas."""
 
         def __init__(self, hit: Hit | None, x: int, y: int) -> None:
             super().__init__()
@@ -169,7 +169,7 @@ class Canvas(Widget):
             self.job, self.node, self.dropped = job, node, dropped
 
     class Slid(Message):
-        """The mouse is at this column of a time line, with the button down since it was there."""
+        """The mouse was pressed on a timeline, or dragged along it, to column `cell`."""
 
         def __init__(self, cell: int) -> None:
             super().__init__()
@@ -177,10 +177,10 @@ class Canvas(Widget):
 
     def __init__(self, paint: Paint, *, id: str | None = None) -> None:  # noqa: A002
         super().__init__(id=id)
-        self._held: object | None = None  # the job under the button that is down
-        self._slides: int | None = None  # left edge of the spot of time on which the button went down
-        self._over: tuple[object | None] | None = None  # the node it was last carried over; None: it was not carried
-        self._spot: tuple[Hit | None, int] = (None, 0)  # where the mouse is: what is there, the row
+        self._held: object | None = None  # the job on which the button was pressed
+        self._slides: int | None = None  # left edge of the timeline being dragged
+        self._over: tuple[object | None] | None = None  # the node last dragged over; None if there was no drag
+        self._spot: tuple[Hit | None, int] = (None, 0)  # the area and the row under the mouse
         self._paint = paint
         self._sheet = Sheet(0, 0)
         self._shown_at = 0.0
@@ -191,7 +191,7 @@ class Canvas(Widget):
         return self._sheet
 
     def show(self, sheet: Sheet, paint: Paint, *, alone: bool = False) -> None:
-        """Show a sheet; an equal one changes nothing.  `alone`: it fills the terminal, and nothing lies over it."""
+        """Display a sheet, updating only changed cells. `alone` means that it fills the terminal, uncovered."""
         old, self._sheet = self._sheet, sheet
         if paint is not self._paint or (old.width, old.height) != (sheet.width, sheet.height):
             self._paint = paint
@@ -224,7 +224,7 @@ class Canvas(Widget):
         return Strip(segments, sheet.width).adjust_cell_length(self.size.width, paint("text", "bg"))
 
     def on_mouse_down(self, event: events.MouseDown) -> None:
-        """Remember the spot, as a job may be dragged from here."""
+        """Start a possible drag of a job or along a timeline."""
         hit = self._sheet.at(event.x, event.y)
         self._held = hit[1] if hit is not None and hit[0] == "job" and event.button == 1 else None
         self._over = self._slides = None
@@ -233,7 +233,7 @@ class Canvas(Widget):
             self.post_message(self.Slid(event.x - self._slides))
 
     def on_mouse_move(self, event: events.MouseMove) -> None:
-        """Report a dragged job, a slide on a time line, or the spot below the mouse."""
+        """Report a dragged job, a slide on a time line, or the area below the mouse."""
         if self._slides is not None and event.button:
             self.post_message(self.Slid(event.x - self._slides))
             return
@@ -259,7 +259,7 @@ class Canvas(Widget):
         self._held = self._slides = None
 
     def on_click(self, event: events.Click) -> None:
-        """Report the clicked spot, unless the click ended a drag."""
+        """Report the clicked area, unless the click ended a drag."""
         if self._over is not None:
             self._over = None
             return
@@ -268,11 +268,11 @@ class Canvas(Widget):
             self.post_message(self.Pressed(hit, event.chain, event.button == RIGHT))
 
     def on_mouse_scroll_down(self, event: events.MouseScrollDown) -> None:
-        """Three rows down."""
+        """Scroll down by three rows."""
         event.stop()
         self.post_message(self.Wheeled(3))
 
     def on_mouse_scroll_up(self, event: events.MouseScrollUp) -> None:
-        """Three rows up."""
+        """Scroll up by three rows."""
         event.stop()
         self.post_message(self.Wheeled(-3))

@@ -1,4 +1,4 @@
-"""A node as a card: name, load chart, figures, bars, jobs.  Low cards leave out parts and cut none."""
+"""Draws a node as a card: name, load chart, metrics, bars and jobs. Short cards omit whole sections."""
 
 from __future__ import annotations
 
@@ -85,7 +85,7 @@ def _chart(
 
 
 def labels(sheet: Sheet, end: int, y: int, height: int, scale: float) -> None:
-    """Return the figures at the left of a chart: its top, 1.0 and 0.0, as far as there is room."""
+    """Draw the y-axis labels of a chart: the maximum and, if there is room, 1.0 and 0.0."""
     one = y + height - 1 - max(1, round(height / scale))
     sheet.right(end, y, [(f"{scale:.1f}" if scale < 9.95 else f"{scale:.0f}", "faint")])
     if height > 3 and one > y:
@@ -102,7 +102,7 @@ def _figures(sheet: Sheet, x: int, y: int, room: int, node: NodeView, look: Look
 
 
 def figures(node: NodeView, look: Look) -> list[tuple[str, tuple[str, str], str]]:
-    """Return name, (value, spec) and unit of each figure of a node; for a lost one only that it is lost."""
+    """Return the name, (value, style) and unit of each metric of a node. A lost node also gets a `lost` row."""
     sample = node.sample
     if node.age_s is None:
         return [("load", ("?", "muted b"), "no data then" if look.past else "no data yet")]

@@ -1,4 +1,4 @@
-"""The list of screen 6 and the figures above it."""
+"""The list of screen 6 and the counts above it."""
 
 from __future__ import annotations
 

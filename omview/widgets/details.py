@@ -37,7 +37,7 @@ class About(msgspec.Struct, frozen=True):
 
     seen: Seen
     plan: MovePlan | str | None  # or why there is none
-    verdict: Verdict  # counts for a process that is no job
+    verdict: Verdict  # applies only to processes outside jobs
     trails: Trails
     output: Sequence[str]
 
@@ -48,7 +48,7 @@ class About(msgspec.Struct, frozen=True):
 
     @property
     def no_job(self) -> str:
-        """What `m` would do with a process that is no job."""
+        """Text that explains whether `m` would adopt this ordinary process."""
         key = key_for("job.migrate")
         return (
             self.verdict.why
@@ -57,7 +57,7 @@ class About(msgspec.Struct, frozen=True):
 
 
 def side(sheet: Sheet, x: int, y: int, width: int, height: int, about: About, look: Look) -> None:
-    """Draw the pane at the right or the whole screen: as many sections as fit, without cutting lines."""
+    """Draw a process's details in the side pane or full screen, with as many sections as fit."""
     seen, plan, trails = about.seen, about.plan, about.trails
     sheet.clear(x, y, width, height, "surface")
     bottom = y + height
@@ -190,7 +190,7 @@ def _answer(sheet: Sheet, x: int, y: int, width: int, bottom: int, about: About)
 
 
 def _reasons(about: About) -> Iterator[tuple[str, str, str, str]]:
-    """Return the lines of "Can it move?": mark and words with their tokens; a remedy follows its reason."""
+    """Yield the lines of "Can it move?" as (mark, style, text, style). Each fix follows its problem."""
     job, plan = about.seen.job, about.plan
     if job is not None and job.doubt is not None:
         yield "!", "busy b", f"{job.doubt.text}. {key_for('job.decide')} decides.", "text"
@@ -251,7 +251,7 @@ def _targets(sheet: Sheet, x: int, y: int, width: int, bottom: int, look: Look, 
 
 
 def _obstacles(sheet: Sheet, x: int, y: int, width: int, bottom: int, targets: Sequence[Forecast], look: Look) -> int:
-    """Draw everything that speaks against each node, with remedies, if there is room."""
+    """Draw each destination's problems and their fixes, if there is room."""
     told = [target for target in targets if target.checks]
     if not told or y + 2 >= bottom or width < OBSTACLES_FROM:
         return y

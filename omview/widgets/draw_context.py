@@ -20,7 +20,7 @@ class Toast(msgspec.Struct, frozen=True):
 
 
 class Hint(msgspec.Struct, frozen=True):
-    """The whole of a text that is cut, shown beside the mouse."""
+    """A tooltip that shows truncated text in full."""
 
     text: str
     x: int
@@ -31,13 +31,13 @@ class Carrying(msgspec.Struct, frozen=True):
     """A job that the mouse drags."""
 
     job: JobView
-    node: int | None  # over which it is held
+    node: int | None  # the node under the mouse
     name: str = ""  # of that node
     why_not: str = ""  # why it cannot go there
 
 
 class Look(msgspec.Struct, frozen=True):
-    """The data of one picture."""
+    """The data needed to draw one frame."""
 
     view: ClusterView
     book: Book
@@ -45,9 +45,9 @@ class Look(msgspec.Struct, frozen=True):
     now: float
     behind_s: float = 0.0  # since the view arrived
     node: int = 0  # the chosen node
-    tagged: frozenset[int] = frozenset()  # nodes on which verbs act together
+    tagged: frozenset[int] = frozenset()  # nodes tagged for bulk commands
     live: bool = True
-    past: bool = False  # a past moment: much is not known of it
+    past: bool = False  # showing a past moment, for which less data exists
     state: Ink = []  # at the right of the header
     window_s: float = WINDOW_S  # how far the charts of one node go back
     pane: str = ""  # which of them has the cursor
@@ -71,5 +71,5 @@ class Look(msgspec.Struct, frozen=True):
         return [(move, self.moments.of_move(move, self.now)) for move in self.view.moves]
 
     def age(self, node: NodeView) -> float | None:
-        """Return how old a node's figures are by now."""
+        """Return how old a node's metrics are by now."""
         return None if node.age_s is None else node.age_s + self.behind_s

@@ -19,7 +19,7 @@ from omview.widgets.sheet import Ink, Sheet
 BAR = 12
 CHART_ROWS = 6
 OFF = 1.5
-"""A move is as forecast within this factor of what was said."""
+"""A move counts as matching its forecast if it is within this factor of it."""
 
 
 class Part(msgspec.Struct, frozen=True):
@@ -32,7 +32,7 @@ class Part(msgspec.Struct, frozen=True):
 
 
 def draw_answer(sheet: Sheet, x: int, y: int, width: int, height: int, entry: Entry, look: Look) -> None:
-    """Draw as many sections as fit in `height` rows, the most important first."""
+    """Draw the explanation of a log entry in `height` rows, dropping the least important sections first."""
     end = y + height
     sheet.title(x, y, width, fmt.cut(question(entry, look.view), width - 12), [(fmt.clock(entry.at), "muted")])
     roomy = height > 16
@@ -79,7 +79,7 @@ def _parts(sheet: Sheet, x: int, width: int, entry: Entry, look: Look) -> list[P
 
 
 def _saw(sheet: Sheet, x: int, y: int, width: int, rows: int, one: DecisionView, look: Look) -> None:
-    """Draw the nodes as they were known then, with and without the job."""
+    """Draw the nodes that the balancer considered, with their loads then, with and without the job."""
     sheet.title(x, y, width, "Nodes considered", [("values at that time", "muted")])
     load = x + 14 + BAR + 1
     sheet.put(x + 2, y + 1, "node", "faint")
@@ -107,12 +107,12 @@ def _node(sheet: Sheet, x: int, y: int, width: int, seen: Considered, top: float
     sheet.right(load + 21, y, [(fmt.age(seen.age_s), "busy" if seen.age_s > 10 else "muted")])
     room = x + width - load - 23
     if fmt.cells(words) > room:
-        words = words.removeprefix("refused: ")  # the sign says it, too
+        words = words.removeprefix("refused: ")  # the symbol says it, too
     sheet.put(load + 23, y, fmt.cut(words, room), spec if sign != fmt.ZERO else "muted")
 
 
 def _weighed(sheet: Sheet, x: int, y: int, width: int, rows: int, one: DecisionView, look: Look) -> None:
-    """Draw the jobs of that node: their load, what a move would have gained, why they stayed."""
+    """Draw the jobs that the balancer considered: their load, the expected gain, and the verdict."""
     sheet.title(x, y, width, "Why this job and not another" if one.job else "Why none of the jobs here")
     sheet.put(x + 2, y + 1, "job", "faint")
     for column, name in ((21, "load"), (28, "memory"), (35, "gain")):
@@ -192,7 +192,7 @@ def _draw_around(sheet: Sheet, x: int, y: int, width: int, around: list[tuple[in
 
 
 def _no(sheet: Sheet, x: int, y: int, width: int, one: DecisionView) -> None:
-    """Draw how to forbid such a move."""
+    """Draw the keys with which the user can override a balancer's decision."""
     sheet.title(x, y, width, "To override")
     ink: Ink = [(key_for("job.lock"), "accent b"), (" lock it where it is   ", "muted")]
     if one.dest is not None:

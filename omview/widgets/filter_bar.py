@@ -13,14 +13,14 @@ from omview.commands import by_id, key_for
 from omview.model.processes import Filter
 from omview.widgets.sheet import Ink, Sheet
 
-WIDE = 100  # from here on the bar has room for its keys
+WIDE = 100  # minimum width at which the bar shows key hints
 
 
 class Entry(Input):
-    """The line for typing.  It handles the closing key itself, because keys typed after it are meant for the list."""
+    """The filter's input field. It handles the closing key itself, because later keys are meant for the list."""
 
     def __init__(self, close: Callable[[], None], turn: Callable[[], None]) -> None:
-        """`turn` switches between hiding and finding."""
+        """Create the input field. `turn` switches between filter mode and find mode."""
         super().__init__(id="entry", compact=True, select_on_focus=False)
         self.cursor_blink = False
         self._close, self._turn = close, turn
@@ -51,10 +51,10 @@ def draw_bar(
     note: Sequence[tuple[str, str]] = (),
     instead: str = "",
 ) -> tuple[int, int, int]:
-    """Draw the bar; return column, row and width of the line for typing.
+    """Draw the filter bar and return the column, row and width of its input field.
 
-    `counts` are the matches and their total; `turns` if it can switch between hiding and finding; `note` stands before
-    the counts; `instead` is shown while nothing is typed.
+    `counts` is (matches, total). `turns` says whether find mode is available. `note` precedes the counts, and `instead`
+    is shown while the filter is empty.
     """
     sheet.fill(0, y, sheet.width, 1, "panel")
     sheet.put(1, y, key_for("show.filter"), "accent b")
@@ -78,7 +78,7 @@ def draw_bar(
     end = sheet.right(sheet.width - 2, y, tail)
     room = end - 5
     if sheet.width >= WIDE and not typing:
-        # The way to clear it comes with the first letter, and the line one types into must not cover that.
+        # The hint for clearing appears with the first letter, and the input field must not cover it.
         room -= len(f"   {key_for('app.escape')} clear")
     if chosen.error:
         error = chosen.error if chosen.error.endswith("?") else f"{chosen.error}."

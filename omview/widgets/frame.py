@@ -1,4 +1,4 @@
-"""The frame of every screen: header, footer, notes, and the pictures for tiny windows."""
+"""The frame of every screen: header, footer and toasts, and the fallback for tiny windows."""
 
 from __future__ import annotations
 
@@ -123,7 +123,7 @@ def _key(command: Command) -> str:
 
 
 def draw_toasts(sheet: Sheet, toasts: Sequence[Toast], avoid: int | None, corner: tuple[int, int]) -> None:
-    """Draw the newest three notes above and left of `corner`, but never over row `avoid` (the cursor's)."""
+    """Draw the newest three toasts above and left of `corner`, but never over the cursor's row `avoid`."""
     width = min(TOAST_WIDTH, sheet.width - 2)
     right, bottom = corner
     for toast in list(reversed(toasts))[:3]:
@@ -147,7 +147,7 @@ def draw_toasts(sheet: Sheet, toasts: Sequence[Toast], avoid: int | None, corner
 
 
 def draw_hint(sheet: Sheet, hint: Hint) -> None:
-    """Draw a whole text below the row of the mouse, or above if there is no room."""
+    """Draw a tooltip below the mouse, or above it if there is no room."""
     lines = fmt.wrap(hint.text, sheet.width - 6, HINT_ROWS)
     width = max(fmt.cells(line) for line in lines) + 3
     x = max(0, min(hint.x, sheet.width - width - 1))

@@ -9,16 +9,16 @@ from omview.widgets.hardware import WARM_C
 from omview.widgets.sheet import Sheet
 
 SOON_S = 86400.0
-LITTLE = 0.05  # free, of the whole
+LITTLE = 0.05  # a disk with a smaller free fraction is nearly full
 
 
 def is_tight(disk: DiskView) -> bool:
-    """True if a disk is nearly full, or will be within a day."""
+    """Return True if a disk is nearly full, or will be within a day."""
     return disk.free_bytes < LITTLE * disk.total_bytes or (disk.full_in_s is not None and disk.full_in_s < SOON_S)
 
 
 def disk_line(sheet: Sheet, x: int, y: int, width: int, disk: DiskView) -> None:
-    """Draw path, share in use and free space; of one that fills, when it will be full instead of its size."""
+    """Draw a disk's path, usage and free space. A disk that is filling up shows the time left instead of its size."""
     tight, name = is_tight(disk), max(10, width - 46)
     sheet.put(x, y, fmt.cut_middle(disk.path, name), "text")
     at = x + width - 28
@@ -30,7 +30,7 @@ def disk_line(sheet: Sheet, x: int, y: int, width: int, disk: DiskView) -> None:
 
 
 def gpu_line(sheet: Sheet, x: int, y: int, width: int, gpu: GpuView) -> None:
-    """Draw name, use, memory, temperature and power, as far as the driver tells them."""
+    """Draw a GPU's name, utilisation, memory, temperature and power, where the driver reports them."""
     end, name = x + width, max(12, width - 46)
     sheet.put(x, y, fmt.cut_middle(gpu.name.removeprefix("NVIDIA ").removeprefix("GeForce "), name), "text")
     share_bar(sheet, x + name + 1, y, width - name - 34, (gpu.busy_percent or 0.0) / 100, "calm")

@@ -16,23 +16,23 @@ from omview.widgets.sheet import Ink, Sheet
 
 WARM_C = 80.0
 FULL = 90.0
-"""A core this busy is one that something waits for."""
+"""The CPU percentage at which a core counts as saturated."""
 WAITING = 20.0
-"""The share of time in which somebody waited from which on it is worth a look."""
-TREND_CELLS = 33  # for a figure with its name and its past
+"""The percentage of time spent waiting for a core at which the value is highlighted."""
+TREND_CELLS = 33  # width of a metric with its name and sparkline
 _COLOURS = {"mem": "mem", "in": "mem", "read": "mem", "out": "guest", "written": "guest"}
 _AXIS = 7
-METER_CELLS = 7  # at least, for a core with its number and its meter
-LINE_CELLS = 20  # at least for a core with its number, its trend and its figure; with less room it is an upright bar
+METER_CELLS = 7  # minimum width of a core's number and meter
+LINE_CELLS = 20  # minimum width of a core's number, sparkline and value; below it, cores are vertical bars
 
 
 def core_rows(count: int, width: int, most: int) -> int:
-    """Return how many of at most `most` rows (at least 2) the cores with their history take."""
+    """Return the number of rows that the core histories need, up to `most` (which is at least 2)."""
     return min(most, -(-count // _beside(count, most))) if _as_lines(count, width, most) else most
 
 
 def draw_past(sheet: Sheet, x: int, y: int, width: int, most: int, view: HardwareView) -> None:
-    """Draw each core over the last minutes: a row with its figure, or for many cores a column that runs down.
+    """Draw each core over the last minutes: a row with its value, or for many cores a column that runs down.
 
     The top row of such a column is now; each row below it is an older part.
     """
@@ -58,7 +58,7 @@ def draw_past(sheet: Sheet, x: int, y: int, width: int, most: int, view: Hardwar
 
 
 def _beside(count: int, most: int) -> int:
-    """Return how many cores stand in a row: two at least, as the charts below do."""
+    """Return the number of cores per row: at least two, to match the charts below."""
     return max(2, -(-count // most))
 
 
@@ -83,7 +83,7 @@ def _meter(sheet: Sheet, x: int, y: int, width: int, share: float) -> None:
 
 
 def draw_meters(sheet: Sheet, x: int, y: int, width: int, cores: Sequence[float]) -> None:
-    """Draw a meter for each core in one row; upright bars if there are too many."""
+    """Draw a meter for each core in one row; vertical bars if there are too many."""
     at = sheet.put(x, y, "cores  ", "muted")
     room = x + width - at
     size = (room + 1) // len(cores)
@@ -108,7 +108,7 @@ def summary(view: HardwareView) -> Ink:
 
 
 def _strip(sheet: Sheet, x: int, y: int, width: int, shares: Sequence[float], widest: int = 4) -> int:
-    """Draw an upright bar for each core, or for a few cores that of the busiest; return the column behind."""
+    """Draw a vertical bar per core, or per group's busiest core if space is short. Return the next column."""
     together = -(-len(shares) // width)
     highest = [max(shares[at : at + together]) for at in range(0, len(shares), together)]
     size = min(widest, width // len(highest))
@@ -116,16 +116,16 @@ def _strip(sheet: Sheet, x: int, y: int, width: int, shares: Sequence[float], wi
 
 
 class Figure(msgspec.Struct, frozen=True):
-    """A figure of the hardware, and its past values."""
+    """A hardware metric with its formatted value and the scale of its sparkline."""
 
     name: str
     metric: Metric
     value: Ink
-    top: float  # the end of its scale; 0: the highest there is
+    top: float  # upper end of the scale; 0: the highest value
 
 
 def more(node: NodeView, view: HardwareView) -> list[Figure]:
-    """Return the figures without a chart of their own: waiting tasks, swap, temperature."""
+    """Return the metrics without a chart of their own: waiting tasks, swap, temperature."""
     found, wait = [], node.sample.wait_percent
     if wait is not None:
         value: Ink = [(fmt.percent(wait), "busy b" if wait >= WAITING else "text"), (" %", "faint")]
@@ -139,7 +139,7 @@ def more(node: NodeView, view: HardwareView) -> list[Figure]:
 
 
 def every(node: NodeView, view: HardwareView) -> list[Figure]:
-    """Return all figures with a history but the load, for small windows; the last ones are dropped first."""
+    """Return all metrics that have a history, except load, for small windows. The last are dropped first."""
     sample = node.sample
     rates: list[tuple[str, Metric, float | None]] = [
         ("net ↓", "in", sample.net_in_bps),
@@ -158,7 +158,7 @@ def every(node: NodeView, view: HardwareView) -> list[Figure]:
 def trends(
     sheet: Sheet, x: int, y: int, width: int, rows: int, figures: Sequence[Figure], node: NodeView, look: Look
 ) -> int:
-    """Draw each figure with its history in a line, several beside each other; return the number of rows."""
+    """Draw each metric with its history in a line, several beside each other; return the number of rows."""
     if not figures:
         return 0
     beside = max(1, min((width + 3) // TREND_CELLS, len(figures)))
@@ -178,7 +178,7 @@ def trends(
 
 
 def draw_line(sheet: Sheet, x: int, y: int, width: int, view: HardwareView) -> None:
-    """Draw everything in one row if no charts fit; the last parts are dropped first."""
+    """Draw cores, disk rates and temperature in one row, for when no charts fit. The last are dropped first."""
     end = x + width
     if view.cores:
         x = _strip(sheet, sheet.put(x, y, "cores ", "muted"), y, width // 3, view.cores, 1) + 2

@@ -13,10 +13,10 @@ from omview.widgets.bars import level, plain_bar, share_bar
 from omview.widgets.draw_context import Look
 from omview.widgets.sheet import Ink, Sheet
 
-SIZES = (5, 2, 1)  # columns a node; of the last two nodes share a cell, one above the other
+SIZES = (5, 2, 1)  # columns per node; at size 1, two nodes share a cell, one above the other
 LEFT = 12
 SIDE = 38  # columns for the sums at the right
-Grid = list[list[int]]  # node numbers as they lie
+Grid = list[list[int]]  # node numbers by screen position
 
 
 def lines(nodes: Sequence[NodeView], width: int, size: int) -> list[tuple[str, Sequence[NodeView]]]:
@@ -34,7 +34,7 @@ def lines(nodes: Sequence[NodeView], width: int, size: int) -> list[tuple[str, S
 
 
 class Plan(msgspec.Struct, frozen=True):
-    """How a map fills its room: columns of a cell, rows with the title, columns for the sums at the right."""
+    """The heat map's layout: cell width, height including the title, and width of the summary at the right."""
 
     size: int
     height: int
@@ -42,7 +42,7 @@ class Plan(msgspec.Struct, frozen=True):
 
 
 def plan(nodes: Sequence[NodeView], width: int, room: int, smallest: int) -> Plan:
-    """Return the largest cells, from index `smallest` on, that leave room for details below and sums beside."""
+    """Return the layout with the largest cells in `SIZES[smallest:]`, with details and summary if they fit."""
     for size in SIZES[smallest:]:
         for below, side in ((10, SIDE + 2), (10, 0), (0, SIDE + 2), (0, 0)):
             cells = (width - 4 - side - LEFT) // size * (room - below - 1) * (2 if size == 1 else 1)
@@ -56,7 +56,7 @@ def plan(nodes: Sequence[NodeView], width: int, room: int, smallest: int) -> Pla
 
 
 def heatmap(sheet: Sheet, y: int, nodes: Sequence[NodeView], look: Look, display: Display, how: Plan) -> Grid:
-    """Draw the map, or the part with the chosen node; return how the nodes lie, for the arrow keys."""
+    """Draw the heat map, scrolled to the selected node. Return the grid of nodes, for the arrow keys."""
     width = sheet.width - 4 - how.side
     words = {5: "", 2: "in tenths   ", 1: "a node is half a cell   "}[how.size] if display.colour == "load" else ""
     sheet.title(2, y, width, display.title, [(f"{words}{len(nodes)} nodes", "muted")])
@@ -101,7 +101,7 @@ def _cell(sheet: Sheet, x: int, y: int, size: int, node: NodeView, look: Look, d
         sheet.fill(x, y, size, 1, "accent")
         text = "".join(sheet.chars[y][x : x + size])
         sheet.put(x, y, f"[{text.strip().lstrip('~')}]".center(size) if size > 2 else text, "bg b")
-    if node.number in look.tagged:  # a small cell has no room for its figure besides
+    if node.number in look.tagged:  # a small cell has no room for its value besides
         sheet.put(x, y, "+" if size > 2 else "++", sheet.specs[y][x].partition(" ")[0] + " b")
 
 
@@ -133,7 +133,7 @@ def _ground(node: NodeView | None, look: Look, display: Display) -> str:
 
 
 def census(sheet: Sheet, x: int, y: int, width: int, height: int, nodes: Sequence[NodeView], look: Look) -> None:
-    """Draw how the load is spread, the busiest and emptiest nodes, the age of figures, and who is missing."""
+    """Draw how the load is spread, the busiest and emptiest nodes, the age of metrics, and who is missing."""
     end = y + height
     known = [node for node in nodes if node.age_s is not None and node.state is not NodeState.LOST]
     away = [node for node in nodes if node.state is not NodeState.UP]

@@ -40,7 +40,7 @@ class Pointed(msgspec.Struct, frozen=True):
 
 
 def draw_map(sheet: Sheet, placed: list[Tile], trails: list[Trail], look: Look, pointed: Pointed) -> None:
-    """Draw lines first, the most important last, then words if there is room, then the tiles."""
+    """Draw the map of moves: the lines (most important on top), their labels where they fit, then the tiles."""
     nodes = {node.number: node for node in look.view.nodes}
     scale = nice_top([nodes[tile.node].sample.load for tile in placed], 2.5)
     for trail in reversed(trails):
@@ -104,7 +104,7 @@ class _Line(msgspec.Struct, frozen=True):
 
 
 def _lines(node: NodeView, look: Look) -> list[_Line]:
-    """Return the jobs that come, are here, or are away."""
+    """Return a tile's lines: the node's arriving jobs, those running on it, and those away from it."""
     jobs = {job.id: job for job in look.view.jobs}
     moves = running_moves(look.view)
     going = {move.job for move in moves if move.source == node.number}
@@ -158,7 +158,7 @@ def _job(sheet: Sheet, tile: Tile, y: int, line: _Line, *, chosen: bool, faint: 
 
 
 def _signs(sheet: Sheet, tile: Tile, node: NodeView, look: Look, y: int, faint: bool) -> None:
-    """Draw the jobs of a low tile as signs."""
+    """Draw a node's jobs as symbols, for a tile too short to list them."""
     if y >= tile.y + tile.height:
         return
     x = tile.x + 2
@@ -207,14 +207,14 @@ def _sign(before: tuple[int, int], at: tuple[int, int], after: tuple[int, int], 
 
 
 def _words(sheet: Sheet, trail: Trail, placed: list[Tile], look: Look) -> None:
-    """Draw name and figures of a move beside its line, where nothing else stands."""
+    """Draw a move's name and progress in the free space next to its line."""
     above, below = _texts(trail, look)
     left = max((tile.x + tile.width for tile in placed if tile.left), default=0) + 1
     right = min((tile.x for tile in placed if not tile.left), default=sheet.width) - 1
     rows = sorted({y for _, y in trail.cells}, key=lambda row: -sum(y == row for _, y in trail.cells))
     xs = [x for x, y in trail.cells if y == rows[0]]
     middle = (min(xs) + max(xs)) // 2
-    if trail.link.kind in {"best", "aim"} and len(rows) > 4:  # it has a way down: there is room beside it
+    if trail.link.kind in {"best", "aim"} and len(rows) > 4:  # a vertical segment has room beside it
         lane = next(x for x, y in trail.cells if y not in (trail.cells[0][1], trail.cells[-1][1]))
         top = min(trail.cells[0][1], trail.cells[-1][1])
         size = max(_cells(above), _cells(below))

@@ -22,7 +22,7 @@ def route(look: Look, move: MoveView) -> Ink:
 
 
 def running_words(move: MoveView) -> Ink:
-    """Return if the job runs or stands still right now."""
+    """Return styled text that says whether a moving job is running or frozen."""
     if move.frozen_for_s is not None:
         return [(f"frozen for {fmt.about(move.frozen_for_s)}", "move b")]
     if move.step in {Step.FREEZE, Step.SHIP, Step.RESTORE, Step.COMMIT}:
@@ -110,7 +110,7 @@ def doubts_section(sheet: Sheet, x: int, y: int, width: int, look: Look) -> int:
 
 
 def steps_line(sheet: Sheet, x: int, y: int, width: int, move: MoveView) -> None:
-    """Return `✓ check » ship ━━━── 62% · restore · commit`."""
+    """Draw the steps of a move, such as `✓ check » ship ━━━── 62% · restore · commit`."""
     stages = [step.value for step in STEPS]
     if move.ahead is not None and move.ahead.rounds:
         stages[:2] = [COPY_AHEAD]  # in place of the two steps before it, which leaves room for the bar
@@ -167,7 +167,7 @@ def now_section(sheet: Sheet, y: int, height: int, look: Look) -> None:
 
 
 def history_head(sheet: Sheet, y: int, worst_s: float) -> None:
-    """Draw the names of the columns; bars are `worst_s` long."""
+    """Draw the column headings of the move log. A full bar represents `worst_s` seconds."""
     plan = _history_plan(sheet.width)
     for head, x in plan.items():
         if head in {"frozen", "shipped", "total"}:
@@ -262,7 +262,7 @@ def moves_of(look: Look, job: JobView) -> list[MoveView]:
 
 
 def now_line(sheet: Sheet, y: int, look: Look) -> None:
-    """Draw the running move or the newest event in one line, for low windows."""
+    """Draw the running move or the newest event in one line, for short windows."""
     moving = running_moves(look.view)
     if moving:
         one_line(sheet, 1, y, sheet.width - 2, look, moving[0])

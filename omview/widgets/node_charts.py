@@ -13,7 +13,7 @@ from omview.widgets.node_facts import memory, rate_ink
 from omview.widgets.sheet import Ink, Sheet
 
 Rates = tuple[tuple[str, Metric, float | None], ...]
-"""Charts of bytes per second: title, what is drawn, how much it is now."""
+"""Charts of bytes per second, each as (title, metric, current value)."""
 _CORE_ROWS = 4
 _LEAST_BPS = 1e4  # on a smaller scale an idle network would look busy
 _LEAST = 5  # rows of a small chart with its title
@@ -52,7 +52,7 @@ def load_chart(sheet: Sheet, x: int, y: int, width: int, height: int, node: Node
 def pane(
     sheet: Sheet, x: int, y: int, width: int, height: int, title: str, head: Ink, metric: Metric, look: Look
 ) -> None:
-    """Draw the head of a chart that can be chosen and enlarged."""
+    """Draw the heading of a chart that can be chosen and enlarged."""
     chosen = look.pane == metric
     sheet.title(x, y, width, title, head, "accent b" if chosen else "text b")
     if chosen:
@@ -63,7 +63,7 @@ def pane(
 def charts(
     sheet: Sheet, x: int, y: int, width: int, bottom: int, node: NodeView, look: Look, hardware: HardwareView | None
 ) -> None:
-    """Draw the load, the cores, and pairs of smaller charts, as many as fit; `hardware` is what the node told."""
+    """Draw a node's load, its cores, and as many pairs of smaller charts as fit. `hardware` is its latest report."""
     room = bottom - y
     known = hardware or HardwareView()
     disks = known.disk_read_bps is not None and room >= 36

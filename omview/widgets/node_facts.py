@@ -1,4 +1,4 @@
-"""Facts about a node beside its load: age of its figures, memory, size, jobs.  The past has only some of them."""
+"""Formats a node's data age, memory, size and job counts. Only some of these are known for past moments."""
 
 from __future__ import annotations
 
@@ -10,19 +10,19 @@ from omview.widgets.sheet import Ink
 
 
 def age_spec(node: NodeView) -> str:
-    """Return the spec of an age: faint if it is normal."""
+    """Return the style for the age of a node's data: faint while the node is up."""
     return {NodeState.UP: "faint", NodeState.STALE: "busy i", NodeState.LOST: "bad"}[node.state]
 
 
 def news(node: NodeView, look: Look) -> tuple[str, str]:
-    """Return the age of a node's figures, and its spec."""
+    """Return the age of a node's metrics, and its spec."""
     if look.past:
         return ("", "faint") if node.age_s is not None else ("no data then", "muted")
     return (fmt.age(look.age(node)) + " ago" if node.age_s is not None else "never seen"), age_spec(node)
 
 
 def machine(node: NodeView, look: Look) -> list[Ink]:
-    """Return age of the figures, uptime, speed and cores, the most useful first."""
+    """Return age of the metrics, uptime, speed and cores, the most useful first."""
     if look.past:
         return [[news(node, look)]]
     return [
@@ -34,7 +34,7 @@ def machine(node: NodeView, look: Look) -> list[Ink]:
 
 
 def memory(used_bytes: int, total_bytes: int, look: Look) -> Ink:
-    """Return `41.2 of 64.0 GiB`; for the past only the share is known."""
+    """Format memory use, such as `41.2 of 64.0 GiB`. For past moments only the percentage is known."""
     if look.past:
         return [(fmt.percent(100 * used_bytes / total_bytes if total_bytes else None), "text b"), ("%", "faint")]
     if 0 < total_bytes < 1 << 30:
@@ -43,7 +43,7 @@ def memory(used_bytes: int, total_bytes: int, look: Look) -> Ink:
 
 
 def rate_ink(bytes_per_second: float | None, spec: str = "text") -> Ink:
-    """Return `400 kB/s`."""
+    """Format a rate as styled text, such as `400 kB/s`."""
     number, unit = fmt.rate(bytes_per_second)
     return [(number, spec), (f" {unit}", "faint")]
 

@@ -22,7 +22,7 @@ from omview.widgets.sheet import Sheet
 
 
 class _Plan(msgspec.Struct, frozen=True):
-    """The columns for this width."""
+    """The column positions of the node table for one window width."""
 
     name: int
     bar: int
@@ -47,7 +47,7 @@ def _disk(node: NodeView) -> str:
     return f"{'! ' * is_tight(disk)}{fmt.mem(disk.free_bytes)} of {fmt.mem(disk.total_bytes):>4}"
 
 
-OLD_S = 5.0  # younger figures are the rule, and their age is not said
+OLD_S = 5.0  # the age of the data is shown only from this value on
 _EXTRAS: tuple[tuple[str, int, Callable[[NodeView], str]], ...] = (
     ("gpu %", 5, _gpu),
     ("disk free", 13, _disk),
@@ -98,7 +98,7 @@ def _plan(width: int, nodes: list[NodeView]) -> _Plan:
 def rows(
     sheet: Sheet, y: int, height: int, nodes: list[NodeView], look: Look, scale: float, first: int, display: Display
 ) -> None:
-    """Draw the head and as many nodes as fit, from index `first`; `display` chooses the figure of the bars."""
+    """Draw the head and as many nodes as fit, from index `first`; `display` chooses the metric of the bars."""
     plan = _plan(sheet.width, nodes)
     _heads(sheet, y, plan, display)
     for index, node in enumerate(nodes[first : first + height - 1]):
@@ -151,7 +151,7 @@ def _row(sheet: Sheet, y: int, node: NodeView, look: Look, plan: _Plan, scale: f
         shown = display.of(node)
         share_bar(sheet, plan.bar, y, plan.bar_width, (shown or 0.0) / scale, display.colour)
         sheet.right(plan.load, y, [(display.form(shown), "text b")])
-    elif look.past:  # whose load it was is not kept
+    elif look.past:  # the history does not split the load by origin
         plain_bar(sheet, plan.bar, y, plan.bar_width, sample.load, scale)
     else:
         load_bar(sheet, plan.bar, y, plan.bar_width, (sample.load_own, sample.load_guest, other), scale, stale=stale)
@@ -177,7 +177,7 @@ def _row(sheet: Sheet, y: int, node: NodeView, look: Look, plan: _Plan, scale: f
 
 def _counts(sheet: Sheet, x: int, y: int, node: NodeView, look: Look) -> None:
     own, guests, away, _ = job_counts(node, look)
-    end = sheet.width - 2 - len(fmt.age(look.age(node)))  # the age stands at the right
+    end = sheet.width - 2 - len(fmt.age(look.age(node)))  # the age is shown at the right
     if not own + guests + away:
         sheet.put(x, y, "·", "faint")
     for count, sign, spec in ((own, "●", "own"), (guests, "◆", "guest"), (away, "◇", "own")):
@@ -186,7 +186,7 @@ def _counts(sheet: Sheet, x: int, y: int, node: NodeView, look: Look) -> None:
 
 
 def detail(sheet: Sheet, y: int, height: int, node: NodeView, look: Look, top: float) -> None:
-    """Draw the chosen node below the rows: a chart, its figures, and the busiest programs of all nodes."""
+    """Draw the chosen node below the rows: a chart, its metrics, and the busiest programs of all nodes."""
     width = sheet.width
     split = width // 2 if width < 120 else width - max(62, width * 2 // 5)
     sheet.title(2, y, split - 2, f"{node.number} {node.name}")

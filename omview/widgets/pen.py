@@ -13,7 +13,7 @@ from omview.paint import Paint
 from omview.widgets.sheet import Sheet, to_ascii
 
 Span = tuple[int, int, int]
-"""A row, its first column, and the column behind its last."""
+"""A run of cells as (row, start column, end column). The end is exclusive."""
 
 
 def runs(sheet: Sheet, paint: Paint, span: Span) -> Iterator[tuple[str, Style]]:
@@ -28,7 +28,7 @@ def runs(sheet: Sheet, paint: Paint, span: Span) -> Iterator[tuple[str, Style]]:
 
 
 def written(sheet: Sheet, paint: Paint, spans: Iterable[Span], colours: str | None) -> str:
-    """Return what draws these spans of a sheet that fills the terminal."""
+    """Return the terminal output that draws these spans of a full-screen sheet."""
     pen = Pen(colours)
     for y, start, stop in spans:
         pen.jump(start, y)
@@ -39,7 +39,7 @@ def written(sheet: Sheet, paint: Paint, spans: Iterable[Span], colours: str | No
 
 @lru_cache(maxsize=8192)
 def change(before: Style | None, after: Style, system: ColorSystem) -> str:
-    """Return the shortest sequence that changes the terminal from one style to another; None is the terminal's own."""
+    """Return the shortest escape sequence from one style to another. None is the terminal's default style."""
     codes: list[str] = []
     for name, on, off in _FLAGS:
         was, now = bool(before and getattr(before, name)), bool(getattr(after, name))
@@ -69,10 +69,10 @@ _FLAGS = (
 
 
 class Pen:
-    """Collects texts, and adds only the changes of style between them."""
+    """Builds terminal output, emitting escape sequences only for changes of style."""
 
     def __init__(self, colours: str | None) -> None:
-        """`colours`: what the terminal has, as Rich names it."""
+        """Start with empty output. `colours` is Rich's name for the terminal's colour system."""
         names = {"standard": ColorSystem.STANDARD, "256": ColorSystem.EIGHT_BIT, "truecolor": ColorSystem.TRUECOLOR}
         self._system = names.get(colours or "", ColorSystem.TRUECOLOR)
         self._style: Style | None = None
@@ -85,14 +85,14 @@ class Pen:
     def write(self, text: str, style: Style) -> None:
         """Add a text at the cursor."""
         last = self._style
-        # On blanks only the ground is seen.
+        # Spaces show only their background.
         if style is not last and not (last is not None and text.isspace() and _same_ground(last, style)):
             self.out.append(change(last, style, self._system))
             self._style = style
         self.out.append(text)
 
     def end(self) -> str:
-        """Return everything, ending in the terminal's own style."""
+        """Return the collected output, followed by a style reset."""
         return "".join(self.out) + "\x1b[0m"
 
 

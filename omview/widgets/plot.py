@@ -21,17 +21,17 @@ _TOKENS = ("own", "guest", "mem", "move", "busy", "muted", "hot", "accent")
 
 
 class Scale(msgspec.Struct, frozen=True):
-    """The figure to draw: its name and unit, a factor for the values, and the least end of the axis."""
+    """The y-axis of a chart: title, unit, a factor for the values, and the minimum upper end."""
 
     title: str
     unit: str
     factor: float
     least: float
-    mark: float | None = None  # a line across
+    mark: float | None = None  # value at which a horizontal line is drawn
 
 
 class Line(msgspec.Struct, frozen=True):
-    """The values of one node."""
+    """A chart series: the values of one node or core, with a name and a colour token."""
 
     name: str
     values: tuple[float | None, ...]

@@ -11,7 +11,7 @@ from omview import format as fmt
 from omview.model.processes import Row
 from omview.widgets.sheet import Sheet
 
-# name, head, width, to the right, the order it stands for; in the order they are shown
+# name, heading, width, right-aligned, sort order; listed in display order
 _COLUMNS = (
     ("pid", "pid", 7, True, "pid"),
     ("user", "user", 8, False, "user"),
@@ -50,11 +50,11 @@ CHOICES = (
 )
 """Columns that can be chosen: name, head, meaning."""
 HIDDEN = frozenset(("home", "moves", "threads", "nice", "tty"))
-"""Not shown until somebody wants them."""
-CHOSEN = "selrow"  # the ground of the row under the cursor
+"""The columns that are hidden by default."""
+CHOSEN = "selrow"  # background of the selected row
 COMMAND_LEAST = 34  # cells; columns are dropped until the command has them
 _YIELDS_BELOW = {"state": 24, "disk": 48, "net": 48}  # the state costs little, and most rates are zero
-REASON_LEAST = 20  # cells behind a command that are worth the beginning of why it cannot move
+REASON_LEAST = 20  # free cells needed after a command to show why it cannot move
 
 
 class Place(msgspec.Struct, frozen=True):
@@ -71,7 +71,7 @@ class Place(msgspec.Struct, frozen=True):
 def places(
     width: int, *, names: int, hidden: Collection[str] = HIDDEN, order: str = "", sums: bool = False
 ) -> list[Place]:
-    """Return the columns for a table of this width.  The one that orders it stays; the command has what is left."""
+    """Lay out the process table's columns. The sort column is always kept, and the command gets the rest."""
     gone = {"user": width < 70, "mem": width < 64}
     chosen = [name for name, *_ in _COLUMNS if (name not in hidden and not gone.get(name)) or name == order != "cpu"]
 
@@ -112,7 +112,7 @@ def heads(sheet: Sheet, x0: int, y: int, columns: list[Place], order: str, rever
 
 @lru_cache(maxsize=256)  # most rows are the same as a second ago
 def drawn_row(width: int, columns: tuple[Place, ...], row: Row, ground: str, tag: str) -> Sheet:
-    """Return one process, to be pasted.  `tag` is `+` if it is tagged, `!` if an alert marks it, an arrow if pinned."""
+    """Render a process as a one-row sheet. `tag` is `+` if tagged, `!` if an alert marks it, an arrow if pinned."""
     sheet = Sheet(width, 1, ground)
     sheet.hit(0, 0, width, 1, "proc", row.key)
     if ground == CHOSEN:

@@ -64,7 +64,7 @@ def second_line(sheet: Sheet, y: int, shown: ProcList, look: Look) -> None:
 
 
 def orders(sheet: Sheet, y: int, chosen: str) -> None:
-    """Draw the orders in the turn that `o` takes through them; each can be clicked."""
+    """Draw the clickable sort orders, in the sequence in which `o` cycles through them."""
     sheet.clear(0, y, sheet.width, 1, "panel")
     x = sheet.ink(1, y, [(key_for("show.order"), "accent b"), (" sort by ", "muted")])
     for order in procs.ORDERS:
@@ -88,7 +88,7 @@ def pointless(shown: ProcList, look: Look) -> set[str]:
 
 
 def table(sheet: Sheet, y: int, width: int, bottom: int, shown: ProcList, look: Look, hidden: Collection[str]) -> None:
-    """Draw the heads at row `y`, and rows down to `bottom`."""
+    """Draw the process table, with headings at row `y` and processes down to `bottom`."""
     names = {node.number: node.name for node in look.view.nodes}
     longest = max((fmt.cells(name) for name in names.values()), default=4)
     longest = max(longest, len("12 nodes") * shown.by_program)
@@ -120,7 +120,7 @@ def table(sheet: Sheet, y: int, width: int, bottom: int, shown: ProcList, look: 
 
 
 def _marked(seen: Seen, marks: Container[object]) -> bool:
-    """True if an alert rule marks the process."""
+    """Return True if an alert rule marks the process."""
     return (seen.proc.job in marks) if seen.proc.job else (seen.proc.key.node, seen.proc.key.pid) in marks
 
 

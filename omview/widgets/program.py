@@ -19,7 +19,7 @@ BAR = 12
 
 
 class Answer(msgspec.Struct, frozen=True):
-    """An answer that some jobs of a program share."""
+    """A line of "Can they move?": a verdict shared by some of a program's jobs."""
 
     mark: str
     spec: str
@@ -39,7 +39,7 @@ def can_move(members: Sequence[Seen]) -> tuple[int, int]:
 
 
 def answers(members: Sequence[Seen]) -> list[Answer]:
-    """Return the answers, the most frequent first, then how many processes are no jobs."""
+    """Return the jobs' move verdicts, most frequent first, followed by the count of processes outside jobs."""
     jobs = {seen.job.id: seen.job for seen in members if seen.job is not None}
     shared = Counter((movable(job)[0], "" if job.locked else job.why_not.rstrip(".")) for job in jobs.values())
     found = []
@@ -52,7 +52,7 @@ def answers(members: Sequence[Seen]) -> list[Answer]:
 
 
 def side(sheet: Sheet, x: int, y: int, width: int, height: int, whole: ProcView, members: Sequence[Seen]) -> None:
-    """Draw the pane at the right: as many sections as fit, without cutting lines."""
+    """Draw a program's details in the side pane, with as many sections as fit."""
     sheet.clear(x, y, width, height, "surface")
     sheet.fill(x, y, width, 1, "panel")
     sheet.ink(x + 2, y, [(fmt.cut_middle(whole.name, 24), "text b"), (f"  {_processes(members)}", "muted")])

@@ -1,4 +1,4 @@
-"""Who makes the load: the jobs and the busiest other programs of some nodes, a line each."""
+"""Lists the sources of load on a set of nodes: their jobs and their busiest other programs."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ class Program(msgspec.Struct, frozen=True):
 
 
 def of_job(job: JobView) -> Program:
-    """Return the line of a job."""
+    """Convert a job to a `Program` row."""
     return Program(job_label(job), job.user, job.node, job.cpu_percent, job.rss_bytes, job)
 
 
@@ -41,13 +41,13 @@ def programs_on(view: ClusterView, nodes: Sequence[NodeView]) -> list[Program]:
 
 
 def cpu_ink(percent: float | None) -> Ink:
-    """Return the CPU of a program with `%`; nothing and unknown have no sign."""
+    """Format a CPU percentage as styled text. Zero and unknown values get no `%`."""
     text = fmt.cpu(percent)
     return [(text, "text"), ("%", "faint")] if text[-1].isdigit() else [(text, "faint"), (" ", "faint")]
 
 
 def program_line(sheet: Sheet, x: int, y: int, width: int, one: Program, view: ClusterView, here: int | None) -> None:
-    """Draw sign, name, user, CPU, memory, and a word if something is the matter.  Without `here` the node, too."""
+    """Draw a program's symbol, name, user, CPU, memory and any unusual state; also its node if `here` is None."""
     sheet.put(x, y, *job_sign(one.job, here))
     end = x + width - (10 if width >= 50 else 7)
     word, token = movable(one.job) if one.job else ("", "")

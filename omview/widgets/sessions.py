@@ -15,12 +15,12 @@ from omview.widgets.draw_context import Look
 from omview.widgets.sheet import Ink, Sheet
 
 STRIPS_S = 12 * 3600.0
-MARKS = 6  # of the time below the strips
+MARKS = 6  # number of time labels below the strips
 ARROW = " → "
 
 
 class Plan(msgspec.Struct, frozen=True):
-    """The columns; -1 if one is left out.  For numbers it is the right end, for texts the left."""
+    """Column positions in the session table: the right edge for numbers, the left for text, -1 if omitted."""
 
     node: int
     tty: int
@@ -33,7 +33,7 @@ class Plan(msgspec.Struct, frozen=True):
 
 
 def plan(width: int) -> Plan:
-    """Return the columns that fit."""
+    """Return the layout of the session table for this width."""
     if width >= 130:
         path = min(60, width - 108)
         return Plan(path + 3, path + 13, path + 29, path + 39, path + 46, path + 54, path + 63, path + 65)
@@ -60,7 +60,7 @@ def draw_head(sheet: Sheet, y: int, columns: Plan, by: str) -> None:
 
 
 def draw_group(sheet: Sheet, y: int, group: Group) -> None:
-    """Draw the head of a group."""
+    """Draw the heading of a group."""
     x = sheet.put(2, y, fmt.cut_middle(group.name, 24), "text b") + 2
     sheet.put(x, y, fmt.cut(group.note, sheet.width - x - 2), "faint")
 
@@ -110,7 +110,7 @@ def _idle(seconds: float | None) -> str:
 
 
 def way(path: Path, room: int) -> Ink:
-    """Return a path in `room` cells, its present end bold; if it is too long the middle is left out."""
+    """Format a chain of logins in `room` cells, with the last host in bold. The middle is elided if necessary."""
     names = [hop.name for hop in path.hops]
     text = ARROW.join(names)
     if fmt.cells(text) > room and len(names) > 2:
@@ -121,7 +121,7 @@ def way(path: Path, room: int) -> Ink:
 
 
 def sums_line(sheet: Sheet, y: int, total: Sums, by: str, blocking: int) -> None:
-    """Draw the counts."""
+    """Draw the counts of sessions, users and login chains."""
     ink: Ink = [
         (fmt.count(total.sessions, "session"), "text b"),
         ("  of ", "muted"),
@@ -142,7 +142,7 @@ def sums_line(sheet: Sheet, y: int, total: Sums, by: str, blocking: int) -> None
 
 
 def draw_short(sheet: Sheet, x: int, y: int, width: int, every: Sequence[Path]) -> None:
-    """Draw a line for each session: user, origin, terminal, idle time, program in front."""
+    """Draw a line for each session: user, origin, terminal, idle time, foreground program."""
     for row, path in enumerate(every, y):
         one = path.session
         sheet.put(x, row, fmt.cut_middle(one.user, 8), "text")
@@ -154,7 +154,7 @@ def draw_short(sheet: Sheet, x: int, y: int, width: int, every: Sequence[Path]) 
 
 
 def draw_tree(sheet: Sheet, x: int, y: int, width: int, height: int, one: SessionView, look: Look) -> None:
-    """Draw the processes of a session; those in front are bright, jobs have their sign."""
+    """Draw a session's process tree, with foreground processes highlighted and jobs marked by their symbol."""
     where = node_name(look.view, one.key.node)
     jobs = {(job.node, job.pid): job for job in live_jobs(look.view)}
     title = f"Tree of {one.user} on {where}" + (f", {one.tty}" if one.tty else "")
@@ -176,7 +176,7 @@ def draw_tree(sheet: Sheet, x: int, y: int, width: int, height: int, one: Sessio
 
 
 def draw_way(sheet: Sheet, x: int, y: int, width: int, path: Path, every: Sequence[Path], look: Look) -> None:
-    """Draw the path of a person, and the sessions that depend on it."""
+    """Draw a user's chain of logins, and the sessions that depend on it."""
     user = path.session.user
     hops = len(path.hops) - 1
     sheet.title(x, y, width, f"Path of {user}", [(fmt.count(hops, "hop"), "muted")])
@@ -209,7 +209,7 @@ def _far_address(path: Path, known: dict[ProcKey, SessionView]) -> str:
 
 
 def _hanging(path: Path, every: Sequence[Path], look: Look) -> list[str]:
-    """Return what ends when a node of this path goes down."""
+    """Return lines that say how many sessions would end if each node in the chain went down."""
     lines: list[str] = []
     for hop in path.hops:
         if hop.node is None or any(hop.name in line for line in lines):

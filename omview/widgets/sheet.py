@@ -12,10 +12,10 @@ import msgspec
 from omview.format import cells, crop, cut
 
 Hit = tuple[str, object]
-"""What a click on a spot means: a kind such as "node" or "key", and its value."""
+"""What a click on an area means: a kind such as "node" or "key", and its value."""
 
 Ink = list[tuple[str, str]]
-"""A run of texts with their specs."""
+"""Styled text: a list of (text, style spec) pairs."""
 
 _TWINS = (
     "•. ●* ◆@ ◇a ■# »> ·- ✓y …~ →> ↑^ ↓v ⌂H ▌> ▾v ▴^ ░: ━= ╍+ ─- │| ┃| ╸= ┈. ×x "
@@ -25,14 +25,14 @@ ASCII = str.maketrans({pair[0]: pair[1] for pair in _TWINS.split()})
 
 
 def to_ascii(text: str) -> str:
-    """Replace our signs by ASCII of the same width, and all other characters by `?`."""
+    """Replace our symbols by ASCII of the same width, and all other characters by `?`."""
     text = text.translate(ASCII)
     return text if text.isascii() else "".join(ch if ch.isascii() else "?" * cells(ch) for ch in text)
 
 
 @lru_cache(maxsize=4096)
 def _plain(text: str) -> tuple[str, int]:
-    """Return text whose width all terminals agree on, even if the engine let something slip, and that width.
+    """Sanitise text so that all terminals agree on its width, in case the engine did not. Return text and width.
 
     A variation selector widens a sign on some terminals only, which would shift the row.
     """
@@ -53,7 +53,7 @@ def _in_cells(text: str) -> list[str]:
 
 
 class Area(msgspec.Struct, frozen=True):
-    """A spot that can be clicked."""
+    """A clickable rectangle on a sheet."""
 
     x: int
     y: int
@@ -135,12 +135,12 @@ class Sheet:
         return None
 
     def shown(self, x: int, y: int) -> str:
-        """Return the visible text of the spot at a cell."""
+        """Return the visible text of the area at a cell."""
         area = self._area(x, y)
         return "".join(self.chars[y][max(0, area.x) : area.x + area.width]) if area is not None else ""
 
     def title(self, x: int, y: int, width: int, text: str, figures: Ink | None = None, spec: str = "text b") -> None:
-        """Draw the head of a section: name, a thin line, and figures at the right end."""
+        """Draw the heading of a section: name, a thin line, and figures at the right end."""
         start = self.put(x, y, cut(text, width), spec) + 1
         end = x + width
         ink = list(figures or ())

@@ -1,4 +1,4 @@
-"""Nodes as upright bars side by side: an even row of bars is a balanced cluster."""
+"""Nodes as vertical bars side by side: an even row of bars is a balanced cluster."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from omview.widgets.draw_context import Look
 from omview.widgets.sheet import Sheet
 
 LEFT = 8
-EACH = 3  # columns a node
+EACH = 3  # columns per node
 LEAST = 10  # rows with title, numbers, jobs and names
 
 
@@ -50,7 +50,7 @@ def _scale(sheet: Sheet, y: int, rows: int, scale: float, display: Display, top:
 
 
 def _foot(sheet: Sheet, x: int, y: int, rows: int, node: NodeView, value: float | None, look: Look) -> None:
-    """Return what stands below a bar: the sign of a stale or lost node."""
+    """Draw a node's number and job counts below its bar, and mark the bar if the node is stale or lost."""
     stale, lost = node.state is NodeState.STALE, value is None
     below = y + rows
     if stale:

@@ -15,7 +15,7 @@ from omview.widgets.sheet import Ink, Sheet
 def sums_line(sheet: Sheet, y: int, look: Look, *, totals: bool) -> None:
     """Draw load, balance, memory, nodes and jobs of the whole cluster, leaving out what does not fit."""
     total = sums(look.view)
-    if look.past:  # only how many there were is kept
+    if look.past:  # the history stores only job counts
         home = sum(node.sample.jobs_here for node in look.view.nodes)
         away = sum(node.sample.jobs_guest for node in look.view.nodes)
         total = replace(total, jobs=home + away, home=home, away=away)

@@ -1,1 +1,1 @@
-"""The commands and the /proc files of openMosix, as other words for what omview does."""
+"""The commands and /proc files of openMosix, implemented on top of omview's requests."""

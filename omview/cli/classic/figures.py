@@ -33,26 +33,26 @@ FIGURES: dict[str, Callable[[NodeView], float]] = {
 
 
 def is_up(node: NodeView) -> bool:
-    """Test if a node has been heard, and is not given up."""
+    """Return True if the node has reported at least once and is not lost."""
     return node.age_s is not None and node.state is not NodeState.LOST
 
 
 def figure(node: NodeView, name: str) -> int:
-    """Return one of `FIGURES`, or `SILENT`."""
+    """Return the metric `name` (a key of `FIGURES`) of a node, or `SILENT` if the node is down."""
     return round(FIGURES[name](node)) if is_up(node) else SILENT
 
 
 def jobs_by_pid(here: Local) -> dict[int, JobView]:
-    """Return the job of each process of this machine that is in one, or stands in for one."""
+    """Map the PID of each local process that belongs to a job, or stands in for one, to that job."""
     jobs = {job.id: job for job in here.view.jobs if job.state not in ENDED}
     return {pid: jobs[job] for pid, job in (here.members | here.stand_ins).items() if job in jobs}
 
 
 def where(job: JobView | None) -> int:
-    """Return the node on which a job runs; 0 at home, and for a process that is no job."""
+    """Return the node on which a job runs; 0 at home, and for a process that is not a job."""
     return job.node if job is not None and job.node != job.home else 0
 
 
 def is_locked(job: JobView) -> bool:
-    """Test for the lock of openMosix: the job is not moved by itself."""
+    """Return True if the job is locked in the openMosix sense: it is never moved automatically."""
     return job.locked or job.wishes.moves_hour == 0

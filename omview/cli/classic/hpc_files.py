@@ -16,11 +16,11 @@ from omview.cli.classic.mosctl import speed_words
 from omview.cli.classic.words import node_of, number
 
 EMPTYING = {"bring": "lstay", "expel": "block"}
-"""With the setting that each leaves behind."""
+"""The admin files that move jobs, each with the setting that it turns on."""
 NODE_FILES = dict.fromkeys(FIGURES, 0o444)
 ADMIN_FILES = {"mospe": 0o444, "version": 0o444, **dict.fromkeys((*FLAGS, *EMPTYING, "speed"), 0o644)}
 PROCESS_FILES = {"where": 0o400, "nmigs": 0o400, "cantmove": 0o400, "lock": 0o600, "goto": 0o200}
-"""Names and modes.  Only who mounted may use those of processes, because the engine answers with his rights."""
+"""File names and modes. Per-process files are private, because requests run with the mounting user's rights."""
 
 
 def node_value(here: Local, node: str, name: str) -> object:
@@ -71,7 +71,7 @@ async def write_admin(client: Client, name: str, word: str) -> None:
 
 
 async def write_lock(client: Client, pid: int, word: str) -> None:
-    """Carry out `echo WORD > PID/lock`.  A process that is no job has no lock to set."""
+    """Carry out `echo WORD > PID/lock`.  A process that is not a job has no lock to set."""
     locked = number(word, "lock", 0, 1)
     job = jobs_by_pid(await client.local(jobs=True)).get(pid)
     if job is None:

@@ -23,16 +23,16 @@ from omview.cli.classic.words import Misuse, is_number
 T = TypeVar("T")
 
 ANSWER_S = 3.0
-"""An engine that is silent for so long counts as dead."""
+"""The engine is considered dead if it does not answer within this time."""
 SHARED_S = 0.02
 """Reads within this time share one answer: `grep . nodes/*/load` would ask thousands of times."""
 OTHERS_S = 1.0
-"""The same for other users than the one who mounted: the engine cannot count their questions as theirs."""
+"""`SHARED_S` for users other than the mounting user. The engine cannot charge their requests to them."""
 DIRECTORY = stat.S_IFDIR | 0o555
 
 
 class HpcFileSystem:
-    """The operations for mfusepy.  `caller` returns uid, gid and PID of who asks; `mounted` is called once."""
+    """File system operations for mfusepy. `caller` returns the caller's uid, gid and PID; `mounted` is called once."""
 
     use_ns = True
 
@@ -60,7 +60,7 @@ class HpcFileSystem:
 
     def open(self, path: str, flags: int) -> int:
         access = {os.O_RDONLY: stat.S_IRUSR, os.O_WRONLY: stat.S_IWUSR}.get(flags & os.O_ACCMODE, 0o600)
-        if access & ~self._mode(path):  # the kernel lets root pass
+        if access & ~self._mode(path):  # the kernel skips this check for root
             raise OSError(errno.EACCES, path)
         if access & stat.S_IWUSR and not self._is_owner():
             raise OSError(errno.EACCES, path)
@@ -70,13 +70,13 @@ class HpcFileSystem:
         raise OSError(errno.EACCES, path)
 
     def truncate(self, path: str, length: int, handle: int | None = None) -> None:
-        """Let `>` pass."""
+        """Accept and ignore truncation, so that the shell's `>` works."""
 
     def release(self, path: str, handle: int) -> None:
         self._contents.pop(handle, None)
 
     def read(self, path: str, size: int, offset: int, handle: int) -> bytes:
-        if not offset or handle not in self._contents:  # who reads byte by byte gets the digits of one number
+        if not offset or handle not in self._contents:  # keep the value consistent across partial reads
             text = str(self._value(path))
             self._contents[handle] = f"{text}\n".encode(errors="replace") if text else b""
         return self._contents[handle][offset : offset + size]
@@ -84,7 +84,7 @@ class HpcFileSystem:
     def write(self, path: str, data: bytes, offset: int, handle: int) -> int:
         _, folder, name = path.split("/")
         word, writer = data.decode(errors="replace").strip(), self._caller()[2]
-        if offset and not word:  # a line end that is written by itself
+        if offset and not word:  # a trailing newline, written separately
             return len(data)
         if folder == "admin":
             self._ask(lambda client: files.write_admin(client, name, word))
@@ -109,7 +109,7 @@ class HpcFileSystem:
         return files.process_value(self._local(jobs=True), int(folder), name)
 
     def _mode(self, path: str) -> int:
-        """Return kind and rights of a path.  Known ones need no engine, which may be the one that looks."""
+        """Return the mode of a path. Known paths need no request, since the caller may be the engine itself."""
         folder, _, name = path.rpartition("/")
         if not folder and (name in ("", "admin", "nodes") or self._is_process(name)):
             return DIRECTORY
@@ -120,7 +120,7 @@ class HpcFileSystem:
         raise OSError(errno.ENOENT, path)
 
     def _is_owner(self) -> bool:
-        """Test if the caller is who mounted, outside of any job: a pod hides the engine, and this is no way round."""
+        """Return True if the caller is the mounting user and outside any pod. Jobs must not reach the engine here."""
         uid, _, pid = self._caller()
         with contextlib.suppress(OSError):
             return uid == os.getuid() and os.readlink(f"/proc/{pid}/ns/pid") == os.readlink("/proc/self/ns/pid")

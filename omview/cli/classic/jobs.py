@@ -17,7 +17,7 @@ from omview.cli.find import SHORT_ID, find_job
 
 GONE = ("freeze", "continue", "chkstop", "chkexit")
 WORTH = 1.05
-"""`balance` moves a program to where it runs at least so many times as fast."""
+"""The minimum speedup for which `balance` moves a program."""
 
 
 def migrate(words: list[str]) -> int:
@@ -58,7 +58,7 @@ async def plan_of(client: Client, what: JobView | int) -> MovePlan:
 
 
 async def destination(client: Client, here: Local, what: JobView | int, word: str) -> int | None:
-    """Return the node that a word means for this job or process; None if it shall stay.  Raises OmError."""
+    """Resolve `word` to the destination node of a job or process; None if it should stay. Raises OmError."""
     job = jobs_by_pid(here).get(what) if isinstance(what, int) else what
     now, home = (job.node, job.home) if job else (here.view.number, here.view.number)
     if word not in ("balance", "-1", "out"):

@@ -1,4 +1,4 @@
-"""`omview classic`: links with the old names, and the old commands without links."""
+"""`omview classic`: installs symlinks with the openMosix command names, and offers the same as subcommands."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ _directory = click.argument("directory", metavar="[DIR]", required=False, type=c
 
 
 class OldCommand(click.Command):
-    """An old command as a verb below `omview classic`; it reads its arguments itself."""
+    """An openMosix command as a subcommand of `omview classic`. It parses its own arguments."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         ctx.args = args
@@ -74,7 +74,7 @@ def remove(directory: Path | None) -> None:
 
 
 def _program() -> Path:
-    """Return omview as it was called.  Links in that path are not followed: an update changes where they lead."""
+    """Return the path by which omview was invoked. Symlinks are not resolved, because updates change their targets."""
     for path in (Path(sys.argv[0]), Path(sys.executable).with_name("omview"), Path(shutil.which("omview") or "")):
         if path.name == "omview" and path.is_file():
             return path.absolute()

@@ -16,7 +16,7 @@ from omview.cli.connect import with_client
 
 
 def setpe(words: list[str]) -> int:
-    """Check or load a map, print the cluster as one, or take this node out of the work."""
+    """Check or load a node map, print the cluster as a map, or isolate this node."""
     if words == ["-off"]:
         return omview("node", str(local().view.number), "isolate")
     given = options(words, "wWrcf:p:g:n:")
@@ -77,7 +77,7 @@ def showmap(words: list[str]) -> None:
 
 
 def omdiscd(words: list[str]) -> int:
-    """Start the engine, which finds the members by itself, or say how the one that runs does it."""
+    """Start the engine, which discovers members automatically, or report the running engine's discovery mode."""
     given = options(words, "ni:m:")
     names = given["-i"].split(",") if "-i" in given else []
     listen = [f"--listen={address}" for name in names for address in node_map.addresses_of(name)]

@@ -1,4 +1,4 @@
-"""`mosmon` and `mtop`: the app, opened as their options say."""
+"""`mosmon` and `mtop`: open the app with the screen and layout that their options select."""
 
 from __future__ import annotations
 
@@ -13,11 +13,11 @@ from omview.saved_layouts import State, View
 LAYOUTS = {"-w": "rows", "-v": "bars", "-V": "map", "-a": "auto"}
 BARS = {"-l": "l", "-L": "L", "-s": "s", "-m": "M", "-r": "r", "-u": "u"}
 SLOW_S = 5
-"""The app refreshes once a second, or as seldom as this."""
+"""The app's refresh interval in slow mode. The normal interval is one second."""
 
 
 def mosmon(words: list[str]) -> int:
-    """Open the screen of the cluster, with upright bars unless another layout is asked for."""
+    """Open the screen of the cluster, with vertical bars unless another layout is asked for."""
     first = [number(word[1:], "+ID") for word in words if word.startswith("+")]
     given = options([word for word in words if not word.startswith("+")], "wvValLsmrudtF:")
     if "-F" in given:

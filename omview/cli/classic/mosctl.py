@@ -1,4 +1,4 @@
-"""`mosctl`: settings of this node, and figures of any node."""
+"""`mosctl`: settings of this node, and metrics of any node."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ ORDERS = {
     "opengrid": ("block", "off"),
     "closegrid": ("block", "on"),
 }
-"""With the words of `omview node`."""
+"""The `omview node` arguments for each mosctl subcommand."""
 GONE = {
     ("mfs", "nomfs"): "there is no MFS. Instead: omview run --files home|ship",
     ("getdecay", "setdecay"): "the balancer weighs the CPU time so far. Instead: omview job JOB hint cpu|io",
@@ -30,7 +30,7 @@ GONE = {
 
 
 def mosctl(words: list[str]) -> int:
-    """Carry out one verb."""
+    """Run one mosctl subcommand and return its exit code."""
     match words:
         case [verb, *_] if why := next((text for verbs, text in GONE.items() if verb in verbs), ""):
             raise OmError(f"{verb} has no meaning any more: {why}")
@@ -58,7 +58,7 @@ def mosctl(words: list[str]) -> int:
 
 
 def speed_words(word: str) -> tuple[str, str]:
-    """Return the setting for a speed in the old unit.  Less than the least counts as that: it is meant to repel."""
+    """Convert an openMosix speed to a node setting. Very low values, used to repel jobs, are raised to the minimum."""
     if word == "auto":
         return "speed", word
     speed = number(word, "a speed", 1, round(SPEED_MOST * YARDSTICK)) / YARDSTICK

@@ -1,4 +1,4 @@
-"""`mosrun` and its wrappers: their options as those of `omview run`."""
+"""`mosrun` and its wrappers: translates their options into those of `omview run`."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ HINTS = {"c": "cpu", "i": "io"}
 
 
 class Wanted(msgspec.Struct):
-    """What the options ask for."""
+    """The parsed options of mosrun."""
 
     place: str = ""  # "home", "best", or a list of nodes
     anyway: bool = False
@@ -62,12 +62,12 @@ def mosrun(words: list[str]) -> int:
 
 
 def _join_the_job(wanted: Wanted, command: list[str]) -> NoReturn:
-    """Become the command, as in `nomig cpujob x`, or `mosrun make` with mosrun in the Makefile."""
+    """Exec the command inside the current job, as for `nomig cpujob x` or a Makefile that calls mosrun again."""
     if wanted.place not in ("", "best") and not wanted.anyway:
         raise Refused("Inside a job no node can be chosen.", "Start the outer command without mosrun, or add -F.")
     if wanted != Wanted(decay=wanted.decay):
         note("this command becomes a process of the job that calls it, and that job's options hold")
-    for ignored in (signal.SIGPIPE, signal.SIGXFSZ):  # by Python
+    for ignored in (signal.SIGPIPE, signal.SIGXFSZ):  # Python ignores these at startup
         signal.signal(ignored, signal.SIG_DFL)
     try:
         os.execvp(command[0], command)
@@ -121,7 +121,7 @@ def _take(wanted: Wanted, letter: str, value: str) -> None:
 
 
 def _place(wanted: Wanted) -> str:
-    """Return the word for `--on`; "" is this node."""
+    """Return the value for `omview run --on`; "" means this node."""
     if wanted.place in ("home", "0"):
         return ""
     if wanted.place in ("", "best"):

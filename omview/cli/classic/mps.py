@@ -1,4 +1,4 @@
-"""`mps`: this machine's own ps, with the node of each process behind its PID."""
+"""`mps`: runs the local ps and adds a node column after the PID."""
 
 from __future__ import annotations
 
@@ -72,7 +72,7 @@ def with_nodes(lines: list[str], here: Local, more: bool) -> Iterator[str]:
 
 
 def _show_job(heads: list[str], cells: list[str], job: JobView) -> None:
-    """Put the figures and the command of a job that is away into the row of the idle process that stands in for it."""
+    """Put a remote job's metrics and command into the ps row of its idle local stand-in."""
     minutes, seconds = divmod(int(job.cpu_s or 0), 60)
     for at, (head, cell) in enumerate(zip(heads, cells, strict=False)):
         long = f"{minutes // 60:02}:{minutes % 60:02}" if cell.count(":") == 2 else minutes

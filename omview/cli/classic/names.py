@@ -1,4 +1,4 @@
-"""The old commands: where each is found, how it is used, and what it is called today."""
+"""The openMosix commands, each with its implementation, usage line and omview equivalent."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 
 class Old(NamedTuple):
-    """One command.  `function` is "module.name" in this folder; `before` goes in front of its arguments."""
+    """An openMosix command. `function` is "module.name" in this package; `before` is prepended to its arguments."""
 
     function: str
     usage: str
@@ -49,7 +49,7 @@ COMMANDS = {
 
 
 def run_old(name: str, words: list[str]) -> int:
-    """Run an old command and return its exit code; wrong usage is 1, as it was."""
+    """Run an openMosix command and return its exit code. A usage error gives 1, as in openMosix."""
     from getopt import GetoptError
 
     from omcore.common import startup

@@ -27,7 +27,7 @@ from omview.cli.classic.hpc_fuse import HpcFileSystem
 KIND = "omview"
 MOUNTED = b"\0"
 LINGER_S = 60.0
-"""Who still stands in the directory gets I/O errors for so long after the end; then the kernel says "not connected"."""
+"""After the engine exits, remaining users of the mount get I/O errors for this long, and then "not connected"."""
 
 
 @click.group()
@@ -74,7 +74,7 @@ def unmount(directory: str) -> None:
 
 
 async def _engine(socket: Path, starting: str) -> int:
-    """Return a descriptor that gets readable when the engine ends.  A connection would end with `omview join`, too.
+    """Return a pidfd that becomes readable when the engine exits. A connection would also close on `omview join`.
 
     `starting` is the PID of an engine that systemd has just started, or "".
     """
@@ -99,7 +99,7 @@ def _is_ours(point: Path) -> bool:
 
 
 def _prepare(point: Path) -> None:
-    """Make an empty directory; an earlier mount goes, because its process may have been killed."""
+    """Create an empty mount point. An earlier mount is removed, because its server may have been killed."""
     if _is_ours(point):
         _unmount(point)
     try:
@@ -124,7 +124,7 @@ def _unmount(point: Path) -> None:
 
 
 def _serve(point: Path, socket: Path, engine: int, everybody: bool, pipe: int) -> NoReturn:
-    """Be the file system.  What libfuse has to say goes into the pipe, and `MOUNTED` if all went well."""
+    """Serve the file system. Messages from libfuse go to `pipe`, followed by `MOUNTED` on success."""
     os.setsid()
     os.chdir("/")
     null = os.open(os.devnull, os.O_RDWR)
@@ -158,7 +158,7 @@ def _serve(point: Path, socket: Path, engine: int, everybody: bool, pipe: int) -
 
 
 def _end_with(engine: int, point: Path) -> None:
-    """Report the mount, and end it with the engine.
+    """Report that the mount succeeded, then unmount when the engine exits.
 
     A job keeps a copy of the mount, so this process may outlive `unmount`.  It must not take a later mount away.
     """

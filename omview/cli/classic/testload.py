@@ -49,6 +49,6 @@ def _work(memory: list[bytes], wall_s: float, cpu_s: float, between: Callable[[]
         if zlib.crc32(memory[at]) != sums[at]:
             raise OmError(f"Megabyte {at} of the memory has changed.", "Please report it, with: omview version")
         between()
-        used_s += max(0.0, time.process_time() - before)  # this clock begins anew after a move
+        used_s += max(0.0, time.process_time() - before)  # this clock restarts after a move
         done += 1
     print(f"{done} MB checked in {time.monotonic() - began:.1f} s, {used_s:.1f} s of CPU time")

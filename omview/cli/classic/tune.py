@@ -1,4 +1,4 @@
-"""`tune`: moves a small and a large job between all pairs of nodes, and gives each balancer the prices."""
+"""`tune`: moves a small and a large job between all pairs of nodes, and gives each balancer the measured costs."""
 
 from __future__ import annotations
 
@@ -21,13 +21,13 @@ from omview.cli.errors import complain
 Way = tuple[int, int]
 
 PROBE = 'held=$(head -c "$0" /dev/urandom | base64) && echo && read end'
-"""Every node has a shell.  Its memory is random, so that compression does not flatter the network."""
+"""The probe job: a script, since every node has a shell. Its memory is random, so compression cannot skew results."""
 
 
 def tune(words: list[str]) -> int:
-    """Measure between the named nodes, or all that take guests; the exit code is 1 unless every price is kept."""
+    """Measure move costs between the named nodes, or all that accept guests. Return 1 unless all costs were stored."""
     given, named = getopt.gnu_getopt(words, "m:")
-    for ending in (signal.SIGTERM, signal.SIGHUP):  # as after ^C, the probe must go
+    for ending in (signal.SIGTERM, signal.SIGHUP):  # kill the probe, as on ^C
         if signal.getsignal(ending) is not signal.SIG_IGN:
             signal.signal(ending, lambda *_: signal.raise_signal(signal.SIGINT))
     signal.signal(signal.SIGINT, signal.default_int_handler)
@@ -45,7 +45,7 @@ async def _tune(named: list[str], megabytes: int) -> int:
             raise Refused("tune needs a second node that takes guests.", "omview nodes; omview add HOST")
         ways = [way for pair in itertools.combinations(sorted(nodes), 2) for way in (pair, pair[::-1])]
         print(f"Moving two test jobs along {len(ways)} ways. The cluster should be idle.", flush=True)
-        # The large one goes first: it pays for what only the first move to a node costs, which it can bear.
+        # The large probe goes first, because it can absorb the one-time cost of the first move to a node.
         large = await _travel(client, view.number, ways, megabytes)
         small = await _travel(client, view.number, list(large), 0)
         kept = [await _keep(client, way, *price(small[way], large[way])) for way in small]
@@ -53,7 +53,7 @@ async def _tune(named: list[str], megabytes: int) -> int:
 
 
 def price(small: MoveResult, large: MoveResult) -> tuple[float, float]:
-    """Return the seconds that every move takes, and the bytes a second.  Noise cannot make size cost nothing."""
+    """Return a move's fixed cost in seconds and its rate in bytes per second. The rate is capped against noise."""
     copy_s = max(large.total_s - small.total_s, large.total_s / 10)
     return min(small.total_s, large.total_s), max(large.bytes - small.bytes, 1 << 20) / copy_s
 
@@ -66,12 +66,12 @@ async def _keep(client: SocketClient, way: Way, fixed_s: float, rate_bps: float)
     except OmError as error:
         complain(f"That price is not kept: {error.text}", f"as root there: omview node {way[0]} price {value}")
         return False
-    await asyncio.sleep(0.1)  # a node takes ten orders a second
+    await asyncio.sleep(0.1)  # a node accepts ten requests per second
     return True
 
 
 async def _travel(client: SocketClient, at: int, ways: list[Way], megabytes: int) -> dict[Way, MoveResult]:
-    """Move one probe along each way; a way that fails is reported and left out."""
+    """Move a probe job along each route. Routes that fail are reported and omitted from the result."""
     found = {}
     async with _probe(client, megabytes) as job:
         for way in ways:

@@ -1,4 +1,4 @@
-"""What the old commands share: reading their arguments, and handing over to a verb of omview."""
+"""Helpers for the openMosix commands: parsing arguments and delegating to omview commands."""
 
 from __future__ import annotations
 
@@ -11,23 +11,23 @@ from omcore.types import ClusterView, NodeView
 from omview.cli.connect import with_client
 
 Misuse = getopt.GetoptError
-"""Arguments that a command does not take; its usage is shown."""
+"""Raised for invalid arguments. The command's usage line is then shown."""
 
 
 def omview(*words: str) -> int:
-    """Run a verb of omview in this process; return its exit code."""
+    """Run an omview command in this process and return its exit code."""
     from omview.cli.root import run_cli
 
     return run_cli(words)
 
 
 def local(jobs: bool = False) -> Local:
-    """Ask the engine what it knows now."""
+    """Return the local engine's current view of the cluster."""
     return with_client(lambda client: client.local(jobs))
 
 
 def note(text: str) -> None:
-    """Say something beside the answer, where scripts do not read it."""
+    """Print a note to standard error, where it does not disturb scripts."""
     print(f"omview: {text}", file=sys.stderr)
 
 
@@ -52,7 +52,7 @@ def number(word: str, what: str, least: int = 0, most: int = 10**9) -> int:
 
 
 def hosts(node: NodeView) -> list[str]:
-    """Return a node's IP addresses.  A node that is alone listens nowhere, and has that of the loopback."""
+    """Return a node's IP addresses. A standalone local node does not listen, so it gets the loopback address."""
     found = dict.fromkeys(address.rpartition(":")[0].strip("[]") for address in node.info.addresses)
     return list(found) or (["127.0.0.1"] if node.me else [])
 
