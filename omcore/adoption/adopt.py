@@ -85,15 +85,15 @@ class Look(msgspec.Struct, frozen=True):
 class Adoptions:
     """Plans and performs the adoption of processes on this node."""
 
-    def __init__(self, jobs: Jobs, deputies: DeputyRegistry, examining: Preflight, moving: Migrator) -> None:
+    def __init__(self, jobs: Jobs, deputies: DeputyRegistry, preflight: Preflight, migrator: Migrator) -> None:
         self._jobs = jobs
         self._deputies = deputies
-        self._examining = examining
-        self._moving = moving
+        self._preflight = preflight
+        self._migrator = migrator
         self._context = jobs.context
         self._busy: set[int] = set()
         self._programs: dict[int, Program | None] = {}
-        self._works: set[asyncio.Task[tuple[HomeJob, MoveResult]]] = set()
+        self._in_progress: set[asyncio.Task[tuple[HomeJob, MoveResult]]] = set()
 
     # -- looking
 
@@ -102,16 +102,16 @@ class Adoptions:
         if not 0 < pid < 1 << 31:
             raise UsageError(f"There is no process {pid}.")
         account = await asyncio.to_thread(account_of_process, pid) if self._jobs.permissions.system else None
-        stood = await self._stand(pid, account)
+        stood = await self._inspect(pid, account)
         standing, seen = stood.standing, stood.seen
         rails = tuple(guard(standing, await self._adopter(account, asker), container))
         if seen is None:
             raise UsageError(f"{rails[-1].text}.", rails[-1].hint)
-        looked = self._examining.answered(seen)
+        looked = self._preflight.answered(seen)
         return Look(account, standing, looked, (*rails, *stood.checks, *looked.checks), stood.waits)
 
-    async def _stand(self, pid: int, account: Account | None) -> Stood:
-        question = replace(await self._examining.question(pid), spaces=machine_spaces())
+    async def _inspect(self, pid: int, account: Account | None) -> Stood:
+        question = replace(await self._preflight.question(pid), spaces=machine_spaces())
         return await self._jobs.permissions.as_user(account).do(stand, question)
 
     async def _adopter(self, account: Account | None, asker: int) -> Adopter:
@@ -146,11 +146,11 @@ class Adoptions:
         load = self._jobs.host.runnable(pid) / self._context.sample.cores
         needs = pack_wire(looked.needs)
         examined = Examined(looked.movable, look.checks, needs, looked.rss_bytes, load, looked.tasks)
-        targets = await self._moving.forecast_process(examined)
+        targets = await self._migrator.forecast_process(examined)
         number, name = self._context.info.number, looked.needs.name
         return MovePlan(JobId(""), number, looked.rss_bytes, targets, look.checks, name, look.standing.pid)
 
-    async def _asked(self, look: Look, dest: NodeId, files: Files, unasked: bool) -> None:
+    async def _check_destination(self, look: Look, dest: NodeId, files: Files, unasked: bool) -> None:
         """Raise Refused if the destination cannot run the process."""
         name = self._context.cluster.name(dest)
         question = CheckNeeds(pack_wire(look.looked.needs), "", files, source=self._context.me)
@@ -190,18 +190,18 @@ class Adoptions:
                 raise NotMovable(f"{_name(look.standing)} cannot be adopted: {fatal.text}.", fatal.hint)
             check_policy(self._jobs, files or "check")
             if dest != self._context.me:
-                await self._asked(look, dest, files or "check", bool(unasked))
+                await self._check_destination(look, dest, files or "check", bool(unasked))
             # The caller may disconnect at any moment, which must not leave an adoption half done.
-            work = asyncio.create_task(self._adopt_or_say(look, files or "check", unasked))
-            self._works.add(work)
-            work.add_done_callback(self._works.discard)
+            work = asyncio.create_task(self._adopt_or_raise(look, files or "check", unasked))
+            self._in_progress.add(work)
+            work.add_done_callback(self._in_progress.discard)
             home, result = await asyncio.shield(work)
         finally:
             self._busy.discard(pid)
         if dest == self._context.me:
             return result
         try:
-            moved = await self._moving.migrate(
+            moved = await self._migrator.migrate(
                 home.id, to, "balancer" if unasked else "you", files=files, allow_unknown=allow_unknown
             )
         except OmError as error:
@@ -210,7 +210,7 @@ class Adoptions:
         both = (result.freeze_s or 0.0) + (moved.freeze_s or 0.0)
         return replace(moved, freeze_s=both, total_s=result.total_s + moved.total_s)
 
-    async def _adopt_or_say(self, look: Look, files: Files, unasked: JobId | None) -> tuple[HomeJob, MoveResult]:
+    async def _adopt_or_raise(self, look: Look, files: Files, unasked: JobId | None) -> tuple[HomeJob, MoveResult]:
         try:
             return await self._adopt(look, files, unasked)
         except OSError as error:
@@ -219,8 +219,8 @@ class Adoptions:
 
     async def settle(self) -> None:
         """Wait at shutdown until the adoptions in progress have finished or rolled back."""
-        if self._works:
-            await asyncio.wait(self._works, timeout=DUMP_S)
+        if self._in_progress:
+            await asyncio.wait(self._in_progress, timeout=DUMP_S)
 
     async def _adopt(self, look: Look, files: Files, unasked: JobId | None) -> tuple[HomeJob, MoveResult]:
         jobs, standing, account, began = self._jobs, look.standing, look.account, self._context.now()
@@ -262,7 +262,7 @@ class Adoptions:
                 try:
                     await self._replace(worker, standing, place, adopted, job, program)
                 except asyncio.CancelledError:
-                    if _settled(worker, standing, job):
+                    if _has_committed(worker, standing, job):
                         undo.pop_all()  # the next engine resumes the copy
                     raise
                 undo.pop_all()  # this is the commit
@@ -323,7 +323,7 @@ class Adoptions:
                 await asyncio.to_thread(freezer.gather, place, standing.pid, account.uid if account else 0)
             except OSError as error:
                 raise CheckpointFailed(f"It cannot be frozen: {error.strerror}.") from error
-            stood = await self._stand(standing.pid, account)
+            stood = await self._inspect(standing.pid, account)
             lock = next((check for check in stood.checks if check.code == LOCKED), None)
             if lock is None:
                 break
@@ -334,7 +334,7 @@ class Adoptions:
             # Its sleep runs out while it is frozen, so equal pauses would meet the same point of its cycle each time.
             await asyncio.sleep(random.uniform(0, 2 * LOCK_PAUSE_S))
         now = stood.standing
-        if not now.alive or _stands(now) != _stands(standing):
+        if not now.alive or _fixed_facts(now) != _fixed_facts(standing):
             raise Refused(f"{_name(standing)} has just changed what it is connected to.", "Try again.")
         if (fatal := next((check for check in stood.checks if check.fatal), None)) is not None:
             raise Refused(f"{_name(standing)} cannot be adopted now: {fatal.text}.", fatal.hint)
@@ -380,7 +380,7 @@ class Adoptions:
         except (TimeoutError, ConnectionError):
             pass
         # Trust what the kernel shows, whatever happened to the worker.
-        if await asyncio.to_thread(_settled, worker, standing, job):
+        if await asyncio.to_thread(_has_committed, worker, standing, job):
             return
         problem = "no reason was given"
         with contextlib.suppress(ValueError, KeyError, TypeError):
@@ -388,7 +388,7 @@ class Adoptions:
         raise CheckpointFailed(f"No deputy can be put in its place: {clean(str(problem), 200)}.")
 
 
-def _settled(worker: asyncio.subprocess.Process, standing: Standing, job: JobId) -> bool:
+def _has_committed(worker: asyncio.subprocess.Process, standing: Standing, job: JobId) -> bool:
     """Kill the worker, then return whether the deputy is in place.  Blocking."""
     if worker.returncode is None:
         with contextlib.suppress(ProcessLookupError):
@@ -397,7 +397,7 @@ def _settled(worker: asyncio.subprocess.Process, standing: Standing, job: JobId)
     return deputy_stands(standing.pid, standing.start, job)
 
 
-def _stands(standing: Standing) -> tuple[object, ...]:
+def _fixed_facts(standing: Standing) -> tuple[object, ...]:
     """Return the facts that must not change between the inspection and the freeze."""
     return standing.start, standing.ends, standing.session, standing.tty, standing.uids, standing.users
 

@@ -39,10 +39,10 @@ class Deputy:
     def __init__(self, engine: str, job: str, tty: tuple[int, ...], pipes: tuple[int, ...]) -> None:
         self.engine, self.job, self.tty, self.pipes = engine, job, tty, pipes
         self.screen = Screen(tty)
-        self.source = _own(0, tty, os.O_RDONLY) if 0 in (*tty, *pipes) else -1
-        self.sinks = {name: Sink(_own(fd, tty, os.O_WRONLY)) for name, fd in _OUT.items() if fd in pipes}
+        self.source = _reopen(0, tty, os.O_RDONLY) if 0 in (*tty, *pipes) else -1
+        self.sinks = {name: Sink(_reopen(fd, tty, os.O_WRONLY)) for name, fd in _OUT.items() if fd in pipes}
         if self.screen.fd >= 0:
-            self.sinks["tty"] = Sink(_own(self.screen.fd, tty, os.O_WRONLY))
+            self.sinks["tty"] = Sink(_reopen(self.screen.fd, tty, os.O_WRONLY))
         self.poll = select.poll()
         self.socket = -1
         self.splitter = frames.Splitter()
@@ -77,7 +77,7 @@ class Deputy:
             now = time.monotonic()
             if self.socket < 0 and self.ended is None and now >= self.dial_at:
                 self._dial(now)
-            self._say_alone(now)
+            self._warn_no_engine(now)
             waiting = self._watch()
             ready = self.poll.poll(None if waiting is None else int(waiting * 1000) + 1)
             for fd, events in ready:
@@ -157,7 +157,7 @@ class Deputy:
         self.unsent.clear()
         self.size = b""
 
-    def _say_alone(self, now: float) -> None:
+    def _warn_no_engine(self, now: float) -> None:
         if self.attached or self.told or self.ended or now - self.alone_since < _PATIENCE_S:
             return
         self.told = True
@@ -192,11 +192,11 @@ class Deputy:
             return
         try:
             for kind, payload in self.splitter.feed(data):
-                self._obey(kind, payload)
+                self._handle_frame(kind, payload)
         except (ValueError, KeyError, TypeError, IndexError, struct.error):
             self._hang_up()  # not our engine, or of another version: the next one may be
 
-    def _obey(self, kind: int, payload: bytes) -> None:
+    def _handle_frame(self, kind: int, payload: bytes) -> None:
         if kind == wire.K_ATTACHED:
             self._attached(frames.unpack(payload)["typed"])
         elif kind == wire.K_PRINTED:
@@ -330,7 +330,7 @@ class Deputy:
         self._tell_size()
 
 
-def _own(fd: int, tty: tuple[int, ...], mode: int) -> int:
+def _reopen(fd: int, tty: tuple[int, ...], mode: int) -> int:
     """Reopen a pipe or terminal in non-blocking mode; return `fd` itself if that fails.
 
     A regular file is not reopened, because it must keep sharing its offset with other writers.
@@ -344,7 +344,7 @@ def _own(fd: int, tty: tuple[int, ...], mode: int) -> int:
         return fd
 
 
-def _come_forward(fd: int) -> None:
+def _take_foreground(fd: int) -> None:
     """Become the terminal's foreground group.  This works from the background while all signals are blocked."""
     try:
         os.tcsetpgrp(fd, os.getpgrp())
@@ -364,7 +364,7 @@ def _say(text: str) -> None:
         return
 
 
-def _tidy() -> None:
+def _release_inherited() -> None:
     """Release the descriptors and working directory inherited from the adopted program."""
     for name in os.listdir("/proc/self/fd"):
         if int(name) > 2:
@@ -404,7 +404,7 @@ def main(words: list[str]) -> None:
     """Run the deputy.  The arguments are the engine's socket, the job, the descriptors of its terminal and of its
     pipes (as in "012"), and "front" if one of the adopted processes was in the foreground.
     """
-    _tidy()
+    _release_inherited()
     try:
         while os.waitpid(-1, os.WNOHANG)[0]:
             continue  # the rest of the tree
@@ -412,16 +412,16 @@ def main(words: list[str]) -> None:
         pass
     engine, job, tty, pipes, place = words
     if place == "front" and tty:
-        _come_forward(int(tty[0]))
+        _take_foreground(int(tty[0]))
     try:
         status = Deputy(engine, job, tuple(map(int, tty)), tuple(map(int, pipes))).run()
     except Exception as error:  # a bug here must not kill the deputy, which would kill the job
         _say(f"omview: the deputy restarts: {type(error).__name__}: {error}\n")
-        _begin_anew()
+        _restart()
     _end_like(status)
 
 
-def _begin_anew() -> NoReturn:
+def _restart() -> NoReturn:
     """Execute the deputy again in this process; it then prints what nobody has seen yet."""
     _signal.pthread_sigmask(_signal.SIG_BLOCK, range(1, 65))
     time.sleep(_MOST_PAUSE_S)

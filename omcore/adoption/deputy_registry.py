@@ -55,7 +55,7 @@ class DeputyRegistry:
     def __init__(self, jobs: Jobs) -> None:
         self._jobs = jobs
         self._context = jobs.context
-        self._standing: dict[JobId, Adopted] = {}
+        self._deputies: dict[JobId, Adopted] = {}
         self._stopped: set[JobId] = set()  # whose deputy was stopped by a signal that nobody can catch
         self._watched: dict[JobId, int] = {}
 
@@ -68,18 +68,18 @@ class DeputyRegistry:
 
     def job_of(self, pid: int) -> JobId | None:
         """Return the job whose deputy this process is."""
-        for job, adopted in self._standing.items():
+        for job, adopted in self._deputies.items():
             if adopted.pid == pid and (now := stat(pid)) is not None and now.start == adopted.start:
                 return job
         return None
 
     def pids(self) -> dict[int, JobId]:
         """Return the job of each deputy, by PID."""
-        return {adopted.pid: job for job, adopted in self._standing.items()}
+        return {adopted.pid: job for job, adopted in self._deputies.items()}
 
     def in_place(self, job: JobId, adopted: Adopted) -> None:
         """Register a process as the job's deputy: store the record, serve it, and watch for its death."""
-        self._standing[job] = adopted
+        self._deputies[job] = adopted
         try:
             self.write(job, adopted)
         except OSError as error:  # the next engine recognises the deputy from the process itself
@@ -100,13 +100,13 @@ class DeputyRegistry:
     def _died(self, job: JobId) -> None:
         """Handle the exit of a deputy.  If its job has not ended, the deputy was killed, so kill the job too."""
         self._unwatch(job)
-        self._standing.pop(job, None)
+        self._deputies.pop(job, None)
         deferred((self._jobs.homes_store.root / job / ADOPTED).unlink)(missing_ok=True)
         home = self._jobs.homes.get(job)
         if home is not None and home.end is None:
-            self._context.spawn(self._follow(home))
+            self._context.spawn(self._kill_job(home))
 
-    async def _follow(self, home: HomeJob) -> None:
+    async def _kill_job(self, home: HomeJob) -> None:
         """Kill the job of a killed deputy, unless the machine is shutting down."""
         if await asyncio.to_thread(systemd.ends_programs):
             return
@@ -121,7 +121,7 @@ class DeputyRegistry:
 
     def tick(self) -> None:
         """Stop each job whose deputy got SIGSTOP, which a deputy cannot report.  Called once a second."""
-        for job, adopted in tuple(self._standing.items()):
+        for job, adopted in tuple(self._deputies.items()):
             home, now = self._jobs.homes.get(job), stat(adopted.pid)
             if home is None or home.end is not None or now is None:
                 continue
@@ -152,24 +152,24 @@ class DeputyRegistry:
                 log.error("adoption unreadable job=%s error=%s", job[:8], error)
                 continue
             if adopted.in_place or await asyncio.to_thread(deputy_stands, adopted.pid, adopted.start, job):
-                self._standing[job] = replace(adopted, in_place=True, place="", back=())
+                self._deputies[job] = replace(adopted, in_place=True, place="", back=())
                 if adopted.place:
                     freezer.remove(Path(adopted.place))
             else:
-                await self._take_back(job, adopted)
+                await self._roll_back(job, adopted)
 
     def recovered(self) -> None:
         """Start watching the deputies, once their jobs have been loaded."""
-        for job, adopted in tuple(self._standing.items()):
+        for job, adopted in tuple(self._deputies.items()):
             home = self._jobs.homes.get(job)
             if home is None:
-                del self._standing[job]
+                del self._deputies[job]
                 continue
             home.launching = False
             if self._of_this_boot(adopted):
                 self.in_place(job, adopted)
             else:  # it went down with the machine, and the job runs on elsewhere
-                del self._standing[job]
+                del self._deputies[job]
                 (self._jobs.homes_store.directory(job) / ADOPTED).unlink(missing_ok=True)
 
     def _of_this_boot(self, adopted: Adopted) -> bool:
@@ -178,7 +178,7 @@ class DeputyRegistry:
             return adopted.boot == self._jobs.incarnation.decode()
         return (now := stat(adopted.pid)) is not None and now.start == adopted.start  # an earlier version wrote it
 
-    async def _take_back(self, job: JobId, adopted: Adopted) -> None:
+    async def _roll_back(self, job: JobId, adopted: Adopted) -> None:
         """Roll back an adoption: discard the copy and resume the original program."""
         with contextlib.suppress(PodError):
             pod = await Pod.find(self._jobs.records.directory(job, FIRST), lambda event: None)

@@ -23,7 +23,7 @@ from omcore.pods.shim.carried.state import CarriedState, criu_words
 _FIFO_DATA = "fifo-data.img"
 _HEADER = 8  # two magic numbers
 _BOUNDING, _NO_NEW_PRIVS = 12, 18  # of creds_entry in images/creds.proto
-_PAPER = processes.PAPERS.index("NoNewPrivs")
+_NO_NEW_PRIVS_COLUMN = processes.PAPERS.index("NoNewPrivs")
 _STOPPED = "--leave-stopped"
 
 
@@ -52,12 +52,12 @@ def finish(
         if (fifos := images / _FIFO_DATA).exists():  # what is in them is still there for the restored program
             fifos.write_bytes(fifos.read_bytes()[:_HEADER])
         found = procfs.stats(standing.pids)
-        papers = processes.papers(found)
+        credentials = processes.papers(found)
         if shut_in:
             for path in images.glob("core-*.img"):
                 criu_images.rewrite_credentials(directory, path.name, _without_rights)
-            for paper in papers.values():
-                paper[_PAPER:] = ["1"] if paper else []
+            for row in credentials.values():
+                row[_NO_NEW_PRIVS_COLUMN:] = ["1"] if row else []
         clock = clocks.Clock(clocks.offset(), standing.pid)
         waits = interrupted_calls.Waits(standing.pids, clock, seen=seen)
         waits.use_remainders()
@@ -65,7 +65,7 @@ def finish(
         carried.collect(found, waits, settings.usual())
         carried.fix_images(directory, found)
         last = choose_first(visible_pids(), (LOWEST, limit()), Random())  # the next ones here are for others
-        own = {"last": last, "papers": papers, "relay": relay_state(standing), "processor": history}
+        own = {"last": last, "papers": credentials, "relay": relay_state(standing), "processor": history}
         return carried.save(directory, found, clock, own)
     finally:
         os.close(directory)

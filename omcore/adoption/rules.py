@@ -47,7 +47,7 @@ def guard(standing: Standing, adopter: Adopter, container: bool = False) -> Iter
     """Yield the reasons why a process must not be touched.  `container` allows members of a container."""
     pid = standing.pid
     who = clean(f"{standing.name} {pid}", 60)
-    yield from (Check(False, True, code, text, hint) for code, text, hint in _able(adopter))
+    yield from (Check(False, True, code, text, hint) for code, text, hint in _engine_obstacles(adopter))
     if pid == 1:
         yield _no(
             "init", "Process 1 is the machine's own first process: it never moves", "Name a program that runs on it."
@@ -62,7 +62,7 @@ def guard(standing: Standing, adopter: Adopter, container: bool = False) -> Iter
     if standing.session == pid and standing.tty:
         text = f"{who} leads the session of its terminal, as a login shell does: the whole login would move with it"
         yield _no("session_leader", text, "Name a program that was started in it.")
-    yield from _machinery(standing, adopter, who)
+    yield from _infrastructure(standing, adopter, who)
     if standing.session == 0:
         yield _no("session", f"{who} belongs to a session that this engine cannot see", _AS_JOB)
     if standing.foreign:
@@ -95,7 +95,7 @@ def _owner(standing: Standing, adopter: Adopter, who: str) -> Iterator[Check]:
         yield _no("no_python", text, "Install the system package python3.")
 
 
-def _able(adopter: Adopter) -> Iterator[tuple[str, str, str]]:
+def _engine_obstacles(adopter: Adopter) -> Iterator[tuple[str, str, str]]:
     if adopter.uid != 0:
         yield "no_root", "Only an engine run by root can adopt a running process", _AS_JOB
     if adopter.arch not in MACHINES:
@@ -110,7 +110,7 @@ def _able(adopter: Adopter) -> Iterator[tuple[str, str, str]]:
         yield "no_freezer", f"It cannot be frozen: {adopter.no_freezer}", _AS_JOB
 
 
-def _machinery(standing: Standing, adopter: Adopter, who: str) -> Iterator[Check]:
+def _infrastructure(standing: Standing, adopter: Adopter, who: str) -> Iterator[Check]:
     """Refuse omview's own processes, the caller's ancestors and the SSH server."""
     if adopter.pid in standing.pids:
         what = "is this engine" if standing.pid == adopter.pid else "has this engine below it"

@@ -65,7 +65,7 @@ class Counters(msgspec.Struct):
     wanted: tuple[int, int] = (0, 0)  # see `shim/input_demand.py`
 
 
-class _Link(asyncio.Protocol):
+class _ShimProtocol(asyncio.Protocol):
     """The socket to a shim: splits the stream into frames and detects disconnection."""
 
     def __init__(self, pod: PodConnection) -> None:
@@ -123,13 +123,13 @@ class PodConnection:
         self.stranded = False  # see `MissesInstruction`
         self.criu = criu
         self._on_event = on_event
-        self._link = _Link(self)
+        self._link = _ShimProtocol(self)
         self._greeted: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._calls: dict[int, asyncio.Future[dict[str, Any]]] = {}
         self._next_call = int.from_bytes(os.urandom(4), "little")
         self._pidfd = -1
         self.on_forbidden: Callable[[int], None] = lambda pidfd: None  # kills the pod if we lack permission
-        self._ordered_killed = False
+        self._kill_requested = False
         self.cpu_share: CpuShare | None = None  # its owner's, in an engine for all users
         self._dead = asyncio.Event()
         self._leaving = False
@@ -208,7 +208,7 @@ class PodConnection:
             pause = min(2 * pause, _AGAIN_MOST_S)
             if self._leaving:
                 return
-            self._link, self._greeted = _Link(self), asyncio.get_running_loop().create_future()
+            self._link, self._greeted = _ShimProtocol(self), asyncio.get_running_loop().create_future()
             try:
                 await self._dial(_FIND_S)
             except (OSError, TimeoutError, PodError):
@@ -259,21 +259,21 @@ class PodConnection:
             try:
                 signal.pidfd_send_signal(self._pidfd, signal.SIGKILL)
             except PermissionError:  # root without CAP_KILL, and a shim of another user
-                if not self._ordered_killed:
-                    self._order_killed()
+                if not self._kill_requested:
+                    self._request_kill()
             except ProcessLookupError:
                 pass
             # PID 1 is reaped only after all of its namespace
-            asyncio.get_running_loop().add_reader(self._pidfd, self._buried)
+            asyncio.get_running_loop().add_reader(self._pidfd, self._clean_up)
 
-    def _order_killed(self) -> None:
+    def _request_kill(self) -> None:
         """Have the pod killed for us.  The request is never acknowledged, so repeat it until the pod is dead."""
-        self._ordered_killed = True
+        self._kill_requested = True
         if self._pidfd >= 0:
             self.on_forbidden(self._pidfd)
-            asyncio.get_running_loop().call_later(_AGAIN_MOST_S, self._order_killed)
+            asyncio.get_running_loop().call_later(_AGAIN_MOST_S, self._request_kill)
 
-    def _buried(self) -> None:
+    def _clean_up(self) -> None:
         self._close()
         for name in (SOCKET, LOCK):
             (self.directory / name).unlink(missing_ok=True)

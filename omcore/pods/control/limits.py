@@ -48,7 +48,7 @@ def limit(job: JobId, epoch: Epoch, tasks: int, memory_bytes: int, user: int | N
         try:
             group, version = _own(controller)
             if version == 2:
-                _hand_on(group, controller)
+                _enable_controller(group, controller)
                 if user is not None:
                     group = _make(group / f"{_USER}{user}")
                     (group / "cgroup.subtree_control").write_text(f"+{controller}")
@@ -78,7 +78,7 @@ def share_cores(job: JobId, epoch: Epoch, user: int, shim: int) -> None:
         with contextlib.suppress(OSError, LookupError):
             group, version = _own("cpu")
             if version == 2:
-                _hand_on(group, "cpu")
+                _enable_controller(group, "cpu")
             place = _make(group / f"{_USER}{user}")
             if version == 2:  # a group with processes could hand no limits on to later guests
                 place = _make(place / _name(job, epoch))
@@ -92,7 +92,7 @@ def _make(place: Path) -> Path:
     return place
 
 
-def _hand_on(group: Path, controller: str) -> None:
+def _enable_controller(group: Path, controller: str) -> None:
     """Enable a controller for the children of a version 2 cgroup; raises OSError or LookupError."""
     if controller in (group / "cgroup.subtree_control").read_text().split():
         return

@@ -103,7 +103,7 @@ class PodForkServer:
     def __init__(self) -> None:
         self._lock = threading.Lock()
         self._process: subprocess.Popen[bytes] | None = None
-        self._door: socket.socket | None = None
+        self._control_socket: socket.socket | None = None
 
     def make(self, config: bytes, log: int, listener: int, pages: int) -> bytes:
         """Fork a pod and return its shim's reply, or b"" if none was made.  Raises OSError on timeout."""
@@ -125,11 +125,11 @@ class PodForkServer:
 
     def _ask(self, descriptors: list[int]) -> bool:
         with self._lock:
-            if self._door is None or self._process is None or self._process.poll() is not None:
+            if self._control_socket is None or self._process is None or self._process.poll() is not None:
                 self._start()
-            assert self._door is not None
+            assert self._control_socket is not None
             try:
-                socket.send_fds(self._door, [b"p"], descriptors)
+                socket.send_fds(self._control_socket, [b"p"], descriptors)
             except OSError:
                 return False
             return True
@@ -143,12 +143,12 @@ class PodForkServer:
                 stdin=theirs.fileno(),
                 stdout=subprocess.DEVNULL,
             )
-        self._door = ours
+        self._control_socket = ours
 
     def _close(self) -> None:
-        if self._door is not None:
-            self._door.close()
-            self._door = None
+        if self._control_socket is not None:
+            self._control_socket.close()
+            self._control_socket = None
         if self._process is not None:
             self._process.wait()
             self._process = None

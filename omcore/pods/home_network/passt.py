@@ -113,7 +113,7 @@ class Passt:
         except (OSError, subprocess.TimeoutExpired) as error:
             raise Refused("The ports cannot be changed: passt does not answer.", "Try again.") from error
         if done.returncode:
-            raise Refused(f"The ports cannot be changed: {_last_words(done.stderr)}.", "Try another port.")
+            raise Refused(f"The ports cannot be changed: {_last_line(done.stderr)}.", "Try another port.")
 
     def close(self) -> str:
         """End passt, and return its last message.  The kernel still delivers what is in its sockets."""
@@ -121,7 +121,7 @@ class Passt:
             self._process.kill()
             self._process.wait()
             self._stream.close()
-            self._why = _last_words(os.pread(self._log, _LOG_BYTES, 0).rstrip(b"\0"))
+            self._why = _last_line(os.pread(self._log, _LOG_BYTES, 0).rstrip(b"\0"))
             os.close(self._log)
             shutil.rmtree(self._directory, ignore_errors=True)
             self._answered.set()
@@ -198,5 +198,5 @@ def _forwards(ports: Iterable[JobPort]) -> list[str]:
     return [word for port in ports for word in ("--tcp-ports", f"{port.address}/{port.home}:{port.job}")]
 
 
-def _last_words(said: bytes) -> str:
+def _last_line(said: bytes) -> str:
     return clean((said.decode(errors="replace").strip().splitlines() or ["it gave no reason"])[-1], 200)

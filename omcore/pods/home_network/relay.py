@@ -70,14 +70,14 @@ class Relay:
         loop.remove_reader(engine)
         data, descriptors, _, _ = socket.recv_fds(engine, orders.MOST_BYTES, 4)
         try:
-            reply = await self._obey(_ORDERS.decode(data), descriptors)
+            reply = await self._handle(_ORDERS.decode(data), descriptors)
         except Refused as error:
             reply = Reply(error.text, error.hint)
         except (OSError, msgspec.DecodeError) as error:
             reply = Reply(getattr(error, "strerror", "") or str(error) or "no answer")
         engine.send(msgspec.msgpack.encode(reply))
 
-    async def _obey(self, order: orders.Order, descriptors: list[int]) -> Reply:
+    async def _handle(self, order: orders.Order, descriptors: list[int]) -> Reply:
         if isinstance(order, orders.Open):
             await self._open(order)
             return Reply()
@@ -151,15 +151,15 @@ class Relay:
         return self._listeners[host][0]
 
     async def _greet(self, caller: socket.socket) -> None:
-        door, ciphers = await line.greet(caller, lambda name: self._behind(name)[1])
-        gateway, _ = self._behind(door.door)  # it may have been shut meanwhile
+        door, ciphers = await line.greet(caller, lambda name: self._find_ticket(name)[1])
+        gateway, _ = self._find_ticket(door.door)  # it may have been shut meanwhile
         gateway.add(line.SealedLine(caller.dup(), ciphers, gateway), door)
 
     async def _greet_called(self, runner: socket.socket) -> None:
         with runner, contextlib.suppress(OSError):
             await self._greet(runner)
 
-    def _behind(self, name: bytes) -> tuple[Gateway, HomeDoor]:
+    def _find_ticket(self, name: bytes) -> tuple[Gateway, HomeDoor]:
         for gateway in self._gateways.values():
             for door in gateway.doors.values():
                 if hmac.compare_digest(door.door, name):

@@ -31,12 +31,12 @@ def main() -> None:
     """Make pods until the engine closes descriptor 0 or there was none to make for a minute."""
     syscalls.set_name(b"omview-pods")
     gc.freeze()  # what is loaded stays shared with the pods
-    door = select.poll()
-    door.register(0, select.POLLIN)
+    poll = select.poll()
+    poll.register(0, select.POLLIN)
     children = 0
     while True:
         waited = children
-        ready = door.poll(_REAP_MS if children else _IDLE_MS)
+        ready = poll.poll(_REAP_MS if children else _IDLE_MS)
         while children and os.waitpid(-1, os.WNOHANG)[0]:
             children -= 1
         if not ready:

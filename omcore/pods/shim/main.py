@@ -47,7 +47,7 @@ class Pod(Copy):
         self.watched: dict[int, int] = {}
         self.demand = Demand()
         self.blocked = False
-        self.all_ends = False
+        self.shutting_down = False
         self.last = 0.0  # 0: it was not asked to end yet
         self.after_pause: list[tuple[int, bytes]] = []  # frames for which the job must run
 
@@ -77,7 +77,7 @@ class Pod(Copy):
                 timeout = 0
             if self.criu:
                 timeout = max(0, int((self.criu.deadline - time.monotonic()) * 1000)) + 1
-            if self.all_ends and self.link is None:
+            if self.shutting_down and self.link is None:
                 timeout = self._ends_alone_ms()
                 if not timeout:
                     return
@@ -118,7 +118,7 @@ class Pod(Copy):
 
     def _ready(self, fd: int) -> None:
         if fd == self.children:
-            self.all_ends |= syscalls.heard(fd)
+            self.shutting_down |= syscalls.heard(fd)
             self.reap()
         elif fd == self.listener:
             self._accept()
@@ -207,7 +207,7 @@ class Pod(Copy):
         waiting, self.after_pause, self.pause_until, self.paused = self.after_pause, [], 0.0, False
         self.reap()
         for kind, payload in waiting:
-            self._obey(kind, payload)
+            self._handle_frame(kind, payload)
 
     def _pause_ms(self) -> int:
         return 0 if self.after_pause else max(0, int((self.pause_until - time.monotonic()) * 1000))
@@ -256,14 +256,14 @@ class Pod(Copy):
                 if self.after_pause or (self.pause_until and _needs_the_job(kind, payload)):
                     self.after_pause.append((kind, payload))
                 else:
-                    self._obey(kind, payload)
+                    self._handle_frame(kind, payload)
         except BlockingIOError:
             return
         except (struct.error, KeyError, TypeError, ValueError) as error:
             print(f"bad frame: {error}", file=sys.stderr, flush=True)
             self._drop()
 
-    def _obey(self, kind: int, payload: bytes) -> None:
+    def _handle_frame(self, kind: int, payload: bytes) -> None:
         relay = self.relay
         if kind == frames.K_CALL:
             self.call(frames.unpack(payload))

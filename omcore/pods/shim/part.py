@@ -119,7 +119,7 @@ def deputy_state(found: list[processes.Task]) -> str:
     return deputies[0].state if deputies else "X"
 
 
-def _lay_down(path: bytes, program: bytes) -> None:
+def _install_program(path: bytes, program: bytes) -> None:
     """Write a program into the pod's private /run, whole or not at all, unless it is there."""
     if os.path.exists(path):
         with open(path, "rb") as old:
@@ -345,7 +345,7 @@ class Departure:
         if not self.held.threads:
             raise Refused("it has not been saved")
         if self.shared or not os.path.exists(DEPUTY):  # the deputy of an older omview makes no calls
-            _lay_down(DEPUTY.encode(), call["program"])
+            _install_program(DEPUTY.encode(), call["program"])
         seizure = Seizure(self.root, self.pids, os.getuid(), self.held)
         words = [word.encode() for word in (os.path.basename(DEPUTY), *call["words"])]
         self.carried.memory.exits.disarm_original(frozen=False)

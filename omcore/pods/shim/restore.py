@@ -143,11 +143,11 @@ class Restoring(JobCopy):
             self._born(work, child)
         if ptrace.signalled(status):
             if not processes.catches(pid, _CHLD):
-                self._hush(pid)
+                self._block_signals(pid)
             faults.point("dest.restore.signalled")
         ptrace.let_on(pid, status)
 
-    def _hush(self, criu: int) -> None:
+    def _block_signals(self, criu: int) -> None:
         """Block all signals of criu once it has dropped its SIGCHLD handler, so that none stops it any more.
 
         Otherwise criu could be killed during a signal stop, and the `let_on` meant for that stop would release it from
@@ -175,7 +175,7 @@ class Restoring(JobCopy):
         if self.hardening.own_net:
             network.narrow(False)
         found = [] if failed else self._tasks()
-        doctored = "" if failed else self._doctored(saved, found)
+        doctored = "" if failed else self._tampering(saved, found)
         faults.point("dest.restore.failed" if failed else "dest.restore.done")
         lost = 0 if failed else tcp.broken(saved.get("connections", []))
         beside = processes.strays(found, saved["root"])
@@ -279,7 +279,7 @@ class Restoring(JobCopy):
         except ptrace.SeizeError as error:
             raise ValueError(f"io_uring: {error}") from error
 
-    def _doctored(self, saved: dict[str, Any], found: list[processes.Task]) -> str:
+    def _tampering(self, saved: dict[str, Any], found: list[processes.Task]) -> str:
         """Describe how the restored tasks differ from those that were saved; "" if they do not."""
         if self.hardening.userns and (mighty := processes.too_mighty(found, os.getuid())):
             return f"it gives rights to {mighty[0]} that no job has"

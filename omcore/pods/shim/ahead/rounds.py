@@ -55,8 +55,8 @@ class Rounds:
         """Answer the transfer worker's next request."""
         try:
             if self._listens:
-                door, self.fd, self._listens = self.fd, syscalls.accept(self.fd), False
-                os.close(door)
+                listener, self.fd, self._listens = self.fd, syscalls.accept(self.fd), False
+                os.close(listener)
             question, _ = line.hear(self.fd)
             try:
                 if question["op"] == "round":

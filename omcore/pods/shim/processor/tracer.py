@@ -49,7 +49,7 @@ class Tracer:
         self._reap = reap
         self._answers: instructions.Answers | None = None
         self._actions, self._calls = Actions(), WokenCalls()
-        self._new: dict[int, str] = {}  # threads that `_welcome` has yet to see
+        self._new: dict[int, str] = {}  # threads that `_prepare` has yet to see
         self._vforks: dict[int, int] = {}  # the child for whose exec() a thread waits
         self._stranded: set[int] = set()
         self._retry_at = 0.0
@@ -87,7 +87,7 @@ class Tracer:
             return
         for thread in threads:
             try:
-                self._welcome(thread, _ARRIVED)
+                self._prepare(thread, _ARRIVED)
                 ptrace.set_options(thread, _OPTIONS)
                 self.traced.add(thread)
             except SeizeError:
@@ -169,7 +169,7 @@ class Tracer:
                 del self.threads[child]
                 self._go_on(child)
             running = [one for one in self.traced - self.threads.keys() if self._ask_to_stop(one)]
-            if not running and not (running := self._unborn(pids())):
+            if not running and not (running := self._unreported(pids())):
                 return
             if time.monotonic() > until:
                 raise SeizeError(f"thread {running[0]} does not stop")
@@ -181,7 +181,7 @@ class Tracer:
             _interrupt(thread)
         return procfs.state(thread) not in "ZX"
 
-    def _unborn(self, pids: Iterable[int]) -> list[int]:
+    def _unreported(self, pids: Iterable[int]) -> list[int]:
         """Return the new threads whose first stop has not been reported yet."""
         unknown = (thread for pid in pids for thread in procfs.threads(pid) if thread not in self.traced)
         return [thread for thread in unknown if procfs.status_or_empty(thread).get("TracerPid") == "1"]
@@ -266,7 +266,7 @@ class Tracer:
         if number != _SIGTRAP:
             self.stopped[thread] = number
         if how := self._new.pop(thread, ""):
-            if self._welcome(thread, how):  # its calls for us may have hidden a stop, or the end of one
+            if self._prepare(thread, how):  # its calls for us may have hidden a stop, or the end of one
                 _interrupt(thread)
                 self._go_on(thread)
                 return
@@ -281,7 +281,7 @@ class Tracer:
         else:
             self.threads[thread] = int(procfs.status(thread)["Tgid"])
 
-    def _welcome(self, thread: int, how: str) -> bool:
+    def _prepare(self, thread: int, how: str) -> bool:
         """Prepare a thread that is new to us; True if it has made calls for that."""
         arms = self._answers is not None and how != _BORN  # CRIU and exec() clear the flag, a new thread inherits it
         try:

@@ -29,7 +29,7 @@ SEMAPHORES = f"{SERVED}/semaphores"
 PAGED = "/run/omview/memory"
 """Has a file for each paged region of shared memory, named after its number."""
 _ALL_PLACES = (*PLACES, RUN)
-_NOT_ITS = ("/run/criu.kdat", "/run/omview", DOOR, CALLS)
+_EXCLUDED = ("/run/criu.kdat", "/run/omview", DOOR, CALLS)
 _OF_THE_LOGIN = ("ssh-", "krb5cc", ".X", ".ICE-unix", "systemd-private-", "omview-")
 """Prefixes of keys and local sockets, which must not move to another machine unless the job uses them."""
 _IN_MAPS = [os.fsencode(f" {place}/") for place in PLACES]
@@ -224,7 +224,7 @@ class Wanted:
         self.elsewhere = tuple(elsewhere)
         self._since = since - _COARSE_NS
         self._theirs: set[str] = set()
-        self._rooms = {path for path in others if place_of(path) != path and os.path.isdir(path)}
+        self._their_directories = {path for path in others if place_of(path) != path and os.path.isdir(path)}
         for path in others:
             while place_of(path) not in ("", path):
                 self._theirs.add(path)
@@ -279,7 +279,7 @@ class Wanted:
 
     def is_theirs(self, path: str) -> bool:
         """Return whether other programs use this directory and the job does not."""
-        return path in self._rooms and path not in self._leads
+        return path in self._their_directories and path not in self._leads
 
     def is_leased_by_others(self, entry: Entry) -> bool:
         """Return whether opening a file would break another program's lease, and send that program a fatal SIGIO."""
@@ -363,7 +363,7 @@ def _below(root: str, directory: str, device: int, used: Iterable[str]) -> Itera
     waiting = _entries(root, directory, device)[::-1]
     while waiting:
         path, info = waiting.pop()
-        if path not in _NOT_ITS:
+        if path not in _EXCLUDED:
             yield Entry(path, info, path in used)
             if stat.S_ISDIR(info.st_mode):
                 waiting += reversed(_entries(root, path, device))
