@@ -97,16 +97,16 @@ def restore(job: str, at: str, on: str, as_is: bool, put_back: bool, dry_run: bo
         kept = await client.checkpoints()
         found = _find(await view_with(client, job), kept, job)
         number = number_at([one for one in kept if one.job == found.id], at, time.time()) if at else 0
-        wish = Restore(found.id, number, on, yes, as_is, put_back=put_back)
+        request = Restore(found.id, number, on, yes, as_is, put_back=put_back)
         if dry_run or not yes:
-            plan = await client.restore(replace(wish, dry=True))
+            plan = await client.restore(replace(request, dry=True))
             told = clean(f"{plan.text} {plan.risk}".rstrip(), 2000)
             if dry_run:
                 return f"Nothing was changed. Without --dry-run: {told}"
             if plan.risk:
                 ask(told)
-                wish = replace(wish, sure=True)
-        return (await client.restore(wish)).text
+                request = replace(request, sure=True)
+        return (await client.restore(request)).text
 
     click.echo(clean(with_client(session), 2000))
 

@@ -62,19 +62,19 @@ def _carry_out(word: str, what: str, deadline_s: float, as_json: bool, suspend: 
     async def session(client: Client) -> tuple[ClusterView, DrainView | None]:
         view = await first_view(client)
         found = find_node(view, word) if word else next(node for node in view.nodes if node.me)
-        teller = None if as_json else _Teller(view, what)
+        printer = None if as_json else _DrainPrinter(view, what)
         last = None
         stream = client.drain_node(str(found.number), what, deadline_s)
         try:
             async for last in stream:
-                if teller is not None:
-                    teller.tell(replace(last, running=True) if suspend else last)
+                if printer is not None:
+                    printer.tell(replace(last, running=True) if suspend else last)
         finally:
             await close_stream(stream)
         if suspend and last is not None:
             last = await disk.suspend(client, last)
-            if teller is not None:
-                teller.tell(last)
+            if printer is not None:
+                printer.tell(last)
         if what == "undrain":
             await disk.resume(client, found.number)
         return view, last
@@ -87,31 +87,31 @@ def _carry_out(word: str, what: str, deadline_s: float, as_json: bool, suspend: 
     return 1 if last.staying or last.late or last.unseen or disk.failed else 0
 
 
-class _Teller:
+class _DrainPrinter:
     """Prints the plan, then each job when it has left or failed, then the result."""
 
     def __init__(self, view: ClusterView, what: str) -> None:
         self._view = view
         self._what = what
         self._planned = False
-        self._told: set[str] = set()
+        self._printed: set[str] = set()
 
     def tell(self, now: DrainView) -> None:
         """Print what has changed in the latest drain report."""
         if self._what == "look":
-            self._fates(now)
+            self._print_outcomes(now)
             return
         if not self._planned:
             self._planned = True
             self._plan(now)
         for row in now.rows:
-            if row.state in (Leaving.LEFT, Leaving.ENDED) and row.job not in self._told:
-                self._told.add(row.job)
+            if row.state in (Leaving.LEFT, Leaving.ENDED) and row.job not in self._printed:
+                self._printed.add(row.job)
                 self._gone(row)
         if not now.running:
             self._end(now)
 
-    def _fates(self, now: DrainView) -> None:
+    def _print_outcomes(self, now: DrainView) -> None:
         """Print what became of the jobs in an earlier drain or shutdown."""
         if not now.rows:
             click.echo(f"No job has left {now.name} since, and none ended with it.")

@@ -129,14 +129,14 @@ def migrate(
         return foretell(job, node, choice, container, as_json, allow_unknown)
     watched = sys.stdout.isatty() and not as_json
     name = job
-    told: list[str] = []  # steps printed on the current line
+    steps_shown: list[str] = []  # steps printed on the current line
 
     def tell(step: str) -> None:
-        if told and told[-1].startswith(COPY_AHEAD) and step.startswith(COPY_AHEAD):
+        if steps_shown and steps_shown[-1].startswith(COPY_AHEAD) and step.startswith(COPY_AHEAD):
             click.echo("\r\x1b[K", nl=False, err=True)
-        elif told and step.startswith(COPY_AHEAD):
+        elif steps_shown and step.startswith(COPY_AHEAD):
             click.echo(err=True)  # its values change, so it has a line to itself
-        told.append(step)
+        steps_shown.append(step)
         _step_line(step)
 
     async def session(client: Client) -> tuple[str, MoveResult]:
@@ -173,14 +173,14 @@ def migrate(
         name, result = with_client(session)
     except KeyboardInterrupt:
         text = f"omview: the move of {name} continues. To cancel it: omview migrate --cancel {name}"
-        click.echo(f"{chr(10) if told else ''}{text}", err=True)
+        click.echo(f"{chr(10) if steps_shown else ''}{text}", err=True)
         raise
     except OmError as error:
         if not as_json:
             raise
         result = MoveResult(JobId(""), "", node, ok=False, error=error.text, hint=error.hint)
     finally:
-        if told:
+        if steps_shown:
             click.echo(err=True)
     if as_json:
         print_json(move_fields(name, result))
@@ -264,15 +264,15 @@ async def _move(client: Client, order: requests.Migrate, say: Say | None, old_no
 async def _watch(client: Client, job: JobId, say: Say, old_note: str) -> None:
     """Print each step of the job's move as it begins, and what the move is waiting for, if anything."""
     said: list[Step] = []
-    noted, promised = "", False
+    noted, forecast_shown = "", False
     stream = client.snapshots()
     try:
         async for view in stream:
             for move in view.moves:
                 if move.job != job or move.step in ENDS:
                     continue
-                if not promised and (words := _promise(move)):
-                    promised = True
+                if not forecast_shown and (words := _forecast_text(move)):
+                    forecast_shown = True
                     say(words)
                 if move.copies_ahead:
                     say(f"{COPY_AHEAD} {fmt.moved(move)}")
@@ -282,8 +282,8 @@ async def _watch(client: Client, job: JobId, say: Say, old_note: str) -> None:
             note = next((one.note for one in view.jobs if one.id == job), "")
             is_open = any(move.job == job and move.step not in ENDS for move in view.moves)
             # The reason for a failed attempt is printed with the result.
-            of_a_try = any(move.job == job and move.step in ENDS and note in move.error for move in view.moves)
-            if note not in ("", old_note) and not noted and is_open and not of_a_try:
+            from_attempt = any(move.job == job and move.step in ENDS and note in move.error for move in view.moves)
+            if note not in ("", old_note) and not noted and is_open and not from_attempt:
                 noted = note
                 click.echo(f"\nomview: {note}", err=True)
     finally:
@@ -298,7 +298,7 @@ def _step_line(step: str) -> None:
     click.echo(f"  {paint(step, 'faint', wants_colour())}", nl=False, err=True)
 
 
-def _promise(move: MoveView) -> str:
+def _forecast_text(move: MoveView) -> str:
     """Return the forecast of a move as text, or "" until both nodes have been asked."""
     if move.forecast_freeze_s is None or move.forecast_total_s is None:
         return ""

@@ -64,7 +64,7 @@ async def _open(slow: bool, mosmon: bool, plain: bool, first: int, begin: View |
         memory = Memory.read(places.state / "face.json")
         if begin is not None:
             memory.begin_with(begin)
-        keys, told, early = load_config(places.config).keys, _told_to_end(), None
+        keys, signals, early = load_config(places.config).keys, _exit_signals(), None
         if not (elsewhere or slow or begin or "TEXTUAL_DRIVER" in os.environ):
             commands.use(in_force(keys, mosmon)[0])
             if early := await show_first(client, memory, first, plain):
@@ -88,20 +88,20 @@ async def _open(slow: bool, mosmon: bool, plain: bool, first: int, begin: View |
         if begin is not None:
             app.call_later(app.go, begin.screen)
         startup.loaded()
-        undo.callback(asyncio.create_task(_leave_in_time(app, told, early)).cancel)
+        undo.callback(asyncio.create_task(_exit_on_signal(app, signals, early)).cancel)
         code = await app.run_async()
         return code if code is not None else app.return_code or 0
 
 
-def _told_to_end() -> asyncio.Queue[int]:
+def _exit_signals() -> asyncio.Queue[int]:
     """Install handlers for SIGHUP and SIGTERM, and return the queue that receives these signals."""
-    told: asyncio.Queue[int] = asyncio.Queue()
+    signals: asyncio.Queue[int] = asyncio.Queue()
     for number in (signal.SIGHUP, signal.SIGTERM):
-        asyncio.get_running_loop().add_signal_handler(number, told.put_nowait, number)
-    return told
+        asyncio.get_running_loop().add_signal_handler(number, signals.put_nowait, number)
+    return signals
 
 
-async def _leave_in_time(app: OmView, told: asyncio.Queue[int], early: FirstFrame | None) -> None:
+async def _exit_on_signal(app: OmView, signals: asyncio.Queue[int], early: FirstFrame | None) -> None:
     """Shut the app down cleanly when it is signalled or loses its terminal.
 
     A vanished terminal is reported by SIGHUP, but not to processes started by nohup or in a host of a lab.
@@ -110,7 +110,7 @@ async def _leave_in_time(app: OmView, told: asyncio.Queue[int], early: FirstFram
     while "TEXTUAL_DRIVER" in os.environ or sys.stdin.isatty():
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(LOOK_S):
-                number = await told.get()
+                number = await signals.get()
             break
     if early is not None:  # Textual fails if it is ended while it mounts its first screen
         await asyncio.to_thread(early.replaced.wait, MOUNTED_S)

@@ -41,15 +41,15 @@ async def _remove(host: str, anyway: bool, yes: bool, program: str) -> str:
     async with await connect() as client:
         session = await Session.open(host, remote_command(program, "unseat"))
         try:
-            me = await _greeted(session)
+            me = await _read_greeting(session)
             view = await client.snapshot()
             node = _member(view, me, host)
-            question = f"{_said(view, node)} Remove {node.name}?"
+            question = f"{_consequences(view, node)} Remove {node.name}?"
             if not yes and not await asyncio.to_thread(confirmed, question):
                 raise UsageError(f"{node.name} was not removed: not confirmed.", f"omview remove --yes {host}")
-            isolated = await _emptied(client, view, node, anyway)
+            isolated = await _isolate(client, view, node, anyway)
             try:
-                return await _left(session, anyway)
+                return await _request_leave(session, anyway)
             except OmError:
                 if isolated:
                     await last_of(client.drain_node(str(node.number), "rejoin"))
@@ -76,7 +76,7 @@ def counts(view: ClusterView, number: int) -> tuple[int, int]:
     )
 
 
-def _said(view: ClusterView, node: NodeView) -> str:
+def _consequences(view: ClusterView, node: NodeView) -> str:
     guests, away = counts(view, node.number)
     first = (
         f"First, {guests} of others' jobs will leave it, and {away} of its own will come home. "
@@ -86,7 +86,7 @@ def _said(view: ClusterView, node: NodeView) -> str:
     return f"{first}{node.name}'s keys will be deleted, and its engine stopped."
 
 
-async def _emptied(client: SocketClient, view: ClusterView, node: NodeView, anyway: bool) -> bool:
+async def _isolate(client: SocketClient, view: ClusterView, node: NodeView, anyway: bool) -> bool:
     """Move jobs off the node and its own jobs home; True if that was needed."""
     if not any(counts(view, node.number)):
         return False
@@ -100,7 +100,7 @@ async def _emptied(client: SocketClient, view: ClusterView, node: NodeView, anyw
     raise UsageError(text, "End the job first, or use --anyway and lose it.")
 
 
-async def _greeted(session: Session) -> str:
+async def _read_greeting(session: Session) -> str:
     """Read the remote greeting and return the node's id, skipping any login messages."""
     refusal = ""
     try:
@@ -118,7 +118,7 @@ async def _greeted(session: Session) -> str:
     raise OmError(f"What answered on {session.host} is not omview, or another version of it.")
 
 
-async def _left(session: Session, anyway: bool) -> str:
+async def _request_leave(session: Session, anyway: bool) -> str:
     assert session.process.stdin is not None
     try:
         session.process.stdin.write(f"{GO_ANYWAY if anyway else GO}\n".encode())

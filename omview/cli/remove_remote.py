@@ -38,7 +38,7 @@ async def _unseat() -> str:
         if word not in (GO, GO_ANYWAY):
             raise UsageError("the removal was not confirmed.")
         await client.leave(word == GO_ANYWAY)
-    client = await _in_its_new_life()
+    client = await _reconnect()
     async with client:
         view = await client.snapshot()
         if any(node.info.settings.isolated for node in view.nodes if node.me):
@@ -61,7 +61,7 @@ def _jobs(view: ClusterView) -> str:
     return f"; and {live} {'job' if live == 1 else 'jobs'} of its own, which the next engine there finds again"
 
 
-async def _in_its_new_life() -> SocketClient:
+async def _reconnect() -> SocketClient:
     """Wait for the engine to restart after leaving the cluster, and return a client for it."""
     try:
         async with asyncio.timeout(AGAIN_S):

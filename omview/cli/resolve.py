@@ -78,7 +78,7 @@ def resolve(job: str, choice: str, word: str, here: bool, yes: bool) -> None:
 
     async def session(client: Client) -> str:
         view = await view_with(client, job)
-        found = await _held(client, view, job) if local else _doubted(find_job(view, job), choice)
+        found = await _find_stopped_copy(client, view, job) if local else _resolvable_id(find_job(view, job), choice)
         seen = next((one for one in view.jobs if one.id == found), None)
         name = seen.name if seen is not None and seen.name else job
         target = find_node(view, word) if choice == "off" else None
@@ -115,14 +115,14 @@ def ask(text: str) -> None:
         raise OmError("Nothing was changed.")
 
 
-def _doubted(found: JobView, choice: str) -> JobId:
+def _resolvable_id(found: JobView, choice: str) -> JobId:
     """Return the job's id, but reject `off` unless the job is in doubt. The job's home checks the other choices."""
     if choice == "off" and found.doubt is None:
         raise OmError(f"{found.name} is not in doubt: there is nothing to decide.", "See: omview jobs")
     return found.id
 
 
-async def _held(client: Client, view: ClusterView, word: str) -> JobId:
+async def _find_stopped_copy(client: Client, view: ClusterView, word: str) -> JobId:
     """Return the id of the job whose local stopped copy matches `word`. Names are unknown while the home is down."""
     mine = {copy.job for node in [await anext(client.stopped())] for copy in node.copies}
     fits = {one.id for one in view.jobs if one.id in mine and word in (one.name, one.id)}

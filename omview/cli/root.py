@@ -119,7 +119,7 @@ VERBS = {
 }
 
 
-LOOKED_AT = ("nodes", "ps", "sessions")
+AGENTLESS_COMMANDS = ("nodes", "ps", "sessions")
 """The commands that work with --agentless."""
 
 
@@ -220,9 +220,9 @@ def root(
     if agentless and (host is not None or web or web_control):
         raise click.UsageError("--agentless cannot be used with --host or --web.")
     if host is not None:
-        _go(host, ctx.meta.get(WORDS, []), look)
+        _use_host(host, ctx.meta.get(WORDS, []), look)
     if agentless:
-        _look_at(ctx.meta.get(HOSTS, ()), ctx.meta.get(WORDS, []))
+        _use_agentless(ctx.meta.get(HOSTS, ()), ctx.meta.get(WORDS, []))
     if look:
         if ctx.invoked_subcommand is not None and VERBS[ctx.invoked_subcommand].acts:
             raise UsageError(
@@ -252,7 +252,7 @@ def _show_in_browser(port: int, control: bool, words: list[str], host: str | Non
     serve(port, control)
 
 
-def _go(host: str, words: list[str], look: bool) -> None:
+def _use_host(host: str, words: list[str], look: bool) -> None:
     """Direct a command, or the app if `words` is empty, to another machine."""
     from omcore.client import Elsewhere
     from omcore.common import ssh
@@ -268,7 +268,7 @@ def _go(host: str, words: list[str], look: bool) -> None:
     Elsewhere.host = host
 
 
-def _look_at(hosts: tuple[str, ...], words: list[str]) -> None:
+def _use_agentless(hosts: tuple[str, ...], words: list[str]) -> None:
     """Set up a command, or the app, to watch machines that have no omview installed."""
     from omcore.client import Elsewhere
     from omcore.common import ssh
@@ -278,7 +278,7 @@ def _look_at(hosts: tuple[str, ...], words: list[str]) -> None:
         raise click.UsageError("Name the machines: omview --agentless ana@ash birch")
     for host in hosts:
         ssh.check_host(host)
-    if words and words[0] not in LOOKED_AT:
+    if words and words[0] not in AGENTLESS_COMMANDS:
         text = f"{words[0]} needs an engine there, and --agentless starts none."
         raise UsageError(text, f"omview add {hosts[0]}")
     Elsewhere.door = Onlooker(hosts).door

@@ -90,7 +90,7 @@ def resume(
     it the same input again: omview skips what the job has already received.
     """
     fill_standard_fds()
-    wish = ResumeFile(os.path.abspath(job), detach, again, as_is, put_back, dry_run)
+    request = ResumeFile(os.path.abspath(job), detach, again, as_is, put_back, dry_run)
     is_path = os.path.lexists(job) or "/" in job
 
     async def session() -> int:
@@ -102,7 +102,7 @@ def resume(
                 raise UsageError(
                     "A job from a file resumes on this node.", "Leave out --on, and move the job afterwards."
                 )
-            return await _from_file(client, wish, new_input)
+            return await _from_file(client, request, new_input)
 
     sys.exit(end_like(asyncio.run(session())))
 
@@ -117,19 +117,19 @@ def _job_meant(view: ClusterView, word: str, is_path: bool) -> JobView | None:
     return find_job(view, word) if any(job.suspended and job.name == word for job in view.jobs) else None
 
 
-async def _from_file(client: SocketClient, wish: ResumeFile, new_input: bool) -> int:
-    if not (wish.dry or new_input) and (saved := await client.inspect_saved(wish.path)).skip_input_bytes:
-        hint = f"Give it the same input again: omview resume {shlex.quote(wish.path)} <INPUT; or add --new-input"
-        if wish.detach:
+async def _from_file(client: SocketClient, request: ResumeFile, new_input: bool) -> int:
+    if not (request.dry or new_input) and (saved := await client.inspect_saved(request.path)).skip_input_bytes:
+        hint = f"Give it the same input again: omview resume {shlex.quote(request.path)} <INPUT; or add --new-input"
+        if request.detach:
             raise input_missing(saved, hint)
         skip_input(saved, hint)
-    saved = await client.resume_file(wish)
-    if wish.dry:
+    saved = await client.resume_file(request)
+    if request.dry:
         _describe(saved)
         return 0
     if saved.note:
         click.echo(f"omview: {clean(saved.note, 2000)}", err=True)
-    if wish.detach:
+    if request.detach:
         click.echo(saved.job)
         return 0
     return await Attachment(connect, own=True, escape=False).attach(client, attach_request(saved))

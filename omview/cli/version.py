@@ -11,7 +11,7 @@ from omcore.cluster.protocol.codec import PROTO
 from omview.cli.listing import as_json
 from omview.cli.output import print_json
 
-STANDS_ON = ("textual", "plotext", "pyzmq", "psutil", "msgspec", "cryptography", "zeroconf")
+DEPENDENCIES = ("textual", "plotext", "pyzmq", "psutil", "msgspec", "cryptography", "zeroconf")
 
 
 @click.command()
@@ -24,7 +24,7 @@ def version(as_json: bool) -> None:
     from omcore.setup.remote.wheels import imprint
 
     found: dict[str, str | int] = {}
-    for package in ("omview", *STANDS_ON):
+    for package in ("omview", *DEPENDENCIES):
         try:
             found[package] = installed(package)
         except PackageNotFoundError:

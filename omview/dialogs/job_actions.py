@@ -115,10 +115,10 @@ def tell_progress(om: AppContext, view: ClusterView) -> None:
 
 def cancel_move(om: AppContext, job: JobView) -> None:
     """Cancel the running move of a job."""
-    om.ask(_told(om, f"cancel {job.id}", om.feed.client.cancel_move(job.id)), "cancel")
+    om.ask(_show_reply(om, f"cancel {job.id}", om.feed.client.cancel_move(job.id)), "cancel")
 
 
-async def _told(om: AppContext, note: str, answer: Coroutine[Any, Any, str]) -> None:
+async def _show_reply(om: AppContext, note: str, answer: Coroutine[Any, Any, str]) -> None:
     om.sentence(note, await answer)
 
 
@@ -127,7 +127,7 @@ async def _told(om: AppContext, note: str, answer: Coroutine[Any, Any, str]) -> 
 
 def ask_adopt(om: AppContext, proc: ProcView) -> None:
     """Open the dialog for a move of a process that is not a job, which would be adopted first."""
-    if om.view is not None and _is_ours(om, proc, om.view):
+    if om.view is not None and _can_adopt(om, proc, om.view):
         om.ask(_ask_adopt(om, proc, om.view), "plan")
 
 
@@ -139,7 +139,7 @@ def ask_make_job(om: AppContext, proc: ProcView) -> None:
         if yes:
             om.ask(_make_job(om, proc), "migrate")
 
-    if om.view is not None and _is_ours(om, proc, om.view):
+    if om.view is not None and _can_adopt(om, proc, om.view):
         om.push_screen(AdoptDialog(proc), answered)
 
 
@@ -152,7 +152,7 @@ async def _make_job(om: AppContext, proc: ProcView) -> None:
     om.sentence(f"adopt {proc.key.pid}", text, spec="accent" if result.ok else "busy")
 
 
-def _is_ours(om: AppContext, proc: ProcView, view: ClusterView) -> bool:
+def _can_adopt(om: AppContext, proc: ProcView, view: ClusterView) -> bool:
     """Return True if this node could adopt the process; otherwise show the reason in a toast."""
     if proc.command.startswith("["):
         om.sentence("no-job", f"{proc.name} is a kernel thread and cannot move.", spec="busy")
@@ -212,7 +212,7 @@ def ask_decision(om: AppContext, job: JobView) -> None:
         if word is not None:
             choice, _, node = word.partition(" ")
             number = str(doubt.missing) if node else ""  # numbers are unique; names may not be
-            om.ask(_told(om, f"decide {job.id}", om.feed.client.resolve(job.id, choice, number)), "decide")
+            om.ask(_show_reply(om, f"decide {job.id}", om.feed.client.resolve(job.id, choice, number)), "decide")
 
     om.push_screen(DecideDialog(job, doubt, om.view), decided)
 

@@ -93,7 +93,7 @@ class MigrateDialog(Question[tuple[int, MoveChoice]]):
         if self.plan is None:
             rows = min(len(self.view.nodes), 9)
         else:
-            rows = min(len(self.able), 8) + bool(self.here) + min(3, len(self.others)) + bool(self._ways(self.plan))
+            rows = min(len(self.able), 8) + bool(self.here) + min(3, len(self.others)) + bool(self._options(self.plan))
         return (104 if self.size.width >= 108 else self.size.width), min(self.size.height, 22 + rows)
 
     def _want(self, node: int) -> None:
@@ -130,7 +130,7 @@ class MigrateDialog(Question[tuple[int, MoveChoice]]):
     def action_other(self, what: str) -> None:
         """Change an option of the move to its next value."""
         plan = self.plan
-        if plan is None or self.ask is None or self.asking or what not in self._ways(plan):
+        if plan is None or self.ask is None or self.asking or what not in self._options(plan):
             return
         if what == "files":
             self.choice = replace(self.choice, files=FILES[(FILES.index(plan.files) + 1) % len(FILES)])
@@ -148,7 +148,7 @@ class MigrateDialog(Question[tuple[int, MoveChoice]]):
             self.dismiss(None)
             self.alone[1]()
 
-    def _ways(self, plan: MovePlan) -> list[str]:
+    def _options(self, plan: MovePlan) -> list[str]:
         """Return the options that would make a difference for this job."""
         if self.ask is None:
             return []
@@ -194,7 +194,7 @@ class MigrateDialog(Question[tuple[int, MoveChoice]]):
             _close(sheet, sheet.height - 3, "Cancel")
             return
         y = self._targets(sheet, y + 3, self.plan)
-        y = self._how(sheet, y, self.plan) + 1
+        y = self._draw_options(sheet, y, self.plan) + 1
         if self.no_target:
             for line in fmt.wrap(self.no_target, sheet.width - 6, 3):
                 sheet.put(3, y, line, "busy")
@@ -269,7 +269,7 @@ class MigrateDialog(Question[tuple[int, MoveChoice]]):
             sheet.right(load_x + 34, y, [("memory free", "faint")])
         sheet.put(freeze + 3, y, "what would happen", "faint")
         scale = nice_top([target.load_with for target in plan.targets], 2.5)
-        rows = max(1, min(8, sheet.height - 16 - min(1, len(self.others)) - bool(self._ways(plan))))
+        rows = max(1, min(8, sheet.height - 16 - min(1, len(self.others)) - bool(self._options(plan))))
         first = max(0, min(self.at - rows + 1, len(self.able) - rows))
         for index, target in list(enumerate(self.able))[first : first + rows]:
             y += 1
@@ -317,14 +317,14 @@ class MigrateDialog(Question[tuple[int, MoveChoice]]):
             sheet.put(5, y, fmt.cut(text + (f" ({more} more)" if more else ""), sheet.width - 8), "muted")
         return y + 1
 
-    def _how(self, sheet: Sheet, y: int, plan: MovePlan) -> int:
+    def _draw_options(self, sheet: Sheet, y: int, plan: MovePlan) -> int:
         """Draw the move options with their keys and current values; return the next free row."""
         now: dict[str, tuple[str, str, str]] = {
             "files": ("f", "files ", plan.files),
             "tcp": ("c", "connections ", plan.tcp),
             "lazy": ("l", "lazy ", "yes" if plan.lazy else "no"),
         }
-        ways = self._ways(plan)
+        ways = self._options(plan)
         if not ways:
             return y
         x = 3

@@ -67,12 +67,12 @@ class Book:
         self._step_s = step_s
         self._figures: dict[tuple[int, Metric], Seconds] = {}
         self._cache: dict[tuple[int, Metric, int, float], tuple[float, Columns]] = {}
-        self._told: set[int] = set()  # nodes whose history has been loaded
+        self._history_loaded: set[int] = set()  # nodes whose history has been loaded
         self.hardware: dict[int, HardwareView] = {}  # the latest report of each viewed node, including its cores
 
     def seed(self, history: Iterable[Series], now: float) -> None:
         """Replace the recorded loads of the nodes in `history` with the engine's series."""
-        self._told.clear()
+        self._history_loaded.clear()
         for series in history:
             fresh = self._figures[series.node, "load"] = Seconds(KEEP_S)
             start = now - len(series.values) * series.step_s
@@ -101,8 +101,8 @@ class Book:
         """Record a node's hardware report. The first report also fills in the node's recent history."""
         self.hardware[node] = hardware
         past, step = hardware.past_figures, int(hardware.past_step_s)
-        if past and node not in self._told:
-            self._told.add(node)
+        if past and node not in self._history_loaded:
+            self._history_loaded.add(node)
             start = int(now) - len(past) * step
             self._fill(node, "cpu", start, step, [one.cpu_percent for one in past])
             self._fill(node, "mem", start, step, [one.mem_used_bytes for one in past])

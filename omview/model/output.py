@@ -24,19 +24,19 @@ class Printed:
         self.heard = self.ended = False
         self.status: int | None = None
         self._whole: list[str] = []
-        self._begun = [b"", b"", b""]
+        self._partial = [b"", b"", b""]
 
     def take(self, piece: JobOutput) -> None:
         """Append the next chunk of the job's output."""
         for stream, (offset, data) in enumerate(piece.streams):
             if offset > self.offsets[stream]:
                 self._whole.append("… earlier output is left out")
-                self._begun[stream], data = b"", data.partition(b"\n")[2] or data
-            *whole, rest = (self._begun[stream] + data).split(b"\n")
+                self._partial[stream], data = b"", data.partition(b"\n")[2] or data
+            *whole, rest = (self._partial[stream] + data).split(b"\n")
             rest = rest[rest.rstrip(b"\r").rfind(b"\r") + 1 :]
             if len(rest) > LONGEST:
                 whole, rest = [*whole, rest], b""
-            self._begun[stream] = rest
+            self._partial[stream] = rest
             self._whole += (part for line in whole for part in _plain(line))
         out, err, tty = (offset + len(data) for offset, data in piece.streams)
         self.offsets, self.heard = (out, err, tty), True
@@ -46,7 +46,7 @@ class Printed:
 
     def lines(self) -> list[str]:
         """Return all lines, unfinished ones last."""
-        return self._whole + [part for line in self._begun if line for part in _plain(line)]
+        return self._whole + [part for line in self._partial if line for part in _plain(line)]
 
     def last_line(self) -> str:
         """Return the last informative line of output, skipping blank lines and hints such as "Try --help"."""

@@ -89,7 +89,7 @@ class ProcList:
 
     def update(self, view: ClusterView, now: float) -> None:
         """Apply pending changes to the rows. Sort again if that is due and the cursor has not moved recently."""
-        changed, came, left = self._take_in(view)
+        changed, came, left = self._apply_changes(view)
         self._due = self._due or changed
         settling = since(self.asked_at, now) < SETTLE_S
         pace = max(REORDER_S, len(self._seen) / MANY)
@@ -125,7 +125,7 @@ class ProcList:
         if cursor and self.followed is None:
             self.key, self._held, self._gone_at = None, None, 0.0
 
-    def _take_in(self, view: ClusterView) -> tuple[bool, list[ProcKey], bool]:
+    def _apply_changes(self, view: ClusterView) -> tuple[bool, list[ProcKey], bool]:
         """Apply pending changes. Return whether there were any, the new rows, and whether any rows were removed."""
         touched, followed = self.book.touched(), self.followed.proc.key if self.followed else None
         names = tuple((node.number, node.name) for node in view.nodes)
@@ -236,15 +236,15 @@ class ProcList:
 
     def _find_cursor(self, before: int, view: ClusterView, now: float) -> None:
         if not self._keys or self._keys[self.index()] != self.key:
-            heir = self._heir(view, now)
-            self.key = heir or (self._keys[max(0, min(before, len(self._keys) - 1))] if self._keys else self.key)
+            successor = self._successor(view, now)
+            self.key = successor or (self._keys[max(0, min(before, len(self._keys) - 1))] if self._keys else self.key)
         if self._keys and self._keys[self.index()] == self.key:
             self._held, self._gone_at = self._row(self.key), 0.0
 
         elif self._gone_at == 0.0:
             self._held = None
 
-    def _heir(self, view: ClusterView, now: float) -> ProcKey | None:
+    def _successor(self, view: ClusterView, now: float) -> ProcKey | None:
         """Return the row that replaces the selected process after it has moved, with its job or as a part."""
         if self._held is None or self._held.job is None or self.key is None:
             return None

@@ -35,7 +35,7 @@ class Forecasts:
         `full` means that the details fill the screen. Only then are forecasts requested for ordinary processes.
         """
         job = seen.job if seen is not None else None
-        wanted: JobId | ProcKey | None = job.id if job is not None else _stranger(seen, look) if full else None
+        wanted: JobId | ProcKey | None = job.id if job is not None else _local_process_key(seen, look) if full else None
         if job is not None and job.suspended:
             return f"It is suspended {job.suspended}, and uses no memory."
         if wanted is None or (job is not None and (job.locked or movable(job)[0] == "moving")):
@@ -61,7 +61,7 @@ class Forecasts:
         self._screen.redraw()
 
 
-def _stranger(seen: Seen | None, look: Look) -> ProcKey | None:
+def _local_process_key(seen: Seen | None, look: Look) -> ProcKey | None:
     """Return the key of an ordinary process if it can have a forecast, else None. Only local processes can."""
     if seen is None or seen.proc.key.node != look.view.number or seen.proc.key.pid <= 1:
         return None

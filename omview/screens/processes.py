@@ -351,14 +351,14 @@ class ProcessScreen(FilteredScreen):
     def action_order_by(self, order: str) -> None:
         """Sort by this column, and go to the first row."""
         self.list.order, self.list.reversed = order, False
-        self._show_anew(cursor=True)
+        self._sort_and_redraw(cursor=True)
 
     def _set_order(self, order: str) -> None:
         self.list.reversed = not self.list.reversed if order == self.list.order else False
         self.list.order = order
-        self._show_anew()
+        self._sort_and_redraw()
 
-    def _show_anew(self, *, cursor: bool = False) -> None:
+    def _sort_and_redraw(self, *, cursor: bool = False) -> None:
         self.list.to_top(cursor=cursor)
         self.redraw()
 
@@ -370,7 +370,7 @@ class ProcessScreen(FilteredScreen):
         """Show a tree, or a flat list."""
         self.list.as_tree, self.list.by_program = not self.list.as_tree, False
         self.list.seeking = self.list.as_tree
-        self._show_anew()
+        self._sort_and_redraw()
 
     def action_programs(self) -> None:
         """Show one row for each program, or for each process.  So `g` twice goes to the first row, as in vi."""
@@ -383,17 +383,17 @@ class ProcessScreen(FilteredScreen):
     def _group(self, *, by_user: bool) -> None:
         shown, self.full = self.list, False
         shown.by_program, shown.by_user = not (shown.by_program and shown.by_user == by_user), by_user
-        self._show_anew(cursor=True)
+        self._sort_and_redraw(cursor=True)
 
     def action_machinery(self) -> None:
         """Show or hide omview's own processes and the kernel's."""
         self.list.machinery = not self.list.machinery
-        self._show_anew()
+        self._sort_and_redraw()
 
     def action_jobs_only(self) -> None:
         """Show only jobs, or all processes."""
         self.list.jobs_only = not self.list.jobs_only
-        self._show_anew()
+        self._sort_and_redraw()
 
     def action_columns(self) -> None:
         """Choose the columns."""

@@ -63,7 +63,7 @@ def _parts(sheet: Sheet, x: int, width: int, entry: Entry, look: Look) -> list[P
     move = move_of(entry, look.moves())
     if one is not None and one.considered:
         most = len(one.considered) + 2
-        parts.append(Part(min(most, 5), most, lambda y, rows: _saw(sheet, x, y, width, rows, one, look), 2))
+        parts.append(Part(min(most, 5), most, lambda y, rows: _draw_considered(sheet, x, y, width, rows, one, look), 2))
     if one is not None and one.weighed:
         most = len(one.weighed) + 2
         parts.append(Part(min(most, 4), most, lambda y, rows: _weighed(sheet, x, y, width, rows, one, look), 1))
@@ -74,11 +74,11 @@ def _parts(sheet: Sheet, x: int, width: int, entry: Entry, look: Look) -> list[P
         rows = CHART_ROWS + 2
         parts.append(Part(rows, rows, lambda y, rows: _draw_around(sheet, x, y, width, around, look), 4))
     if one is not None and one.job is not None:
-        parts.append(Part(3, 3, lambda y, rows: _no(sheet, x, y, width, one), 3))
+        parts.append(Part(3, 3, lambda y, rows: _draw_overrides(sheet, x, y, width, one), 3))
     return parts
 
 
-def _saw(sheet: Sheet, x: int, y: int, width: int, rows: int, one: DecisionView, look: Look) -> None:
+def _draw_considered(sheet: Sheet, x: int, y: int, width: int, rows: int, one: DecisionView, look: Look) -> None:
     """Draw the nodes that the balancer considered, with their loads then, with and without the job."""
     sheet.title(x, y, width, "Nodes considered", [("values at that time", "muted")])
     load = x + 14 + BAR + 1
@@ -191,7 +191,7 @@ def _draw_around(sheet: Sheet, x: int, y: int, width: int, around: list[tuple[in
         x += half + 3
 
 
-def _no(sheet: Sheet, x: int, y: int, width: int, one: DecisionView) -> None:
+def _draw_overrides(sheet: Sheet, x: int, y: int, width: int, one: DecisionView) -> None:
     """Draw the keys with which the user can override a balancer's decision."""
     sheet.title(x, y, width, "To override")
     ink: Ink = [(key_for("job.lock"), "accent b"), (" lock it where it is   ", "muted")]

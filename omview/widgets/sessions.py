@@ -198,7 +198,7 @@ def draw_way(sheet: Sheet, x: int, y: int, width: int, path: Path, every: Sequen
             below = _far_address(path, known)
         sheet.put(at, y + 2, fmt.cut(below, room + 3), "muted")
         at += max(room, fmt.cells(name) + (len(session.tty) + 1 if session else 0)) + 1
-    for row, text in enumerate(_hanging(path, every, look)):
+    for row, text in enumerate(_outage_effects(path, every, look)):
         sheet.put(x, y + 4 + row, fmt.cut(text, width), "text" if row == 0 else "muted")
 
 
@@ -208,7 +208,7 @@ def _far_address(path: Path, known: dict[ProcKey, SessionView]) -> str:
     return session.came_by.far_address if session is not None and session.came_by is not None else ""
 
 
-def _hanging(path: Path, every: Sequence[Path], look: Look) -> list[str]:
+def _outage_effects(path: Path, every: Sequence[Path], look: Look) -> list[str]:
     """Return lines that say how many sessions would end if each node in the chain went down."""
     lines: list[str] = []
     for hop in path.hops:
