@@ -32,14 +32,14 @@ from omcore.types import replace
 
 ARCHIVE, BASE = "archive.img", "base.img"
 SPARE_BYTES = 64 << 20
-"""A checkpoint leaves so much of a disk free, for journals and for the job's own files."""
+"""A checkpoint leaves this much disk space free, for journals and for the job's own files."""
 _NICE = 10
 _FREED = 4 * CHUNK  # whole huge pages
 _DIGESTS, _PLAN, _BLOCKS = "block-digests.img", "block-plan.img", "blocks.img"
 
 
 class Packing(msgspec.Struct, frozen=True):
-    """A checkpoint, and the most that its archive may take."""
+    """A checkpoint to be packed, and the size limit for its archive."""
 
     manifest: Manifest
     room_bytes: int
@@ -60,7 +60,7 @@ def load_libraries() -> None:
 
 
 def prepare_to_write() -> None:
-    """The same for a process that only writes one archive, which should not slow the job down."""
+    """Load the archive libraries and lower this process's priority, so that packing does not slow the job down."""
     load_libraries()
     os.nice(_NICE)
 
@@ -78,7 +78,7 @@ def free_bytes(disk: Path | int) -> int:
 
 
 def need_room(disk: Path | int, size: int, room_bytes: int) -> None:
-    """Raise OSError unless the disk can spare so many bytes, and `Refused` unless their owner has the room."""
+    """Raise OSError if the disk cannot spare `size` bytes, or `Refused` if they exceed the owner's quota."""
     if size > free_bytes(disk):
         raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
     if size > room_bytes:
@@ -88,7 +88,7 @@ def need_room(disk: Path | int, size: int, room_bytes: int) -> None:
 
 
 def write(packing: Packing, directory: int, to: int, base: int = -1) -> Manifest:
-    """Write the archive, synced, and use the images up.  Raises OSError.
+    """Write and sync a checkpoint's archive, consuming the images.  Raises OSError.
 
     The manifest keeps its base only if that has most of the blocks.
     """

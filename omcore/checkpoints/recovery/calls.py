@@ -1,4 +1,4 @@
-"""Questions whose answer takes as long as a large job needs on a slow link."""
+"""Helpers for requests that can take as long as sending a large job over a slow link."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ LONGEST_S = 6 * 3600.0
 
 
 async def ask_long(context: Context, node: NodeId, question: object, answer: type[T]) -> T:
-    """Wait for a node's answer for as long as the node is heard of; raises `OmError`."""
+    """Wait for a node's answer for as long as the node is responding; raises `OmError`."""
     asking = asyncio.create_task(context.ask(node, question, answer, LONGEST_S))
     try:
         while not (await asyncio.wait({asking}, timeout=ASK_S))[0]:
@@ -32,7 +32,7 @@ async def ask_long(context: Context, node: NodeId, question: object, answer: typ
 
 @contextmanager
 def in_words(context: Context) -> Iterator[None]:
-    """Turn an OSError into `Refused`: only such an error reaches who asked."""
+    """Convert OSError to `Refused`, because an OSError would not reach the remote caller."""
     try:
         yield
     except OSError as error:
@@ -42,7 +42,7 @@ def in_words(context: Context) -> Iterator[None]:
 
 
 class Once:
-    """Work that goes on when who asked hangs up, and is shared when the question comes again meanwhile."""
+    """Runs a request once: it survives a disconnect, and retries share its result."""
 
     def __init__(self, context: Context) -> None:
         self._context = context

@@ -1,4 +1,4 @@
-"""Finds the blocks of a checkpoint that its base, the last whole one, has already; and puts both together again.
+"""Computes the blocks in which a checkpoint differs from its base, the last full one, and reassembles the images.
 
 Blocks are compared by digest, wherever they lie.  The kernel's soft-dirty bits could tell of memory only, and a process
 has one set of them: whoever else clears it would spoil the checkpoint unseen.
@@ -25,7 +25,7 @@ _DIGEST, _KEY = 16, 32
 
 
 class Plan(msgspec.Struct, frozen=True):
-    """How images are made of blocks."""
+    """The mapping from stored blocks to a checkpoint's images."""
 
     sizes: Sizes
     old: int  # blocks of the base
@@ -49,7 +49,7 @@ def digests(chunks: Iterable[bytes], base: bytes = b"") -> bytes:
 
 
 def compare(sizes: Sizes, now: bytes, base: bytes) -> Plan:
-    """Plan images that have the digests `now`."""
+    """Return the plan for building images with the digests `now` from the base's blocks and new ones."""
     now, base = now[_KEY:], base[_KEY:]
     known = {base[at : at + _DIGEST]: at // _DIGEST for at in range(0, len(base), _DIGEST)}
     old, new, sources = len(base) // _DIGEST, 0, []

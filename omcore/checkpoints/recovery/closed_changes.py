@@ -1,4 +1,4 @@
-"""Finds the closed files whose change since a checkpoint the restarted job would build on.  Blocking.
+"""Finds closed files that have changed since a checkpoint in ways that would affect the restarted job.  Blocking.
 
 A file that the job only writes again is harmless.  One that it appends to, or reads before it writes, is not.
 """
@@ -20,7 +20,7 @@ _SLACK_NS = 10**9  # the times of files come from a coarse clock
 
 
 def was_appended_to(file: Saved, path: str) -> bool:
-    """Test if `path` is still this file, with more behind what it ended in at the cut; raises OSError."""
+    """Return whether `path` is still the same file and has been appended to since the checkpoint; raises OSError."""
     info = _plain(path)
     if info is None or info.st_size <= file.size or file.stamp is None:
         return False
@@ -33,7 +33,7 @@ def was_appended_to(file: Saved, path: str) -> bool:
 
 
 def was_read_and_rewritten(file: Saved, path: str) -> bool:
-    """Test if the file has other content, and its access time shows that somebody has read it; raises OSError."""
+    """Return whether a file has changed and its access time shows that it was read; raises OSError."""
     info, stamp = _plain(path), file.stamp
     # A checkpoint that says "appends" has set the access time itself.
     if info is None or stamp is None or not stamp.inode or file.use == "appends":
@@ -48,9 +48,9 @@ def was_read_and_rewritten(file: Saved, path: str) -> bool:
 
 
 def first_written(saved: SavedFiles, images: Path, at_ns: int) -> tuple[Saved, ...]:
-    """Return the text files that got their first lines of this job after the cut, as they were before.
+    """Return the earlier state of text files that the job first wrote to after the checkpoint.
 
-    Nothing tells whether those were appended, so only a file counts whose whole name the job knew.
+    Nothing shows whether the lines were appended, so a file counts only if the job knew its full name.
     """
     sources = [*sorted(images.rglob("pages-*.img")), *map(Path, saved.programs)]
     return named_in(sources, list(_with_new_lines(saved, at_ns - _SLACK_NS)), saved.searched, None)

@@ -24,7 +24,7 @@ from omcore.host.linux import proc, procfs
 
 MOST_WORDS, MOST_ENTRIES, MOST_LOGS = 200, 2000, 200
 LOOK_S = 0.25
-"""For looking, and again for reading: on a network file system those numbers alone would allow seconds."""
+"""The time limit for scanning, and again for reading; over a network the count limits alone would allow seconds."""
 _LEAST_LOOKED_AT, _LEAST_READ = 300, 20  # whatever the clock says, or a busy machine would miss a log by chance
 TAIL_BYTES = 4096  # less than for an open log: most of these files are of no concern, and the job is frozen
 _WORD = re.compile(r"""[^\0\s"'<>|&;()=]+""")
@@ -34,16 +34,16 @@ class Candidates:
     """The closed files of the job's user that have changed since it began, while the job is frozen."""
 
     def __init__(self, root: str, pids: Sequence[int], since_ns: int, local: bool) -> None:
-        """`root` leads to the files as the job sees them; `local`: see `stamp_of`."""
+        """Set up the search; `root` is the path of the job's root directory.  For `local`, see `stamp_of`."""
         self._root = root
         self._pids = pids
         self._since_ns = since_ns
         self._local = local
         self.sizes: dict[str, int | None] = {}
-        """After `record`: of each file that is older than the job; -1 for a name without a file; None for others."""
+        """Set by `record`: the size of each file older than the job, -1 for a missing file, and None for the rest."""
 
     def record(self, directories: Sequence[str], skip: Callable[[str], bool]) -> list[Saved]:
-        """Return those in and below the directories, and those that command lines name; the latest first."""
+        """Return the changed files below these directories or named on command lines, newest first."""
         paths = chain(islice(self._named(), MOST_WORDS), islice(in_and_below(self._root, directories), MOST_ENTRIES))
         users, changed, until = self._users(), {}, time.monotonic() + LOOK_S
         for count, path in enumerate(paths, 1):
@@ -90,7 +90,7 @@ class Candidates:
         return users
 
     def _named(self) -> Iterator[str]:
-        """Yield a path for each word, also of a script after `sh -c`; "" where it can be none."""
+        """Yield a path for each command-line word, including a script after `sh -c`; "" if it cannot be a path."""
         seen = set()
         for pid in self._pids:
             with contextlib.suppress(OSError):
@@ -135,7 +135,7 @@ def in_and_below(root: str, directories: Sequence[str]) -> Iterator[str]:
 def of_the_job(
     candidates: Sequence[Saved], pid: int, images: Path, programs: Iterable[str], searched: Collection[str]
 ) -> tuple[Saved, ...]:
-    """Return those whose names are in the job's memory or programs; the others are logs of its neighbours."""
+    """Return the candidate logs whose names occur in the job's memory or programs; the rest belong to others."""
     sources = [*sorted(images.rglob("pages-*.img")), *(Path(f"/proc/{pid}/root{path}") for path in programs)]
     return named_in(sources, candidates, searched, _given(pid))
 

@@ -17,7 +17,7 @@ MOST_CLOSED, MOST_CLOSED_BYTES = 500, 32 << 20
 
 
 class Directories:
-    """Those of one checkpoint."""
+    """The directories that one checkpoint records."""
 
     def __init__(self, root: str, local: bool) -> None:
         self._root = root
@@ -95,7 +95,7 @@ class Directories:
 
 
 def is_shared(directory: str, nodes: dict[str, Node]) -> bool:
-    """Test if this node sees the very directory that the job saw, or the place where it was."""
+    """Return whether this node shares the directory that the job saw, or the location where it was."""
     if (own := nodes.get(directory)) is None:
         return False
     volume = own.identity.rpartition(" ")[0]

@@ -1,4 +1,4 @@
-"""Decides what must be done to a job's files so that they are as at a checkpoint, or why that cannot be.  Blocking.
+"""Plans the steps that return a job's files to their state at a checkpoint, or explains why it cannot.  Blocking.
 
 It touches nothing.  Only `first_written` needs the images, so a listing can do without them.
 """
@@ -38,7 +38,7 @@ Deed = Literal["rename", "make", "create", "cut", "replace", "remove", "chmod"]
 
 
 class Step(NamedTuple):
-    """What is done to one path.  "make" is for what has a `Node`, and "create" for a file."""
+    """One rollback action on one path.  "make" creates a `Node`, and "create" a regular file."""
 
     deed: Deed
     file: Saved
@@ -48,7 +48,7 @@ class Step(NamedTuple):
     owners: dict[str, int] | None = None  # of its path and those above, at the checkpoint; -1: not known
 
     def trusts(self, path: str, uid: int) -> bool:
-        """Test if another user may own this part of its path."""
+        """Return whether the user `uid` may own this component of the step's path."""
         owner = (self.owners or {}).get(path, -1)
         return uid == owner if owner >= 0 else place_of(path) in ("", path)
 
@@ -59,24 +59,24 @@ class Step(NamedTuple):
 
 
 class Restart(msgspec.Struct, frozen=True):
-    """What a restart says about the files in its images."""
+    """The options for rolling back a job's files during a restart."""
 
-    images: str  # "": they are not unpacked, and an inode that is untouched is believed
+    images: str  # "" if not unpacked; an untouched inode is then trusted
     hidden: tuple[str, ...]  # directories that no job may touch
     same_node: bool  # the job saw these mounts and this /tmp
     as_is: bool
-    aside: str = ""  # what is cut off lies below this directory, under its own path
+    aside: str = ""  # removed data is kept below this directory, under its original path
     fence: bool = False  # each file gets a new inode, so that an old copy that still runs cannot write to it
     put_back: bool = False
     command: str = "omview restore JOB"  # for hints
     older: tuple[Saved, ...] = ()  # stands in for `SavedFiles.inputs`
     running: bool = False  # the job is not lost, so it has its files open itself
-    at_ns: int = 0  # the cut, by this node's clock
+    at_ns: int = 0  # the time of the freeze, by this node's clock
     rested: bool = False  # the job has not run since, so whatever has changed is the work of others
 
 
 class Planner:
-    """Plans one restart; raises OSError or `Refused`."""
+    """Plans the file rollback for one restart; methods raise OSError or `Refused`."""
 
     def __init__(self, restart: Restart, saved: SavedFiles) -> None:
         self._restart = restart
@@ -88,7 +88,7 @@ class Planner:
         self.changed = ""  # after `plan`: says which closed files are in the way
 
     def plan(self) -> list[Step]:
-        """Return the steps in their order."""
+        """Return the rollback steps in execution order."""
         saved, restart = self._saved, self._restart
         for mount in saved.mounts if restart.same_node else ():
             if not (os.path.isdir(mount + "/.") and os.path.ismount(mount)):  # the dot wakes an automounter
@@ -121,7 +121,7 @@ class Planner:
         return path if top is None else self._moved[top] + path.removeprefix(top)
 
     def fits(self, step: Step) -> bool:
-        """Test if a file is already as this step would leave it."""
+        """Return whether a file is already as this step would leave it."""
         file, now = step.file, self.now(step.file.path)
         if step.deed == "replace" and not file.digest and file.content is not None:
             return filecmp.cmp(content_of(Path(self._restart.images), file.content), now, shallow=False)
@@ -170,7 +170,7 @@ class Planner:
             raise Refused(text, f"Put it back; or, if the job needs none of them: {self._command('--as-is')}")
 
     def _check_socket(self, path: str, steps: list[Step]) -> None:
-        """CRIU binds over an old socket, but over nothing else, and makes no directory for it."""
+        """Check that a socket can be bound again.  CRIU replaces only an old socket, and creates no directory."""
         now, directory = self.now(path), os.path.dirname(path)
         freed = any(path == (step.file.path if step.deed == "remove" else step.source) for step in steps)
         if os.path.lexists(now) and not stat.S_ISSOCK(os.lstat(now).st_mode) and not freed:
@@ -194,7 +194,7 @@ class Planner:
                 raise Refused(text, self._then("Put it back"))
         now = self.now(file.path)
         if not os.path.isfile(now):
-            raise Refused(f"{name} is no plain file any more.", self._then("Move it away"))
+            raise Refused(f"{name} is no longer a regular file.", self._then("Move it away"))
         same = self._same(file, now, renamed=file.path in self._moved)
         if same or (same is None and self._restart.as_is):
             yield from self._mode(file, os.stat(now).st_mode, asked=True)
@@ -206,7 +206,7 @@ class Planner:
             yield from self._exchange(file, f"{name} has {how} than at the checkpoint.", "")
 
     def _same(self, file: Saved, path: str, renamed: bool) -> bool | None:
-        """Test if a file has the content that the job was reading; None if nobody can tell."""
+        """Return whether a file has the content that the job was reading; None if nobody can tell."""
         info, images = os.stat(path), self._restart.images
         if info.st_size != file.size:
             return False
@@ -223,13 +223,13 @@ class Planner:
             return tail_of(log.fileno(), file.size) == file.tail
 
     def _open(self, path: str) -> BinaryIO:
-        """A running job may have taken a lease since the checkpoint.  A restarted one opens these files anyway."""
+        """Open a file without breaking a running job's lease.  A restarted job opens these files anyway."""
         if self._restart.running:
             check_not_leased(path)
         return open(path, "rb")
 
     def _exchange(self, file: Saved, text: str, otherwise: str) -> Iterator[Step]:
-        """Somebody else may have changed the file on purpose, so only a person has the old one put back."""
+        """Yield steps that restore a file's old version.  Needs --put-back, as the change may be deliberate."""
         if not (_copied(file) and self._own(file.path)):
             raise Refused(text, f"{self._then('Put the old one back')}{otherwise}")
         if not self._restart.put_back:
@@ -253,7 +253,7 @@ class Planner:
                 yield Step("create", file)
             return
         if not os.path.isfile(now):
-            raise Refused(f"{name} is no plain file any more.", self._then("Move it away"))
+            raise Refused(f"{name} is no longer a regular file.", self._then("Move it away"))
         if file.use != "absent":
             yield from self._mode(file, os.stat(now).st_mode, asked=False)
         if file.use == "appends" and (file.common or writer):
@@ -272,7 +272,7 @@ class Planner:
             self._insist_on_log(file)
 
     def _spares_others(self, step: Step) -> bool:
-        """A log keeps what others have appended.  Only a person has any other work of theirs set aside."""
+        """Return False for a step that truncates what others appended; refuse one that undoes their other changes."""
         if step.deed in ("replace", "remove") and not self.fits(step):
             text = f"Another program has changed {clean(step.file.path, 200)}, which the job had open for writing."
             raise Refused(text, f"To set that version aside: {self._command('--put-back')}")
@@ -286,7 +286,7 @@ class Planner:
         raise Refused(text, f"{back}; or, if it was rotated: {self._command('--as-is')}")
 
     def _closed_files(self) -> Iterator[Step]:
-        """Another program may have written them, so only a person has them put back."""
+        """Yield steps that roll back closed files.  Needs --put-back, as another program may have written them."""
         restart, steps = self._restart, list(self._closed_changes())
         # One that another program holds open is that program's, such as the file that `omview run` cuts back itself.
         busy = {} if restart.running else writers(self.now(step.file.path) for step in steps)
@@ -323,7 +323,7 @@ class Planner:
                     yield Step("remove" if file.use == "absent" else "cut", file, closed=True)
 
     def _mode(self, file: Saved, mode: int, asked: bool) -> Iterator[Step]:
-        """CRIU insists on the old mode.  With `asked` the file is not the job's own, and a person must agree."""
+        """Yield a step to restore the old mode, which CRIU requires.  `asked`: not the job's file; needs consent."""
         now = stat.S_IMODE(mode)
         was = stat.S_IMODE(file.stamp.mode) if file.stamp else now & ~0o777 | file.mode & 0o777
         if now == was:
@@ -338,7 +338,7 @@ class Planner:
     # -- what may be touched
 
     def _find(self, path: str, stamp: Stamp | None, file: Saved | None = None) -> str:
-        """Return the present name of what is missing, as it will be after the renames before; "" if it has none."""
+        """Return the name that a missing, renamed path has after the renames planned so far; "" if not found."""
         found = self._renamed.find(self.now(path), stamp) if stamp and self._own(path) else ""
         if not found or any(found == self.now(other.path) for other in self._listed()):
             return ""
@@ -356,7 +356,7 @@ class Planner:
         return (*self._saved.files, *(self._saved.inputs or ()))
 
     def _own(self, path: str) -> bool:
-        """Test if the path lies where the job saw it, and not in a namesake on another disk."""
+        """Return whether the path is in the directory that the job saw, not one of the same name on another disk."""
         return self._restart.same_node or is_shared(os.path.dirname(path), self._saved.nodes)
 
     def _leads_elsewhere(self, path: str) -> bool:
@@ -382,7 +382,7 @@ class Planner:
             for place in places:
                 there = next((one for one in (place, *above(place)) if os.path.lexists(one)), "/")
                 if not (os.path.isdir(there) and os.access(there, os.W_OK | os.X_OK)):
-                    text = f"{name} cannot be put back: {clean(there, 200)} is no directory that its owner may change."
+                    text = f"{name} cannot be put back: {clean(there, 200)} is not a directory the job may write to."
                     raise Refused(text, self._then("Have that changed"))
         foreign = not self._own(file.path) and place_of(file.path) and file.content is not None
         if foreign and step.deed != "create" and not self.fits(step):
@@ -395,7 +395,7 @@ class Planner:
         return step._replace(owners=owners | {file.path: file.stamp.uid if file.stamp else -1})
 
     def _check_owners(self, step: Step) -> None:
-        """After a reboot has emptied /tmp, anybody may have taken the names of the job's files and directories."""
+        """Refuse paths that have changed owner: after a reboot empties /tmp, anybody can take the job's names."""
         for path in (*reversed(above(step.file.path)), step.file.path):
             uid = os.lstat(self.now(path)).st_uid if os.path.lexists(self.now(path)) else 0
             if uid not in (os.geteuid(), 0) and not step.trusts(path, uid):
@@ -411,7 +411,7 @@ class Planner:
 
 
 def _have_changed(steps: Sequence[Step]) -> str:
-    """Say that of closed files, in so few words that the next steps fit behind."""
+    """Describe which closed files have changed, briefly enough to leave room for a hint."""
     paths = [step.file.path for step in steps]
     how = "grown" if all(step.deed == "cut" for step in steps) else "been written"
     names = ", ".join((clean(paths[0], 200), *(clean(os.path.basename(path), 40) for path in paths[1:4])))

@@ -20,13 +20,13 @@ from omcore.pods.shim.scratch.spot import Handle, Spot
 
 
 def rename(step: Step, old: str, new: str) -> None:
-    """Give a file or directory its other name."""
+    """Rename a file or directory for a rollback step."""
     with _spot(step, old) as source, _spot(step, new) as target:
         os.rename(source.name, target.name, src_dir_fd=source.directory, dst_dir_fd=target.directory)
 
 
 def set_mode(step: Step, mode: int) -> None:
-    """Change the mode alone."""
+    """Set the mode of a rollback step's file."""
     with _spot(step) as spot, spot.trusted() as handle:
         os.chmod(handle.path, mode)
 
@@ -43,7 +43,7 @@ def make(step: Step, node: Node) -> None:
 
 
 def finish(step: Step, stamp: Stamp) -> None:
-    """Give what `make` made its owner, mode and time."""
+    """Set the owner, mode and time of an entry that `make` created."""
     with _spot(step) as spot, spot.trusted() as handle:
         handle.insist(stat.S_IFMT(stamp.mode))
         _stamp(handle.path, stamp)
@@ -67,7 +67,7 @@ def change(step: Step, images: Path) -> None:
 
 
 def undo(step: Step, kept: str) -> None:
-    """Leave the file as it was found; `kept` is its copy aside."""
+    """Undo a rollback step; `kept` is the path of the copy that was set aside."""
     if step.deed == "rename":
         rename(step, step.file.path, step.source)
     elif step.deed == "chmod":
@@ -81,7 +81,7 @@ def undo(step: Step, kept: str) -> None:
             if step.deed == "remove":
                 shutil.copystat(kept, path)
         os.unlink(kept)
-        with contextlib.suppress(OSError):  # others lie there still
+        with contextlib.suppress(OSError):  # the directory is not empty
             os.removedirs(os.path.dirname(kept))
 
 
@@ -116,7 +116,7 @@ def renew(step: Step) -> None:
 
 @contextlib.contextmanager
 def _spot(step: Step, path: str = "", make: bool = False) -> Iterator[Spot]:
-    """Errors name the whole path, which the calls by descriptor do not know."""
+    """Open a step's path as a `Spot`, adding the full path to errors from descriptor-relative calls."""
     try:
         with Spot(path or step.file.path, make=make, top="/", trusts=step.trusts) as spot:
             yield spot
@@ -135,7 +135,7 @@ def _plain(spot: Spot) -> Iterator[Handle]:
 
 @contextlib.contextmanager
 def _written(spot: Spot, step: Step, content: Path | None) -> Iterator[str]:
-    """Make `content` all that the file has from the step's start on; yields a path that leads to this very file."""
+    """Replace a file's data from the step's start with `content`, and yield a path to the open file."""
     if spot.info() is None:
         fd = spot.create()
     else:

@@ -1,4 +1,4 @@
-"""A keeper becomes the home of a job that was lost together with its home, on a person's word."""
+"""Makes a keeper the home of a job that was lost together with its home, once a user confirms that."""
 
 from __future__ import annotations
 
@@ -28,9 +28,9 @@ from omcore.moves.state_machine.records import Duty, End, Epoch, How, Journal, L
 from omcore.types import NodeId, RestorePlan, replace
 
 LEAP = 16
-"""Generations that an heir skips: the old home may have used some of which no keeper heard.
+"""Generations that a new home skips, because the old home may have used some that no keeper knows of.
 
-The heir adds its own number, so that of two heirs that could not hear each other one rules.
+The new home adds its node number, so that one wins if two nodes take over without reaching each other.
 """
 
 
@@ -44,7 +44,7 @@ class Heir:
         self._keeper = keeper
 
     async def inherit(self, wish: Restore) -> RestorePlan:
-        """Become the home of the job, which is lost then; with `dry` only tell.  Raises `OmError` or OSError."""
+        """Become the job's home and mark the job lost; with `dry`, only plan.  Raises `OmError` or OSError."""
         if wish.job in self._keeper.claiming:
             raise Refused("It is being restored already.", "See: omview jobs")
         # Before anybody is asked: of two nodes that both want it, at least one hears of the other.
@@ -87,7 +87,7 @@ class Heir:
         context = self._context
         found = verdict.judge(survey, last.generation, (last.home, *self._keeper.workers()))
         if found.status is not None:
-            raise UsageError(f"{name} has ended, and is not begun again.", "See: omview jobs --all")
+            raise UsageError(f"{name} has ended, and cannot be restored.", "See: omview jobs --all")
         if found.holder is not None:
             text = f"{name} is not lost: {context.cluster.name(found.holder)} has it."
             raise Refused(text, f"If its home is permanently gone: omview resolve {name} takeover")
@@ -98,7 +98,7 @@ class Heir:
     def _meta(self, entry: Entry) -> Meta:
         about, ties = about_of(entry.manifest), checked(unpack(entry.manifest.ties, Ties))
         if about.checkpoints is None:
-            raise Refused("That checkpoint is of no job that has any.")
+            raise Refused("That checkpoint's job does not have checkpoints enabled.")
         check_checkpoints(self._jobs, about.checkpoints, ties)
         meta = meta_of(entry.manifest.job, replace(about, noted=entry.at), ties, self._settings)
         return replace(meta, began=entry.manifest.acked, uid=about.uid if self._jobs.permissions.system else meta.uid)

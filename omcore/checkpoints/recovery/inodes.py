@@ -28,7 +28,7 @@ def born_ns(path: str) -> int:
 
 
 def stamp_of(path: str, info: os.stat_result, local: bool) -> Stamp:
-    """`local` is False for home's files as a guest sees them: their inodes and change times are made up."""
+    """Return a file's `Stamp`.  `local` is False for home's files on a guest, whose inodes and ctimes are fake."""
     if not local:
         return Stamp(info.st_mode, info.st_mtime_ns)
     born = born_ns(path) if stat.S_ISDIR(info.st_mode) or info.st_nlink == 1 else 0
@@ -36,17 +36,17 @@ def stamp_of(path: str, info: os.stat_result, local: bool) -> Stamp:
 
 
 def untouched(info: os.stat_result, stamp: Stamp, renamed: bool = False) -> bool:
-    """Test if the inode says that nobody has written to the file.  Only the kernel sets its change time."""
+    """Return whether the inode shows that a file is unmodified.  Only the kernel can set its change time."""
     if not stamp.ctime_ns:
         return info.st_mtime_ns // 10**9 == stamp.mtime_ns // 10**9
-    if not stamp.inode:  # then `ctime_ns` is the time of the cut
+    if not stamp.inode:  # then `ctime_ns` is the time of the freeze
         return info.st_mtime_ns == stamp.mtime_ns and info.st_ctime_ns <= stamp.ctime_ns
     same = (info.st_ino, info.st_mtime_ns) == (stamp.inode, stamp.mtime_ns)
     return same and (renamed or info.st_ctime_ns == stamp.ctime_ns)
 
 
 def entries(roots: Iterable[str], most: int = MOST_SEARCHED) -> Iterator[os.DirEntry[str]]:
-    """Yield what is below each root on its file system, the nearest first, and at most so many."""
+    """Yield up to `most` entries below the roots, breadth first, without crossing file systems."""
 
     def walk() -> Iterator[os.DirEntry[str]]:
         seen: set[str] = set()
@@ -69,7 +69,7 @@ def entries(roots: Iterable[str], most: int = MOST_SEARCHED) -> Iterator[os.DirE
 
 
 class Renamed:
-    """Finds what was renamed, near the place where it was."""
+    """Searches for a renamed file or directory near its old location."""
 
     def __init__(self) -> None:
         self._near: dict[tuple[str, ...], dict[int, str]] = {}

@@ -1,4 +1,4 @@
-"""The input that a job has taken since its last checkpoint, to be given again.  In memory only: it may be secret."""
+"""Keeps the input that a job has read since its last checkpoint, for replay.  In memory only: it may be secret."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ class InputLog:
 
     def __init__(self) -> None:
         self.start = 0
-        self.sharing = 1  # with an engine for all users, so many jobs of one user share those limits
+        self.sharing = 1  # on a system engine, the number of one user's jobs that share the limits
         self._data = bytearray()
         self._sent = 0
 
@@ -26,7 +26,7 @@ class InputLog:
 
     @property
     def pressing(self) -> bool:
-        """Whether a checkpoint should be taken before its time."""
+        """Whether so much input is buffered that a checkpoint should be taken early."""
         return len(self._data) > PRESSING_BYTES // self.sharing
 
     def add(self, offset: int, data: bytes) -> None:
@@ -48,7 +48,7 @@ class InputLog:
         return start >= end or (self.start <= start and end <= self.end)
 
     def after(self, taken: int, again: bool) -> Iterator[tuple[int, bytes]]:
-        """Yield the pieces that fit the window of a job that has taken so much; `again`: those sent before, too."""
+        """Yield the input chunks in the window after offset `taken`; with `again`, include those already sent."""
         end = min(self.end, taken + WINDOW)
         for offset in range(max(self.start, taken, 0 if again else self._sent), end, CHUNK):
             yield offset, bytes(self._data[offset - self.start : min(offset + CHUNK, end) - self.start])

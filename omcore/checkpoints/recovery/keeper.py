@@ -69,7 +69,7 @@ class Keeper:
     # -- who is a job's home
 
     def known(self, job: JobId) -> Note | None:
-        """Return the latest that note, record and journal here say of a job."""
+        """Return the newest information about a job from this node's note, record and journal."""
         found = [note] if (note := self.store.note(job)) else []
         if (held := self._jobs.held.get(job)) and (record := held.record):
             found.append(Note(record.token, record.generation, record.authority))
@@ -88,7 +88,7 @@ class Keeper:
         self.write(by.job, Note(by.token, by.generation, sender))
 
     def write(self, job: JobId, note: Note) -> None:
-        """Raises OSError."""
+        """Store a job's note if it has changed; raises OSError."""
         if note != self.store.note(job):
             self.store.write_note(job, note)
 
@@ -104,7 +104,7 @@ class Keeper:
         return self._standings(asker, wanted, found)
 
     async def _look(self, job: JobId, home: NodeId, look: messages.Look) -> dict[Serial, str]:
-        """Return for each checkpoint why the job could not go on here now."""
+        """Return for each checkpoint why the job could not resume here now."""
         found = {}
         for serial, entry in tuple(self.store.of(job).items()):
             try:
@@ -152,12 +152,12 @@ class Keeper:
         return [context.me, *(node for node in context.others() if context.role(node) is not Role.LOOK)]
 
     async def survey(self, job: JobId, nodes: Iterable[NodeId]) -> dict[NodeId, Standing | None]:
-        """Return what those of the nodes say that answer; None: it knows nothing of the job."""
+        """Return what each responding node knows about a job; None for a node that knows nothing."""
         answers = await self._context.ask_all(nodes, messages.AskStandings(job), Standings, ASK_S)
         return {node: next(iter(told.jobs), None) for node, told in answers.told.items()}
 
     async def look(self, told: Mapping[NodeId, Standings], question: messages.AskStandings) -> dict[NodeId, Standings]:
-        """Ask again those that keep something, with a `Look`: that takes longer than a silent node is waited for."""
+        """Ask the keepers again with a `Look`, which needs a longer timeout than the first survey."""
         keepers = [node for node, one in told.items() if any(standing.kept for standing in one.jobs)]
         answers = await self._context.ask_all(keepers, question, Standings, LOOK_S)
         late = {node: Standings(tuple(map(_unchecked, told[node].jobs))) for node in keepers}
@@ -171,7 +171,7 @@ class Keeper:
         status = known.status if _ended(by, known) else news.status
         try:
             self.write(job, Note(by.token, by.generation, sender, status))
-        finally:  # a full disk neither lets an old copy run on, nor stays full
+        finally:  # even on a full disk, kill an old copy and free the space
             await self._end_older(by)
             old = [one for one in self.store.of(job) if one <= news.last and one not in news.keep]
             await self.delete(job, old if status is None else self.store.of(job))
@@ -189,7 +189,7 @@ class Keeper:
             await self.discard(held)
 
     async def discard(self, held: LocalCopy) -> None:
-        """Kill what is here of a job, and forget it.  Its home hears of no end."""
+        """Kill and forget the local copy of a job, without reporting an exit to its home."""
         held.beginning, held.machine.record = True, None  # it says nothing, not even "no copy", until it is dead
         for epoch in tuple(held.pods):
             held.kill(epoch)
@@ -225,7 +225,7 @@ class Keeper:
 
     @contextlib.asynccontextmanager
     async def filling(self, job: JobId, serial: Serial) -> AsyncIterator[Path]:
-        """The directory of a new checkpoint; it is deleted unless `finish` is called meanwhile."""
+        """Create the directory for a new checkpoint, and delete it on exit unless `finish` was called."""
         if len(self.store.of(job)) >= 2 * MOST_KEPT:
             raise Refused(f"{self._context.info.name} keeps too many checkpoints of that job.")
         place = self.store.place(job, serial)
@@ -306,7 +306,7 @@ class Keeper:
                 await receiver.close()
 
     def entry(self, by: Authority, serial: Serial) -> Entry:
-        """Return a checkpoint to one who knows the job's token; raises `Refused`."""
+        """Return a checkpoint if the caller has the job's token; raises `Refused`."""
         entry, note = self.store.of(by.job).get(serial), self.known(by.job)
         if entry is None or note is None or not hmac.compare_digest(note.token, by.token):
             raise Refused(f"{self._context.info.name} does not keep that checkpoint.", "See: omview checkpoints")
@@ -339,7 +339,7 @@ class Keeper:
 
 
 def holds_copy(held: LocalCopy | None) -> bool:
-    """Test if a copy of the job is here, or may be."""
+    """Return whether a copy of the job is here, or may be."""
     return held is not None and not held.empty and (held.record is None or held.record.state is not CopyState.GONE)
 
 
@@ -353,5 +353,5 @@ def _rules(sender: NodeId, by: Authority, known: Note) -> bool:
 
 
 def _ended(by: Authority, known: Note) -> bool:
-    """The end of a copy of an earlier generation is not the job's."""
+    """Return whether the job has ended; the exit of a copy from an earlier generation does not count."""
     return known.status is not None and known.generation >= by.generation

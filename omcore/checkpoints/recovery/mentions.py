@@ -1,4 +1,4 @@
-"""Finds out which of some file names a job has in its saved memory.  Blocking.
+"""Searches a job's saved memory for file names.  Blocking.
 
 That is the only sign of who writes a closed file.  A name that is missed may give a wrong result, and one too many only
 a question, so a name that could not be searched for counts as found.
@@ -18,7 +18,7 @@ from omcore.checkpoints.recovery.name_patterns import fitting, pattern_at
 
 MOST_PASSES = 20
 SEARCHED_BYTES, LEAST_PASSES = 1 << 30, 2
-"""All passes together read so much, at about 0.5 s of CPU for each GiB; a larger job still gets the least number."""
+"""The total bytes that all passes may read, at about 0.5 CPU seconds per GiB, and the minimum number of passes."""
 MOST_COMPARED = 500_000  # in one pass: memory may be full of what it looks for
 MOST_PATTERNS = 200  # in one pass
 _PATTERN_COST = 10  # comparisons that take as long as looking for one
@@ -29,7 +29,7 @@ _DIGITS = re.compile(rb"\d+")
 _EXTENSION = re.compile(rb"\.[A-Za-z]+\Z")
 _DT_REG = 8
 LENGTH_SUFFIX = ".length"
-"""Of a file beside an image that has other data behind the memory; it says where the memory ends."""
+"""The suffix of a side file that gives the length of the memory in an image with other data appended."""
 
 
 def mentioned(names: Sequence[str], sources: Sequence[Path], given: Collection[bytes] | None = ()) -> set[str]:
@@ -110,7 +110,7 @@ class _Pass:
 
 
 def _anchor(name: bytes) -> bytes:
-    """Return the part of a name that its like have too: the extension, or the longest piece without digits."""
+    """Return the part of a name that similar names share: the extension, or the longest piece without digits."""
     extension = _EXTENSION.search(name)
     return extension[0] if extension else max(_DIGITS.split(name), key=len) or name
 

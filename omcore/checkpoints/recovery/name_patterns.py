@@ -1,4 +1,4 @@
-"""Reads `run$1.log` and `run%d.log` in a job's memory: a name that is put together for each use is soon overwritten."""
+"""Finds name templates such as `run$1.log` and `run%d.log` in a job's memory, where expanded names do not last."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ _SIGN = re.compile(rb"[$%{\x82]")
 
 
 def pattern_at(data: bytes, at: int) -> bytes:
-    """Return the word around this place if it is a name with gaps, or b""."""
+    """Return the word around offset `at` if it is a file name with placeholders, or b""."""
     window = max(0, at - BEFORE), at + AFTER
     if not _SIGN.search(data, *window):
         return b""
@@ -26,7 +26,7 @@ def pattern_at(data: bytes, at: int) -> bytes:
 
 
 def fitting(pattern: bytes, names: Collection[bytes], given: Collection[bytes]) -> tuple[set[bytes], set[bytes]]:
-    """Return the names that fit, and those of them whose gaps hold what the job was given.
+    """Return the names that match a template, and those whose placeholders match values that the job was given.
 
     `given` are its arguments, and its environment as NAME=VALUE.
     """

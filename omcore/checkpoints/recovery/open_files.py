@@ -42,9 +42,9 @@ from omcore.pods.shim.scratch.files import PLACES, RUN, leased_by, place_of
 from omcore.types import replace
 
 COMPANIONS = ("-journal", "-wal", "-shm")
-"""SQLite applies these to the database beside them, so they must be of the same moment."""
+"""Suffixes of files that SQLite applies to a database, and that must therefore be saved at the same moment."""
 FROZEN_BYTES, FROZEN_FILES = 4 << 20, 200
-"""So much of the spare copies is taken in the freeze: a small file may be gone a moment later."""
+"""Limits on the spare copies made during the freeze, since a small file may be deleted right afterwards."""
 _INSTALLED_BYTES = 16 << 20  # a larger file of a package is compared by its size alone
 _KERNEL = ("/proc/", "/sys/")
 
@@ -62,7 +62,7 @@ class Saving(msgspec.Struct, frozen=True):
 
 
 class Found(msgspec.Struct, frozen=True):
-    """What it had open at the cut."""
+    """The files that a job had open when it was frozen."""
 
     job: Saving
     saved: list[Saved] = []
@@ -90,18 +90,18 @@ class Volumes(msgspec.Struct, frozen=True):
 
 
 def connections(pid: int) -> str:
-    """Return what the dump does with TCP; "close" leaves it whole, and only a restarted copy finds it closed."""
+    """Return the dump's TCP policy.  With "close", only a restarted copy finds its connections closed."""
     return fate_of_connections(*read_sockets(pid), "close")
 
 
 def elsewhere(volumes: Volumes) -> str:
-    """Return one of these directories that is another one here, or ""."""
+    """Return one of the job's directories that this node does not share, or ""."""
     others = (path for path, words in volumes.identities.items() if not words or identity(path) != words)
     return next((path for path in others if not is_shared(path, volumes.nodes)), "")
 
 
 def save(job: Saving, images: int) -> Found:
-    """Copy the files while the job stands still; raises OSError or CheckpointFailed."""
+    """Copy a job's open files while it is frozen; raises OSError or CheckpointFailed."""
     files = OpenFiles(job, path_of(images))
     files.save()
     files.note_sockets(read_relay(images).get("socket_names", ()))
@@ -109,10 +109,7 @@ def save(job: Saving, images: int) -> Found:
 
 
 def finish(found: Found, images: int) -> bytes:
-    """While the job runs again: write the list, and wait until the disks have what it wrote, closed files too.
-
-    Returns the summary of the list.
-    """
+    """After the job resumes, write its file list and sync all that it wrote; return the list's summary."""
     job, directories = found.job, (*found.volumes, *found.working)
     appended = (one for one in found.saved if one.use == "appends")
     common = writers((one.path for one in (*appended, *found.logs)), beside=(job.pid, *job.parts))
@@ -261,7 +258,7 @@ class OpenFiles:
             self._note_directory(self.found.volumes, os.path.dirname(path))
 
     def _as_in_a_move(self, file: Saved, info: os.stat_result) -> bool:
-        """Test if a file is left to the checks of a move: its size, and the build-id of a program or library."""
+        """Return whether a file is left to the checks of a move: its size, and the build-id of a program or library."""
         if not is_installed(file, self.found.job.since_ns):
             return False
         return file.size > _INSTALLED_BYTES or bool(build_id(self._root + file.path, info))
@@ -317,5 +314,5 @@ def _maps(pid: int) -> Iterator[tuple[str, Use]]:
 
 
 def _may_write(pid: int, mapping: procfs.Mapping) -> bool:
-    """The link's mode tells how the file was opened: a map that is read-only now may be written later."""
+    """Return whether a mapped file was opened for writing, so that a read-only mapping could become writable."""
     return bool(os.lstat(f"/proc/{pid}/map_files/{mapping.start:x}-{mapping.end:x}").st_mode & stat.S_IWUSR)

@@ -1,4 +1,4 @@
-"""What people ask about checkpoints, at any node: it is carried to the job's home, or to a keeper if that is gone."""
+"""Routes users' checkpoint requests from any node to the job's home, or to a keeper if the home is gone."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ from omcore.jobs.store import valid_job_id
 from omcore.moves.state_machine.records import How
 from omcore.types import Actor, CheckpointView, JobId, NodeId, RestorePlan, replace
 
-MOST_LOST = 2000  # that a question has room for
+MOST_LOST = 2000  # job IDs that fit into one request
 
 
 def _by_job(told: dict[NodeId, messages.Standings]) -> dict[JobId, dict[NodeId, messages.Standing]]:
@@ -120,7 +120,7 @@ class Orders:
         if (last := verdict.latest(survey)) is None:
             raise UsageError("No node that answers knows that job.", "See: omview checkpoints")
         if last.status is not None:
-            raise UsageError("That job has ended, and is not begun again.", "See: omview jobs --all")
+            raise UsageError("That job has ended, and cannot be restored.", "See: omview jobs --all")
         if last.home in survey:
             return last.home
         if isinstance(request, Checkpoint):
@@ -131,7 +131,7 @@ class Orders:
     async def _ordered(self, sender: NodeId, order: messages.CheckpointOrder) -> messages.Forwarded:
         request = CONTROL.decode(order.request)
         if not isinstance(request, Checkpoint | Restore):
-            raise RemoteProtocolError("that is no request about checkpoints")
+            raise RemoteProtocolError("that is not a request about checkpoints")
         self._check(request)
         cluster, permissions = self._context.cluster, self._jobs.permissions
         actor = permissions.admitted(order.actor, sender, cluster)
@@ -154,7 +154,7 @@ class Orders:
             check_owner(self._jobs, job, actor)
         for entry in self._supervisor.keeper.store.of(job).values() if self._jobs.permissions.system else ():
             if not owns(actor, (about := about_of(entry.manifest)).uid):
-                raise Refused(f"{about.name} is a job of {about.user}, not yours.", "Its owner may, and root.")
+                raise Refused(f"{about.name} is a job of {about.user}, not yours.", "Ask its owner or root.")
 
     def _protected(self, job: JobId) -> Protected:
         home = self._jobs.home_of(job)
@@ -185,7 +185,7 @@ class Orders:
             if wish.dry:
                 return plan
         job = self._protected(wish.job)
-        if job.restarting:  # an attempt by itself, which may only be waiting for a silent node
+        if job.restarting:  # an automatic attempt, which may only be waiting for a silent node
             job.retry_at = self._context.now() + 2 * ASK_S
             await until(self._context, lambda: not job.restarting, 2 * ASK_S)
         return await self._supervisor.restarter.restart(job, wish)

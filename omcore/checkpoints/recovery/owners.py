@@ -1,4 +1,4 @@
-"""Whose a checkpoint is, and which nodes may have it, where one engine serves all users."""
+"""Determines who owns a checkpoint on a system engine, and which nodes may store it."""
 
 from __future__ import annotations
 
@@ -23,30 +23,30 @@ from omcore.jobs.registry import Jobs
 from omcore.types import Actor, Check, NodeId
 
 IN_MEMORY = ("no_memory", "no_room")
-"""The checks that count on images in memory."""
+"""Codes of the checks that apply only if images are kept in memory."""
 ON_DISK = "checkpoint-images"
 _SPARE_BYTES = 64 << 20
 
 
 def about_of(told: Manifest | TakeCheckpoint | PrepareRestart) -> About:
-    """Return what the job of a checkpoint is; raises `RemoteProtocolError`."""
+    """Return the description of a checkpoint's job; raises `RemoteProtocolError`."""
     return checked_about(unpack(told.about, About))
 
 
 def owner_of(jobs: Jobs, home: NodeId, manifest: Manifest) -> Owner:
-    """Return as whom the job would run here; raises `Refused` where this node takes no such job from that home."""
+    """Return the user that the job would run as here; raises `Refused` if this node rejects it from that home."""
     about = about_of(manifest)
     return jobs.permissions.as_user(account_for(jobs, home, Actor(about.uid, about.user), manifest.job))
 
 
 def check_whose(jobs: Jobs, told: Manifest | TakeCheckpoint, uid: int) -> None:
-    """Raise `Refused` if a checkpoint of this user's job names another one: it would go on with his rights."""
+    """Raise `Refused` if a checkpoint names a user other than `uid`: the job would resume with their rights."""
     if jobs.permissions.system and about_of(told).uid != uid:
         raise Refused("That checkpoint names another owner than its job has.", "See: omview audit")
 
 
 def trusted(jobs: Jobs, node: NodeId, uid: int) -> bool:
-    """Test if a node may get the memory of this user's job although it does not run it."""
+    """Return whether a node may get the memory of this user's job although it does not run it."""
     context, permissions = jobs.context, jobs.permissions
     number = context.cluster.number(node)
     if node == context.me:
@@ -57,23 +57,23 @@ def trusted(jobs: Jobs, node: NodeId, uid: int) -> bool:
 
 
 def needs_disk(jobs: Jobs, owner: Owner, size: int) -> bool:
-    """Test if images go to the disk, because the memory lacks so many bytes."""
+    """Return whether images of this size must go to disk because they do not fit into memory."""
     room = min(jobs.room(), shutil.disk_usage(jobs.images).free)
     return size > 0 and size + size // 10 + _SPARE_BYTES > room and _has_disk(jobs, owner)
 
 
 def _has_disk(jobs: Jobs, owner: Owner) -> bool:
-    """Users of an engine for all cannot reach its state directory."""
+    """Return whether this owner's images can go to disk.  Users cannot access a system engine's state directory."""
     return owner.account is None and not bounded(is_tmpfs)(jobs.context.paths.state)
 
 
 def stops(jobs: Jobs, check: Check, owner: Owner) -> bool:
-    """Test if a check is fatal for this owner's checkpoints."""
+    """Return whether a check is fatal for this owner's checkpoints."""
     return check.fatal and not (check.code in IN_MEMORY and _has_disk(jobs, owner))
 
 
 async def new_images(jobs: Jobs, owner: Owner, size: int = 0) -> Path:
-    """Make a directory, in memory unless `needs_disk`; a starting engine deletes it."""
+    """Create an image directory, in memory unless `needs_disk`; a starting engine deletes it."""
     path = jobs.images / f"checkpoint-{secrets.token_hex(8)}"
     if needs_disk(jobs, owner, size):
         path = await asyncio.to_thread((jobs.context.paths.state / ON_DISK / path.name).resolve)
@@ -86,7 +86,7 @@ async def new_images(jobs: Jobs, owner: Owner, size: int = 0) -> Path:
 
 
 def aside_of(jobs: Jobs, owner: Owner) -> Path:
-    """Make the directory for what restarts cut off this owner's files.  Blocking; raises OSError, `OmError`."""
+    """Create the directory for data that restarts remove from a user's files.  Blocking; raises OSError, `OmError`."""
     paths = jobs.context.paths
     if owner.account is None:
         (path := paths.state / ASIDE).mkdir(mode=0o700, exist_ok=True)
@@ -100,6 +100,6 @@ def aside_of(jobs: Jobs, owner: Owner) -> Path:
 
 
 async def aside_bytes(jobs: Jobs, owner: Owner) -> int:
-    """Return what a user of an engine for all keeps in that directory."""
+    """Return how many bytes restarts have set aside for a user of a system engine."""
     path = jobs.context.paths.data / ASIDE / str(owner.account.uid) if owner.account else None
     return await owner.do(bytes_below, str(path)) if path and path.exists() else 0

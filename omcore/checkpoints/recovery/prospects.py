@@ -1,4 +1,4 @@
-"""Whether a job could go on on this node from a checkpoint.  Keeping, listing and restarting all ask here."""
+"""Checks whether a job could resume on this node from a checkpoint; used for storing, listing and restarting."""
 
 from __future__ import annotations
 
@@ -25,26 +25,26 @@ from omcore.moves.transfer import compression
 from omcore.types import JobId, NodeId, replace
 
 PASSING = ("port_taken", "no_memory", "no_room")
-"""Checks that say nothing about the day on which the job is lost."""
+"""Codes of checks for temporary conditions, which may have passed by the time the job is lost."""
 IF_LOST = "if it is lost, its restart may need --put-back or --as-is: "
-"""Begins an answer that is no refusal.  The lister of an older omview takes it for one, and shows it."""
+"""The prefix that marks a reason as only a warning.  An older omview lists it as a refusal."""
 UNPACKED_BYTES = 256 << 20
 """A lost job's images are unpacked for a listing up to this size; larger ones would not be in time."""
 _ELSEWHERE = "Choose another node with --on."
 
 
 class Prospects:
-    """Answers for this node."""
+    """Checks whether checkpoints can be restored on this node."""
 
     def __init__(self, jobs: Jobs, examining: Preflight, store: Store) -> None:
         self._store = store
         self._jobs = jobs
         self._context = jobs.context
         self._examining = examining
-        self.failed: dict[tuple[JobId, Serial], str] = {}  # why the last restart did, after all checks had passed
+        self.failed: dict[tuple[JobId, Serial], str] = {}  # why the last restart failed although all checks passed
 
     async def ever(self, entry: Entry, home: NodeId, owner: Owner) -> str:
-        """Return why this node is of no use to the running job, whatever a person says when it is lost; or ""."""
+        """Return why this node could not restore the running job with any options, or ""."""
         look = Look(running=True, as_is=True, put_back=True)
         try:
             await self.check_node(entry.manifest, home, owner, look)
@@ -80,7 +80,7 @@ class Prospects:
         planned = {file.path for file in saved.inputs or ()} | saved.nodes.keys()
         files = tuple(file for file in needs.files if file.path not in planned)
         needs = replace(needs, files=files, directories=tuple(set(needs.directories) - planned))
-        if owner.account is not None:  # as whom it is checked is home's word, not the runner's
+        if owner.account is not None:  # the home decides which user is checked, not the runner
             needs = replace(needs, uid=owner.account.uid, user=about_of(manifest).user)
         for check in (await self._examining.check(CheckNeeds(pack(needs)), home)).checks:
             if stops(self._jobs, check, owner) and not (look.running and check.code in PASSING):
@@ -91,7 +91,7 @@ class Prospects:
             raise Refused("too little memory.", _ELSEWHERE)
 
     def files_of(self, entry: Entry, look: Look, images: str = "") -> Restart:
-        """Return what the plan for the files must know."""
+        """Return the options for planning the rollback of a checkpoint's files."""
         manifest, at_ns = entry.manifest, int(entry.at * 1e9)
         # Of a checkpoint that has no list of its inputs, the times must do.
         changed_ns = 0 if "/" in manifest.volumes else at_ns  # a guest does not see those of home's files
@@ -108,7 +108,7 @@ class Prospects:
             return await owner.do(rollback.foresee, rollback.Foresight(self.files_of(entry, look), saved))
 
     async def _check_with_images(self, entry: Entry, owner: Owner, look: Look) -> None:
-        """Only the job's memory tells whether a file that was first written after the cut is its own."""
+        """Check the files using the images: only the job's memory shows whether a newly written file is its own."""
         manifest = entry.manifest
         with in_words(self._context):
             images = await new_images(self._jobs, owner)

@@ -1,4 +1,4 @@
-"""A job with checkpoints at its home: which of them count, who keeps them, and who must still hear of that."""
+"""The home's state for a job with checkpoints: which are valid, who stores them, and who must still be notified."""
 
 from __future__ import annotations
 
@@ -28,13 +28,13 @@ log = logging.getLogger(__name__)
 
 LEDGER = "checkpoints"
 FIRST_S = 10.0
-"""The first checkpoint comes early: what stands in its way should be known while its owner still looks."""
+"""The delay before the first checkpoint; short, so that problems appear while the user is still watching."""
 QUIET_S = 30.0
-"""Pause before a node is told again that is up and did not answer; an older engine cuts off who asks too often."""
+"""The pause before retrying a node that is up but did not reply; older engines cut off frequent callers."""
 
 
 class Counted(msgspec.Struct, frozen=True):
-    """A checkpoint from which the job may go on."""
+    """A checkpoint from which the job may resume."""
 
     serial: Serial
     at: float  # seconds since 1970
@@ -42,7 +42,7 @@ class Counted(msgspec.Struct, frozen=True):
 
 
 class Ledger(msgspec.Struct, frozen=True):
-    """What home has on its disk of a job's checkpoints; each is written before the act."""
+    """The home's on-disk record of a job's checkpoints; each change is written before it takes effect."""
 
     last: int = 0  # the last number handed out
     counted: tuple[Counted, ...] = ()  # newest first
@@ -57,10 +57,10 @@ def _read(path: Path) -> Ledger:
 
 
 class Protected:
-    """One such job; `taking.py` and `restart.py` act on it, one at a time."""
+    """A job with checkpoints, at its home; `taking.py` and `restart.py` act on it, one at a time."""
 
     def __init__(self, jobs: Jobs, home: HomeJob, policy: CheckpointPolicy) -> None:
-        """Raises OSError or OmError where the ledger cannot be read."""
+        """Load the job's ledger; raises OSError or OmError if it cannot be read."""
         self.home, self.policy = home, policy
         self._context = jobs.context
         self._shared = jobs.permissions.system
@@ -93,22 +93,22 @@ class Protected:
 
     @property
     def lost(self) -> bool:
-        """Whether the job is lost, and has a checkpoint to go on from."""
+        """Whether the job is lost, and has a checkpoint to resume from."""
         return self.home.end is not None and self.home.end.how is How.LOST and bool(self.ledger.counted)
 
     @property
     def over(self) -> bool:
-        """Whether it has ended for good, as far as this home is concerned."""
+        """Whether the job has ended permanently, as far as this home is concerned."""
         return self.home.given_up and not self.lost
 
     def write(self, ledger: Ledger) -> None:
-        """Raises OSError."""
+        """Write and sync the ledger if it has changed; raises OSError."""
         if ledger != self.ledger:
             write_synced(self._path, pack(ledger))
             self.ledger = ledger
 
     def say(self, kind: str, text: str) -> None:
-        """Tell the job's terminal, and the events of the cluster."""
+        """Report a message on the job's terminal and as a cluster event."""
         self.home.terminal.tell(requests.Notice(text, routine=True))
         if self._shared and kind == "error":  # all users read events, and the reason names files
             text = "trouble with its checkpoints; its owner sees why in omview jobs, or omview checkpoints"
@@ -116,7 +116,7 @@ class Protected:
         self._context.changed()
 
     def fail(self, what: str, error: OmError) -> None:
-        """Note why something failed; people are interrupted only when the trouble begins."""
+        """Record why a checkpoint or restart failed, and notify the user only of the first failure in a row."""
         before, self.trouble = self.trouble, clean(f"{what}: {error.text.rstrip('.')}", 400)
         if not before:
             self.say("error", f"{self.trouble}. {clean(error.hint, 200)}".rstrip())
@@ -151,7 +151,7 @@ class Protected:
             self._context.spawn(self._show_end())
 
     async def _show_end(self) -> None:
-        """Keepers hear of an end before people do, so that none offers to restore what somebody saw end."""
+        """Report the job's end to keepers before users, so that no keeper offers to restore a finished job."""
         try:
             await self.tell()
         finally:
@@ -159,7 +159,7 @@ class Protected:
                 self.home.ended.set()
 
     def took_input(self, taken: int | None = None, again: bool = True) -> None:
-        """Give a restarted job the next of the input that its terminal has forgotten."""
+        """Replay to a restarted job the next chunk of input that its terminal no longer buffers."""
         self._taken = self._taken if taken is None else taken
         for offset, data in self.input.after(self._taken, again):
             self.home.streams.tell_owner(StreamIn(self.home.id, offset, data, False))
@@ -173,7 +173,7 @@ class Protected:
         return CheckpointNews(self.by, tuple(one.serial for one in ledger.counted), last, status)
 
     def tell_soon(self) -> None:
-        """Begin to tell the nodes that are heard of what they have not confirmed."""
+        """Start sending checkpoint updates to the responding nodes that have not acknowledged them."""
         context, end = self._context, self.home.end
         if (end is not None and end.how is How.SUPERSEDED) or not self.home.durable:
             return
@@ -185,7 +185,7 @@ class Protected:
                 self._telling[node] = context.spawn(self._tell(node, news))
 
     async def tell(self) -> None:
-        """Tell them now, and wait a moment for their answers."""
+        """Send checkpoint updates to the keepers now, and wait briefly for their replies."""
         for _ in range(2):  # older news may be on their way
             self.tell_soon()
             if self._telling:
@@ -213,12 +213,12 @@ class Protected:
             del self._telling[node]
 
     def give_way(self, later: Standing) -> None:
-        """Close the journal of a lost job that has another home; the handoff sees to that for all others."""
+        """Close the journal of a lost job that has a new home; the move protocol does this for all other jobs."""
         if self.lost and self.home.durable:
             book, epoch = self.home.machine.book, Epoch(later.generation, 0)
             self.home.reopen(replace(book, owner=later.home, epoch=epoch, end=End(How.SUPERSEDED)))
 
     def close(self, end: End) -> None:
-        """Give a lost job its final end."""
+        """Record the final exit status of a lost job."""
         if self.lost and self.home.durable:
             self.home.reopen(replace(self.home.machine.book, end=end))

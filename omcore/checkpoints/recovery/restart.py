@@ -1,4 +1,4 @@
-"""Lets a lost job go on from a checkpoint, as its home leads it: by itself on proof, else on a person's word."""
+"""Restarts a lost job from a checkpoint at its home: automatically if the loss is proven, or once a user confirms."""
 
 from __future__ import annotations
 
@@ -32,11 +32,11 @@ from omcore.types import NodeId, RestorePlan, replace
 
 DISK_S = 10.0
 LEAP = 2
-"""A restart on a person's word skips a generation: the silent runner may have taken that one for itself."""
+"""A restart that a user confirmed skips a generation, because the unreachable runner may have used that one."""
 
 
 class Choice(NamedTuple):
-    """The checkpoint to go on from, and who has it."""
+    """The checkpoint to resume from, and the nodes that store it."""
 
     serial: Serial
     keepers: dict[NodeId, Kept]
@@ -46,7 +46,7 @@ class Choice(NamedTuple):
         return min(kept.age_s for kept in self.keepers.values())
 
     def cost(self, idle_s: float) -> str:
-        """`idle_s`: for so long the job is known not to have run; 0: nobody knows."""
+        """Describe the work that a restart repeats.  `idle_s` is how long the job has not run, or 0 if unknown."""
         work = f"up to {lasting(max(1.0, self.age_s - idle_s))} of work" if idle_s else "the work since then"
         return f"checkpoint {self.serial[1]} of {lasting(self.age_s)} ago: {work} will be repeated"
 
@@ -60,7 +60,7 @@ def choose(found: dict[Serial, dict[NodeId, Kept]], number: int) -> Choice:
 
 
 def risk_of(context: Context, silent: Iterable[NodeId]) -> str:
-    """Return what a person vouches for where these nodes do not answer."""
+    """Return the warning that asks the user to confirm that these unresponsive nodes are off."""
     names = sorted(map(context.cluster.name, silent))
     listed = ", ".join(names[:6]) + (f" and {len(names) - 6} more" if names[6:] else "")
     return f"Check that {listed} {'are' if names[1:] else 'is'} off: {TWICE}." if names else ""
@@ -76,7 +76,7 @@ class Restarter:
         self._keeper = keeper
 
     async def restart(self, job: Protected, wish: Restore, unasked: bool = False) -> RestorePlan:
-        """Raises `OmError`; the job and its checkpoints then stay as they were."""
+        """Restart a lost job from a checkpoint; on `OmError` the job and its checkpoints are unchanged."""
         name = job.home.meta.name
         if job.restarting:
             raise Refused(f"{name} is being restored already.", "See: omview jobs")
@@ -111,7 +111,7 @@ class Restarter:
         if silent and not wish.sure:
             names = ", ".join(map(context.cluster.name, silent[:6]))
             text = f"{names} must answer first: the job may have resumed there."
-            raise PeerUnreachable(text, f"If confirm that it has not: omview restore {name}")
+            raise PeerUnreachable(text, f"If you are sure that it has not: omview restore {name}")
         if deaf and unasked:
             raise Refused("The input that it got since its checkpoint is gone.", f"omview restore {name}")
         keep = messages.KeepCheckpoint(job.by, manifest, choice.age_s, source)
@@ -143,10 +143,10 @@ class Restarter:
             raise Refused(f"It cannot be restored on {self._context.cluster.name(nodes[0])}: {text}.", hint)
 
     async def _survey(self, job: Protected, unasked: bool) -> tuple[verdict.Survey, tuple[NodeId, ...]]:
-        """Return what the nodes say, and for which a person must vouch; raises where nobody can."""
+        """Return the nodes' replies, and the nodes that a user must confirm are off; raises if no restart is safe."""
         context, home, name = self._context, job.home, job.home.meta.name
         if job.over:
-            raise UsageError(f"{name} has ended here, and is not begun again.", "See: omview jobs --all")
+            raise UsageError(f"{name} has ended here, and cannot be restored.", "See: omview jobs --all")
         if not job.lost and home.hearing.silent_s is None:
             state = "has a move open" if home.moving else f"runs on {context.cluster.name(home.owner)}"
             raise Refused(f"{name} {state}: only a lost job is restored.", "See: omview jobs")
@@ -164,7 +164,7 @@ class Restarter:
         if found.status is not None:
             how = How.KILLED if found.status < 0 else How.EXITED
             job.close(End(how, found.status, text="its last output may have been lost with its node"))
-            raise UsageError(f"{name} has ended, and is not begun again.", "See: omview jobs --all")
+            raise UsageError(f"{name} has ended, and cannot be restored.", "See: omview jobs --all")
         if found.holder is not None:
             text = f"{context.cluster.name(found.holder)} holds a copy of {name}."
             raise PeerUnreachable(text, "Try again in a moment; see: omview ps --stopped")
@@ -201,7 +201,7 @@ class Restarter:
             except OmError as error:
                 refusals.append(error)
         hint = f"Name one: omview restore {job.home.meta.name} --on NODE"
-        raise refusals[0] if refusals else Refused("No node answers on which it may run.", hint)
+        raise refusals[0] if refusals else Refused("No node on which it may run is responding.", hint)
 
     async def _commit(self, job: Protected, was: Journal, node: NodeId, silent: tuple[NodeId, ...], deaf: bool) -> None:
         """Write the next generation into the journal, unless the job has turned up since it `was` judged."""
@@ -230,7 +230,7 @@ class Restarter:
         home.launching = True
         try:
             if not await until(context, lambda: home.durable, DISK_S):
-                raise Refused(f"{context.info.name} could not write the restart down.", "Is its disk full?")
+                raise Refused(f"{context.info.name} could not record the restart.", "Is its disk full?")
             faults.point("restart.committed")
             order = messages.RestartNow(job.by, session, home.machine.book.before, bool(job.ledger.suspects))
             said = await ask_long(context, node, order, Said)

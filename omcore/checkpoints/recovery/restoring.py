@@ -1,4 +1,4 @@
-"""Makes a job again from a checkpoint, on the node that shall run it: rule 3 of this package."""
+"""Restores a job from a checkpoint on its new runner; see rule 3 in the package docstring."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ from omcore.pods.shim.scratch.files import PLACES
 from omcore.types import JobId, NodeId, replace
 
 SESSION_S = 10.0
-"""Home has so long to write its journal."""
+"""How long a prepared restart waits for the home to write its journal."""
 MARK = "restarting"
 MOST_NAMED = 50
 
@@ -58,7 +58,7 @@ class Session(NamedTuple):
 
 
 class Restorer:
-    """The restarts on this node."""
+    """Restores jobs from checkpoints on this node."""
 
     def __init__(self, jobs: Jobs, keeper: Keeper) -> None:
         self._jobs = jobs
@@ -77,7 +77,7 @@ class Restorer:
         )
 
     async def sweep(self) -> None:
-        """Kill copies that an engine before had not finished: they never run, but hold the job's locks and ports."""
+        """Kill copies that a previous engine left half restored: they never run, but hold locks and ports."""
         await asyncio.to_thread(shutil.rmtree, self._context.paths.state / ON_DISK, True)
         for mark in tuple(self._jobs.records.root.glob(f"*/{MARK}")):
             if not mark.with_name(RECORD).exists():
@@ -215,13 +215,13 @@ class Restorer:
 
 
 def report(outcome: rollback.Outcome, aside: str) -> str:
-    """Say what was done to the files; `aside` says where the rest lies."""
+    """Describe what a rollback did to the files; `aside` says where the removed data is kept."""
     deeds = {step.deed for step, _ in outcome.done}
     back = [step.file.path for step, _ in outcome.done if step.deed in ("rename", "make", "create")]
     back += [step.file.path for step, _ in outcome.done if step.closed and step.deed == "replace"]
     cut = [step.file.path for step, _ in outcome.done if step.closed and step.deed != "replace"]
     sentences = (
-        f"What it had written since lies {aside}." if deeds & {"cut", "replace", "remove"} else "",
+        f"What it had written since is kept {aside}." if deeds & {"cut", "replace", "remove"} else "",
         f"Put back: {some(back)}." if back else "",
         f"Cut back: {some(cut)}." if cut else "",
     )

@@ -25,25 +25,25 @@ from omcore.pods.shim.scratch.files import PLACES, place_of
 MOST_LOOKED_AT = 5000
 
 Done = list[tuple[Step, str]]
-"""Steps, each with the place of its copy aside."""
+"""Completed rollback steps, each with the path of the copy that was set aside."""
 
 
 class Outcome(msgspec.Struct, frozen=True):
     """What a restart did to the files, and what it could not do."""
 
     done: Done = []
-    changed: tuple[str, ...] = ()  # closed files where the job works that somebody has written since the cut
+    changed: tuple[str, ...] = ()  # closed files where the job works that somebody has written since the freeze
 
 
 class Foresight(msgspec.Struct, frozen=True):
-    """A restart that is only thought of."""
+    """The input for a dry run of a file rollback."""
 
     restart: Restart
     saved: SavedFiles
 
 
 def foresee(question: Foresight) -> str:
-    """Raise as `check` would, without the images; return what there is to say of closed files."""
+    """Check a file rollback without the images, raising like `check`; return a note on changed closed files."""
     planner = Planner(question.restart, question.saved)
     try:
         planner.plan()
@@ -59,7 +59,7 @@ def check(restart: Restart) -> None:
 
 
 def carry_out(restart: Restart) -> Outcome:
-    """Put all files back, or none."""
+    """Roll back all of a job's files, or none."""
     done: Done = []
     saved = _list_of(restart)
     with contextlib.ExitStack() as undo:
@@ -71,7 +71,7 @@ def carry_out(restart: Restart) -> Outcome:
 
 
 def take_back(done: Done) -> None:
-    """The job did not run: leave the files as they were found."""
+    """Undo a file rollback after the job has failed to start."""
     for step, kept in reversed(done):
         file_steps.undo(step, kept)
 
@@ -81,7 +81,7 @@ def _list_of(restart: Restart) -> SavedFiles:
 
 
 def _put_back(restart: Restart, saved: SavedFiles, done: Done) -> None:
-    """Each step is noted in `done` as soon as there is something to take back."""
+    """Roll back the files, adding each step to `done` as soon as there is something to undo."""
     steps, aside = Planner(restart, saved).plan(), Path(restart.aside)
     for step in steps:
         if step.deed == "rename":
@@ -118,7 +118,7 @@ def _put_back(restart: Restart, saved: SavedFiles, done: Done) -> None:
 
 
 def _changed_since(restart: Restart, saved: SavedFiles) -> tuple[str, ...]:
-    """Nobody knows who wrote these files, so they stay; if the job did, it may now do so a second time."""
+    """Return other files changed since the checkpoint.  They are left alone, since their writer is unknown."""
     known = {file.path for file in (*saved.files, *(saved.inputs or ()))}
     working = [path for path, node in saved.nodes.items() if node.held] or list(saved.directories)
     found = []

@@ -27,7 +27,7 @@ Use = Literal["reads", "appends", "writes", "absent"]
 
 
 class Stamp(msgspec.Struct, frozen=True, array_like=True):
-    """The inode of a file or directory at the cut; 0 is not known."""
+    """The inode metadata of a file or directory at a checkpoint; 0 means unknown."""
 
     mode: int  # with its type
     mtime_ns: int
@@ -39,7 +39,7 @@ class Stamp(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Saved(msgspec.Struct, frozen=True, omit_defaults=True):
-    """One file at the cut."""
+    """The state of one file at a checkpoint."""
 
     path: str
     use: Use
@@ -54,7 +54,7 @@ class Saved(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class Node(msgspec.Struct, frozen=True, omit_defaults=True):
-    """A directory, named pipe or symbolic link at the cut."""
+    """A directory, named pipe or symbolic link at a checkpoint."""
 
     stamp: Stamp
     held: bool = False  # the job works in it, or has it open
@@ -65,7 +65,7 @@ class Node(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class SavedFiles(msgspec.Struct, frozen=True):
-    """What the image `LIST` holds."""
+    """The list of a job's files at a checkpoint, stored in the image `LIST`."""
 
     files: tuple[Saved, ...]  # that it writes
     directories: dict[str, int]  # modes of those in which the job works, if a reboot may delete them
@@ -98,7 +98,7 @@ def summary(saved: SavedFiles) -> bytes:
 
 
 def content_of(images: Path, number: int) -> Path:
-    """Return where the copy of a file lies."""
+    """Return the path of a file's copy among the images."""
     return images / f"saved-file-{number}.img"
 
 
@@ -139,7 +139,7 @@ def digest_of(fd: int, size: int) -> bytes:
 
 
 def copy(source: int, to: int, start: int, end: int) -> None:
-    """Copy a range of one file to where the other one stands; raises OSError."""
+    """Copy a byte range of `source` to the current offset of `to`; raises OSError."""
     while start < end:
         if not (count := os.sendfile(to, source, start, end - start)):
             raise OSError(5, "a file became shorter while it was copied")

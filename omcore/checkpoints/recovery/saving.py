@@ -1,4 +1,4 @@
-"""Takes a checkpoint on the job's runner: a dump that is taken back at once, packed while the job runs again."""
+"""Takes a checkpoint on the job's runner: dumps the job, resumes it at once, and packs the images while it runs."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ from omcore.pods.shim.scratch.files import RUN, place_of
 from omcore.types import JobId, NodeId, replace
 
 MOST_NEEDED = 500  # files that keepers compare; CRIU compares all at the restart
-AGE_SLACK_S = 1.0  # the order, which tells the age of the job, was on its way for a while
+AGE_SLACK_S = 1.0  # allows for the transit time of the request, which carries the job's age
 SLOWEST_DISK = 2 << 20  # bytes a second
 WHOLE_EVERY = 6  # so a base that a disk has spoilt is not relied on for long
 
@@ -73,7 +73,7 @@ class Saver:
         self._examining = examining
         self._keeper = keeper
         self._once = Once(jobs.context)
-        self._turns: dict[int, asyncio.Lock] = defaultdict(asyncio.Lock)  # one image of each user lies in memory
+        self._turns: dict[int, asyncio.Lock] = defaultdict(asyncio.Lock)  # one image per user in memory at a time
         self.closed = False
 
     def handlers(self) -> Handlers:
@@ -108,7 +108,7 @@ class Saver:
 
     @contextlib.asynccontextmanager
     async def _images(self, pod: Pod, owner: Owner, size: int) -> AsyncIterator[Images]:
-        """A directory for one dump: the pod's quick one if possible, or on the disk where memory is short."""
+        """Provide a directory for one dump: the pod's fast one if possible, or on disk if memory is short."""
         disk_bytes = size if needs_disk(self._jobs, owner, size) else 0
         path, fd = None, -1 if disk_bytes else await _quick_images(pod, owner)
         try:
@@ -152,7 +152,7 @@ class Saver:
         tcp = "keep" if ties.own_net else fate
         saving = Saving(pod.root_pid, seen.apart, self._context.config.checkpoint_files, seen.home is None, since_ns)
         own = images._replace(fd=os.dup(images.fd))  # the freeze may outlive this call
-        # No task of the engine's: an engine that ends waits for it, or the job would stay stopped.
+        # Not one of the engine's tasks: shutdown must wait for it, or the job would stay stopped.
         freezing = held.checkpoint = asyncio.create_task(self._freeze(held, pod, tcp, saving, own, owner))
         freezing.add_done_callback(lambda _: os.close(own.fd))
         cut = await asyncio.shield(freezing)
@@ -229,7 +229,7 @@ def disk_s(context: Context, size: int) -> float:
 
 
 def lasting_needs(needs: Needs, files: Found) -> Needs:
-    """Reduce needs from just before the cut to what the job had at the cut, and a restart does not put back."""
+    """Reduce a job's needs to the paths that it used at the freeze and that a restart does not restore."""
     needed = tuple(file for file in needs.files if file.path in files.read)
     directories = tuple(path for path in files.working if not place_of(path))
     return replace(needs, files=needed[:MOST_NEEDED], directories=directories)

@@ -19,7 +19,7 @@ SYSTEM = ("/usr/", "/lib/", "/lib32/", "/lib64/", "/bin/", "/sbin/", "/nix/", "/
 
 
 class Spares:
-    """Takes them within a budget.  A file that is no longer as it was at the cut gets neither."""
+    """Makes spare copies or digests of files within a budget, skipping files that have changed since the freeze."""
 
     def __init__(
         self, pid: int, since_ns: int, images: Path, number: int, copied_bytes: int, read_bytes: int = 0
@@ -33,7 +33,7 @@ class Spares:
         self._reading = read_bytes
 
     def take(self, files: list[Saved]) -> list[Saved]:
-        """Return the files with what could be taken of them; the smallest have it first."""
+        """Return the files with a spare copy or digest added where the budget allows, smallest first."""
         return [self._take(file) for file in sorted(files, key=lambda file: file.size)]
 
     def _take(self, file: Saved) -> Saved:
@@ -59,7 +59,7 @@ class Spares:
 
 
 def is_installed(file: Saved, since_ns: int) -> bool:
-    """Test if a file is a package's, or a library that is older than the job."""
+    """Return whether a file is a package's, or a library that is older than the job."""
     library = file.path.endswith(".so") or ".so." in os.path.basename(file.path)
     return file.path.startswith(SYSTEM) or (library and (file.stamp is None or file.stamp.born_ns < since_ns))
 

@@ -31,7 +31,7 @@ log = logging.getLogger(__name__)
 
 NOTE, ENTRY = "note", "entry"
 NOTE_S = 366 * 86400.0
-"""A note without checkpoints is kept so long, for a former home that comes back."""
+"""How long a note without checkpoints is kept, in case a former home comes back."""
 
 
 class Note(msgspec.Struct, frozen=True):
@@ -40,15 +40,15 @@ class Note(msgspec.Struct, frozen=True):
     token: bytes
     generation: int
     home: NodeId
-    status: int | None = None  # it has ended so
+    status: int | None = None  # the exit status, if the job has ended
 
 
 class Entry(msgspec.Struct, frozen=True):
-    """One whole checkpoint."""
+    """One complete checkpoint in the store."""
 
     manifest: Manifest
     at: float  # seconds since 1970, by this node's clock
-    why_not: str = ""  # the job could not go on here
+    why_not: str = ""  # why the job could not resume here
 
     @property
     def age_s(self) -> float:
@@ -56,7 +56,7 @@ class Entry(msgspec.Struct, frozen=True):
 
 
 class Store:
-    """The directory `checkpoints` of a node's state; it is made with the first one."""
+    """The `checkpoints` directory in a node's state, created with the first checkpoint."""
 
     def __init__(self, state: Path) -> None:
         self._state = state
@@ -64,7 +64,7 @@ class Store:
         self.entries: dict[JobId, dict[Serial, Entry]] = {}
 
     def load(self) -> None:
-        """Read what is whole, and delete what was never finished.  Blocking."""
+        """Load the complete checkpoints, and delete unfinished ones.  Blocking."""
         for place in tuple(self._root.glob("*/*.*/")):
             try:
                 entry = unpack(unseal((place / ENTRY).read_bytes(), vault_key(self._state)), Entry)
@@ -78,12 +78,12 @@ class Store:
             self.forget_if_old(job)
 
     def old_notes(self) -> list[JobId]:
-        """The jobs of which only an expired note is left.  Blocking."""
+        """Return the jobs of which only an expired note is left.  Blocking."""
         return [job for note in self._root.glob(f"*/{NOTE}") if self._is_old(job := JobId(note.parent.name))]
 
     @deferred
     def forget_if_old(self, job: JobId) -> None:
-        """Delete one of those, unless the job was heard of meanwhile."""
+        """Delete a job's expired note, unless it was updated meanwhile."""
         if self._is_old(job):
             shutil.rmtree(self._root / job, ignore_errors=True)
 
@@ -97,7 +97,7 @@ class Store:
 
     @bounded
     def note(self, job: JobId) -> Note | None:
-        """Raises OSError or OmError where there is one that cannot be read: it may tell of an end."""
+        """Return a job's note, or None.  Raises OSError or OmError if it is unreadable, as it may record an exit."""
         try:
             return unpack((self._root / job / NOTE).read_bytes(), Note)
         except FileNotFoundError:
@@ -105,7 +105,7 @@ class Store:
 
     @bounded
     def write_note(self, job: JobId, note: Note) -> None:
-        """Synced; raises OSError."""
+        """Write and sync a job's note; raises OSError."""
         for directory in (self._root, self._root / job):
             if not directory.is_dir():
                 directory.mkdir(mode=0o700)
@@ -133,7 +133,7 @@ class Store:
         return False
 
     def is_damaged(self, manifest: Manifest) -> bool:
-        """Test the archives of a checkpoint; only those are read that were touched since it was made.  Blocking."""
+        """Return whether a checkpoint is damaged, reading only archives modified since it was made.  Blocking."""
         place = self.place(manifest.job, manifest.serial)
         try:
             made_ns = (place / ENTRY).stat().st_mtime_ns
@@ -154,7 +154,7 @@ class Store:
         return sum({one.serial: one.size_bytes for each in manifests for one in (each, each.whole)}.values())
 
     def finish(self, entry: Entry) -> None:
-        """Make a checkpoint whole whose archive is in its place.  Blocking; raises OSError, OmError."""
+        """Complete a checkpoint by syncing its archives and writing its entry.  Blocking; raises OSError, OmError."""
         place = self.place(entry.manifest.job, entry.manifest.serial)
         for name in files_of(entry.manifest):
             sync_path(place / name)
@@ -180,7 +180,7 @@ def files_of(manifest: Manifest) -> tuple[str, ...]:
 
 @bounded
 def open_archives(place: Path, manifest: Manifest, new: bool = False) -> list[int]:
-    """Return descriptors of them, for a user who may not look into the store; `new` creates the first."""
+    """Open a checkpoint's archives for a user who cannot access the store; `new` creates the first one."""
     found = []
     with contextlib.ExitStack() as undo:
         for name in files_of(manifest):

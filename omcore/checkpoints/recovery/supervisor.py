@@ -30,7 +30,7 @@ from omcore.types import JobId, replace
 log = logging.getLogger(__name__)
 
 MOST_RESTARTS = 3
-"""From one checkpoint without a person: the job may be what brings its nodes down."""
+"""The limit on automatic restarts from one checkpoint, since the job itself may be crashing its nodes."""
 TERMINAL_S = 30.0  # that a terminal waits for a restart that does not succeed
 RETRY_S, RETRY_MOST_S = 2.0, 300.0
 SWEEP_S = 3600.0
@@ -38,7 +38,7 @@ LAST_S = 5.0  # for a last checkpoint when the machine goes down
 
 
 class Supervisor:
-    """Makes the parts that deal with checkpoints, and wakes them."""
+    """Creates the checkpoint components, and drives them once a second."""
 
     def __init__(self, jobs: Jobs, settings: JobSettings, examining: Preflight, moving: Migrator) -> None:
         self._jobs = jobs
@@ -56,7 +56,7 @@ class Supervisor:
         await self.restorer.sweep()
 
     async def close(self) -> None:
-        """Begin nothing more, and wait until no job stands still for a checkpoint."""
+        """Stop starting checkpoints and restores, and wait until no job is frozen for a checkpoint."""
         self.saver.closed = self.restorer.closed = True
         for held in tuple(self._jobs.held.values()):
             await held.checkpointed()
@@ -103,7 +103,7 @@ class Supervisor:
             return
         by_itself = job.policy.restart == "auto" and not job.home.hopeful
         if by_itself and job.ledger.restarts >= MOST_RESTARTS:
-            by_itself, job.trouble = False, job.trouble or f"it was restarted {MOST_RESTARTS} times in vain"
+            by_itself, job.trouble = False, job.trouble or f"it was restarted {MOST_RESTARTS} times without success"
         if not by_itself or now - job.lost_at > TERMINAL_S:
             job.home.ended.set()
         if by_itself and now >= job.retry_at and job.home.durable:
@@ -123,7 +123,7 @@ class Supervisor:
                 job.fail("it has not been restored yet", error)
 
     def _note_ends(self) -> None:
-        """Write down ends that their home has not taken: after a reboot this node would only say "no copy"."""
+        """Persist exits that the home has not acknowledged; after a reboot this node would only report "no copy"."""
         for job, held in self._jobs.held.items():
             record = held.record
             if record is None or record.end is None or record.end.how is How.LOST:
@@ -139,7 +139,7 @@ class Supervisor:
             job.due = min(job.due, self._context.now() + FIRST_S)
 
     def became_home(self, home: HomeJob) -> None:
-        """Go on with the checkpoints of a running job that this node has taken over."""
+        """Continue the checkpoints of a running job that this node has taken over."""
         if job := self.of(home):
             job.restarting = True  # no keeper is told anything before it is known what they keep
             self._context.spawn(self._collect(job))
@@ -157,7 +157,7 @@ class Supervisor:
             job.restarting = False
 
     async def going_down(self) -> set[JobId]:
-        """Let the jobs here that have a checkpoint be lost with the machine, instead of ended; returns them."""
+        """On shutdown, discard local jobs that have checkpoints, so that they count as lost; return their IDs."""
         self.restorer.closed = True
         own = [job for job in self._all() if job.home.owner == self._context.me and not self.taker.obstacle(job)]
         if own:

@@ -1,4 +1,4 @@
-"""One checkpoint as the job's home leads it: the runner saves, home and others fetch, older ones go."""
+"""Coordinates a checkpoint at the job's home: the runner saves it, keepers fetch it, and older ones are deleted."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ RETRY_S = 60.0
 
 
 class Taker:
-    """Has checkpoints taken of the jobs whose home is here."""
+    """Coordinates the checkpoints of the jobs whose home is this node."""
 
     def __init__(self, jobs: Jobs, settings: JobSettings, moving: Migrator, keeper: Keeper) -> None:
         self._jobs = jobs
@@ -52,7 +52,7 @@ class Taker:
         return ""
 
     def begin(self, job: Protected) -> asyncio.Task[str]:
-        """Begin a checkpoint; the task answers a sentence, or raises `OmError`."""
+        """Begin a checkpoint; the task returns a message for the user, or raises `OmError`."""
         task = job.taking = asyncio.create_task(self._take(job))
         self._context.tasks.keep(task)
         task.add_done_callback(lambda _: self._done(job, task))
@@ -99,7 +99,7 @@ class Taker:
         return text
 
     def _warning(self, job: Protected, manifest: Manifest, new: Counted, refusal: str) -> str:
-        """Say it, once, if the job depends on one machine in spite of its checkpoint."""
+        """Return a warning if the job depends on one machine despite its checkpoint, and report it once."""
         here = self._keeper.entry(job.by, manifest.serial).why_not
         alone = len(new.keepers) - bool(here) < 2
         warning = (f"It cannot be restored on {self._context.info.name}: {here}." if here else refusal) if alone else ""
@@ -118,12 +118,12 @@ class Taker:
                 raise Stalled
             if now >= self._mute.get(node, 0.0) and node not in job.ledger.keepers:
                 self._mute[node] = now + QUIET_S
-            text = f"{self._context.cluster.name(node)} does not answer, or its omview knows no checkpoints."
+            text = f"{self._context.cluster.name(node)} does not answer, or its omview is too old for checkpoints."
             raise PeerUnreachable(text, "See: omview nodes")
         job.write(replace(job.ledger, keepers=job.ledger.keepers | {node}))
 
     async def _spread(self, job: Protected, manifest: Manifest, new: Counted) -> tuple[Counted, str]:
-        """Have others keep it, those first that did before; also returns the first refusal."""
+        """Copy a checkpoint to more nodes, previous keepers first; return the result and the first refusal."""
         context, refusal = self._context, ""
         others = [node for node in context.others() if node not in new.keepers and self._may_keep(job, node)]
         others.sort(key=lambda node: (node not in job.ledger.keepers, hash((node, manifest.job, manifest.serial))))
@@ -141,7 +141,7 @@ class Taker:
         return new, refusal
 
     async def _have_kept(self, job: Protected, node: NodeId, manifest: Manifest, new: Counted) -> None:
-        """Have a node fetch it; the job's node is busy, so it sends only once if another keeper can pass it on."""
+        """Have a node fetch a checkpoint, from another keeper if possible, to spare the job's busy node."""
         context = self._context
 
         async def fetch(source: NodeId) -> None:
@@ -155,13 +155,13 @@ class Taker:
         await fetch(context.me)
 
     def _may_keep(self, job: Protected, node: NodeId) -> bool:
-        """A keeper can read the job's memory, so it must be a node to which the job could move."""
+        """Return whether a node may be a keeper.  Keepers can read the job's memory, so it must be allowed there."""
         context = self._context
         works = context.is_up(node) and context.role(node) is Role.WORK
         return works and trusted(self._jobs, node, job.home.meta.uid) and not self._settings.why_not(job.home, node)
 
 
 def _worth_keeping(counted: tuple[Counted, ...], keep: int) -> tuple[Counted, ...]:
-    """Return the newest ones; and, where all of them lie on one disk, the last that lies on two."""
+    """Return the newest `keep` checkpoints, plus the newest one that is stored on more than one node."""
     spread = next((one for one in counted if len(one.keepers) > 1), None)
     return tuple(one for index, one in enumerate(counted) if index < keep or one is spread)

@@ -1,4 +1,4 @@
-"""Whether a lost job may go on, by what the nodes say of it.  Pure."""
+"""Decides from the nodes' replies whether a lost job may be restarted.  Pure."""
 
 from __future__ import annotations
 
@@ -9,11 +9,11 @@ from omcore.cluster.protocol.messages import Kept, Serial, Standing
 from omcore.types import NodeId
 
 Survey = Mapping[NodeId, Standing | None]
-"""Of the nodes that answered."""
+"""What each responding node knows about a job."""
 
 
 class Verdict(NamedTuple):
-    """What speaks against a restart; only for `silent` nodes may a person vouch."""
+    """The obstacles to a restart; a user can override only the `silent` nodes."""
 
     later: Standing | None  # another node has become the job's home
     status: int | None  # the job has ended
@@ -22,7 +22,7 @@ class Verdict(NamedTuple):
 
 
 def judge(survey: Survey, generation: int, must_answer: Iterable[NodeId]) -> Verdict:
-    """Judge for the home of this generation."""
+    """Return the obstacles to a restart by the home of this generation."""
     newest = latest(survey)
     return Verdict(
         later=newest if newest and newest.generation > generation else None,
@@ -33,7 +33,7 @@ def judge(survey: Survey, generation: int, must_answer: Iterable[NodeId]) -> Ver
 
 
 def latest(survey: Survey) -> Standing | None:
-    """Return the word of the node that knows most."""
+    """Return the most up-to-date reply in a survey."""
     return max(filter(None, survey.values()), key=lambda one: (one.generation, one.status is not None), default=None)
 
 

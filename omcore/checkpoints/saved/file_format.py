@@ -30,7 +30,7 @@ from omcore.jobs.info import About, checked_about
 from omcore.types import JobId, SavedView, replace
 
 VERSION = 2
-"""Of a job with parts.  Any other is written as version 1."""
+"""The file format version for a job with parts; other jobs are written as version 1."""
 MAGIC = b"OMVSAVED"
 _END = struct.Struct(">I32sI8s")
 _MOST_LABEL_BYTES = 16 << 20
@@ -66,7 +66,7 @@ class SavedPart(msgspec.Struct, frozen=True):
 
 
 class Label(msgspec.Struct, frozen=True):
-    """What a saved job is."""
+    """The metadata and table of contents of a saved job's file."""
 
     key: Annotated[bytes, msgspec.Meta(min_length=32, max_length=32)]  # of the checksums; it also names this save
     job: JobId
@@ -131,17 +131,17 @@ def write(label: Label, images: Path, libraries: Mapping[str, int]) -> tuple[Lab
 
 
 def is_saved_job(path: Path) -> bool:
-    """Test if a file ends as one of any version does."""
+    """Return whether a file ends with the magic number of a saved job, of any version."""
     with open_unnoticed(str(path)) as file:
         file.seek(max(0, os.fstat(file.fileno()).st_size - len(MAGIC)))
         return file.read() == MAGIC
 
 
 class SavedFile:
-    """An open file.  The methods raise OSError, or `ImageRefused` if it is damaged."""
+    """The open file of a saved job.  Methods raise OSError, or `ImageRefused` if the file is damaged."""
 
     def __init__(self, path: Path) -> None:
-        """Also raises `Refused` if another user could have written the file."""
+        """Open a saved job and read its label; raises `Refused` if another user could have written the file."""
         self.path = path
         self._name = clean(str(path), 300)
         self.fd = os.open(path, os.O_RDONLY | os.O_NONBLOCK | os.O_NOCTTY)
@@ -185,7 +185,7 @@ class SavedFile:
         raise ImageRefused(f"{self._name} is damaged.", _OLDER_COPY)
 
     def verify(self) -> None:
-        """Read all of it."""
+        """Verify the checksums of all images and libraries in the file."""
         for member in (*self.label.images, *self.label.libraries):
             if checksum(self.label.key, self.fd, member.start, member.size) != member.checksum:
                 raise ImageRefused(f"{self._name} is damaged.", _OLDER_COPY)

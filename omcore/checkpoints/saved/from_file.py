@@ -38,7 +38,7 @@ READER_S = 60.0
 
 
 class SavedJobs:
-    """The files that the user names."""
+    """Handles requests to save jobs to files that the user names, and to inspect or resume those files."""
 
     def __init__(self, jobs: Jobs, settings: JobSettings, saver: FileSaver, restorer: FileRestorer) -> None:
         self._jobs = jobs

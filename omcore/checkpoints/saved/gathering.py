@@ -20,7 +20,7 @@ SETTLE_S = 10.0
 
 
 class Gathering:
-    """For one save.  The methods raise `OmError`."""
+    """Brings a job and its parts home for one save.  Methods raise `OmError`."""
 
     def __init__(self, jobs: Jobs, moving: Migrator, order: Order) -> None:
         self._jobs = jobs
@@ -31,7 +31,7 @@ class Gathering:
 
     @contextlib.asynccontextmanager
     async def at_home(self) -> AsyncIterator[None]:
-        """Meanwhile the job runs here, and no process leaves it."""
+        """Bring the job home, and keep it and its processes there for the duration of the context."""
         try:
             self._check()
             await self._fetch(self._order.home)
@@ -42,7 +42,7 @@ class Gathering:
                 one.saving = one.terminal.saving = False
 
     async def parts(self) -> list[HomeJob]:
-        """Fetch its parts too, and return them, each after the job or part that it has left."""
+        """Bring the job's parts home and return them, each after the job or part that it has left."""
         while away := [one for one in self._parts() if one not in self._kept and one.end is None]:
             for failure in await asyncio.gather(*map(self._fetch, away), return_exceptions=True):
                 if failure is not None:
@@ -53,7 +53,7 @@ class Gathering:
         return self._parts()
 
     def _parts(self) -> list[HomeJob]:
-        """Also those that are just leaving or ending."""
+        """Return all of the job's parts, including those that are leaving or ending."""
         found = [self._order.home]
         for one in found:  # grows
             found += self._jobs.parts_of(one.id)

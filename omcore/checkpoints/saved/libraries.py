@@ -38,7 +38,7 @@ def open_all(pid: int, read: Iterable[str], since_ns: int, stack: contextlib.Exi
 
 
 def changed(saved: SavedFile, working: Collection[str], hidden: Collection[str]) -> dict[ShippedFile, Member]:
-    """Return those that differ here and can be mounted.  The checks of the job's files deal with the rest."""
+    """Return the saved libraries that differ here and can be mounted; the file checks handle the rest."""
     found = {}
     for member in saved.label.libraries:
         check_path(member.name)

@@ -31,7 +31,7 @@ def resumed(saved: SavedFile) -> str:
 
 
 def check(saved: SavedFile) -> None:
-    """Raise `Refused` if it was."""
+    """Raise `Refused` if this saved job has already been resumed."""
     if when := resumed(saved):
         text = f"{clean(str(saved.path), 300)} was resumed already, {when}."
         raise Refused(text, f"If that job no longer runs: omview resume --again {shlex.quote(str(saved.path))}")

@@ -21,7 +21,7 @@ RETRY_S = 300.0
 
 
 class MemoryGuard:
-    """Acts on one job at a time, of those that run at their home here."""
+    """Suspends and resumes jobs according to free memory, one at a time, and only those running at home here."""
 
     def __init__(self, jobs: Jobs, suspensions: Suspensions) -> None:
         self._jobs = jobs
@@ -32,7 +32,7 @@ class MemoryGuard:
         self._failed: dict[JobId, float] = {}
 
     def tick(self, now: float) -> None:
-        """Once a second."""
+        """Suspend or resume a job if free memory calls for it; called once a second."""
         if not self._context.config.suspend_for_memory:
             return
         short = self._room() < SHORT * self._context.sample.mem_total_bytes
@@ -48,7 +48,7 @@ class MemoryGuard:
         return self._jobs.room() + self._jobs.host.active_cache()
 
     async def _suspend_one(self, homes: list[HomeJob]) -> None:
-        """The job with the lowest priority, and of those the largest."""
+        """Suspend the job with the lowest priority, choosing the largest in a tie."""
         size, least = self._jobs.measuring.rss_bytes, WORTHWHILE * self._context.sample.mem_total_bytes
         here = [one for one in homes if self._jobs.running_pod(one.id) and size(one.id) >= least]
         for home in sorted(here, key=lambda one: (one.meta.wishes.priority, -size(one.id))):
@@ -61,7 +61,7 @@ class MemoryGuard:
                 self._fail(home, error.text)
 
     async def _resume_one(self, homes: list[HomeJob]) -> None:
-        """Of those that fit, the job with the highest priority, and of those the one that has waited longest."""
+        """Resume the highest-priority job that fits, choosing the one that has waited longest in a tie."""
         waiting = [one for one in homes if one.suspended == REASON]
         for home in sorted(waiting, key=lambda one: (-one.meta.wishes.priority, one.meta.ended)):
             try:

@@ -1,4 +1,4 @@
-"""What is to be saved, and how."""
+"""The parameters for saving or suspending a job."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from omcore.jobs.home.home_job import HomeJob
 
 
 class Order(NamedTuple):
-    """One save."""
+    """A request to save or suspend one job."""
 
     home: HomeJob
     wish: Save
@@ -23,7 +23,7 @@ class Order(NamedTuple):
 
     @property
     def tcp(self) -> str:
-        """A job that keeps running keeps its connections; only a resumed copy finds them closed."""
+        """The dump's TCP policy.  A job that keeps running stays connected; only a resumed copy is disconnected."""
         return "close" if self.wish.keep_running else self.wish.tcp or self.home.meta.ties.tcp
 
     @property

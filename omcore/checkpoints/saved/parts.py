@@ -32,7 +32,7 @@ _AS_REGULAR, _ID, _NAME, _SIZE, _MODE = 3, 1, 6, 8, 10  # a field of CRIU's file
 
 
 def describe(part: HomeJob, of: int, needs: bytes, apart: tuple[str, ...], images: Path) -> SavedPart:
-    """Call when the part and its deputy are both frozen.  Adds the output that the deputy may lack to the images."""
+    """Describe a part, and add unread output to its images.  The part and its deputy must both be frozen."""
     with workspace.opened(images) as fd:
         signals = part.terminal.signals_after(criu_images.read_relay(fd)["relay"]["signals"])
     starts = []

@@ -54,7 +54,7 @@ class Unpacked(NamedTuple):
 
 
 class FileRestorer:
-    """The methods raise `OmError` or OSError, and then the job's files are as they were found."""
+    """Restores saved jobs.  If a method raises `OmError` or OSError, the job's files are unchanged."""
 
     def __init__(self, jobs: Jobs, examining: Preflight) -> None:
         self._jobs = jobs
@@ -63,7 +63,7 @@ class FileRestorer:
 
     @contextlib.asynccontextmanager
     async def unpacked(self, saved: SavedFile, choices: Choices) -> AsyncIterator[Unpacked]:
-        """Lay the images out and make all checks; this touches nothing of the job's."""
+        """Unpack a saved job's images and run all checks, without changing any of the job's files."""
         label, state, hidden = saved.label, self._context.paths.state, self._jobs.masks()
         every = [unpack(packed, Needs) for packed in (label.needs, *(part.needs for part in label.parts))]
         await asyncio.to_thread(saved.verify)
@@ -110,7 +110,7 @@ class FileRestorer:
         commit: Callable[[], Awaitable[None]],
         aside: Path | None = None,
     ) -> str:
-        """Run the job under this record, and return what the user should hear.
+        """Run the job under this record, and return a notice for the user.
 
         `commit` writes its journal, when the copy is ready but still frozen.  What is cut off files goes to `aside`.
         """

@@ -62,7 +62,7 @@ class Piece(NamedTuple):
 
     @property
     def private(self) -> tuple[str, ...]:
-        """The places for scratch files that it does not see on this node itself."""
+        """The scratch directories that this job or part does not share with the node."""
         return PLACES if self.pod.is_worker else self.apart
 
 
@@ -76,7 +76,7 @@ class FileSaver:
         self._moving = moving
 
     async def save(self, order: Order) -> SavedView:
-        """Raises `OmError`; the job then runs on, and an older file is as it was."""
+        """Save a job to a file; on `OmError` the job keeps running, and an existing file is unchanged."""
         home = order.home
         with workspace.failing_as(order.failure, order.path):
             await asyncio.to_thread(_check_target, order.path)
@@ -131,7 +131,7 @@ class FileSaver:
                 self._jobs.events.runs(piece.home.id)
 
     async def _check_room(self, order: Order, pieces: list[Piece]) -> Scratch:
-        """Return which of the files in /tmp go along."""
+        """Check that there is room for the save, and return which scratch files it includes."""
         (root, *others), since = (one.pod.root_pid for one in pieces), int(order.home.meta.started * 1e9)
         question = scratch.Question(root, pieces[0].apart, since, tuple(others))
         left_out, size = await asyncio.to_thread(tmp_files.choose, question)
@@ -194,7 +194,7 @@ class FileSaver:
     async def _save_files(
         self, pieces: list[Piece], images: Path, since: int, ours: tuple[str, ...]
     ) -> open_files.Found:
-        """Once all are frozen, so that the files are of one moment."""
+        """Save the open files.  The job and all its parts must be frozen, so that the files are consistent."""
         (job, *others), most = pieces, self._context.config.checkpoint_files
         for number, part in enumerate(others, 1):
             await asyncio.to_thread(parts.check_files, part.pod.root_pid, part.private, images_of(images, number))
@@ -205,7 +205,7 @@ class FileSaver:
         return replace(found, logs=[log for log in found.logs if log.path not in ours])
 
     async def _try(self, pieces: list[Piece], images: Path) -> None:
-        """Restore each and compare it, where memory allows.  Such a copy has its scratch files in memory too."""
+        """Test-restore and compare the job and its parts, if memory allows; the copies' scratch files use it too."""
         for number, piece in enumerate(pieces):
             own, generation = images_of(images, number), piece.held.machine.held.pod.generation
             size = sum(size for _, size in await asyncio.to_thread(vault.sizes_of, own))
@@ -245,14 +245,14 @@ class FileSaver:
         await asyncio.to_thread(sync_path, self._jobs.homes_store.root)
 
     async def _end(self, order: Order, pieces: list[Piece], label: Label) -> None:
-        """The frozen copy is killed once the journal has its end.  A suspended job prints the rest when it resumes."""
+        """End a saved job, killing its frozen copy once that is journaled.  If suspended, it prints the rest later."""
         text = order.suspension or f"saved in {clean(order.wish.path, 150)}"
         end = End(How.EXITED, SAVED_STATUS, () if order.suspension else label.output_bytes, text)
         for piece in pieces:
             own = End(How.EXITED, SAVED_STATUS) if piece.home.meta.part_of else end
             piece.held.feed(inputs.JobExited(piece.held.machine.held.pod, own))
         await until(self._context, lambda: all(piece.home.end is not None for piece in pieces), SETTLE_S)
-        await asyncio.sleep(0)  # for home's word to the copy
+        await asyncio.sleep(0)  # let the home's message reach the copy
         for piece in pieces:
             await piece.held.buried()
         for part in pieces[1:]:
@@ -277,7 +277,7 @@ def _check_frozen(pieces: list[Piece]) -> None:
 
 
 def _check_alone(files: open_files.Found, images: Path, count: int) -> None:
-    """Others would take the locks of a suspended job, and change the files that it must find as they were."""
+    """Refuse to suspend a job whose locks other programs could take, or whose files they could change."""
     if any(holds_what_others_wait_for(images_of(images, number)) for number in range(count)):
         raise CheckpointFailed("it holds a file lock, or has bytes in a named pipe")
     written = (one.path for one in files.saved if one.use == "writes")

@@ -1,7 +1,7 @@
 """Answers `omview suspend` and `omview resume JOB`.
 
-The file lies beside the job's journal, which has an end whose text begins with `SUSPENDED`.  So no node waits for the
-job.  Resuming opens the journal again with the next generation, as a restart from a checkpoint does.
+The file is stored beside the job's journal, which has an end whose text begins with `SUSPENDED`.  So no node waits for
+the job.  Resuming opens the journal again with the next generation, as a restart from a checkpoint does.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ UNASKED = ("for lack of memory", FOR_ROOM)
 
 
 class Suspensions:
-    """The suspended jobs of this home.  The methods answer a sentence, or raise `OmError`."""
+    """The suspended jobs of this home.  The methods return a message for the user, or raise `OmError`."""
 
     def __init__(
         self,
@@ -57,7 +57,7 @@ class Suspensions:
         self._once = Once(jobs.context)
 
     def file_of(self, job: JobId) -> Path:
-        """Return where a suspended job lies."""
+        """Return the path of a suspended job's file."""
         return self._jobs.homes_store.root / job / FILE
 
     def rescue(self) -> None:
@@ -160,7 +160,7 @@ class Suspensions:
 
     async def _written(self, home: HomeJob) -> None:
         if not await until(self._context, lambda: home.durable, SETTLE_S):
-            raise Refused(f"{self._context.info.name} could not write that down.", "Is its disk full?")
+            raise Refused(f"{self._context.info.name} could not record the change.", "Is its disk full?")
 
     async def _move(self, home: HomeJob, node: NodeId, asked: bool) -> str:
         """Return why the job is not on the node that the user has named, or ""."""

@@ -23,7 +23,7 @@ _LEAST_SAVE_BYTES = 1 << 16
 
 
 def choose(job: scratch.Question) -> tuple[list[str], int]:
-    """Return what is left out, and the size of the rest.
+    """Return the scratch files that a save leaves out, and the size of the rest.
 
     Left out are the files that other programs use, and earlier saves: each would otherwise hold all before it.
     """
@@ -40,7 +40,7 @@ def choose(job: scratch.Question) -> tuple[list[str], int]:
 
 
 def mark_missing(images: Path, places: Mapping[str, str]) -> None:
-    """Change the image, so that the pod takes these files for new ones.  `places`: as they were at the save."""
+    """Mark missing scratch files as new in the image, so that the pod recreates them.  `places` is from the save."""
     same = {place for place, words in scratch.places().items() if places.get(place) == words}
     with open(images / FILE, "r+b", buffering=0) as image:
         entries, history = read(image.fileno())

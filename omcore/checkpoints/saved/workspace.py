@@ -1,4 +1,4 @@
-"""The directory beside a saved job's file in which its images lie while it is saved or resumed."""
+"""The temporary directory beside a saved job's file that holds its images while it is saved or resumed."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ PREFIX = ".omview-images-"
 
 @contextlib.asynccontextmanager
 async def images_in(directory: Path, state: Path) -> AsyncIterator[Path]:
-    """A link to it in the engine's `state` lets the next engine delete it if this one dies."""
+    """Provide a temporary image directory.  A link in `state` lets the next engine delete it after a crash."""
     place = directory / f"{PREFIX}{secrets.token_hex(8)}"
     link = state / f"{place.name}.link"
     await asyncio.to_thread(link.symlink_to, place)
@@ -43,7 +43,7 @@ def _remove(link: Path) -> None:
 
 @contextlib.contextmanager
 def opened(images: Path) -> Iterator[int]:
-    """A descriptor of the directory."""
+    """Provide a descriptor for an image directory."""
     fd = os.open(images, os.O_RDONLY | os.O_DIRECTORY)
     try:
         yield fd

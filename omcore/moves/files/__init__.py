@@ -1,1 +1,1 @@
-"""Which files a job needs where it goes, and how they get there: compared, or shipped into its pod."""
+"""Provides the files that a job needs on its destination, by comparing them or shipping them into its pod."""

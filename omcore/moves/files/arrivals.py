@@ -1,5 +1,6 @@
-"""What a destination does with files that come along, one call each, so that a child of the helper can do it as the
-job's owner: a node of all users keeps, reads and places files of a user with his rights alone, in a store of his own.
+"""The destination's operations on shipped files, as single calls that the helper can run as the job's owner.
+
+A system engine stores, reads and places a user's files with only that user's permissions, in a per-user store.
 """
 
 from __future__ import annotations
@@ -15,19 +16,19 @@ from omcore.types import Check, ShippedFile
 
 
 class Shelf(msgspec.Struct, frozen=True):
-    """Where the files of one owner are kept, and how much of them."""
+    """The location and size limit of one user's file store."""
 
     directory: str
     max_bytes: int
     share: float = 1.0
 
     def store(self) -> FileStore:
-        """The store there."""
+        """Return the file store at this location."""
         return FileStore(Path(self.directory), self.max_bytes, self.share)
 
 
 class Parcel(msgspec.Struct, frozen=True):
-    """Files that a home has announced, with where the job works and what no job may see."""
+    """Files that a home has announced, with the job's working directories and the paths hidden from all jobs."""
 
     shelf: Shelf
     files: tuple[ShippedFile, ...]
@@ -35,12 +36,12 @@ class Parcel(msgspec.Struct, frozen=True):
     hidden: tuple[str, ...]
 
     def places(self) -> Places:
-        """Where they go; raises `Refused`."""
+        """Return where the parcel's files are mounted in a pod; raises `Refused`."""
         return place(self.files, self.working, self.hidden)
 
 
 class Fitting(msgspec.Struct, frozen=True):
-    """The files of a parcel that are not in their places here, which of them must be sent, and what is lost."""
+    """The files of a parcel that are missing or differ here, those that must be sent, and the resulting losses."""
 
     needed: tuple[ShippedFile, ...]
     lacking: tuple[ShippedFile, ...]
@@ -48,7 +49,7 @@ class Fitting(msgspec.Struct, frozen=True):
 
 
 class Coming(msgspec.Struct, frozen=True):
-    """Files that are to come, or have, into a fresh directory; `keep`: names that are in use."""
+    """Incoming files and their staging directory; `keep` lists the stored names that are in use."""
 
     shelf: Shelf
     files: tuple[ShippedFile, ...]
@@ -57,37 +58,37 @@ class Coming(msgspec.Struct, frozen=True):
 
 
 def fit(parcel: Parcel) -> Fitting:
-    """Compare; raises `Refused` for a file that has no place here."""
+    """Compare a parcel with the local files; raises `Refused` if a file cannot be placed here."""
     needed = Parcel(parcel.shelf, tuple(f for f in parcel.files if not in_place(f)), parcel.working, parcel.hidden)
     checks = tuple(losses(needed.places()))
     return Fitting(needed.files, parcel.shelf.store().lacking(needed.files), checks)
 
 
 def tidy(shelf: Shelf) -> None:
-    """Before its first use by an engine: only its owner's, and without what was on its way."""
+    """Prepare a file store for an engine's first use: make it private, and delete unfinished transfers."""
     if os.path.isdir(shelf.directory):
         os.chmod(shelf.directory, 0o700)
         shelf.store().sweep()
 
 
 def await_files(coming: Coming) -> str:
-    """Make room and a directory for them; raises `Refused`."""
+    """Make room for incoming files, and return a new staging directory; raises `Refused`."""
     store = coming.shelf.store()
     store.make_room(coming.files, coming.keep)
     return str(store.coming())
 
 
 def keep_files(coming: Coming) -> None:
-    """Take what arrived in its directory; raises `TransportError` where that is not what was announced."""
+    """Move received files into the store; raises `TransportError` if they differ from what was announced."""
     coming.shelf.store().take(Path(coming.directory), coming.files)
 
 
 def discard(coming: Coming) -> None:
-    """Delete the directory, where it is still there."""
+    """Delete the staging directory, if it still exists."""
     coming.shelf.store().discard(Path(coming.directory))
 
 
 def locate(parcel: Parcel) -> Places | None:
-    """Where the files are mounted in a pod; None where they are not all in the store any more."""
+    """Return where a parcel's files are mounted in a pod, or None if any is no longer in the store."""
     store = parcel.shelf.store()
     return parcel.places() if all(store.holds(file) for file in parcel.files) else None

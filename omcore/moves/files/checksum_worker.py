@@ -1,7 +1,7 @@
-"""Reads and sums files of a job, as a process of its own that runs as the job's owner; `checksums.py` starts it.
+"""Checksums a job's files in a separate process that runs as the job's owner; started by `checksums.py`.
 
 Run by file path with `python -I -S`; imports nothing of omview. One JSON line in: {"root", "paths", "account",
-"max_bytes"}; one out: {"files": [[path, size, mode, digest]...]} or {"failed": [code, path, text]}.
+"max_bytes"}; one out: {"files": [[path, size, mode, digest]...]} or {"failed": [path, text]}.
 
 `root` is /proc/PID/root: a job in a pod sees mounts that nobody else sees. No component of a path may be a symbolic
 link (paths come from the kernel, which knows no links), so nothing outside of that root can be named.
@@ -21,7 +21,7 @@ _CHUNK = 1 << 20
 
 
 class Unfit(Exception):
-    """A file that does not travel."""
+    """A file cannot be shipped."""
 
     def __init__(self, path: str, text: str) -> None:
         super().__init__(text)
@@ -44,9 +44,9 @@ def open_below(root: str, path: str) -> int:
             below = os.open(part, os.O_PATH | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=at)
             os.close(at)
             at = below
-        # Looked at before it is opened: to open a device may do something.
+        # Check the type first, because opening a device may have side effects.
         if not stat.S_ISREG((info := os.stat(parts[-1], dir_fd=at, follow_symlinks=False)).st_mode):
-            raise Unfit(path, "is no regular file")
+            raise Unfit(path, "is not a regular file")
         if f"{os.major(info.st_dev):02x}:{os.minor(info.st_dev):02x}:{info.st_ino}" in _leased():
             raise Unfit(path, "is under a lease, which a copy would break")
         flags = os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_NOCTTY | os.O_CLOEXEC
@@ -56,9 +56,9 @@ def open_below(root: str, path: str) -> int:
 
 
 def summed(root: str, path: str, room: int) -> tuple[str, int, int, str]:
-    """Path, size, permission bits and digest of one file. Raises Unfit."""
+    """Return path, size, permission bits and digest of one file. Raises Unfit."""
     if ".." in path.split("/") or not path.startswith("/"):
-        raise Unfit(path, "is no absolute path")
+        raise Unfit(path, "is not an absolute path")
     try:
         fd = open_below(root, path)
     except OSError as error:
@@ -66,7 +66,7 @@ def summed(root: str, path: str, room: int) -> tuple[str, int, int, str]:
     with open(fd, "rb", buffering=0) as file:
         info = os.fstat(fd)
         if not stat.S_ISREG(info.st_mode):
-            raise Unfit(path, "is no regular file")
+            raise Unfit(path, "is not a regular file")
         if stat.S_IMODE(info.st_mode) & ~0o777:
             raise Unfit(path, "is a setuid program")
         if info.st_size > room:
@@ -82,7 +82,7 @@ def summed(root: str, path: str, room: int) -> tuple[str, int, int, str]:
 
 
 def main() -> None:
-    """Do the task that comes on stdin."""
+    """Read a checksum task from stdin, and print the result."""
     task = json.loads(sys.stdin.readline())
     if task["account"]:
         uid, gid, groups = task["account"]

@@ -1,4 +1,4 @@
-"""The source's end of a parcel: what the job's files are, read as its owner."""
+"""Computes the checksums of a parcel's files on the source, reading them as the job's owner."""
 
 from __future__ import annotations
 
@@ -18,12 +18,12 @@ _SUM_S = 60.0
 
 
 async def sum_files(root: str, paths: Collection[str], account: Account | None = None) -> tuple[ShippedFile, ...]:
-    """Size, mode and digest of these files below `root`; raises `Refused` with the reason for one that stays.
+    """Return size, mode and digest of these files below `root`; raises `Refused` if one cannot be shipped.
 
     `account`: read as this user; None: as ourselves, who are the job's owner.
     """
     if len(paths) > MAX_FILES:
-        raise Refused(f"{len(paths)} files would have to come along; at most {MAX_FILES} do.", "Install them there.")
+        raise Refused(f"{len(paths)} files would have to be sent; at most {MAX_FILES} can be.", "Install them there.")
     identity = [account.uid, account.gid, list(account.groups)] if account else None
     task = {"root": root, "paths": list(paths), "account": identity, "max_bytes": MAX_BYTES}
     process = await asyncio.create_subprocess_exec(

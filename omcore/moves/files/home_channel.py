@@ -1,7 +1,7 @@
 """The channel between a pod's `sshfs` and an `sftp-server` at home; `home_worker.py` runs each end.
 
 Bytes go both ways exactly once, whatever happens to connections: each end keeps what the other has not confirmed, and
-a broken connection is made again and goes on where it was. While there is none the job's reads and writes wait. Only
+a broken connection is reopened and resumes where it stopped. While there is none the job's reads and writes wait. Only
 when home no longer knows the session (its node was rebooted) the mount ends, and they fail.
 
 On the wire: the mount says `door 16 | session 16 | nonce 16`, the other `nonce 16`; then frames `length u32 | type
@@ -23,7 +23,7 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 HELLO, DATA, ACK, PING, BYE, GONE = range(1, 7)
 TO_HOME, TO_GUEST = 0, 1
 WINDOW = 4 << 20
-"""Bytes each way that the other end has not confirmed; beyond, the reader waits."""
+"""The limit on unacknowledged bytes in each direction; reading pauses beyond it."""
 CHUNK = 64 << 10
 PING_S, DEAD_S = 5.0, 20.0
 _HEADER = struct.Struct(">IB")
@@ -32,7 +32,7 @@ _TAG = 16
 
 
 class Broken(Exception):
-    """This connection is of no use any more."""
+    """The connection has failed and must be discarded."""
 
 
 class Line:
@@ -64,7 +64,7 @@ class Line:
         self.told = time.monotonic()
 
     def flush(self) -> None:
-        """Send what is queued, as far as it goes. Raises Broken."""
+        """Send as much queued data as possible without blocking.  Raises Broken."""
         try:
             while self.out:
                 del self.out[: self.sock.send(memoryview(self.out)[: 1 << 20])]
@@ -74,7 +74,7 @@ class Line:
             raise Broken from error
 
     def take(self) -> list[tuple[int, bytes]]:
-        """The frames that have come whole. Raises Broken at the end, or for what is no frame of ours."""
+        """Return the complete frames received so far.  Raises Broken at end of file or on an invalid frame."""
         try:
             data = self.sock.recv(1 << 18)
         except BlockingIOError:
@@ -104,7 +104,7 @@ class Line:
 
 
 class Session:
-    """Bytes to and from one local descriptor, exactly once, over as many connections as it takes."""
+    """Relays bytes to and from one local descriptor exactly once, across reconnections."""
 
     def __init__(self, name: bytes, local: socket.socket) -> None:
         self.name = name
@@ -112,10 +112,10 @@ class Session:
         local.setblocking(False)
         self.kept = bytearray()  # read here, not yet confirmed by the other end
         self.base = 0  # offset of kept[0]
-        self.sent = 0  # offset up to which this connection was told
+        self.sent = 0  # offset up to which data was sent on this connection
         self.received = 0
         self.confirmed = 0
-        self.waiting = bytearray()  # came, and our local end has not taken it
+        self.waiting = bytearray()  # received, but not yet written to the local end
         self.line: Line | None = None
         self.greeted = False
         self.over = False
@@ -124,12 +124,12 @@ class Session:
         self._next: list[Line | None] = []
 
     def attach(self, line: Line | None) -> None:
-        """Go on over this connection; from another thread. None: end."""
+        """Hand the session a new connection from another thread; None ends the session."""
         self._next.append(line)
         self._bell.send(b"!")
 
     def begin(self, line: Line) -> None:
-        """Go on over this connection."""
+        """Resume the session on this connection."""
         self.drop()
         self.line, self.greeted = line, False
         line.put(HELLO, OFFSET.pack(self.received))
@@ -141,7 +141,7 @@ class Session:
                 self.drop()
 
     def drop(self) -> None:
-        """The connection is of no use any more; what was on it is said again on the next."""
+        """Close the current connection; unacknowledged data is resent on the next one."""
         if self.line is not None:
             self.line.sock.close()
             self.line = None
@@ -164,7 +164,7 @@ class Session:
             self.drop()
 
     def idle(self, pause: float) -> None:
-        """Without a connection: take what sshfs says, and notice when it ends."""
+        """Buffer the output of sshfs while there is no connection, and detect when it exits."""
         until = time.monotonic() + pause
         while not self.over and (left := until - time.monotonic()) > 0:
             if len(self.kept) >= WINDOW:

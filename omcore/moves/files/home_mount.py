@@ -1,8 +1,8 @@
-"""Home's file system as the root of a job's pods elsewhere: the door at home, and what a pod needs to go through it.
+"""Serves a home's file system as the root of a job's pods on other nodes, and prepares those pods to mount it.
 
-A door is a process of its own (`home_worker.py`) that outlives the engine; it stays open as long as its lease, a
-file beside the job's journal, exists. Behind it an `sftp-server` runs as the job's owner, in mounts of its own that
-hide the engine's directories and what no guest may see.
+The server (`home_worker.py`) is a separate process that outlives the engine.  It runs as long as its lease, a file
+beside the job's journal, exists.  It starts `sftp-server` as the job's owner, in a mount namespace that hides the
+engine's directories and whatever guests may not see.
 """
 
 from __future__ import annotations
@@ -28,22 +28,22 @@ from omcore.types import Check, HomeDoor
 WORKER = (sys.executable, "-I", str(Path(__file__).parents[2] / "standalone.py"), "files.home_worker")
 HIDDEN = Path(__file__).with_name("sftp_jail.py")
 LEASE = "door-"
-"""Leases begin so, beside the journal."""
+"""The name prefix of lease files, which are stored beside the journal."""
 CALLS = "calls.sock"
-"""In the runtime directory: there a mount asks its engine for a call of the home."""
+"""The socket in the runtime directory through which a mount asks its engine to have the home connect back."""
 _START_S = 20.0
-_WORKER_FD = 5  # as `jobs.podroot` hands it over
+_WORKER_FD = 5  # as the shim passes it
 _SFTP = ("/usr/lib/openssh/sftp-server", "/usr/libexec/openssh/sftp-server", "/usr/lib/ssh/sftp-server")
 _GUEST_HIDE = (".ssh", ".gnupg", ".netrc", ".pgpass", ".docker", ".aws", ".kube")
 
 
 def sftp_server() -> str:
-    """The program that serves files; "" where there is none."""
+    """Return the path of sftp-server, or "" if it is not installed."""
     return next((path for path in _SFTP if os.access(path, os.X_OK)), "")
 
 
 def mount_checks(criu: Criu | None) -> tuple[Check, ...]:
-    """What keeps this node from mounting a home's files."""
+    """Return the reasons why this node cannot mount a home's files."""
     checks = []
     if shutil.which("sshfs", path="/usr/local/bin:/usr/bin:/bin") is None:
         checks.append(
@@ -59,16 +59,13 @@ def mount_checks(criu: Criu | None) -> tuple[Check, ...]:
 
 
 def hidden(own: tuple[str, ...]) -> list[str]:
-    """What home's files show empty to guests: the engine's own directories, and keys of the owner."""
+    """Return the paths at home that appear empty to guests: the engine's directories and the owner's keys."""
     home = pwd.getpwuid(os.geteuid()).pw_dir
     return [*own, *(os.path.join(home, name) for name in _GUEST_HIDE)]
 
 
 async def open_door(lease: Path, host: str, ports: Sequence[int], hide: list[str]) -> HomeDoor:
-    """Start to serve, at the first of these ports that is free; raises `Refused` where that is not possible.
-
-    The lease keeps it open.
-    """
+    """Serve home's files on the first free one of these ports, for as long as `lease` exists; raises `Refused`."""
     sftp = sftp_server()
     if not sftp:
         raise Refused("There is no sftp-server at home.", "Install openssh-sftp-server there.")
@@ -100,31 +97,31 @@ async def open_door(lease: Path, host: str, ports: Sequence[int], hide: list[str
 
 
 def hand_to_door(door: bytes, connection: socket.socket) -> None:
-    """Give a door's server a connection, which it treats as any caller; raises OSError."""
+    """Pass a connection to a home file server, which treats it like any client; raises OSError."""
     with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK) as hatch:
         hatch.connect(_hatch(door))
         socket.send_fds(hatch, [b"!"], [connection.fileno()])
 
 
 def _hatch(door: bytes) -> str:
-    """Name an abstract socket: it goes with its server, and leaves no file."""
+    """Return the name of a file server's abstract socket, which disappears with the server and leaves no file."""
     return f"\0omview-door-{door.hex()}"
 
 
 def close_door(lease: Path) -> None:
-    """The server ends within two seconds, and with it what a pod still does with home's files."""
+    """Remove a file server's lease.  The server exits within two seconds, and pods lose access to home's files."""
     lease.unlink(missing_ok=True)
 
 
 def root_of(door: HomeDoor, criu: Criu | None, engine: str, closed: bool) -> dict[str, object]:
-    """What the shim needs to make home's files its root; raises `PodError`.
+    """Return the parameters with which the shim mounts home's files as its root; raises `PodError`.
 
     `engine` is the path of `CALLS`.  The mount asks there first if the way to the home is known to be `closed`.
     """
     sshfs = shutil.which("sshfs", path="/usr/local/bin:/usr/bin:/bin")
     prefix = prefix_of(criu) if criu else ""
     if sshfs is None or not prefix:
-        raise PodError("home's files cannot be mounted here", "It takes sshfs, and the CRIU that omview got.")
+        raise PodError("home's files cannot be mounted here", "This needs sshfs and omview's own CRIU.")
     task = {
         "role": "mount", "address": [door.host, door.port], "door": door.door.hex(), "key": door.key.hex(),
         "fd": _WORKER_FD, "engine": engine, "closed": closed,
@@ -141,7 +138,7 @@ def root_of(door: HomeDoor, criu: Criu | None, engine: str, closed: bool) -> dic
 def _options(sshfs: str) -> str:
     """Return the mount's options: a write is at home when it returns; others' changes show after two seconds.
 
-    Links are as they are at home: all of the pod's root is, so none leads to another place than there.
+    Symbolic links are left unchanged: the pod's whole root is the home's, so they resolve as they do there.
     """
     options = "passive,sshfs_sync,dcache_timeout=2"
     said = subprocess.run([sshfs, "--help"], capture_output=True, text=True, timeout=10, check=False)
@@ -150,6 +147,6 @@ def _options(sshfs: str) -> str:
 
 
 def prefix_of(criu: Criu) -> str:
-    """The directory that holds this CRIU with its loader and libraries; "" for one of the system."""
+    """Return the directory that holds this CRIU with its loader and libraries; "" for a system-wide CRIU."""
     head, marker, _ = criu.command[0].partition("/root/usr/")
     return head if marker else ""

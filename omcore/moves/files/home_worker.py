@@ -2,7 +2,7 @@
 
 At home it *serves*: it listens, and for each session that shows the key it runs an `sftp-server` that sees neither the
 engine's directories nor keys. At the destination it *mounts*: it joins the pod's `sshfs` to such a session. Where the
-home cannot be dialled, both ends get their connections from their engines (`migration/door_calls.py`).
+home cannot be dialled, both ends get their connections from their engines (`moves/driver/door_calls.py`).
 
 It is started by `standalone.py`, with one JSON line on stdin:
 
@@ -41,7 +41,7 @@ _FIRST = 48
 
 
 def exactly(sock: socket.socket, size: int, until: float) -> bytes:
-    """Read exactly so many bytes before the deadline.  Raises Broken."""
+    """Read exactly `size` bytes before the deadline.  Raises Broken."""
     data = b""
     while len(data) < size:
         sock.settimeout(max(0.01, until - time.monotonic()))
@@ -70,7 +70,7 @@ def _handed_over(engine: socket.socket) -> socket.socket:
 
 
 class Server:
-    """Home's end: a listener and the sessions that came through it."""
+    """The file server at a job's home: a listener and its sessions."""
 
     def __init__(self, task: dict[str, Any]) -> None:
         self._task = task
@@ -80,7 +80,7 @@ class Server:
         self._lock = threading.Lock()
 
     def run(self, listener: socket.socket, hatch: socket.socket) -> None:
-        """Take callers, and the connections that the engine hands in, until the lease is taken away."""
+        """Accept clients, and connections passed in by the engine, until the lease file is removed."""
         listener.setblocking(False)
         while os.path.exists(self._task["lease"]):
             if not (ready := select.select([hatch, listener], [], [], 1.0)[0]):
@@ -109,7 +109,7 @@ class Server:
             self._callers.release()
 
     def _greet(self, caller: socket.socket) -> None:
-        """Nothing is done for a caller before it has shown the key."""
+        """Authenticate a client, and only then attach it to its session."""
         until = time.monotonic() + CALLER_S
         first = exactly(caller, _FIRST, until)
         if not hmac.compare_digest(first[:16], self._door):
@@ -172,10 +172,10 @@ class Server:
 
 
 def serve(task: dict[str, Any]) -> None:
-    """Listen, say where, and serve."""
+    """Listen, print the port, and serve home's files."""
     host, any_port = task["listen"]
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
-    for port in (*task.get("ports", ()), any_port):  # as `transfer/listen.py`, which is not to be had here
+    for port in (*task.get("ports", ()), any_port):  # like `transfer/listen.py`, which is unavailable here
         try:
             listener = socket.create_server((host, port), family=family, backlog=CALLERS)
             break
@@ -243,7 +243,7 @@ def _call(connect: Callable[[], socket.socket], door: bytes, name: bytes, key: b
 
 
 def main() -> None:
-    """Do the task that comes on stdin."""
+    """Read a task from stdin, and serve or mount home's files accordingly."""
     resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
     syscalls.set_undumpable()  # it holds the key of the channel
     signal.signal(signal.SIGPIPE, signal.SIG_IGN)

@@ -1,4 +1,4 @@
-"""What of a job's needs a destination lacks, and what of that can be taken along. Blocking, as the job's owner."""
+"""Finds the files that a destination lacks, and which can be shipped.  Blocking; runs as the job's owner."""
 
 from __future__ import annotations
 
@@ -11,19 +11,19 @@ from omcore.moves.preflight.needs import NeededFile, Needs, differs, same_file, 
 from omcore.types import Check
 
 COMPARED_BYTES = 64 * 2**20
-"""Larger files without a build-id are taken for the same by their size, as without `ship`."""
-_SHARE = "What is written to must not exist twice. Let it work on home's files: omview migrate --files home"
+"""Larger files without a build-id are compared by size alone, as they are without `--files ship`."""
+_SHARE = "A copy of the file would diverge. Let it work on home's files: omview migrate --files home"
 
 
 class Lacking(msgspec.Struct, frozen=True):
-    """`paths`: must come along, unless the content turns out to be here; `checks`: what is worth knowing."""
+    """The `paths` to ship unless their content is already here, and `checks` to report to the user."""
 
     paths: tuple[str, ...] = ()
     checks: tuple[Check, ...] = ()
 
 
 def find_lacking(needs: Needs) -> Lacking:
-    """Compare the job's files with this machine's; the fixed ones that differ can come along, others not."""
+    """Compare a job's files with this machine's.  Of those that differ, only read-only ones can be shipped."""
     paths: list[str] = []
     checks: list[Check] = []
     for file in needs.files:
@@ -51,7 +51,7 @@ def find_lacking(needs: Needs) -> Lacking:
 
 
 def _doubtful(file: NeededFile) -> bool:
-    """Equal by size alone: CRIU would take it, whatever is in it. Its content decides, where that is no great work."""
+    """Return whether a file matches only by size, which CRIU accepts, and is small enough to compare by content."""
     plain = stat.S_ISREG(file.mode) and not file.build_id
     return plain and 0 < file.size <= COMPARED_BYTES and not same_time(file)
 

@@ -1,4 +1,4 @@
-"""The parcel: files that go along with a job whose destination lacks them. Pure: names, sizes, digests, bounds."""
+"""Validates and identifies parcels: bundles of files shipped to a destination that lacks them.  Pure."""
 
 from __future__ import annotations
 
@@ -12,9 +12,9 @@ from omcore.types import ShippedFile
 
 MAX_FILES = 512
 MAX_BYTES = 2 * 2**30
-"""Most that one move takes along; a destination may take less (`keep_files_bytes`)."""
+"""The most bytes that one move ships; a destination may accept less (`keep_files_bytes`)."""
 DIGEST_BYTES = 28
-"""BLAKE2b-224: with the mode behind it the name still is one that an image stream carries."""
+"""BLAKE2b-224 is short enough that digest plus mode is a valid file name in an image stream."""
 PERSON = b"omview-file"
 
 _DIGEST = re.compile(f"[0-9a-f]{{{2 * DIGEST_BYTES}}}")
@@ -22,25 +22,25 @@ _PATH_BYTES = 4095
 
 
 def check_path(path: str) -> None:
-    """Raise `RemoteProtocolError` for what is not the plain absolute path of a file."""
+    """Raise `RemoteProtocolError` unless `path` is a normalized absolute path of a file."""
     plain = path.startswith("/") and path == posixpath.normpath(path) and not path.startswith("//")
     try:
         raw = path.encode("utf-8", "surrogateescape")
     except UnicodeEncodeError:
         raw = b"\0"
     if not plain or path == "/" or b"\0" in raw or len(raw) > _PATH_BYTES:
-        raise RemoteProtocolError("a parcel with a path that is none")
+        raise RemoteProtocolError("a parcel with an invalid path")
 
 
 def check_parcel(files: Iterable[ShippedFile], max_bytes: int = MAX_BYTES) -> tuple[ShippedFile, ...]:
-    """The files, if a peer may send them: raises `RemoteProtocolError` for tricks and for more than is agreed."""
+    """Validate and return a peer's file list; raises `RemoteProtocolError` if it is malformed or too large."""
     files = tuple(files)
     if not 0 < len(files) <= MAX_FILES:
         raise RemoteProtocolError(f"a parcel of {len(files)} files; at most {MAX_FILES} travel")
     for file in files:
         check_path(file.path)
         if not _DIGEST.fullmatch(file.digest):
-            raise RemoteProtocolError("a parcel with a digest that is none")
+            raise RemoteProtocolError("a parcel with an invalid digest")
         if file.size < 0 or file.mode & ~0o777:
             raise RemoteProtocolError("a parcel with an impossible size or mode")
     if len({file.path for file in files}) != len(files):
@@ -54,12 +54,12 @@ def check_parcel(files: Iterable[ShippedFile], max_bytes: int = MAX_BYTES) -> tu
 
 
 def parcel_bytes(files: Iterable[ShippedFile]) -> int:
-    """Bytes that would travel if the other end had none of it."""
+    """Return the bytes to be sent if the destination has none of these files."""
     return sum({file.name: file.size for file in files}.values())
 
 
 def parcel_digest(files: Iterable[ShippedFile]) -> bytes:
-    """A name for exactly these files at exactly these places."""
+    """Return a digest that identifies these files together with their paths."""
     total = hashlib.blake2b(digest_size=DIGEST_BYTES, person=b"omview-parcel")
     for file in sorted(files, key=lambda file: file.path):
         path = file.path.encode("utf-8", "surrogateescape")

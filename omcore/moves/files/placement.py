@@ -1,9 +1,9 @@
-"""Where the files of a parcel go inside a pod: over their namesakes, or into a directory that is covered for them.
+"""Plans where a parcel's files are mounted inside a pod.
 
-A file that exists with other content gets ours mounted over it. Where there is none there is nothing to mount on, so
-its directory is covered by a small memory file system that shows all that was in it, and the new name as well. Such a
-cover is read-only: what a job wrote into it would be lost with the pod. Looks only; the shim mounts
-(`shim/file_mounts.py`). Run it as the job's owner: it looks at paths that a peer names.
+A shipped file is mounted over an existing file of the same name.  If there is none, the directory is covered by a small
+tmpfs that shows its old entries plus the new name.  A cover is read-only, because anything written to it would be lost
+with the pod.  The shim does the mounting (`pods/shim/file_mounts.py`).  Run this as the job's owner, since it examines
+paths that a peer supplies.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from omcore.errors import Refused
 from omcore.types import Check, ShippedFile
 
 MAX_ENTRIES = 4096
-"""In a covered directory: each one costs a mount."""
+"""The most entries that a covered directory may have; each one costs a mount."""
 _NOWHERE = ("/proc", "/sys", "/dev", "/run")  # each pod has its own
 _FOR_ALL = ("/tmp", "/var/tmp")
 _COPY = "Copy it there yourself, or let the job work on home's files: omview migrate --files home"
@@ -51,7 +51,7 @@ def place(files: Iterable[ShippedFile], working: Iterable[str], hidden: Iterable
         except OSError:
             mode = 0
         if mode and not stat.S_ISREG(mode) and not stat.S_ISLNK(mode):
-            raise Refused(f"{name} is no file there.", "Move away what is in its place.")
+            raise Refused(f"{name} is not a regular file there.", "Move away what is in its place.")
         if not stat.S_ISREG(mode):
             covers.add(_coverable(parent, name, working))
         binds.append((file.name, target))
@@ -59,7 +59,7 @@ def place(files: Iterable[ShippedFile], working: Iterable[str], hidden: Iterable
 
 
 def losses(places: Places) -> Iterator[Check]:
-    """What the job cannot do there that it could do here."""
+    """Yield a warning for each writable directory that a cover makes read-only."""
     for path in places.covers:
         if os.access(path, os.W_OK, effective_ids=True):
             text = f"No new files can be made in {clean(path, 200)} there while its files are mounted in it"
@@ -67,7 +67,7 @@ def losses(places: Places) -> Iterator[Check]:
 
 
 def _coverable(parent: str, name: str, working: Iterable[str]) -> str:
-    """The deepest directory that exists, if it can be covered."""
+    """Return the deepest existing directory of a path; raises `Refused` if it cannot be covered."""
     deepest = parent
     while not os.path.isdir(deepest):
         deepest = os.path.dirname(deepest)

@@ -1,6 +1,6 @@
-"""Places for scratch files, /tmp and its like, as engines see them: which nodes share them, and what a job has there.
+"""The engine's view of scratch directories such as /tmp: which nodes share them, and what a job keeps there.
 
-What is done with a job's files there is done as its owner, see `users/run_as.py`; what its pod does: `shim/scratch/`.
+File operations run as the job's owner (`host/users/run_as.py`).  The pod's side is in `pods/shim/scratch/`.
 """
 
 from __future__ import annotations
@@ -31,16 +31,16 @@ _BOOT = Path("/proc/sys/kernel/random/boot_id")
 
 
 class Question(msgspec.Struct, frozen=True):
-    """About the job with this root: `apart` and `since` as in `omcore.pods.shim.scratch.files`."""
+    """A query for the scratch files of the job at `pid`; see `pods/shim/scratch/files.py` for `apart` and `since`."""
 
     pid: int
     apart: tuple[str, ...]
     since: int
-    parts: tuple[int, ...] = ()  # the roots of its parts here, which are no programs beside it
+    parts: tuple[int, ...] = ()  # roots of its local parts, which do not count as other programs
 
 
 class Measured(msgspec.Struct, frozen=True):
-    """How much would go along, and what programs beside the job use there."""
+    """The amount of scratch files that would move with a job, and the paths that other programs use."""
 
     size: int = 0
     others: tuple[str, ...] = ()
@@ -48,7 +48,7 @@ class Measured(msgspec.Struct, frozen=True):
 
 
 class Keeping(msgspec.Struct, frozen=True):
-    """Keep the files of the image in this directory; `anywhere`: also where a reboot deletes them."""
+    """A request to store an image's scratch files; `anywhere` also allows directories that a reboot clears."""
 
     images: str
     anywhere: bool
@@ -56,7 +56,7 @@ class Keeping(msgspec.Struct, frozen=True):
 
 
 def places() -> dict[str, str]:
-    """Each such place here, with words that no other machine has for its own."""
+    """Return this node's scratch directories, each with an identifier that is unique across machines."""
     boot = _BOOT.read_text().strip()
     found = {}
     for place in PLACES:
@@ -72,13 +72,13 @@ def apart(home: dict[str, str]) -> tuple[str, ...]:
 
 
 def place_below(path: str) -> str:
-    """The place that a path lies in, not the path itself; "" if it lies in none."""
+    """Return the scratch directory that is strictly above `path`, or "" if there is none."""
     place = place_of(os.path.normpath(path))
     return "" if place == os.path.normpath(path) else place
 
 
 def elsewhere(needs: Needs, places: tuple[str, ...]) -> Needs:
-    """What a job needs beside its files in these places, which go along."""
+    """Return a job's needs without the files in these scratch directories, which move with it."""
     files = tuple(file for file in needs.files if place_of(file.path) not in places)
     return replace(
         needs, files=files, directories=tuple(one for one in needs.directories if place_of(one) not in places)
@@ -86,14 +86,14 @@ def elsewhere(needs: Needs, places: tuple[str, ...]) -> Needs:
 
 
 def measure(question: Question) -> Measured:
-    """Look before the job is stopped; blocking."""
+    """Measure a job's scratch files before it is stopped.  Blocking."""
     others, entries = files_of(question)
     sizes = [entry.takes for entry in entries]
     return Measured(sum(sizes), others, len(sizes))
 
 
 def files_of(question: Question) -> tuple[tuple[str, ...], Iterable[Entry]]:
-    """Return what programs beside the job use, and what would go along; blocking."""
+    """Return the scratch paths that other programs use, and the entries that would move with the job.  Blocking."""
     pids = tree(question.pid)
     beside = set(visible_pids()).difference(pids, *map(tree, question.parts))
     root = f"/proc/{question.pid}/root"
@@ -105,7 +105,7 @@ def files_of(question: Question) -> tuple[tuple[str, ...], Iterable[Entry]]:
 
 
 def settle(directory: str) -> tuple[str, ...]:
-    """Put what a job brought home at its end into its places; returns what the user must hear.  Raises `Refused`."""
+    """Put a finished job's scratch files in place at home, and return notices for the user.  Raises `Refused`."""
     with _images(directory, "they can be neither placed nor kept at home: ") as images:
         network_paths.load(images)
         if _too_large(images):  # the kernel would end this process in the middle of a file, and then the user's others
@@ -115,7 +115,7 @@ def settle(directory: str) -> tuple[str, ...]:
 
 
 def _too_large(images: int) -> bool:
-    """Whether the new and changed files for places in memory exceed what the control groups allow."""
+    """Return whether the new and changed files for places in memory exceed what the control groups allow."""
     try:
         if (room := cgroups.memory_room()) is None:
             return False
@@ -178,4 +178,4 @@ def _images(directory: str, failure: str = "") -> Iterator[int]:
     except OSError as error:
         raise Refused(f"{failure}{error.strerror} {error.filename or ''}".strip()) from error
     except (ValueError, KeyError, TypeError, OverflowError) as error:
-        raise Refused(f"its files came damaged: {error}") from error
+        raise Refused(f"its files arrived damaged: {error}") from error

@@ -1,7 +1,7 @@
-"""Becomes an `sftp-server` in mounts of its own, where what no guest may see is hidden; `home_worker.py` starts it.
+"""Runs `sftp-server` in a mount namespace that hides what guests may not see; started by `home_worker.py`.
 
-Run by `python -I -S`. OMVIEW_HIDE: directories and files that look empty; OMVIEW_SFTP: the server's command line. As
-an ordinary user it makes a user namespace for that, with that user's own number, and gains no right by it.
+Run with `python -I -S`.  OMVIEW_HIDE lists the paths that appear empty, and OMVIEW_SFTP is the server's command line.
+For an ordinary user it creates a user namespace with the same uid, which grants no further access.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ def _mount(source: str, target: str, kind: str, flags: int, data: str) -> None:
 
 
 def hide(paths: list[str]) -> None:
-    """Cover each with nothing; raises OSError if one cannot be."""
+    """Mount an empty directory or /dev/null over each path; raises OSError."""
     uid, gid = os.getuid(), os.getgid()
     if uid:
         _check(_libc.unshare(_NEWUSER), "unshare")
@@ -62,7 +62,7 @@ def hide(paths: list[str]) -> None:
 
 
 def main() -> None:
-    """Hide, give up what is not needed for it any more, and be the server."""
+    """Hide the private paths, set no_new_privs, and execute sftp-server."""
     command = json.loads(os.environ["OMVIEW_SFTP"])
     hide(json.loads(os.environ["OMVIEW_HIDE"]))
     _check(_libc.prctl(38, ctypes.c_ulong(1), 0, 0, 0), "no_new_privs")

@@ -16,7 +16,7 @@ MOST_SHARES, MOST_PATH = 12, 300
 
 
 def own_shares() -> tuple[Share, ...]:
-    """The network mounts and exports of this node, those nearest to the root first."""
+    """Return the network mounts and exports of this node, those nearest to the root first."""
     mounts = procfs.mounts()
     network = NetworkMounts(mounts)
     places = {*network.exported, *(mount.point for mount in mounts if network.kind_at(mount.point))}
@@ -26,7 +26,7 @@ def own_shares() -> tuple[Share, ...]:
 
 
 def has_too(shares: tuple[Share, ...]) -> tuple[bool | None, ...]:
-    """For each share of another node, whether it has that path here too; None if the automounter would decide."""
+    """Return whether this node has each of a peer's shares at the same path; None where the automounter decides."""
     mounts = procfs.mounts()
     network = NetworkMounts(mounts)
 

@@ -1,7 +1,7 @@
-"""The store: contents of files that came with guests, each under its digest, so that none comes twice.
+"""A content-addressed store for files shipped with guests, so that no file is sent twice.
 
-One directory per owner, 0700, hidden from all pods. Blocking: call it in a thread. What is taken in is hashed, and
-hashed again before each use: a disk may rot, and its owner may write into his own store.
+Each owner has a directory, mode 0700, hidden from all pods.  Blocking: call it in a thread.  Files are hashed on
+arrival and before each use, because a disk may corrupt them and the owner can write to the store.
 """
 
 from __future__ import annotations
@@ -28,16 +28,16 @@ _FLAGS = os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC
 
 
 class FileStore:
-    """One owner's store, at most `max_bytes` beside what is in use. Made when the first file comes."""
+    """One owner's shipped files, at most `max_bytes` apart from those in use.  Created when the first file arrives."""
 
     def __init__(self, directory: Path, max_bytes: int, share: float = 1.0) -> None:
-        """`share`: of the disk that others have left."""
+        """Set up the store; `share` is the fraction that it may use of the disk space that others have left."""
         self._share = share
         self.directory = directory
         self.max_bytes = max_bytes
 
     def path(self, file: ShippedFile) -> Path:
-        """Where the content is kept."""
+        """Return a file's path in the store."""
         return self.directory / file.name
 
     def holds(self, file: ShippedFile) -> bool:
@@ -49,7 +49,7 @@ class FileStore:
         return stat.S_ISREG(info.st_mode) and info.st_size == file.size and stat.S_IMODE(info.st_mode) == file.mode
 
     def lacking(self, files: Iterable[ShippedFile]) -> tuple[ShippedFile, ...]:
-        """Which of them must come, one for each name; what is here but damaged is deleted."""
+        """Return the files that must be sent, one per stored name, and delete damaged local copies."""
         wanted = {file.name: file for file in files}
         return tuple(file for file in wanted.values() if not self._whole(file))
 
@@ -92,17 +92,17 @@ class FileStore:
         if coming > (free := max(0, room_for(total, disk.f_bavail * disk.f_frsize, self._share))):
             raise Refused(
                 f"{mib(coming)} of files would come along; {self.directory} has room for {mib(free)}.",
-                "Free some there.",
+                "Free some disk space there.",
             )
 
     def coming(self) -> Path:
-        """A fresh directory for what is on its way."""
+        """Create a staging directory for incoming files."""
         path = self.directory / f"{_COMING}{secrets.token_hex(8)}"
         path.mkdir(mode=0o700)
         return path
 
     def take(self, directory: Path, files: Iterable[ShippedFile]) -> None:
-        """Move what arrived in `directory` into the store, if it is what was announced; else nothing of it.
+        """Move the files in `directory` into the store, but only if all of them match what was announced.
 
         Raises `TransportError`. The directory is gone afterwards.
         """
@@ -112,7 +112,7 @@ class FileStore:
                 place = directory / file.name
                 info = os.lstat(place)
                 if not stat.S_ISREG(info.st_mode) or info.st_size != file.size or _digest(place) != file.digest:
-                    raise TransportError(f"{clean(file.path, 200)} arrived as another file than was announced")
+                    raise TransportError(f"{clean(file.path, 200)} differs from the file that was announced")
             for file in files:
                 place = directory / file.name
                 os.chmod(place, file.mode)
@@ -123,11 +123,11 @@ class FileStore:
             self.discard(directory)
 
     def discard(self, directory: Path) -> None:
-        """Delete what came, or came in part."""
+        """Delete a staging directory with its contents."""
         shutil.rmtree(directory, ignore_errors=True)
 
     def sweep(self) -> None:
-        """At the start of an engine: what was on its way will not go on."""
+        """Delete the unfinished transfers of a previous engine."""
         with contextlib.suppress(FileNotFoundError):
             for path in self.directory.iterdir():
                 if path.name.startswith(_COMING):
@@ -135,7 +135,7 @@ class FileStore:
 
 
 def in_place(file: ShippedFile) -> bool:
-    """Whether the file of that path has this very content here already; a symbolic link is another file."""
+    """Return whether a file already exists at its path with the same content; a symbolic link does not count."""
     try:
         info = os.lstat(file.path)
     except OSError:

@@ -1,4 +1,4 @@
-"""Tells a directory that two nodes share from a namesake, also when one of the nodes is gone."""
+"""Distinguishes a directory that two nodes share from one with the same name, even if one node is down."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ _BOOT = Path("/proc/sys/kernel/random/boot_id")
 
 
 def identity(directory: str) -> str:
-    """Return words that are equal on the nodes that see this very directory; "" if it is not there.
+    """Return an identifier that is equal on all nodes that share this directory; "" if it does not exist.
 
     An inode alone will not do: machines that were installed from one image have the same ones.
     """
@@ -38,7 +38,7 @@ def servers(directory: str, mounts: list[procfs.Mount] | None = None) -> tuple[s
 
 
 def is_served(directory: str, there: str, its_servers: tuple[str, ...]) -> bool:
-    """Test if this node and the one that found this identity and these servers are its server and its client."""
+    """Return whether this node and the one that reported `there` are NFS server and client of this directory."""
     if not its_servers or not (here := identity(directory)):
         return False
     one_client = here.startswith("nfs ") != there.startswith("nfs ")
@@ -47,7 +47,7 @@ def is_served(directory: str, there: str, its_servers: tuple[str, ...]) -> bool:
 
 
 def is_shared(directory: str) -> bool:
-    """Test if a directory lies on a network file system, or is served by this node."""
+    """Return whether a directory is on a network file system, or is served by this node."""
     if servers(directory):
         return True
     paths = Path(directory), *Path(directory).parents  # the service may not enter a user's home

@@ -32,7 +32,7 @@ log = logging.getLogger(__name__)
 
 ASK_S = 3.0
 PAUSE_S = 0.005
-"""Between two callers of one job, which may dial as fast as it likes."""
+"""The pause between accepting two connections from one job, which could otherwise flood the engine."""
 _TOKEN, _KEY, _JOB_ID, _CALLERS = 16, 32, 32, 4
 
 
@@ -48,7 +48,7 @@ Relays = dict[CallRelay, Ends]
 
 
 class CallLines:
-    """This node's share in that: as a job's runner, as its home, and as a worker's runner."""
+    """Sets up connections for workers' forwarded calls, as a job's runner, as its home, or as a worker's runner."""
 
     def __init__(self, jobs: Jobs) -> None:
         self._jobs = jobs
@@ -62,13 +62,13 @@ class CallLines:
     # -- the job's runner
 
     def listen(self, job: JobId, door: socket.socket) -> None:
-        """Serve the deputies that dial this socket, and own it."""
+        """Take ownership of this listening socket, and serve the deputies that connect to it."""
         self.shut(job)
         self._doors[job] = door
         self._await_caller(job, door)
 
     def shut(self, job: JobId) -> None:
-        """Hang up on all of a job at once: it is about to be dumped, or has left."""
+        """Close all call connections of a job that is about to be dumped, or has left this node."""
         loop = asyncio.get_running_loop()
         if door := self._doors.pop(job, None):
             loop.remove_reader(door)
@@ -126,9 +126,9 @@ class CallLines:
     # -- the home
 
     async def answer(self, sender: NodeId, question: JoinCalls) -> CallsJoined:
-        """Serve the question as the home or as the worker's runner; raises OmError."""
+        """Handle `JoinCalls` as the job's home or as the worker's runner; raises OmError."""
         if len(question.secret) != _TOKEN + _KEY:
-            raise Refused("That is no key for a worker's calls.")
+            raise Refused("The key for the worker's calls is invalid.")
         if question.caller is not None:
             return await self._admit(sender, question.caller, question)
         whole, part = self._jobs.home_of(question.job), self._jobs.part_known_as(question.job, question.part)
@@ -143,7 +143,7 @@ class CallLines:
     # -- the worker's runner
 
     def _calling(self, worker: JobId) -> Pod | None:
-        """Its pod, also when a move has begun: it makes calls until it is frozen."""
+        """Return a worker's running pod, even during a move, since it makes calls until it is frozen."""
         pod = self._jobs.held[worker].pod if worker in self._jobs.held else None
         return pod if pod is not None and pod.phase == "running" else None
 
@@ -194,12 +194,12 @@ class CallLines:
         relays[CallRelay(local, line, share, relays.pop)] = Ends(question.job, question.part, node)
 
     def tick(self) -> None:
-        """Once a second."""
+        """Send keepalives and close dead relays; called once a second."""
         for relay, ends in (self._deputies | self.workers).items():
             relay.tick(self._context.patience(ends.other))
 
     def close(self) -> None:
-        """Hang up on all: the engine ends."""
+        """Close all relays when the engine shuts down."""
         for relay in self._deputies | self.workers:
             relay.close()
 

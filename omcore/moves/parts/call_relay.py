@@ -1,6 +1,6 @@
 """Passes a worker's calls, or its deputy's answers, between a socket of this node and an encrypted connection.
 
-It keeps nothing and repeats nothing.  Any trouble ends both connections, and the two ends see to the rest.
+Nothing is stored or resent.  Any error closes both connections, and the two ends handle the recovery.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ _ONLY_READING = [True, True, False, False]
 
 
 class CallRelay:
-    """Owns both sockets.  `share`: the engine's time for the job's owner, where that is limited."""
+    """Relays a worker's calls between two sockets, which it owns.  `share` limits the CPU time spent on the user."""
 
     def __init__(
         self, local: socket.socket, line: Line, share: CpuShare | None, ended: Callable[[CallRelay], object]
@@ -86,7 +86,7 @@ class CallRelay:
                 self._waiting += data
 
     def tick(self, patience: float) -> None:
-        """Show that this end lives, and give up on the other one if it does not."""
+        """Send a keepalive if one is due, and close the relay if the peer has timed out."""
         now = time.monotonic()
         if now - self._line.heard > DEAD_S * patience:
             self.close()
@@ -94,7 +94,7 @@ class CallRelay:
             self._serve(lambda: self._line.put(PING))
 
     def close(self) -> None:
-        """Hang up on both."""
+        """Close both sockets of the relay."""
         if self._local.fileno() >= 0:
             for sock in (self._local, self._line.sock):
                 self._loop.remove_reader(sock)

@@ -1,6 +1,6 @@
-"""A part lives and stops with its deputy.  Signals that no deputy can pass on are found by asking its runner.
+"""Stops or kills a part along with its deputy.  Polls the runner to detect signals that a deputy cannot forward.
 
-Only an answer decides, never silence: the deputy of a job that is moving, or whose node is not heard of, still stands.
+Only a reply counts, never silence: a deputy is assumed alive while its job moves or its node is not responding.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ class DeputyWatch:
                 self._jobs.forget_home(part)
 
     def _name_silent(self, parts: list[HomeJob]) -> None:
-        """A worker may hold a lock for which all of its pool waits, so its job must say what has become of it."""
+        """Report unreachable parts to their jobs, because a worker may hold a lock that its whole pool waits for."""
         silent: dict[JobId, list[HomeJob]] = {}
         for part in parts:
             silent.setdefault(self._jobs.ancestry(part)[-1].id, []).append(part)
@@ -65,7 +65,7 @@ class DeputyWatch:
             self._context.spawn(self.ask(job)).add_done_callback(lambda _: self._asking.discard(job))
 
     async def ask(self, job: JobId) -> None:
-        """Find out how the deputies in this job are, and have their parts follow."""
+        """Query the state of a job's deputies, and stop, continue or kill their parts to match."""
         whole = self._jobs.homes.get(job)
         parts = [part for part in self._jobs.parts_of(job) if part.id not in self.leaving and not part.launching]
         states = ""

@@ -1,6 +1,6 @@
-"""Where deputies find their engine: a socket in the private /run of their pod, with the same name in every pod.
+"""The sockets on which deputies reach their engine: one in each pod's private /run, always under the same name.
 
-CRIU cannot save a connection that leads out of a pod.  So a door is open only while its job runs.
+CRIU cannot save a connection that leaves the pod, so the engine listens only while the job runs.
 """
 
 from __future__ import annotations
@@ -24,11 +24,11 @@ from omcore.types import Account, JobId
 log = logging.getLogger(__name__)
 
 UNANSWERED, FULL_S = 16, 0.05
-"""Only home knows how many parts a job has.  While so many connections wait for its answer, others are not accepted."""
+"""Stop accepting while this many connections await the home's reply; only the home knows a job's number of parts."""
 
 
 class Doors:
-    """The doors of the pods on this node.  Whoever comes in is connected to the home of that pod's job."""
+    """The listeners for deputies in this node's pods.  Each connection is tunnelled to the job's home."""
 
     def __init__(self, jobs: Jobs) -> None:
         self._jobs = jobs
@@ -37,7 +37,7 @@ class Doors:
         self.tunnels = Tunnels(jobs.context, to_home=True)
 
     def open(self, job: JobId, pod: Pod) -> None:
-        """Listen in this pod, unless we do already; raises OSError."""
+        """Listen for deputies in this pod, unless already listening; raises OSError."""
         if job in self._doors and self._doors[job][0] is pod:
             return
         self.shut(job)
@@ -49,7 +49,7 @@ class Doors:
         self._await_caller(job, door, account.uid if account else None)
 
     def shut(self, job: JobId) -> None:
-        """Close a job's door and hang up on its deputies.  They dial until it is open again, here or elsewhere."""
+        """Close a job's listener and disconnect its deputies, which retry until it reopens here or elsewhere."""
         self.calls.shut(job)
         if job in self._doors:
             _, door = self._doors.pop(job)
@@ -59,10 +59,10 @@ class Doors:
                 tunnel.close()
 
     def follow(self, job: JobId) -> None:
-        """Have the job's door open if it runs here with deputies, and shut if it does not run."""
+        """Open a job's listener if the job runs here with deputies, and close it if the job is not running."""
         pod = self._jobs.running_pod(job)
         if pod is None:
-            # Before its dump, `PartRunner.clear` still needs their calls, and then shuts the door itself.
+            # Before its dump, `PartRunner.clear` still needs their calls, and then closes the listener itself.
             if job not in self._doors or not self.borrowers(job):
                 self.shut(job)
         elif pod.has_deputies and not self._jobs.held[job].is_being_saved:
@@ -72,12 +72,12 @@ class Doors:
                 log.info("no door for deputies job=%s error=%s", job[:8], error)
 
     def borrowers(self, job: JobId) -> dict[JobId, Pod]:
-        """The workers here that have mounted this job's /tmp."""
+        """Return the workers here that have mounted this job's /tmp."""
         pods = {worker: self._jobs.running_pod(worker) for worker in self._jobs.held}
         return {one: pod for one, pod in pods.items() if pod and pod.lender == job and self.same_owner(job, one)}
 
     def same_owner(self, *jobs: JobId) -> bool:
-        """Whether these jobs here have one home and one user."""
+        """Return whether these jobs here have one home and one user."""
         held, owner = self._jobs.held, self._jobs.records.owner
         return len({(job in held and held[job].home(), (its := owner(job)) and its.uid) for job in jobs}) == 1
 
@@ -106,7 +106,7 @@ class Doors:
             asyncio.get_running_loop().add_reader(door, self._accept, job, door, user)
 
     def tick(self, now: float) -> None:
-        """Once a second."""
+        """Open or close listeners to match the running jobs, and check connections; called once a second."""
         wanted = (job for job, held in self._jobs.held.items() for pod in held.pods.values() if pod.has_deputies)
         for job in {*self._doors, *wanted}:
             self.follow(job)
@@ -114,14 +114,14 @@ class Doors:
         self.calls.tick()
 
     def close(self) -> None:
-        """Shut all doors: the engine ends."""
+        """Close all listeners when the engine shuts down."""
         for job in tuple(self._doors):
             self.shut(job)
         self.calls.close()
 
 
 def _listen(pid: int, account: Account | None, name: str) -> socket.socket:
-    """Make the door in the pod of this process, as the job's owner: root is nobody there.  Raises OSError."""
+    """Create a listener in this process's pod, as the job's owner, since root is unmapped there.  Raises OSError."""
     with contextlib.ExitStack() as stack:
         place = os.open(f"/proc/{pid}/root{os.path.dirname(name)}", os.O_PATH | os.O_DIRECTORY | os.O_NOFOLLOW)
         stack.callback(os.close, place)

@@ -1,6 +1,6 @@
 """Parts as their home sees them.  A part is a job of its own, and has the home of the job that it left.
 
-Home writes the new job down, has the runner hold the process as that job (`runner.py`), and moves it as any other.  If
+Home records the new job, has the runner hold the process as that job (`runner.py`), and moves it as any other.  If
 the process stays, the new job ends without ever having run, and is forgotten (`deputy_watch.py`).
 """
 
@@ -69,7 +69,7 @@ class Parts:
         return whole
 
     def _obstacle(self, whole: HomeJob) -> Check | None:
-        """Return what keeps all processes of this job in it just now."""
+        """Return the check that currently prevents any process from leaving this job, or None."""
         name = whole.meta.name
         if (locked := self._jobs.locker(whole)) is not None:
             return Check(False, True, "locked", f"{locked} is locked", f"omview unlock {locked}")
@@ -90,7 +90,7 @@ class Parts:
         return None
 
     def _live_everywhere(self, job: HomeJob) -> bool:
-        """A part keeps its view of /tmp for good, so a live one is the default only if it closes no node."""
+        """Return whether parts get a live /tmp by default.  The choice is permanent, so it must exclude no node."""
         able = all(info.live_tmp for info in self._context.cluster.infos.values()) and len(kinds(self._context)) < 2
         return able and job.meta.files != "home"
 
@@ -116,10 +116,10 @@ class Parts:
         name: JobId | None = None,
         allow_unknown: bool = False,
     ) -> MoveResult:
-        """Move a process of a job, with all below it; raises OmError, and then it runs on on its node.
+        """Move a job's process with its descendants; on OmError the process keeps running where it was.
 
-        `pid`: its number in the job, or on its node.  `name`: the id that it gets as a job; None: any.  A failure uses
-        an id up, so only then is it tried again.
+        `pid` is its PID in the job or on its node.  `name` is the job ID that it gets, or None for a new one.  A
+        failure uses up an ID, so the move is retried only if `name` is None.
         """
         tries = 1 if name else MOST_TRIES
         return await with_retries(
@@ -137,9 +137,9 @@ class Parts:
         if by != "you" and whole.meta.wishes.together:
             raise Refused(f"{whole.meta.name} stays together.", f"omview job {whole.meta.name} together off")
         if not valid_job_id(name) or self._jobs.is_stored(name):
-            raise UsageError("That part cannot be begun twice.")
+            raise UsageError("That part cannot be started twice.")
         part, token = self._write_down(whole, name, files)
-        # Who asked may hang up at any moment; half a part would be in nobody's hands.
+        # The caller may disconnect at any time, which must not leave a half-created part.
         order = BeginPart(job, pid, name, token, allow_unknown, workers=True, live_tmp=self._live_everywhere(part))
         work = asyncio.create_task(self._part(whole, part, order, to, by))
         self._context.tasks.keep(work)
@@ -169,7 +169,7 @@ class Parts:
             part.launching = False
         about, name = checked_about(unpack(begun.about, About)), f"{whole.meta.name}/{begun.pid}"
         meta = replace(part.meta, name=name, command=about.command, cwd=about.cwd, tty=about.tty, deputy=begun.pid)
-        try:  # on the disk: without its deputy's number a home that starts again would end it
+        try:  # synced: without the deputy's PID, a restarted home would kill the part
             await asyncio.to_thread(self._jobs.homes_store.save, meta, True)
         except OSError as error:
             raise _not_written(error) from error
@@ -190,4 +190,4 @@ class Parts:
 
 
 def _not_written(error: OSError) -> PodError:
-    return PodError(f"The part cannot be written down: {error.strerror}.", "Is the disk full?")
+    return PodError(f"The part cannot be recorded: {error.strerror}.", "Is the disk full?")

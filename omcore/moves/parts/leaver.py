@@ -1,8 +1,8 @@
-"""A process on its way out of its job, until a deputy has its place.
+"""Manages a process that is leaving its job, until a deputy has replaced it.
 
-It moves as every job does, with two differences.  It is saved alone (`shim/part.py`).  And when all of it has been
+It moves as every job does, with two differences.  It is saved alone (`pods/shim/part.py`).  And when all of it has been
 sent, just before the destination may restore it, it becomes its deputy by one execve().  Before that call the process
-is the job, and every failure lets it go on where it is.  After it the images are the job.
+is the job, and every failure lets it resume where it is.  After it the images are the job.
 """
 
 from __future__ import annotations
@@ -42,15 +42,15 @@ ORIGIN = "origin"
 
 
 class Origin(msgspec.Struct, frozen=True):
-    """The process that a part was; written beside its record."""
+    """The process from which a part was made; stored beside the part's record."""
 
     pid: int
     start: int  # clock ticks since boot
-    gone: bool = False  # its deputy stands
+    gone: bool = False  # its deputy has replaced it
 
 
 class Leaver:
-    """One such process; `jobs/runner/source.py` has it saved and replaced when its move comes to that."""
+    """A process that is leaving its job; `jobs/runner/source.py` has it saved and replaced during its move."""
 
     def __init__(self, jobs: Jobs, order: BeginPart, question: Look, stood: Stood, line: Departure) -> None:
         self._jobs = jobs
@@ -69,18 +69,18 @@ class Leaver:
         self.over = False
 
     def seen(self) -> Seen:
-        """Return what it needs elsewhere."""
+        """Return the preflight result for the process; raises NotMovable if it is no longer leaving."""
         if self.over or self._stood.seen is None:
             raise NotMovable("It stays in its job.")
         return self._stood.seen
 
     def write_down(self) -> None:
-        """Write what a starting engine must know; raises OSError."""
+        """Store the part's origin for recovery after an engine restart; raises OSError."""
         origin = Origin(self.pid, self._stood.standing.start, self.gone)
         replace_file(self._jobs.records.root / self._job / ORIGIN, pack(origin), sync=False)
 
     async def save(self, images: Path, timeout: float, scratch: Scratch | None) -> DumpReport:
-        """Have it stopped and its images written; raises OmError, and then it runs on."""
+        """Stop the process and write its images; on OmError it keeps running."""
         criu, records, standing = self._jobs.criu, self._jobs.records, self._stood.standing
         if criu is None:
             raise CheckpointFailed("There is no CRIU here.", "omview doctor --fix")
@@ -96,7 +96,7 @@ class Leaver:
         return DumpReport(done["bytes"], done["tasks"], done["took"] / 1e6, 0.0)
 
     async def _look_again(self) -> None:
-        """Raise CheckpointFailed if the stopped process is tied to its job otherwise than when it still ran."""
+        """Raise CheckpointFailed if the process's ties to its job changed between the preflight and the stop."""
         owner = self._jobs.permissions.as_user(self._jobs.records.owner(self._job))
         stood = await owner.do(stand, self._question)
         if check := first_obstacle((check for check in stood.checks if check.code != STOPPED), self._allow_unknown):
@@ -106,7 +106,7 @@ class Leaver:
             raise CheckpointFailed("it has just changed what it is connected to", IN_A_MOMENT)
 
     async def replace(self) -> None:
-        """Put its deputy in its place; raises OmError while it is there as it was."""
+        """Replace the process with its deputy; on OmError the process is unchanged."""
         await self._look_again()
         standing = self._stood.standing
         digits = "".join(map(str, standing.tty_fds)), "".join(map(str, standing.pipe_fds))
@@ -119,7 +119,7 @@ class Leaver:
             try:
                 await self._line.replace(program, words)
             except (CheckpointFailed, PodError):
-                await self._line.close()  # nobody can put it there any more, and the kernel knows whether it stands
+                await self._line.close()  # rules out a late execve(), so the kernel's answer is final
                 self.over = not await asyncio.to_thread(deputy_stands, self.pid, standing.start, self._job)
                 if self.over:
                     raise
@@ -129,7 +129,7 @@ class Leaver:
                 self.write_down()
 
     async def let_go(self) -> None:
-        """Let it go on where it is, unless it is gone.  Afterwards nothing of ours is in its job's pod."""
+        """Resume the process unless it was replaced, and leave nothing of omview's behind in its job's pod."""
         async with self._one:
             await self._line.close()
             self.over = True

@@ -1,4 +1,4 @@
-"""What the runner of a job does for its parts: look at a process, let it leave, and tell whether its deputy stands."""
+"""The runner's side of parts: examines a process, lets it leave its job, and reports the state of its deputy."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ from omcore.types import Check, JobId, NodeId, replace
 
 PLACES_S = 15.0
 UNMOVED_S = 600.0
-"""A process whose move has not begun after so long stays: its home has died over it."""
+"""If a part's move has not begun after this long, its home is presumed dead and the process stays."""
 
 
 class PartRunner:
@@ -74,9 +74,9 @@ class PartRunner:
     async def look(
         self, job: JobId, pid: int, workers: bool = True, unasked: bool = False, live: bool = False
     ) -> Stood:
-        """Return how a process of a job here stands, with all checks; raises UsageError if it has ended.
+        """Examine a local job's process as a possible part, with all checks; raises UsageError if it has ended.
 
-        `workers`: the job's home knows them.  `unasked`: the balancer wants to know.  `live`: see `BeginPart`.
+        `workers`: the job's home supports workers.  `unasked`: the balancer is asking.  `live`: see `BeginPart`.
         """
         account = self._jobs.records.owner(job)
         question = replace(
@@ -101,7 +101,7 @@ class PartRunner:
             hint = "Move all of that part. One that is started with OMVIEW_TMP=copy can have parts of its own."
             checks.append(Check(False, True, "worker_holds", text, hint))
         if stood.standing.worker and not fuse.may_mount():  # a move that is rolled back may restore it here
-            text = f"its calls must be forwarded to its job, which takes /dev/fuse on {self._context.info.name}"
+            text = f"its calls must be forwarded to its job, which needs /dev/fuse on {self._context.info.name}"
             checks.append(Check(False, True, "fuse_missing", text, NO_FUSE))
         if stood.standing.worker and history and history.hidden(history.last):
             checks.append(Check(False, True, "traced_job", *TRACED_WORKER))
@@ -117,9 +117,9 @@ class PartRunner:
 
     def _why_no_worker(self, known: bool, history: str) -> str:
         if not known:
-            return "a live one takes x86-64, and a job that this version of omview has started"
+            return "a live one needs x86-64, and a job that this version of omview has started"
         if not fuse.may_mount():
-            return f"a live one takes /dev/fuse on {self._context.info.name}"
+            return f"a live one needs /dev/fuse on {self._context.info.name}"
         return "its job is traced" if (met := history_of(history)) and met.hidden(met.last) else ""
 
     def _pod(self, job: JobId, asker: NodeId) -> Pod:
@@ -152,7 +152,7 @@ class PartRunner:
         async with self._turn(order.job):
             pod = self._pod(order.job, sender)
             if not valid_job_id(order.part) or order.part in self._jobs.held:
-                raise UsageError("That part cannot be begun twice.")
+                raise UsageError("That part cannot be started twice.")
             for other in self._leavers.values():
                 if not other.over and (other.pid in standing.pids or pid in tree(other.pid)):
                     raise Refused(f"Process {other.pid} is moving already.", "Wait a moment.")
@@ -163,11 +163,11 @@ class PartRunner:
             except OSError as error:
                 self._jobs.events.dropped(order.part)
                 await line.close()
-                raise PodError(f"Process {pid} cannot leave its job: {error.strerror}.", "It runs on.") from error
+                raise PodError(f"Process {pid} cannot leave its job: {error.strerror}.", "It still runs.") from error
         return PartBegun(line.inner, pack(about))
 
     def _hold(self, home: NodeId, order: BeginPart, leaver: Leaver) -> None:
-        """Write the process down as a job that runs here; raises OSError."""
+        """Record the leaving process as a job that runs here; raises OSError."""
         records = self._jobs.records
         records.write_ties(order.part, records.ties(order.job))
         records.write_owner(order.part, records.owner(order.job))
@@ -191,7 +191,7 @@ class PartRunner:
         self._leavers.pop(part, None)
 
     def _moves(self, part: JobId) -> bool:
-        """Test if this part is in the middle of leaving its job."""
+        """Return whether this part is in the middle of leaving its job."""
         copy = self._jobs.held.get(part)
         return copy is not None and copy.part is not None and copy.record is not None and copy.record.move is not None
 
@@ -207,7 +207,7 @@ class PartRunner:
             await self.doors.calls.connected(job)  # its job may just have moved
 
     async def _take_back(self, worker: JobId, pod: Pod) -> None:
-        """A worker can be stopped only while its calls are answered; raises CheckpointFailed if they are not."""
+        """Withdraw a job's /tmp from a worker; raises CheckpointFailed if it is disconnected, and so cannot stop."""
         if not await self.doors.calls.connected(worker):
             raise CheckpointFailed("one of its workers is just connecting to it again", IN_A_MOMENT)
         with contextlib.suppress(OmError, TimeoutError):  # then the job's pod refuses the dump
@@ -227,7 +227,7 @@ class PartRunner:
                 raise PodError(f"Its job's /tmp cannot be mounted: {error.strerror or 'no answer'}.") from error
 
     def _turn(self, job: JobId) -> asyncio.Lock:
-        """A pod takes one line at a time; one that its owner has stopped holds up no other."""
+        """Return a pod's lock.  A pod serves one connection at a time, and a stopped pod must not block others."""
         return self._turns.setdefault(job, asyncio.Lock())
 
     # -- deputies
@@ -240,7 +240,7 @@ class PartRunner:
         return DeputyStates(await self._pod(question.job, sender).deputies([pid for _, pid in question.parts]))
 
     def tick(self, now: float) -> None:
-        """Once a second."""
+        """Clean up departures that are finished or abandoned; called once a second."""
         self.doors.tick(now)
         for part, leaver in self._leavers.items():
             unwanted = now - leaver.began > UNMOVED_S or self._jobs.running_pod(leaver.whole) is None
@@ -248,7 +248,7 @@ class PartRunner:
                 self._context.spawn(self._finish(part))
 
     async def close(self) -> None:
-        """The engine ends: what has not left yet stays."""
+        """Shut down with the engine; processes that have not left yet stay in their jobs."""
         self.doors.close()
         for leaver in tuple(self._leavers.values()):
             await leaver.let_go()
@@ -263,7 +263,7 @@ def _find(root: int, pid: int) -> int:
                 pid = one
                 break
     if pid not in pids:
-        hint = "It is the number that the job itself has for it ($!), or ps on its node."
+        hint = "Use the PID that the job sees ($!), or the one that ps shows on its node."
         raise UsageError(f"The job has no process {pid}.", hint)
     if pid == root:
         raise UsageError(f"Process {pid} is the job itself.", "omview migrate JOB NODE")

@@ -16,15 +16,15 @@ from omcore.engine.runtime.context import Context
 from omcore.types import JobId, NodeId
 
 ALIVE_S, SILENT_S = 3.0, 15.0
-"""An idle end sends an empty piece so often, which also shows a lost last one; a silent end is given up."""
+"""The keepalive interval, which also reveals a lost last piece, and the timeout for a silent peer."""
 PAUSE_S = 0.002
-"""Between two pieces of all tunnels together, so that they stay below the rate that a node accepts."""
+"""The pause between pieces, across all tunnels, that keeps them below a node's rate limit."""
 MOST_WAITING = 2 << 20
 """Bytes that may wait for a socket.  The windows of a job's streams allow less than half of it."""
 
 
 class Tunnel:
-    """One end: what its socket says goes to `peer`, and what `peer` sends goes into the socket."""
+    """One end of a deputy's tunnel: relays data between a local socket and the node `peer`."""
 
     def __init__(
         self, ends: Tunnels, sock: socket.socket, peer: NodeId, job: JobId, line: int, user: int | None
@@ -68,7 +68,7 @@ class Tunnel:
         self._sent, self._sent_at = self._sent + 1, self._loop.time()
 
     def received(self, piece: DeputyBytes) -> None:
-        """Take a piece of the other end."""
+        """Handle a piece of data from the other end of the tunnel."""
         if piece.last or piece.number != self._received or len(self._waiting) > MOST_WAITING:
             self.close(tell=not piece.last)
             return
@@ -88,7 +88,7 @@ class Tunnel:
             self._loop.remove_writer(self._sock)
 
     def tick(self, now: float, patience: float) -> None:
-        """Show that this end lives, and give up on the other one if it does not."""
+        """Send a keepalive if one is due, and close the tunnel if the peer has timed out."""
         if now - self._heard_at > SILENT_S * patience:
             self.close()
         elif now - self._sent_at > ALIVE_S:
@@ -105,7 +105,7 @@ class Tunnel:
 
 
 class Tunnels:
-    """All ends of one side: a runner's, which send `to_home`, or a home's."""
+    """All tunnel ends on one side: a runner's, which send `to_home`, or a home's."""
 
     def __init__(self, context: Context, to_home: bool) -> None:
         self._context = context
@@ -115,7 +115,7 @@ class Tunnels:
         self._turns: dict[int | None, float] = {}
 
     def add(self, sock: socket.socket, peer: NodeId, job: JobId, line: int, user: int | None) -> None:
-        """Carry this socket from now on, and own it.  `user`: the uid of the job's owner; None for the engine's."""
+        """Take ownership of a socket and tunnel it.  `user` is the job owner's uid, or None for the engine's."""
         self.open[peer, line] = Tunnel(self, sock, peer, job, line, user)
 
     def of(self, job: JobId) -> list[Tunnel]:
@@ -137,11 +137,11 @@ class Tunnels:
             self.post(sender, DeputyBytes(piece.job, piece.line, self.to_home, 0, last=True))
 
     def tick(self, now: float) -> None:
-        """Once a second."""
+        """Send keepalives and close dead tunnels; called once a second."""
         for end in tuple(self.open.values()):
             end.tick(now, self._context.patience(end.peer))
 
     def close(self) -> None:
-        """Hang up on all."""
+        """Close all tunnels."""
         for end in tuple(self.open.values()):
             end.close()

@@ -1,1 +1,1 @@
-"""Finding CRIU, and answering beforehand whether a process can move."""
+"""Preflight checks, which determine whether a process can move before anything is changed."""

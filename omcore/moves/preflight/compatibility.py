@@ -1,11 +1,11 @@
-"""Whether programs that were started on one machine can go on at another: CRIU, CPU, kernel, C library.
+"""Checks whether a program from one machine can resume on another: CRIU, CPU, kernel and C library.
 
 machine = this_machine(criu)          # blocking, once in an engine's life
 checks = compare(source, dest)        # pure
 problem = criu_says(criu, cpuinfo)    # blocking, the first time for each kind of CPU
 
 `processors.py` compares x86-64 processors.  The flags and CRIU decide on other architectures, and wherever a node, a
-pod or a checkpoint is of an older omview.
+pod or a checkpoint comes from an older omview.
 """
 
 from __future__ import annotations
@@ -34,8 +34,8 @@ _ELSEWHERE = "Choose a node of the same architecture."
 NO_ANSWER = "CRIU could not be asked"
 _SAME_CPU = "Choose a node with the same kind of processor."
 _IN_USER_NAMESPACE = (
-    f"import os, sys; sys.path.insert(0, {str(Path(__file__).parents[3])!r}); from omcore.host.linux import namespaces; "
-    "namespaces.enter_user_namespace(0, 0); os.execvp(sys.argv[1], sys.argv[1:])"
+    f"import os, sys; sys.path.insert(0, {str(Path(__file__).parents[3])!r}); from omcore.host.linux import "
+    "namespaces; namespaces.enter_user_namespace(0, 0); os.execvp(sys.argv[1], sys.argv[1:])"
 )
 _IMAGE = "cpuinfo.img"
 _MOST_CACHED = 128
@@ -48,7 +48,7 @@ _USER_INSTRUCTIONS = frozenset(
     " serialize sha_ni sha512 sm3 sm4 sse sse2 sse4_1 sse4_2 sse4a ssse3 tbm tsxldtrk vaes vpclmulqdq waitpkg xop"
     " xgetbv1 xsave xsavec xsaveopt".split()
 )
-"""Flags of x86 that mean instructions a program may use; the others in /proc/cpuinfo are the kernel's affair."""
+"""The x86 flags that stand for user-mode instructions; other flags in /proc/cpuinfo concern only the kernel."""
 _PREFIXES = ("avx512", "avx10", "amx_")
 
 _answers: dict[bytes, str] = {}
@@ -75,9 +75,9 @@ def this_machine(criu: Criu | None, processor: str = "") -> Machine:
 
 
 def compare(source: Machine, dest: Machine, use: ProcessorUse | None = None, lazy: bool = False) -> tuple[Check, ...]:
-    """The reasons why a program of `source` cannot, or might not, go on at `dest`; "here" in them is `dest`.
+    """Return why a program from `source` cannot, or might not, resume on `dest`, which the texts call "here".
 
-    `use` is that of one job; None: of any new one.
+    `use` describes how one job uses the processor; None stands for any new job.
     """
     use = use or ProcessorUse(new_history(source.processor))
     history, kind = history_of(use.history), kind_of(dest.processor)
@@ -99,7 +99,7 @@ def versions(arch: str, criu: tuple[int, ...], arch_here: str, criu_here: tuple[
         yield Check(False, True, "criu_missing", "There is no CRIU on this node", "Run here: omview doctor --fix")
     elif criu_here < criu or criu_here < MINIMUM:
         least = max(MINIMUM, criu)
-        text = f"CRIU {dotted(criu_here)} here is older than {dotted(least)}, which it takes"
+        text = f"CRIU {dotted(criu_here)} here is older than {dotted(least)}, which is required"
         yield Check(False, True, "criu_old", text, "Install the same version here.")
 
 
@@ -113,7 +113,7 @@ def _kernels(source: Machine, dest: Machine) -> Iterator[Check]:
         text = f"Memory comes in pages of {ours >> 10} KiB here, and of {theirs >> 10} KiB there"
         yield Check(False, True, "page_size", text, "Boot the kernel with the same page size on both.")
     if not dest.keeps_clocks:
-        text = "The kernel here has no time namespaces: what counts time since the start would hang or race"
+        text = "The kernel here has no time namespaces: timers based on uptime would hang or fire early"
         yield Check(False, True, "no_clocks", text, "Boot a kernel with CONFIG_TIME_NS.")
 
 
@@ -125,7 +125,7 @@ def _cpus(source: Machine, dest: Machine, history: History | None) -> Iterator[C
     if missing and dest.features:
         names = clean(", ".join(missing[:_SHOWN]), 100)
         more = f" and {len(missing) - _SHOWN} more" if len(missing) > _SHOWN else ""
-        text = f"The CPU here lacks {names}{more}, which what was started there may use"
+        text = f"The CPU here lacks {names}{more}, which programs started there may use"
         yield Check(False, True, "cpu", text, _SAME_CPU)
 
 
@@ -141,10 +141,10 @@ def _systems(source: Machine, dest: Machine) -> Iterator[Check]:
 
 
 def criu_says(criu: Criu | None, cpuinfo: bytes) -> str:
-    """This node's CRIU's objection to the CPU in a `Machine.cpuinfo` image; "" if it has none.
+    """Return the local CRIU's objection to the CPU in a `Machine.cpuinfo` image, or "" if it has none.
 
-    The image is a peer's: it is bounded, its answer is kept, so that asking again costs nothing, and one run of CRIU
-    goes on at a time.  Returns `NO_ANSWER` if CRIU does not run, or the wait for it is too long.
+    The image comes from a peer, so its size is limited, the answer is cached, and only one CRIU runs at a time.
+    Returns `NO_ANSWER` if CRIU cannot be run or the wait times out.
     """
     if criu is None or not cpuinfo:
         return ""
@@ -195,7 +195,7 @@ def _cpuinfo(criu: Criu) -> bytes:
 
 
 def _run(criu: Criu, what: str, place: str) -> subprocess.CompletedProcess[str] | None:
-    """`criu cpuinfo`; for an ordinary user in a user namespace, where it finds the capability that it wants."""
+    """Run `criu cpuinfo`.  For an ordinary user, a user namespace provides the capability that it requires."""
     argv = [*criu.command, "cpuinfo", what, "--no-default-config", "-D", place]
     if os.geteuid():
         argv = [*_in_user_namespace(), *argv, "--unprivileged"]
@@ -208,7 +208,7 @@ def _run(criu: Criu, what: str, place: str) -> subprocess.CompletedProcess[str] 
 
 
 def _in_user_namespace() -> tuple[str, ...]:
-    """The words before a command that run it in a new user namespace.
+    """Return the prefix that runs a command in a new user namespace.
 
     Our own Python is preferred, because its AppArmor profile does not cover the program `unshare`.  An engine for
     all users may be installed where the user for whom it asks cannot read it.
@@ -219,7 +219,7 @@ def _in_user_namespace() -> tuple[str, ...]:
 
 
 def _cpu() -> tuple[str, tuple[str, ...]]:
-    """Name of the CPU, and the instructions it has beside the basic ones."""
+    """Return the CPU's model name and its instruction set extensions."""
     model, features = "", frozenset[str]()
     try:
         with open("/proc/cpuinfo", encoding="utf-8", errors="replace") as file:
@@ -232,10 +232,10 @@ def _cpu() -> tuple[str, tuple[str, ...]]:
                     features = frozenset(
                         flag for flag in value.split() if flag in _USER_INSTRUCTIONS or flag.startswith(_PREFIXES)
                     )
-                elif name == "features":  # ARM, s390: all of them are what programs are told
+                elif name == "features":  # ARM, s390: all of these are visible to programs
                     features = frozenset(value.split())
                 elif not line.strip() and features:
-                    break  # one core is like the next
+                    break  # all cores are alike
     except OSError:
         pass
     return model, tuple(sorted(clean(feature, 24) for feature in features))

@@ -1,4 +1,4 @@
-"""Lists the descriptors of a job's processes by the keys of the table, and the files that they have open."""
+"""Lists a job's descriptors as keys of the preflight table, and collects its open files."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from omcore.pods.shim.proof import databases
 from omcore.pods.shim.scratch.files import place_of
 
 HELPED = os.uname().machine in ptrace.MACHINES
-"""Whether a pod can make calls in a process here, and so free it of what CRIU cannot save."""
+"""Whether a pod can inject system calls on this architecture, to remove state that CRIU cannot save."""
 SECRET = "/secretmem (deleted)"
 READS_KEYS = "reads"
 """The detail of "fd tty" for a process that can read from the job's own terminal that way."""
@@ -35,7 +35,7 @@ _KERNELS_FLAGS = 0o40 | 0o100000000  # opened for execution; opened by fanotify
 
 
 def object_kind(link: str) -> str:
-    """The kind of a kernel object by the text of its link, such as "eventfd" or "pipe"; "" for a file."""
+    """Return the kind of a kernel object by the text of its link, such as "eventfd" or "pipe"; "" for a file."""
     if link.startswith("/"):
         return "dmabuf" if link.startswith("/dmabuf:") else ""
     if _NAMESPACE.fullmatch(link):
@@ -44,14 +44,14 @@ def object_kind(link: str) -> str:
 
 
 def device_name(path: str) -> str:
-    """The path of a device, and what it is for if that is known."""
+    """Return the path of a device, and what it is for if that is known."""
     if path.startswith(("/dev/dri/", "/dev/nvidia", "/dev/kfd")):
         return f"{path} (GPU)"
     return path + {"/dev/kvm": " (virtual machines)", "/dev/fuse": " (file system)"}.get(path, "")
 
 
 class Descriptors:
-    """Notes the descriptors of one process after the other in `found`; `pids` are the processes of the job.
+    """Records each process's descriptors in `found`; `pids` are the job's processes.
 
     A `glance` reads nothing from the job's files.
     """
@@ -62,7 +62,7 @@ class Descriptors:
         self._pids = pids
         self._seen_files: set[tuple[str, int]] = set()
         self._first_rings: dict[int, tuple[int, int]] = {}  # by inode: PID and descriptor
-        self.leased: set[str] = set()  # files that nobody can open unnoticed, as /proc/locks names them
+        self.leased: set[str] = set()  # files that cannot be opened without breaking a lease, by /proc/locks name
         self.deleted: dict[tuple[int, int], bool] = {}  # by device and inode: whether one is open for writing
         self.pipes: set[tuple[tuple[int, int], str]] = set()  # named ones: device and inode, and link
         self.scratch: set[tuple[tuple[int, int], str]] = set()  # the same for files in /tmp, /dev/shm and so on
@@ -106,7 +106,7 @@ class Descriptors:
         self._found.hold("io_uring" if thing else "fd io_uring", who, thing)
 
     def _object(self, pid: int, who: str, fd: int, kind: str) -> None:
-        """Note an object of the kernel, and states of it that have rows of their own."""
+        """Record a kernel object, and any state of it that has its own row in the preflight table."""
         found = self._found
         found.hold("watch_nameless" if kind == "fanotify" and found.rootless else f"fd {kind}", who, kind)
         if kind == "inotify" and losses.unread_events(pid, fd):
@@ -193,7 +193,7 @@ class Descriptors:
         found.files.append(OpenFile(who, name, flags, s.st_size, s.st_mode, deleted, foreign, s.st_ino, s.st_mtime_ns))
 
     def _key(self, path: str, s: os.stat_result) -> str:
-        """The key of something that is open under a path."""
+        """Return the preflight table's key for a descriptor that has a path."""
         if st.S_ISCHR(s.st_mode):
             number = os.major(s.st_rdev), os.minor(s.st_rdev)
             if number in _TERMINAL_DEVICES or number[0] in _PSEUDOTERMINALS:
@@ -213,7 +213,7 @@ class Descriptors:
 
 
 def _waits_in_vain(pid: int, epoll: int, entries: bytes) -> bool:
-    """Whether an epoll, a descriptor of this process, watches a file that the process has not open any more."""
+    """Return whether a process's epoll descriptor watches a file that the process no longer has open."""
     for line in entries.splitlines():
         words = line.replace(b":", b" ").split()
         fields = dict(zip(words[::2], words[1::2], strict=False))
@@ -236,7 +236,7 @@ def _inode(pid: int, fd: int) -> int:
 
 
 def _is_queue(path: str) -> bool:
-    """Whether this is a POSIX message queue, on a mount that nobody sees: it tells its state like a file."""
+    """Return whether a path is a POSIX message queue, which is on a hidden mount and shows its state when read."""
     try:
         with open(path, "rb") as file:
             return file.read(6) == b"QSIZE:"

@@ -7,7 +7,7 @@ import stat
 import struct
 from collections.abc import Callable
 
-_HEAD_BYTES = 4096  # program headers and the note stand on the first page of every linker's output
+_HEAD_BYTES = 4096  # every linker puts the program headers and the note on the first page
 _LARGEST_NOTE = 64 * 1024
 _PT_NOTE = 4
 _NT_GNU_BUILD_ID = 3
@@ -17,9 +17,9 @@ _cache: dict[tuple[int, int, int, int], str] = {}
 
 
 def build_id(path: str, known: os.stat_result | None = None, leased: Callable[[], bool] = bool) -> str:
-    """The GNU build-id of an ELF file in hexadecimal; "" when it has none, is no ELF or cannot be read.
+    """Return an ELF file's GNU build-id in hexadecimal; "" if it has none, is not ELF or cannot be read.
 
-    Kept by device, inode, time and size, so that asking again costs nothing.  A `leased` file is not opened.
+    Results are cached by device, inode, mtime and size.  A `leased` file is not opened.
     """
     try:
         s = known or os.stat(path)
@@ -53,7 +53,7 @@ def _read(path: str) -> str:
 
 
 def _notes(head: bytes) -> list[tuple[int, int]]:
-    """Offset and size of the note segments."""
+    """Return the offset and size of each ELF note segment."""
     if head[:4] != b"\x7fELF" or len(head) < 64:
         return []
     wide = head[4] == 2

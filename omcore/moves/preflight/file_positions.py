@@ -1,6 +1,6 @@
-"""Where a process stands in its open files, and with whom it shares that position.
+"""Finds a process's offsets in its open files, and the other processes that share those offsets.
 
-`./run.sh > log` gives all of its programs one open file, and so one position: each writes behind what the others
+`./run.sh > log` gives all of its programs one open file, and so one position: each writes after what the others
 wrote.  A copy of one program would have a position of its own, and overwrite their lines.  So output that only ever
 goes to the end of a file is carried by the deputy, which keeps the open file; see `omcore.adoption.image`.
 """
@@ -26,7 +26,7 @@ class Position(msgspec.Struct, frozen=True):
 
     pid: int
     fd: int
-    path: str  # as the kernel names it, also where that is no text
+    path: str  # as the kernel reports it, even if that is not valid text
     flags: int
     offset: int
     size: int
@@ -34,27 +34,27 @@ class Position(msgspec.Struct, frozen=True):
 
     @property
     def reads(self) -> bool:
-        """Whether it is open for reading only."""
+        """Whether the file is open read-only."""
         return self.flags & os.O_ACCMODE == os.O_RDONLY
 
     @property
     def appends(self) -> bool:
-        """Whether the kernel looks for the end at each write, so that no two writers meet."""
+        """Whether the file is open with O_APPEND, so that writers cannot overwrite each other."""
         return bool(self.flags & os.O_APPEND)
 
     @property
     def at_end(self) -> bool:
-        """Whether what is written next comes behind all that is there."""
+        """Whether the next write goes to the end of the file."""
         return self.appends or self.offset >= self.size
 
     @property
     def key(self) -> str:
-        """The name by which CRIU finds it in an image."""
+        """The name by which CRIU identifies the file in an image."""
         return (self.path.removesuffix(_DELETED) if self.unlinked else self.path).removeprefix("/")
 
 
 class Turns(msgspec.Struct, frozen=True):
-    """A file in which a process outside the tree has the same position as the tree."""
+    """An open file whose offset a process tree shares with a process outside the tree."""
 
     path: str
     owner: str  # "bash 4711"
@@ -63,7 +63,7 @@ class Turns(msgspec.Struct, frozen=True):
 
 
 def position(pid: int, fd: int, path: str) -> Position | None:
-    """Where that descriptor stands; None if it is no regular file.  Raises FileNotFoundError when it was closed."""
+    """Return a descriptor's position; None unless it is a regular file.  Raises FileNotFoundError if it is closed."""
     s = os.stat(f"/proc/{pid}/fd/{fd}")  # the size first: a file that only grows is then never behind the position
     if not st.S_ISREG(s.st_mode):
         return None
@@ -73,7 +73,7 @@ def position(pid: int, fd: int, path: str) -> Position | None:
 
 
 def is_carried(end: Position, others: list[Position]) -> bool:
-    """Whether a standard stream that goes to this file can go through a pipe instead.
+    """Return whether a standard stream that goes to this file can go through a pipe instead.
 
     `others`: all descriptors of regular files in the tree.  CRIU puts the pipe in place of each that has this name.
     """
@@ -83,10 +83,10 @@ def is_carried(end: Position, others: list[Position]) -> bool:
 
 
 def is_shared(position: Position, pid: int, fd: int) -> bool:
-    """Whether another process's descriptor is the same open file, not just a file of the same name."""
+    """Return whether another process's descriptor is the same open file, not just a file of the same name."""
     number = _KCMP.get(os.uname().machine)
     if number is None:
         return True
     result = libc.syscall(number, position.pid, pid, 0, ctypes.c_ulong(position.fd), ctypes.c_ulong(fd))
-    # Where the kernel does not tell, the same name has to do: rather one program too many that stays.
+    # If the kernel cannot tell, go by the name: refusing a move unnecessarily is the safer mistake.
     return result == 0 or (result < 0 and ctypes.get_errno() in (errno.ENOSYS, errno.EPERM))

@@ -1,4 +1,4 @@
-"""What a job's tree holds, as /proc tells: everything that "can it move?" depends on. Touches nothing."""
+"""Reads from /proc everything that determines whether a job can move.  Changes nothing."""
 
 from __future__ import annotations
 
@@ -49,10 +49,10 @@ def examine(
 ) -> Findings:
     """List what the tree of `root_pid` holds: blocking, about 4 ms for a small program and 2 ms per further process.
 
-    To show the flags of mappings the kernel walks all page tables, some ms for each GiB.  A `glance` leaves those of
-    large processes out, and must not decide a move.  Never raises for a process that ends meanwhile: then `alive` is
-    False, or it is just not in the list.  `worker`: it is to leave its job as one, with these sockets `relayed`
-    and these `regions` of shared memory paged.
+    The kernel walks all page tables to show mapping flags, which takes a few ms per GiB.  A `glance` skips this for
+    large processes, and must not decide a move.  A process that exits meanwhile is omitted, or makes `alive` False.
+    `worker` means that the tree would leave its job as a worker, with the `relayed` sockets relayed and the shared
+    memory `regions` paged.
     """
     found = _Examination(root_pid, glance, worker, regions).run()
     # A program that changes its descriptors between two readings can seem to have an obstacle.
@@ -71,13 +71,13 @@ def read_sockets(root_pid: int) -> tuple[list[Sock], bool]:
 
 
 class _Examination:
-    """State of one look at a tree."""
+    """The state of one examination of a process tree."""
 
     def __init__(self, root_pid: int, glance: bool = False, worker: bool = False, regions: Regions = ()) -> None:
         self.found = Findings(root_pid, arch=os.uname().machine, worker=worker, regions=regions)
         self._glance = glance
         self._pids: set[int] = set()
-        self._numbers: set[int] = set()  # the same, as they know themselves
+        self._numbers: set[int] = set()  # the same PIDs, in their own namespace
         self._in_proc: list[Held] = []  # working directories
         self._space: dict[str, str] = {}
         self._root_dir = "/"
@@ -97,7 +97,7 @@ class _Examination:
             self._without_main_thread(root)
             return found
         except PermissionError:
-            pass  # each process of it says so below
+            pass  # reported for each process below
         for pid in pids:
             try:
                 self._process(pid)
@@ -131,7 +131,7 @@ class _Examination:
             self._outsiders(root)
         if self._mappings.shared:
             sharers = list(find_sharers(self._mappings.shared, self._pids))
-            born = set(tree(root)) if sharers else set()  # a server's next child is no stranger
+            born = set(tree(root)) if sharers else set()  # a newly forked child is not an outsider
             found.sharers += [Held(_name(pid), name.removesuffix(DELETED)) for pid, name in sharers if pid not in born]
         return found
 
@@ -148,7 +148,7 @@ class _Examination:
             self.found.hold(key, _name(pid), path)
 
     def _mapped_files(self) -> None:
-        """A lease may be held through a mapping alone, or through the descriptor of a parent that stays."""
+        """Record mapped files and their locks.  A lease may be held by a mapping alone, or by a parent that stays."""
         found, own = self.found, self._descriptors.leased
         anybodys = cache(procfs.leased)  # only if needed: the kernel takes milliseconds to list the locks
         found.mapped = self._mappings.files(lambda file: file in own or file in anybodys())
@@ -186,7 +186,7 @@ class _Examination:
         self.found.sockets = SocketReader(inodes, set(pids)).read()
 
     def _look_around(self, root: int) -> None:
-        """The pod of the root: its namespaces, its mounts, and processes in it that are not below the root."""
+        """Examine the root's pod: its namespaces, its mounts, and processes that do not descend from the root."""
         found = self.found
         stat = _stat(root)
         found.name = stat.comm
@@ -199,7 +199,7 @@ class _Examination:
         # IPC and network may be the job's alone, made by the pod for the root.
         self._space, self._root_dir = _namespaces(root), os.readlink(f"/proc/{root}/root")
         if found.in_pod:
-            # Of a pod without root the shim shows nothing, and in there nobody can leave them.
+            # A rootless pod's shim is unreadable, and no process in such a pod can leave them.
             with contextlib.suppress(PermissionError):
                 self._space |= _namespaces(stat.ppid, ("mnt", "pid", "user", "uts", "cgroup"))
                 self._root_dir = os.readlink(f"/proc/{stat.ppid}/root")
@@ -213,7 +213,7 @@ class _Examination:
             if not found.rootless and b" omview-run " in mounts:
                 for path in losses.own_mounts(root, mounts):
                     found.hold("mount", _name(root), path)
-            ours: set[int] = set()  # what sends a part of the job off just now, and the CRIU below it
+            ours: set[int] = set()  # processes that are sending a part away, and their CRIU children
             for pid in tree(stat.ppid, skip=self._pids)[1:]:
                 stray = proc.stat(pid)
                 if stray is not None and (stray.comm in ("omview-part", SERVER) or stray.ppid in ours):
@@ -292,7 +292,7 @@ def _in_user_namespace(pid: int) -> bool:
 
 
 def private_files(pid: int, who: str, mounts: bytes, most: int = 64) -> list[Held]:
-    """Files below /run of a pod whose /run is its own: what a program keeps there does not move with it."""
+    """Return the files in a pod's private /run, which does not move with the program."""
     if b" /run " not in mounts or b" omview-run " not in mounts:
         return []
     top = f"/proc/{pid}/root/run"
@@ -311,7 +311,6 @@ def private_files(pid: int, who: str, mounts: bytes, most: int = 64) -> list[Hel
 
 
 def _capable(number: int) -> bool:
-    """Whether this process has a capability."""
     return bool(int(_status(os.getpid()).get("CapEff", "0"), 16) >> number & 1)
 
 
@@ -329,7 +328,7 @@ def _stat(pid: int) -> Stat:
 
 
 def _killed(thread: int) -> bool:
-    """Whether a thread is ending or has been told to: when a process exits, its main thread may be gone first."""
+    """Return whether a thread is exiting or was killed; an exiting process may lose its main thread first."""
     return bool(int(_status(thread).get("SigPnd", "0"), 16) & _SIGKILL) or ends(thread)
 
 
@@ -341,7 +340,7 @@ def _status(pid: int) -> dict[str, str]:
 
 
 def _is_shim(pid: int) -> bool:
-    """Whether this is the PID 1 of a pod, which hands the job over to CRIU, or the server of a worker."""
+    """Return whether this is the PID 1 of a pod, which hands the job over to CRIU, or the server of a worker."""
     status = _status(pid)
     if status.get("Name") == SERVER:
         return _is_shim(int(status["PPid"]))
@@ -349,11 +348,11 @@ def _is_shim(pid: int) -> bool:
 
 
 def _controls_jobs(status: dict[str, str]) -> bool:
-    """Whether a process ignores SIGTSTP and SIGTTOU, as all shells do at their prompt."""
+    """Return whether a process ignores SIGTSTP and SIGTTOU, as all shells do at their prompt."""
     return int(status.get("SigIgn", "0"), 16) & _AT_A_PROMPT == _AT_A_PROMPT
 
 
 def _name(pid: int) -> str:
-    """ "name pid" of any process, for people."""
+    """Return "name pid" of a process, for use in messages."""
     comm = read_bytes(f"/proc/{pid}/comm", 64)
     return f"{comm.decode(errors='surrogateescape').rstrip()} {pid}" if comm else f"process {pid}"

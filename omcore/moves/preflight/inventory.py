@@ -1,4 +1,4 @@
-"""All that a job holds, by the keys of the table: what `examine` noted, and what follows from its findings.  Pure."""
+"""Lists everything that a job holds as keys of the preflight table, given the findings of `examine`.  Pure."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from omcore.host.linux.sockets import Sock
 from omcore.moves.preflight.job_facts import Findings, Held
 
 DEPUTY = "omview-deputy"
-"""The name of what stands where a process was that runs elsewhere."""
+"""The process name of a deputy, which stands in for a process that runs elsewhere."""
 GHOST_LIMIT_BYTES = 256 * 2**20
 """Deleted files up to this size travel inside the image (criu --ghost-limit 256M)."""
 
@@ -19,7 +19,7 @@ _Holds = Iterator[tuple[str, str, str]]
 
 
 def inventory(findings: Findings, tcp: str = "refuse", ghost_limit: int = GHOST_LIMIT_BYTES) -> dict[str, list[Held]]:
-    """Who holds what.  `tcp` says what the move would do with connections: "refuse", "close" or "keep" them."""
+    """Return the holders of each table key.  `tcp` is the policy for connections: "refuse", "close" or "keep"."""
     found = {key: list(holders) for key, holders in findings.holds.items()}
     for key, owner, thing in (
         *_tasks(findings),
@@ -36,12 +36,12 @@ def inventory(findings: Findings, tcp: str = "refuse", ghost_limit: int = GHOST_
 
 
 def named(findings: Findings) -> str:
-    """Name and PID of the job's root."""
+    """Return the name and PID of the job's root process."""
     return clean(f"{findings.name or 'the job'} {findings.root_pid}", 40)
 
 
 def count(number: int, one: str, many: str = "") -> str:
-    """A number with its noun."""
+    """Format a number followed by a singular or plural noun."""
     return f"{number} {one if number == 1 else many or one + 's'}"
 
 
@@ -64,7 +64,7 @@ def _tasks(findings: Findings) -> _Holds:
 
 
 def _users(findings: Findings) -> _Holds:
-    """Programs that run as somebody else. Root's own jobs may do so."""
+    """Yield the processes that run as another user.  That is allowed in root's own jobs."""
     root = next((task for task in findings.tasks if task.pid == findings.root_pid), None)
     if root is None or not root.uids:
         return
@@ -79,9 +79,9 @@ def _users(findings: Findings) -> _Holds:
 
 
 def _leaders(findings: Findings) -> _Holds:
-    """Processes whose session CRIU cannot make again: their parent is not in it, and nobody above leads it.
+    """Yield processes whose session CRIU cannot recreate: their parent is not in it, and no ancestor leads it.
 
-    Daemons of which the job's root is the parent now are none of them: the shim sees to those.
+    Daemons that were reparented to the job's root are excluded, because the shim handles them.
     """
     tasks = {task.pid: task for task in findings.tasks}
     for task in findings.tasks:
@@ -95,7 +95,7 @@ def _leaders(findings: Findings) -> _Holds:
 
 
 def _groups(findings: Findings) -> _Holds:
-    """Processes in a group that its founder has left for another; CRIU lets only the founder make it again."""
+    """Yield processes whose group leader has joined another group; CRIU needs the leader to recreate a group."""
     tasks = {task.pid: task for task in findings.tasks}
     for task in findings.tasks:
         if (founder := tasks.get(task.group)) and founder.group != founder.pid:
@@ -135,7 +135,7 @@ def _sockets(findings: Findings) -> _Holds:
 
 
 def _connections(findings: Findings, tcp: str) -> _Holds:
-    """TCP connections that forbid the move, or break with it; those in a network of its own go along."""
+    """Yield the TCP connections that prevent a move or would break; those in a private network move with the job."""
     connected = [s for s in findings.sockets if s.kind == "tcp" and s.state == "established" and not s.own_net]
     fate = fate_of_connections(findings.sockets, findings.rootless, tcp)
     if fate == "inner" and not findings.in_pod:
@@ -153,11 +153,11 @@ def _connections(findings: Findings, tcp: str) -> _Holds:
 
 
 def fate_of_connections(sockets: Iterable[Sock], rootless: bool, tcp: str) -> str:
-    """What a dump does with TCP connections: "keep" them, "close" them, or "": refuse while there are any.
+    """Return what a dump does with TCP connections: "keep", "close", "inner", or "" to refuse while any exist.
 
-    `tcp` is what was asked for.  CRIU knows one answer for all of a job's connections.  Those inside the job need no
-    address of a node, but to save them takes the right to administer their network.  Without it the pod opens them
-    again: "inner".
+    `tcp` is the requested policy.  CRIU applies one policy to all of a job's connections.  Those inside the job need no
+    node address, but saving them requires the right to administer their network.  Without that right the pod reopens
+    them, which is "inner".
     """
     connected = [s for s in sockets if s.kind == "tcp" and s.state == "established"]
     if tcp == "keep" or (connected and all(s.own_net or (s.inside and not rootless) for s in connected)):

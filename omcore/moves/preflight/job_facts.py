@@ -1,4 +1,4 @@
-"""What is seen of a job that concerns a move, as `findings.py` gathers it.  Strings are as the kernel gave them."""
+"""The facts that `findings.py` gathers about a job before a move.  Strings come unsanitized from the kernel."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from omcore.pods.shim.forwarding.memory.regions import is_paged, region
 
 
 class Task(msgspec.Struct, frozen=True):
-    """One process of the tree."""
+    """One process of a job."""
 
     pid: int
     name: str
@@ -52,19 +52,19 @@ class OpenFile(msgspec.Struct, frozen=True):
 
     @property
     def writable(self) -> bool:
-        """Opened for writing: its size is not compared at the destination."""
+        """Whether the file is open for writing, in which case the destination does not compare its size."""
         return self.flags & os.O_ACCMODE != os.O_RDONLY
 
 
 class Held(msgspec.Struct, frozen=True):
-    """A process that holds something, and a detail for the sentence about it."""
+    """A process that holds a resource, and a detail for the message about it."""
 
     owner: str  # "blender 31290"
     thing: str = ""  # a path, a kind of namespace, the name of another process
 
 
 class Findings(msgspec.Struct):
-    """All that was seen of one job's tree at one moment. Strings are as the kernel gave them: not clean."""
+    """A snapshot of what a job's process tree holds.  Strings come unsanitized from the kernel."""
 
     root_pid: int
     name: str = ""
@@ -81,27 +81,27 @@ class Findings(msgspec.Struct):
     directories: list[str] = []  # working directories
     sockets: list[Sock] = []
     holds: dict[str, dict[Held, None]] = {}  # by key of the table: who holds that, in the order seen
-    sharers: list[Held] = []  # outside, with memory of the job
+    sharers: list[Held] = []  # outside processes that share memory with the job
     attached: set[str] = set()  # System V segments that its processes have attached
     own_sysv: tuple[int, int, int] = (0, 0, 0)  # a pod's segments, queues, semaphore sets; only its PID 1 can count
     locks: list[Held] = []  # files of which it holds locks
     databases: list[str] = []  # of SQLite, open for writing
-    highest_pid: int = 0  # of its processes, as they know it
-    asked: list[Asked] = []  # of its machine
+    highest_pid: int = 0  # in the job's PID namespace
+    asked: list[Asked] = []  # scheduling settings that the destination should provide
     private: list[Held] = []  # files in the pod's own /run, which stays behind
-    worker: bool = False  # its calls on what it shares are forwarded, or would be: see `shim/forwarding`
-    regions: tuple[tuple[str, int], ...] = ()  # of shared memory that would be paged: see `shim/forwarding/memory`
+    worker: bool = False  # its calls on what it shares are forwarded, or would be: see `pods/shim/forwarding`
+    regions: tuple[tuple[str, int], ...] = ()  # of shared memory that would be paged: see `pods/shim/forwarding/memory`
     paging: bool = False  # its pod has a pager
 
     def pages(self, path: str, inode: int) -> bool:
-        """Whether this file is shared memory that stays with the job."""
+        """Return whether this file is shared memory that stays with the job."""
         return is_paged(path) or region(path, inode) in self.regions
 
     def hold(self, key: str, owner: str, thing: str = "") -> None:
-        """Note that a process holds what the table knows by `key`, or does not know."""
+        """Record that a process holds the resource `key`, which may be missing from the preflight table."""
         self.holds.setdefault(key, {})[Held(owner, thing)] = None
 
     @property
     def threads(self) -> int:
-        """Threads of all processes."""
+        """The total number of threads in the job."""
         return sum(task.threads for task in self.tasks)

@@ -21,14 +21,14 @@ _ASKED = f"{SWITCH}=live is in its environment"
 
 
 def is_turned_off(standing: Standing) -> bool:
-    """Whether the user has asked for a copy."""
+    """Return whether the user has asked for a copy of /tmp instead of a live view."""
     with contextlib.suppress(OSError):  # it has ended
         return procfs.environment(standing.pid).get(SWITCH) == "copy"
     return False
 
 
 def reason(standing: Standing) -> str:
-    """Why a copy of /tmp would not do; "" if there is no sign of that."""
+    """Return why a part needs a live view of /tmp rather than a copy, or "" if nothing suggests that."""
     with contextlib.suppress(OSError):  # it has ended
         environment = procfs.environment(standing.pid)
         if environment.get(SWITCH) == "live":
@@ -44,6 +44,6 @@ def reason(standing: Standing) -> str:
 
 
 def copied(why: str, obstacle: str) -> Check:
-    """The check for a process that has such a reason, and can only get a copy."""
+    """Return the check for a process that needs a live /tmp but can only get a copy."""
     text = f"it would get a copy of its job's /tmp, although {why}: {obstacle}"
     return Check(False, why == _ASKED, "tmp_copied", text, "Move all of the job.", loss=why != _ASKED)

@@ -1,4 +1,4 @@
-"""Finds what CRIU drops without a word, so that `can-move` can name it as a loss beforehand.
+"""Finds state that CRIU drops silently, so that `can-move` can report the loss in advance.
 
 Nothing here changes or stops a process.
 """
@@ -25,7 +25,7 @@ _SELF_MOUNTING = ("nfs", "nfs4", "cifs", "afs", "debugfs")  # the kernel mounts 
 
 
 def unread_events(pid: int, fd: int) -> bool:
-    """Whether events are queued in an inotify descriptor."""
+    """Return whether events are queued in an inotify descriptor."""
     if (copy := borrow(pid, fd)) < 0:
         return False
     try:
@@ -37,7 +37,7 @@ def unread_events(pid: int, fd: int) -> bool:
 
 
 def signals_changes(pid: int, fd: int) -> bool:
-    """Whether an open directory is watched by dnotify, which alone gives a directory an owner for signals."""
+    """Return whether an open directory is watched by dnotify, which alone gives a directory an owner for signals."""
     if (copy := borrow(pid, fd)) < 0:
         return False
     try:
@@ -49,7 +49,7 @@ def signals_changes(pid: int, fd: int) -> bool:
 
 
 def own_mounts(pid: int, mountinfo: bytes) -> list[str]:
-    """The mount points that a job has added to its pod; none if the pod has not noted which it began with.
+    """Return the mount points that a job has added to its pod; none if the pod has not noted which it began with.
 
     What the node has mounted since arrives in the pod too, and does not count.
     """
@@ -63,7 +63,7 @@ def own_mounts(pid: int, mountinfo: bytes) -> list[str]:
 
 
 def multicast_groups(pid: int, fd: int) -> list[str]:
-    """The groups that a socket has joined.
+    """Return the multicast groups that a socket has joined.
 
     The kernel lists groups only by interface, but tells a socket's filter for a group only if it is a member.
     """
@@ -80,7 +80,7 @@ def multicast_groups(pid: int, fd: int) -> list[str]:
 
 
 def _groups(pid: int) -> Iterator[tuple[int, tuple[int, bytes]]]:
-    """Interface, family and address of all groups that anybody has joined in the network of a process."""
+    """Yield interface, family and address of all groups that anybody has joined in the network of a process."""
     interface = 0
     for line in _table(pid, "igmp")[1:]:
         if line.startswith(b"\t"):

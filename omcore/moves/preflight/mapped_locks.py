@@ -20,7 +20,7 @@ _OF_JAVA = re.compile(r"/hsperfdata_[^/]*/\d+$")
 
 
 def find(mapped: Mapping[str, Held], pids: Collection[int]) -> list[Held]:
-    """Those of the files that these processes map, by "DEVICE:INODE", on which they have such a lock."""
+    """Return the files in `mapped` (keyed by "DEVICE:INODE") that these processes lock through a mapping alone."""
     mapped = {file: held for file, held in mapped.items() if not _OF_JAVA.search(held.thing)}
     for _ in range(_LOOKS):
         if not (mapped := {file: mapped[file] for file in _without_descriptor(mapped, pids)}):
@@ -31,14 +31,14 @@ def find(mapped: Mapping[str, Held], pids: Collection[int]) -> list[Held]:
 def _without_descriptor(mapped: Collection[str], pids: Collection[int]) -> Iterator[str]:
     locks = {(row[1], row[5]): int(row[4]) for row in lock_rows() if row[1] in _KINDS and row[5] in mapped}
     for lock in sorted(locks.keys() - _by_descriptors(pids if locks else ())):
-        # The kernel names who took the lock.  That one may have ended, and of an OFDLCK it names nobody.
+        # The kernel names the process that took the lock, which may have exited; for an OFDLCK it names none.
         taker = locks[lock]
         if taker in pids or not (taker in (everybody := visible_pids()) or lock in _by_descriptors(everybody)):
             yield lock[1]
 
 
 def _by_descriptors(pids: Iterable[int]) -> set[tuple[str, str]]:
-    """The kind and the file of each lock that one of these processes has through a descriptor."""
+    """Return the kind and the file of each lock that one of these processes has through a descriptor."""
     found = set()
     for pid, fd, link in procfs.descriptors(pids):
         try:

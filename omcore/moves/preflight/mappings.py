@@ -1,4 +1,4 @@
-"""Lists the memory of a job's processes by the keys of the table, and the files that it is made of."""
+"""Lists a job's memory mappings as keys of the preflight table, and collects the mapped files."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ _OF_THE_PROGRAM = ("[heap]", "[stack]")
 
 
 class Mappings:
-    """Notes the mappings of one process after the other in `found`."""
+    """Records each process's memory mappings in `found`."""
 
     def __init__(self, found: Findings) -> None:
         self._found = found
@@ -51,7 +51,7 @@ class Mappings:
             self._found.hold("memory_lock", who)
 
     def _kind(self, pid: int, who: str, one: Mapping) -> str:
-        """The kind of a mapping; "" if it has been noted as something else."""
+        """Return the kind of a mapping; "" if it has been noted as something else."""
         found, path = self._found, one.path
         if not path:
             return "anonymous"
@@ -103,7 +103,7 @@ class Mappings:
         return "file"
 
     def files(self, leased: Callable[[str], bool]) -> list[MappedFile]:
-        """The mapped files that have names, each once.  Those `leased` are not opened: that would signal the job."""
+        """Return each mapped file that has a name.  `leased` files are not opened, since that would signal the job."""
         found = []
         for key, (pid, path, code) in self._files.items():
             inside = f"/proc/{pid}/root{path}"

@@ -1,6 +1,6 @@
-"""What a job needs at its destination, small enough for one message, and the check of it there.
+"""Describes what a job needs on its destination, in one message, and checks those needs there.
 
-`check_needs` stats paths a peer names: run it as the job's user, so that it tells nobody what he could not see.
+`check_needs` stats paths that a peer supplies.  Run it as the job's user, so that it reveals only what they may see.
 """
 
 from __future__ import annotations
@@ -47,10 +47,10 @@ NO_FUSE = "As root there: modprobe fuse; chmod 666 /dev/fuse"
 
 _FILE_OVERHEAD_BYTES = 112  # build-id, size, mode, number and framing in any reasonable encoding
 _MOST_FILES = 4096
-_MEMORY_FACTOR = 2  # the image in tmpfs and the restored pages stand side by side
+_MEMORY_FACTOR = 2  # the image in tmpfs and the restored pages exist at the same time
 _SPARE_BYTES = 64 * 2**20
 _SHOWN = 6
-_ADDRESS_HINT = "It can move when that is closed; started with omview run --net own it takes its address along."
+_ADDRESS_HINT = "It can move when that is closed; with omview run --net own, a job keeps its address."
 _PORT_HINT = "End what listens there, or choose another node; or start the job with --net none."
 _PRIVATE = ("/proc/", "/sys/", "/dev/")  # each pod has its own
 _MACHINE_BYTES = 14000  # of `Needs.machine`, and what else is not in lists
@@ -59,7 +59,7 @@ _SHIP = "Take it along: omview migrate --files ship. Or install the same version
 
 
 class NeededFile(msgspec.Struct, frozen=True):
-    """A path that must be there; -1 and "" are not compared."""
+    """A path that must exist on the destination; fields set to -1 or "" are not compared."""
 
     path: str
     size: int = -1
@@ -70,7 +70,7 @@ class NeededFile(msgspec.Struct, frozen=True):
 
 
 class Needs(msgspec.Struct, frozen=True):
-    """All that the destination must have, in plain fields."""
+    """Everything that a job requires of its destination."""
 
     name: str
     arch: str
@@ -163,7 +163,7 @@ def _datagrams(findings: Findings) -> set[tuple[str, int]]:
 
 
 def _needed(file: OpenFile, before: NeededFile | None) -> NeededFile:
-    """The requirement that an open file makes; of several descriptors on one file, a writing one counts."""
+    """Return the requirement that an open file makes; of several descriptors on one file, a writing one counts."""
     if not st.S_ISREG(file.mode):
         return NeededFile(file.path, -1, file.mode)
     if file.writable:
@@ -176,7 +176,7 @@ def _needed(file: OpenFile, before: NeededFile | None) -> NeededFile:
 def still(before: Needs | None, now: Needs) -> Needs:
     """Reduce `now` to the files that were also needed `before`; unchanged if there was no earlier look.
 
-    Those come and go: by the time at which another node looks for them they have been renamed, or deleted.
+    Other files are short-lived: they would be renamed or deleted by the time another node checks for them.
     """
     if before is None:
         return now
@@ -195,13 +195,13 @@ def check_needs(
     files: bool = True,
     lazy: bool = False,
 ) -> tuple[Check, ...]:
-    """Compare with this machine; blocking, about 10 us a file. No checks at all means: nothing is missing.
+    """Return a check for each need that this machine does not meet.  Blocks about 10 us per file.
 
-    `criu` is the version here, () for none, `program` the CRIU that is asked about the source's CPU; `mem_free_bytes`
-    what a guest may use (None: the machine's available memory); `image_dir` the tmpfs for images ("": not compared);
-    `root` is put before every path when the job will run in another tree, such as its home's file system; `machine`
-    what this node is (None: CPU and kernel are not compared); without `files` those are left to `omcore.moves.files`. Never
-    raises for what `needs` holds.
+    `criu` is the local version, or () if there is none; `program` is the CRIU that checks the source's CPU.
+    `mem_free_bytes` is what a guest may use (None: all available memory).  `image_dir` is the tmpfs for images ("": not
+    checked).  `root` is prefixed to every path if the job will run in another tree, such as its home's files.
+    `machine` describes this node (None: CPU and kernel are not checked).  Without `files`, those are left to
+    `omcore.moves.files`.  No content of `needs` causes an exception.
     """
     return (
         *_machine(needs, criu, machine, program, lazy),
@@ -220,7 +220,7 @@ def check_needs(
 
 def _as_worker(needs: Needs, machine: Machine | None, lazy: bool) -> Iterator[Check]:
     if not fuse.may_mount():
-        text = f"{needs.name} has its calls forwarded to its job, which takes /dev/fuse here"
+        text = f"{needs.name} has its calls forwarded to its job, which needs /dev/fuse here"
         yield Check(False, True, "fuse_missing", text, NO_FUSE)
     history, kind = history_of(needs.processor.history), kind_of(machine.processor) if machine else None
     if history and kind and (history.lacking(kind) or history.hidden(kind)):
@@ -237,7 +237,7 @@ def _rings(needs: Needs) -> Iterator[Check]:
 
 
 def check_files(needs: Needs, root: str = "") -> tuple[Check, ...]:
-    """The files that are missing or differ here; blocking."""
+    """Return the files that are missing or differ here; blocking."""
     found = [check for file in needs.files if (check := differs(file, root)) is not None]
     return summed("file", (*found, *unchecked(needs)))
 
@@ -245,7 +245,7 @@ def check_files(needs: Needs, root: str = "") -> tuple[Check, ...]:
 def unchecked(needs: Needs) -> Iterator[Check]:
     """Warn of files that did not fit into the message and so were not compared."""
     if needs.left_out:
-        yield Check(False, False, "file_unchecked", f"{needs.left_out} more files could not be compared", "CRIU does.")
+        yield Check(False, False, "file_unchecked", f"{needs.left_out} more files could not be compared", "CRIU will.")
 
 
 def differs(file: NeededFile, root: str = "") -> Check | None:
@@ -262,7 +262,7 @@ def _differs(file: NeededFile, root: str) -> Check | None:
     if s is None:
         return Check(False, True, "file_missing", f"{name} is not here", _SHIP)
     if file.mode >= 0 and s.st_mode != file.mode:
-        text = f"{name} has other permissions here: {st.filemode(s.st_mode)}, not {st.filemode(file.mode)}"
+        text = f"{name} has different permissions here: {st.filemode(s.st_mode)}, not {st.filemode(file.mode)}"
         return Check(False, True, "file_mode", text, _SHIP)
     if file.size >= 0 and s.st_size != file.size:
         text = f"{name} has another size here: {s.st_size}, not {file.size} bytes"
@@ -273,13 +273,13 @@ def _differs(file: NeededFile, root: str) -> Check | None:
 
 
 def same_time(file: NeededFile, root: str = "") -> bool:
-    """Whether the file here was last changed when the job's was."""
+    """Return whether the local file has the same modification time as the job's."""
     s = _stat(root, file.path)
     return s is not None and s.st_mtime_ns == file.mtime_ns
 
 
 def same_file(file: NeededFile, root: str = "") -> bool:
-    """Whether the file open for writing is the very same one here: a shared file system, not a namesake."""
+    """Return whether a file that the job writes is the same file here, on a shared file system."""
     refresh([root + file.path])
     s = _stat(root, file.path)
     return s is not None and s.st_ino == file.inode and s.st_mtime_ns >= file.mtime_ns
@@ -303,25 +303,23 @@ def _users(needs: Needs) -> Iterator[Check]:
     """Check that the job's user ID means the same person here."""
     name = clean(needs.user, 32)
     if (mine := os.geteuid()) and (needs.uid, needs.gid) != (mine, os.getegid()):
-        # A pod of an ordinary user knows one uid and one gid, his own.
-        text = (
-            f"This node's engine is that of uid {mine}, gid {os.getegid()}, the job is of {needs.uid} and {needs.gid}"
-        )
-        yield Check(False, True, "user_differs", text, "Give the user the same numbers here, or run a system engine.")
+        # An ordinary user's pod maps only that user's uid and gid.
+        text = f"This node's engine runs as uid {mine}, gid {os.getegid()}, but the job as {needs.uid} and {needs.gid}"
+        yield Check(False, True, "user_differs", text, "Give the user the same IDs here, or run a system engine.")
     if mine:
-        return  # our own numbers mean us, whether a file names them or not
+        return  # our own IDs are valid even without an entry in the user database
     if needs.uid != 0:
         try:
             pwd.getpwuid(needs.uid)
         except (KeyError, OverflowError):
             text = f"User {name} (uid {needs.uid}) does not exist here"
-            yield Check(False, True, "user_missing", text, "Make the user with the same number.")
+            yield Check(False, True, "user_missing", text, "Create the user with the same uid.")
     if needs.gid != 0:
         try:
             grp.getgrgid(needs.gid)
         except (KeyError, OverflowError):
             text = f"The group of user {name} (gid {needs.gid}) does not exist here"
-            yield Check(False, True, "group_missing", text, "Make the group with the same number.")
+            yield Check(False, True, "group_missing", text, "Create the group with the same gid.")
 
 
 def _room(needs: Needs, mem_free_bytes: int | None, image_dir: str) -> Iterator[Check]:
@@ -346,7 +344,7 @@ def image_room(rss_bytes: int, image_dir: str) -> Iterator[Check]:
     have = s.f_bavail * s.f_frsize
     if have < rss_bytes + rss_bytes // 10:
         text = f"Too little room for the image: {_gib(have)} free, {_gib(rss_bytes)} needed"
-        yield Check(False, True, "no_room", text, f"Free some: {image_dir} is where images wait.")
+        yield Check(False, True, "no_room", text, f"Free some space in {image_dir}.")
 
 
 def _directories(needs: Needs, root: str) -> Iterator[Check]:
@@ -367,7 +365,7 @@ def _directories(needs: Needs, root: str) -> Iterator[Check]:
 def _numbers(needs: Needs) -> Iterator[Check]:
     """Check that the job's PIDs, which it keeps, are below this node's limit."""
     if needs.highest_pid >= (below := limit()):
-        text = f"It has a process {needs.highest_pid}, and the numbers of processes end at {below - 1} here"
+        text = f"It has a process {needs.highest_pid}, and PIDs end at {below - 1} here"
         yield Check(False, True, "pid_limit", text, "Run here as root: sysctl kernel.pid_max=4194304")
 
 
@@ -402,7 +400,7 @@ def _places_of_datagrams(needs: Needs) -> Iterator[Check]:
             if error.errno == errno.EADDRINUSE:
                 yield Check(False, True, "port_taken", f"UDP port {port} is taken here", _PORT_HINT)
             elif error.errno == errno.EADDRNOTAVAIL:
-                text = f"It has a UDP socket with the address {address}, which is none of this node's"
+                text = f"It has a UDP socket with the address {address}, which this node does not have"
                 yield Check(False, True, "address_missing", text, _ADDRESS_HINT)
 
 

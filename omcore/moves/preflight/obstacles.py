@@ -1,4 +1,4 @@
-"""Which check stops a move.  That depends on who asks for it.  Pure."""
+"""Decides which check prevents a move, depending on who requested it.  Pure."""
 
 from __future__ import annotations
 
@@ -10,14 +10,13 @@ from omcore.types import Check, Movable
 STAYS = (Movable.NO, Movable.FIX, Movable.LOCKED, Movable.LOSS)
 """Jobs that balancing leaves where they are."""
 ON_REQUEST = "cpu_lacks"
-"""The code of a note which only a person may pass over."""
+"""The code of a warning that prevents automatic moves but not manual ones."""
 
 
 def first_obstacle(checks: Iterable[Check], allow_unknown: bool = False, unasked: bool = False) -> Check | None:
-    """The first reason against a move.
+    """Return the first check that prevents a move, or None.
 
-    A person may accept a loss, and with `allow_unknown` what the table does not know.  A move that is `unasked`
-    accepts neither.
+    A user may accept a loss and, with `allow_unknown`, unknown resources.  An `unasked` move accepts neither.
     """
     checks = tuple(checks)
     waived = UNKNOWN if allow_unknown and not unasked else None

@@ -1,4 +1,4 @@
-"""Who outside a job uses its deleted files, files in /tmp, named pipes and locks.  A move would separate the two.
+"""Finds outside processes that share a job's deleted files, /tmp files, named pipes or locks, which a move breaks.
 
 The processes of the job's own pod are left to the rules for parts.
 """
@@ -29,14 +29,14 @@ class _Holder(NamedTuple):
 
 
 def of_deleted(written: Mapping[File, bool], root: int) -> Iterator[tuple[int, str]]:
-    """Yield such a process and the file's name, if one side can write.  `written`: whether the job can."""
+    """Yield PID and path of outsiders sharing a deleted file that a side can write; `written` says if the job can."""
     for one in _holders(lambda link: link.endswith(procfs.DELETED), root) if written else ():
         if not one.in_pod and one.file in written and (written[one.file] or one.flags & os.O_ACCMODE):
             yield one.pid, one.name
 
 
 def of_scratch(files: set[tuple[File, str]], root: int) -> Iterator[tuple[int, str]]:
-    """Yield each such process that can write to one of these files in /tmp, and the file's name."""
+    """Yield PID and path for each process outside the job that can write to one of these files in /tmp."""
     links = {link for _, link in files}
     for one in _holders(lambda link: link in links, root) if files else ():
         if not one.in_pod and (one.file, one.name) in files and one.flags & os.O_ACCMODE:
@@ -44,7 +44,7 @@ def of_scratch(files: set[tuple[File, str]], root: int) -> Iterator[tuple[int, s
 
 
 def of_locks(locked: Mapping[str, str], root: int) -> Iterator[tuple[int, str]]:
-    """Yield each such process that waits for a lock on one of these files, and the path that `locked` has for it."""
+    """Yield PID and path for each process outside the job that waits for a lock on one of the `locked` files."""
     rows = lock_rows() if locked else ()
     waiting = [row for row in rows if row[1] == "->" and row[2] in ("POSIX", "FLOCK") and row[6] in locked]
     own = set(tree(root)) if waiting else set()
@@ -68,7 +68,7 @@ def of_pipes(pipes: set[tuple[File, str]], root: int) -> Iterator[tuple[str, int
 
 
 def _lacks_other_end(holders: list[_Holder]) -> bool:
-    """Ask the pipe itself, because the descriptors of other users cannot be seen."""
+    """Return whether a pipe's other end is outside the job.  Asks the pipe, as other users' descriptors are hidden."""
     if {one.flags & os.O_ACCMODE for one in holders} not in ({os.O_RDONLY}, {os.O_WRONLY}):
         return False
     seen = set()

@@ -1,4 +1,4 @@
-""" "Can it move?", answered before anything is touched.
+"""Decides whether a job can move, before anything is changed.
 
     findings = examine(root_pid)                    # at the source, blocking
     answer, checks = judge(findings)                # pure
@@ -32,7 +32,7 @@ def judge(
     tcp: str = "refuse",
     ghost_limit_bytes: int = GHOST_LIMIT_BYTES,
 ) -> tuple[Movable, tuple[Check, ...]]:
-    """YES, LOSS, FIX (the checks say what to change) or NO (this program never can), and each reason in plain words.
+    """Return YES, LOSS, FIX (the checks say what to change) or NO (the job can never move), and the reasons.
 
     `tcp` is what the move would do with connections to the outside: "refuse" (they forbid it), "close" or "keep" them.
     """
@@ -62,7 +62,7 @@ def _locks(findings: Findings) -> Iterator[Check]:
 
 
 def _checks(row: Row, holders: list[Held]) -> Iterator[Check]:
-    """One check for each of the first few holders, and one that counts the rest."""
+    """Yield a check for each of the first few holders of a resource, and one that counts the rest."""
     if not row.text:
         return
     fatal, loss = row.fate in (Fate.REFUSED, Fate.UNKNOWN), row.fate is Fate.LOST

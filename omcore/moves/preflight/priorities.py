@@ -1,6 +1,6 @@
 """Finds the settings of a job (`taskset`, `nice`, `ionice`, `chrt`) that a destination cannot give.
 
-It is taken along (`omcore/pods/shim/carried/settings.py`); what a destination has not is a loss that people are told before.
+`omcore/pods/shim/carried/settings.py` carries these settings.  Those that cannot be applied are reported as losses.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from omcore.pods.shim.carried import settings
 from omcore.types import Check
 
 Asked = tuple[str, str, str]
-"""Who, "blender 31290"; a name of `settings`, or `_TIME`; its value there."""
+"""A process ("blender 31290"), the name of a setting (from `settings`, or `_TIME`), and its value."""
 
 _TIME = "time"  # only older engines send it; now the source names that loss
 _MOST = 16
@@ -27,7 +27,7 @@ _AT_ONCE = 1  # the real-time class of I/O priorities
 
 
 def of_tree(named: Iterable[tuple[int, str]], root: int) -> list[Asked]:
-    """The settings in which these processes (PID and name) differ from their pod's first process.
+    """Return the settings in which these processes (PID and name) differ from their pod's first process.
 
     `root` is the job's root process; with 0 they are in no pod, and are compared with this process.
     """
@@ -42,7 +42,7 @@ def of_tree(named: Iterable[tuple[int, str]], root: int) -> list[Asked]:
 
 
 def missing(asked: Iterable[Asked]) -> Iterator[Check]:
-    """A loss for each setting that this engine could not apply on this machine."""
+    """Yield a loss for each setting that this engine could not apply on this machine."""
     for who, name, value in asked:
         try:
             text = _lacks(name, value)
@@ -65,7 +65,7 @@ def _lacks(name: str, value: str) -> str:
     if name == settings.IO and int(value) >> 13 == _AT_ONCE and not _may(_CAP_SYS_NICE):
         return "has real-time priority for disks, which this engine may not give"
     if name == settings.OOM and int(value) < int(settings.look(0)[name]) and not _may(_CAP_SYS_RESOURCE):
-        return "is ended later than others when memory runs out, which this engine may not give"
+        return "has a lowered OOM score, which this engine may not give"
     if name == settings.SCHEDULER:
         policy, priority, nice = map(int, value.split())
         if policy & ~_RESET_ON_FORK in _REAL_TIME and not _may(_CAP_SYS_NICE) and priority > _limit(_RLIMIT_RTPRIO):

@@ -20,11 +20,11 @@ _NO_SETTINGS = frozenset(
     "Name State SigQ SigPnd ShdPnd SigBlk SigIgn SigCgt CapInh CapPrm CapEff CapBnd CapAmb"
     " Cpus_allowed Cpus_allowed_list Mems_allowed Mems_allowed_list x86_Thread_features_locked".split()
 )
-"""Lines of /proc/PID/status that are neither figures nor settings; other rows of the table speak of them."""
+"""Lines of /proc/PID/status that are neither statistics nor settings; other rows of the table cover them."""
 
 
 def holds(pid: int, parent: int, status: Mapping[str, str], usual: Mapping[str, str]) -> Iterator[tuple[str, str]]:
-    """Keys of the table, each with a detail.
+    """Yield a key of the preflight table, and a detail, for each piece of state that a process holds.
 
     `parent` is 0 unless it belongs to the job.  `usual` is the status of the process that started the job.
     """
@@ -50,9 +50,9 @@ def holds(pid: int, parent: int, status: Mapping[str, str], usual: Mapping[str, 
 
 
 def settings(status: Mapping[str, str], usual: Mapping[str, str]) -> Iterator[str]:
-    """Keys for the lines of a status in which a process differs from the one that started the job.
+    """Yield keys for the lines of a status in which a process differs from the one that started the job.
 
-    A line that holds only figures is taken for a statistic, so that a kernel may add those.
+    Purely numeric lines are treated as statistics, so that newer kernels can add more of them.
     """
     for name, value in status.items():
         if value == usual.get(name, value) or name in _NO_SETTINGS:
@@ -81,7 +81,7 @@ def _timers(pid: int) -> Iterator[str]:
 
 
 def ends(thread: int) -> bool:
-    """Whether a task is ending or gone: it has left its control group then, and what /proc has of it is root's."""
+    """Return whether a task is exiting or gone; it has then left its cgroup, and root owns its /proc entries."""
     try:
         found = procfs.stat(f"{thread}/task/{thread}")
     except OSError:
@@ -90,11 +90,11 @@ def ends(thread: int) -> bool:
 
 
 def thread_filters(pid: int, most: int = 64) -> bool:
-    """Whether one of a process's first threads, other than the main one, has a seccomp filter."""
+    """Return whether one of a process's first threads, other than the main one, has a seccomp filter."""
     tasks = os.listdir(f"/proc/{pid}/task")[1:most]
     return any(procfs.status_or_empty(f"{pid}/task/{task}").get("Seccomp", "0") != "0" for task in tasks)
 
 
 def _waits(pid: int) -> bool:
-    """Whether a thread of the process sleeps uninterruptibly, as during a vfork."""
+    """Return whether a thread of the process sleeps uninterruptibly, as during a vfork."""
     return any(procfs.state(thread) == "D" for thread in procfs.threads(pid))

@@ -1,4 +1,4 @@
-"""What preflight says of a move between different x86-64 processors; "here" in the texts is the destination.
+"""Preflight checks for a move between different x86-64 processors; "here" in the texts is the destination.
 
 It sees only a running job.  The pod at the destination decides again, by the registers of the frozen one.
 """
@@ -28,7 +28,7 @@ _ANY = "The balancer needs: omview run --processor any"
 
 
 class ProcessorUse(msgspec.Struct, frozen=True):
-    """What ties a job to processors."""
+    """The facts that restrict which processors a job can run on."""
 
     history: str = ""  # of `omcore.host.processor.history`; "": its pod is of an older omview
     avx512: str = ""  # a process that uses it now
@@ -36,14 +36,14 @@ class ProcessorUse(msgspec.Struct, frozen=True):
 
 
 def use_of(history: str, tasks: list[Task]) -> ProcessorUse:
-    """Look at the running processes of a job; blocking."""
+    """Return how a job's running processes use the processor.  Blocking."""
     wide = (f"{task.name} {task.pid}" for task in tasks if any(map(_uses_avx512, procfs.threads(task.pid))))
     tracing = (f"{task.name} {task.pid} {why}" for task in tasks if (why := why_untraceable(task.pid)))
     return ProcessorUse(history, clean(next(wide, ""), 40), clean(next(tracing, ""), 100))
 
 
 def _uses_avx512(thread: int) -> bool:
-    """The kernel tells when it last saved these registers.  A new thread has that time from its parent, or CRIU."""
+    """Return whether the kernel recently saved a thread's AVX-512 registers.  New or restored ones inherit the time."""
     with contextlib.suppress(OSError, KeyError, ValueError):
         task = f"{thread}/task/{thread}"
         ago_s = int(procfs.parse_table(procfs.read(task, "arch_status"))["AVX512_elapsed_ms"]) / 1000
@@ -53,7 +53,7 @@ def _uses_avx512(thread: int) -> bool:
 
 
 def checks(history: History, use: ProcessorUse, dest: Kind, lazy: bool = False) -> Iterator[Check]:
-    """At most one check: why the job cannot come, or how the processors differ."""
+    """Yield at most one check: why the job cannot run on the destination's processor, or how the two differ."""
     try:
         rules.check(history, dest, lazy)
         if use.avx512 and history.last.features & ~dest.features & BITS["AVX512F"]:

@@ -1,4 +1,4 @@
-"""Finds the sockets of a worker that can be relayed: see `shim/forwarding/relays.py`.  Blocking."""
+"""Finds the sockets of a worker that can be relayed: see `pods/shim/forwarding/relays.py`.  Blocking."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from omcore.types import replace
 
 
 def find(tree: tuple[int, ...], job: Iterable[int]) -> tuple[int, ...]:
-    """The inodes of the stream sockets that only this tree has, and whose other ends only the rest of its job has."""
+    """Return the inodes of stream sockets with one end only in this tree and the other only in the rest of its job."""
     rest = set(job).difference(tree)
     own, others = _inodes(tree), _inodes(rest)
     peers = {one.ends[::-1] for one in tcp.connections(procfs.stats(rest)) if one.ends and one.inode not in own}
@@ -40,7 +40,7 @@ def _inodes(pids: Iterable[int]) -> set[int]:
 
 
 def marked(found: list[Sock], inodes: Iterable[int]) -> list[Sock]:
-    """A worker's sockets, of which these and those to its server no longer count as connections."""
+    """Return a worker's sockets, marking those in `inodes` and those to its server as relayed."""
 
     def is_relayed(sock: Sock) -> bool:
         return sock.inode in inodes or sock.peer == sockets.UNIX_PEER or sock.peer.startswith(f"{sockets.TCP_PEER}:")

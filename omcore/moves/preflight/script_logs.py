@@ -41,7 +41,7 @@ UNNAMED = "a file"
 
 
 def find(pids: Iterable[int]) -> str:
-    """Such a log of one of these processes, as its script spells it; "" if none is found."""
+    """Return a possibly networked log that these processes' scripts append to, as the script spells it, or ""."""
     searched = set()
     for pid in pids:
         with contextlib.suppress(OSError):  # it has ended
@@ -62,7 +62,7 @@ def find(pids: Iterable[int]) -> str:
 
 
 def shell_scripts(pids: Iterable[int]) -> Iterator[str]:
-    """The command lines of the shells among these processes, and the scripts that those name as arguments."""
+    """Yield the command lines of the shells among these processes, and the scripts that those name as arguments."""
     for pid in pids:
         with contextlib.suppress(OSError):  # it has ended
             if _SHELL.fullmatch(_program(pid)):
@@ -79,7 +79,7 @@ def _program(pid: int) -> str:
 
 
 def logs_in(text: str, shell: bool, cwd: str, mounts: NetworkMounts) -> Iterator[str]:
-    """The targets of a script's appends that are on the network, or whose place is known only when it runs."""
+    """Yield the targets of a script's appends that are on the network, or whose place is known only when it runs."""
     names = [re.sub("[\"']", "", word) for word in _REDIRECTION.findall(text)] if shell else []
     for name in dict.fromkeys((*names, *_opened(text))):  # a shell's text may hold a program in another language
         unknown = name == UNNAMED or name.startswith(("$", "~", "`", "{", "#"))
@@ -101,7 +101,7 @@ def _started_in(pid: int) -> list[str]:
 
 
 def _texts(root: str, line: str, places: tuple[str, ...], shell: bool) -> Iterator[tuple[str, bool]]:
-    """The command line, its script, and the scripts and modules that those name; each with whether a shell reads it.
+    """Yield the command line, its script, and the scripts and modules they name, each with a flag for shell code.
 
     A script has been closed by now, so it is found by its name, in each of `places`.
     """
@@ -132,7 +132,7 @@ def _named_in(text: str) -> list[str]:
 
 
 def _modules(text: str) -> Iterator[str]:
-    """The paths without ending of all that a Python text may import, with the packages above them."""
+    """Yield the paths, without extension, of the modules that Python source may import and of their packages."""
     for package, names in _IMPORT.findall(text.replace("\\\n", " ")):
         above = "../" * (len(package) - len(package.lstrip(".")) - 1)
         for name in ("", *re.findall(r"(?:^\(?|,)\s*+([\w.]{1,200})", re.sub("#.*", "", names))):
@@ -141,5 +141,5 @@ def _modules(text: str) -> Iterator[str]:
 
 
 def _paths(places: tuple[str, ...], names: list[str]) -> dict[str, None]:
-    """Each name in each place.  `..` stays as it is, because it may follow a symbolic link."""
+    """Join each name to each directory.  `..` is kept, because it may follow a symbolic link."""
     return dict.fromkeys(os.path.join(place, name) for name in names for place in dict.fromkeys(places))

@@ -39,7 +39,7 @@ class Shared(NamedTuple):
 
 
 def find(part: tuple[int, ...], others: Iterable[int], carried: set[str]) -> Iterator[Shared]:
-    """The files that these processes share with `others`, but for outputs that a deputy will write (`carried`)."""
+    """Yield the files that a part shares with `others`, except outputs that a deputy will write (`carried`)."""
     mounts = procfs.mounts(part[0])
     network = network_mounts.NetworkMounts(mounts)
     at_risk: dict[tuple[str, int], tuple[bool, bool]] = {}

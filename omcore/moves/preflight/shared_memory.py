@@ -1,4 +1,4 @@
-"""Who outside a tree shares memory with it: CRIU would make two copies of that memory, which then differ, silently.
+"""Finds outside processes that share memory with a tree.  CRIU would make a copy, and the two would diverge.
 
 Memory is known by device and inode of its mappings. System V segments have their number for an inode and are all on
 one device, so theirs counts only together with the IPC namespace.
@@ -18,22 +18,22 @@ Key = tuple[str, str]
 
 
 class Shared(NamedTuple):
-    """Memory that a process outside may have too."""
+    """A memory object that a process outside the tree may also map."""
 
     name: str
     read_only: bool  # a file that the tree can never write through its mappings: only a writer shares it
 
 
 def memory_key(pid: int, device_inode: str, path: str) -> Key:
-    """How a mapping of this process is recognised in another one; raises OSError when the process has ended."""
+    """Return a key that identifies a mapping across processes; raises OSError if the process has exited."""
     return (os.readlink(f"/proc/{pid}/ns/ipc") if path.startswith("/SYSV") else ""), device_inode
 
 
 def find_sharers(shared: Mapping[Key, Shared], own: Container[int]) -> Iterator[tuple[int, str]]:
-    """Processes not in `own` that map some of the memory, each once, with the name of that memory.
+    """Yield each process not in `own` that maps any of the `shared` memory, with the name of that memory.
 
-    Reads the maps of every process (0.1 ms each). Another user's cannot be read; he has none of it unless he was
-    given it.
+    Reads the maps of every process (0.1 ms each).  Those of other users are unreadable, but they can map the memory
+    only if they were given access.
     """
     wanted = {f" {device_inode} ".encode(): None for _, device_inode in shared}
     for pid in visible_pids():

@@ -1,6 +1,6 @@
 """The preflight checks of source and destination as one call each, so that the helper can run them as a user.
 
-What a user may not see he is not told: on a node of all users they are asked as the job's owner.
+A system engine runs them as the job's owner, so that they reveal nothing that the owner may not see.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from omcore.types import Check, Machine, Movable, replace
 
 
 class Look(msgspec.Struct, frozen=True):
-    """A question about the tree of a process: can it move, and what does it need elsewhere?"""
+    """A request to check whether a process tree can move, and what it needs on another node."""
 
     pid: int
     tcp: str
@@ -33,7 +33,7 @@ class Look(msgspec.Struct, frozen=True):
     glance: bool = False  # no move depends on the answer
     history: str = ""  # of its processors
     mixed: bool = False  # the cluster has several kinds of processors
-    workers: bool = False  # the job's home and its pod know them
+    workers: bool = False  # the job's home and its pod support workers
     unasked: bool = False  # the balancer asks, which wants to know how busy a worker's semaphores are
     no_live_tmp: str = ""  # why no process can leave this job as a worker
     live_tmp: Literal["", "childless", "any"] = ""  # which part gets a live /tmp without a sign that it needs one

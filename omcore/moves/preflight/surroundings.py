@@ -1,7 +1,7 @@
-"""Where a process of this host stands that nobody started as a job: parent, session, terminal, pipes to neighbours.
+"""Finds the surroundings of a process that was not started as a job: parent, session, terminal and pipes.
 
-What `findings.py` sees is what it *holds*; this is what it is to others, and so what a deputy in its place must be.
-Facts only, blocking, touches nothing; `omcore.adoption.rules` judges them.
+`findings.py` lists what a process holds.  This module lists its relations to others, which a deputy must preserve.  It
+blocks, changes nothing, and only gathers facts; `omcore.adoption.rules` evaluates them.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ _LIMITS = (("RLIMIT_AS", resource.RLIMIT_AS), ("RLIMIT_DATA", resource.RLIMIT_DA
 
 
 class End(msgspec.Struct, frozen=True):
-    """What one of the root's descriptors 0, 1, 2 is."""
+    """The target of the root process's stdin, stdout or stderr."""
 
     kind: str  # "tty", "pipe", "output" (a file that others write, too), "file", "null", "closed", "other"
     path: str = ""
@@ -51,7 +51,7 @@ class Holder(msgspec.Struct, frozen=True):
 
 
 class Standing(msgspec.Struct):
-    """All of it at one moment; `alive` is False when there was no such process. Strings are text, but not clean."""
+    """A snapshot of a process's surroundings; `alive` is False if it did not exist.  Strings are not sanitized."""
 
     pid: int
     alive: bool = False
@@ -112,12 +112,12 @@ class Standing(msgspec.Struct):
 
     @property
     def tty_fds(self) -> tuple[int, ...]:
-        """Which of 0, 1, 2 are its terminal."""
+        """The standard descriptors that refer to the process's terminal."""
         return tuple(fd for fd, end in enumerate(self.ends) if end.kind == "tty")
 
     @property
     def pipe_fds(self) -> tuple[int, ...]:
-        """Which of 0, 1, 2 are pipes to be carried, or files that take output: of two that are one, the first."""
+        """The standard descriptors that are pipes or output files to be relayed; of duplicates, only the first."""
         found: list[int] = []
         for fd, end in enumerate(self.ends):
             if end.kind in ("pipe", "output") and all(self.ends[other].path != end.path for other in found):
@@ -126,7 +126,7 @@ class Standing(msgspec.Struct):
 
 
 def machine_spaces() -> dict[str, str]:
-    """The namespaces of process 1, by kind, as far as this process may know them: an ordinary user's may not."""
+    """Return the namespaces of process 1 by kind, where readable; an ordinary user cannot read them."""
     found = {}
     for kind in NAMESPACES:
         with contextlib.suppress(OSError):
@@ -135,10 +135,10 @@ def machine_spaces() -> dict[str, str]:
 
 
 def look_at(pid: int, machine: Mapping[str, str] | None = None, part: bool = False) -> Standing:
-    """Look at a process; blocking, some ms. Never raises for one that ends meanwhile.
+    """Return a process's surroundings.  Blocks for a few ms, and does not raise if the process exits meanwhile.
 
-    `machine`: what `machine_spaces` says to who may know it; a service is not always where the machine's programs are.
-    `part`: it is to leave its job, so only the processes of that job count as others.
+    `machine` is `machine_spaces()` from a privileged caller, since a service may have namespaces of its own.  With
+    `part`, the process would leave its job, so only that job's processes count as outsiders.
     """
     found = Standing(pid)
     now = stat(pid)
@@ -221,7 +221,7 @@ def _end(pid: int, fd: int, tty: int) -> End:
 
 
 def has_ended(pid: int) -> bool:
-    """Whether a process's standard input is a pipe at its end: whoever reads it finds nothing, for ever."""
+    """Return whether a process's standard input is an empty pipe whose writers have all closed it."""
     try:
         if not st.S_ISFIFO(os.stat(f"/proc/{pid}/fd/0").st_mode):
             return False  # to open a file again would break its lease
@@ -237,7 +237,7 @@ def has_ended(pid: int) -> bool:
 
 
 def _habits(found: Standing) -> None:
-    """Find what decides whether it should be taken away unasked, and whether make counts on it."""
+    """Collect the facts that decide whether a process may be moved automatically, and find make's jobserver."""
     pid = found.pid
     environment = (read_bytes(f"/proc/{pid}/environ", 1 << 20) or b"").split(b"\0")
     found.stays = b"OMVIEW_STAY=1" in environment
@@ -263,7 +263,7 @@ def _habits(found: Standing) -> None:
 
 
 def _pipes(found: Standing, part: bool) -> None:
-    """What leads out of the tree: pipes, named ones, terminals of others, files that it writes in turns with others."""
+    """Find what connects a process tree to the outside: pipes, FIFOs, other terminals and shared file offsets."""
     own: dict[int, set[bool]] = {}
     ends: dict[int, str] = {}
     terminals: list[str] = []
@@ -317,7 +317,7 @@ def _pipes(found: Standing, part: bool) -> None:
 
 
 def _has_other_end(path: str, reads: bool) -> bool:
-    """Whether anybody has the other end of this pipe open."""
+    """Return whether anybody has the other end of this pipe open."""
     try:
         fd = os.open(path, (os.O_RDONLY if reads else os.O_WRONLY) | os.O_NONBLOCK | os.O_CLOEXEC)
     except OSError:
@@ -331,7 +331,7 @@ def _has_other_end(path: str, reads: bool) -> bool:
 
 
 def neighbours(pid: int, part: bool) -> list[int]:
-    """The processes with which this one may share something: for a `part` those of its job, else all but us."""
+    """Return the processes that `pid` may share resources with: its job's for a `part`, otherwise all but ours."""
     return _in_pod(pid) if part else [one for one in visible_pids() if one != os.getpid()]
 
 
@@ -346,7 +346,7 @@ def _in_pod(pid: int, skip: tuple[int, ...] = ()) -> list[int]:
 
 
 def _outputs(found: Standing, files: list[Position], turns: tuple[Turns, ...], part: bool) -> None:
-    """Tell streams that a deputy can write for it from files in which two copies would overwrite each other."""
+    """Separate the outputs that a deputy can write from files in which two copies would overwrite each other."""
     shared = {one.path for one in turns} | {file.path for file in files if part and (file.appends or file.unlinked)}
     mine = (file for file in files if file.pid == found.pid and file.fd in (1, 2) and file.path in shared)
     carried = {file.fd: file for file in mine if is_carried(file, files)}
@@ -362,7 +362,7 @@ def _outputs(found: Standing, files: list[Position], turns: tuple[Turns, ...], p
 def _holders(
     inodes: Iterable[int], fifos: list[str], files: list[Position], own: tuple[int, ...], others: Iterable[int]
 ) -> tuple[dict[int, list[Holder]], tuple[tuple[str, str], ...], tuple[Turns, ...]]:
-    """Who else holds these pipes, these named ones, and these open files."""
+    """Return the outside processes that also hold these pipes, FIFOs and open files."""
     wanted, mine, name = set(inodes), {*own, os.getpid()}, cache(_name)
     found: dict[int, list[Holder]] = {}
     named: dict[str, str] = {}
@@ -387,7 +387,7 @@ def _holders(
 
 
 def identify(pid: int) -> Standing:
-    """Return only the name, the uids and the program file, which takes no helper; raises OSError."""
+    """Return only a process's name, uids and executable, which needs no helper; raises OSError."""
     return Standing(pid, name=_name(pid), uids=_uids(pid), exe=_link(f"/proc/{pid}/exe"))
 
 
@@ -408,7 +408,7 @@ def _descriptors(pid: int) -> list[tuple[str, str]]:
 
 @contextlib.contextmanager
 def _unless_gone(pid: int) -> Iterator[None]:
-    """Skip a descriptor that was closed, or a process that ends; the entries of such a one are root's."""
+    """Ignore errors from a closed descriptor or an exiting process, whose /proc entries belong to root."""
     try:
         yield
     except (FileNotFoundError, ProcessLookupError):
@@ -419,7 +419,7 @@ def _unless_gone(pid: int) -> Iterator[None]:
 
 
 def _link(path: str) -> str:
-    """Where a link leads, as text that can be sent."""
+    """Return the target of a symbolic link as valid UTF-8."""
     return os.fsencode(os.readlink(path)).decode("utf-8", "replace")
 
 
@@ -436,7 +436,7 @@ def _uids(pid: int) -> tuple[int, ...]:
 
 
 def _device(number: int) -> int:
-    """The device that `tty_nr` of /proc/PID/stat means; 0: none."""
+    """Convert `tty_nr` of /proc/PID/stat to a device number; 0 means no terminal."""
     if not number:
         return 0
     return os.makedev((number >> 8) & 0xFFF, (number & 0xFF) | ((number >> 12) & 0xFFF00))

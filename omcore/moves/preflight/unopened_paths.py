@@ -18,7 +18,7 @@ _WATCH, _DELETED = "anon_inode:inotify", b" (deleted)"
 def add_watched(found: Findings, pids: list[int]) -> None:
     """Add the paths that the job watches with inotify; a watch without a path is an obstacle.
 
-    CRIU without root must be told them.  Root's finds files by the handles that the kernel gives, if they are there.
+    Without root, CRIU must be given these paths.  As root, it finds existing files by their kernel handles.
     """
     watching = found.holds.get("fd inotify")
     if not watching:
@@ -35,7 +35,7 @@ def add_watched(found: Findings, pids: list[int]) -> None:
 
 
 def _can_be_found(pids: list[int], numbers: set[tuple[int, int]]) -> bool:
-    """Whether all of these watched files can be opened by their handles, and still have names."""
+    """Return whether all of these watched files can be opened by their handles, and still have names."""
     for pid in pids:
         try:
             watches = [fd for fd in os.listdir(f"/proc/{pid}/fd") if os.readlink(f"/proc/{pid}/fd/{fd}") == _WATCH]

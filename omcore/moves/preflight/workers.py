@@ -1,7 +1,7 @@
-"""What keeps a process from being a worker: a part whose calls on pipes, semaphores and /tmp are forwarded.
+"""Checks whether a process can be a worker: a part whose calls on pipes, semaphores and /tmp are forwarded.
 
-A worker gets its tasks later, and those may need what no server can stand for.  So it also stays if the rest of its job
-has such things.  Blocking.
+A worker receives its tasks later, and they may need resources that cannot be forwarded.  So a process is also refused
+if the rest of its job holds such resources.  Blocking.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ _LOOKS, _BETWEEN_S = 50, 0.001
 
 
 def shares_semaphores(tree: tuple[int, ...]) -> bool:
-    """Whether a tree maps a POSIX semaphore that another process of its job maps too."""
+    """Return whether a tree maps a POSIX semaphore that another process of its job maps too."""
     own = _semaphores(tree).keys()
     return bool(own) and any(own & _semaphores([pid]).keys() for pid in neighbours(tree[0], True) if pid not in tree)
 
@@ -44,10 +44,10 @@ def _semaphores(pids: Iterable[int]) -> dict[Key, Shared]:
 
 
 def unrest(pid: int) -> float:
-    """In what share of some looks a semaphore of the process had changed since the look before.
+    """Sample a process's semaphores, and return the fraction of samples in which one had changed.
 
-    A call that does not wait leaves no other trace.  Those of a pool hardly ever change, because each is taken and
-    given back within microseconds.
+    A call that does not block leaves no other trace.  A pool's semaphores rarely appear to change, because each is
+    released within microseconds.
     """
     places = [one.start for one in _maps(pid) if holdings.is_semaphore(one)]
     seen = []
@@ -59,7 +59,7 @@ def unrest(pid: int) -> float:
 
 
 def obstacles(findings: Findings, away: bool) -> Iterator[Check]:
-    """What the tree itself holds.  `away`: it is a worker already, and may be done with that soon."""
+    """Yield a refusal if the tree holds something that a worker cannot.  `away` means that it is a worker already."""
     with contextlib.suppress(OSError):  # the findings say what cannot be read
         for pid, text in holdings.obstacles([task.pid for task in findings.tasks], away, dict(findings.regions)):
             yield _no(
@@ -71,7 +71,7 @@ def obstacles(findings: Findings, away: bool) -> Iterator[Check]:
 
 
 def of_pod(findings: Findings) -> Iterator[Check]:
-    """What keeps a worker that has left, or the job that it has left, from moving."""
+    """Yield the checks that prevent a worker, or the job that it has left, from moving."""
     if findings.worker:
         yield from obstacles(findings, away=True)
     elif findings.paging:
@@ -86,7 +86,7 @@ def _is_worker(who: str) -> bool:
 
 
 def losses(findings: Findings) -> Iterator[Check]:
-    """What a tree gives up when it leaves as a worker.  Balancing never takes such a one."""
+    """Yield what a tree loses by leaving as a worker.  The balancer never moves a tree with such losses."""
     if any(sock.state == "relayed" and sock.kind == "unix" for sock in findings.sockets):
         text = "its socket to its job will carry bytes, but no open files or connections"
         yield Check(False, False, "relayed_socket", text, "If it passes those, move all of the job.", loss=True)
@@ -98,13 +98,13 @@ def losses(findings: Findings) -> Iterator[Check]:
 
 
 def job_of(pid: int) -> list[int]:
-    """The processes of this one's job, without those of omview in its pod."""
+    """Return the processes of the job that `pid` belongs to, excluding omview's own."""
     found = procfs.stats(neighbours(pid, True))
     return [one.pid for one in found if one.name not in _OURS and procfs.inner_pid(one.pid) != 1]
 
 
 def in_its_job(findings: Findings, may_share_memory: bool) -> Iterator[Check]:
-    """What a tree that is about to leave has in common with its job, or may come to have."""
+    """Yield checks for resources that a departing tree shares with its job, or may share later."""
     own, job = [task.pid for task in findings.tasks], job_of(findings.root_pid)
     nameless = {key: one for key, one in _semaphores(own).items() if one.name.endswith(procfs.DELETED)}
     memory = _shared_memory([] if may_share_memory else job)
@@ -116,14 +116,14 @@ def in_its_job(findings: Findings, may_share_memory: bool) -> Iterator[Check]:
 
 
 def outsiders(what: str, shared: dict[Key, Shared], member: int, job: list[int]) -> Iterator[Check]:
-    """Who else maps something that is to be replaced in all processes of the job, and so in no other."""
+    """Yield a refusal for each outside process that maps memory which would be replaced only inside the job."""
     for pid, _ in find_sharers(shared, set(job)) if shared else ():
         if procfs.state(pid) not in "ZX" and not _is_in_pod_of(member, pid):
             yield _no("shared_memory", f"{_who(member)} shares {what} with {_who(pid)}, outside its job", _WHOLE)
 
 
 def _is_in_pod_of(member: int, pid: int) -> bool:
-    """The job may have got another child since it was listed."""
+    """Return whether `pid` is in the pod of `member`; the job may have forked since it was listed."""
     try:
         return os.path.samefile(f"/proc/{member}/ns/pid", f"/proc/{pid}/ns/pid")
     except OSError:
@@ -149,7 +149,7 @@ def _listeners(job: list[int]) -> Iterator[Check]:
 
 
 def _is_fork_server(pid: int) -> bool:
-    """Only the job's first process asks multiprocessing's fork server for anything."""
+    """Return whether a process is multiprocessing's fork server, which only the job's first process connects to."""
     parents = (one.ppid for one in procfs.stats([pid]))
     own, *above = (
         b"multiprocessing.forkserver" in (read_bytes(f"/proc/{one}/cmdline", 4096) or b"") for one in (pid, *parents)

@@ -1,6 +1,6 @@
-"""Copies a running job's memory in rounds, inside the source's transfer worker; `omcore/pods/shim/ahead/` says which pages.
+"""Copies a running job's memory in rounds, inside the source's transfer worker.
 
-Each page goes into the store of both nodes.  So both have whole images after the dump, as in a plain move.
+`omcore/pods/shim/ahead/` selects the pages.  Both nodes store each page, so both have full images after the dump.
 """
 
 from __future__ import annotations
@@ -20,16 +20,16 @@ from omcore.moves.transfer.reports import PROGRESS_S, Say
 from omcore.pods.shim.ahead import line
 
 _LOOK_S = 0.25
-_LOOK_SHARE = 20  # a look at a large job takes long, and may take only this part of the time
+_LOOK_SHARE = 20  # scanning a large job is slow, and may take only one part in this many of the time
 _TOO_FAST = "it writes to its memory faster than that can be sent"
 
 
 class _Plain(Exception):
-    """The move goes on as a plain one; the text says why."""
+    """Abandons copying ahead in favour of a plain move; the message gives the reason."""
 
 
 class Ahead:
-    """The rounds of one move.  The job's pages stay protected until `pod` is closed."""
+    """The copy-ahead rounds of one move.  The job's pages stay write-protected until `pod` is closed."""
 
     def __init__(
         self, pod: socket.socket, link: Link, send: Callable[[memoryview], None], ballast: Ballast, say: Say
@@ -97,7 +97,7 @@ class Ahead:
         return answer, files
 
     def _look(self, why: str, **question: Any) -> None:
-        """Ask how much is left, and give up if that is too much."""
+        """Ask the pod how much memory is left to copy, and stop copying ahead if that is too much."""
         answer, _ = self._ask(**question)
         self.left, self.spared = answer["left"], answer["all"] - answer["left"]
         if rounds.hopeless(self.left, answer["all"]):

@@ -12,13 +12,13 @@ from omcore.pods.shim.ahead.line import STORE
 
 
 def receive_store(link: Link, writer: Writer, first: bytes, max_bytes: int) -> None:
-    """Take all rounds; `first` is the PATCH that has come already.  Raises TransferError."""
+    """Receive all copy-ahead rounds; `first` is the PATCH frame that has already arrived.  Raises TransferError."""
     store, unpack = writer.open_scattered(STORE), Unpacker()
     faults.point("dest.ahead.first")
     kind, said = PATCH, first
     while kind == PATCH:
         data = memoryview(b"")
-        while not data:  # empty ones are signs of life
+        while not data:  # empty frames are keepalives
             kind, plain = link.receive(DATA, PACKED)
             data = unpack(plain) if kind == PACKED else plain
         _patch(store, said, data, max_bytes)
@@ -32,7 +32,7 @@ def receive_store(link: Link, writer: Writer, first: bytes, max_bytes: int) -> N
 def _patch(store: int, packed: bytes, data: memoryview, max_bytes: int) -> None:
     places = [] if len(packed) % PLACE.size else list(PLACE.iter_unpack(packed))
     if sum(length for _, length in places) != len(data) or any(sum(place) > max_bytes for place in places):
-        raise TransferError("memory came that has no place")
+        raise TransferError("received memory with an invalid offset or length")
     for offset, length in places:
         if os.pwrite(store, data[:length], offset) != length:
             raise TransferError("no space is left for the images")

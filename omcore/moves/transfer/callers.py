@@ -1,4 +1,4 @@
-"""Callers on the event loop, as bare sockets that can be handed to another process."""
+"""Accepts connections on the event loop as plain sockets, which can be passed to another process."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ Tasks = list[asyncio.Task[None]]
 async def accept_each(
     listener: socket.socket, serve: Callable[[socket.socket], Coroutine[Any, Any, None]], tasks: Tasks, most: int
 ) -> None:
-    """Serve each caller in one of at most so many `tasks`, and hang up afterwards."""
+    """Serve each connection in a task and then close it; cancel the oldest `tasks` beyond `most`."""
 
     async def one(caller: socket.socket) -> None:
         with caller, contextlib.suppress(OSError):
@@ -36,7 +36,7 @@ async def accept_each(
 
 
 async def caller_with(token: bytes, listener: socket.socket, most: int) -> socket.socket:
-    """Return the first caller that says this token; at `most` so many others are heard meanwhile."""
+    """Return the first connection that sends this token, reading from up to `most` connections at a time."""
     came: asyncio.Future[socket.socket] = asyncio.get_running_loop().create_future()
 
     async def hear(caller: socket.socket) -> None:
@@ -54,7 +54,7 @@ async def caller_with(token: bytes, listener: socket.socket, most: int) -> socke
 
 
 async def read_exactly(sock: socket.socket, size: int) -> bytes:
-    """Read so many bytes and no more; raises OSError."""
+    """Read exactly `size` bytes; raises OSError."""
     data = b""
     while len(data) < size:
         if not (more := await asyncio.get_running_loop().sock_recv(sock, size - len(data))):

@@ -14,13 +14,13 @@ from omcore.moves.transfer.frames import CHUNK, MAX_DATA, TransferError
 
 NAME = b"zstd"
 _SIZE = struct.Struct(">I")
-_PROBE = 64  # chunks from one look at what compressing would bring to the next
-_KEEP = 0.9  # of an old speed, when a new one comes
+_PROBE = 64  # chunks between two trial compressions
+_KEEP = 0.9  # weight of the previous speed in the moving average
 
 
 @functools.cache
 def known() -> bool:
-    """True if this side can decompress."""
+    """Return whether this side can decompress."""
     return importlib.util.find_spec("zstandard") is not None
 
 
@@ -35,7 +35,7 @@ class Unpacker:
         """Return the plain bytes.  Raises TransferError if their size differs from the announced one."""
         if self._zstd is None:
             if not known():
-                raise TransferError("a compressed frame came, and there is no zstd here")
+                raise TransferError("received a compressed frame, but there is no zstd here")
             import zstandard
 
             self._zstd, self._opener = zstandard, zstandard.ZstdDecompressor(max_window_size=2 * MAX_DATA)
@@ -44,12 +44,12 @@ class Unpacker:
         try:
             # The library makes a buffer as large as the frame's own header says: look there before.
             if not 0 < size <= MAX_DATA or self._zstd.frame_content_size(body) != size:
-                raise TransferError("a compressed frame has not the size that was announced")
+                raise TransferError("a compressed frame does not have the size that was announced")
             plain = self._opener.decompress(body, max_output_size=size)
         except self._zstd.ZstdError:
             raise TransferError("a compressed frame cannot be opened") from None
         if len(plain) != size:
-            raise TransferError("a compressed frame has not the size that was announced")
+            raise TransferError("a compressed frame does not have the size that was announced")
         return memoryview(plain)
 
 

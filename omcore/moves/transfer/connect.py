@@ -30,7 +30,7 @@ _CALLER_S = 5.0
 
 
 def listen(task: dict[str, Any], say: Say) -> socket.socket:
-    """Listen where the task says, and tell the engine the port."""
+    """Listen on the task's address, and report the port to the engine."""
     listener = listen_first(task["listen"][0], task.get("ports", ()), _CALLERS)
     say("port", port=listener.getsockname()[1])
     return listener
@@ -89,7 +89,7 @@ def wait_for_caller(
 
         while (left := deadline - time.monotonic()) > 0:
             if not lines.empty():
-                with contextlib.suppress(TransferError, OSError):  # the source tells of it, with a remedy
+                with contextlib.suppress(TransferError, OSError):  # the source reports the failure, with a hint
                     take(_call_back(lines.get()["call"], transfer, secret))
             for key, _ in selector.select(min(left, _LOOK_S)):
                 if key.fileobj is listener:

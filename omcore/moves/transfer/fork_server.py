@@ -1,9 +1,9 @@
-"""The fork server: one process that has loaded all that a transfer needs and makes a worker of itself for each one.
+"""The fork server: a process that preloads everything a transfer needs, and forks the transfer workers.
 
 The engine starts it with the first move (`stream.py`) and ends it when there was none for a while. A start costs 60 ms
-and the memory of a Python with `cryptography`, a worker made here 5 ms and what it writes to: so many moves at once
-are cheap, and an engine that moves nothing has none of it. It knows no secret: a transfer's key goes to its worker.
-A worker that did its task well does the next one, if it may, and costs nothing then.
+and the memory of a Python with `cryptography`, a worker made here 5 ms and what it writes to: so concurrent moves
+are cheap, and an engine that moves nothing pays nothing. It holds no secret: a transfer's key goes to its worker.
+A worker that succeeds is reused for the next task where that is allowed.
 
 On descriptor 0 each message is one byte with a descriptor: a socket to the engine, for one worker. There JSON lines
 follow, first the task (with "account": null or [uid, gid, groups], and "again": whether to say "idle" after a success
@@ -47,14 +47,14 @@ from omcore.moves.transfer.send import send
 
 _AGAIN_S = 0.05
 _TASKS = 100
-"""So many one worker does at most: what it may have lost in memory goes with it."""
+"""Replace a worker after this many tasks, to limit memory leaks."""
 
 
 def main() -> NoReturn:
-    """Make workers until the engine closes descriptor 0."""
+    """Fork transfer workers until the engine closes descriptor 0."""
     resource.setrlimit(resource.RLIMIT_CORE, (0, 0))  # workers hold a job's memory
     with open("/proc/self/oom_score_adj", "w") as file:
-        file.write("1000")  # where memory ends, a move ends, and not a job
+        file.write("1000")  # when memory runs out, kill a move rather than a job
     signal.signal(signal.SIGCHLD, signal.SIG_IGN)  # nobody waits for them: their sockets say how they ended
     warm_up()
     gc.disable()
@@ -72,7 +72,7 @@ def main() -> NoReturn:
 
 
 def warm_up() -> None:
-    """What every transfer does for the first time: once, here, and each worker has it done."""
+    """Initialize the transfer code before forking, so that workers start warm."""
     one, other = (Frames(bytes(32), bytes(16), TO_DEST) for _ in range(2))
     frame = one.seal(READY, b"warm")
     other.open(READY, frame[HEADER.size :], memoryview(bytearray(4)))
@@ -81,7 +81,7 @@ def warm_up() -> None:
 
 
 def work(engine: socket.socket) -> NoReturn:
-    """Do a task, and others after it."""
+    """Run the engine's transfer tasks in a forked worker, then exit."""
     signal.signal(signal.SIGTERM, _cancelled)
     status = 1
     try:
@@ -141,17 +141,17 @@ def _do(task: dict[str, Any], lines: Lines, say: Say) -> int:
 
 
 def _be_called(name: str) -> None:
-    """For people who look what runs here."""
+    """Set the process name that ps shows."""
     with contextlib.suppress(OSError), open("/proc/self/comm", "w", encoding="utf-8") as file:
         file.write(name)
 
 
 def _listen(heard: Any, lines: Lines) -> None:
-    with contextlib.suppress(ConnectionError):  # an engine that was killed before it heard all we said
+    with contextlib.suppress(ConnectionError):  # the engine was killed before it read all our reports
         for line in heard:
             lines.put(json.loads(line))
-    # The engine is gone, or wants no more of us. To the main thread, or what it waits for would not be interrupted; and
-    # again, for one that came just before it began to wait has not interrupted it either.
+    # The engine has exited or dismissed us.  Signal the main thread, to interrupt its blocking call.  Repeat, because
+    # a signal that arrives just before that call does not interrupt it.
     while True:
         signal.pthread_kill(threading.main_thread().ident or 0, signal.SIGTERM)
         time.sleep(_AGAIN_S)
@@ -163,7 +163,7 @@ def _cancelled(*_: object) -> None:
 
 
 def become(uid: int, gid: int, groups: list[int]) -> None:
-    """Be the job's owner from here on: everything is imported by now, nothing is opened yet.
+    """Switch to the job owner's credentials.  Call after all imports, and before opening anything.
 
     Not done before exec, because the owner need not be able to read the interpreter; and a process that changed its
     uid cannot be traced by others of that uid.

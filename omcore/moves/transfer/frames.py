@@ -1,4 +1,4 @@
-"""The frames of an image stream, and the connection that carries them (SECURITY section 9).
+"""The frames of an image stream, and the connection that carries them (see docs/security.md).
 
 The caller says `transfer 16 | stream u8`, then both sides send frames `length u32 | type u8 | ciphertext + tag`.
 AES-256-GCM; key = BLAKE2b-256(transfer key, person "omview-bulk-1", stream u32 | direction u8); nonce = stream u32 |
@@ -12,7 +12,7 @@ HELLO, the answer READY: so both have shown the key before the job is frozen. Th
     END(total u64, digest 32, extra)         answered by DONE
     PAGES(bytes)... CLOSE                    of a lazy move, in both directions: see `lazy_pages.py`
 
-PACKED(size u32, zstd frame) may stand for any DATA where READY said "zstd"; empty DATA says that the sender lives. The
+PACKED(size u32, zstd frame) may stand for any DATA where READY said "zstd"; empty DATA is a keepalive. The
 digest is BLAKE2b-256 over the tags of all frames before END: it binds every byte without hashing 1 GB/s.
 """
 
@@ -53,11 +53,11 @@ HEADER = struct.Struct(">IB")
 
 
 class TransferError(Exception):
-    """The transfer ends; the text is a sentence for people."""
+    """A transfer failed; the message is shown to the user."""
 
 
 class Unanswered(TransferError):
-    """Nothing at all came back from the other end's port, as from behind a firewall."""
+    """The peer's port did not respond at all, as happens behind a firewall."""
 
 
 class Frames:
@@ -82,7 +82,7 @@ class Frames:
         return self._frame[:length]
 
     def seal(self, kind: int, plain: bytes | memoryview) -> memoryview:
-        """The frame for `plain`; valid until the next call."""
+        """Encrypt `plain` and return the frame, which is valid until the next call."""
         length = len(plain)
         frame = self._room(HEADER.size + length + TAG)
         HEADER.pack_into(frame, 0, length, kind)
@@ -116,16 +116,16 @@ class Link:
         self.patience(stall_s)
 
     def fileno(self) -> int:
-        """The descriptor of the connection."""
+        """Return the descriptor of the connection."""
         return self._socket.fileno()
 
     def cut(self) -> None:
-        """End it in both directions: whoever reads or writes it fails, at both ends."""
+        """Shut down the connection in both directions, so that reads and writes fail at both ends."""
         with contextlib.suppress(OSError):
             self._socket.shutdown(socket.SHUT_RDWR)
 
     def patience(self, seconds: float) -> None:
-        """How long a read may stand still."""
+        """Set the connection's read timeout."""
         self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVTIMEO, _timeval(seconds))
 
     def send(self, kind: int, plain: bytes | memoryview = b"") -> None:
@@ -133,17 +133,17 @@ class Link:
         try:
             self._socket.sendall(self._out.seal(kind, plain))
         except BlockingIOError:
-            raise TransferError("the other end takes nothing any more") from None
+            raise TransferError("the other end has stopped reading") from None
         except ConnectionError:
             raise TransferError("the stream was cut before its end") from None
 
     def receive(self, *kinds: int) -> tuple[int, memoryview]:
-        """The next frame, which must be one of `kinds`; the content is valid until the next call."""
+        """Return the next frame, which must be one of `kinds`; the content is valid until the next call."""
         header = bytearray(HEADER.size)
         self._fill(memoryview(header))
         length, kind = HEADER.unpack(header)
         if kind not in kinds or length > LIMITS[kind]:
-            raise TransferError("a frame came that does not belong there")
+            raise TransferError("received an unexpected frame")
         if length > len(self._plain):
             self._sealed, self._plain = bytearray(length + TAG), bytearray(length)
         sealed, plain = memoryview(self._sealed)[: length + TAG], memoryview(self._plain)[:length]

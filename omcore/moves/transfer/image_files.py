@@ -19,7 +19,7 @@ _RELAY = "relay.img"  # as `omcore.pods.shim.criu_images` calls it
 def check_name(name: object) -> str:
     """Return a valid image name.  Raises TransferError for any other."""
     if not isinstance(name, str) or not _NAME.fullmatch(name):
-        raise TransferError("a file name came that is no image's")
+        raise TransferError("received an invalid image name")
     return name
 
 
@@ -66,7 +66,7 @@ class Writer:
         self._name = ""
         self._left = 0
         self._size = 0
-        self._roomy = False  # the open file was the room
+        self._roomy = False  # the open file is the preallocated `Room`
         self.growing = False
         self.sizes: dict[str, int] = {}
         self.total = 0
@@ -79,16 +79,16 @@ class Writer:
     def grown(self, size: int) -> None:
         """Check the size of the growing file, which is complete.  Raises TransferError."""
         if self._size != size:
-            raise TransferError("a file has not the size that its sender tells")
+            raise TransferError("a file does not have the announced size")
         self._finish()
 
     def open_scattered(self, name: str) -> int:
-        """Create a file that the caller writes in any order, and bounds itself.  Raises TransferError."""
+        """Create a file for random-access writes; the caller must limit its size.  Raises TransferError."""
         self._open(name, large=True)
         return self._fd
 
     def close_scattered(self, size: int) -> None:
-        """Give that file its size; 0 deletes it."""
+        """Close the file from `open_scattered` and set its size; 0 deletes it."""
         self._size = size
         os.ftruncate(self._fd, size)
         self._finish()
@@ -130,7 +130,7 @@ class Writer:
 
     def _open(self, name: str, large: bool) -> None:
         if len(self.sizes) >= MAX_FILES or name in self.sizes:
-            raise TransferError("a file came twice, or too many")
+            raise TransferError("received a file twice, or too many files")
         self._roomy = large and not self._room.used
         self.sizes[name] = 0  # before it is there: a signal may come between any two of these lines
         self._name, self._size = name, 0
@@ -159,7 +159,7 @@ class Writer:
             os.close(fd)
 
     def whole(self) -> bool:
-        """True if all announced bytes are written."""
+        """Return whether all announced bytes are written."""
         return self._fd < 0 and not self._coming
 
     def close(self) -> None:

@@ -18,9 +18,9 @@ from omcore.moves.transfer.rate import Rate
 
 SOCKET = "pages.sock"
 CLOSED_S = 3.0
-"""Where the other end has closed, ours has all it needs and closes in this time; else it waits for what cannot come."""
+"""Once the remote pod has closed, ours must close within this time, or it is waiting for pages that cannot come."""
 SILENT_S = 60.0
-"""A page stream that stands still for so long has lost its other end; the fetching in the background never rests."""
+"""A page stream that is idle for this long has lost its peer, because background fetching never pauses."""
 
 
 def call_pod(directory: str, name: str = SOCKET) -> socket.socket | None:
@@ -32,7 +32,7 @@ def call_pod(directory: str, name: str = SOCKET) -> socket.socket | None:
     try:
         door.connect(f"/proc/self/fd/{place}/{name}")  # its path may be longer than an address
     except OSError as error:
-        raise TransferError(f"the pod takes no pages: {error.strerror}") from None
+        raise TransferError(f"cannot connect to the pod for pages: {error.strerror}") from None
     finally:
         os.close(place)
     return door
@@ -72,7 +72,7 @@ def _detach(keep: set[int]) -> None:
         os.dup2(null, fd)
     for name in os.listdir("/proc/self/fd"):
         if int(name) > 2 and int(name) not in keep:
-            with contextlib.suppress(OSError):  # the one that was listed with
+            with contextlib.suppress(OSError):  # the descriptor that listdir() used
                 os.close(int(name))
     with contextlib.suppress(OSError), open("/proc/self/oom_score_adj", "w", encoding="utf-8") as file:
         file.write("0")

@@ -16,9 +16,9 @@ from omcore.host.linux import free_pages
 from omcore.host.linux.file_maps import HUGE, FileMap
 
 TAKE_S = 4.0
-"""How long a move waits for memory, its job running."""
+"""How long a move waits for memory to be preallocated while the job still runs."""
 SMALL = 32 << 20
-"""A job's images of this size take their memory as they come: that is sooner done than asked for twice."""
+"""Images below this size are not preallocated, because allocating on demand is faster."""
 _STEP = 2 << 20  # the file is locked for one step: short, or the writer would wait
 _BLOCK = 8 << 20  # no other thread runs meanwhile
 _POPULATE_WRITE = 23  # MADV_POPULATE_WRITE, Linux 5.14
@@ -53,7 +53,7 @@ class Ballast:
             return  # no memory, or an old kernel: then without
 
     def give(self, size: int) -> None:
-        """Release about so many bytes.  What lies free for seconds, the host of a virtual machine takes back."""
+        """Release about `size` bytes.  A virtual machine's host reclaims memory that stays free for seconds."""
         self._owed += size
         while self._owed > 0 and self._blocks:
             self._blocks.pop().close()
@@ -80,7 +80,7 @@ class Room:
         try:
             self._fd = os.open(".", os.O_TMPFILE | os.O_RDWR | os.O_CLOEXEC, 0o600, dir_fd=directory)
         except OSError:
-            return  # no such files here: images take their memory as they come
+            return  # O_TMPFILE is unsupported: allocate on demand
         self.used = False
         self._taking.start()
 
@@ -94,7 +94,7 @@ class Room:
             return  # too little memory: whether the images themselves fit will show
 
     def _take_huge_pages(self) -> int:
-        """They are quicker to take, write, map and free.  Returns how many bytes that gave; raises OSError."""
+        """Allocate huge pages, which are faster to use and free; return their total size.  Raises OSError."""
         if free_pages.for_huge_pages() < 3 * self._size:
             return 0  # the kernel would compact memory first
         start = 0
@@ -127,7 +127,7 @@ class Room:
         os.ftruncate(self._fd, size)
 
     def close(self) -> None:
-        """Release the memory if it became no image."""
+        """Release the preallocated memory, unless it has become an image."""
         self._enough.set()
         if self._fd >= 0:
             self._taking.join()

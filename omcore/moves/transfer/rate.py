@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 _DEPTH_S = 0.25
-"""So much may go at once after a pause."""
+"""The largest burst after a pause, in seconds' worth of data."""
 
 
 class Rate:
@@ -20,5 +20,5 @@ class Rate:
             return 0.0
         self._tokens = min(self._rate * _DEPTH_S, self._tokens + (now - self._at) * self._rate)
         self._at = now
-        self._tokens -= count  # below zero: those who come later wait for it, too
+        self._tokens -= count  # a negative balance also delays later callers
         return max(0.0, -self._tokens / self._rate)

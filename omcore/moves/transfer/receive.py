@@ -82,7 +82,7 @@ def _receive_files(link: Link, writer: Writer, task: dict[str, Any], say: Say) -
         else:
             kinds = (DATA, GROWING, MANIFEST, *([PATCH] if patient and task["ahead"] else []))
         kind, plain = link.receive(*kinds)
-        if patient:  # the source has begun: from now on it says something all the time
+        if patient:  # the source has started, and sends continuously from now on
             patient = False
             link.patience(task["stall_s"])
         if kind == DATA:

@@ -20,7 +20,7 @@ class Say(Protocol):
 
 
 def speaker(engine: socket.socket) -> Say:
-    """Return what sends reports to this engine."""
+    """Return a function that sends reports to this engine."""
 
     def say(event: str, **fields: Any) -> None:
         engine.sendall(json.dumps({"event": event, **fields}).encode() + b"\n")
@@ -41,7 +41,7 @@ class Progress:
         self._next = time.monotonic() + PROGRESS_S
 
     def known(self, total: int) -> None:
-        """Set how many bytes there are."""
+        """Set the total number of bytes in the transfer."""
         self._total = total
 
     def tell(self, done: int) -> None:

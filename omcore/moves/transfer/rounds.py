@@ -3,25 +3,25 @@
 from __future__ import annotations
 
 LEAST_BYTES = 64 << 20
-"""A smaller job gains too little."""
+"""Jobs smaller than this gain too little from copying ahead."""
 MOST_ROUNDS = 10
 LEAST_LEFT_S = 0.005
-"""What is left may always take this long to send: another round would stop the job for as long."""
+"""A remainder that takes this long to send is always accepted: another round would stop the job just as long."""
 _SHRINKS = 0.8
 
 
 def hopeless(left: float, whole: float) -> bool:
-    """Whether the job changes so much of its memory during a round that a plain move is better."""
+    """Return whether the job changes so much of its memory during a round that a plain move is better."""
     return 2 * left >= whole
 
 
 def enough(rounds: int, copied: float, left: float, fits: float) -> bool:
-    """Whether to freeze after a round of `copied` bytes: what is `left` fits, or another round would not help."""
+    """Return whether to freeze after a round of `copied` bytes: what is `left` fits, or more would not help."""
     return left <= fits or left > _SHRINKS * copied or rounds >= MOST_ROUNDS
 
 
 def foresee(whole: int, hot: int, writes_per_s: float, sends_per_s: float) -> tuple[int, int] | None:
-    """Bytes that all rounds would copy, and that they would leave; None if they are hopeless.
+    """Return the bytes that copying ahead would send and leave for the freeze, or None if it is not worthwhile.
 
     The job changes `hot` bytes all the time, and `writes_per_s` further ones.
     """

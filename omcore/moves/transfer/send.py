@@ -42,7 +42,7 @@ from omcore.moves.transfer.reports import Progress, Say
 from omcore.pods.shim.ahead.line import DOOR, STORE
 
 _LOOK_S, _LOOK_MOST_S = 0.001, 0.004
-"""How soon new bytes of a growing file are seen: CRIU needs the CPU, not who waits for it."""
+"""Polling intervals for a growing image file, chosen to leave the CPU to CRIU."""
 _ALIVE_S = 1.0
 _OPEN = os.O_RDONLY | os.O_NOFOLLOW | os.O_CLOEXEC
 
@@ -98,7 +98,7 @@ def send(task: dict[str, Any], lines: Lines, say: Say) -> None:
 
 
 def _next_line(link: Link, lines: Lines) -> dict[str, Any]:
-    """Wait for the engine, and send signs of life meanwhile."""
+    """Wait for the engine's next message, sending keepalives meanwhile."""
     while True:
         try:
             return lines.get(timeout=_ALIVE_S)
@@ -145,7 +145,7 @@ class Outgoing:
         self._packer.sent(len(body), time.monotonic() - began)
 
     def pause(self, seconds: float) -> None:
-        """Wait, and send signs of life meanwhile."""
+        """Sleep, sending keepalives meanwhile."""
         while seconds > _ALIVE_S:
             time.sleep(_ALIVE_S)
             seconds -= _ALIVE_S
@@ -166,7 +166,7 @@ def send_growing(outgoing: Outgoing, directory: int, lines: Lines) -> tuple[dict
     go: dict[str, Any] | None = None
     while True:
         following = _try_open(f"pages-{len(sent) + 1}.img", directory)
-        # Looked for the next one before reading on: where there is one, this one is whole.
+        # Check for the next file before reading on: if it exists, this one is complete.
         whole = following >= 0 or go is not None
         moved = 0
         if fd >= 0:
@@ -208,12 +208,12 @@ def open_below(directory: int, path: str) -> int:
     """Open a regular file for reading without following links."""
     *parents, name = path.strip("/").split("/")
     if ".." in parents or name in ("", "..", "."):
-        raise TransferError(f"{name} is no file")
+        raise TransferError(f"{name} is not a file")
     steps = [directory]
     for parent in parents:
         steps.append(os.open(parent, os.O_PATH | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=steps[-1]))
     if not stat.S_ISREG(os.stat(name, dir_fd=steps[-1], follow_symlinks=False).st_mode):
-        raise TransferError(f"{name} is no regular file")
+        raise TransferError(f"{name} is not a regular file")
     fd = os.open(name, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC, dir_fd=steps[-1])
     for step in steps[1:]:
         os.close(step)
@@ -226,7 +226,7 @@ def send_files(outgoing: Outgoing, opened: list[tuple[str, int]], early: dict[st
     for name, fd in opened:
         info = os.fstat(fd)
         if not stat.S_ISREG(info.st_mode):
-            raise TransferError(f"{name} is no regular file")
+            raise TransferError(f"{name} is not a regular file")
         if name not in early:
             left.append((name, fd, info.st_size))
             continue
@@ -234,7 +234,7 @@ def send_files(outgoing: Outgoing, opened: list[tuple[str, int]], early: dict[st
         if info.st_size != early[name]:
             raise TransferError(f"{name} was written to after it had been sent")
     if missing := early.keys() - {name for name, _ in opened}:
-        raise TransferError(f"{min(missing)} was sent, and is no image of this job")
+        raise TransferError(f"{min(missing)} was sent, but is not an image of this job")
     outgoing.progress.known(outgoing.total + sum(size for _, _, size in left))
     outgoing.link.send(MANIFEST, json.dumps([(name, size) for name, _, size in left]).encode())
     for name, fd, size in left:

@@ -1,4 +1,4 @@
-"""The engine's side of an image stream: has a worker made for each end and waits for its word.
+"""The engine's side of an image stream: starts a transfer worker for each end and waits for its reports.
 
 Source: `start()` (connects and proves the key, before the freeze), `watch()` as CRIU begins, `go(files)` when it has
 ended, write the record, `seal(extra)`.
@@ -22,13 +22,13 @@ from omcore.moves.transfer.ways import Way
 from omcore.moves.transfer.workers import ForkServer, OnProgress, Worker
 from omcore.types import Account, CopiedAhead
 
-_START_S = 60.0  # of a process that says so itself when it fails
+_START_S = 60.0  # generous, since a worker reports its own failures
 _CALL_BACK_S = 4.0
 MANIFEST_ROOM_BYTES = 64 * 1024 * 1024
 
 
 class Ticket(msgspec.Struct, frozen=True):
-    """What both ends of one transfer share; goes through the control channel, serves once."""
+    """The single-use ID and key that both ends of a transfer share through the control channel."""
 
     transfer: bytes
     key: bytes
@@ -38,7 +38,7 @@ class Ticket(msgspec.Struct, frozen=True):
 
 
 class Arrived(msgspec.Struct, frozen=True):
-    """All images are here and whole. `digest` equals the sender's; `extra` is what its seal carried."""
+    """The result of a complete, verified transfer.  `digest` equals the sender's; `extra` is the seal's payload."""
 
     size_bytes: int
     files: tuple[tuple[str, int], ...]
@@ -47,19 +47,19 @@ class Arrived(msgspec.Struct, frozen=True):
 
 
 class Sent(msgspec.Struct, frozen=True):
-    """All images have left; the seal has not. `digest` names exactly these images."""
+    """The result of sending all images but not yet the seal.  `digest` identifies these images."""
 
     size_bytes: int
     digest: str
 
 
 def new_ticket() -> Ticket:
-    """A fresh transfer id and key."""
+    """Return a fresh transfer id and key."""
     return Ticket(secrets.token_bytes(16), secrets.token_bytes(32))
 
 
 def reserve_bytes(rss_bytes: int) -> int:
-    """How many bytes of images a destination accepts for a job of this size."""
+    """Return how many bytes of images a destination accepts for a job of this size."""
     return rss_bytes * 5 // 4 + MANIFEST_ROOM_BYTES
 
 
@@ -86,15 +86,12 @@ class BulkReceiver:
         idle_s: float = 120.0,
         stall_s: float = 15.0,
     ) -> None:
-        """`ports`: where to listen at `host`, the first free one; else at any.
+        """Prepare to listen at `host` on the first free one of `ports`, or on any port.
 
-        `room_bytes`: what will probably come; `ballast_bytes`: memory that the restore will want.
-
-        Both are taken before the source may begin: see `memory.py`.  `pages`: directory of the pod that awaits
-        pages after the images.  `ahead`: up to `max_bytes` of memory may come before them.
-
-        `wait_s`: for the caller; `idle_s`: from its call to the first image; `stall_s`: for each next byte; all of
-        them `patience` times as long.
+        `room_bytes` is the expected image size, and `ballast_bytes` the memory that the restore will need.  Both are
+        allocated before the source may begin (see `memory.py`).  `pages` is the directory of the pod that awaits pages
+        after the images.  With `ahead`, up to `max_bytes` of memory may precede the images.  Timeouts are multiplied by
+        `patience`: `wait_s` for the connection, `idle_s` from then to the first image, and `stall_s` between bytes.
         """
         self._worker = Worker(fork_server, account, on_progress)
         self._transfer = ticket.transfer
@@ -142,7 +139,7 @@ class BulkReceiver:
 
 
 class BulkSender:
-    """The source of one transfer: of files of `directory`, or, where that is a word, of any files below that root."""
+    """The source of one transfer.  Sends files in `directory`, or any files below it if it is a str."""
 
     def __init__(
         self,
@@ -162,15 +159,12 @@ class BulkSender:
         patience: float = 1.0,
         stall_s: float = 15.0,
     ) -> None:
-        """`way`: to the node at that address, which calls back if it cannot be dialled.
+        """Prepare a transfer to `address`; `way` lets that node connect back if it cannot be dialled.
 
-        `stall_s`: for each next byte, `patience` times as long.
-
-        `expect_bytes`: for the progress, while nobody knows better; `ballast_bytes`: memory the dump will want.
-
-        `pages`: directory of the pod that sends pages after the images; it must listen already.
-        `rate`: bytes a second at most, 0: any.
-        `compress`: "off", "zstd", or "auto": while it makes the stream faster; only where both ends have zstd.
+        `stall_s` times `patience` is the timeout between bytes.  `expect_bytes` is an estimate for progress reports,
+        and `ballast_bytes` the memory that the dump will need.  `pages` is the directory of the pod that sends pages
+        after the images; it must be listening.  `rate` limits the bytes per second (0: no limit).  `compress` is "off",
+        "zstd" or "auto" (while it speeds up the stream), and needs zstd at both ends.
         """
         self._worker = Worker(fork_server, account, on_progress)
         self._cancelled = False
@@ -191,7 +185,7 @@ class BulkSender:
         }
 
     async def start(self) -> None:
-        """Connect, and see the other end show the key: all that takes time, before the job is frozen."""
+        """Connect and authenticate the destination, so that this time is spent before the job is frozen."""
         way = self._way
         closed = way is not None and way.closed
         async with asyncio.timeout(_START_S + 10.0):
@@ -236,7 +230,7 @@ class BulkSender:
                 return copied.given_up
 
     async def watch(self) -> None:
-        """Begin now: send the pages that CRIU is writing into the directory, while it writes them; then `go`."""
+        """Start sending pages while CRIU is still writing them; call `go` when the dump is done."""
         await self._worker.tell({"watch": True})
 
     async def go(self, files: Sequence[str | tuple[str, str]], extra: bytes = b"") -> Sent:
@@ -249,15 +243,15 @@ class BulkSender:
         return Sent(said["bytes"], said["digest"])
 
     async def seal(self, extra: bytes | None = None) -> None:
-        """Send the last bytes: the source's vote. Write the record *before* this.
+        """Send the seal, which is the source's consent to the move.  Write the record *before* calling this.
 
-        A TransportError from here on does not say that the seal did not arrive.
+        The seal may have arrived even if a TransportError is raised from here on.
         """
         await self._worker.tell({"seal": None if extra is None else base64.b64encode(extra).decode()})
         await self._worker.expect("sealed")
 
     async def delivered(self) -> None:
-        """Wait until the destination says that everything is there and whole."""
+        """Wait until the destination confirms that the transfer is complete."""
         await self._worker.expect("delivered")
 
     async def close(self) -> None:

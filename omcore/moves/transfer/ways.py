@@ -1,4 +1,4 @@
-"""Which end of a stream dials: its source, or else its destination, behind NAT or a closed port."""
+"""Decides which end of a stream dials: the source, or the destination if it is behind NAT or a closed port."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ _CALLERS = 8
 
 
 class Way:
-    """From this node to another one."""
+    """The route for data connections from this node to one other node."""
 
     def __init__(self, context: Context, node: NodeId) -> None:
         self.closed = False  # when it was last tried
@@ -31,7 +31,7 @@ class Way:
         self._node = node
 
     def opening(self) -> str:
-        """Return what opens the other node's ports."""
+        """Return a hint on how to open the other node's ports."""
         return self._context.cluster.opening(self._node)
 
     def door(self) -> tuple[str, list[int]]:
@@ -43,7 +43,7 @@ class Way:
         await self._context.ask(self._node, CallBack(transfer, join_address(host, port)), Nothing, ASK_S)
 
     async def called(self, job: JobId, files: bytes = b"") -> socket.socket:
-        """Have the other node, the job's home, dial for one of its doors (`CallForDoor`); raises `OmError`."""
+        """Ask the job's home to connect back for its files or network (`CallForDoor`); raises `OmError`."""
         (host, ports), token = self.door(), secrets.token_bytes(_TOKEN)
         self.closed = False  # if this fails too, the next try begins with dialling
         try:
@@ -71,13 +71,13 @@ class Way:
             return connection.dup()
 
     def check_is_at(self, address: str) -> None:
-        """Raise `Refused` unless the other node calls this address its own."""
+        """Raise `Refused` unless this address belongs to the other node."""
         if not self._context.cluster.is_at(self._node, address):
-            raise Refused("That is no address of the node that asks.")
+            raise Refused("That address does not belong to the requesting node.")
 
 
 class Ways:
-    """The ways to all other nodes; it also calls those back that cannot dial this one."""
+    """The routes to all other nodes.  Also connects back to nodes that cannot dial this one."""
 
     def __init__(self, context: Context, fork_server: ForkServer) -> None:
         self._context = context

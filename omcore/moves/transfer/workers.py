@@ -1,7 +1,7 @@
-"""The engine's end of transfer workers (`fork_server.py`): where they come from, what they are told, what they say.
+"""Starts transfer workers (see `fork_server.py`) for the engine, and exchanges messages with them.
 
-A worker that has done its transfer well waits for the next one of the same account: making one costs 8 ms of a core,
-which counts where ten jobs move at once.  One that failed or was stopped in the middle is never used again.
+A worker that succeeds waits for the next transfer of the same account: starting one costs 8 ms of CPU time, which
+matters when ten jobs move at once.  A worker that failed or was interrupted is never reused.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from omcore.types import Account
 WORKER = Path(__file__).parents[2] / "standalone.py"
 _LINE_BYTES = 4 * 1024 * 1024  # one line carries the relay state, 1 MiB, in base64
 _END_S = 2.0
-_IDLE_S = 0.5  # so long a worker may take to say that it is done, after the last byte
+_IDLE_S = 0.5  # how long a worker may take to report that it is idle, after the last byte
 _MOST_IDLE = 8
 
 OnProgress = Callable[[int, int], None]
@@ -43,13 +43,13 @@ class Line:
         self.account: object = None  # what the worker dropped to, as the task said it
 
     async def tell(self, line: dict[str, Any]) -> None:
-        """Say one line; if it is dead, its last words, read next, say why."""
+        """Send a JSON line to the worker.  If the worker has died, the next read reports why."""
         with contextlib.suppress(ConnectionError):
             self.writer.write(json.dumps(line).encode() + b"\n")
             await self.writer.drain()
 
     async def hear(self) -> dict[str, Any]:
-        """The next line. Raises TransportError when it is dead."""
+        """Return the worker's next message.  Raises TransportError if the worker has died."""
         try:
             line = await self.reader.readline()
         except ConnectionError:
@@ -60,14 +60,14 @@ class Line:
         return said
 
     def drop(self) -> None:
-        """Hang up: that ends the worker."""
+        """Close the connection, which makes the worker exit."""
         if self.pidfd >= 0:
             os.close(self.pidfd)
             self.pidfd = -1
         self.writer.close()
 
     async def end(self) -> None:
-        """End the worker, politely for two seconds."""
+        """Ask the worker to exit, and kill it after two seconds."""
         # Closing our half tells it, also where an engine without CAP_KILL may not signal the owner's process.
         with contextlib.suppress(OSError):
             self.writer.write_eof()
@@ -84,7 +84,7 @@ class Line:
 
 
 class ForkServer:
-    """Where workers come from: one process, started with the first transfer and ended when none came for a while."""
+    """Manages the process that forks transfer workers: starts it on demand, and stops it after an idle period."""
 
     def __init__(self, keep_s: float = 60.0) -> None:
         self.waiting: dict[bytes, Worker] = {}  # those that wait for their source, by transfer
@@ -97,7 +97,7 @@ class ForkServer:
         self._starting = asyncio.Lock()
 
     async def warm_up(self) -> None:
-        """Start it now, because a transfer is likely to follow."""
+        """Start the fork server now, because a transfer is likely to follow."""
         if self._door is not None:
             return
         self._use()
@@ -114,7 +114,7 @@ class ForkServer:
             self._ending = None
 
     async def line(self, task: dict[str, Any]) -> Line:
-        """A worker that has begun this task; `done()` must follow. Raises TransportError."""
+        """Start this task on a worker and return its connection; call `done()` afterwards.  Raises TransportError."""
         self._use()
         try:
             while task["again"] and (idle := self._take(task["account"])):
@@ -167,7 +167,7 @@ class ForkServer:
         self._door = ours
 
     def done(self, idle: Line | None = None) -> None:
-        """A worker has ended, or waits for its next task."""
+        """Record that a worker has finished its task, and keep it for reuse if it is `idle`."""
         if idle is not None and len(self._idle) < _MOST_IDLE:
             self._idle.append(idle)
         elif idle is not None:
@@ -184,7 +184,7 @@ class ForkServer:
             self._door = None
 
     async def close(self) -> None:
-        """End it; workers that are still at work end with their own sockets."""
+        """Stop the fork server; busy workers exit when their own sockets close."""
         if self._ending:
             self._ending.cancel()
         self._close()
@@ -193,7 +193,7 @@ class ForkServer:
 
 
 async def _begun(line: Line, task: dict[str, Any]) -> Line:
-    """The same, at work. Raises TransportError."""
+    """Send the task and wait until the worker has started it.  Raises TransportError."""
     try:
         await line.tell(task)
         said = await line.hear()
@@ -210,7 +210,7 @@ async def _begun(line: Line, task: dict[str, Any]) -> Line:
 
 
 class Worker:
-    """A worker for one transfer, and what it says."""
+    """The engine's handle on the worker process of one transfer."""
 
     def __init__(self, fork_server: ForkServer | None, account: Account | None, on_progress: OnProgress | None) -> None:
         self._own = ForkServer() if fork_server is None else None
@@ -222,7 +222,7 @@ class Worker:
         self.pid = 0
 
     async def start(self, task: dict[str, Any]) -> None:
-        """Have it begin. Raises TransportError."""
+        """Start the task on a worker process.  Raises TransportError."""
         account = self._account
         identity = [account.uid, account.gid, list(account.groups)] if account else None
         again = self._own is None and not task["pages"]
@@ -231,7 +231,7 @@ class Worker:
         self.pid = self._line.pid
 
     async def tell(self, line: dict[str, Any]) -> None:
-        """Say one line to it."""
+        """Send one message to the worker."""
         await self._known().tell(line)
 
     async def expect(self, event: str) -> dict[str, Any]:
@@ -239,7 +239,7 @@ class Worker:
         while True:
             said = await self._known().hear()
             if said["event"] == "sealed":
-                self._again = True  # nothing of it can be taken back any more: it may end by itself
+                self._again = True  # nothing can be rolled back any more, so the worker may finish normally
             if said["event"] == event:
                 return said
             if said["event"] == "failed":
@@ -254,7 +254,7 @@ class Worker:
         return self._line
 
     async def stop(self) -> None:
-        """End it, or let it wait for its next task; it then has nothing left on disk that is not sealed."""
+        """Stop the worker or keep it for reuse; either way it leaves no unsealed files on disk."""
         line, self._line = self._line, None
         if line is None:
             return
@@ -271,7 +271,7 @@ class Worker:
 
 
 async def _is_idle(line: Line) -> bool:
-    """Whether it has done its transfer well and waits for the next; waits for that a moment."""
+    """Wait briefly, and return whether the worker has succeeded and is ready for another task."""
     with contextlib.suppress(TransportError, TimeoutError):
         async with asyncio.timeout(_IDLE_S):
             while True:

@@ -1,4 +1,4 @@
-"""What a process can hold, and what a move does with it.  Something without a row is refused as unknown.
+"""The preflight table: what a process can hold, and what a move does with it.  Anything unlisted is refused.
 
 Preflight lists what a job holds as keys.  A key is either the kernel's word with its kind before it ("fd eventfd",
 "vm lo"), or the name of a situation that takes more than a word to recognise ("stray").  `make docs` writes
@@ -20,7 +20,7 @@ GROUPS = {
     "socket": sockets.ROWS,
 }
 ROWS = tuple(row for rows in GROUPS.values() for row in rows)
-"""In the order in which reasons are given."""
+"""All rows of the preflight table, in the order in which reasons are reported."""
 
 _BY_KEY = {key: row for row in ROWS for key in row.keys}
 _KINDS = {
@@ -40,7 +40,7 @@ _KINDS = {
 
 
 def row_of(key: str) -> Row:
-    """The row of a key; for a key without one, a row that refuses it by name."""
+    """Return the row of a key; for a key without one, a row that refuses it by name."""
     if key in _BY_KEY:
         return _BY_KEY[key]
     kind, _, word = key.partition(" ")

@@ -1,4 +1,4 @@
-"""The rows for memory: kinds of mappings, and the words of VmFlags in /proc/PID/smaps."""
+"""The preflight table's rows for memory: kinds of mappings, and the VmFlags of /proc/PID/smaps."""
 
 from __future__ import annotations
 
@@ -118,7 +118,7 @@ ROWS = (
         words("vm", "io pf sf"),
         "memory of a device",
         "{owner} has memory of a device mapped ({thing})",
-        "It can when it runs without that device.",
+        "It can move when it runs without that device.",
         WORDS_ONLY,
         code="device",
     ),

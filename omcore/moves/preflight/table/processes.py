@@ -57,7 +57,7 @@ ROWS = (
         "hidden",
         "a process that forbids debugging, in an ordinary user's job",
         "{owner} hides its memory from everybody but root, as programs that keep keys do",
-        "It can when that process has ended; or a job that root starts.",
+        "It can move when that process has ended, or if root starts the job.",
         WORDS_ONLY,
     ),
     refused(
@@ -108,7 +108,7 @@ ROWS = (
     refused(
         "leaderless",
         "a session whose leader is gone",
-        "{owner} is in another session than its parent {thing}, and who began that is gone or not of the job",
+        "{owner} is in another session than its parent {thing}, and its leader is gone or outside the job",
         _FOREGROUND,
         io("preflight", "only_sessions_that_cannot_be_made_again_stand_in_the_way"),
     ),
@@ -144,8 +144,8 @@ ROWS = (
     refused(
         "main_thread",
         "a main thread that has ended before the others",
-        "{owner} has ended its main thread while others go on, which cannot be saved",
-        "It can in a version whose main thread waits for the others (join) instead of ending (pthread_exit).",
+        "{owner} has ended its main thread while others still run, which cannot be saved",
+        "It can move in a version whose main thread waits for the others (join) instead of ending (pthread_exit).",
         refusal("main_thread"),
     ),
     refused(
@@ -159,21 +159,21 @@ ROWS = (
         "thread_apart",
         "a thread with its own descriptors or working directory (`unshare()`)",
         "{owner} has a thread with its own {thing}, which it would share with the others after the move",
-        "It can when that thread has ended.",
+        "It can move when that thread has ended.",
         refusal("thread_apart"),
     ),
     refused(
         "program_in_memory",
         "a program started from a memory file",
-        "{owner} runs a program that is no file ({thing}), which cannot be saved",
-        "It can when that program is started from a file.",
+        "{owner} runs a program that exists only in memory ({thing}), which cannot be saved",
+        "It can move when that program is started from a file.",
         refusal("program_in_memory"),
     ),
     refused(
         "trap_pending",
         "a blocked, pending SIGTRAP",
-        "{owner} blocks the signal of a debugger (SIGTRAP) and has got it",
-        "It can when it has taken that.",
+        "{owner} blocks the signal of a debugger (SIGTRAP) and has one pending",
+        "It can move when it has handled the signal.",
         refusal("trap_pending"),
     ),
     refused(

@@ -3,41 +3,41 @@
 from __future__ import annotations
 
 HELD = "tests/io/test_table.py::test_what_the_table_lets_move_is_there_after_moves"
-"""Moves one program that holds the things of all rows that name it."""
+"""The test that moves one program holding the resources of all rows that cite this test."""
 WORDS_ONLY = "tests/core/test_table.py::test_each_row_gives_the_answer_of_its_fate"
-"""For refusals of what a test cannot make: it shows the answer, not that the thing is recognised."""
+"""The test for resources that tests cannot create: it checks the refusal, but not the detection."""
 
 
 def kind(name: str, user: bool = False) -> str:
-    """A small program that moves between two engines, or is refused."""
+    """Return the ID of a test in which a small program moves between two engines, or is refused."""
     return f"tests/kinds/test_kinds.py::test_as_{'an_ordinary_user' if user else 'root'}[{name}]"
 
 
 def scene(name: str) -> str:
-    """A program that is moved, rolled back and moved again."""
+    """Return the ID of a test in which a program is moved, rolled back and moved again."""
     return f"tests/io/test_carried.py::test_it_has_all_again[{name}]"
 
 
 def refusal(name: str) -> str:
-    """A real process that is refused for this."""
+    """Return the ID of the test in which a real process is refused for this reason."""
     return f"tests/io/test_refused.py::test_what_cannot_be_saved_is_told_beforehand[{name}]"
 
 
 def loss(name: str) -> str:
-    """A real job of which this loss is named."""
+    """Return the ID of the test in which this loss is reported for a real job."""
     return f"tests/io/test_losses.py::test_a_loss_is_named_from_the_moment_it_threatens[{name}]"
 
 
 def io(file: str, name: str) -> str:
-    """Any test of tests/io."""
+    """Return the ID of a test in tests/io."""
     return f"tests/io/test_{file}.py::test_{name}"
 
 
 def memory(name: str) -> str:
-    """A program that checks its memory after a rollback and after moves."""
+    """Return the ID of a test in which a program checks its memory after a rollback and after moves."""
     return f"tests/io/test_memory.py::test_memory_is_exact[{name}]"
 
 
 def state(name: str) -> str:
-    """A program that compares the state of its processes and descriptors before and after moves."""
+    """Return the ID of a test that compares process and descriptor state before and after moves."""
     return f"tests/io/test_process_state.py::test_it_is_the_same[{name}]"

@@ -1,4 +1,4 @@
-"""A row of the table, and short ways to write one."""
+"""The row type of the preflight table, and its constructors."""
 
 from __future__ import annotations
 
@@ -8,16 +8,16 @@ import msgspec
 
 UNKNOWN = "unknown"
 """The code of the one refusal that a person may override."""
-WITHOUT = "It can when it runs without that."
-AS_ROOT = "A job that root starts can move with it."
-CLOSED = "It can when it has closed that."
-ENDED = "It can when that process has ended."
+WITHOUT = "It can move when it runs without that."
+AS_ROOT = "It can move if root starts the job."
+CLOSED = "It can move when it has closed that."
+ENDED = "It can move when that process has ended."
 
 Keys = str | tuple[str, ...]
 
 
 class Fate(StrEnum):
-    """What a move does with a thing."""
+    """What a move does with a resource that a process holds."""
 
     CARRIED = "carried"  # the copy has it, and a test shows that
     CHANGED = "changed"  # the copy differs, but not so that a program goes wrong; the balancer moves it
@@ -43,22 +43,22 @@ class Row(msgspec.Struct, frozen=True):
 
 
 def words(kind: str, names: str) -> tuple[str, ...]:
-    """Keys for several of the kernel's words."""
+    """Return a table key for each of these space-separated kernel names."""
     return tuple(f"{kind} {name}" for name in names.split())
 
 
 def carried(keys: Keys, about: str, test: str) -> Row:
-    """Something that the copy has; `test` moves it and checks it."""
+    """Build a row for a resource that survives a move; `test` verifies that."""
     return Row(_all(keys), Fate.CARRIED, about, test)
 
 
 def changed(keys: Keys, about: str, effect: str, test: str, note: str = "", hint: str = "") -> Row:
-    """Something that differs in the copy without harm; the user is told only if there is a `note`."""
+    """Build a row for a resource that a move changes harmlessly; the user is told only if there is a `note`."""
     return Row(_all(keys), Fate.CHANGED, about, test, note, hint, _all(keys)[0] if note else "", effect)
 
 
 def lost(keys: Keys, about: str, text: str, hint: str, test: str, code: str = "") -> Row:
-    """Something that does not come along."""
+    """Build a row for a resource that is lost in a move."""
     return Row(_all(keys), Fate.LOST, about, test, text, hint, code or _all(keys)[0])
 
 
@@ -72,12 +72,12 @@ def refused(
     never: bool = False,
     hints: dict[str, str] | None = None,
 ) -> Row:
-    """Something that keeps a job where it is."""
+    """Build a row for a resource that prevents a move."""
     return Row(_all(keys), Fate.REFUSED, about, test, text, hint, code or _all(keys)[0], "", never, hints or {})
 
 
 def unknown(keys: Keys, about: str) -> Row:
-    """Something of which no test shows what a move does with it."""
+    """Build a row for a resource whose behaviour in a move is untested."""
     name = about.replace("{", "{{").replace("}", "}}")
     text = f"{{owner}} has {name}, and omview does not know whether that survives a move"
     hint = f"{WITHOUT} To try one move at your own risk: omview migrate --allow-unknown"
@@ -85,7 +85,7 @@ def unknown(keys: Keys, about: str) -> Row:
 
 
 def unseen(about: str, effect: str) -> Row:
-    """Something that is lost without a warning; only the manual can name it."""
+    """Build a row for a resource that is lost without warning, so that the manual lists it."""
     return Row((), Fate.UNSEEN, about, effect=effect)
 
 

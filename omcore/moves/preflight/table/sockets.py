@@ -122,7 +122,7 @@ ROWS = (
         "unix_relative",
         "a unix socket with a relative name in another directory, in an ordinary user's job",
         "{owner} made the socket {thing} in a directory that it has left, which cannot be saved without root",
-        "Give it the whole path of the socket, from / on.",
+        "Give it the absolute path of the socket.",
         WORDS_ONLY,
     ),
     refused(
@@ -213,8 +213,8 @@ ROWS = (
     lost(
         "multicast",
         "multicast groups",
-        "{owner} has joined the multicast group {thing}, and hears nothing of it after the move",
-        "Keep it here (omview lock), unless it joins again by itself.",
+        "{owner} has joined the multicast group {thing}, and receives nothing from it after the move",
+        "Keep it here (omview lock), unless it rejoins automatically.",
         loss("multicast"),
     ),
     lost(
