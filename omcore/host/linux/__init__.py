@@ -1,1 +1,1 @@
-"""System calls and files of the kernel that Python has no functions for; firewalls and systemd."""
+"""Linux system calls and kernel files that Python does not wrap, and helpers for firewalls and systemd."""

@@ -1,6 +1,6 @@
-"""Who answers for an IPv4 address on a local network, and telling everybody that it is us (RFC 5227).
+"""Probes and announces IPv4 addresses on the local network with ARP (RFC 5227).
 
-Needs CAP_NET_RAW.  The socket hears everything of its kind on that interface, so what it reads is checked byte by byte.
+Needs CAP_NET_RAW.  The socket receives all ARP traffic on its interface, so every frame is validated.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ import struct
 import time
 
 PROBES, PROBE_S = 3, 0.35
-"""Faster than the RFC has it, since a person waits; a router that answers for others may take 0.8 s."""
+"""Shorter than the RFC's timing, because a user is waiting; a proxy ARP router may take 0.8 s to reply."""
 _ARP = struct.Struct("!HHBBH6s4s6s4s")
 _ETHERTYPE = 0x0806
 _BROADCAST, _NOBODY = b"\xff" * 6, bytes(6)
@@ -19,9 +19,9 @@ _REQUEST = 1
 
 
 def who_has(interface: str, ours: str, address: str) -> str:
-    """MAC of whoever uses the address, or is just about to; "" when nobody answers.  Blocks for a second.
+    """Return the MAC of the host that uses or is probing for `address`, or "" if none does.  Blocks for a second.
 
-    `ours` is our own address there: a kernel that answers for others does not answer a question without a sender.
+    `ours` is this node's address on the interface: proxy ARP ignores a request without a sender address.
     """
     asked = socket.inet_aton(address)
     with _open(interface) as sock:
@@ -38,7 +38,7 @@ def who_has(interface: str, ours: str, address: str) -> str:
 
 
 def announce(interface: str, address: str) -> None:
-    """Tell the network that this node now answers for the address: neighbours correct what they remember at once."""
+    """Announce that this node now has `address`, so that neighbours update their ARP caches immediately."""
     said = socket.inet_aton(address)
     with _open(interface) as sock:
         sock.send(_frame(sock.getsockname()[4], said, said))
@@ -61,7 +61,7 @@ def _frame(own: bytes, sender: bytes, target: bytes) -> bytes:
 
 
 def _uses(frame: bytes, own: bytes, asked: bytes) -> bytes:
-    """The MAC that uses or probes for the address according to this frame; b"" if there is none."""
+    """Return the MAC that uses or probes for the address according to this frame; b"" if there is none."""
     if len(frame) < 14 + _ARP.size:
         return b""
     kind, protocol, size, length, _, mac, sender, _, target = _ARP.unpack_from(frame, 14)

@@ -1,4 +1,4 @@
-"""Stops a process at certain system calls until we have looked at them: seccomp's user notification."""
+"""Intercepts selected system calls of a process with seccomp user notification."""
 
 from __future__ import annotations
 
@@ -27,11 +27,11 @@ _NOTICE = struct.Struct("=QI4xI12x6Q")
 def install(request: int, lookups: bool) -> int:
     """Trap calls of this thread and its future children; returns the descriptor to poll.  Raises OSError.
 
-    `request`: of the ioctl() to trap, or 0.  `lookups`: trap linkat(), and openat() for reading below a descriptor.
+    `request`: the ioctl() to trap, or 0.  `lookups`: trap linkat(), and openat() for reading below a descriptor.
     A process can have only one such trap, even if a container's runtime has set it.
     """
     if not _NUMBERS:
-        raise OSError(errno.ENOSYS, "this kind of processor is not known", "seccomp")
+        raise OSError(errno.ENOSYS, "this processor architecture is not supported", "seccomp")
     notify, allow = (_RETURN, 0, 0, _NOTIFY), (_RETURN, 0, 0, _ALLOW)
     rules = {}
     if request:
@@ -65,15 +65,15 @@ class Call:
         self._result: int | None = None
 
     def answer(self, result: int) -> None:
-        """Have the call return this instead of being carried out."""
+        """Make the trapped call return `result` without executing it."""
         self._result = result
 
     def answer_with(self, fd: int) -> None:
-        """Have the call return a duplicate of our descriptor; raises OSError."""
+        """Make the trapped call return a duplicate of our descriptor; raises OSError."""
         self.answer(fcntl.ioctl(self._trap, _ADD_FD, bytearray(struct.pack("QIIII", self._id, 0, fd, 0, 0))))
 
     def finish(self) -> None:
-        """Let the caller go on; the kernel carries the call out unless it was answered."""
+        """Resume the trapped process; the kernel executes its call unless we have answered it."""
         flags = _CONTINUE if self._result is None else 0
         try:
             fcntl.ioctl(self._trap, _SEND, struct.pack("QqiI", self._id, self._result or 0, 0, flags))
@@ -82,7 +82,7 @@ class Call:
 
 
 def take(trap: int) -> Call | None:
-    """The call that waits, if one does; raises EOFError when the last process with this trap has ended."""
+    """Return the pending trapped call, if any; raises EOFError once the last process with this trap has exited."""
     poll = select.poll()
     poll.register(trap, select.POLLIN)
     events = sum(events for _, events in poll.poll(0))

@@ -19,7 +19,7 @@ _KCMP, _KCMP_EPOLL_TFD = {"x86_64": 312, "aarch64": 272}.get(_MACHINE, -1), 7
 
 
 class Entry:
-    """One entry.  The kernel knows it by its open file and by `number`, the descriptor that this had when it was added.
+    """An epoll entry.  The kernel identifies it by its open file and by `number`, the descriptor it was added under.
 
     `twin` counts the entries before it that have the same number.  `fd` is where the process has the file now.
     """
@@ -31,12 +31,12 @@ class Entry:
 
     @property
     def spent(self) -> bool:
-        """Whether it is a one-shot entry that has fired: every other one listens for errors."""
+        """Whether this is a one-shot epoll entry that has fired; all other entries have EPOLLERR set."""
         return not self.events & ERROR
 
 
 def entries(pid: int, epoll: int) -> list[Entry]:
-    """The entries of a stopped process's set; `fd` is -1 where it no longer has the file.  Raises OSError."""
+    """List a stopped process's epoll entries; `fd` is -1 if the process has closed the file.  Raises OSError."""
     found = []
     seen: dict[int, int] = {}
     for line in procfs.read(pid, f"fdinfo/{epoll}").splitlines():
@@ -61,13 +61,13 @@ def _watches(pid: int, epoll: int, entry: Entry, fd: int) -> bool:
 
 
 def control(epoll: int, operation: int, fd: int, events: int, data: int) -> None:
-    """epoll_ctl(2) with all 64 bits of the data; raises OSError."""
+    """Call epoll_ctl(2) with all 64 bits of the data; raises OSError."""
     if libc.epoll_ctl(epoll, operation, fd, _EVENT.pack(events, data)) < 0:
         raise OSError(error := ctypes.get_errno(), f"epoll_ctl: {os.strerror(error)}")
 
 
 def take(epoll: int, most: int) -> set[int]:
-    """Take the events that wait in a set, and return their data; raises OSError."""
+    """Consume the pending events of an epoll set and return their data fields; raises OSError."""
     room = ctypes.create_string_buffer(_EVENT.size * most)
     if (count := libc.epoll_wait(epoll, room, most, 0)) < 0:
         raise OSError(error := ctypes.get_errno(), f"epoll_wait: {os.strerror(error)}")

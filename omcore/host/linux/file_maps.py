@@ -1,4 +1,4 @@
-"""Maps a file of a tmpfs where the kernel can use huge pages for it.  Only the kernel reads such a map."""
+"""Maps a tmpfs file at an address aligned for huge pages.  Only the kernel reads the mapping."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ _POPULATE_READ, _COLLAPSE = 22, 25
 
 
 class FileMap:
-    """The first `size` bytes of a file at the address `at`; raises OSError."""
+    """A read-only mapping of the first `size` bytes of a file, at address `at`; raises OSError."""
 
     def __init__(self, fd: int, size: int) -> None:
         self.size = size
@@ -29,11 +29,11 @@ class FileMap:
         libc.madvise(self.at + start, min(size, self.size - start), _POPULATE_READ)
 
     def collapse(self, start: int) -> bool:
-        """Make one huge page of a block that is not empty, whatever the mount says (Linux 6.1); False if that fails."""
+        """Collapse a non-empty block into a huge page, regardless of mount options (Linux 6.1); False on failure."""
         return not libc.madvise(self.at + start, HUGE, _COLLAPSE)
 
     def close(self) -> None:
-        """Unmap it."""
+        """Unmap the file."""
         if self._room > 0:
             libc.munmap(self._room, self.size + HUGE)
         self._room = 0

@@ -1,4 +1,4 @@
-"""Firewalls: which one runs on this machine, and the command by which one lets the cluster in."""
+"""Detects this machine's firewall and builds the command that opens the cluster's ports in it."""
 
 from __future__ import annotations
 
@@ -7,17 +7,17 @@ from pathlib import Path
 
 FIREWALLS = ("firewalld", "ufw", "nftables")
 PORTS = re.compile(r"\d{1,5}(-\d{1,5})?(,\d{1,5}(-\d{1,5})?)?")
-"""As `config.open_ports` says them: "4632-4664", "4632,5000-5020"."""
+"""A port list in the format of `config.open_ports`: "4632-4664", "4632,5000-5020"."""
 
 
 def numbers(ports: str) -> frozenset[int]:
-    """List the single port numbers."""
+    """Expand a port list such as "4632,5000-5020" into port numbers."""
     ends = [part.partition("-") for part in ports.split(",") if part]
     return frozenset(port for first, _, last in ends for port in range(int(first), int(last or first) + 1))
 
 
 def firewall_here(etc: Path = Path("/etc"), cgroups: Path = Path("/sys/fs/cgroup")) -> str:
-    """One of `FIREWALLS`, or "" where none runs; their rules are for root alone to read."""
+    """Return the active firewall from `FIREWALLS`, or "".  Live rules are not checked, as only root can read them."""
     for tree in ("", "unified", "systemd"):
         if (cgroups / tree / "system.slice/firewalld.service").is_dir():  # there while the service runs
             return "firewalld"
@@ -36,7 +36,7 @@ def _says(file: Path, pattern: str) -> bool:
 
 
 def opening(firewall: str, ports: str, name: str = "") -> str:
-    """How to open these TCP ports in a firewall, as a command if one is known; `name` is the machine's."""
+    """Return a hint on opening these TCP ports on machine `name`, as a command if the firewall is known."""
     where = f"On {name}: " if name else ""
     if not ports:
         if name:
@@ -48,7 +48,7 @@ def opening(firewall: str, ports: str, name: str = "") -> str:
     if firewall == "ufw":
         return f"{where}sudo ufw allow {ports.replace('-', ':')}/tcp"
     rule = f"{{ {ports.replace(',', ', ')} }}" if "," in ports else ports
-    if firewall == "nftables":  # first in every input chain: an accept in a table of our own would not end a drop
+    if firewall == "nftables":  # first in every input chain: an accept in our own table cannot override a drop
         added = f"sudo sed -i '/^[^#]*hook input/a tcp dport {rule} accept' /etc/nftables.conf"
         return f"{where}{added} && sudo systemctl reload nftables"
     return f"{where}have the firewall let TCP ports {ports} in (nftables: tcp dport {rule} accept)."

@@ -1,4 +1,4 @@
-"""Free memory by the size of its pieces."""
+"""Reports free memory by block size."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ _HUGE_ORDER = 9  # 2 MiB
 
 
 def small_and_huge(buddies: str = BUDDIES) -> tuple[int, int]:
-    """Free bytes in pieces below 2 MiB, and in larger ones; zeros if that is unknown."""
+    """Return the free bytes in blocks below 2 MiB and in larger blocks; zeros if unknown."""
     found = [0, 0]
     try:
         with open(buddies, encoding="utf-8") as file:
@@ -22,7 +22,7 @@ def small_and_huge(buddies: str = BUDDIES) -> tuple[int, int]:
 
 
 def for_huge_pages() -> int:
-    """Free bytes that could become transparent huge pages at once; 0 where those are switched off."""
+    """Return the free bytes available for transparent huge pages right now; 0 if those are disabled."""
     try:
         with open("/sys/kernel/mm/transparent_hugepage/enabled", encoding="utf-8") as file:
             return 0 if "[never]" in file.read() else small_and_huge()[1]

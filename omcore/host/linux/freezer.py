@@ -1,7 +1,7 @@
 """Freezes jobs by cgroup, so that no failure of CRIU in a lazy move can let the source's copy run.
 
-A cgroup of version 2 below the one that the pod is in holds the job's processes, and the kernel holds them still
-whatever happens to who froze or dumped them; killing them works nevertheless.  Root only; blocking for milliseconds.
+The job's processes are put into a v2 cgroup below the pod's.  They stay frozen whatever happens to the process that
+froze or dumped them, but can still be killed.  Needs root; the functions block for milliseconds.
 """
 
 from __future__ import annotations
@@ -26,33 +26,33 @@ _USERS = "held"
 
 
 def why_not_send() -> tuple[str, str]:
-    """Why no job can leave this node lazily, and a hint; ("", "") when it can."""
+    """Return why no job can leave this node lazily, and a hint; ("", "") when it can."""
     capabilities = _capabilities()
     if os.geteuid() != 0 or not capabilities >> _CAP_SYS_ADMIN & 1:
-        return "only an engine of root can keep a job frozen while its memory goes over", "Move it without --lazy."
+        return "only an engine run by root can keep a job frozen while its memory is sent", "Move it without --lazy."
     if _mount() is None:
-        return "this system has no cgroups of version 2", "Move it without --lazy."
+        return "cgroup v2 is not mounted on this system", "Move it without --lazy."
     largest = int(Path("/proc/sys/fs/pipe-max-size").read_text())
     if largest < PIPE_BYTES and not capabilities >> _CAP_SYS_RESOURCE & 1:
-        text = f"pipes here hold {largest >> 20} MiB at most, and this engine may not go beyond"
+        text = f"pipes here hold {largest >> 20} MiB at most, and this engine may not exceed that limit"
         return text, f"As root: sysctl fs.pipe-max-size={PIPE_BYTES}"
     return "", ""
 
 
 def why_not_fetch() -> tuple[str, str]:
-    """Why no job can come to this node lazily, and a hint; ("", "") when it can."""
+    """Return why no job can come to this node lazily, and a hint; ("", "") when it can."""
     if os.geteuid() != 0 or not _capabilities() >> _CAP_SYS_ADMIN & 1:
-        return "only an engine of root can fetch memory after the job runs", "Move it without --lazy."
+        return "only an engine run by root can fetch memory after the job resumes", "Move it without --lazy."
     if not os.path.exists("/proc/sys/vm/unprivileged_userfaultfd"):
         return "this kernel has no userfaultfd", "Move it without --lazy."
     return "", ""
 
 
 def freeze(shim: int, root: int, job: JobId) -> Path:
-    """Freeze the tree below `root`, of the pod of PID 1 `shim`; returns the cgroup.  Raises CheckpointFailed."""
+    """Freeze the tree below `root` in the pod of `shim`, and return its cgroup.  Raises CheckpointFailed."""
     place = _place(shim, job)
     if place is None:
-        raise CheckpointFailed("this system has no cgroups of version 2", "Move it without --lazy.")
+        raise CheckpointFailed("cgroup v2 is not mounted on this system", "Move it without --lazy.")
     try:
         place.mkdir(exist_ok=True)
         _move_in(place, root)
@@ -67,8 +67,8 @@ def freeze(shim: int, root: int, job: JobId) -> Path:
 
 
 def _move_in(place: Path, root: int, owned: Path | None = None) -> None:
-    """Move a tree into a cgroup, as the owner of `owned`.  Each process is tried once: the dead are in none."""
-    if root <= 0:  # to a cgroup, 0 is whoever writes it
+    """Move a tree into a cgroup, as the owner of `owned`.  Each process is tried once: zombies have no cgroup."""
+    if root <= 0:  # writing 0 to cgroup.procs would move the writer itself
         raise CheckpointFailed("the job has just ended")
     left, tried = {root}, set[int]()
     while left:  # a child that was just forked is in its parent's cgroup, old or new
@@ -86,7 +86,7 @@ def hold(place: Path) -> None:
         until = time.monotonic() + _FROZEN_S
         while "frozen 1" not in (place / "cgroup.events").read_text():
             if time.monotonic() > until:
-                raise CheckpointFailed("the kernel could not hold the job still", "Move it without --lazy.")
+                raise CheckpointFailed("the kernel could not freeze the job in time", "Move it without --lazy.")
             time.sleep(0.001)
     except OSError as error:
         text = f"the job cannot be frozen in a cgroup: {error.strerror}"
@@ -94,13 +94,13 @@ def hold(place: Path) -> None:
 
 
 def frozen(shim: int, job: JobId) -> Path | None:
-    """The cgroup in which the job of that pod was frozen; None: it was not."""
+    """Return the cgroup in which the job in the pod of `shim` was frozen, or None if it was not frozen."""
     place = _place(shim, job)
     return place if place is not None and place.is_dir() else None
 
 
 def thaw(shim: int, job: JobId) -> None:
-    """Let the job run again, where it was before; harmless when it was not frozen."""
+    """Thaw a job and move it back to its original cgroup; does nothing if the job is not frozen."""
     if (place := frozen(shim, job)) is not None:
         _thaw(place)
 
@@ -115,14 +115,14 @@ def _thaw(place: Path) -> None:
 
 
 def remove(place: Path) -> None:
-    """Take the empty cgroup of a dead job away."""
+    """Remove the empty freezer cgroup of a job that has ended."""
     for path in dict.fromkeys((place, _outer(place))):
         with contextlib.suppress(OSError), _as_owner(path.parent):
             path.rmdir()
 
 
 def forget(job: JobId) -> None:
-    """Take away the cgroup of a job whose pod died while no engine was here; it is below ours, as that of the pod."""
+    """Remove the freezer cgroup of a job whose pod died while no engine was running; it is below our own cgroup."""
     if (place := frozen(os.getpid(), job)) is not None:
         remove(place)
 
@@ -147,32 +147,32 @@ def _capabilities() -> int:
 
 
 def why_not_hold() -> str:
-    """Why a tree of this host cannot be held still by this engine; "" when it can."""
+    """Return why this engine cannot freeze a process tree on the host, or "" if it can."""
     if os.geteuid() != 0:
         return "only root can freeze a control group"
-    return "" if _mount() is not None else "this system has no cgroups of version 2"
+    return "" if _mount() is not None else "cgroup v2 is not mounted on this system"
 
 
 def lacking_capabilities(of_root: bool) -> tuple[str, ...]:
-    """What this engine lacks to save and replace a process, of root's or of another user's."""
+    """Return the capabilities this engine lacks to dump and replace a process owned by root or by another user."""
     saving = ("CAP_SYS_ADMIN", _CAP_SYS_ADMIN) if of_root else ("CAP_CHECKPOINT_RESTORE", _CAP_CHECKPOINT_RESTORE)
     needed = (("CAP_SYS_PTRACE", _CAP_SYS_PTRACE), saving)
     return tuple(name for name, number in needed if not _capabilities() >> number & 1)
 
 
 def place_below(pid: int, job: JobId, uid: int) -> Path:
-    """A cgroup for that job below the one that the process is in, not made yet.  Raises CheckpointFailed.
+    """Return the path for a job's freezer cgroup below that of `pid`, without creating it.  Raises CheckpointFailed.
 
-    That of a user's process is his, so that CRIU may let the process go and hold it again as him; root's is around it.
+    An ordinary user owns that cgroup, nested in one of root's, so that CRIU can thaw and freeze it as that user.
     """
     place = _place(pid, job)
     if place is None:
-        raise CheckpointFailed("this system has no cgroups of version 2")
+        raise CheckpointFailed("cgroup v2 is not mounted on this system")
     return place / _USERS if uid else place
 
 
 def doors(pids: list[int]) -> tuple[tuple[int, str], ...]:
-    """For each process, the file to write to in order to return it to its present cgroup."""
+    """Return each process's current cgroup.procs path, so that the process can be moved back later."""
     mount, found = _mount(), []
     for pid in pids:
         with contextlib.suppress(OSError, StopIteration):  # no such line until cgroup v2 has been mounted
@@ -183,9 +183,9 @@ def doors(pids: list[int]) -> tuple[tuple[int, str], ...]:
 
 
 def gather(place: Path, root: int, uid: int) -> list[int]:
-    """Freeze the tree below `root`, a process of this host and user, in `place`; its PIDs.
+    """Freeze the process tree below `root`, owned by `uid`, in the cgroup `place`, and return its PIDs.
 
-    Raises CheckpointFailed or OSError.  Whatever comes of it, `scatter` lets all of it go on.
+    Raises CheckpointFailed or OSError.  `scatter` resumes the tree whether or not this succeeds.
     """
     outside = _outside(place)
     with _as_owner(outside):
@@ -198,7 +198,7 @@ def gather(place: Path, root: int, uid: int) -> list[int]:
 
 
 def _give(place: Path, uid: int) -> None:
-    """Make the inner cgroup as this user; root needs no right beyond that of its group to use it."""
+    """Create the inner freezer cgroup as `uid`, group-writable so that root needs no capability to use it."""
     outer = _outer(place)
     with _as_owner(outer):
         outer.chmod(0o775)
@@ -214,7 +214,7 @@ def _outer(place: Path) -> Path:
 
 
 def _outside(place: Path) -> Path:
-    """The cgroup that the processes were in."""
+    """Return the cgroup that the processes were in."""
     return _outer(place).parent
 
 

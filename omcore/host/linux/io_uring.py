@@ -1,7 +1,7 @@
 """Reads the state of an idle io_uring, and gives a new ring that state.
 
 The kernel does not tell how a ring was set up, or all that was registered with it.  So only the rings of programs that
-are known to use a plain one can be made again: libuv (Node.js, uvloop, Neovim, CMake) and MariaDB.
+are known to use a plain one can be recreated: libuv (Node.js, uvloop, Neovim, CMake) and MariaDB.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ _PLAIN = {"SqThread": "-1", "UserFiles": "0", "UserBufs": "0"}
 
 
 class Shape:
-    """Where this kernel puts the fields of a plain ring with so many entries.  Raises OSError."""
+    """The field offsets that this kernel uses for a plain io_uring of the given size.  Raises OSError."""
 
     def __init__(self, entries: int) -> None:
         params = ctypes.create_string_buffer(PARAMS.size)
@@ -49,7 +49,7 @@ def _call(*numbers: int) -> int:
 
 
 def layout() -> tuple[int, ...]:
-    """Where this kernel puts the fields of a ring, which programs remember; () if it gives us none."""
+    """Return this kernel's io_uring field offsets, which programs cache; () if no ring can be created."""
     try:
         return tuple(Shape(1).layout)
     except OSError:
@@ -57,7 +57,7 @@ def layout() -> tuple[int, ...]:
 
 
 def obstacle(pid: int, number: int, borrowed: int) -> str:
-    """Why the ring at a process's descriptor cannot be made again; "" if it can, once it is idle.  Raises OSError."""
+    """Return why a process's io_uring cannot be recreated, or "" if it can be once idle.  Raises OSError."""
     about = _about(borrowed)
     if "SqMask" not in about:
         return "on a kernel that does not show its state"
@@ -66,15 +66,15 @@ def obstacle(pid: int, number: int, borrowed: int) -> str:
     if not plain or not _known(pid, number, _read(borrowed, entries * _REQUEST, _REQUESTS_AT)):
         return "in a way of its own"
     if not _WORKERS_END and workers(pid):
-        return "with threads of the kernel"
+        return "with kernel worker threads"
     with open(f"/proc/{pid}/limits", encoding="ascii") as file:
         if any(line.startswith("Max address space") and line.split()[3] != "unlimited" for line in file):
             return "under ulimit -v"
-    return "with too many requests behind it" if int(about["SqHead"]) > _MOST_REQUESTS else ""
+    return "with too many completed requests" if int(about["SqHead"]) > _MOST_REQUESTS else ""
 
 
 def workers(pid: int) -> list[int]:
-    """The threads that the kernel has added to a process for its rings.  Raises OSError."""
+    """Return the IDs of a process's io_uring kernel worker threads.  Raises OSError."""
     return [int(one) for one in os.listdir(f"/proc/{pid}/task") if _name(f"{pid}/task/{one}").startswith(b"iou-")]
 
 
@@ -93,36 +93,36 @@ def _known(pid: int, number: int, requests: bytes) -> bool:
 
 
 def idle(fd: int) -> bool:
-    """Whether each request that the kernel has taken has its result in the ring."""
+    """Return whether every request submitted to an io_uring has completed."""
     about = _about(fd)
     return about["SqHead"] == about["CqTail"]
 
 
 class State:
-    """All of an idle ring: `counters` with the results, and `requests`."""
+    """The full state of an idle io_uring: `counters` (including the completions) and `requests`."""
 
     def __init__(self, shape: Shape, counters: bytes, requests: bytes) -> None:
         self.shape, self.counters, self.requests = shape, counters, requests
         self._count: int = _WORD.unpack_from(counters, shape.taken)[0]
         if self._count > _MOST_REQUESTS:
-            raise ValueError("an io_uring has too many requests behind it")
+            raise ValueError("an io_uring has completed too many requests to be restored")
 
     @classmethod
     def of(cls, fd: int) -> State:
-        """Read a ring whose program stands still.  Raises OSError."""
+        """Read the state of an io_uring whose process is stopped.  Raises OSError."""
         shape = Shape(int(_about(fd)["SqMask"], 16) + 1)
         return cls(shape, _read(fd, shape.results_end, 0), _read(fd, shape.entries * _REQUEST, _REQUESTS_AT))
 
     @classmethod
     def load(cls, wanted: list[int], counters: bytes, requests: bytes) -> State:
-        """Check what another node has saved.  Raises OSError or ValueError."""
+        """Validate and load an io_uring state that another node saved.  Raises OSError or ValueError."""
         shape = Shape(len(requests) // _REQUEST)
         if (shape.layout, shape.results_end, shape.entries * _REQUEST) != (wanted, len(counters), len(requests)):
-            raise ValueError("this kernel lays out io_uring in another way")
+            raise ValueError("this kernel has a different io_uring layout")
         return cls(shape, counters, requests)
 
     def give(self, fd: int) -> None:
-        """Bring a new ring into this state.  Raises OSError or ValueError."""
+        """Apply the saved state to a new io_uring.  Raises OSError or ValueError."""
         shape = self.shape
         with mmap.mmap(fd, shape.array + shape.entries * _WORD.size) as memory:
             struct.pack_into(f"{shape.entries}I", memory, shape.array, *range(shape.entries))

@@ -1,4 +1,4 @@
-"""How much memory programs can still get."""
+"""Computes how much memory is available to programs."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ ARCSTATS = "/proc/spl/kstat/zfs/arcstats"
 
 
 def available_bytes(meminfo: str, arcstats: str = "") -> int:
-    """Return what is free or can be freed, from the texts of /proc/meminfo and `ARCSTATS`.
+    """Return the free and reclaimable bytes, from the texts of /proc/meminfo and `ARCSTATS`.
 
     Kernels before 3.14 have no MemAvailable.  The cache of ZFS shrinks on demand, but the kernel counts it as used.
     """

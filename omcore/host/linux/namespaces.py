@@ -48,15 +48,15 @@ def shift_uptime(seconds: int) -> bool:
 
 
 def unmount(target: str) -> None:
-    """Take a mount away, at once even while something in it is still open. Raises OSError."""
+    """Detach a mount immediately, even if files in it are still open. Raises OSError."""
     _check(libc.umount2(os.fsencode(target), MNT_DETACH), target)
 
 
 def name_process(name: str, arguments: str = "") -> None:
-    """The name that top shows for this process (at most 15 bytes), and with `arguments` its command line in ps."""
+    """Set the name that top shows for this process (15 bytes at most) and the command line that ps shows."""
     libc.prctl(_PR_SET_NAME, name.encode()[:15], 0, 0, 0)
     own = procfs.stat("self")
-    start, end = own.field(48), own.field(49)  # where the arguments lie
+    start, end = own.field(48), own.field(49)  # the address range of argv
     room = end - start
     title = f"{name} {arguments}".strip().encode()[: room - 2]
     if start and room > 2:
@@ -65,12 +65,12 @@ def name_process(name: str, arguments: str = "") -> None:
 
 
 def may_administer() -> bool:
-    """Whether this process may make namespaces and links without a user namespace (root outside containers)."""
+    """Return whether this process can create namespaces and network links without a user namespace, as real root."""
     return procfs.is_capable(_CAP_SYS_ADMIN, _CAP_NET_ADMIN)
 
 
 def enter_user_namespace(inside_uid: int, inside_gid: int) -> None:
-    """A new user namespace in which our user and group have these numbers, and all capabilities until exec.
+    """Enter a new user namespace with this UID and GID, holding all capabilities until exec.
 
     Raises OSError (EPERM, ENOSPC) where the machine forbids it.
     """
@@ -82,10 +82,10 @@ def enter_user_namespace(inside_uid: int, inside_gid: int) -> None:
 
 
 def why_no_user_namespaces() -> tuple[str, str]:
-    """A reason and a hint for a machine that refuses user namespaces to ordinary users."""
+    """Return a reason and a hint for a machine that refuses user namespaces to ordinary users."""
     if (found := remedies.user_namespaces()) is not None:
         return found
-    return "the kernel or the container around us refuses them", "run the lab as root, or outside the container"
+    return "the kernel or this container forbids them", "run the lab as root, or outside the container"
 
 
 def _write(path: str, text: str) -> None:

@@ -10,7 +10,7 @@ REQUEST, ACK, DUMP, CREATE, APPEND = 1, 4, 0x300, 0x400, 0x800
 
 
 def attributes(values: dict[int, bytes | int]) -> bytes:
-    """Pack attributes; a number takes 32 bits in this machine's order."""
+    """Pack netlink attributes; integers take 32 bits in native byte order."""
     packed = b""
     for kind, value in values.items():
         data = struct.pack("I", value) if isinstance(value, int) else value
@@ -19,12 +19,12 @@ def attributes(values: dict[int, bytes | int]) -> bytes:
 
 
 def message(kind: int, flags: int, body: bytes) -> bytes:
-    """Put the header before a request."""
+    """Prefix a request body with a netlink header."""
     return struct.pack("IHH8x", 16 + len(body), kind, REQUEST | flags) + body
 
 
 def ask(kernel: int, messages: bytes, what: str) -> None:
-    """Send requests of which one asks for an acknowledgement; raises OSError."""
+    """Send netlink requests, one of which must ask for an acknowledgement; raises OSError."""
     os.write(kernel, messages)
     (error,) = struct.unpack_from("i", os.read(kernel, 4096), 16)
     if error:

@@ -1,4 +1,4 @@
-"""The little of /proc that all sensors read, in as few system calls as it takes.
+"""The /proc readers that all sensors share, written to make as few system calls as possible.
 
 A process may vanish between any two calls: then readers return None or an empty list, never an error.
 """
@@ -45,7 +45,7 @@ class Stat(msgspec.Struct, frozen=True):
 
 
 def read_bytes(path: str, size: int = 8192) -> bytes | None:
-    """The first `size` bytes of a small file of /proc; None when it is gone or may not be read."""
+    """Return the first `size` bytes of a small file of /proc; None when it is gone or may not be read."""
     try:
         fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
     except OSError:
@@ -59,7 +59,7 @@ def read_bytes(path: str, size: int = 8192) -> bytes | None:
 
 
 def parse_stat(data: bytes) -> Stat:
-    """Fields of one line of /proc/PID/stat; the name may hold blanks and brackets. ValueError if it is none."""
+    """Parse /proc/PID/stat, whose name field may contain spaces and parentheses; raises ValueError if malformed."""
     head, bracket, tail = data.rpartition(b")")
     f = tail.split()
     if not bracket or len(f) < 22:
@@ -85,18 +85,18 @@ def parse_stat(data: bytes) -> Stat:
 
 
 def stat(pid: int) -> Stat | None:
-    """What /proc/PID/stat says now, or None when there is no such process."""
+    """Read /proc/PID/stat; return None if there is no such process."""
     data = read_bytes(f"/proc/{pid}/stat", 1024)
     return parse_stat(data) if data else None
 
 
 def visible_pids() -> list[int]:
-    """All processes of this PID namespace that /proc shows."""
+    """Return the PIDs of all processes visible in /proc."""
     return [int(name) for name in os.listdir("/proc") if name.isdigit()]
 
 
 def owner(pid: int) -> str:
-    """The name of the user whose process it is, else his number; "" when it is gone."""
+    """Return the name of a process's owner, or the UID if it has no name; "" if the process is gone."""
     try:
         return _user(os.stat(f"/proc/{pid}").st_uid)
     except OSError:
@@ -113,7 +113,7 @@ def _user(uid: int) -> str:
 
 
 def task_ids(pid: int) -> list[int]:
-    """The threads of a process; empty when it is gone."""
+    """Return the threads of a process; empty when it is gone."""
     try:
         return [int(name) for name in os.listdir(f"/proc/{pid}/task")]
     except OSError:
@@ -121,7 +121,7 @@ def task_ids(pid: int) -> list[int]:
 
 
 def children(pid: int) -> list[int]:
-    """Direct children of all threads of a process."""
+    """Return the direct children of all threads of a process."""
     found: list[int] = []
     try:
         # Two links and one per thread: half the cost of listing the usual single thread.
@@ -136,7 +136,7 @@ def children(pid: int) -> list[int]:
 
 
 def tree(root: int, skip: Iterable[int] = ()) -> list[int]:
-    """`root` and everything below it, parents before children; without the trees of `skip`.
+    """Return `root` and its descendants, parents first, omitting the subtrees of `skip`.
 
     A kernel without /proc/PID/task/TID/children shows only the root: every usual distribution has it.
     """
@@ -153,9 +153,9 @@ def tree(root: int, skip: Iterable[int] = ()) -> list[int]:
 
 
 def cpu_ns(pid: int) -> int:
-    """Nanoseconds of CPU that all threads of a process have used, ended ones too; -1 when it is gone.
+    """Return a process's CPU time in nanoseconds, including exited threads; -1 if the process is gone.
 
-    The kernel's clock of the process: a tenth of the cost of its stat, and not in hundredths of a second.
+    Reading the process's CPU clock costs a tenth of reading its stat file, and is not rounded to 10 ms.
     """
     try:
         return time.clock_gettime_ns(~pid << 3 | _CPUCLOCK_SCHED)
@@ -164,10 +164,10 @@ def cpu_ns(pid: int) -> int:
 
 
 def run_wait_ns(pid: int, threads: int) -> int:
-    """Nanoseconds that all threads of a process have so far run or waited for a processor.
+    """Return the nanoseconds that all threads of a process have so far run or waited for a processor.
 
     Its growth per second is the number of runnable tasks, averaged exactly; time throttled by a CPU limit
-    counts as waiting. 0 when the process is gone or the kernel keeps no such figures.
+    counts as waiting. 0 when the process is gone or the kernel keeps no such statistics.
     """
     if threads <= 1:
         return _run_wait(f"/proc/{pid}/schedstat")
@@ -183,7 +183,7 @@ def _run_wait(path: str) -> int:
 
 
 def tty_name(number: int) -> str:
-    """The usual name of a controlling terminal from its device number: pts/3, tty1; "" for none."""
+    """Return the usual name of a controlling terminal from its device number: pts/3, tty1; "" for none."""
     major, minor = (number >> 8) & 0xFFF, (number & 0xFF) | ((number >> 12) & 0xFFF00)
     if 136 <= major <= 143:
         return f"pts/{(major - 136) * 256 + minor}"
@@ -193,17 +193,17 @@ def tty_name(number: int) -> str:
 
 
 def inside_job() -> bool:
-    """Whether this process is in a pod, known by the /run that its shim has mounted; it can reach no engine there."""
+    """Return whether this process is in a pod, where no engine is reachable; detected by the shim's /run mount."""
     with open("/proc/self/mounts", "rb") as mounts:
         return b"\nomview-run /run " in mounts.read()
 
 
 def lock_rows() -> list[list[str]]:
-    """The words of each line of /proc/locks; the kernel takes milliseconds to list them."""
+    """Return the words of each line of /proc/locks; the kernel takes milliseconds to list them."""
     rows = (line.split() for line in (read_bytes("/proc/locks", 1 << 24) or b"").decode().splitlines())
     return [row for row in rows if len(row) > 7]
 
 
 def control_groups(pid: int) -> bytes:
-    """The text of /proc/PID/cgroup, without the group that `pod/crowd_group.py` puts jobs in for a while."""
+    """Return /proc/PID/cgroup, without the temporary group that `pods/control/crowd_group.py` puts jobs in."""
     return (read_bytes(f"/proc/{pid}/cgroup", 1 << 16) or b"").replace(f"/{CROWD_GROUP}\n".encode(), b"\n")

@@ -10,13 +10,13 @@ from collections.abc import Iterable
 from random import Random
 
 LOWEST = 300
-"""Below, the kernel gives numbers only once, at the start: RESERVED_PIDS."""
+"""RESERVED_PIDS: the kernel does not reuse lower PIDs after wrapping around."""
 _MOST = 2**22
-_OWN_LIMIT = 6, 14  # Linux: from here on a new namespace may count to the end, whatever kernel.pid_max says
+_OWN_LIMIT = 6, 14  # from this Linux version on, a new namespace ignores the host's kernel.pid_max
 
 
 def limit() -> int:
-    """The upper limit of PIDs in a new namespace on this machine, exclusive."""
+    """Return the upper limit of PIDs in a new namespace on this machine, exclusive."""
     release = os.uname().release.split(".")
     if (int(release[0]), int(release[1].split("-")[0])) >= _OWN_LIMIT:
         return _MOST
@@ -25,7 +25,7 @@ def limit() -> int:
 
 
 def share(position: int, nodes: int, below: int) -> tuple[int, int]:
-    """The range of first PIDs for the node at `position` among `nodes`; the ranges of nodes do not overlap."""
+    """Return the range of first PIDs for the node at `position` among `nodes`; the ranges of nodes do not overlap."""
     width = below - LOWEST
     return LOWEST + position * width // nodes, LOWEST + (position + 1) * width // nodes
 
@@ -33,8 +33,8 @@ def share(position: int, nodes: int, below: int) -> tuple[int, int]:
 def choose_first(taken: Iterable[int], bounds: tuple[int, int], chance: Random) -> int:
     """Choose a job's first PID: far below the next one that is taken, and seldom the same as before.
 
-    It lies in the second quarter of the widest gap. So the first number after an ended job's is rarely its own again,
-    of which files may have been left.
+    The PID is in the second quarter of the widest gap.  A new job therefore rarely gets the PID of one that has ended
+    and may have left files named after it.
     """
     low, high = bounds
     edges = [low, *sorted(number for number in set(taken) if low < number < high), high]

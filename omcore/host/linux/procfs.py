@@ -20,7 +20,7 @@ _CHUNK = 1 << 16
 
 
 def read(of: int | str, name: str) -> bytes:
-    """The whole of /proc/OF/NAME; one read() would return only a page of most files."""
+    """Read all of /proc/OF/NAME; a single read() returns only one page of most files."""
     fd = os.open(f"/proc/{of}/{name}", os.O_RDONLY | os.O_CLOEXEC)
     try:
         pieces = []
@@ -32,12 +32,12 @@ def read(of: int | str, name: str) -> bytes:
 
 
 def environment(of: int | str) -> dict[str, str]:
-    """The variables with which a process has started its program."""
+    """Return the environment that a process was started with."""
     return dict(item.partition("=")[::2] for item in os.fsdecode(read(of, "environ")).split("\0") if item)
 
 
 def limits(of: int | str) -> list[tuple[int, int, int]]:
-    """Number, soft and hard limit of each resource, -1 for none; prlimit() needs a capability for other users."""
+    """Return (resource, soft, hard) limits, -1 for unlimited; prlimit() would need a capability for other users."""
     rows = (line[26:].replace(b"unlimited", b"-1").split() for line in read(of, "limits").splitlines()[1:])
     return [(number, int(soft), int(hard)) for number, (soft, hard, *_) in enumerate(rows)]
 
@@ -60,12 +60,12 @@ class Stat:
         self.ppid, self.pgid, self.sid = int(fields[1]), int(fields[2]), int(fields[3])
 
     def field(self, number: int) -> int:
-        """A field by its number in proc_pid_stat(5)."""
+        """Return a field by its number in proc_pid_stat(5)."""
         return int(self._fields[number - 3])
 
     @property
     def ended(self) -> bool:
-        """Whether only the exit status is left; other threads of a process may outlive its first one."""
+        """Whether the task is a zombie or dead; other threads of a process may outlive the main thread."""
         return self.state in "ZX"
 
     @property
@@ -75,7 +75,7 @@ class Stat:
 
     @property
     def front(self) -> int:
-        """The process group in the foreground of that terminal; -1 without one."""
+        """The process group in the foreground of the controlling terminal; -1 without one."""
         return self.field(8)
 
     @property
@@ -85,7 +85,7 @@ class Stat:
 
     @property
     def busy(self) -> int:
-        """User and system time together."""
+        """The sum of user and system CPU time, in clock ticks."""
         return self.field(14) + self.field(15)
 
     @property
@@ -95,7 +95,7 @@ class Stat:
 
     @property
     def start(self) -> int:
-        """When it was forked, by the boot clock of the reader."""
+        """The process's start time in clock ticks, on the reader's boot clock."""
         return self.field(22)
 
 
@@ -107,7 +107,7 @@ def stat(of: int | str) -> Stat:
 
 
 def stats(pids: Iterable[int]) -> list[Stat]:
-    """The stat of each of these processes that still exists, zombies included."""
+    """Return the stat of each of these processes that still exists, zombies included."""
     found = []
     for pid in pids:
         try:
@@ -118,7 +118,7 @@ def stats(pids: Iterable[int]) -> list[Stat]:
 
 
 def start_of(pid: int) -> int:
-    """When a process was forked, in clock ticks since boot; 0 if there is none."""
+    """Return when a process was forked, in clock ticks since boot; 0 if there is none."""
     try:
         return stat(pid).start
     except OSError:
@@ -126,7 +126,7 @@ def start_of(pid: int) -> int:
 
 
 def state(thread: int) -> str:
-    """The state letter of a thread; X if it is gone."""
+    """Return the state letter of a thread; X if it is gone."""
     try:
         return stat(f"{thread}/task/{thread}").state  # /proc/PID/stat would add up the times of all threads
     except (FileNotFoundError, ProcessLookupError):
@@ -137,13 +137,13 @@ def state(thread: int) -> str:
 
 
 def parse_rows(data: bytes) -> list[tuple[str, str]]:
-    """The lines "name: value" of a file, in their order; a name may come more than once."""
+    """Return the lines "name: value" of a file, in their order; a name may come more than once."""
     rows = (line.partition(":") for line in os.fsdecode(data).split("\n"))
     return [(name, value.strip()) for name, colon, value in rows if colon]
 
 
 def parse_table(data: bytes) -> dict[str, str]:
-    """The same by name; of several lines with one name the last counts."""
+    """Parse "name: value" lines into a dict; the last of several lines with the same name wins."""
     return dict(parse_rows(data))
 
 
@@ -153,7 +153,7 @@ def status(of: int | str) -> dict[str, str]:
 
 
 def status_or_empty(of: int | str) -> dict[str, str]:
-    """The same; empty if the process has ended or may not be read."""
+    """Read /proc/OF/status; return {} if the process has exited or is not readable."""
     try:
         return status(of)
     except OSError:
@@ -161,28 +161,28 @@ def status_or_empty(of: int | str) -> dict[str, str]:
 
 
 def is_capable(*capabilities: int) -> bool:
-    """Whether this process has all of these capabilities in its user namespace."""
+    """Return whether this process has all of these capabilities in its user namespace."""
     held = int(status("self")["CapEff"], 16)
     return all(held >> one & 1 for one in capabilities)
 
 
 def inner_pid(pid: int | str) -> int:
-    """The number of a process in its own PID namespace; 0 if it has ended."""
+    """Return the PID of a process in its own PID namespace; 0 if it has ended."""
     return int(status_or_empty(pid).get("NSpid", "0").split()[-1])
 
 
 def fdinfo(of: int | str, fd: int | str) -> dict[str, str]:
-    """Read what the kernel says of a descriptor."""
+    """Read /proc/OF/fdinfo/FD into a dict."""
     return parse_table(read(of, f"fdinfo/{fd}"))
 
 
 def parse_flags(fdinfo: bytes) -> int:
-    """Only the flags of a descriptor; 0 if there are none."""
+    """Extract a descriptor's open flags from its fdinfo; 0 if they are missing."""
     return int(fdinfo.partition(b"flags:")[2].partition(b"\n")[0] or b"0", 8)
 
 
 def fdinfo_rows(of: int | str, fd: int | str) -> list[tuple[str, str]]:
-    """The same with all lines, such as each lock and each entry of an epoll set."""
+    """Read /proc/OF/fdinfo/FD as rows, keeping repeated names such as locks and epoll entries."""
     return parse_rows(read(of, f"fdinfo/{fd}"))
 
 
@@ -205,37 +205,37 @@ class Mapping:
 
     @property
     def size(self) -> int:
-        """Its length in bytes."""
+        """The mapping's length in bytes."""
         return self.end - self.start
 
     @property
     def shared(self) -> bool:
-        """Whether it was mapped with MAP_SHARED."""
+        """Whether the mapping was created with MAP_SHARED."""
         return self.permissions[3] == "s"
 
     @property
     def protection(self) -> int:
-        """Its PROT_* bits."""
+        """The mapping's PROT_* bits."""
         return sum(bit for letter, bit in (("r", 1), ("w", 2), ("x", 4)) if letter in self.permissions)
 
     @property
     def deleted(self) -> bool:
-        """Whether its file has lost the name, or never had one."""
+        """Whether the mapped file was deleted or never had a name."""
         return self.path.endswith(DELETED)
 
     @property
     def key(self) -> int:
-        """Its protection key; from smaps only."""
+        """The mapping's protection key; from smaps only."""
         at = self._details.rfind(_KEY)
         return int(self._details[at + len(_KEY) :].split(None, 1)[0]) if at >= 0 else 0
 
     @property
     def may_get_huge_pages(self) -> bool:
-        """Whether a fault in it can make a huge page; from smaps only."""
+        """Whether the mapping is eligible for transparent huge pages; from smaps only."""
         return self.amount("THPeligible") > 0
 
     def amount(self, name: str) -> int:
-        """A size such as Rss or Swap, in bytes; from smaps only."""
+        """Return a size such as Rss or Swap, in bytes; from smaps only."""
         at = self._details.find(label := f"\n{name}:".encode())
         return int(self._details[at + len(label) :].split(None, 1)[0]) << 10 if at >= 0 else 0
 
@@ -269,7 +269,7 @@ def shared_for_writing(of: int | str) -> list[Mapping]:
 
 
 def smaps(of: int | str) -> list[Mapping]:
-    """Read them with their flags, keys and sizes; for that the kernel walks over all of its page tables."""
+    """Read a process's mappings with flags, keys and sizes, which makes the kernel walk all its page tables."""
     return parse_smaps(read(of, "smaps"))
 
 
@@ -292,7 +292,7 @@ class Mount:
 
 
 def unescape(word: bytes) -> str:
-    """The kernel writes a blank, a tab, a newline and a backslash as a backslash with three octal digits."""
+    """Decode the octal escapes that mountinfo uses for space, tab, newline and backslash."""
     first, *rest = word.split(b"\\")
     for piece in rest:
         octal = len(piece) >= 3 and not piece[:3].strip(b"01234567") and piece[:1] < b"4"
@@ -320,16 +320,16 @@ def mounts(of: int | str = "self") -> list[Mount]:
 
 
 def parse_leased(locks: bytes) -> set[str]:
-    """The files that cannot be opened without a signal to somebody, as `lock_name` names them.
+    """Return the `lock_name` of each leased file whose holder would be signalled if we opened it.
 
-    Of a lease that is being broken the kernel shows only what it shall become, so all of those count.
+    For a lease that is being broken the kernel shows only the target type, so all such leases count.
     """
     rows = (line.split() for line in locks.decode().splitlines())
     return {row[5] for row in rows if len(row) > 5 and row[1] == "LEASE" and row[2:4] != ["ACTIVE", "READ"]}
 
 
 def leased() -> set[str]:
-    """Those of this machine.  The kernel takes milliseconds to list its locks."""
+    """Return this machine's leased files (see `parse_leased`).  Reading /proc/locks takes milliseconds."""
     try:
         return parse_leased(read(".", "locks"))
     except FileNotFoundError:  # a /proc that shows only processes
@@ -337,17 +337,17 @@ def leased() -> set[str]:
 
 
 def lock_name(device: int, inode: int) -> str:
-    """What /proc/locks calls a file."""
+    """Format a file's device and inode as /proc/locks does."""
     return f"{os.major(device):02x}:{os.minor(device):02x}:{inode}"
 
 
 def pids() -> list[int]:
-    """All processes that /proc shows."""
+    """Return the PIDs of all processes visible in /proc."""
     return [int(name) for name in os.listdir("/proc") if name.isdigit()]
 
 
 def threads(pid: int) -> list[int]:
-    """The thread IDs of a process; empty if it is gone."""
+    """Return the thread IDs of a process; empty if it is gone."""
     try:
         return [int(name) for name in os.listdir(f"/proc/{pid}/task")]
     except (FileNotFoundError, ProcessLookupError):
@@ -355,7 +355,7 @@ def threads(pid: int) -> list[int]:
 
 
 def children(pid: int) -> list[int]:
-    """The children of all threads of a process, zombies included."""
+    """Return the children of all threads of a process, zombies included."""
     found: list[int] = []
     for thread in threads(pid):
         try:
@@ -366,7 +366,7 @@ def children(pid: int) -> list[int]:
 
 
 def sockets(pids: Iterable[int]) -> Iterator[tuple[int, int]]:
-    """PID and number of the first descriptor of each socket that these processes have."""
+    """Yield (PID, descriptor) once for each socket that these processes have open."""
     seen = set()
     for pid, fd, link in descriptors(pids):
         if link.startswith("socket:") and link not in seen:
@@ -375,7 +375,7 @@ def sockets(pids: Iterable[int]) -> Iterator[tuple[int, int]]:
 
 
 def descriptors(pids: Iterable[int]) -> Iterator[tuple[int, int, str]]:
-    """PID, number and link of all that these processes have open; what closes or may not be read is left out."""
+    """Yield (PID, descriptor, link) for each open file of these processes, skipping closed or unreadable ones."""
     for pid in pids:
         try:
             names = os.listdir(f"/proc/{pid}/fd")

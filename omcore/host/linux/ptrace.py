@@ -1,8 +1,8 @@
-"""ptrace(2): what the shim and `adoption/replace_program.py` do to processes they hold, on each known processor.
+"""ptrace(2) operations for the shim and `adoption/replace_program.py`, on each supported architecture.
 
-The shim holds a stopped copy (`shim/hold.py`), and the criu that restores a job.  It must learn that criu dies before
-the kernel lets criu's own processes go, and must put one call into the job's root before that has executed anything
-(`make_subreaper`).
+The shim traces a stopped copy (`pods/shim/hold.py`) and the CRIU that restores a job.  It must learn of CRIU's death
+before the kernel releases CRIU's tracees, and must inject one call into the job's root process before that executes
+anything (`make_subreaper`).
 """
 
 from __future__ import annotations
@@ -38,13 +38,13 @@ class SeizeError(Exception):
 
 
 class Machine:
-    """How one kind of processor calls the kernel: sizes and places in its registers, as ptrace gives them."""
+    """An architecture's system call convention and its register layout under ptrace."""
 
     def __init__(self, size: int, call: bytes, step: int, numbers: dict[str, int], places: dict[str, int]) -> None:
         self.size = size  # of all registers
         self.call = call  # the instruction
         self.step = step  # its alignment
-        self.numbers = numbers  # of the calls that are made for others
+        self.numbers = numbers  # of the system calls that we inject
         self.places = places
 
     def get(self, registers: bytes, name: str) -> int:
@@ -53,24 +53,24 @@ class Machine:
         return int(value)
 
     def put(self, registers: bytes, **values: int) -> bytes:
-        """Return the registers with other values for some."""
+        """Return a copy of `registers` with the named registers changed."""
         changed = bytearray(registers)
         for name, value in values.items():
             struct.pack_into("<Q", changed, self.places[name], value)
         return bytes(changed)
 
     def find_call(self, code: bytes) -> int:
-        """Where in a mapping's bytes an instruction calls the kernel; -1: nowhere."""
+        """Return the offset of a system call instruction in `code`, or -1."""
         at = code.find(self.call)
         while at >= 0 and at % self.step:
             at = code.find(self.call, at + 1)
         return at
 
     def calling(self, registers: bytes, at: int, name: str, *arguments: int) -> bytes:
-        """The registers of a thread that is about to call the kernel at `at`."""
+        """Return the registers of a thread that is about to call the kernel at `at`."""
         values = {"pc": at, "number": self.numbers[name], **dict(zip(_ARGUMENTS, arguments, strict=False))}
         if "asked" in self.places:
-            values["asked"] = _UNTOUCHED  # else the kernel would go on with a call that was interrupted
+            values["asked"] = _UNTOUCHED  # else the kernel would restart a call that was interrupted
         return self.put(registers, **values)
 
 
@@ -107,7 +107,7 @@ MACHINES = {
         },
     ),
 }  # fmt: skip
-"""By what `uname -m` says: where this works."""
+"""The supported architectures, by `uname -m` name."""
 
 
 class _Iovec(ctypes.Structure):
@@ -118,7 +118,7 @@ def ptrace(request: int, tid: int, address: int = 0, data: int = 0) -> None:
     """Call ptrace(2); raises SeizeError."""
     if libc.ptrace(request, tid, address, data) < 0:
         number = ctypes.get_errno()
-        raise SeizeError(f"thread {tid} cannot be taken hold of: {os.strerror(number)}")
+        raise SeizeError(f"thread {tid} cannot be traced: {os.strerror(number)}")
 
 
 def _read_set(tid: int, which: int, most: int) -> bytes:
@@ -137,7 +137,7 @@ def _write_set(tid: int, which: int, values: bytes) -> None:
 def registers(tid: int, machine: Machine) -> bytes:
     """Read the registers of a stopped thread; raises SeizeError."""
     if len(values := _read_set(tid, _NT_PRSTATUS, machine.size)) != machine.size:
-        raise SeizeError("it is a program of another kind of processor (32 bits)")
+        raise SeizeError("it is a 32-bit program")
     return values
 
 
@@ -147,7 +147,7 @@ def set_registers(tid: int, values: bytes) -> None:
 
 
 def xsave_area(tid: int) -> bytes:
-    """The floating-point and vector registers of a stopped thread on x86-64; raises SeizeError."""
+    """Return the floating-point and vector registers of a stopped thread on x86-64; raises SeizeError."""
     try:
         return _read_set(tid, _NT_X86_XSTATE, _MOST_XSAVE_BYTES)
     except SeizeError:  # a processor without xsave has only the first 512 bytes
@@ -155,7 +155,7 @@ def xsave_area(tid: int) -> bytes:
 
 
 def set_xsave_area(tid: int, values: bytes) -> None:
-    """Write what `xsave_area` reads; raises SeizeError."""
+    """Write a stopped thread's floating-point and vector registers; raises SeizeError."""
     _write_set(tid, _NT_X86_XSTATE, values)
 
 
@@ -165,21 +165,21 @@ def no_restart(tid: int) -> None:
 
 
 def word(tid: int, address: int) -> bytes:
-    """Eight bytes of a stopped thread's memory; none if they cannot be read."""
+    """Read eight bytes of a stopped thread's memory; return b"" on failure."""
     ctypes.set_errno(0)
     value = libc.ptrace(_PEEKTEXT, tid, address, 0)
     return b"" if ctypes.get_errno() else struct.pack("q", value)
 
 
 def signal_of(tid: int) -> bytes:
-    """The kernel's description of the signal for which a thread has stopped; raises SeizeError."""
+    """Return the siginfo of the signal that stopped a thread; raises SeizeError."""
     data = ctypes.create_string_buffer(_SIGINFO)
     ptrace(_GETSIGINFO, tid, 0, ctypes.addressof(data))
     return data.raw
 
 
 def mask(tid: int, blocked: int | None = None) -> int:
-    """The signals that a stopped thread blocks; with `blocked` they are set first.  Raises SeizeError."""
+    """Return the signals that a stopped thread blocks; with `blocked` they are set first.  Raises SeizeError."""
     data = ctypes.create_string_buffer(struct.pack("<Q", blocked or 0), 8)
     if blocked is not None:
         ptrace(_SETSIGMASK, tid, 8, ctypes.addressof(data))
@@ -189,7 +189,7 @@ def mask(tid: int, blocked: int | None = None) -> int:
 
 
 def waiting(tid: int, own: bool = False) -> list[bytes]:
-    """The kernel's description of each signal for a stopped thread's process, or of its `own`; raises SeizeError."""
+    """Return the siginfos pending for a stopped thread's process, or with `own` for the thread; raises SeizeError."""
     data, found = ctypes.create_string_buffer(_SIGINFO * _AT_ONCE), list[bytes]()
     while True:
         wanted = ctypes.create_string_buffer(struct.pack("<QIi", len(found), 0 if own else _OF_PROCESS, _AT_ONCE), 16)
@@ -202,14 +202,14 @@ def waiting(tid: int, own: bool = False) -> list[bytes]:
 
 
 def sequence_area(tid: int) -> int:
-    """The address of a stopped thread's `struct rseq`; 0 if it has none, or if the kernel does not tell."""
+    """Return the address of a stopped thread's `struct rseq`; 0 if it has none, or if the kernel does not tell."""
     data = ctypes.create_string_buffer(24)
     libc.ptrace(_GET_RSEQ_CONFIGURATION, tid, len(data), ctypes.addressof(data))
     return int.from_bytes(data.raw[:8], "little")
 
 
 def step(tid: int) -> None:
-    """Let a stopped thread execute one instruction; it stops again behind it.  Raises SeizeError."""
+    """Single-step a stopped thread.  Raises SeizeError."""
     ptrace(_SINGLESTEP, tid)
 
 
@@ -233,37 +233,37 @@ def watch(pid: int, births: bool = False) -> None:
 
 
 def message(pid: int) -> int:
-    """The number that belongs to the event for which a thread has stopped, such as the ID of its new child."""
+    """Return the ptrace event message of a stopped thread, such as the ID of its new child."""
     number = ctypes.c_ulong(0)
     libc.ptrace(_GETEVENTMSG, pid, None, ctypes.byref(number))
     return number.value
 
 
 def dying(pid: int, status: int) -> bool:
-    """Whether a watched child that waitpid() says has stopped is ending, and not by exit(0).
+    """Return whether a traced child's wait status shows that it is exiting, other than by exit(0).
 
-    It still holds the processes that it traces then, until `let_on`.
+    At that stop it still holds its own tracees, until `let_on` is called.
     """
     return status >> 16 == _EVENT_EXIT and message(pid) != 0
 
 
 def bearing(pid: int, status: int) -> int:
-    """The process that a stopped, watched child has just made, 0 if that is not why it stopped."""
+    """Return the process that a stopped, watched child has just made, 0 if that is not why it stopped."""
     return message(pid) if status >> 16 in _EVENT_BIRTH else 0
 
 
 def newborn(status: int) -> bool:
-    """Whether a wait status is the first stop of a process that a watched child has created."""
+    """Return whether a wait status is the first stop of a process that a watched child has created."""
     return status >> 16 == _EVENT_STOP
 
 
 def signalled(status: int) -> bool:
-    """Whether a watched child has stopped because it is about to get a signal."""
+    """Return whether a watched child has stopped because it is about to get a signal."""
     return status >> 16 == 0
 
 
 def let_on(pid: int, status: int) -> None:
-    """Let a watched child that has stopped do what it would have done unwatched: get its signal, stand still, end."""
+    """Let a stopped tracee do what it would have done untraced: receive its signal, stay stopped, or exit."""
     event, signal = status >> 16, status >> 8 & 0xFF
     if event == _EVENT_STOP and signal in _STOPPING:
         libc.ptrace(_LISTEN, pid, None, None)
@@ -293,7 +293,7 @@ def set_options(tid: int, options: int) -> None:
 
 
 def suspend_filter(tid: int) -> None:
-    """Let a held thread make any call, whatever its filter says, until `release` or `set_options`.
+    """Suspend a held thread's seccomp filter until `release` or `set_options`.
 
     Raises SeizeError for an ordinary user.
     """
@@ -301,7 +301,7 @@ def suspend_filter(tid: int) -> None:
 
 
 def stop_of(tid: int, wait: bool = True) -> int | None:
-    """How a held thread has stopped, as waitpid() says it; None: not yet.  Raises SeizeError where it has ended.
+    """Return a held thread's wait status, or None if it has not stopped yet.  Raises SeizeError if it has exited.
 
     An exit status is not consumed, because the shim's main loop must still see it.
     """
@@ -329,13 +329,13 @@ def let_go_with(pid: int, status: int) -> bool:
 
 
 def make_subreaper(pid: int) -> None:
-    """Have a newborn make itself the parent of all orphans below it, before it does anything else.
+    """Make a newly forked, traced process a child subreaper before it executes anything.
 
-    It stands behind the instruction that called the kernel to make it; that is used once more.  Raises SeizeError.
+    It is stopped just after the system call instruction that created it, which is reused.  Raises SeizeError.
     """
     machine = MACHINES.get(os.uname().machine)
     if machine is None:
-        raise SeizeError("this kind of processor is not known")
+        raise SeizeError("this processor architecture is not supported")
     before = registers(pid, machine)
     at = machine.get(before, "pc") - len(machine.call)
     set_registers(pid, machine.calling(before, at, "prctl", _PR_SET_CHILD_SUBREAPER, 1, 0))
@@ -346,4 +346,4 @@ def make_subreaper(pid: int) -> None:
     done = machine.get(registers(pid, machine), "result") == 0
     set_registers(pid, before)
     if not done:
-        raise SeizeError("it was not let")
+        raise SeizeError("prctl(PR_SET_CHILD_SUBREAPER) failed")

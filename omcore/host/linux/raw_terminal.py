@@ -1,4 +1,4 @@
-"""Raw mode of the terminal that a process was started in, while a job gets its keys.
+"""Puts the caller's terminal into raw mode while keystrokes are forwarded to a job.
 
 Standard library only, and little of that: the deputy of an adopted process imports this file, too.
 """

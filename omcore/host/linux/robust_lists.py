@@ -1,4 +1,4 @@
-"""Keeps the kernel from releasing the robust mutexes of threads that die here and go on elsewhere.
+"""Keeps the kernel from releasing the robust mutexes of threads that die here and resume elsewhere.
 
 When a thread exits or calls execve(), the kernel walks a list in its memory and marks each mutex that it holds as
 "owner died".  In a shared file the thread's other copy would see that mark.  An empty list prevents it.
@@ -24,7 +24,7 @@ _GET_ROBUST_LIST = {"x86_64": 274, "aarch64": 100}.get(os.uname().machine)
 
 
 def in_use(threads: Iterable[int]) -> list[list[int]]:
-    """A row for each stopped thread that holds a robust mutex or is taking one: thread, head, first, pending."""
+    """Return [thread, head, first, pending] for each stopped thread that holds or is acquiring a robust mutex."""
     rows = []
     for thread in threads if _GET_ROBUST_LIST else ():
         head, size = ctypes.c_size_t(), ctypes.c_size_t()
@@ -39,19 +39,19 @@ def in_use(threads: Iterable[int]) -> list[list[int]]:
 
 
 def empty(rows: list[list[int]]) -> None:
-    """Make these lists empty; the threads must not run before `refill`."""
+    """Empty these threads' robust mutex lists; the threads must not run before `refill`."""
     refill([[thread, head, head, 0] for thread, head, _, _ in rows])
 
 
 def refill(rows: list[list[int]]) -> None:
-    """Make these lists what `in_use` found; a thread that has ended is left out."""
+    """Restore the robust mutex lists that `in_use` found, skipping threads that have exited."""
     for thread, head, first, pending in rows:
         for at, value in ((_FIRST_AT, first), (_PENDING_AT, pending)):
             _transfer("process_vm_writev", thread, head + at, ctypes.create_string_buffer(struct.pack("Q", value), 8))
 
 
 def _transfer(call: str, thread: int, address: int, data: ctypes.Array[ctypes.c_char]) -> bool:
-    """Unlike /proc/PID/mem, these calls wait for a page that a lazy move has not brought yet."""
+    """Read or write a thread's memory.  Unlike /proc/PID/mem, this waits for pages that a lazy move has yet to send."""
     ours, theirs = struct.pack("PN", ctypes.addressof(data), len(data)), struct.pack("QN", address % 2**64, len(data))
     one = ctypes.c_ulong(1)
     return bool(getattr(libc, call)(thread, ours, one, theirs, one, ctypes.c_ulong(0)) == len(data))

@@ -1,7 +1,7 @@
 """Replaces a stopped program by an injected execve(), which keeps its PID, parent and terminal.
 
-Who calls this holds all threads of the tree by ptrace.  Until the execve() has succeeded everything can be taken back,
-and is: the old program then goes on with the registers and memory that it had.
+The caller holds all threads of the tree with ptrace.  Any failure before the execve() succeeds is rolled back: the old
+program resumes with its original registers and memory.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ _RED_ZONE = 256  # below the stack pointer, x86-64 keeps 128 bytes that are in u
 
 
 def block(at: int, path: bytes, argv: list[bytes], env: list[bytes]) -> tuple[bytes, int, int, int]:
-    """The memory that execve() wants to see at `at`: its bytes, and the addresses of path, argv and envp."""
+    """Lay out execve() arguments for address `at`; return the bytes and the addresses of path, argv and envp."""
     text, places = bytearray(), []
     for word in (path, *argv, *env):
         places.append(at + len(text))
@@ -50,7 +50,7 @@ def block(at: int, path: bytes, argv: list[bytes], env: list[bytes]) -> tuple[by
 
 
 class Maps:
-    """The memory of a stopped process: where a call instruction is, and where a few bytes can lie for a moment."""
+    """A stopped process's memory, searched for a system call instruction and for scratch space."""
 
     def __init__(self, pid: int, uid: int) -> None:
         self.pid = pid
@@ -58,7 +58,7 @@ class Maps:
         self._mappings = procfs.maps(pid)
 
     def call(self, machine: Machine) -> int:
-        """Address of an instruction that calls the kernel; raises SeizeError when there is none."""
+        """Return the address of a system call instruction in the process; raises SeizeError if there is none."""
         code = [one for one in self._mappings if "x" in one.permissions and one.path != "[vsyscall]"]
         code.sort(key=lambda one: (one.path != "[vdso]", "libc" not in one.path))
         for one in code:
@@ -69,10 +69,10 @@ class Maps:
             at = machine.find_call(data)
             if at >= 0:
                 return one.start + at
-        raise SeizeError("no instruction that calls the kernel was found in it")
+        raise SeizeError("no system call instruction was found in its memory")
 
     def room(self, below: int, size: int) -> int:
-        """An aligned address with `size` writable bytes: on the stack below `below`, or else anywhere."""
+        """Return an aligned address with `size` writable bytes: on the stack below `below`, or else anywhere."""
         writable = [one for one in self._mappings if "w" in one.permissions]
         at = (below - _RED_ZONE - size) & ~15
         if any(one.start <= at and below <= one.end for one in writable):
@@ -119,10 +119,10 @@ class Seizure:
             if pid not in self.hold.threads.values():
                 raise SeizeError(f"process {pid} has ended")
             if set(procfs.status(pid)["Uid"].split()) != {str(self.uid)}:
-                raise SeizeError(f"process {pid} is another one now")
+                raise SeizeError(f"PID {pid} now belongs to a different process")
 
     def replace(self, path: bytes, argv: list[bytes], env: list[bytes], machine: Machine) -> None:
-        """Make the root another program; raises SeizeError with the old one as it was, still stopped."""
+        """Make the root process exec another program.  On SeizeError the old one is unchanged and still stopped."""
         root = self.root
         maps = Maps(root, self.uid)
         try:
@@ -134,7 +134,7 @@ class Seizure:
             data, *addresses = block(at, path, argv, env)
             ptrace(_SETOPTIONS, root, 0, _SYSGOOD | _TRACEEXEC)
             try:
-                mask(root, ALL_SIGNALS)  # what comes now waits for the new program
+                mask(root, ALL_SIGNALS)  # signals stay pending for the new program
                 maps.write(at, data)
                 set_registers(root, machine.calling(before, call, "execve", *addresses))
                 if "asked" not in machine.places:
@@ -150,7 +150,7 @@ class Seizure:
             maps.close()
 
     def _run(self, machine: Machine) -> None:
-        """Let the root go until its execve() has succeeded or failed."""
+        """Run the root process until its execve() has succeeded or failed."""
         root, inside = self.root, False
         ptrace(_CONT_SYSCALL, root)
         until = time.monotonic() + _WAIT_S
@@ -177,7 +177,7 @@ class Seizure:
                 ptrace(_CONT_SYSCALL, root)
 
     def drop_signals(self, saved: list[int]) -> None:
-        """Take from the new program the pending signals that went along in the image; it would pass them on again."""
+        """Discard the pending signals that were saved in the image, or the deputy would deliver them a second time."""
         root = self.root
         try:
             for number in saved:
@@ -194,7 +194,7 @@ class Seizure:
             return  # it was killed
 
     def kill_others(self) -> None:
-        """Kill all processes of the tree except its root; they go on elsewhere."""
+        """Kill all processes of the tree except its root; they resume elsewhere."""
         for pid in self.pids:
             if pid != self.root:
                 _kill(pid, _SIGKILL, self.uid)
@@ -217,7 +217,7 @@ class Seizure:
 
 
 def open_as(uid: int, path: str, flags: int) -> int:
-    """Open a file as its owner, with our right to trace: root may not open everybody's in every service."""
+    """Open a file as `uid` while keeping the ptrace capability: a restricted service may deny root access."""
     libc.setfsuid(uid)
     try:
         return os.open(path, flags | os.O_CLOEXEC)
@@ -226,13 +226,13 @@ def open_as(uid: int, path: str, flags: int) -> int:
 
 
 def _has_ended(pid: int) -> bool:
-    """Whether only the exit status is left of a process; that cannot be traced, and need not be killed."""
+    """Return whether a process is a zombie, which cannot be traced and need not be killed."""
     found = procfs.stat(pid)
     return found.ended and found.threads == 1
 
 
 def _kill(pid: int, number: int, uid: int) -> None:
-    """Send a signal as the owner of the process: root may not in every service."""
+    """Send a signal as the process's owner: a restricted service may not allow root to send it."""
     ours = os.geteuid()
     try:
         os.seteuid(uid)

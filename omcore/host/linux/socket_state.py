@@ -26,9 +26,9 @@ _GROUPS_SAVED = 4  # bytes of the mask: 32 groups
 
 
 def trouble(sock: socket.socket, inode: int, own_net: bool, inodes: Container[int]) -> str:
-    """What of this socket's state cannot be saved, as a key of `omcore.moves.preflight.table`; "": nothing.
+    """Return the `omcore.moves.preflight.table` key for socket state that CRIU cannot save, or "".
 
-    `inodes`: of the job's sockets.  Nothing is read from the socket.  What a kernel cannot tell counts as nothing.
+    `inodes` are those of the job's sockets.  No data is consumed.  State that the kernel cannot report is ignored.
     """
     try:
         if _option(sock, _SO_ZEROCOPY) or _option(sock, _SO_TIMESTAMPING) & _NUMBERED_STAMPS:
@@ -57,7 +57,7 @@ def trouble(sock: socket.socket, inode: int, own_net: bool, inodes: Container[in
 
 
 def _has_error(sock: socket.socket) -> bool:
-    """Whether an error waits that the program has not read; SO_ERROR would clear it."""
+    """Return whether a socket has a pending error, without clearing it as SO_ERROR would."""
     return _has_event(sock, select.POLLERR)
 
 
@@ -68,7 +68,7 @@ def _has_event(sock: socket.socket, event: int) -> bool:
 
 
 def _option(sock: socket.socket, option: int) -> int:
-    """The value of a general option; 0 where the kernel or the socket does not have it."""
+    """Return the value of a SOL_SOCKET option, or 0 if it is unsupported."""
     try:
         return sock.getsockopt(socket.SOL_SOCKET, option)
     except OSError:
@@ -76,12 +76,12 @@ def _option(sock: socket.socket, option: int) -> int:
 
 
 def _unread(sock: socket.socket) -> int:
-    """Bytes of memory that hold what the program has not read."""
+    """Return the bytes of memory used by a socket's receive queue."""
     return int(struct.unpack_from("=I", sock.getsockopt(socket.SOL_SOCKET, _SO_MEMINFO, 36))[0])
 
 
 def _unread_text(sock: socket.socket) -> int:
-    """Bytes ready to be read; for a unix socket the kernel charges their memory to the sender."""
+    """Return a socket's readable bytes; for a unix socket the kernel charges their memory to the sender."""
     return int(struct.unpack("i", fcntl.ioctl(sock, termios.FIONREAD, bytes(4)))[0])
 
 
@@ -90,14 +90,14 @@ def _unsent(sock: socket.socket) -> int:
 
 
 def _names_senders(sock: socket.socket) -> bool:
-    """Whether the socket receives the sender's credentials with each message."""
+    """Return whether the socket receives the sender's credentials with each message."""
     return any(_option(sock, option) for option in (socket.SO_PASSCRED, _SO_PASSSEC, _SO_PASSPIDFD))
 
 
 def _of_callers(inode: int, inodes: Container[int]) -> str:
-    """The trouble with the connections that wait at a listener.
+    """Return the preflight table key for a unix listener's pending connections, or "" if they can be saved.
 
-    CRIU cannot save one whose maker has closed it or is outside of the job, and it restores several in any order.
+    CRIU cannot save one whose client has closed it or is outside of the job, and it restores several in any order.
     """
     callers = _diag(inode, _SHOW_ICONS).get(_UNIX_DIAG_ICONS, b"")
     numbers = [number for (number,) in struct.iter_unpack("=I", callers)]
@@ -107,13 +107,13 @@ def _of_callers(inode: int, inodes: Container[int]) -> str:
 
 
 def peer_inode(inode: int) -> int | None:
-    """Inode at the other end of a unix socket in our own network; 0: it is not accepted yet; None: there is none."""
+    """Return the peer inode of a unix socket in our network namespace; 0 if not yet accepted, None if no peer."""
     peer = _diag(inode, _SHOW_PEER).get(_UNIX_DIAG_PEER)
     return int(struct.unpack_from("=I", peer)[0]) if peer else None
 
 
 def _diag(inode: int, show: int) -> dict[int, bytes]:
-    """What the kernel tells of a unix socket of our own network namespace, by the kind of each attribute."""
+    """Return the sock_diag attributes, by type, of a unix socket in our network namespace."""
     request = struct.pack("=BBHIIIII", socket.AF_UNIX, 0, 0, 0xFFFFFFFF, inode, show, 0xFFFFFFFF, 0xFFFFFFFF)
     try:
         with socket.socket(socket.AF_NETLINK, socket.SOCK_DGRAM, _NETLINK_SOCK_DIAG) as diag:

@@ -1,6 +1,6 @@
-"""What sockets a job has and where their other ends are.
+"""Lists a job's sockets and finds their peers.
 
-A socket is asked itself, through a descriptor borrowed with pidfd_getfd for some microseconds: /proc/net/tcp would
+Each socket is queried, through a descriptor borrowed with pidfd_getfd for some microseconds: /proc/net/tcp would
 take 5 ms and shows another network namespace. Where that call is forbidden /proc/PID/net is read instead.
 """
 
@@ -65,7 +65,7 @@ class Sock(msgspec.Struct, frozen=True):
 
 
 class SocketReader:
-    """Reads the sockets of one tree. `inodes` says for each inode one (pid, fd, owner) that has it."""
+    """Reads the sockets of a process tree. `inodes` maps each socket's inode to one (pid, fd, owner) that holds it."""
 
     def __init__(self, inodes: Mapping[int, tuple[int, int, str]], pids: set[int]) -> None:
         self._inodes = inodes
@@ -151,7 +151,7 @@ class SocketReader:
 
 
 def _hung_up(sock: socket.socket) -> bool:
-    """Whether a connection has ended in both directions, as sssd ends an idle one while its library keeps it open."""
+    """Return whether a connection is shut down both ways, as when sssd drops an idle one that its library keeps."""
     waiting = select.poll()
     waiting.register(sock, select.POLLHUP)
     return any(events & select.POLLHUP for _, events in waiting.poll(0))
@@ -167,7 +167,7 @@ def _paired(found: list[Sock]) -> list[Sock]:
 
 
 def _borrow(pid: int, fd: int) -> socket.socket | None:
-    """A duplicate of another process's socket; None where the kernel or a filter forbids that."""
+    """Return a duplicate of another process's socket; None where the kernel or a filter forbids that."""
     pidfd = os.pidfd_open(pid)
     try:
         copy = libc.syscall(_PIDFD_GETFD, pidfd, fd, 0)
@@ -220,7 +220,7 @@ def _sort(sock: socket.socket) -> str:
 
 
 def _sort_by_name(pid: int, fd: int) -> str:
-    """The sort of a socket that cannot be asked, by the kernel's name of its protocol; "" if it has been closed."""
+    """Classify a socket that cannot be borrowed, by its kernel protocol name; return "" if it has been closed."""
     try:
         name = os.getxattr(f"/proc/{pid}/fd/{fd}", "system.sockprotoname").rstrip(b"\0").decode(errors="replace")
     except OSError:

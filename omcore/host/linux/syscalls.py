@@ -1,6 +1,6 @@
-"""The few Linux calls that the pod's shim needs and Python 3.11 has not, through ctypes.
+"""ctypes wrappers for the Linux calls that the shim needs and Python 3.11 lacks.
 
-Shared by the shim alone.  It runs with `python -I -S` and must stay small: no `socket`, no `signal`, no `typing`
+The shim runs with `python -I -S` and must stay small: no `socket`, no `signal`, no `typing`
 (0.5-1 MiB and several milliseconds each).  All functions raise OSError with the kernel's errno.
 """
 
@@ -86,13 +86,13 @@ def enter_namespace(fd: int) -> None:
 
 
 def mount(source: str, target: str, kind: str = "", flags: int = 0, data: str = "") -> None:
-    """mount(2); an empty string stands for NULL."""
+    """Call mount(2); an empty string stands for NULL."""
     args = [os.fsencode(text) if text else None for text in (source, target, kind, data)]
     _check(libc.mount(args[0], args[1], args[2], ctypes.c_ulong(flags), args[3]), target)
 
 
 def unmount(place: str) -> None:
-    """Take a mount away; it ends when nobody uses it any more."""
+    """Detach a mount; the kernel frees it once it is no longer in use."""
     _check(libc.umount2(os.fsencode(place), _MNT_DETACH | _NOFOLLOW), "umount")
 
 
@@ -102,12 +102,12 @@ def copy_mounts(place: str) -> int:
 
 
 def attach_mounts(copy: int, place: str) -> None:
-    """Mount such a copy."""
+    """Attach a mount tree from `copy_mounts` at `place`."""
     _check(libc.syscall(_MOVE_MOUNT, copy, b"", _HERE, os.fsencode(place), _FROM_DESCRIPTOR), place)
 
 
 def loose_tmpfs(below: str, options: str) -> int:
-    """Make a tmpfs that has no path and ends with its last descriptor; returns one of its root.
+    """Create a detached tmpfs that lives until its last descriptor closes, and return a descriptor of its root.
 
     It is mounted in the directory `below` for a moment: fsmount() needs a namespace, and a pod allows no further one.
     """
@@ -127,7 +127,7 @@ def loose_tmpfs(below: str, options: str) -> int:
 
 
 def pivot_root() -> None:
-    """Make the current directory, which is the root of a mount, the root of this namespace; the old root goes."""
+    """Make the current directory, a mount point, the root of this namespace, and detach the old root."""
     _check(libc.pivot_root(b".", b"."), "pivot_root")
     _check(libc.umount2(b".", _MNT_DETACH), "umount")
 
@@ -138,29 +138,29 @@ def punch(fd: int, start: int, size: int) -> None:
 
 
 def syncfs(fd: int) -> None:
-    """Write everything of the file system of `fd`."""
+    """Flush the file system that contains `fd`."""
     _check(libc.syncfs(fd), "syncfs")
 
 
 def revalidate(path: str) -> None:
-    """statx(AT_STATX_FORCE_SYNC): have the server of a network file system asked.  Errors are ignored."""
+    """Refresh a file's attributes from its network file server with statx(AT_STATX_FORCE_SYNC), ignoring errors."""
     at_cwd, force_sync, basic_stats = -100, 0x2000, 0x7FF
     if hasattr(libc, "statx"):
         libc.statx(at_cwd, os.fsencode(path), force_sync, basic_stats, ctypes.create_string_buffer(256))
 
 
 def inotify() -> int:
-    """A new inotify instance that does not block."""
+    """Create a non-blocking inotify instance."""
     return _check(libc.inotify_init1(os.O_NONBLOCK | os.O_CLOEXEC), "inotify")
 
 
 def inotify_watch(fd: int, path: str, events: int) -> int:
-    """Add a watch, and return its number."""
+    """Add an inotify watch and return its watch descriptor."""
     return _check(libc.inotify_add_watch(fd, os.fsencode(path), events), path)
 
 
 def socketpair(packets: bool = False) -> tuple[int, int]:
-    """A pair of connected sockets, close-on-exec; for a stream, or for `packets` in order."""
+    """Create a close-on-exec unix socket pair: SOCK_SEQPACKET with `packets`, otherwise SOCK_STREAM."""
     pair = (ctypes.c_int * 2)()
     _check(libc.socketpair(1, (5 if packets else 1) | _SOCK_CLOEXEC, 0, pair), "socketpair")
     return pair[0], pair[1]
@@ -171,12 +171,12 @@ def _prctl(option: int, second: int = 0, third: int = 0) -> int:
 
 
 def set_name(name: bytes) -> None:
-    """Name of this process in `ps` (15 bytes)."""
+    """Set the name that `ps` shows for this process (15 bytes at most)."""
     libc.prctl(_PR_SET_NAME, ctypes.c_char_p(name), 0, 0, 0)
 
 
 def set_undumpable() -> None:
-    """Nobody may trace this process or read its memory, and it leaves no core."""
+    """Prevent this process from being traced, having its memory read, or dumping core."""
     _check(_prctl(_PR_SET_DUMPABLE, 0))
 
 
@@ -186,12 +186,12 @@ def set_dumpable() -> None:
 
 
 def keep_capabilities() -> None:
-    """Let the change to another uid, which comes next, leave the permitted capabilities."""
+    """Keep the permitted capabilities across the next UID change."""
     _check(_prctl(_PR_SET_KEEPCAPS, 1))
 
 
 def hold_identity_capabilities() -> None:
-    """Of what is permitted make just CAP_SETUID and CAP_SETGID effective, and give up the rest."""
+    """Make CAP_SETUID and CAP_SETGID effective, and drop all other capabilities."""
     two = 1 << _CAP_SETUID | 1 << _CAP_SETGID
     header = struct.pack("Ii", _CAPABILITY_VERSION_3, 0)
     _check(libc.capset(header, struct.pack("6I", two, two, 0, 0, 0, 0)), "capset")
@@ -208,13 +208,13 @@ def pass_on(*capabilities: int) -> None:
 
 
 def files_as(uid: int, gid: int) -> None:
-    """Have this thread make and open files as this user."""
+    """Set the UID and GID with which this thread creates and opens files."""
     libc.setfsgid(gid)
     libc.setfsuid(uid)
 
 
 def become_subreaper() -> None:
-    """Daemons started below this process become its children instead of PID 1's."""
+    """Make orphaned descendants become children of this process instead of PID 1."""
     _check(_prctl(_PR_SET_CHILD_SUBREAPER, 1))
 
 
@@ -241,7 +241,7 @@ def raise_ambient() -> None:
 
 
 def give_up_privileges() -> None:
-    """Before exec of a job in a user namespace: no capability of any set, no set-uid effect, for ever."""
+    """Permanently drop all capabilities and disable set-uid, before executing a job in a user namespace."""
     _check(_prctl(_PR_CAP_AMBIENT, _PR_CAP_AMBIENT_CLEAR_ALL))
     for cap in range(_last_capability() + 1):
         _check(_prctl(_PR_CAPBSET_DROP, cap))
@@ -265,7 +265,7 @@ def watch_children() -> int:
 def heard(fd: int) -> bool:
     """Read the descriptor of `watch_children`; True if it reported a shutdown (`lingering.ALL_ENDS`).
 
-    It is outside of the pod and has no PID here; a program of the job, which may send any signal, has one.
+    The sender of a shutdown is outside the pod, so its PID is 0 here.  A signal from the job carries a real PID.
     """
     told = os.read(fd, _SIGINFO * 16)
     numbers = [struct.unpack_from("=IiiI", told, at) for at in range(0, len(told), _SIGINFO)]
@@ -287,17 +287,17 @@ def reset_signals(ignored: tuple[int, ...] = (), blocked: tuple[int, ...] = ()) 
 
 
 def listen(fd: int) -> None:
-    """Listen (again): callers then see this process as their peer."""
+    """Call listen(), possibly again, so that clients see this process as their peer."""
     _check(libc.listen(fd, 4), "listen")
 
 
 def accept(fd: int) -> int:
-    """A new connection: its descriptor, non-blocking and close-on-exec; raises BlockingIOError when there is none."""
+    """Accept a connection as a non-blocking, close-on-exec descriptor; raises BlockingIOError if none is pending."""
     return _check(libc.accept4(fd, None, None, _SOCK_CLOEXEC_NONBLOCK), "accept")
 
 
 def peer_uid(fd: int) -> int:
-    """User id of whoever connected, as seen in this user namespace (65534: not mapped here)."""
+    """Return the UID of a socket's peer in this user namespace; 65534 if it is not mapped."""
     cred = ctypes.create_string_buffer(12)
     size = ctypes.c_uint32(12)
     _check(libc.getsockopt(fd, _SOL_SOCKET, _SO_PEERCRED, cred, ctypes.byref(size)), "SO_PEERCRED")
@@ -305,7 +305,7 @@ def peer_uid(fd: int) -> int:
 
 
 def receive_fds(sock: int, most: int) -> list[int]:
-    """The descriptors, close-on-exec, of the next message of one byte; none when the other end is closed."""
+    """Receive descriptors (close-on-exec) sent with a one-byte message; return [] if the peer has closed."""
     byte = ctypes.create_string_buffer(1)
     vector = ctypes.create_string_buffer(struct.pack("PN", ctypes.addressof(byte), 1))
     head = struct.calcsize("Nii")
@@ -334,7 +334,7 @@ def send_fds(sock: int, files: list[int]) -> None:
 
 
 def listen_at(path: str) -> int:
-    """A stream socket that listens under a name, as `accept` wants it."""
+    """Create a non-blocking unix stream socket that listens at `path`, for use with `accept`."""
     fd = open_socket(_AF_UNIX, _SOCK_STREAM | _SOCK_CLOEXEC_NONBLOCK)
     address = struct.pack("H", _AF_UNIX) + os.fsencode(path) + b"\0"
     try:
@@ -347,17 +347,17 @@ def listen_at(path: str) -> int:
 
 
 def disconnect(fd: int) -> None:
-    """Make a TCP socket like a new one."""
+    """Reset a TCP socket to the unconnected state."""
     _check(libc.connect(fd, bytes(16), 16), "connect")
 
 
 def same_file(one: int, fd: int, other: int, its: int) -> bool:
-    """Whether descriptors of two processes are one open file, with one position; False where nobody can say."""
+    """Return whether two descriptors share one open file description; False if kcmp() fails."""
     return bool(libc.syscall(_KCMP[os.uname().machine], one, other, 0, fd, its) == 0)
 
 
 def has_mseal() -> bool:
-    """Whether this kernel can seal mappings."""
+    """Return whether this kernel can seal mappings."""
     return bool(libc.syscall(462, *[ctypes.c_long(0)] * 3) == 0)  # the same number on all processors
 
 
@@ -367,22 +367,22 @@ def order_of_files(one: int, fd: int, other: int, its: int) -> int:
 
 
 def same_memory(one: int, other: int) -> bool:
-    """Whether two processes have one address space, as after vfork()."""
+    """Return whether two processes have one address space, as after vfork()."""
     return bool(libc.syscall(_KCMP[os.uname().machine], one, other, 1, 0, 0) == 0)
 
 
 def open_socket(family: int, kind: int) -> int:
-    """A new socket's descriptor."""
+    """Create a socket and return its descriptor."""
     return _check(libc.socket(family, kind, 0), "socket")
 
 
 def ioctl(fd: int, request: int, argument: bytes, what: str) -> None:
-    """ioctl(2) with a structure that the kernel only reads."""
+    """Call ioctl(2) with a structure that the kernel only reads."""
     _check(libc.ioctl(fd, ctypes.c_ulong(request), argument), what)
 
 
 def raise_loopback() -> None:
-    """Set the loopback of a new network namespace up; the kernel gives it its address then."""
+    """Bring up the loopback interface of a new network namespace; the kernel then assigns its address."""
     fd = open_socket(_AF_INET, _SOCK_DGRAM_CLOEXEC)
     try:
         ioctl(fd, _SIOCSIFFLAGS, struct.pack("16sh22x", b"lo", _IFF_UP), "lo")
@@ -396,12 +396,12 @@ def tee(source: int, target: int, most: int) -> int:
 
 
 def pidfd_getfd(pidfd: int, fd: int) -> int:
-    """A duplicate of another process's descriptor, close-on-exec."""
+    """Return a duplicate of another process's descriptor, close-on-exec."""
     return _check(libc.syscall(_PIDFD_GETFD, pidfd, fd, 0), "pidfd_getfd")
 
 
 def timer(fd: int) -> tuple[int, int]:
-    """Nanoseconds until a timer descriptor runs out, 0: it is not set; and its interval."""
+    """Return a timerfd's remaining time (0 if disarmed) and its interval, in nanoseconds."""
     now = ctypes.create_string_buffer(_ITIMERSPEC.size)
     _check(libc.timerfd_gettime(fd, now), "timerfd_gettime")
     every, rest, left, more = _ITIMERSPEC.unpack(now.raw)
@@ -409,7 +409,7 @@ def timer(fd: int) -> tuple[int, int]:
 
 
 def set_timer(fd: int, flags: int, first: int, every: int) -> None:
-    """Set a timer descriptor, in nanoseconds; how often it had run out is forgotten."""
+    """Arm a timerfd, with times in nanoseconds; this resets its expiration count."""
     wanted = _ITIMERSPEC.pack(*divmod(every, _SECOND), *divmod(first, _SECOND))
     _check(libc.timerfd_settime(fd, flags, wanted, None), "timerfd_settime")
 
@@ -420,7 +420,7 @@ def set_ticks(fd: int, ticks: int) -> None:
 
 
 def io_priority(thread: int) -> int:
-    """Class and level of a thread's priority for disks."""
+    """Return the class and level of a thread's I/O priority."""
     return _check(libc.syscall(_IOPRIO[os.uname().machine][1], 1, thread), "ioprio_get")
 
 
@@ -435,7 +435,7 @@ def personality(new: int = 0xFFFFFFFF) -> int:
 
 
 def get_option(fd: int, level: int, option: int) -> int:
-    """The first four bytes of a socket option as a number."""
+    """Return the first four bytes of a socket option as a number."""
     value = ctypes.c_int32(0)
     size = ctypes.c_uint32(4)
     _check(libc.getsockopt(fd, level, option, ctypes.byref(value), ctypes.byref(size)), "getsockopt")
@@ -443,14 +443,14 @@ def get_option(fd: int, level: int, option: int) -> int:
 
 
 def unix_path(fd: int) -> str:
-    """The path to which a unix socket is bound, as it was given; "" for none or an abstract name."""
+    """Return the path to which a unix socket is bound, as it was given; "" for none or an abstract name."""
     address, size = ctypes.create_string_buffer(128), ctypes.c_uint32(128)
     _check(libc.getsockname(fd, address, ctypes.byref(size)), "getsockname")
     return os.fsdecode(address.raw[2:].partition(b"\0")[0])
 
 
 def answers_option(fd: int, level: int, option: int, question: bytes) -> bool:
-    """Whether getsockopt() succeeds for an option that takes its argument in the buffer of its answer."""
+    """Return whether getsockopt() succeeds for an option that takes its argument in the buffer of its answer."""
     data, size = ctypes.create_string_buffer(question, len(question)), ctypes.c_uint(len(question))
     return bool(libc.getsockopt(fd, level, option, data, ctypes.byref(size)) == 0)
 

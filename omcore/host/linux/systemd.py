@@ -8,36 +8,36 @@ import subprocess
 from pathlib import Path
 
 BOOTED = Path("/run/systemd/system")
-"""There while systemd is this machine's init."""
-ASK_S = 20.0  # who asks may have a minute and a half to end
-SPARE_S = 30.0  # beyond the time to leave: to begin, to take back what is not done by then, and to end what stays
+"""Exists if systemd is this machine's init."""
+ASK_S = 20.0  # the caller may have only 90 s to exit
+SPARE_S = 30.0  # on top of the time for moves: to start, roll back unfinished moves, and end the remaining jobs
 LEAST_S = 5.0
 _UNITS = {"us": 1e-6, "ms": 1e-3, "s": 1.0, "min": 60.0, "h": 3600.0, "d": 86400.0, "w": 604800.0}
 
 
 def goes_down(user: bool) -> bool:
-    """Whether the machine's systemd is shutting down; with `user`, this user's own."""
+    """Return whether the machine's systemd is shutting down; with `user`, this user's own."""
     return _ask(*(("--user",) if user else ()), "is-system-running") == "stopping"
 
 
 def ends_programs() -> bool:
-    """Whether the machine is shutting down, or its systemd no longer answers."""
+    """Return whether the machine is shutting down, or its systemd no longer answers."""
     return BOOTED.is_dir() and _ask("is-system-running") in ("stopping", "")
 
 
 def version() -> int:
-    """The version of systemd; 0 if it is unknown."""
+    """Return the version of systemd; 0 if it is unknown."""
     found = re.match(r"systemd (\d+)", _ask("--version"))
     return int(found[1]) if found else 0
 
 
 def stop_s(unit: str) -> float | None:
-    """A unit's stop timeout in seconds; None if it is unlimited or unknown."""
+    """Return a unit's stop timeout in seconds; None if it is unlimited or unknown."""
     return seconds(_ask("show", "-p", "TimeoutStopUSec", "--value", unit))
 
 
 def leaving_s(wanted_s: float) -> float:
-    """How long this user's jobs may take to leave at a shutdown.
+    """Return how long this user's jobs may take to leave at a shutdown.
 
     The machine's systemd limits that, whatever the user's own units ask for.
     """
@@ -46,7 +46,7 @@ def leaving_s(wanted_s: float) -> float:
 
 
 def seconds(words: str) -> float | None:
-    """A length of time as systemd writes it: "1min 30s", "2min", "infinity"."""
+    """Convert a systemd time span such as "1min 30s" to seconds; None for "infinity"."""
     found = re.findall(r"(\d+(?:\.\d+)?)(us|ms|s|min|h|d|w)\b", words)
     return sum(float(count) * _UNITS[unit] for count, unit in found) if found else None
 

@@ -1,4 +1,4 @@
-"""What waits in a TCP socket, and which connections a pod can open again (`shim/carried/loopback.py`)."""
+"""Measures TCP queues, and decides which connections a pod can reopen (`pods/shim/carried/loopback.py`)."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ import struct
 import termios
 
 MOST_UNREAD = 128 << 10
-"""So much fits into a new connection under Linux's default limits."""
+"""The number of bytes that fit into a new connection under Linux's default limits."""
 RESETTER = "127.79.77.1"
 """The peer of a connection that a move has closed."""
 _SO_PEERNAME = 28
@@ -16,22 +16,22 @@ _NOT_SENT = 0x894B  # SIOCOUTQNSD
 
 
 def unread(fd: int) -> int:
-    """Bytes that have arrived and wait for the program."""
+    """Return the number of unread bytes in a socket."""
     return _count(fd, termios.FIONREAD)
 
 
 def unacknowledged(fd: int) -> int:
-    """Bytes that the program has written and the other end has not confirmed."""
+    """Return the number of bytes written to a socket that the peer has not acknowledged."""
     return _count(fd, termios.TIOCOUTQ)
 
 
 def congested(fd: int) -> bool:
-    """Whether a connection holds more than a new one could be given."""
+    """Return whether a TCP connection has more queued data than could be replayed into a new one."""
     return unread(fd) > MOST_UNREAD or _count(fd, _NOT_SENT) > 0
 
 
 def is_loopback(host: str) -> bool:
-    """Whether this is an address that every node has."""
+    """Return whether `host` is a loopback address."""
     try:
         return host == "::1" or _socket.inet_pton(_socket.AF_INET, host)[0] == 127
     except OSError:
@@ -39,7 +39,7 @@ def is_loopback(host: str) -> bool:
 
 
 def closed_by_move(sock: _socket.socket) -> bool:
-    """Whether its error, which only reading would show and clear, is the reset that a move has given it."""
+    """Return whether a move reset this TCP socket, without reading its pending error, which would clear it."""
     size, place = (28, slice(20, 24)) if sock.family == _socket.AF_INET6 else (16, slice(4, 8))
     try:
         return sock.getsockopt(_socket.SOL_SOCKET, _SO_PEERNAME, size)[place] == _socket.inet_aton(RESETTER)

@@ -26,7 +26,7 @@ _AT_ONCE = 500  # rules that fit into a socket's usual buffer
 
 
 def hold_back(ports: list[tuple[int, int]]) -> int:
-    """Drop the resets from each first port to its second one, until the returned descriptor is closed.
+    """Drop TCP resets for these (source, destination) port pairs until the returned descriptor is closed.
 
     Raises OSError where the kernel has no such tables, or the caller may not administer its network.
     """
@@ -60,7 +60,7 @@ def _batch(requests: list[tuple[int, bytes]]) -> bytes:
 
 
 def _rule(table: bytes, load: bytes, relation: int, value: bytes, verdict: int) -> tuple[int, bytes]:
-    """A rule that loads something of a packet, compares it with `value`, and gives its verdict if that holds."""
+    """Build an nftables rule that loads a packet field, compares it with `value`, and applies `verdict` on a match."""
     compare = _step(b"cmp", {1: _number(_REGISTER), 2: _number(relation), 3: attributes({1: value})})
     decide = _step(b"immediate", {1: _number(0), 2: attributes({2: attributes({1: _number(verdict)})})})
     return _NEW_RULE, attributes({1: table, 2: _CHAIN, 4: load + compare + decide})

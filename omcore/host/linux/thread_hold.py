@@ -47,7 +47,7 @@ class ThreadHold:
     def take(self, pids: Callable[[], Iterable[int]], within_s: float = STOPS_S) -> None:
         """Hold all threads of running processes; raises SeizeError.
 
-        `pids` is asked again until no new thread appears, because one that still runs may make others.
+        `pids` is called until no new thread appears, because a running thread may create others.
         """
         taking = _thread.allocate_lock()
         with taking:
@@ -85,7 +85,7 @@ class ThreadHold:
                 raise SeizeError(f"thread {thread} has ended")
 
     def release(self) -> None:
-        """Let all processes go, the last one first.  Each runs, or stays stopped if a signal has stopped it."""
+        """Release all held processes in reverse order.  One that a signal has stopped stays stopped."""
         held: dict[int, list[int]] = {}
         for thread, pid in self.threads.items():
             held.setdefault(pid, []).append(thread)
@@ -139,7 +139,7 @@ class ThreadHold:
         return True
 
     def _reap_while(self, taking: _thread.LockType) -> None:
-        """Reap held threads that an exec() has killed: it waits for that, and seizing its thread waits for it."""
+        """Reap held threads that an exec() has killed; otherwise the exec(), and our attach to its thread, block."""
         while not taking.acquire(timeout=0.05):
             for thread in [thread for pid in list(self._visited) for thread in procfs.threads(pid) if thread != pid]:
                 try:
@@ -162,7 +162,7 @@ def release_process(pid: int, threads: list[int]) -> None:
 
 
 def has_signal_to_take(pid: int) -> bool:
-    """Whether a signal for a process waits for a handler in its main thread."""
+    """Return whether a signal for a process waits for a handler in its main thread."""
     try:
         fields = procfs.status(pid)
     except OSError:
@@ -172,7 +172,7 @@ def has_signal_to_take(pid: int) -> bool:
 
 
 def _has_arrived(thread: int) -> bool:
-    """Whether a thread is stopped for us, and we have already waited for that stop."""
+    """Return whether a thread is stopped for us, and we have already waited for that stop."""
     try:
         news = _WALL | os.WSTOPPED | os.WNOHANG | os.WNOWAIT
         return procfs.state(thread) == "t" and os.waitid(os.P_PID, thread, news) is None
@@ -181,7 +181,7 @@ def _has_arrived(thread: int) -> bool:
 
 
 def _interrupt_stray(thread: int) -> bool:
-    """Ask a thread to stop that we trace without holding it, after an exec() or a timeout; False for any other."""
+    """Interrupt a thread that we trace but do not hold, after an exec() or a timeout; return False for any other."""
     if _has_arrived(thread):
         return False  # another hold has it
     try:
@@ -199,7 +199,7 @@ def _reap(thread: int) -> None:
 
 
 def _may_be_free_soon(thread: int) -> bool:
-    """Whether seizing a thread can have failed for another tracer, rather than for lack of permission."""
+    """Return whether seizing a thread can have failed for another tracer, rather than for lack of permission."""
     try:
         os.readlink(f"/proc/{thread}/exe")  # needs nearly the same permission
     except PermissionError:

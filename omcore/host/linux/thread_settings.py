@@ -11,7 +11,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
 Settings = dict[str, str]
-"""By name, as /proc writes them."""
+"""A thread's settings by name, formatted as in /proc."""
 
 CPUS, IO, SCHEDULER, OOM = "cpus", "io", "scheduler", "oom"
 PERSONALITY, SLACK, DUMP = "personality", "slack", "core"
@@ -42,7 +42,7 @@ def _cpus(thread: int) -> str:
 
 
 def scheduler(thread: int) -> str:
-    """Return policy, real-time priority and nice value."""
+    """Return a thread's scheduling policy, real-time priority and nice value."""
     nice = os.getpriority(os.PRIO_PROCESS, thread)
     return f"{os.sched_getscheduler(thread)} {os.sched_getparam(thread).sched_priority} {nice}"
 
@@ -56,5 +56,5 @@ _READ: dict[str, Callable[[int], str]] = {
 
 
 def usual() -> Settings:
-    """Our own settings, which in a shim are the node's defaults; it may not read its personality from /proc."""
+    """Return our own thread settings, in a shim the node's defaults.  A shim cannot read its personality in /proc."""
     return look(0) | {PERSONALITY: f"{syscalls.personality():08x}"}

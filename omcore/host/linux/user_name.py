@@ -1,4 +1,4 @@
-"""Names of users, as this machine has them."""
+"""Looks up user names on this machine."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import pwd
 
 
 def user_name(uid: int) -> str:
-    """Return the name of a user, or his number: in containers some users have no entry."""
+    """Return a user's name, or the UID if there is no passwd entry, as can happen in containers."""
     try:
         return pwd.getpwuid(uid).pw_name
     except KeyError:

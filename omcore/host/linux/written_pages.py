@@ -1,9 +1,9 @@
 """Tells which pages a process has written to: userfaultfd's asynchronous write protection, read by PAGEMAP_SCAN.
 
-Both came with Linux 6.7 and take no privilege.  The kernel lifts a page's protection at the first write, also at its
-own in read(), and wakes nobody.  Closing the userfaultfd ends all protection.
+Both need Linux 6.7 and no privileges.  The kernel unprotects a page on the first write, including its own writes in
+read(), without notifying anyone.  Closing the userfaultfd removes all protection.
 
-A userfaultfd also makes missing pages, with their content: `expect` and `place`.
+A userfaultfd can also fill in missing pages: see `expect` and `place`.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ _REGIONS = 512  # the kernel's own buffer; with more, some versions misreport wh
 
 
 def available() -> bool:
-    """Whether this kernel can watch writes for us."""
+    """Return whether this kernel lets us track written pages."""
     if os.uname().machine != "x86_64":
         return False
     fd = libc.syscall(ptrace.MACHINES["x86_64"].numbers["userfaultfd"], OPEN_FLAGS)
@@ -68,18 +68,18 @@ def expect(faults: int, mappings: list[tuple[int, int]]) -> None:
 
 
 def place(faults: int, address: int, ours: int, length: int) -> bool:
-    """Make missing pages with the content at `ours`; False if some are there already, or were not expected."""
+    """Fill missing pages from our address `ours`; return False if some exist or were not registered by `expect`."""
     order = ctypes.create_string_buffer(struct.pack("5Q", address, ours, length, _WAKE_NOBODY, 0))
     return not libc.ioctl(faults, ctypes.c_ulong(_COPY), order)
 
 
 def is_watched(pagemap: int, address: int) -> bool:
-    """Whether the mapping at this address is watched; raises OSError."""
+    """Return whether the mapping at this address is watched; raises OSError."""
     return bool(_scan(pagemap, address, address + PAGE, 0, (0, WATCHED, 0, WATCHED)))
 
 
 def scan(pagemap: int, start: int, end: int, protect: bool = False) -> list[tuple[int, int, int]]:
-    """Start, end and categories (WATCHED, WRITTEN) of the runs of private pages that hold data; raises OSError.
+    """Return (start, end, WATCHED and WRITTEN bits) for each run of private pages with data; raises OSError.
 
     With `protect`, only watched pages in RAM are listed, and each is protected in the same atomic step.
     """

@@ -1,4 +1,4 @@
-"""Asks this machine's processor."""
+"""Queries this machine's processor with CPUID."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ _ARCH_PRCTL, _XSAVE_LEAF = 158, 0xD
 _CPUID = bytes.fromhex("53 4989d0 89f8 89f1 0fa2 418900 41895804 41894808 4189500c 5b c3")
 """void (leaf, subleaf, out): push rbx; r8 = out; eax = leaf; ecx = subleaf; cpuid; store four registers; pop rbx."""
 _XGETBV = bytes.fromhex("4989d0 31c9 0f01d0 418900 c3")
-"""The same call, which stores the components that the kernel has switched on."""
+"""Machine code with the signature of `_CPUID` that stores the xsave components enabled by the kernel."""
 _PAGE, _READ_WRITE, _READ_EXECUTE, _PRIVATE_ANONYMOUS = 4096, 3, 5, 0x22
 
 _pages: list[int] = []
@@ -34,12 +34,12 @@ def _run(offset: int, leaf: int, subleaf: int) -> list[int]:
 
 
 def ask(leaf: int, subleaf: int = 0) -> list[int]:
-    """EAX, EBX, ECX and EDX after CPUID; raises OSError."""
+    """Execute CPUID and return EAX, EBX, ECX and EDX; raises OSError."""
     return _run(0, leaf, subleaf)
 
 
 def this_kind() -> Kind | None:
-    """This machine's processor; None if it is no x86-64, or if a security policy forbids us to map code."""
+    """Describe this machine's processor; return None if it is not x86-64 or a security policy forbids mapping code."""
     if os.uname().machine != "x86_64":
         return None
     try:
@@ -57,5 +57,5 @@ def this_kind() -> Kind | None:
 
 
 def can_fault() -> bool:
-    """Whether the kernel can make CPUID fault in a thread; x86-64 only."""
+    """Return whether the kernel can make CPUID fault in a thread; x86-64 only."""
     return bool(libc.syscall(_ARCH_PRCTL, ARCH_SET_CPUID, ctypes.c_long(1)) == 0)

@@ -1,4 +1,4 @@
-"""How a job starts in a cluster with different processors.  Pure."""
+"""Prepares a new job's environment for a cluster with mixed processors.  Pure."""
 
 from __future__ import annotations
 
@@ -18,10 +18,10 @@ _WITHOUT_AVX512 = {
 def prepare(
     env: tuple[str, ...], mode: str, here: Kind, nodes: Iterable[Kind], can_hide: bool
 ) -> tuple[tuple[str, ...], History]:
-    """The environment and the history of a new job.  `can_hide`: CPUID can be made to fault here."""
+    """Return the environment and processor history of a new job.  `can_hide`: this node supports CPUID faulting."""
     shared = anywhere = here.features
     for kind in nodes:
-        if not here.features & ~kind.features & V3:  # the others it can never reach
+        if not here.features & ~kind.features & V3:  # the job can never move to the others
             shared, anywhere = shared & kind.features, anywhere | kind.features
     history = History(here, mode, shared if mode == "common" else 0)
     unused = [f"-{name}" for name in OF_GLIBC if BITS[name] & anywhere & ~shared]
@@ -35,7 +35,7 @@ def prepare(
 
 
 def _with_hwcaps(tunables: str, words: list[str]) -> str:
-    """glibc obeys only the last setting of a name, so the user's list is continued."""
+    """Append to the user's hwcaps list in GLIBC_TUNABLES, because glibc honours only the last setting of a name."""
     settings = [one for one in tunables.split(":") if one]
     own = next((one.removeprefix(_HWCAPS).split(",") for one in reversed(settings) if one.startswith(_HWCAPS)), [])
     hwcaps = _HWCAPS + ",".join(dict.fromkeys(filter(None, own + words)))

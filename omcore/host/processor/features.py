@@ -1,4 +1,4 @@
-"""Sets of instructions, as one number: the words of CPUID side by side, without the bits that concern only the kernel.
+"""Processor feature sets as integers: the concatenated CPUID words, without the bits that concern only the kernel.
 
 Jobs and checkpoints store these numbers, so `WORDS` may only grow at its end.
 """
@@ -31,7 +31,7 @@ BITS = {
 
 
 def named(names: str) -> int:
-    """The set of these names, which have blanks between them."""
+    """Return the bit mask for a space-separated list of processor features."""
     return sum(BITS[name] for name in names.split())
 
 
@@ -46,7 +46,7 @@ _SHOWN = 2
 
 
 def in_words(features: int) -> str:
-    """A set for a message: "AVX-512, ADX and 5 more extensions"."""
+    """Format a processor feature set for a message: "AVX-512, ADX and 5 more extensions"."""
     whole = bool(features & BITS["AVX512F"])
     names = ["AVX-512"] * whole + [name for name, bit in BITS.items() if bit & features & ~(AVX512 * whole)]
     names.sort(key=lambda name: (*_BEST_KNOWN, name).index(name))

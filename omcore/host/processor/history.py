@@ -1,4 +1,4 @@
-"""What a job knows of the processors on which it has run.  It travels as text in its images and its needs.  Pure."""
+"""Records the processors that a job has run on.  The record travels as text in its images and requirements.  Pure."""
 
 from __future__ import annotations
 
@@ -9,18 +9,18 @@ MOST_KINDS = _MOST_FAULTS = 32
 
 
 class History:
-    """`mode`: as `run --processor` says.  `shown`: under "common", the features of which CPUID tells the job."""
+    """A job's processor history.  `mode`: from `run --processor`.  `shown`: the features CPUID reports in "common"."""
 
     def __init__(self, first: Kind, mode: str = "auto", shown: int = 0) -> None:
         self.mode, self.shown = mode, shown
         self.met = [first]
         self.last = first
         self.faults: list[tuple[int, Kind]] = []  # the address of an instruction, and a kind that could not run it
-        self.waits_at = 0  # such an address, while a thread stands in front of it
+        self.waits_at = 0  # such an address, while a thread is stopped at it
 
     @classmethod
     def parse(cls, text: object) -> History:
-        """The inverse of `str`; raises ValueError.  A later omview may add fields at the end."""
+        """Parse a processor history from its `str` form; raises ValueError.  Later versions may append fields."""
         if not isinstance(text, str) or len(text) > 2 * MOST_KINDS * MOST_CHARS:
             raise ValueError("the list of its processors is damaged")
         try:
@@ -40,7 +40,7 @@ class History:
         return f"{self.mode};{self.shown:x};{kinds};{self.met.index(self.last)};{faults};{self.waits_at:x}"
 
     def arrive(self, kind: Kind) -> None:
-        """Note that the job runs on this kind from now on."""
+        """Note that the job runs on this kind of processor from now on."""
         self.met += [kind] if kind not in self.met else []
         self.last, self.waits_at = kind, 0
 
@@ -51,22 +51,22 @@ class History:
         return bool(self._hopes(address))
 
     def lacking(self, kind: Kind) -> int:
-        """The features that the job may have come to rely on, and that this kind has not."""
+        """Return the features that the job may rely on and that this processor lacks."""
         lacking = 0
         for one in self.met:
             lacking |= one.features & ~kind.features
         return lacking
 
     def hidden(self, kind: Kind) -> int:
-        """The features of this kind that the job shall not hear of."""
+        """Return the features of this processor that must be hidden from the job."""
         return kind.features & ~self.shown if self.mode == "common" else 0
 
     def rescued_by(self, kind: Kind) -> bool:
-        """Whether the job waits for an instruction that this kind may have."""
+        """Return whether the job waits for an instruction that this processor may have."""
         return bool(self.waits_at) and any(map(kind.covers, self._hopes(self.waits_at)))
 
     def barred_from(self, kind: Kind) -> bool:
-        """Whether the job has needed an instruction that this kind lacks."""
+        """Return whether the job has needed an instruction that this processor lacks."""
         return any(failed.covers(kind) and self._hopes(address) for address, failed in self.faults)
 
     def _hopes(self, address: int) -> list[Kind]:
@@ -75,13 +75,13 @@ class History:
 
 
 def new_history(processor: str, mode: str = "auto") -> str:
-    """That of a program which has only run on this kind, and has seen all of it; "" if the kind is not known."""
+    """Return the history of a program that ran only on `processor` and saw all its features; "" if that is unknown."""
     kind = kind_of(processor)
     return str(History(kind, "any" if mode == "common" else mode)) if kind else ""
 
 
 def history_of(text: str) -> History | None:
-    """What a pod or another node has said of a job; None if it is of an older omview, or nonsense."""
+    """Parse a processor history from a pod or another node; return None if it is invalid or from an older omview."""
     try:
         return History.parse(text)
     except ValueError:

@@ -9,7 +9,7 @@ _MOST_BYTES = 1 << 16
 
 
 class Kind:
-    """`features`: see `features.py`.  `layout`: offset and size of each component of an xsave area, from AVX on."""
+    """A processor's `features` (see `features.py`) and xsave `layout`: offset and size by component, from AVX on."""
 
     def __init__(self, features: int, layout: dict[int, tuple[int, int]]) -> None:
         self.features = features
@@ -17,7 +17,7 @@ class Kind:
 
     @classmethod
     def parse(cls, text: str) -> Kind:
-        """The inverse of `str`; raises ValueError."""
+        """Parse a processor description from its `str` form; raises ValueError."""
         features, *parts = text[: MOST_CHARS + 1].split(",")
         rows = [[int(word) for word in part.split(":")] for part in parts]
         kind = cls(int(features, 16), {component: (offset, size) for component, offset, size in rows})
@@ -37,11 +37,11 @@ class Kind:
         return hash(self.features)
 
     def covers(self, other: Kind) -> bool:
-        """Whether it has all instructions of the other."""
+        """Return whether this processor supports every instruction that `other` does."""
         return not other.features & ~self.features
 
     def bytes_for(self, components: int) -> int:
-        """The size of an xsave area that holds this set of components."""
+        """Return the size of an xsave area that holds this set of components."""
         ends = (offset + size for component, (offset, size) in self.layout.items() if components >> component & 1)
         return max(ends, default=LEGACY_BYTES + HEADER_BYTES)
 
@@ -57,7 +57,7 @@ class Kind:
 
 
 def kind_of(text: str) -> Kind | None:
-    """What another node has said of its processor; None for another architecture, an older omview, or nonsense."""
+    """Parse a node's processor description; return None for another architecture, an older omview, or invalid text."""
     try:
         return Kind.parse(text)
     except ValueError:

@@ -1,4 +1,4 @@
-"""To which kinds of processors a job may move, by its history alone; "here" in the texts is the destination.  Pure."""
+"""Decides from a job's history which processors it may move to.  "Here" in the messages is the destination.  Pure."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ TRACED_WORKER = (
     "Choose a node whose processor has all that this one has, and do not use --processor common.",
 )
 TRACED_JOB = "its job is traced, because it has run on a processor with more instructions", "Move all of the job."
-"""Why no part can leave, and the hint."""
+"""The reason and hint for refusing to move a part of a traced job."""
 
 
 class Unfit(Exception):
@@ -25,12 +25,12 @@ class Unfit(Exception):
 
 
 def is_plain(history: History, dest: Kind) -> bool:
-    """Whether the job can run there without being changed or traced."""
+    """Return whether the job can run on processor `dest` without being changed or traced."""
     return dest.layout == history.last.layout and not history.lacking(dest) and not history.hidden(dest)
 
 
 def check(history: History, dest: Kind, lazy: bool = False) -> None:
-    """Raise `Unfit` if the job must not move there."""
+    """Raise `Unfit` if the job must not move to processor `dest`."""
     if lazy and not (is_plain(history, dest) and is_plain(history, history.last)):
         raise Unfit("A job cannot move lazily between different processors", "Move it with: omview migrate --plain")
     if dest == history.last:
@@ -47,12 +47,12 @@ def check(history: History, dest: Kind, lazy: bool = False) -> None:
 
 
 def needs_consent(history: History, dest: Kind) -> bool:
-    """Whether only the user may send the job there: a program that it starts could test the processor and quit."""
+    """Return whether a move to `dest` must be manual: a program that the job starts could test the CPU and quit."""
     return history.mode == "auto" and not dest.covers(history.met[0]) and not dest.covers(history.last)
 
 
 def may_balance(history: History, dest: Kind) -> bool:
-    """Whether the balancer may try to send the job there."""
+    """Return whether the balancer may try to send the job to processor `dest`."""
     try:
         check(history, dest)
     except Unfit:
@@ -61,12 +61,12 @@ def may_balance(history: History, dest: Kind) -> bool:
 
 
 def is_one_way(source: Kind, dest: Kind) -> bool:
-    """Whether a job that moves this way can never return."""
+    """Return whether a job that moves from processor `source` to `dest` can never return."""
     return bool(dest.features & ~source.features & V3)
 
 
 def difference(source: Kind, dest: Kind, name: str) -> str:
-    """One sentence on how the processor of the node `name` differs, and what follows for jobs that come to it."""
+    """Describe in one sentence how the processor of node `name` differs, and what that means for incoming jobs."""
     less, more = source.features & ~dest.features, dest.features & ~source.features
     if less & V3:
         return f"{name} lacks {in_words(less & V3)}: its jobs can leave, but there is no way back"

@@ -85,7 +85,7 @@ class Agent:
         start, end = (int(word, 16) for word in (lines.partition(b" ")[0] or b"0-0").split(b"-"))
         found = self._machine.find_call(processes.peek(self.pid, start, end - start)) if end else -1
         if found < 0:
-            raise SeizeError("no instruction that calls the kernel was found in it")
+            raise SeizeError("no system call instruction was found in its memory")
         return start + found
 
     def call(self, name: str, *arguments: int) -> int:
@@ -171,17 +171,17 @@ class Agent:
         return start
 
     def keep(self, start: int, size: int) -> None:
-        """Let a mapping made by `map` stay."""
+        """Keep a mapping created by `map`, so that `leave` does not unmap it."""
         self._mapped.remove((start, size))
 
     def remap(self, start: int, size: int, new_size: int) -> int:
-        """Resize a mapping made here, or with `size` 0 double a shared one; `leave` unmaps the result."""
+        """Resize a temporary mapping, or duplicate a shared one if `size` is 0; `leave` unmaps the result."""
         new = self.call("mremap", start, size, new_size, _MAY_MOVE)
         self._mapped = [*(one for one in self._mapped if one != (start, size)), (new, new_size)]
         return new
 
     def unmap(self, start: int, size: int) -> None:
-        """Remove a mapping made here now."""
+        """Unmap one of the agent's temporary mappings now."""
         self.call("munmap", start, size)
         self._mapped.remove((start, size))
 
@@ -190,7 +190,7 @@ class Agent:
         self.call("mremap", start, size, size, _MOVE_THERE, place)
 
     def replace_mapping(self, start: int, size: int, place: int) -> None:
-        """Move a mapping made here over another one for good."""
+        """Permanently replace the mapping at `place` with one of the agent's temporary mappings."""
         try:
             self.move(start, size, place)
             self.keep(start, size)
@@ -199,7 +199,7 @@ class Agent:
                 raise
 
     def replace(self, new: int, number: int, flags: int) -> None:
-        """Have a descriptor take the place of an old one."""
+        """Replace the process's descriptor `number` with a duplicate of `new`."""
         try:
             self.call("dup3", new, number, flags & os.O_CLOEXEC)
         except SeizeError:

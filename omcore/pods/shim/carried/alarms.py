@@ -1,8 +1,8 @@
-"""Keeps the signal of a timer that runs out during the dump: alarm(), setitimer() and POSIX timers.
+"""Keeps the signal of a timer that expires during the dump: alarm(), setitimer() and POSIX timers.
 
-CRIU saves the pending signals first and the timers some milliseconds later.  A timer that runs out in between is in
+CRIU saves the pending signals first and the timers some milliseconds later.  A timer that expires in between is in
 neither, and a program that waits for it would wait for ever.  The original still has the signal, so the image gets a
-timer that runs out at once.
+timer that expires immediately.
 """
 
 from __future__ import annotations
@@ -26,11 +26,11 @@ _INFO, _BY_TIMER = struct.Struct("i4xi4xi"), -2  # signal, code and timer of a s
 
 
 class JustRanOut(ValueError):
-    """A timer may have run out during the dump, and a process in a frozen cgroup cannot be asked."""
+    """A timer may have expired during the dump, and a process in a frozen cgroup cannot be inspected."""
 
 
 def keep(images: int, pids: Iterable[int], frozen: bool) -> None:
-    """Correct the images of these stopped processes; raises OSError or ValueError."""
+    """Rearm, in the images, the timers whose signal the dump missed; raises OSError or ValueError."""
     for pid in pids:
         has_posix = bool(procfs.read(pid, "timers"))
         threads = procfs.threads(pid) if has_posix else [pid]
@@ -73,12 +73,12 @@ class _Process:
         return criu_images.message((timer | {fraction: 1}).items()) if lost else entry
 
     def _was_lost(self, timer: dict[int, int | bytes]) -> bool:
-        """Many POSIX timers may share a signal, so the kernel must say which of them have sent it."""
+        """Return whether the dump missed a POSIX timer's signal.  Timers can share a signal, so check the sender."""
         if timer[_SIGNAL] not in self._pending or timer[_ID] in _senders(self._saved):
             return False
         if self._frozen:
             if timer[_SIGNAL] in self._unsaved:
-                raise JustRanOut("one of its timers has just run out")
+                raise JustRanOut("one of its timers has just expired")
             return False
         if self._fired is None:
             self._fired = _senders(self._waiting())

@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
 
 def run(work: Callable[[], Any], free: Container[int] = ()) -> Any:
-    """Return what `work` returns, which must be plain data; raises OSError if it fails.
+    """Run `work` in a child process and return its result, which must be plain data; raises OSError on failure.
 
     `free`: descriptor numbers that `work` may overwrite.
     """
@@ -32,7 +32,7 @@ def run(work: Callable[[], Any], free: Container[int] = ()) -> Any:
 
 
 def clear_of(fd: int, numbers: Container[int]) -> int:
-    """A descriptor for the same file whose number is none of these.  It leaves copies open, so use it in the child."""
+    """Duplicate `fd` until its number is not in `numbers`.  This leaks descriptors, so use it only in the child."""
     while fd in numbers:
         fd = os.dup(fd)
     return fd

@@ -1,8 +1,8 @@
 """Keeps in step the two ends of a TCP connection inside the job, which CRIU handles one after the other.
 
-The kernel goes on sending while the job stands.  Bytes that arrive after the receiver was saved, and before the sender
-is, would be in neither image.  So both ends hear nothing during a dump.  In a restore the end that comes first may send
-at once, and the kernel would answer with a reset.  So those resets are dropped.
+The kernel keeps sending while the job is stopped.  Bytes that arrive after the receiver is saved but before the sender
+is would be in neither image, so both ends drop all packets during a dump.  The end that is restored first may send
+immediately, which the kernel would answer with a reset, so those resets are dropped.
 """
 
 from __future__ import annotations
@@ -26,14 +26,14 @@ _RECEIVED = struct.Struct("128xQ")  # tcpi_bytes_received of struct tcp_info
 
 
 class Deaf:
-    """The inner connections of a standing job, for the time of one dump.  Sockets are known by their inodes."""
+    """Silences a stopped job's internal TCP connections during one dump.  Sockets are identified by inode."""
 
     def __init__(self) -> None:
         self._options: dict[int, dict[tuple[int, int], int]] = {}
         self._received: dict[int, int] = {}
 
     def begin(self, connections: list[tcp.Connection]) -> None:
-        """Have both ends drop every packet.  Raises OSError."""
+        """Make both ends of each internal TCP connection drop every packet.  Raises OSError."""
         inner = tcp.inner(connections)
         for one, sock in _borrowed(inner):
             self._options[one.inode] = {option: sock.getsockopt(*option) for option in loopback.least_hops(sock)}
@@ -42,12 +42,12 @@ class Deaf:
         self._received = {one.inode: _received(sock) for one, sock in _borrowed(inner)}
 
     def check(self, connections: list[tcp.Connection]) -> None:
-        """Raise InFlux if anything has arrived since: a program may give its packets the longest time to live."""
+        """Raise InFlux if data has arrived since `begin`: packets sent with the maximum TTL still get through."""
         if any(self._received.get(one.inode) != _received(sock) for one, sock in _borrowed(tcp.inner(connections))):
             raise loopback.InFlux("data flowed in a TCP connection inside it")
 
     def end(self, tasks: list[Task]) -> None:
-        """Let them hear again.  The kernel repeats what was dropped."""
+        """Let the silenced sockets receive packets again.  The kernel retransmits what was dropped."""
         options, self._options = self._options, {}
         for one, sock in _borrowed(tcp.connections(tasks, tcp.ANY_STATE) if options else []):
             for option, value in options.get(one.inode, {}).items():
@@ -55,7 +55,7 @@ class Deaf:
 
 
 def busy_ports(connections: list[tcp.Connection]) -> list[list[int]]:
-    """For each inner end that will send as soon as it is restored: its peer's port and its own."""
+    """Return [peer port, own port] for each end of an internal connection that will send as soon as it is restored."""
     return [
         [one.ends[1][1], one.ends[0][1]]
         for one, sock in _borrowed(tcp.inner(connections))
@@ -64,7 +64,7 @@ def busy_ports(connections: list[tcp.Connection]) -> list[list[int]]:
 
 
 def hold_back_resets(ports: list[list[int]]) -> int:
-    """Return a descriptor to close after the restore, or -1.  Without one a reset may fail the restore, no more."""
+    """Drop TCP resets until the returned descriptor is closed.  On failure return -1: at worst the restore fails."""
     try:
         return tcp_resets.hold_back([(first, second) for first, second in ports]) if ports else -1
     except (OSError, struct.error) as error:
@@ -73,7 +73,7 @@ def hold_back_resets(ports: list[list[int]]) -> int:
 
 
 def _borrowed(connections: list[tcp.Connection]) -> Iterator[tuple[tcp.Connection, _socket.socket]]:
-    """Each socket until the next is asked for: a job may have more than one process can hold."""
+    """Borrow each connection's socket in turn: a job may have more sockets than one process can hold open."""
     for one in connections:
         if (fd := processes.borrow(one.pid, one.fd)) >= 0:
             sock = _socket.socket(fileno=fd)

@@ -1,8 +1,8 @@
-"""The clocks of a job go on where they stood, whatever the uptime of the node to which it comes.
+"""Keeps a job's clocks continuous across a move, whatever the destination's uptime.
 
-Monotonic and boot time count from the start of a machine.  A program that slept until a moment of its old node would
-wait on the new one until that has run as long, or not at all.  So its processes live in a time namespace of their own,
-which adds the difference.  CRIU makes one for jobs of root; with --unprivileged it leaves that to us.
+Monotonic and boot time count from a machine's boot, so a sleep until a deadline from the old node would last too long
+or end immediately.  The job therefore gets its own time namespace, which adds the difference.  CRIU creates one for
+root's jobs; with --unprivileged it leaves that to us.
 """
 
 from __future__ import annotations
@@ -31,12 +31,12 @@ class Clock:
         self._ahead = offset(pid) - own
 
     def now(self) -> int:
-        """The job's monotonic time in nanoseconds."""
+        """Return the job's monotonic time in nanoseconds."""
         return time.clock_gettime_ns(time.CLOCK_MONOTONIC) + self._ahead
 
 
 def offset(pid: int = 0) -> int:
-    """What is added to the machine's monotonic time for the children of a process, or for our own."""
+    """Return the monotonic clock offset, in nanoseconds, for the children of `pid` (0: this process)."""
     try:
         return dict(_offsets(str(pid or "self")))["monotonic"]
     except OSError:
@@ -84,12 +84,12 @@ def _nanoseconds(timespec: int | bytes) -> int:
     found = dict(criu_images.fields(timespec))
     seconds, rest = found.get(_SECONDS, 0), found.get(_NANOSECONDS, 0)
     if not isinstance(seconds, int) or not isinstance(rest, int):
-        raise ValueError(f"{_SAVED}: no moment")
+        raise ValueError(f"{_SAVED}: invalid timestamp")
     return seconds * _SECOND + rest
 
 
 def _offsets(pid: str = "self") -> Iterator[tuple[str, int]]:
-    """The offset of each clock in a process's time namespace, in nanoseconds; a node may have offsets itself."""
+    """Yield the offset of each clock in a process's time namespace, in nanoseconds; a node may have offsets itself."""
     with open(_OFFSETS.format(pid), encoding="ascii") as file:
         for line in file:
             name, seconds, rest = line.split()

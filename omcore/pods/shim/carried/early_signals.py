@@ -21,7 +21,7 @@ _MASKS = {3: 5, 5: 6}  # the field blk_sigset in the parts tc and thread_core of
 
 
 def look(found: list[processes.Task]) -> list[Mask]:
-    """The masks of those dumped processes that may get a signal early; raises OSError."""
+    """Return the signal masks of those dumped processes that may get a signal early; raises OSError."""
     parents = {task.ppid for task in found if not task.ended}
     return [
         [pid, thread, int(procfs.status(f"{pid}/task/{thread}")["SigBlk"], 16)]
@@ -45,7 +45,7 @@ def block(images: int, masks: list[Mask]) -> None:
 
 
 def unblock(masks: list[Mask]) -> None:
-    """Give the restored threads their own masks; raises ValueError."""
+    """Give the restored threads their original signal masks; raises ValueError."""
     pids = sorted({pid for pid, *_ in masks})
     try:
         with ThreadHold() as hold:

@@ -12,7 +12,7 @@ if TYPE_CHECKING:
 
 
 def have_it_call(thread: int, name: str, *arguments: int) -> int:
-    """Have one thread of a stopped process make a call; it is stopped afterwards.  Raises SeizeError."""
+    """Run a system call in one thread of a stopped process, leaving it stopped.  Raises SeizeError."""
 
     def call(thread: int) -> int:
         agent = Agent(thread, thread)
@@ -25,7 +25,7 @@ def have_it_call(thread: int, name: str, *arguments: int) -> int:
 
 
 def while_held(thread: int, work: Callable[[int], int]) -> int:
-    """Hold one thread of a stopped process for this work on it; raises SeizeError."""
+    """Hold one thread of a stopped process with ptrace while `work` runs; raises SeizeError."""
     ptrace.hold(thread)
     try:
         stops.arrive(thread)

@@ -18,12 +18,12 @@ _IGNORE = struct.pack("4Q", 1, 0, 0, 0)  # the kernel's struct sigaction
 
 
 def find(pids: Iterable[int]) -> list[int]:
-    """Those of these processes that ignore it."""
+    """Return the processes among `pids` that ignore SIGTRAP."""
     return [pid for pid in pids if _has(pid, "SigIgn")]
 
 
 def ignore_again(pids: list[int], held: Container[int] = ()) -> None:
-    """Have these stopped processes ignore it where it was reset; `held` are traced by us already."""
+    """Make these stopped processes ignore SIGTRAP again if it was reset; we already trace those in `held`."""
     for pid in pids:
         if _has(pid, "SigIgn") or _has(pid, "SigCgt"):
             continue

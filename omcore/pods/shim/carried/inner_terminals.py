@@ -1,8 +1,8 @@
 """Carries the unread bytes in terminals that the job made itself, as script, tmux and expect do.
 
-CRIU reads these bytes and writes them back through the line discipline, even after a dump that comes to nothing.  Line
+CRIU reads these bytes and writes them back through the line discipline, even after a dump that is abandoned.  Line
 ends are translated twice then, input is echoed twice, an unfinished line is lost, and the header byte of packet mode
-becomes data.  So the pod empties the terminals of the stopped job first, and refills them before the job goes on.
+becomes data.  So the pod empties the terminals of the stopped job first, and refills them before the job resumes.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ _SMALL, _LARGE = 256, 1792
 
 
 def masters(pids: Iterable[int]) -> list[tuple[int, int]]:
-    """PID and descriptor of every terminal master that these processes hold."""
+    """Return the PID and descriptor of every terminal master that these processes hold."""
     return [(pid, fd) for pid, fd, target in procfs.descriptors(pids) if target in terminal.MASTERS]
 
 
@@ -66,7 +66,7 @@ def hang_up(unread: list[Unread]) -> None:
 
 
 def refill(unread: list[Unread]) -> None:
-    """Put back what `empty` took; the job must still be stopped."""
+    """Write the unread bytes that `empty` took back into their terminals; the job must still be stopped."""
     for pid, fd, printed, typed in unread:
         try:
             with _Borrowed(pid, fd) as pty:
@@ -77,7 +77,7 @@ def refill(unread: list[Unread]) -> None:
 
 
 def load(saved: Any) -> list[Unread]:
-    """Check the rows of a relay state; raises ValueError or TypeError."""
+    """Validate the unread terminal data from relay.img; raises ValueError or TypeError."""
     if any([type(one) for one in row] != [int, int, bytes, bytes] for row in saved):
         raise ValueError("terminals: a malformed row")
     return [tuple(row) for row in saved]

@@ -1,7 +1,7 @@
-"""What a job watches with inotify, by name.
+"""Finds the paths of the files that a job watches with inotify.
 
-The kernel tells only the numbers of watched files and directories.  CRIU finds their names by rights that it has not in
-the pod of an ordinary user; there it takes them from a file among the images, which the pod writes before the dump.
+The kernel reports only device and inode numbers.  In an ordinary user's pod CRIU lacks the privileges to resolve them,
+so it reads the paths from a cache file that the shim writes among the images before the dump.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ _MAGIC = (0x55105940).to_bytes(4, "little") + (0x57004059).to_bytes(4, "little")
 
 
 def watched(pids: Iterable[int]) -> set[Key]:
-    """Device and inode of every file that these processes watch."""
+    """Return the device and inode of every file that these processes watch."""
     found: set[Key] = set()
     for pid, fd, link in procfs.descriptors(pids):
         if link in ("anon_inode:inotify", "anon_inode:[inotify]"):
@@ -44,7 +44,7 @@ def _numbers(data: bytes) -> Iterator[Key]:
 def names(wanted: Iterable[Key], pids: Iterable[int], top: str = "") -> dict[Key, str]:
     """Find paths for watched inodes: first near the files that the processes use, then below their mounts.
 
-    `top` is put before every path where the processes have another root than we.
+    `top` is prefixed to every path if the processes have a different root directory from ours.
     """
     missing, found, room = set(wanted), {}, _MOST_ENTRIES
     for place in _places(missing, list(pids)):
@@ -77,7 +77,7 @@ def names(wanted: Iterable[Key], pids: Iterable[int], top: str = "") -> dict[Key
 
 
 def _places(wanted: set[Key], pids: list[int]) -> Iterator[str]:
-    """The directories and files to search for watched inodes, the likeliest first."""
+    """Yield the directories and files to search for watched inodes, the likeliest first."""
     seen = set()
     for pid in pids:
         for path in _used(pid):
@@ -93,7 +93,7 @@ def _places(wanted: set[Key], pids: list[int]) -> Iterator[str]:
 
 
 def _used(pid: int) -> list[str]:
-    """The paths that a process has open or has as arguments, then its working directory, which may be large."""
+    """Return the paths that a process has open or has as arguments, then its working directory, which may be large."""
     try:
         cwd = os.readlink(f"/proc/{pid}/cwd")
         found = [os.readlink(f"/proc/{pid}/fd/{fd}") for fd in os.listdir(f"/proc/{pid}/fd")]

@@ -64,7 +64,7 @@ Seen = tuple[tuple[int, ...], ...]
 
 
 def before_freeze(pids: Iterable[int]) -> Seen:
-    """The calls in which these processes wait.  Once a cgroup has frozen them, a restarted call cannot be told."""
+    """Return the calls these processes are blocked in; a restarted call cannot be identified in a frozen cgroup."""
     rows = []
     for thread in (thread for pid in pids for thread in procfs.threads(pid)):
         try:
@@ -113,7 +113,7 @@ class Waits:
         return waits
 
     def save(self, threads: Iterable[int]) -> list[list[int]]:
-        """The calls and deadlines of these threads, as rows for the relay state."""
+        """Return the calls and deadlines of these threads, as rows for the relay state."""
         return [[one, self._ends.get(one, 0), self._calls[one][0], *self._calls[one][1]] for one in threads]
 
     def _look(self, thread: int, began: _Beginnings, before: Waits) -> None:
@@ -139,7 +139,7 @@ class Waits:
             return  # it has ended
 
     def lasting(self) -> Waits:
-        """Those of these waits that were interrupted a while ago and still go on, as `before` for a new look."""
+        """Return the waits that were interrupted earlier and are still in progress, as `before` for a new `Waits`."""
         waits = Waits()
         for thread, call in self._calls.items():
             try:
@@ -164,7 +164,7 @@ class Waits:
                 continue  # it has ended
 
     def use_remainders(self) -> None:
-        """Call for a job that a cgroup froze before we looked, which hides how long its threads had waited.
+        """Take deadlines from sleep remainders, for a job whose cgroup freeze has hidden how long its threads waited.
 
         A sleep that asked for its remaining time has got it by now.  Other calls wait all their time once more.
         """
@@ -177,10 +177,10 @@ class Waits:
                     continue  # it has ended
 
     def endangered(self, pids: Iterable[int]) -> bool:
-        """Whether a dump that fails would interrupt one of these processes, which CRIU then lets run at once.
+        """Return whether a failed dump, after which CRIU resumes the job at once, would interrupt a system call.
 
-        Processes that mostly compute count as safe, because stopping them first adds 10 ms to the freeze.  Not so one
-        that expects a signal: even after a good dump it would start the handler, and the copy would never get that.
+        CPU-bound processes count as safe, because stopping them first adds 10 ms to the freeze.  One that expects a
+        signal does not: even after a good dump it would start the handler, and the copy would miss the signal.
         """
         if any(fails_after_stop(*call) for call in self._calls.values() if call[0] not in _RECEIVING):
             return True
@@ -189,26 +189,26 @@ class Waits:
         )
 
     def of(self, pid: int) -> list[int]:
-        """The threads of a process that may have been interrupted."""
+        """Return the threads of a process that may have been interrupted."""
         threads = procfs.threads(pid)
         return [thread for thread in threads if thread in self._calls] if self.came else threads
 
     def number(self, thread: int, asked: int, arguments: list[int]) -> int:
-        """The call that a stopped thread has made; the registers of a restored one do not say it."""
+        """Return the number of a stopped thread's system call, which a restored thread's registers do not show."""
         known = self._calls.get(thread)
         return known[0] if self.came and known and known[1] == arguments else asked
 
     def note(self, thread: int, call: Call) -> None:
-        """Have `save` name a call without a known deadline."""
+        """Record a thread's system call, without a deadline, for `save`."""
         self._calls[thread] = call
         self._ends.pop(thread, None)
 
     def was_in(self, thread: int, call: Call) -> bool:
-        """Whether a thread was waiting in this call when the job was stopped."""
+        """Return whether a thread was waiting in this call when the job was stopped."""
         return self._calls.get(thread) == call
 
     def again(self, thread: int, number: int, arguments: list[int]) -> Call | None:
-        """The call that replaces a thread's interrupted one; None if the thread must get EINTR."""
+        """Return the call that replaces a thread's interrupted one; None if the thread must get EINTR."""
         known = self._calls.get(thread)
         if number == _RESTART:
             if not known or known[1] != arguments:
@@ -222,7 +222,7 @@ class Waits:
         return shortened(thread, number, arguments, max(0, self._ends[thread] - self.clock.now()))
 
     def timed(self, thread: int, number: int, arguments: list[int]) -> bool:
-        """Whether it is known when this call of a thread has to end."""
+        """Return whether the deadline of a thread's system call is known."""
         known = self._calls.get(thread)
         return thread in self._ends and known is not None and number in (known[0], _RESTART) and known[1] == arguments
 
@@ -230,7 +230,7 @@ class Waits:
 class _Beginnings:
     """Estimates when each thread began to wait, by the job's clock.
 
-    The kernel tells when each last ran, by a clock of its processor that stands still while the machine is without it.
+    The kernel reports when each last ran, on a per-CPU clock that pauses while the machine does not have that CPU.
     So a wait seems shorter than it is, if anything, and no sleep ends too early.
     """
 
@@ -240,7 +240,7 @@ class _Beginnings:
         self._behind: dict[int, int] = {}  # of the job's clock, by processor
 
     def of(self, thread: int) -> int:
-        """When a thread last ran; the present if the kernel does not tell."""
+        """Return when a thread last ran; the present if the kernel does not tell."""
         now = self._clock.now()
         try:
             processor = procfs.stat(thread).field(39)
@@ -251,7 +251,7 @@ class _Beginnings:
             ran = _ran(thread)  # 0 if a busy kernel has given the sleeping thread to another processor
             return min(now, self._behind[processor] + ran) if ran else now
         except (OSError, ValueError):
-            return now  # this kernel does not tell, or not us: it begins anew
+            return now  # unavailable or not permitted, so the wait starts over
 
     def close(self) -> None:
         """Restore our own CPU affinity, which `of` changes."""
@@ -268,14 +268,14 @@ def _ran(thread: int) -> int:
 
 
 def _call_of(thread: int) -> Call | None:
-    """The call in which a thread sleeps or was stopped; None if it runs.  Raises OSError if it has ended."""
+    """Return the call in which a thread sleeps or was stopped; None if it runs.  Raises OSError if it has ended."""
     with open(f"/proc/{thread}/syscall", encoding="ascii") as file:
         number, *rest = file.read().split()
     return (int(number), [int(word, 16) for word in rest[:4]]) if rest and int(number) >= 0 else None
 
 
 def _restarted(thread: int, arguments: list[int]) -> Call | None:
-    """Tell the call behind restart_syscall() by where the thread sleeps; None if it is stopped, frozen or awake."""
+    """Identify the call behind restart_syscall() by where the thread sleeps; None if it is stopped, frozen or awake."""
     with open(f"/proc/{thread}/wchan", encoding="ascii") as file:
         place = file.read()
     if place == "0" or any(word in place for word in ("signal", "freez", "ptrace")):
@@ -285,7 +285,7 @@ def _restarted(thread: int, arguments: list[int]) -> Call | None:
 
 
 def timeout_of(thread: int, number: int, arguments: list[int]) -> int | None:
-    """A call's timeout in nanoseconds; None if it has none, or if a restart needs no correction."""
+    """Return a call's timeout in nanoseconds; None if it has none, or if a restart needs no correction."""
     if number in _MILLISECONDS:
         wait = arguments[_MILLISECONDS[number]] & _FOREVER
         return wait * _MILLISECOND if wait <= _LONGEST else None
@@ -311,22 +311,22 @@ def _span(thread: int, address: int) -> int:
 
 
 def _tells(number: int, arguments: list[int]) -> bool:
-    """Whether a sleep has its remaining time written over its requested time."""
+    """Return whether a sleep has its remaining time written over its requested time."""
     first, second, third, fourth = arguments
     return (number == _NANOSLEEP and first == second) or (number == _CLOCK_NANOSLEEP and third == fourth)
 
 
 def fails_after_stop(number: int, arguments: list[int]) -> bool:
-    """Whether a dump makes this call return EINTR; sleeps until an absolute time restart by themselves."""
+    """Return whether a dump makes this system call fail with EINTR; absolute sleeps restart automatically."""
     if number == _CLOCK_NANOSLEEP:
         return not arguments[1]
     if number == _FUTEX:
-        return arguments[3] != 0  # without a limit it goes on by itself
+        return arguments[3] != 0  # without a timeout it restarts automatically
     return number in _PLAIN or number in _MILLISECONDS or number in _TIMES
 
 
 def shortened(thread: int, number: int, arguments: list[int], left: int) -> Call:
-    """A call that waits for `left` nanoseconds; it counts in ms, as the program's memory must not change."""
+    """Return a replacement call that waits `left` ns, rounded up to ms so that the program's memory is unchanged."""
     wait = -(-left // _MILLISECOND)
     if wait > _LONGEST:
         return number, arguments
@@ -344,7 +344,7 @@ def shortened(thread: int, number: int, arguments: list[int], left: int) -> Call
 
 
 def _put_below_stack(thread: int, data: bytes) -> int:
-    """Write where a signal's frame would go, so that the program can have nothing there; 0 if that fails."""
+    """Write `data` to unused stack space, where a signal frame would go; return its address, or 0 on failure."""
     try:
         address = int(procfs.read(thread, "syscall").split()[-2], 16) - _RED_ZONE - len(data)
         processes.poke(thread, address, data)
@@ -359,7 +359,7 @@ def _put_below_stack(thread: int, data: bytes) -> int:
 def note(images: int, waits: Waits) -> list[int]:
     """Note the calls that the dump of a job has interrupted, and return their threads; x86-64 only.
 
-    `stops.wait_on` mends these calls when the job is resumed.
+    `stops.wait_on` repairs these calls when the job is resumed.
     """
     if os.uname().machine != "x86_64":
         return []
@@ -391,9 +391,9 @@ def _note(core: bytes, thread: int, waits: Waits) -> bool:
 
 
 def restart_code(number: int, arguments: list[int]) -> int:
-    """The result that the kernel had for a waiting call before CRIU put the thread back in front of it; 0 if unknown.
+    """Return the ERESTART code that a blocked call had before CRIU rewound the thread to it; 0 if unknown.
 
-    By that result the kernel decides whether a signal handler ends the call.  Without it the call would go on waiting.
+    By that result the kernel decides whether a signal handler ends the call.  Without it the call would keep waiting.
     """
     if number in _UNTIL_SIGNAL:
         return short_calls.RESTARTS
@@ -403,7 +403,7 @@ def restart_code(number: int, arguments: list[int]) -> int:
 
 
 def _fields(data: bytes, at: int, end: int) -> dict[int, tuple[int, int]]:
-    """Where the value of each field of a message begins and ends; raises ValueError for fields of unknown kind."""
+    """Return the start and end of each field's value in a protobuf message; raises ValueError for unknown types."""
     found = {}
     while at < end:
         tag, at = criu_images.varint(data, at)

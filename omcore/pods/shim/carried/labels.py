@@ -1,4 +1,4 @@
-"""Leaves the AppArmor profile or SELinux context of a pod behind.
+"""Removes the pod's AppArmor profile or SELinux context from the images.
 
 A job inherits that label from its engine; on Ubuntu it is the profile that allows user namespaces.  CRIU would ask for
 the same label at the destination, which may not know it.  Without one, a thread gets the label of its new pod.  A
@@ -15,7 +15,7 @@ _LABEL = 15  # of creds_entry in CRIU's images/creds.proto
 
 
 def own() -> bytes:
-    """This process's label as CRIU writes it; empty without one."""
+    """Return this process's security label as CRIU writes it; empty without one."""
     try:
         with open("/proc/self/attr/current", "rb") as file:
             return file.read().rstrip(b"\0\n").partition(b" ")[0]
@@ -24,7 +24,7 @@ def own() -> bytes:
 
 
 def drop(images: int, label: bytes) -> None:
-    """Take this label from all threads of an image that have it."""
+    """Remove this security label from all threads of an image that have it."""
     if not label:
         return
     saved = criu_images.message([(_LABEL, label)])

@@ -1,4 +1,4 @@
-"""Directories that a job is listing.
+"""Carries the position of directory listings that a job has in progress.
 
 CRIU restores the position, but that means something only in the very same directory.  In a copy, such as one in another
 node's /tmp, the program would miss some names and get others twice.  So a listing that has ended is put at the end of
@@ -21,23 +21,23 @@ if TYPE_CHECKING:
 
 SAVED = 4
 Listing = list[int]
-"""PID, descriptor, a sum of which directory it is, and one of the names that come next (0: none does)."""
+"""PID, descriptor, a checksum that identifies the directory, and a checksum of the next names (0 at the end)."""
 _NAMES = 32
 _PROC = "/proc"  # its positions are PIDs, which hold everywhere
 
 
 class Elsewhere(ValueError):
-    """A listing cannot go on in this node's directory."""
+    """A directory listing cannot continue in this node's copy of the directory."""
 
 
 def look(pids: Iterable[int]) -> list[Listing]:
-    """The listings that these stopped processes have begun."""
+    """Return the directory listings that these stopped processes have begun."""
     files = ((pid, fd) for pid, fd, target in procfs.descriptors(pids) if target.startswith("/") and target != _PROC)
     return [[pid, fd, *sums] for pid, fd in files if (sums := _sums(pid, fd))]
 
 
 def under_way(pid: int, fd: int) -> bool:
-    """Whether a process has read some of a directory's names from the kernel, and not all."""
+    """Return whether a process has read some of a directory's names from the kernel, and not all."""
     return (sums := _sums(pid, fd)) is not None and sums[1] != 0
 
 
@@ -56,7 +56,7 @@ def go_on(listings: list[Listing]) -> None:
 
 
 def _sums(pid: int, fd: int) -> tuple[int, int] | None:
-    """None unless this is a directory of which something was read."""
+    """Return checksums of an open directory's identity and next names; None unless a listing has begun."""
     try:
         if not stat.S_ISDIR((info := os.stat(f"/proc/{pid}/fd/{fd}")).st_mode):
             return None

@@ -3,7 +3,7 @@
 CRIU restores their sockets closed.  The shim binds each pair to its old addresses, connects the two with each other,
 and sends again what was unread.  They stay the same open files, so descriptors and epoll sets need no change.
 
-A connection that is over may still hold unread data.  It needs no peer, so one of the shim's own sends that and leaves.
+A finished connection may still hold unread data.  A temporary socket of the shim sends that data and closes.
 """
 
 from __future__ import annotations
@@ -31,18 +31,18 @@ _FIN_WAIT2, _CLOSE_WAIT, _LISTEN = 5, 8, 10
 _NO_READING, _NO_WRITING = 1, 2  # what an end has shut down; one more than the argument of shutdown()
 _MINTTL, _MINHOPCOUNT = (_socket.IPPROTO_IP, 21), (_socket.IPPROTO_IPV6, 73)
 NEVER_MET = 255
-"""As the least time to live: no usual packet has that much."""
+"""A minimum TTL that no ordinary packet meets."""
 _LINGER, _REUSEPORT = (_socket.SOL_SOCKET, _socket.SO_LINGER), (_socket.SOL_SOCKET, _socket.SO_REUSEPORT)
 _PEEK_OFFSET = _socket.SOL_SOCKET, 42
 _ONLY_SIX = _socket.IPPROTO_IPV6, _socket.IPV6_V6ONLY
 _BIND_NO_PORT, _PORT_RANGE = (_socket.IPPROTO_IP, 24), (_socket.IPPROTO_IP, 51)
 _SETTLES_S = 1.0
-_CHANGING = "a TCP connection of it is just opening or closing"
+_CHANGING = "one of its TCP connections is being opened or closed"
 _FULL = "a TCP connection inside it has too much unread data"
 
 
 class InFlux(ValueError):
-    """A connection cannot be carried just now."""
+    """A TCP connection is in a transient state and cannot be moved right now."""
 
 
 class _PortTaken(ValueError):
@@ -63,13 +63,13 @@ class Borrowed:
         return sock
 
     def change(self, sock: _socket.socket, option: tuple[int, int], *numbers: int) -> None:
-        """Set an option until `give_back`."""
+        """Set a socket option until `give_back`."""
         value = struct.pack(f"{len(numbers)}i", *numbers)
         self._options.append((sock, option, sock.getsockopt(*option, len(value))))
         sock.setsockopt(*option, value)
 
     def give_back(self) -> None:
-        """Call before the job goes on."""
+        """Restore the borrowed sockets' options and close our descriptors; call before the job resumes."""
         while self._options:
             sock, option, value = self._options.pop()
             sock.setsockopt(*option, value)
@@ -80,7 +80,7 @@ class Borrowed:
 
 
 def save(tasks: list[Task], borrowed: Borrowed) -> list[list[Any]]:
-    """Each connection of a dumped job: its two ends and, if there is any, what each has shut down.
+    """Return each TCP connection of a dumped job: its two ends, followed by their shutdown states if any.
 
     Raises ValueError if one cannot be carried, or OSError.
     """
@@ -89,7 +89,7 @@ def save(tasks: list[Task], borrowed: Borrowed) -> list[list[Any]]:
         raise InFlux(_CHANGING)
     ends = {one.ends: (one, borrowed.take(one.pid, one.fd)) for one in found if one.ends}
     if not all(is_loopback(near[0]) and (far, near) in ends and near != far for near, far in ends):
-        raise ValueError("a TCP connection of it leads out of the job")
+        raise ValueError("one of its TCP connections leads out of the job")
     _settle([sock for _, sock in ends.values()])
     rows, shut = {}, {}
     for (near, far), (one, sock) in ends.items():
@@ -108,7 +108,7 @@ def save(tasks: list[Task], borrowed: Borrowed) -> list[list[Any]]:
 
 
 def save_finished(found: list[tcp.Connection]) -> list[list[Any]]:
-    """Each connection that is over as its one end; raises ValueError or OSError."""
+    """Return a one-ended row for each finished TCP connection; raises ValueError or OSError."""
     borrowed, rows = Borrowed(), []
     try:
         for one in found:
@@ -125,7 +125,7 @@ def save_finished(found: list[tcp.Connection]) -> list[list[Any]]:
 
 
 def save_complete(tasks: list[Task]) -> list[list[Any]]:
-    """Of connections that are to be closed, those whose data has all arrived, as `save_finished` gives them."""
+    """Return `save_finished` rows for the TCP connections that will be closed but have received all their data."""
     rows = []
     for one in (*tcp.finished(tasks), *tcp.connections(tasks, (_CLOSE_WAIT,))):
         try:
@@ -154,7 +154,7 @@ def _peek(sock: _socket.socket, borrowed: Borrowed) -> bytes:
 
 
 def _settle(sockets: list[_socket.socket]) -> None:
-    """Wait until all that was sent lies at the other ends."""
+    """Wait until all data sent on these sockets has been acknowledged."""
 
     def arrived() -> bool:
         for sock in sockets:
@@ -226,7 +226,7 @@ def _connected(borrowed: Borrowed, *ends: list[Any]) -> list[_socket.socket]:
 
 
 def _pin_port(borrowed: Borrowed, pid: int, fd: int, host: str, port: int) -> bool:
-    """Leave connect() only this address to choose; False before Linux 6.3."""
+    """Force connect() to use this local address and port; return False before Linux 6.3."""
     sock = borrowed.take(pid, fd)
     try:
         borrowed.change(sock, _PORT_RANGE, *struct.unpack("i", struct.pack("HH", port, port)))
@@ -238,7 +238,7 @@ def _pin_port(borrowed: Borrowed, pid: int, fd: int, host: str, port: int) -> bo
 
 
 def _finish(borrowed: Borrowed, pid: int, fd: int, host: str, port: int, shares: int, reuses: int, data: bytes) -> None:
-    """Give a socket a connection that brings this data and is over.  It keeps its address if that is free here."""
+    """Give a socket a finished connection with `data` unread.  The socket keeps its address if that is free."""
     here = host if is_loopback(host) else "::1" if ":" in host else "127.0.0.1"
     try:
         sock = _bound(borrowed, pid, fd, here, port, shares, reuses)
@@ -262,7 +262,7 @@ def _finish(borrowed: Borrowed, pid: int, fd: int, host: str, port: int, shares:
 
 
 def _reset(borrowed: Borrowed, pid: int, fd: int) -> None:
-    """Connect to a listener of our own, and close that: the kernel resets what it has not accepted."""
+    """Reset a socket by connecting it to a temporary listener and closing that listener without accepting."""
     if not _events(sock := borrowed.take(pid, fd), select.POLLRDHUP):
         return  # it was never connected
     syscalls.disconnect(sock.fileno())
@@ -307,7 +307,7 @@ def _address(sock: _socket.socket, host: str, port: int) -> tuple[bytes, int]:
 def _join(near: _socket.socket, far: _socket.socket) -> None:
     """Open a connection from both ends at once, so that no listener accepts it.
 
-    The first SYN must vanish without an answer.  So it goes to a listener that hears nothing.
+    The first SYN must vanish without an answer.  So it goes to a listener that drops all packets.
     """
     there = tcp.plain(far.getsockname())
     deaf = _socket.socket(_socket.AF_INET6 if ":" in there[0] else _socket.AF_INET)
@@ -329,17 +329,17 @@ def _join(near: _socket.socket, far: _socket.socket) -> None:
 
 
 def _deafen(listener: _socket.socket, borrowed: Borrowed) -> None:
-    """Have a listener share its port, and drop all packets for their low time to live."""
+    """Make a listener share its port and drop all packets, by requiring the maximum TTL."""
     borrowed.change(listener, _REUSEPORT, 1)
     for option in least_hops(listener):
         borrowed.change(listener, option, NEVER_MET)
 
 
 def least_hops(sock: _socket.socket) -> tuple[tuple[int, int], ...]:
-    """The options by which this socket drops packets with a lower time to live."""
+    """Return the socket options that set this socket's minimum TTL or hop count."""
     return (_MINTTL, _MINHOPCOUNT) if sock.family == _socket.AF_INET6 else (_MINTTL,)
 
 
 def _send(sock: _socket.socket, data: bytes) -> None:
     if data and sock.send(data, _socket.MSG_NOSIGNAL) != len(data):
-        raise ValueError("the unread data of a TCP connection inside it finds no room")
+        raise ValueError("the unread data does not fit into one of its internal TCP connections")

@@ -20,7 +20,7 @@ _TCP = _socket.IPPROTO_TCP
 
 
 def look(pids: list[int]) -> list[Row]:
-    """The options of the TCP and unix sockets of these stopped processes."""
+    """Return SO_REUSEADDR and SO_REUSEPORT of the TCP and unix sockets of these stopped processes."""
     sockets = {link: (pid, fd) for pid, fd, link in procfs.descriptors(pids) if link.startswith("socket:")}
     rows = []
     for pid, fd in sockets.values():
@@ -36,7 +36,7 @@ def look(pids: list[int]) -> list[Row]:
 
 
 def give(rows: list[Row]) -> None:
-    """Set the options again, once the sockets have left repair mode; raises OSError."""
+    """Restore SO_REUSEADDR and SO_REUSEPORT once the sockets have left repair mode; raises OSError."""
     for pid, fd, *values in rows:
         if (ours := processes.borrow(pid, fd)) < 0:
             continue

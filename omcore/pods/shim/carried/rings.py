@@ -1,7 +1,7 @@
 """Takes idle io_uring rings out of a stopped job, because CRIU refuses them, and puts rings back before it runs.
 
 Meanwhile the job has a dummy socket and plain memory in their places.  The kernel passes no ring from one process to
-another.  So each process sets up its own again, also where a move is taken back, and the shim gives it the old state.
+another.  So each process sets up its own again, even after a rollback, and the shim gives it the old state.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ _LOWEST = 1 << 16  # some systems allow no mapping below
 
 
 class Ring:
-    """The state of a ring, and where its process has it."""
+    """The state of an io_uring, with its descriptor and mappings in the process."""
 
     def __init__(self, state: io_uring.State, descriptor: list[int], places: list[list[int]]) -> None:
         self.state = state
@@ -37,18 +37,18 @@ class Ring:
 
 
 def used(pids: Iterable[int]) -> list[tuple[int, int]]:
-    """PID and number of each descriptor of a ring."""
+    """Return (PID, descriptor) for each io_uring that these processes have open."""
     return [(pid, number) for pid, number, link in procfs.descriptors(pids) if link == io_uring.LINK]
 
 
 class Rings:
-    """The rings that the stopped job lacks just now.  The methods raise OSError, ValueError or SeizeError."""
+    """The io_uring rings currently removed from a stopped job.  The methods raise OSError, ValueError or SeizeError."""
 
     def __init__(self) -> None:
         self._lacking: list[Ring] = []
 
     def take_out(self, pids: list[int]) -> None:
-        """Call `put_back` before the job goes on, also if this fails."""
+        """Remove the job's io_uring rings.  Call `put_back` before the job resumes, even if this fails."""
         found = used(pids)
         inodes = {os.stat(f"/proc/{pid}/fd/{number}").st_ino: (pid, number) for pid, number in found}
         if len(inodes) < len(found):
@@ -58,7 +58,7 @@ class Rings:
             _end_workers(pid)
 
     def save(self) -> list[list[Any]]:
-        """The rings, for the relay state."""
+        """Return the removed io_uring rings as rows for relay.img."""
         return [
             [
                 one.state.shape.layout,
@@ -71,7 +71,7 @@ class Rings:
         ]
 
     def restore(self, saved: list[list[Any]]) -> None:
-        """Give a restored job its rings."""
+        """Give a restored job its io_uring rings."""
         self._lacking = [
             Ring(io_uring.State.load(*state), criu_images.rows([descriptor], 3)[0], criu_images.rows(places, 4))
             for *state, descriptor, places in saved
@@ -79,12 +79,12 @@ class Rings:
         self.put_back()
 
     def put_back(self) -> None:
-        """Give the job its rings; nobody may hold it by ptrace."""
+        """Recreate the job's io_uring rings; the job must not be held by ptrace."""
         rings, self._lacking = self._lacking, []
         _inside([ring for ring in rings if procfs.state(ring.pid) not in "ZX"], _put_back)
 
     def _take_out(self, agent: Agent, rings: list[Ring]) -> None:
-        for ring in rings:  # a trial of the way back, before anything is given up
+        for ring in rings:  # check that each ring can be recreated before removing any
             _set_up(agent, ring, 0.0)
         unforked = _unforked(agent.pid, rings)
         _fill_gaps(agent)
@@ -114,7 +114,7 @@ def _look(pid: int, number: int, inode: int) -> Ring:
 
 
 def _inside(rings: list[Ring], work: Callable[[Agent, list[Ring]], None]) -> None:
-    """Have each process work on its rings; it is stopped again afterwards."""
+    """Run `work` with an agent in each process that has rings, leaving the process stopped."""
     for pid in sorted({ring.pid for ring in rings}):
         ptrace.hold(pid)
         try:
@@ -141,7 +141,7 @@ def _end_workers(pid: int) -> None:
             left.append(worker)
         while left := [worker for worker in left if not _ends(worker)]:
             if time.monotonic() > until:
-                raise ValueError(f"process {pid} uses io_uring with threads of the kernel")
+                raise ValueError(f"process {pid} uses io_uring with kernel worker threads")
             time.sleep(0.005)
             for thread in set(procfs.threads(pid)) - set(left):
                 have_it_call(thread, "personality", _ONLY_ASK)
@@ -152,7 +152,7 @@ def _end_workers(pid: int) -> None:
 
 
 def _ends(worker: int) -> bool:
-    """Let a held worker run; True if it has ended."""
+    """Let a held io_uring worker thread run; True if it has ended."""
     found, status = os.waitpid(worker, _WALL | os.WNOHANG)
     if found and os.WIFSTOPPED(status):
         ptrace.ptrace(ptrace.CONT, worker)
@@ -186,7 +186,7 @@ def _put_back(agent: Agent, rings: list[Ring]) -> None:
 
 
 def _unforked(pid: int, rings: list[Ring]) -> set[int]:
-    """The places of these rings that a child would not inherit; MariaDB asks for that."""
+    """Return the addresses of the ring mappings that have MADV_DONTFORK, which MariaDB sets."""
     kept = [one for one in procfs.smaps(pid) if "dc" in one.flags.split()]
     return {start for ring in rings for start, *_ in ring.places if any(one.start <= start < one.end for one in kept)}
 
@@ -211,7 +211,7 @@ def _fill_gaps(agent: Agent) -> None:
 
 
 def _map_at(agent: Agent, start: int, size: int, *how: int) -> None:
-    """The kernel takes no address for a ring.  So the old place is made the only one that is free."""
+    """Map an io_uring at `start`.  The kernel accepts no address for a ring, so that is made the only free range."""
     agent.call("munmap", start, size)
     for _ in range(_LOWEST // size + 1):
         if agent.map(0, size, *how) == start:

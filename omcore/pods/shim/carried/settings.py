@@ -1,7 +1,7 @@
 """Carries CPU affinity, priorities and similar settings of threads, which CRIU leaves behind.
 
-Only what differs from the pod's first process counts: the rest is what this node gives to all.  What another node
-cannot give is remembered there, and given again where that is possible.
+Only values that differ from the shim's are carried; the rest are this node's defaults.  A node that cannot apply a
+setting remembers it, so that a later node can.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ _THREAD, _SCHEDULING = 5, (3, 4, 5)  # of core_entry in CRIU's images/core.proto
 
 
 def of_tree(pids: Iterable[int], usual: Settings) -> dict[int, Settings]:
-    """The settings that differ from `usual`, for each thread of these processes."""
+    """Return the settings that differ from `usual`, for each thread of these processes."""
     found = {}
     for thread in (thread for pid in pids for thread in procfs.threads(pid)):
         own = {name: value for name, value in look(thread).items() if value != usual.get(name, value)}
@@ -84,10 +84,10 @@ class Missing:
 def load(saved: Any) -> dict[int, Settings]:
     """Parse the settings in a relay state; raises ValueError if they are malformed."""
     if not isinstance(saved, dict):
-        raise ValueError("settings: no table")
+        raise ValueError("settings: not a table")
     for own in saved.values():
         if not isinstance(own, dict) or not all(isinstance(value, str) for value in own.values()):
-            raise ValueError("settings: no text")
+            raise ValueError("settings: a value is not a string")
     return {int(thread): own for thread, own in saved.items()}
 
 
@@ -115,7 +115,7 @@ def _given(thread: int, name: str, value: str) -> bool:
         have_it_call(thread, "personality", int(value, 16))
     elif name == SCHEDULER:
         policy, priority, nice = map(int, value.split())
-        if scheduler(thread) != value:  # CRIU gives it as far as it may, and says nothing
+        if scheduler(thread) != value:  # CRIU sets what it is allowed to, and fails silently
             os.sched_setscheduler(thread, policy, os.sched_param(priority))
             os.setpriority(os.PRIO_PROCESS, thread, nice)
     elif name in FILES:

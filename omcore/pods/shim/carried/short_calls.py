@@ -2,7 +2,7 @@
 
 A blocking write() to a full pipe returns what it has written so far when its thread is stopped.  Programs that expect
 no signal drop the rest (`python -u`), and `dd if=/dev/urandom` counts a short read as a whole block.  The call cannot
-be restarted, because a part of it is done.  So the thread goes on in a few instructions of ours, which make the call
+be restarted, because a part of it is done.  So the thread resumes in a few instructions of ours, which make the call
 for the rest, add both results, and jump back.  They stay in a small mapping, which moves like any other.
 """
 
@@ -31,7 +31,7 @@ _BEFORE_NUMBERS = (
     bytes.fromhex("4801c8 48bf"),  # rax += rcx; rdi =
     bytes.fromhex("48be"),  # rsi =
     bytes.fromhex("48ba"),  # rdx =
-    bytes.fromhex("48b9"),  # rcx = where the program goes on, as after every call
+    bytes.fromhex("48b9"),  # rcx = where the program resumes, as after every call
 )
 _JUMP, CALL_BYTES = bytes.fromhex("ffe1"), 2
 _HEAD, _MARK, _ROOM = struct.Struct("8sQ"), b"omview\0\1", 64 << 10  # the mapping begins with how much of it is used
@@ -42,7 +42,7 @@ Vectors = list[tuple[int, int]]
 
 
 def is_short(thread: int, number: int, arguments: list[int], done: int, pc: int, rcx: int) -> bool:
-    """Whether a stopped thread's call has moved only `done` of the bytes for which it would have waited.
+    """Return whether a stopped thread's call has moved only `done` of the bytes for which it would have waited.
 
     A call leaves the address behind it in rcx.  A thread that was put back before its call has another `pc`, and its
     `done` is the number of the call.
@@ -54,7 +54,7 @@ def is_short(thread: int, number: int, arguments: list[int], done: int, pc: int,
 
 
 def finish(thread: int, number: int, arguments: list[int], registers: bytes) -> None:
-    """Have a held thread do the rest of its short call when it goes on; raises SeizeError or OSError."""
+    """Make a held thread finish its partial read or write when it resumes; raises SeizeError or OSError."""
     machine = ptrace.MACHINES["x86_64"]
     done, back = machine.get(registers, "result"), machine.get(registers, "pc")
     left = _left(thread, number, arguments, done)
@@ -75,7 +75,7 @@ def finish(thread: int, number: int, arguments: list[int], registers: bytes) -> 
 
 
 def _left(thread: int, number: int, arguments: list[int], done: int) -> Vectors:
-    """Where the bytes lie that the call has not moved yet; none if it is whole, or may well be short."""
+    """Return the buffers that a call has not transferred yet; [] if it is complete or may legitimately be short."""
     if not 0 < done < _MOST_BYTES or not _waits_for_all(thread, number, arguments):
         return []
     left = []
@@ -105,7 +105,7 @@ def _waits_for_all(thread: int, number: int, arguments: list[int]) -> bool:
 
 
 def _is_stream(thread: int, fd: int) -> bool:
-    """A short datagram is whole, and another call would append the next one to it."""
+    """Return whether a socket is a stream.  A short datagram is complete, and a retry would append the next one."""
     return os.getxattr(f"/proc/{thread}/fd/{fd}", "system.sockprotoname") in (b"TCP\0", b"TCPv6\0", b"UNIX-STREAM\0")
 
 
@@ -119,7 +119,7 @@ def _vectors(thread: int, number: int, arguments: list[int]) -> Vectors:
 
 
 def _take_room(thread: int, size: int) -> int:
-    """Return the address of so many unused bytes.  None is used twice: a handler may yet return into old code."""
+    """Allocate `size` bytes of code space in a process.  Space is never reused: a handler may return into old code."""
     for start in [one.start for one in procfs.maps(thread) if one.permissions == "r-xp" and not one.path]:
         mark, used = _HEAD.unpack(peek(thread, start, _HEAD.size))
         if mark == _MARK and used + size <= _ROOM:

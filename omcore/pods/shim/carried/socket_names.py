@@ -36,14 +36,14 @@ class NameTaken(ValueError):
 
 
 def look(images: int, pids: list[int]) -> Names:
-    """The files that have the names of the sockets of these dumped processes; raises OSError or ValueError."""
+    """Return the files that have the names of the sockets of these dumped processes; raises OSError or ValueError."""
     if not any(link.startswith("socket:") for _, _, link in procfs.descriptors(pids)):
         return {}
     return {path: about.st_ino for path, _ in _paths(images) if (about := _file(path))}
 
 
 def _paths(images: int) -> Iterator[tuple[str, bool]]:
-    """The path of each named socket in the images, and whether its file was deleted."""
+    """Yield the path of each named socket in the images, and whether its file was deleted."""
     for file in criu_images.entries(images, "files.img"):
         entry = criu_images.unix_socket(file)
         name = bytes(entry.get(_NAME, b"")).partition(b"\0")[0]
@@ -52,14 +52,14 @@ def _paths(images: int) -> Iterator[tuple[str, bool]]:
 
 
 def load(saved: object) -> Names:
-    """Check the entry of relay.img; raises ValueError."""
+    """Validate the unix socket names from relay.img; raises ValueError."""
     if not isinstance(saved, dict) or not all(type(inode) is int for inode in saved.values()):
         raise ValueError("the names of its sockets are damaged")
     return saved
 
 
 def change_times(names: Names) -> dict[str, int]:
-    """When each of these files last changed.  No copy has that time."""
+    """Return the ctime of each socket file, which distinguishes it from any copy."""
     return {path: about.st_ctime_ns for path in names if (about := _socket_file(path))}
 
 
@@ -71,13 +71,13 @@ def check_numbers(names: Names, times: dict[str, int]) -> None:
 
 
 def used_by_others(names: Names) -> Names:
-    """Those of these names that lead to a living socket here, and not to the original's."""
+    """Return the names that lead to a live unix socket on this node, other than the original's."""
     files = {path: about.st_ino for path in names if (about := _socket_file(path))}
     return {path: inode for path, inode in files.items() if inode != names[path] and _is_alive(path)}
 
 
 def in_the_way(images: int, names: Names) -> Names:
-    """The files here that are no sockets, and that CRIU would delete; raises OSError or ValueError."""
+    """Return the files here that are not sockets, and that CRIU would delete; raises OSError or ValueError."""
     found = {}
     for path, deleted in _paths(images) if names else ():
         about, spared = _file(path), deleted and os.path.exists(path)
@@ -87,7 +87,7 @@ def in_the_way(images: int, names: Names) -> Names:
 
 
 def check_unbound(paths: list[str], names: Names) -> None:
-    """After a restore: raise NameTaken if CRIU has bound one of these, whose files were set aside."""
+    """Raise NameTaken if the restore has bound a socket to one of these paths, whose files were set aside."""
     for path in filter(os.path.lexists, paths):
         if _socket_file(_second(path, names[path])):
             raise NameTaken(f"another program there listens at its socket {path}")
@@ -95,7 +95,7 @@ def check_unbound(paths: list[str], names: Names) -> None:
 
 
 def keep(names: Names, also: Names) -> dict[str, int]:
-    """Before a restore: set aside each of the original's files that this node sees, and those in `also`.
+    """Before a restore, set aside the original's socket files that this node sees, and the files in `also`.
 
     Returns the modes of the other socket files with these names, such as the copies in /tmp.
     """
@@ -109,7 +109,7 @@ def keep(names: Names, also: Names) -> dict[str, int]:
 
 
 def make_again(names: Names, others: dict[str, int]) -> None:
-    """After a restore: give back the names to which CRIU has bound nothing; raises OSError."""
+    """Put back the socket files at paths that the restore left unbound; raises OSError."""
     put_back({path: inode for path, inode in names.items() if not os.path.lexists(path)})
     for path, mode in others.items():
         if not os.path.lexists(path):
@@ -118,7 +118,7 @@ def make_again(names: Names, others: dict[str, int]) -> None:
 
 
 def put_back(names: Names) -> None:
-    """Before the original resumes: let the names lead to it again."""
+    """Rename the socket files that were set aside back to their paths, before the original resumes."""
     for path, inode in names.items():
         if _is_file_of(_second(path, inode), inode):
             _try(os.rename, _second(path, inode), path)
@@ -148,7 +148,7 @@ def _socket_file(path: str) -> os.stat_result | None:
 
 
 def _is_alive(path: str) -> bool:
-    """Ask by connecting a datagram socket, which no listener notices."""
+    """Test whether a unix socket is bound at `path`, with a datagram connect() that no listener notices."""
     file = os.open(path, os.O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC)  # the path may be too long for an address
     probe = _socket.socket(_socket.AF_UNIX, _socket.SOCK_DGRAM)
     try:

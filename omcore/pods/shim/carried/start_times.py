@@ -30,7 +30,7 @@ _SECOND = 1_000_000_000
 
 
 def kept(pids: list[int]) -> bool:
-    """Whether the job of these processes keeps its start times."""
+    """Return whether the job of these processes keeps its start times."""
     found = False
     for pid in pids:
         try:
@@ -46,7 +46,7 @@ def kept(pids: list[int]) -> bool:
 
 
 def look(root: int, pids: list[int]) -> dict[str, Any]:
-    """The entry for relay.img: the times as these stopped processes see them.  Raises OSError."""
+    """Return the start times as these stopped processes see them, for relay.img.  Raises OSError."""
     if not kept(pids):
         return {}
 
@@ -64,10 +64,10 @@ def look(root: int, pids: list[int]) -> dict[str, Any]:
 
 
 def prepare(images: int, saved: Any) -> None:
-    """Call before the restore; raises OSError, ValueError, KeyError or TypeError.
+    """Prepare to keep start times, before the restore; raises OSError, ValueError, KeyError or TypeError.
 
-    psutil adds the time of the boot, which is the wall clock minus the boot clock.  So the job's boot clock counts the
-    freeze, as it counts a suspension of the machine.  The aim lies within the second, because the restore takes time.
+    psutil adds the boot time, which is the wall clock minus the boot clock.  So the job's boot clock advances over the
+    freeze, as it does over a suspend.  We aim inside the right second, because the restore takes time.
     """
     if not saved:
         return
@@ -92,7 +92,7 @@ def give(saved: Any) -> None:
 
 
 def before_resume(saved: Any) -> None:
-    """See to the files that the job has open: a reader may have been frozen between its open() and its read()."""
+    """Take over the job's open /proc/PID/stat files: a reader may have been frozen between open() and read()."""
     if not saved:
         return
     from omcore.pods.shim.carried import stat_files

@@ -2,7 +2,7 @@
 
 A symbolic link is mounted on the kernel's file.  It leads to a file in the pod's /run on which the pod holds a lease,
 so whoever opens it waits.  A thread of the pod then puts a new file in its place for the next reader, fills the old one
-from a second mount of /proc, and lets the reader go on.  The kernel removes the link together with the process.
+from a second mount of /proc, and lets the reader continue.  The kernel removes the link together with the process.
 
 It differs from the kernel's file in that open() fails with O_NONBLOCK or O_NOFOLLOW, and that a file which stays open
 is refreshed only ten times a second.
@@ -36,7 +36,7 @@ _given: dict[int, int] = {}  # files that a reader may still have open, and thei
 
 
 def start() -> None:
-    """Start the thread; call before the restore, since older kernels refuse it once the pod has a time namespace."""
+    """Start the stat file thread.  Call before the restore: older kernels refuse once the pod has a time namespace."""
     if os.path.isdir(_REAL):
         return
     os.makedirs(_REAL, exist_ok=True)
@@ -50,7 +50,7 @@ def start() -> None:
 
 
 def cover(starts: dict[int, int]) -> None:
-    """Show these start times from now on; raises OSError."""
+    """Show these start times in /proc/PID/stat from now on; raises OSError."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (min(hard, max(soft, 2 * len(starts) + _SPARE_FDS)), hard))
     before = {mount.id for mount in procfs.mounts()}
@@ -141,7 +141,7 @@ def _serve() -> None:
 
 
 def _renew(pid: int) -> None:
-    """Put a new, leased file in the place of the old one, and give that to those who wait for it."""
+    """Replace a process's stat file with a new leased one, and release the old one to the waiting readers."""
     new = os.open(f"{PLACE}/new", os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW | os.O_CLOEXEC, 0o400)
     try:
         os.fchmod(new, 0o644)
@@ -160,7 +160,7 @@ def _renew(pid: int) -> None:
 
 
 def _fill(file: int, pid: int) -> None:
-    """Write what the kernel says now; the file keeps its last content once the process is gone."""
+    """Write the current stat line with the old start time; the file keeps its last content once the process is gone."""
     try:
         with open(f"{_REAL}/{pid}/stat", "rb", buffering=0) as real:
             head, bracket, tail = real.read(4096).rpartition(b") ")

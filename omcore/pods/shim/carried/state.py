@@ -56,7 +56,7 @@ if TYPE_CHECKING:
 
 
 def criu_words(found: list[processes.Task], root: int, connections: str = "") -> list[str]:
-    """What a dump of this tree needs on CRIU's command line; `connections`: what is done with those of TCP."""
+    """Return the extra CRIU options for dumping this tree; `connections` says how TCP connections are handled."""
     closing = not connections and tcp.finished(found)
     return terminal_files.criu_words(root) + (["--tcp-close"] if closing else [])
 
@@ -99,12 +99,12 @@ class CarriedState:
         self._links: list[bytes] = []
         self._positions: proc_reads.Positions = set()
         self._starts: Any = {}
-        self._restarted: list[int] = []  # threads whose call is mended when the job is resumed
+        self._restarted: list[int] = []  # threads whose call is repaired when the job is resumed
 
     # -- at the source
 
     def collect(self, found: list[processes.Task], waits: Waits, usual: settings.Settings) -> None:
-        """Note what a stop would hide or change; the tree may still be running."""
+        """Record the process state that a stop would hide or change; the tree may still be running."""
         pids = [task.pid for task in found]
         self.waits = waits
         self.settings = settings.of_tree(pids, usual)
@@ -188,7 +188,7 @@ class CarriedState:
             "starts": start_times.look(self.root, pids),
             **self.memory.save(images, self._original.mappings(found), self.frozen),
         }
-        proc_reads.check(found, self._positions)  # last: the steps above also mend what CRIU did to the original
+        proc_reads.check(found, self._positions)  # last: the steps above also repair what CRIU did to the original
         state |= own
         state |= _finished_connections(found, state)
         if state["unreadable"] or any(data for *_, data in state["unread_pipes"]):
@@ -223,12 +223,12 @@ class CarriedState:
         self._links = nfs_links.prepare(images)
 
     def drop_copy(self) -> None:
-        """Call when a restored copy has been killed."""
+        """Remove NFS links and put socket files back, after a restored copy has been killed."""
         nfs_links.remove(self._links)
         socket_names.put_back(self._socket_names)
 
     def load(self, saved: dict[str, Any], clock: Clock) -> None:
-        """Take over what `save` wrote; an older engine writes fewer entries."""
+        """Load the carried state from relay.img; an older engine writes fewer entries."""
         self.asleep = saved["asleep"]
         self.owed = [pid for (pid,) in criu_images.rows(saved.get("owed", []), 1)]
         self.trapless = [pid for (pid,) in criu_images.rows(saved.get("trapless", []), 1)]
@@ -269,14 +269,14 @@ class CarriedState:
             missing.note(thread, settings.give(thread, wanted))
 
     def before_resume(self, clock: Clock) -> None:
-        """Start what depends on the time, at the last moment."""
+        """Finish socket files, timers and start times at the last moment before the copy resumes."""
         socket_names.forget(self._socket_names)
         timers.set_again(self._timers, clock)
         start_times.before_resume(self._starts)
 
 
 def _finished_connections(found: list[processes.Task], state: dict[str, Any]) -> dict[str, Any]:
-    """The entries by which the next pod restores TCP connections that are over; no engine counts those as open."""
+    """Return the relay.img entries for finished TCP connections, which no engine counts as open."""
     if state["tcp"] == "close":
         return {"loopback": loopback.save_complete(found)}
     if state["tcp"] not in ("", "inner") or not (finished := tcp.finished(found)):
@@ -288,6 +288,6 @@ def _finished_connections(found: list[processes.Task], state: dict[str, Any]) ->
 
 
 def _beside(root: int) -> list[int]:
-    """The parent and the siblings of a tree's root, which may share what it has inherited."""
+    """Return the parent and the siblings of a tree's root, which may share what it has inherited."""
     parent = procfs.stat(root).ppid
     return [parent, *(pid for pid in procfs.children(parent) if pid != root)]

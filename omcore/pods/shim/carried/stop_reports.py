@@ -1,4 +1,4 @@
-"""Carries what wait() has still to tell a parent about children that were stopped or continued.
+"""Carries the pending wait() reports about children that were stopped or continued.
 
 A restore stops every process by SIGSTOP, and a SIGCONT ends the freeze.  So a parent would hear of a stop that it has
 collected already, or hear of the wrong signal, and would miss that a child was continued.  That SIGCONT also discards
@@ -29,17 +29,17 @@ _WALL = 0x40000000
 
 
 class StopReports:
-    """The reports of one process tree.  The next pod is the parent of its root, and needs none about that."""
+    """The pending wait() reports of a process tree.  None is kept for its root, whose parent will be the next shim."""
 
     def __init__(self) -> None:
-        self.continued: list[int] = []  # children whose parent has not collected that they go on
+        self.continued: list[int] = []  # children whose parent has not collected that they were continued
         self.pending: list[list[int]] = []  # PID and a stop signal that it blocks
         self.news = stops.ChildNews()
         self._stopped: list[list[int]] = []  # PID; the signal to report, 0 if collected; whether SIGCHLD was pending
         self._told: dict[int, bool] = {}
 
     def collect(self, found: list[procfs.Stat]) -> None:
-        """Look at a tree before it is stopped."""
+        """Record a tree's pending wait() reports and blocked stop signals, before it is stopped."""
         pids = {task.pid for task in found}
         children = [task for task in found if task.ppid in pids and not task.ended]
         self._told = {task.pid: processes.pending(task.ppid, SIGCHLD) for task in children if task.state == "T"}
@@ -50,7 +50,7 @@ class StopReports:
         ]
 
     def save(self) -> dict[str, list[list[int]]]:
-        """The entry for relay.img; a dump leaves the report of a stopped child as it is."""
+        """Return the wait() reports for relay.img; a dump does not change the report of a stopped child."""
         shown = tuple(int(part) for part in os.uname().release.partition("-")[0].split(".")[:2]) >= _SHOWN_SINCE
         stopped = [
             [task.pid, task.field(_EXIT_CODE) if shown else SIGSTOP, int(self._told[task.pid])]
@@ -61,7 +61,7 @@ class StopReports:
         return {"stopped": stopped, "pending": self.pending, **rows}
 
     def load(self, saved: Any) -> None:
-        """Take over what `save` returned; raises ValueError."""
+        """Load the wait() reports from relay.img; raises ValueError."""
         if not isinstance(saved, dict):
             raise ValueError("the stop reports are damaged")
         self._stopped = criu_images.rows(saved.get("stopped", []), 3)
@@ -73,7 +73,7 @@ class StopReports:
             raise ValueError("the stop reports are damaged")
 
     def give(self) -> None:
-        """Correct the reports of a restored, stopped tree; raises OSError or ValueError."""
+        """Correct the wait() reports of a restored, stopped tree; raises OSError or ValueError."""
         untold = set()
         try:
             for pid, number, told in self._stopped:
@@ -96,7 +96,7 @@ class StopReports:
 
 
 def _continued(pids: list[int]) -> list[int]:
-    """Those whose parent can still collect that they were continued.
+    """Return the processes whose parent has not yet collected their WCONTINUED report.
 
     Only the parent and a tracer can ask.  A tracer can let go of a process without stopping it only by ending, so a
     thread of its own does this.
@@ -134,7 +134,7 @@ def _continued(pids: list[int]) -> list[int]:
 
 
 def _stop_again(pid: int, number: int) -> None:
-    """Have a stopped process stopped by this signal instead; it executes nothing in between."""
+    """Change the signal by which a process is stopped, without letting it execute anything."""
     fields = procfs.status(pid)
     if (int(fields["SigCgt"], 16) | int(fields["SigIgn"], 16)) >> number - 1 & 1:
         return  # another thread has changed the action since

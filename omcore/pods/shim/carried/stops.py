@@ -3,7 +3,7 @@
 A dump and a restore both end with SIGSTOP to each process, which leaves two traces.  The kernel tells each parent that
 a child was stopped, and some parents then stop themselves (script) or end.  And a call that CRIU interrupted, such as
 poll(), would return EINTR without a signal, which some programs take for an error.  Both traces are removed while the
-job still stands.  `waking.py` hides the SIGCONT that follows.
+job is still stopped.  `waking.py` hides the SIGCONT that follows.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ _CODE_AND_PID = struct.Struct("8xi4xi")
 
 
 class ChildNews:
-    """What the parents among some processes had been told of their children before we stopped them."""
+    """The SIGCHLD state of the parents in a process tree, from before we stopped it."""
 
     def __init__(self, found: Sequence[procfs.Stat] = ()) -> None:
         self.heard = [task.pid for task in found if task.ended and not processes.pending(task.ppid, SIGCHLD)]
@@ -69,19 +69,19 @@ def _quiet(signals: int | bytes) -> bytes:
 
 
 def saved_signals(images: int, pid: int) -> list[int]:
-    """The signals that an image has as pending for a process or its main thread; raises OSError or ValueError."""
+    """Return the signals pending in the image of a process or its main thread; raises OSError or ValueError."""
     return [int.from_bytes(info[:4], "little") for info in saved_infos(images, pid)]
 
 
 def saved_infos(images: int, thread: int) -> list[bytes]:
-    """The same for any thread, as the kernel has described them."""
+    """Return the siginfo of each signal that a thread's image has as pending."""
     core = dict(criu_images.messages(images, f"core-{thread}.img")[0])
     queues = (dict(criu_images.fields(core.get(part, b""))).get(queue, b"") for part, queue in _CORE_SIGNALS)
     return [bytes(dict(criu_images.fields(one))[1]) for queue in queues for _, one in criu_images.fields(queue)]
 
 
 def parent_listens(found: list[processes.Task]) -> bool:
-    """Whether a parent attends to SIGCHLD.  CRIU stops all at once, so its handler could start before its own stop."""
+    """Return whether any parent watches SIGCHLD.  CRIU stops all at once, so the handler could start first."""
     return any(processes.notices(pid, SIGCHLD) for pid in {task.ppid for task in found} - {0, 1})
 
 
@@ -102,7 +102,7 @@ def stand_still() -> None:
 
 
 def _runs(task: processes.Task) -> bool:
-    """A worker's server holds a thread only for the moment in which it restarts a call."""
+    """Return whether a task counts as running, even if a worker's server holds it briefly to restart a call."""
     if task.state == "t" and processes.OURS:
         return int(procfs.status_or_empty(task.pid).get("TracerPid", "0")) in (0, *processes.OURS)
     return task.state not in "ZXTt"
@@ -139,14 +139,14 @@ def _ask_to_stop(pid: int) -> int:
 def forget(
     found: list[processes.Task], asleep: list[int], waits: interrupted_calls.Waits, frozen: bool, news: ChildNews
 ) -> list[int]:
-    """Wait until these processes have stopped, remove the traces of that, and return those that stand.
+    """Wait until these processes have stopped, remove the traces of that, and return the stopped PIDs.
 
     `asleep`: processes that the user had stopped; `waits`: the calls that CRIU interrupted; `frozen`: a cgroup holds
     the job instead of a signal.
     """
     until = time.monotonic() + _STANDS_S
     standing = [task.pid for task in found if frozen or task.state == "T" or stands(task.pid, until)]
-    for pid in standing:  # now that all stand, no parent can still be told
+    for pid in standing:  # all are stopped now, so no further SIGCHLD can arrive
         told = processes.pending(pid, SIGCHLD)
         for thread in {*waits.of(pid), *([pid] if told else [])}:
             try:
@@ -175,7 +175,7 @@ def forget_held(thread: int, pid: int, asleep: list[int], waits: interrupted_cal
 def stands(pid: int, until: float = 0.0) -> bool:
     """Wait until all threads of a process have stopped; False if it ends or the time runs out.
 
-    The first one may stand while others still compute, and CRIU saves no process that is stopped in part.
+    The main thread may stop while others still compute, and CRIU saves no process that is stopped in part.
     """
     until = until or time.monotonic() + _STANDS_S
     for thread in (pid, *procfs.threads(pid)):
@@ -199,7 +199,7 @@ def arrive(thread: int, until: float = 0.0) -> int:
 
 
 def wait_on(thread: int, waits: interrupted_calls.Waits, frozen: bool = False) -> None:
-    """Let a held thread go on with the call that the stop has ended; x86-64 only, see `interrupted_calls.py`."""
+    """Make a held thread restart the system call that the stop interrupted; x86-64 only, see `interrupted_calls.py`."""
     machine = ptrace.MACHINES.get(os.uname().machine)
     if machine is None or "asked" not in machine.places:
         return
@@ -221,7 +221,7 @@ def wait_on(thread: int, waits: interrupted_calls.Waits, frozen: bool = False) -
 
 
 def all_wait_on(threads: Iterable[int], waits: interrupted_calls.Waits) -> None:
-    """The same for threads of a running job that were held for a moment."""
+    """Restart the interrupted system calls of running threads that were held briefly."""
     for thread in threads:
         try:
             wait_on(thread, waits)
@@ -237,7 +237,7 @@ def _unsay(pid: int, asleep: list[int], news: ChildNews) -> None:
 
 
 def origin(pid: int, number: int) -> tuple[int, int]:
-    """Code and sender of a signal that is pending for a held process; (0, 0) if there is none."""
+    """Return the code and sender of a signal that is pending for a held process; (0, 0) if there is none."""
     found = (_CODE_AND_PID.unpack_from(one) for one in ptrace.waiting(pid) if one[0] == number)
     return next(found, (0, 0))
 
@@ -253,7 +253,7 @@ def drop_child_signal(pid: int, news: ChildNews) -> None:
 
 
 def continue_held(pid: int, reported: bool = False) -> None:
-    """End the stop of a held process without showing it the signal; it still goes nowhere.
+    """Continue a stopped, held process without delivering SIGCONT to it; ptrace still keeps it from running.
 
     `reported`: wait() will tell its parent that it was continued.
     """
@@ -266,7 +266,7 @@ def continue_held(pid: int, reported: bool = False) -> None:
 def drop_signal(pid: int, number: int) -> None:
     """Drop a pending signal of a held process, none of whose threads runs; raises SeizeError.
 
-    The main thread is let on with all other signals blocked, so the first thing it does is to take this one.  It stops
+    The main thread is resumed with all other signals blocked, so the first thing it does is to take this one.  It stops
     for its tracer then, without having executed anything, and the signal is never passed on.
     """
     blocked = ptrace.mask(pid)

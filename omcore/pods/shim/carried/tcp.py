@@ -1,8 +1,8 @@
-"""TCP connections of the job, as its pod's PID 1 sees and mends them.
+"""Inspects and repairs the job's TCP connections from the shim.
 
-A dump that keeps connections leaves their sockets in repair mode: silent, and of no use to a job that goes on here.
-At the other end a connection both of whose ends were restored may still have broken.  Both are looked at through
-descriptors borrowed from the stopped job; nothing here waits.
+A dump that keeps connections leaves their sockets in repair mode, which makes them useless if the job resumes here.  At
+the destination, a connection may break even though both ends were restored.  Both cases are checked through descriptors
+borrowed from the stopped job; nothing here blocks.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ ANY_STATE = tuple(range(1, 12))
 
 
 class Connection:
-    """One connected socket: who has it, its state, and whether its address may be used again.
+    """A connected TCP socket: its process and descriptor, its state, and its SO_REUSEADDR value.
 
     `ends`: its own address and its peer's; None while it has no peer.
     """
@@ -45,7 +45,7 @@ class Connection:
 
 
 def connections(tasks: Iterable[Task], states: tuple[int, ...] = _CONNECTED) -> list[Connection]:
-    """The TCP connections of these processes, each socket once."""
+    """Return the TCP connections of these processes, each socket once."""
     found = []
     for pid, fd in procfs.sockets(task.pid for task in tasks):
         borrowed = processes.borrow(pid, fd)
@@ -63,7 +63,7 @@ def connections(tasks: Iterable[Task], states: tuple[int, ...] = _CONNECTED) -> 
 
 
 def finished(tasks: Iterable[Task]) -> list[Connection]:
-    """Sockets whose connection is over: both ends have shut it down, or it was reset.  CRIU takes them for open."""
+    """Return the TCP sockets that were reset or shut down by both ends.  CRIU treats them as open."""
     found = []
     for one in connections(tasks, (CLOSED,)):
         borrowed = processes.borrow(one.pid, one.fd)
@@ -75,13 +75,13 @@ def finished(tasks: Iterable[Task]) -> list[Connection]:
 
 
 def inner(found: list[Connection]) -> list[Connection]:
-    """Those whose other end is among them too."""
+    """Return the TCP connections that have both ends in the job."""
     known = {one.ends for one in found}
     return [one for one in found if one.ends and one.ends[::-1] in known]
 
 
 def plain(address: tuple[Any, ...]) -> Address:
-    """Host and port, written alike for sockets of both families."""
+    """Return (host, port), with an IPv4-mapped IPv6 address converted to IPv4."""
     return address[0].removeprefix("::ffff:"), address[1]
 
 
@@ -113,7 +113,7 @@ def mend(tasks: Iterable[Task], before: list[Connection]) -> None:
 
 
 def broken(before: list[list[int]]) -> int:
-    """How many of the connections [pid, fd, state] that were dumped are not what they were."""
+    """Count the dumped TCP connections [pid, fd, state] that are gone or in a different state now."""
     count = 0
     for pid, fd, state in before:
         borrowed = processes.borrow(pid, fd)

@@ -19,8 +19,8 @@ Numbers = dict[int, int]
 def count_as_sent(images: int, inodes: Iterable[int]) -> None:
     """Allow for bytes that connections through the job's home send after CRIU has saved them.
 
-    The kernel goes on sending while the job is frozen, and those frames still flow home.  The restored connection would
-    refuse their acknowledgements, since it knows of no such bytes, and wait for ever.  The old one hears nothing after
+    The kernel keeps sending while the job is frozen, and those frames still flow home.  The restored connection would
+    refuse their acknowledgements, since it knows of no such bytes, and wait for ever.  The old one gets nothing after
     the cut, so it cannot send beyond its saved window.  The image therefore counts all within that window as sent.
     What was not sent after all is repeated like any lost segment.
     """
@@ -46,7 +46,7 @@ def keep_open(images: int, inodes: Iterable[int]) -> None:
 
 
 def _correct(images: int, inodes: Iterable[int], change: Callable[[Numbers], Numbers]) -> None:
-    """Raises OSError or ValueError."""
+    """Apply `change` to the TCP stream image of each socket; raises OSError or ValueError."""
     for name in {f"tcp-stream-{inode:x}.img" for inode in inodes}.intersection(os.listdir(images)):
         with open(os.open(name, os.O_RDWR | os.O_CLOEXEC | os.O_NOFOLLOW, dir_fd=images), "r+b") as file:
             magic, length = _HEAD.unpack(file.read(_HEAD.size))

@@ -1,8 +1,8 @@
-"""Timers that a program reads from a descriptor (timerfd): CRIU makes them again, but not exactly.
+"""Carries timerfd timers, which CRIU restores inexactly.
 
-A periodic one that ran out and was not read yet would never run out again, which stops programs in Haskell for good.
-One that was set to a moment could run out up to a second too early.  So the pod looks at them itself while the job
-stands still, and sets them again before it goes on, through descriptors borrowed from it.
+A periodic timer with an unread expiration would never fire again, which hangs Haskell programs.  An absolute timer
+could fire up to a second early.  So the shim reads the timers while the job is stopped and rearms them before it
+resumes, through borrowed descriptors.
 """
 
 from __future__ import annotations
@@ -25,11 +25,11 @@ _CANCELLED_WHEN_SET = 2  # TFD_TIMER_CANCEL_ON_SET: it ends, too, when somebody 
 
 SAVED = 7
 Timer = list[int]
-"""PID, descriptor, clock, flags, when it runs out by that clock (0: never), its interval, how often it has."""
+"""PID, descriptor, clock, flags, next expiry on that clock (0: never), interval, and unread expirations."""
 
 
 def find(pids: Iterable[int]) -> list[tuple[int, int]]:
-    """PID and descriptor of every timerfd that these processes hold."""
+    """Return the PID and descriptor of every timerfd that these processes hold."""
     return [(pid, fd) for pid, fd, target in procfs.descriptors(pids) if target in _NAMES]
 
 
@@ -56,7 +56,7 @@ def look(found: Iterable[tuple[int, int]], clock: Clock) -> list[Timer]:
 
 
 def set_again(timers: list[Timer], clock: Clock) -> None:
-    """Rearm the timers of a restored job before it goes on."""
+    """Rearm the timers of a restored job before it resumes."""
     for pid, number, kind, flags, until, every, ticks in timers:
         fd = processes.borrow(pid, number)
         if fd < 0:

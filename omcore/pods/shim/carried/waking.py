@@ -1,4 +1,4 @@
-"""Lets a stopped job go on without showing it the SIGCONT that this takes.
+"""Resumes a stopped job while hiding the SIGCONT from it.
 
 Editors redraw on SIGCONT and drop a key, and a parent hears of it by SIGCHLD and by wait().  So the processes are held
 by ptrace while they get the signal, and are released when all three traces are gone.
@@ -26,7 +26,7 @@ _CONTINUED = 6  # CLD_CONTINUED
 
 
 def owed(found: list[processes.Task]) -> list[int]:
-    """The processes that have a SIGCONT pending.  Ask before they are stopped, because a stop discards it."""
+    """Return the processes that have a SIGCONT pending.  Ask before they are stopped, because a stop discards it."""
     return [task.pid for task in found if processes.pending(task.pid, SIGCONT)]
 
 
@@ -98,7 +98,7 @@ def send_again(pending: list[list[int]]) -> None:
 
 
 def _stops(pid: int) -> bool:
-    """Whether a signal has stopped a process of a frozen cgroup, or will at the thaw."""
+    """Return whether a signal has stopped a process of a frozen cgroup, or will at the thaw."""
     return processes.pending(pid, SIGSTOP) or any(procfs.state(one) in "Tt" for one in procfs.threads(pid))
 
 

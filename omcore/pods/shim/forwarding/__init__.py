@@ -1,8 +1,8 @@
-"""A worker is a part whose calls on what it shares with its job are made there, by its deputy.  Nothing is copied.
+"""Forwards a worker's calls on resources shared with its job to its deputy, which executes them.  Nothing is copied.
 
-    worker -> FUSE -> `server.py` in its pod -> the two engines (`parts/call_lines.py`) -> deputy (`parts/calls.c`)
+    worker -> FUSE -> its `server.py` -> both engines (`moves/parts/call_lines.py`) -> deputy (`moves/parts/calls.c`)
 
-Pipes become files of the server (`pipes.py`), calls on POSIX semaphores are led to it (`semaphores.py`), and /tmp,
+Pipes become files of the server (`pipes.py`), calls on POSIX semaphores are sent to it (`semaphores.py`), and /tmp,
 /var/tmp and /dev/shm are mounts that show the job's (`names.py`, `files.py`).  A call returns when it has taken effect
 in the job, so the order of calls needs no rule.  `holdings.py` says what can be forwarded, `departure.py` hands that to
 the deputy, and `images.py` makes CRIU restore the server's files in its place.  `forwarder.py` is the shim's end of the

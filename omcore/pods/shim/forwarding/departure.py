@@ -28,7 +28,7 @@ class InCall(ValueError):
 
 
 class Shared:
-    """Our descriptors of these things, in the order in which the deputy gets them.  Raises OSError or ValueError.
+    """Our descriptors of what a worker shares with its job, in the deputy's order.  Raises OSError or ValueError.
 
     `keeper`: a socket to the keeper of the job's shared memory; -1 if the worker shares none.
     """
@@ -41,7 +41,7 @@ class Shared:
         self._given: list[int] = []  # to the original, until it is replaced
 
     def descriptors(self) -> list[int]:
-        """Those that this was made with."""
+        """Return the descriptors of the semaphore files and of the keeper's socket."""
         return [*self._semaphore_files.values(), self.keeper]
 
     def save(self, directory: int, pids: list[int], carried: list[int | str], code: bytes, relayed: list[int]) -> None:
@@ -121,7 +121,7 @@ class Shared:
         return ",".join(map(str, self._given))
 
     def take_back(self, root: int) -> None:
-        """Undo `give`, and close ours."""
+        """Close the shared descriptors, both ours and those that `give` passed to the original."""
         self.close()
         given, self._given = self._given, []
         try:
@@ -133,14 +133,14 @@ class Shared:
             return  # it was killed
 
     def close(self) -> None:
-        """Close ours, which would keep the job from seeing the end of a pipe."""
+        """Close our shared descriptors, which would keep the job from seeing EOF on a pipe."""
         while self._kept:
             os.close(self._kept.pop())
         self._numbers, self._files = {}, []
 
 
 def _private_pipes(pids: list[int]) -> set[str]:
-    """The pipes of which a tree has all ends that are open, and nobody else one."""
+    """Return the pipes whose open ends all belong to this process tree alone."""
     ends: dict[str, set[int]] = {}
     for pid, fd, link in procfs.descriptors(pids):
         if link.startswith("pipe:["):

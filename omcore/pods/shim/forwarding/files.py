@@ -1,7 +1,7 @@
-"""Requests about open files: opening, reading, writing, listing, locking and closing.  Pipes are read in `pipes.py`.
+"""FUSE requests on open files: open, read, write, list, lock and close.  Pipes are handled in `pipes.py`.
 
-Reads and writes pass the kernel's cache, so the kernel refuses to map such a file as shared.  Files that are open only
-for reading are cached, so that they can be mapped.
+Reads and writes bypass the page cache, so the kernel refuses shared mappings of these files.  Files opened read-only
+are cached, so that they can be mapped.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ _COMMANDS = {fuse.GETLK: fcntl.F_OFD_GETLK, fuse.SETLK: fcntl.F_OFD_SETLK, fuse.
 
 
 def open_reply(handle: Handle) -> bytes:
-    """Tell the kernel of one more opening, and how it may cache the file."""
+    """Count one more open of a handle, and build the FUSE reply that says how the file may be cached."""
     node, flags = handle.node, fuse.DIRECT_IO
     handle.opened += 1
     if node.pipe:
@@ -47,7 +47,7 @@ def open_reply(handle: Handle) -> bytes:
 
 
 def follow_flags(handle: Handle, flags: int) -> Steps:
-    """Pass on what the worker has changed by fcntl(), of which FUSE tells only with the next read or write."""
+    """Forward flags that the worker changed with fcntl(), which FUSE reports only with the next read or write."""
     if changed := (flags ^ handle.flags) & _CHANGEABLE:
         now, _ = yield Call("fcntl", handle.fd, fcntl.F_GETFL)
         yield Call("fcntl", handle.fd, fcntl.F_SETFL, now & ~changed | flags & changed)
@@ -56,14 +56,14 @@ def follow_flags(handle: Handle, flags: int) -> Steps:
 
 
 class Files:
-    """Answers these requests."""
+    """Handles a worker's FUSE requests on open files."""
 
     def __init__(self, tree: Tree, recall: Recall) -> None:
         self._tree, self._recall = tree, recall
         self.lockers: dict[tuple[int, int], int] = {}  # by node and process: a descriptor that holds its fcntl() locks
 
     def handlers(self) -> dict[int, Callable[[fuse.Request, Node], Steps]]:
-        """By operation."""
+        """Return the handlers for open files, by FUSE opcode."""
         return {
             fuse.OPEN: self._open, fuse.OPENDIR: self._open, fuse.CREATE: self._create, fuse.READ: self._read,
             fuse.WRITE: self._write, fuse.READDIR: self._list, fuse.FSYNC: self._sync, fuse.FSYNCDIR: self._sync,
@@ -147,7 +147,7 @@ class Files:
         return found if request.operation == fuse.GETLK else b""
 
     def _add_locker(self, node: Node, owner: int, handle: Handle) -> Steps:
-        """All processes of a worker have one deputy, so the locks of each belong to an open file of its own."""
+        """Open a separate file description for one process's locks, as all of a worker's processes share one deputy."""
         path = b"/proc/self/fd/%d" % handle.fd
         try:
             fd, _ = yield Call("openat", HERE, path, os.O_RDWR)

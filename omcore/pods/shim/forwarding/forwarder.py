@@ -1,4 +1,4 @@
-"""The shim's end of a worker's server: its mounts, its process, and the orders to it."""
+"""Manages a worker's FUSE server from the shim: its mounts, its process, and the commands sent to it."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ _EXITING = 4  # PF_EXITING
 
 
 class Forwarder:
-    """Does nothing in the pod of a job that is no worker.  The methods raise OSError or ValueError."""
+    """Controls a worker's FUSE server; does nothing in other pods.  The methods raise OSError or ValueError."""
 
     def __init__(self) -> None:
         self.pid = 0
@@ -63,11 +63,11 @@ class Forwarder:
             self.relays = True
 
     def finish(self) -> None:
-        """The worker's first process has ended.  Have the server deliver what is in its sockets and memory, and end."""
+        """Tell the server to flush its sockets and shared memory and exit, once the worker's root has exited."""
         self.ask(server.FINISH)
 
     def wrap(self, saved: dict[str, Any], pids: list[int]) -> None:
-        """Give the restored, stopped worker its wrappers, if it has just left its job."""
+        """Give the restored, stopped worker its semaphore wrappers, if it has just left its job."""
         for pid, far in dict(saved.get("semaphores", {})).items():
             if int(pid) not in pids:
                 raise ValueError("it names a process that is not the job's")
@@ -84,7 +84,7 @@ class Forwarder:
             syscalls.unmount(PAGED)
 
     def end(self) -> None:
-        """Take all of it away, after a restore that has failed."""
+        """Unmount and shut down the worker's server after a failed restore."""
         while self._mounted:
             syscalls.unmount(self._mounted.pop())
         if self.pid:
@@ -92,11 +92,11 @@ class Forwarder:
         self.pid = 0
 
     def lives(self) -> bool:
-        """Whether the server has not begun to end."""
+        """Return whether the worker's server is alive and not exiting."""
         return any(not one.ended and not one.flags & _EXITING for one in procfs.stats([self.pid]))
 
     def ask(self, order: bytes) -> dict[str, Any]:
-        """Give the server an order, and return its answer."""
+        """Send a command to the worker's server and return its reply."""
         splitter, said = frames.Splitter(), list[tuple[int, bytes]]()
         try:
             os.write(self._orders, order)
@@ -107,7 +107,7 @@ class Forwarder:
         return dict(frames.unpack(said[0][1])) if said else {"refused": "its server has ended"}
 
     def go(self) -> None:
-        """Call before the worker runs.  This waits, because a server that is still would refuse its calls."""
+        """Unpause the server before the worker runs, and wait: a paused server would refuse the worker's calls."""
         if self.pid:
             self.ask(server.BESIDE if self.places.lender else server.GO)
 
@@ -125,7 +125,7 @@ class Forwarder:
         return ours
 
     def settle(self) -> None:
-        """Have the server become still, once the worker is stopped.
+        """Pause the server, once the worker is stopped.
 
         A stop ends each forwarded call as made or as not made, but only the deputy can say which.
         """
@@ -134,7 +134,7 @@ class Forwarder:
             raise ValueError(why)
 
     def prepare_dump(self, pids: list[int]) -> None:
-        """Make sure that the settled worker has only what another server can stand for."""
+        """Check that the stopped worker holds only resources that the next server can take over."""
         for _, text in holdings.obstacles(pids, away=True):
             raise ValueError(f"it {text}")
         if why := self._open.get("unmovable"):
@@ -143,7 +143,7 @@ class Forwarder:
             self.places.give_back(pids)
 
     def criu_words(self, pids: list[int]) -> list[str]:
-        """What the dump of the settled worker needs on CRIU's command line."""
+        """Return the extra CRIU options for dumping the stopped worker."""
         return sockets.criu_words(pids, [row[0] for row in self._open.get("sockets", [])])
 
     def save(self, directory: int, pids: list[int]) -> None:

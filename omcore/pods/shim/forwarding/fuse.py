@@ -1,4 +1,4 @@
-"""The kernel's side of FUSE: mounting, the numbers of requests, and the layout of those that several modules answer.
+"""The FUSE kernel protocol: mounting, opcodes, and the request layouts that several modules share.
 
 libfuse would not do: a pod loads only the standard library, and its server must answer requests in any order.
 """
@@ -19,7 +19,7 @@ IOCTL, POLL, BATCH_FORGET, FALLOCATE, RENAME2, TMPFILE = 39, 40, 42, 43, 45, 51
 DIRECT_IO, KEEP_CACHE, STREAM = 1, 2, 16  # in the answer to OPEN
 ROOT = 1
 MOST_BYTES = 128 << 10
-"""Of one read or write."""
+"""The maximum size of one read or write."""
 FOR_EVER = 1 << 30
 TRANSFER = struct.Struct("<QQI12xI4x")  # of READ, WRITE and READDIR: handle, offset, size, flags of the open file
 
@@ -32,7 +32,7 @@ _HAS_OWNER = 2  # among the flags of a READ
 
 
 class Request:
-    """One request.  `thread`: who makes it, in the PID namespace of the mount; 0 for the kernel or an outsider."""
+    """A FUSE request.  `thread`: the caller's ID in the mount's PID namespace; 0 for the kernel or an outsider."""
 
     __slots__ = ("body", "node", "operation", "thread", "unique")
 
@@ -46,12 +46,12 @@ class Request:
         return self.operation == READ and bool(self.body[20] & _HAS_OWNER)
 
     def names(self, start: int = 0) -> list[bytes]:
-        """The names that follow so many bytes of the body."""
+        """Return the NUL-terminated names in the request body, from offset `start`."""
         return self.body[start:].split(b"\0")[:-1]
 
 
 class Device:
-    """The server's end of a mount."""
+    """The server's end of a FUSE mount."""
 
     def __init__(self, fd: int) -> None:
         self.fd = fd
@@ -59,7 +59,7 @@ class Device:
         os.set_blocking(fd, False)
 
     def take(self) -> Request | None:
-        """The next request, if there is one; raises OSError when the mount is gone."""
+        """Return the next FUSE request, if there is one; raises OSError when the mount is gone."""
         try:
             return Request(self._buffer[: os.readv(self.fd, [self._buffer])])
         except (BlockingIOError, FileNotFoundError):  # its caller was killed
@@ -86,7 +86,7 @@ class Device:
 
 
 def may_mount() -> bool:
-    """Whether this user can open the device."""
+    """Return whether this user can open /dev/fuse."""
     try:
         os.close(os.open(DEVICE, os.O_RDWR | os.O_CLOEXEC))
     except OSError:

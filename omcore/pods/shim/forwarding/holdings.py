@@ -1,4 +1,4 @@
-"""What of a process tree can be forwarded to its job, and what cannot.  Preflight and the shim both ask here."""
+"""Decides which resources of a process tree can be forwarded to its job.  Used by preflight and the shim."""
 
 from __future__ import annotations
 
@@ -16,36 +16,36 @@ if TYPE_CHECKING:
     from collections.abc import Container, Iterable, Iterator
 
 FIRST_KEPT, MOST_KEPT = 16, 256
-"""The numbers that a deputy gives to the descriptors that it begins with; as in `parts/calls.c`."""
+"""The first number and maximum count of a deputy's initial descriptors; must match `moves/parts/calls.c`."""
 SERVER, MACHINE = "omview-server", "x86_64"
 _PAGE = 4096
 _LEAST_FILES = FIRST_KEPT + 2 * MOST_KEPT  # which its deputy inherits, and needs to renumber them
 
 
 def is_semaphore(mapping: procfs.Mapping) -> bool:
-    """Whether a mapping is one that sem_open() has made, also after a move."""
+    """Return whether a mapping is one that sem_open() has made, also after a move."""
     name = mapping.path.removeprefix("/memfd:").rpartition("/")[2]
     place = mapping.path.startswith(("/dev/shm/", "/memfd:"))
     return place and name.startswith("sem.") and mapping.permissions == "rw-s" and mapping.size == _PAGE
 
 
 def is_in_view(path: str) -> bool:
-    """Whether a worker reaches this path through its server."""
+    """Return whether a worker reaches this path through its server."""
     return place_of(path) in PLACES or path.startswith(SERVED + "/")
 
 
 def is_forwarded(path: str) -> bool:
-    """Whether the deputy keeps a file open that a worker has open or mapped under this link."""
+    """Return whether the deputy keeps a file open that a worker has open or mapped under this link."""
     return is_in_view(path) and path != SEMAPHORES and not path.endswith(procfs.DELETED)
 
 
 def is_worker(mountinfo: bytes) -> bool:
-    """Whether these are the mounts of a worker's pod."""
+    """Return whether these are the mounts of a worker's pod."""
     return f" {SERVED} ".encode() in mountinfo
 
 
 def obstacles(pids: list[int], away: bool, paged: Container[str] = ()) -> Iterator[tuple[int, str]]:
-    """A process, and the end of a sentence about what no server can stand for; raises OSError.
+    """Yield (PID, sentence fragment) for each resource that a worker's server cannot forward; raises OSError.
 
     `away`: the tree is a worker already.  Before, a deleted file is its own and is copied; then it is the deputy's.
     `paged`: the paths of the shared memory that will be paged.
@@ -62,7 +62,7 @@ def obstacles(pids: list[int], away: bool, paged: Container[str] = ()) -> Iterat
 
 
 def working_directories(pids: Iterable[int]) -> dict[int, str]:
-    """Of those processes that work in one of the job's places."""
+    """Return, by PID, the working directories that are inside the job's temporary directories."""
     found = {}
     for pid in pids:
         try:
@@ -74,7 +74,7 @@ def working_directories(pids: Iterable[int]) -> dict[int, str]:
 
 
 def of_borrowed_places(pids: list[int]) -> Iterator[tuple[int, str]]:
-    """As `obstacles`: what a worker holds in its job's places directly, and not through its server."""
+    """Yield (PID, sentence fragment) for each temporary file of its job that a worker uses without its server."""
     for pid in pids:
         try:
             yield from ((pid, f"uses {path} together with its job") for path in _borrowed(pid))

@@ -61,7 +61,7 @@ def add_state(images: int, state: dict[str, Any]) -> None:
 
 
 def _regular(number: int | bytes, path: str, flags: int | bytes, position: int | bytes) -> Entry:
-    """A file of which CRIU checks neither size nor mode."""
+    """Build the image entry of a regular file whose size and mode CRIU does not check."""
     about = {1: number, _FLAGS: int(flags) & ~_OF_OPENING, _POSITION: position, _OWNER: _NOBODY}
     return {
         _TYPE: _REGULAR,
@@ -89,7 +89,7 @@ def _descriptors(
 def _mappings(
     images: int, pid: int, files: dict[int | bytes, Entry], in_deputy: Callable[[int, procfs.Mapping], int]
 ) -> None:
-    """A semaphore's page gets no rights: whatever finds a way around the wrappers must crash, and not see a copy."""
+    """Redirect mappings to the server.  Semaphores get PROT_NONE: bypassing the wrappers must crash, not see a copy."""
     changes: dict[int | bytes, Entry] = {}
     for one in procfs.maps(pid):
         number = max(map(int, files)) + 1 if one.shared else 0
@@ -110,7 +110,7 @@ def _mappings(
 
 
 def _keep_deleted_files_local(images: int, files: dict[int | bytes, Entry], carried: Container[int | str]) -> None:
-    """CRIU makes a deleted file again where it was.  That place is the job's now, and the file is the worker's own.
+    """Make CRIU recreate the worker's own deleted files in /run, because their directories are now the job's.
 
     An output that the deputy writes is not made.  It keeps its name, by which the restore puts a pipe in its place.
     """

@@ -1,7 +1,7 @@
-"""The server's end of the line to the deputy.  Each call is made once, however often the connection breaks.
+"""The server's connection to the deputy.  Each call is executed once, however often the connection breaks.
 
 A call has a slot until it is answered.  On a new connection all open calls are sent again, and the deputy
-(`parts/calls.c`) repeats the answers that it has kept.
+(`moves/parts/calls.c`) repeats the answers that it has kept.
 """
 
 from __future__ import annotations
@@ -26,9 +26,9 @@ _ASK, _ANSWER = struct.Struct("<QQ6qIIIiBB6x"), struct.Struct("<QqII")
 _AT_ONCE, _MAY_BLOCK, _CANCEL = range(3)
 _SLOTS, _BUFFER = 256, 136 << 10
 RESULT = -1
-"""As `back`: so many bytes as the call returns."""
+"""A value for `Call.back`: the call's result is the number of bytes to send back."""
 OUT = b""
-"""As an argument: the address of the bytes that come back."""
+"""A `Call` argument that stands for the address of the output buffer."""
 
 
 class Call:
@@ -57,7 +57,7 @@ class Call:
 
 
 class Line:
-    """The open calls, and the connection if there is one."""
+    """The server's connection to the deputy, with the calls that are not answered yet."""
 
     def __init__(self) -> None:
         self.fd = -1
@@ -71,11 +71,11 @@ class Line:
 
     @property
     def idle(self) -> bool:
-        """Whether no call is open."""
+        """Whether no call to the deputy is queued or unanswered."""
         return not self.open and not self._waiting
 
     def ask(self, call: Call, then: Callable[[int, bytes], None]) -> None:
-        """Have a call made; `then` gets its result and the bytes that came back."""
+        """Queue a call for the deputy; `then` receives its result and output bytes."""
         call.then = then
         self._waiting.append(call)
         self.start()
@@ -106,7 +106,7 @@ class Line:
             self.outgoing += _ASK.pack(self._server, call.serial, *call.arguments, *details) + call.data
 
     def connect(self, fd: int) -> None:
-        """Go on over this connection."""
+        """Switch to a new connection to the deputy, and resend the unanswered calls."""
         self.hang_up()
         self.fd = fd
         os.set_blocking(fd, False)
@@ -114,13 +114,13 @@ class Line:
             self._send(call)
 
     def hang_up(self) -> None:
-        """Calls wait for the next connection."""
+        """Close the connection to the deputy; pending calls wait for the next one."""
         if self.fd >= 0:
             os.close(self.fd)
         self.fd, self._incoming, self.outgoing = -1, bytearray(), bytearray()
 
     def flush(self) -> None:
-        """Send as much as goes without waiting."""
+        """Send as much buffered data to the deputy as possible without blocking."""
         try:
             while self.outgoing:
                 del self.outgoing[: os.write(self.fd, self.outgoing)]
@@ -130,7 +130,7 @@ class Line:
             self.hang_up()
 
     def receive(self) -> None:
-        """Take the answers that have come."""
+        """Read and dispatch the deputy's replies."""
         try:
             data = os.read(self.fd, 1 << 16)
         except BlockingIOError:

@@ -1,4 +1,4 @@
-"""Requests about names and attributes in the job's /tmp, /var/tmp and /dev/shm.  The kernel caches none of them."""
+"""FUSE requests on names and attributes in the job's /tmp, /var/tmp and /dev/shm.  The kernel caches none of them."""
 
 from __future__ import annotations
 
@@ -27,23 +27,23 @@ _STATFS = struct.Struct("<8xq5Q8xqq")
 
 
 def _how(node: Node) -> int:
-    """The path of an open file is a link in /proc, which must be followed."""
+    """Return the AT_* flags for a node.  The path of an open file is a link in /proc, which must be followed."""
     return 0 if node.handles else _NO_FOLLOW
 
 
 def attributes_reply(node: Node) -> bytes:
-    """The reply to GETATTR."""
+    """Return the reply to GETATTR."""
     return bytes(16) + node.attributes()
 
 
 class Names:
-    """Answers these requests."""
+    """Handles a worker's FUSE requests on file names and attributes."""
 
     def __init__(self, tree: Tree, recall: Recall) -> None:
         self._tree, self._recall = tree, recall
 
     def handlers(self) -> dict[int, Callable[[fuse.Request, Node], Steps]]:
-        """By operation."""
+        """Return the handlers for names and attributes, by FUSE opcode."""
         return {
             fuse.LOOKUP: self._lookup, fuse.GETATTR: self._getattr, fuse.SETATTR: self._setattr,
             fuse.READLINK: self._readlink, fuse.SYMLINK: self._symlink, fuse.MKNOD: self._mknod,

@@ -22,16 +22,16 @@ if TYPE_CHECKING:
 STAT = struct.Struct("<3Q3I4xQ9q24x")
 _ATTRIBUTES = struct.Struct("<3Q3q10I")
 NO_HANDLE = 1 << 32
-"""Of a file that an outsider has opened, and with which nothing can be done."""
+"""The handle of a file that an outsider has opened; it supports no operations."""
 
 
 def top_name(place: str) -> str:
-    """The name under which the server's root has one of `PLACES`."""
+    """Return the name under which the server's root has one of `PLACES`."""
     return place[1:].replace("/", "-")
 
 
 def about(found: os.stat_result) -> list[int]:
-    """The fields of `STAT`, with the times left out."""
+    """Return the fields of `STAT`, with the times left out."""
     first = found.st_dev, found.st_ino, found.st_nlink, found.st_mode, found.st_uid, found.st_gid, 0
     return [*first, found.st_size, found.st_blksize, found.st_blocks, *[0] * 6]
 
@@ -50,26 +50,26 @@ class Node:
 
     @property
     def mode(self) -> int:
-        """Its kind and permissions in the job."""
+        """The file's type and permissions in the job."""
         return self.about[3]
 
     @property
     def pipe(self) -> bool:
-        """Whether it is a pipe there."""
+        """Whether the file is a pipe in the job."""
         return stat.S_ISFIFO(self.mode)
 
     @property
     def inode(self) -> int:
-        """Its number; the job's places may be several file systems, and here they are one."""
+        """The inode number shown to the worker.  It includes the device, as one mount covers several file systems."""
         return (self.about[1] ^ self.about[0] << 44) & (1 << 63) - 1
 
     def note(self, data: bytes) -> None:
-        """Take what the deputy's stat() has said."""
+        """Update the node from the deputy's stat() result."""
         self.about = list(STAT.unpack(data))
         self.identity = identity_of(data)
 
     def attributes(self) -> bytes:
-        """As FUSE wants them.  A named pipe shows as a file, or the kernel would make one of its own."""
+        """Pack the node's FUSE attributes.  A named pipe appears as a file, or the kernel would create a local pipe."""
         _, _, links, mode, uid, gid, device, size, block, blocks, *times = self.about
         if os.getuid():  # the pod knows no other user, and the kernel would refuse all writing there
             uid, gid = os.getuid(), os.getgid()
@@ -78,12 +78,12 @@ class Node:
         return _ATTRIBUTES.pack(self.inode, size, blocks, *times[0::2], *times[1::2], *rest)
 
     def entry(self) -> bytes:
-        """The reply that tells the kernel of this node."""
+        """Count a lookup of this node and return its FUSE entry reply."""
         self.lookups += 1
         return struct.pack("<4Q8x", self.number, 0, fuse.FOR_EVER if self.fixed else 0, 0) + self.attributes()
 
     def shown(self, name: bytes = b"") -> bytes:
-        """The path by which the worker knows it, or a name in it."""
+        """Return the worker's path for this node, or for its child `name`."""
         if self.parent is None:
             own = self.name
         elif self.parent.number == fuse.ROOT:
@@ -93,7 +93,7 @@ class Node:
         return own + b"/" + name if name else own
 
     def path(self, name: bytes = b"") -> bytes:
-        """How the deputy reaches it, or a name in it.  An open file is found also when it was renamed or deleted."""
+        """Return the deputy's path for this node or its child `name`; an open file's survives rename and unlink."""
         if self.handles:
             own = b"/proc/self/fd/%d" % self.handles[0].fd
         elif self.parent is None:
@@ -108,13 +108,13 @@ class Node:
 
 
 def identity_of(data: bytes) -> tuple[int, ...]:
-    """What two answers of stat() have in common if they are one node.  A directory is known by its name alone."""
+    """Return the stat() fields that identify a FUSE node.  A directory is identified by its name alone."""
     device, inode, _, mode, *_ = STAT.unpack(data)
     return (stat.S_IFDIR,) if stat.S_ISDIR(mode) else (stat.S_IFMT(mode), device, inode)
 
 
 class Handle:
-    """A descriptor of the deputy, which is also the number by which the kernel names it."""
+    """An open file in the deputy.  Its descriptor doubles as the FUSE file handle."""
 
     def __init__(self, fd: int, node: Node, flags: int) -> None:
         self.fd, self.node, self.flags = fd, node, flags
@@ -127,7 +127,7 @@ class Handle:
 
 
 class Tree:
-    """All nodes and handles."""
+    """All FUSE nodes and file handles of a worker's server."""
 
     def __init__(self) -> None:
         self.root = Node(fuse.ROOT, None, b"", stat.S_IFDIR | 0o555, fixed=True)
@@ -138,20 +138,20 @@ class Tree:
             self.add(self.root, top_name(place).encode(), stat.S_IFDIR | 0o1777, fixed=True)
 
     def add(self, parent: Node, name: bytes, mode: int, fixed: bool = False) -> Node:
-        """Give a name a new node."""
+        """Create a node for `name` in `parent`, replacing any existing one."""
         self.remove(parent, name)
         self._last += 1
         node = self.nodes[self._last] = parent.children[name] = Node(self._last, parent, name, mode, fixed)
         return node
 
     def remove(self, parent: Node, name: bytes) -> Node | None:
-        """Take a name from its node, which lives until the kernel forgets it."""
+        """Unlink and return a node, which lives on until the kernel forgets it."""
         if node := parent.children.pop(name, None):
             node.parent = None
         return node
 
     def found(self, parent: Node, name: bytes, data: bytes) -> Node:
-        """The node of a name of which the deputy's stat() has said this."""
+        """Return the node for a name, created or updated from the deputy's stat() result."""
         node = parent.children.get(name)
         if node is None or node.identity != identity_of(data):
             node = self.add(parent, name, 0)
@@ -174,7 +174,7 @@ class Tree:
                     self.remove(node.parent, node.name)
 
     def expect(self, path: str) -> None:
-        """Know a directory before there is a deputy to ask."""
+        """Create the nodes for a directory path, so that lookups succeed before the deputy is connected."""
         place = next(place for place in PLACES if f"{path}/".startswith(place + "/"))
         node = self.root.children[top_name(place).encode()]
         for name in filter(None, os.fsencode(path[len(place) :]).split(b"/")):
@@ -188,7 +188,7 @@ class Tree:
         return handle
 
     def handle(self, number: int) -> Handle:
-        """Raises OSError for one that was never the deputy's."""
+        """Look up a FUSE file handle; raises OSError if it is not a descriptor of the deputy."""
         if number not in self.handles:
             raise OSError(errno.EIO, "no such handle")
         return self.handles[number]

@@ -1,4 +1,4 @@
-"""Requests about the pipes that a worker shares.  Nothing is read ahead, and nothing is written behind."""
+"""FUSE requests on the pipes that a worker shares, without read-ahead or write-behind."""
 
 from __future__ import annotations
 
@@ -24,14 +24,14 @@ _OVER = select.POLLHUP | select.POLLERR
 
 
 class Pipes:
-    """Answers reads, writes and polls.  `interrupted` tells whether a signal waits for the caller of a request."""
+    """Handles reads, writes and polls on pipes.  `interrupted` tells whether a request's caller was signalled."""
 
     def __init__(self, tree: Tree, line: Line, device: fuse.Device, interrupted: Callable[[int], bool]) -> None:
         self._tree, self._line, self._device, self._interrupted = tree, line, device, interrupted
         self.watching = True
 
     def handlers(self) -> dict[int, Callable[[fuse.Request, Node], Steps]]:
-        """By operation."""
+        """Return the handlers for pipes, by FUSE opcode."""
         return {fuse.READ: self._read, fuse.WRITE: self._write, fuse.POLL: self._poll}
 
     def _read(self, request: fuse.Request, _: Node) -> Steps:
@@ -70,7 +70,7 @@ class Pipes:
         return struct.pack("<I4x", ready)
 
     def note_poller(self, request: fuse.Request) -> Handle:
-        """Remember who wants to be woken."""
+        """Register the sender of a FUSE poll for wake-ups, and return the polled handle."""
         number, poller, waits, events = struct.unpack("<QQII", request.body)
         handle = self._tree.handle(number)
         if waits:
@@ -79,7 +79,7 @@ class Pipes:
         return handle
 
     def _watch(self, handle: Handle, event: int) -> None:
-        """Wake the pollers when this is possible.  Also after a read or write, for an edge-triggered epoll."""
+        """Wake a pipe's pollers when `event` occurs.  Also called after reads and writes, for edge-triggered epoll."""
         wanted = handle.events & event or (event and handle.events == select.POLLHUP)
 
         def came(*_: object) -> None:

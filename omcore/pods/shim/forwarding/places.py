@@ -25,14 +25,14 @@ def _places() -> list[str]:
 
 
 class Loans:
-    """The job's side."""
+    """Lends a job's temporary directories to workers on the same node."""
 
     def __init__(self, userns: bool) -> None:
         self._userns = userns
         self._links: dict[int, bool] = {}  # whether that worker shares memory
 
     def lend(self, stream: int) -> None:
-        """Send the end of a new link and a copy of each place's mounts on this socket; raises OSError."""
+        """Send a worker a new link socket and copies of the temporary directories' mounts; raises OSError."""
         self.outstanding()
         ours, theirs = syscalls.socketpair()
         self._links[ours] = False
@@ -52,7 +52,7 @@ class Loans:
             allow_mount_copies(allowed)
 
     def outstanding(self) -> bool:
-        """Whether a worker still has the places."""
+        """Return whether a worker still has the job's temporary directories mounted."""
         poll = select.poll()
         for fd in self._links:
             poll.register(fd, 0)
@@ -62,7 +62,7 @@ class Loans:
         return bool(self._links)
 
     def sharers(self) -> list[int]:
-        """The links to the workers that wait for their job's real shared memory.  Late answers on them are dropped."""
+        """Return the sockets to the workers that wait for the real shared memory, discarding late replies on them."""
         self.outstanding()
         for link in self._links:
             while worker_memory.hear(link, 0):
@@ -71,7 +71,7 @@ class Loans:
 
 
 class Borrowed:
-    """The worker's side.  Its processes must be stopped for each change; the methods raise OSError or ValueError."""
+    """The directories a worker borrows from its job.  Stop it for each change; methods raise OSError or ValueError."""
 
     def __init__(self) -> None:
         self.lender = ""  # the job's id
@@ -95,10 +95,10 @@ class Borrowed:
             try:
                 _change_directory(pid, path)
             except ValueError:
-                continue  # the server goes on showing it
+                continue  # the server keeps showing it
 
     def give_back(self, pids: list[int]) -> None:
-        """Let the server show the places again, unless the processes hold something in them."""
+        """Return the job's temporary directories and use the server again, unless the worker has files in use there."""
         if self.for_good:
             raise ValueError("it has returned to its job for their shared memory")
         for _, text in holdings.of_borrowed_places(pids):
@@ -118,7 +118,7 @@ class Borrowed:
             syscalls.unmount(self._mounted.pop())
 
     def drop(self) -> None:
-        """End the loan, whatever the processes hold."""
+        """Unmount the job's temporary directories, even if the worker still uses them."""
         self._unmount()
         if self.link >= 0:
             os.close(self.link)

@@ -3,7 +3,7 @@
 Those are: to bind or reach a socket, to make a named pipe, and to open a file for both reading and writing.  The last
 could be forwarded, but a shared mapping may follow, and FUSE does not ask before that fails.
 
-Such a call has no effect here, and the kernel starts it again every moment.  It cannot simply wait, because it holds
+Such a call has no effect here, and the kernel keeps restarting it.  It cannot simply wait, because it holds
 the lock of its directory.  The engine asks what is needed, and moves the worker; `places.py` does the rest.
 """
 
@@ -27,7 +27,7 @@ class Held(Exception):
 
 
 class Recall:
-    """The requests that are held.  One is *vital* if its program would almost certainly fail on this node."""
+    """FUSE requests held until the worker returns to its job.  Without a *vital* one it would almost certainly fail."""
 
     def __init__(self) -> None:
         self.held: list[tuple[float, Request]] = []
@@ -45,24 +45,24 @@ class Recall:
             raise Held
 
     def opens(self, request: Request, path: bytes, flags: int) -> None:
-        """Call before a regular file is opened or created."""
+        """Hold a request to open or create a regular file, if it is for both reading and writing."""
         if flags & os.O_ACCMODE == os.O_RDWR:
             self.require(request, path, vital=os.path.dirname(path) == b"/dev/shm" or path.endswith(b"-shm"))
 
     def finds_socket(self, request: Request, path: bytes) -> None:
-        """Call when a name has turned out to be a socket.  Merely to list it needs nothing."""
+        """Hold a lookup that found a socket, if the caller is connecting or sending rather than just listing."""
         if procfs.read(request.thread, "syscall").split()[0] in _SENDING:
             self.require(request, path)
 
     def due(self) -> list[Request]:
-        """Take the requests whose calls are to be started again."""
+        """Remove and return the held requests whose calls are due for a restart."""
         now = time.monotonic()
         due = [request for at, request in self.held if at <= now]
         del self.held[: len(due)]
         return due
 
     def need(self) -> dict[str, object]:
-        """What the worker waits for; empty if nothing."""
+        """Return the path for which the worker must return to its job, and whether it is vital; {} if none."""
         for vital in (True, False):
             at, path = self._needs.get(vital, (0.0, b""))
             if path and not self.beside and self._waived_until[vital] < time.monotonic() < at + _RECENT_S:
@@ -70,5 +70,5 @@ class Recall:
         return {}
 
     def waive(self, vital: bool) -> None:
-        """Forward such calls for a while: the worker cannot come to its job."""
+        """Forward calls instead of holding them for a while, because the worker cannot return to its job."""
         self._waived_until[False] = self._waived_until[vital] = time.monotonic() + _WAIVED_S

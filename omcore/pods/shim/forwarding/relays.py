@@ -1,7 +1,7 @@
 """Joins a worker's sockets with those that its deputy keeps.
 
-Programs use too many calls on a socket for a file to stand for it.  So the worker has a real one, whose other end is
-the server's, and bytes are copied both ways.  That reads ahead, so nobody else in the job may have the same socket.
+A FUSE file cannot emulate all the calls that programs make on a socket.  So the worker has a real socket to the server,
+which copies bytes both ways.  That reads ahead, so no other process of the job may share the socket.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ _OPEN, _ENDS, _OVER = range(3)  # of one direction: its source has ended, and th
 
 
 class Relay:
-    """One connection.  `kept`: the deputy's descriptor; `inode`: of the worker's socket; `fd`: its other end."""
+    """A relayed connection.  `kept`: the deputy's descriptor; `inode`: the worker's socket; `fd`: its other end."""
 
     def __init__(self, line: Line, kept: int, inode: int, fd: int, incoming: bytes, outgoing: bytes) -> None:
         self._line, self.kept, self._inode = line, kept, inode
@@ -47,16 +47,16 @@ class Relay:
 
     @property
     def over(self) -> bool:
-        """Whether nothing more can pass."""
+        """Whether both directions of the relayed connection are closed."""
         return self._in == self._out == _OVER
 
     def events(self) -> int:
-        """What to wait for on `sock`; 0 for nothing."""
+        """Return the poll events to wait for on the relay's socket; 0 for none."""
         events = select.POLLIN if self._out == _OPEN and len(self._outgoing) < _PIECE else 0
         return events | select.POLLOUT * bool(self._incoming) | select.POLLHUP * (self.delivered and not self.over)
 
     def advance(self, events: int = 0) -> None:
-        """Do all that needs no waiting; `events` have come on `sock`."""
+        """Relay as much data as possible without blocking; `events` are the poll results for `sock`."""
         if events and len(self._outgoing) < _PIECE:
             self._receive()
         if events & select.POLLHUP:
@@ -149,36 +149,36 @@ class Relay:
         return settled
 
     def saved(self) -> list[Any] | None:
-        """The inode, the descriptor and the bytes of both directions, after `empty`; None if one has ended."""
+        """Return [inode, descriptor, incoming, outgoing] after `empty`; None if either direction is closed."""
         if self._in != _OPEN or self._out != _OPEN:
             return None
         return [self._inode, self.kept, bytes(self._taken_back + self._incoming), bytes(self._outgoing)]
 
 
 class Relays:
-    """All of one worker.  `saved`: PID, descriptor, the deputy's descriptor and the bytes under way, for each."""
+    """A worker's socket relays.  `saved` has, for each: PID, descriptor, the deputy's descriptor, data in transit."""
 
     def __init__(self, line: Line, saved: list[list[Any]]) -> None:
         self._line, self._coming = line, list(saved)
         self._all: list[Relay] = []
-        self.running = False  # there are some, and the server is not to be still
+        self.running = False  # there are relays, and the server is not pausing
 
     def add(self, other_end: int) -> None:
-        """Begin the next one of those that were saved."""
+        """Start the relay for the next saved socket."""
         pid, fd, kept, incoming, outgoing = self._coming.pop(0)
         self._all.append(Relay(self._line, kept, os.stat(f"/proc/{pid}/fd/{fd}").st_ino, other_end, incoming, outgoing))
 
     def resume(self) -> None:
-        """Call before the worker runs, which may have seen its unread bytes already."""
+        """Restart the relays before the worker runs, since it may already have seen that it has unread data."""
         self.running = bool(self._all)
         self.advance({})
 
     def events(self) -> dict[int, int]:
-        """What to wait for, by descriptor."""
+        """Return the poll events that the relays wait for, by descriptor."""
         return {one.sock.fileno(): events for one in self._all if (events := one.events())}
 
     def advance(self, events: dict[int, int]) -> bool:
-        """Serve the events that have come; True if there are `unwanted` calls."""
+        """Advance all relays with these poll results; return True if there are `unwanted` calls to cancel."""
         for one in tuple(self._all):
             one.advance(events.get(one.sock.fileno(), 0))
             if one.over and not one.calls:
@@ -188,19 +188,19 @@ class Relays:
         return any(one.over for one in self._all)
 
     def unwanted(self) -> list[Call]:
-        """The calls that are to be cancelled."""
+        """Return the pending calls of closed or paused relays, which should be cancelled."""
         return [call for one in self._all if one.over or not self.running for call in one.calls.values()]
 
     def delivered(self) -> bool:
-        """Whether the job has all that the worker will ever write."""
+        """Return whether the job has all that the worker will ever write."""
         return all(one.delivered for one in self._all)
 
     def empty(self) -> bool:
-        """See `Relay.empty`."""
+        """Drain the sockets of all relays; return False while data is still in transit."""
         return not [one for one in self._all if not one.empty()]
 
     def saved(self) -> dict[str, object]:
-        """What the next server begins with, or why there can be none."""
+        """Return the relay state for the next server, or the reason why the worker cannot move."""
         rows = [row for one in self._all if (row := one.saved())]
         if len(rows) < len(self._all):
             return {"unmovable": sockets.CLOSING}

@@ -19,13 +19,13 @@ RESTART, ALWAYS, UNLESS_HANDLED = 2**64 - 512, 2**64 - 513, 2**64 - 514  # EREST
 
 
 class Restarts:
-    """The threads that are on their way to that point."""
+    """Tracks the threads that are traced so that their interrupted FUSE call can be restarted."""
 
     def __init__(self) -> None:
         self.coming: dict[int, int] = {}
 
     def begin(self, thread: int, code: int) -> None:
-        """Call before the reply.  A thread that a debugger traces gets EINTR."""
+        """Trace a thread to restart its call; call before the FUSE reply.  A thread under a debugger gets EINTR."""
         try:
             ptrace.hold(thread)
         except ptrace.SeizeError:
@@ -33,7 +33,7 @@ class Restarts:
         self.coming[thread] = code
 
     def hear(self, children: int) -> None:
-        """Call when the descriptor of `syscalls.watch_children` is ready."""
+        """Restart the calls of the threads that have stopped; call when `syscalls.watch_children` is readable."""
         syscalls.heard(children)
         try:
             while (seen := os.waitpid(-1, os.WNOHANG | _ALL))[0]:

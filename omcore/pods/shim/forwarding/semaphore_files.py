@@ -40,13 +40,13 @@ def _mapped(pids: Iterable[int]) -> dict[int, list[procfs.Mapping]]:
 
 
 class SemaphoreFiles:
-    """The descriptors that the pod's PID 1 has, by `nameless.key`."""
+    """The shim's descriptors for the job's semaphores, by `nameless.key`."""
 
     def __init__(self) -> None:
         self.open: dict[nameless.Key, int] = {}
 
     def find(self, tree: list[int], clock: Clock) -> None:
-        """Have one for each semaphore of these running processes; raises OSError, ValueError or SeizeError."""
+        """Open a file for each semaphore of these running processes; raises OSError, ValueError or SeizeError."""
         everybody = _mapped(processes.pids())
         used = {nameless.key(one) for mappings in everybody.values() for one in mappings}
         for key in self.open.keys() - used:
@@ -54,7 +54,7 @@ class SemaphoreFiles:
         files, lost = nameless.find(everybody), set()
         for pid, one in [(member, its) for member in tree for its in everybody.get(member, ())]:
             if processes.peek(pid, one.start + 8, _BYTES - 8) != _AS_GLIBC:
-                raise ValueError(f"{one.path} is no semaphore of a kind that omview knows")
+                raise ValueError(f"{one.path} is not a kind of semaphore that omview supports")
             if (key := nameless.key(one)) in self.open:
                 continue
             file = files.get(key)
@@ -67,7 +67,7 @@ class SemaphoreFiles:
             self._replace(lost, clock)
 
     def close_named(self) -> None:
-        """Keep only those that cannot be opened again.  Another file would seem to be in use outside the job."""
+        """Close the semaphore files that can be reopened by name, or they would seem to be in use outside the job."""
         for key in [key for key, fd in self.open.items() if os.fstat(fd).st_nlink]:
             os.close(self.open.pop(key))
 
@@ -86,7 +86,7 @@ class SemaphoreFiles:
                 stops.all_wait_on(hold.threads, waits)
 
     def _map_anew(self, users: dict[int, list[procfs.Mapping]]) -> None:
-        """All that can fail happens before the first mapping is replaced."""
+        """Move semaphores into memfds.  Every step that can fail comes before the first mapping is replaced."""
         made: dict[nameless.Key, int] = {}
         agents, moves, door = [], [], Door()
         try:

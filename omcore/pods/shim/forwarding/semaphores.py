@@ -1,4 +1,4 @@
-"""Leads a worker's calls on POSIX semaphores to its server, through the wrappers of `parts/wrappers.c`.
+"""Redirects a worker's POSIX semaphore calls to its server, through the wrappers in `moves/parts/wrappers.c`.
 
 Only pointers change: those that the loader has bound, and the values in libc's table of symbols for later lookups.
 """
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
 FUNCTIONS = ("sem_trywait", "sem_post", "sem_getvalue", "sem_wait", "sem_timedwait", "sem_clockwait", "sem_close")
 MOST = 250
-"""Semaphores of one process: the wrappers' table has one page."""
+"""The maximum number of semaphores in a process, because the wrappers' table has one page."""
 _WAIT, _TIMED_WAIT = 3, 4
 _PAGE, _ENTRY = 4096, 16
 _READ_WRITE, _READ_EXECUTE = 3, 5
@@ -48,7 +48,7 @@ def forward(request: fuse.Request) -> Steps:
 
 
 def is_timed(call: Call) -> bool:
-    """Whether this is a wait with a deadline, which the kernel does not restart after a handler."""
+    """Return whether this is a wait with a deadline, which the kernel does not restart after a handler."""
     return call.number == _SEM_WAIT and call.arguments[1] >= 0
 
 
@@ -69,7 +69,7 @@ class _Libc:
 
 
 def is_in_call(pid: int) -> bool:
-    """Whether a thread of a held process may be on its way through sem_*(), which the wrappers could not take over."""
+    """Return whether a thread of a held process may be inside sem_*(), where the wrappers cannot take over."""
     mappings = procfs.maps(pid)
     if not (pages := {one.start for one in mappings if is_semaphore(one)}):
         return False
@@ -90,12 +90,12 @@ def is_in_call(pid: int) -> bool:
 
 
 def _elsewhere(registers: bytes, pages: set[int]) -> bool:
-    """Whether a thread is in a system call that is about something else; its registers may hold old values."""
+    """Return whether a thread is in a system call unrelated to semaphores; its registers may hold stale addresses."""
     return _X86.get(registers, "asked") >> 63 == 0 and _X86.get(registers, "first") not in pages
 
 
 def waits_for_one(pid: int) -> bool:
-    """Whether a thread of a running process sleeps on a semaphore; raises OSError."""
+    """Return whether a thread of a running process sleeps on a semaphore; raises OSError."""
     try:
         pages = {b"%#x" % one.start for one in procfs.shared_for_writing(pid) if is_semaphore(one)}
         calls = (procfs.read(f"{pid}/task/{thread}", "syscall").split() for thread in procfs.threads(pid) if pages)
@@ -105,7 +105,7 @@ def waits_for_one(pid: int) -> bool:
 
 
 def wrap(pid: int, code: bytes, far: list[list[int]]) -> None:
-    """Put the wrappers into a restored, stopped process; raises OSError, ValueError or SeizeError.
+    """Put the semaphore wrappers into a restored, stopped process; raises OSError, ValueError or SeizeError.
 
     `far`: the address of each semaphore, and the deputy's descriptor for it.
     """

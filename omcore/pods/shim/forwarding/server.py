@@ -1,7 +1,7 @@
 """The process in a worker's pod that turns the requests of FUSE into calls for the deputy.
 
-It is *still* while the worker is restored or dumped: then no call is open, and it answers from what it knows.  It
-always does that for the shim and the engine, so neither ever waits for another node.
+The server is paused (`STILL`) while the worker is restored or dumped: no call is pending, and it answers from its own
+state.  It always answers the shim and the engine that way, so neither waits for another node.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ if TYPE_CHECKING:
     from omcore.pods.shim.forwarding.nodes import Steps
 
 GO, BESIDE, STILL, CONNECT, SOCKET, NEED, WAIVE, WAIVE_ALL, FINISH, JOINED = (bytes([one]) for one in b"gbsconwafj")
-"""The shim's orders.  A descriptor follows `CONNECT` and `SOCKET`; the others are answered.
+"""The shim's commands.  A descriptor follows `CONNECT` and `SOCKET`; the others are answered.
 
 `BESIDE` is `GO` for a worker that has mounted its job's places.  `JOINED`: it has its real shared memory again.
 """
@@ -50,7 +50,7 @@ _OF_THE_KERNEL = (fuse.WRITE, fuse.FLUSH)  # these may come without a thread
 
 
 class Work:
-    """A request whose reply depends on calls."""
+    """A FUSE request in progress, whose reply depends on calls to the deputy."""
 
     __slots__ = ("call", "interrupted", "replied", "request", "steps")
     call: Call
@@ -61,7 +61,7 @@ class Work:
 
 
 class Server:
-    """`saved`: what `departure.py` or the last server has written down; `root`: the worker's first process.
+    """A worker's FUSE server.  `saved`: state from `departure.py` or the last server; `root`: the worker's root PID.
 
     `paging`: the descriptors for a pager, if the worker shares memory.
     """
@@ -209,7 +209,7 @@ class Server:
                 self._close(handle)
 
     def _settle(self) -> None:
-        """Become still once the worker is stopped and its last calls are answered; say what it has open."""
+        """Pause the server once the worker is stopped and its calls are answered, and report its open files."""
         line, memory, said = self._line, self._memory, dict[str, object]()
         if memory and memory.pager.closed:  # giving back takes as long as there are blocks
             self._settle_by = max(self._settle_by, memory.sent_at + _SETTLE_S)
@@ -249,7 +249,7 @@ class Server:
             self._device.reply(request.unique, error=error.errno or errno.EIO)
 
     def _hear(self, request: fuse.Request) -> None:
-        """Take a request that is about the mount or about another request."""
+        """Handle a FUSE request that is about the mount or about another request."""
         if request.operation == fuse.INIT:
             self._device.greet(request)
         elif request.operation == fuse.FORGET:
@@ -268,7 +268,7 @@ class Server:
             self._memory.reads.interrupt(unique)
 
     def _steps(self, request: fuse.Request, node: Node) -> Steps | None:
-        """How a request is forwarded; None for one that is not."""
+        """Return the steps that forward a FUSE request, or None if it is answered locally."""
         operation = request.operation
         outsider = request.thread < 2 and operation not in _OF_THE_KERNEL
         if outsider or self._line.paused or node is self._tree.root:
@@ -279,7 +279,7 @@ class Server:
         return handler(request, node) if handler else None
 
     def _at_once(self, request: fuse.Request, node: Node) -> bytes:
-        """The reply to a request that is not forwarded; raises OSError."""
+        """Return the reply to a request that is not forwarded; raises OSError."""
         operation = request.operation
         if operation == fuse.LOOKUP and (child := node.children.get(request.names()[0])):
             return child.entry()
@@ -301,7 +301,7 @@ class Server:
         raise OSError(errors.get(operation, errno.EIO if operation in self._handlers else errno.ENOSYS), "")
 
     def _step(self, work: Work, result: int | None, data: bytes) -> None:
-        """Go on with a request, after the answer to its last call if it has made one."""
+        """Advance a FUSE request with the result of its last call to the deputy, if any."""
         request, body, number = work.request, b"", 0
         try:
             if result is None:
@@ -330,7 +330,7 @@ class Server:
             self._device.reply(request.unique, body, number)
 
     def _cancel(self) -> None:
-        """Ask the deputy to end the calls that should wait no longer, and plan to ask again."""
+        """Ask the deputy to cancel interrupted or unwanted calls, and schedule a retry."""
         interrupted = [work for work in self._works.values() if work.interrupted]
         self._closing = {handle for handle in self._closing if handle.watched}
         handles = [*self._closing, *(() if self._pipes.watching else self._tree.handles.values())]
@@ -338,7 +338,7 @@ class Server:
         calls += self._memory.unwanted() if self._memory else []
         for work in interrupted:
             if not work.replied and int(procfs.status_or_empty(work.request.thread).get("SigPnd", "100"), 16) & _KILLED:
-                work.replied = True  # it must be able to die while the line is down
+                work.replied = True  # it must be able to die while the connection is down
                 self._device.reply(work.request.unique, error=errno.EINTR)
         for call in (*calls, *(work.call for work in interrupted if work.call.blocks)):
             self._line.cancel(call)
@@ -353,7 +353,7 @@ class Server:
                 self._close(handle)
 
     def _root_ends(self) -> bool:
-        """/proc/PID/stat would wait for an execve(), which may wait for us."""
+        """Return whether the worker's root is exiting.  /proc/PID/stat could block on an execve() that waits for us."""
         status = procfs.status_or_empty(self._root)
         return "VmSize" not in status and status.get("Threads", "1") == "1"
 

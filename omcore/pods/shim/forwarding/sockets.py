@@ -1,4 +1,4 @@
-"""Takes the sockets between a worker and its job through CRIU: they come back unconnected, and are connected anew.
+"""Carries the sockets between a worker and its job: CRIU restores them unconnected, and the shim reconnects them.
 
 They stay the same open files, so descriptors and epoll sets need no change.  `relays.py` has their other ends.
 """
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 UNIX_PEER, TCP_PEER = "/run/omview/relay", "127.79.77.2"
 """By these addresses preflight knows a socket that leads to a worker's server."""
 MOST = 32
-"""Of one worker; each can keep two of the deputy's threads waiting."""
+"""The maximum number of relayed sockets in a worker; each can block two of the deputy's threads."""
 CLOSING = "one of its connections with its job is half closed"
 _INODE, _STATE, _FLAGS, _PEER, _SHUTDOWN = 2, 4, 6, 8, 12  # of unix_sk_entry in images/sk-unix.proto
 _EXTERNAL = 1
@@ -28,7 +28,7 @@ _CONNECT_S, _BUFFER = 5.0, 128 << 10
 
 
 def find(pids: Iterable[int], inodes: Iterable[int]) -> dict[int, tuple[int, int]]:
-    """A process and a descriptor for each of these sockets that is open."""
+    """Return a process and a descriptor for each of these sockets that is open."""
     links = {f"socket:[{inode}]": inode for inode in inodes}
     return {links[link]: (pid, fd) for pid, fd, link in procfs.descriptors(pids if links else ()) if link in links}
 
@@ -38,13 +38,13 @@ def _connections(pids: list[int]) -> set[int]:
 
 
 def criu_words(pids: list[int], inodes: list[int]) -> list[str]:
-    """What lets CRIU dump these sockets without their other ends."""
+    """Return the options that let CRIU dump these sockets without their peers."""
     over_tcp = _connections(pids).intersection(inodes) if inodes else set()
     return [f"--external=unix[{inode}]" for inode in inodes if inode not in over_tcp] + ["--tcp-close"] * bool(over_tcp)
 
 
 def disconnect(images: int, pids: list[int], rows: list[list[Any]]) -> list[list[Any]]:
-    """Correct the finished images; raises OSError or ValueError.
+    """Mark a worker's relayed sockets as unconnected in the finished images; raises OSError or ValueError.
 
     Each row begins with a socket's inode.  They are returned with a PID and a descriptor in its place.
     """
@@ -82,7 +82,7 @@ def connect(pid: int, fd: int) -> int:
         finally:
             os.set_blocking(sock.fileno(), blocking)
             listener.close()
-    raise ValueError(f"descriptor {fd} of process {pid} is no socket")
+    raise ValueError(f"descriptor {fd} of process {pid} is not a socket")
 
 
 def _connect_unix(sock: _socket.socket, listener: _socket.socket) -> int:
@@ -108,5 +108,5 @@ def _connect_tcp(sock: _socket.socket, listener: _socket.socket) -> int:
     fd, caller = listener._accept()  # type: ignore[attr-defined]  # `socket` wraps it
     if caller != tcp.plain(sock.getsockname()):
         os.close(fd)
-        raise ValueError("another program has called the port of its server")
+        raise ValueError("another program connected to its server's port")
     return int(fd)

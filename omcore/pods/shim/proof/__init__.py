@@ -6,8 +6,8 @@ is accepted only if `expected.py` has a row for it.
 
     check.py         what the source and the destination call
     fingerprint.py   processes, threads and mappings; the file among the images
-    descriptors.py   what is open
-    messages.py      what waits in unix sockets
+    descriptors.py   open files
+    messages.py      unread messages in unix sockets
     databases.py     open SQLite databases, whose inode numbers count
     contents.py      checksums of files without a name, and of memory
     compare.py       the differences between two fingerprints

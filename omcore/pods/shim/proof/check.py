@@ -20,7 +20,7 @@ _NAMED, _COUNTED = 2, 100  # differences in a message
 class Original:
     """The fingerprint of a tree that is about to leave; the methods raise OSError.
 
-    `rootless`: CRIU runs in a user namespace.  `everything`: all of its memory is summed.
+    `rootless`: CRIU runs in a user namespace.  `everything`: all of its memory is checksummed.
     """
 
     def __init__(self, rootless: bool, everything: bool) -> None:
@@ -30,11 +30,11 @@ class Original:
 
     @property
     def seen(self) -> bool:
-        """Whether `look` was called."""
+        """Whether the original's fingerprint has been taken."""
         return self._taken is not None
 
     def look(self, found: list[procfs.Stat], early: bool = False) -> None:
-        """Look at the stopped tree; `early`: CRIU has not dumped it yet."""
+        """Take the fingerprint of the stopped tree; `early`: CRIU has not dumped it yet."""
         self._early = early
         self._taken = fingerprint.take(found)
         try:
@@ -43,7 +43,7 @@ class Original:
             raise OSError(str(error)) from error
 
     def mappings(self, found: list[procfs.Stat]) -> dict[int, list[procfs.Mapping]]:
-        """The mappings as CRIU has dumped them; reading them again would lengthen the freeze."""
+        """Return the mappings as CRIU has dumped them; reading them again would lengthen the freeze."""
         return self._taken.mapped if self._taken and not self._early else fingerprint.mappings_of(found)
 
     def write(self, images: int, found: list[procfs.Stat]) -> None:
@@ -60,7 +60,7 @@ class Comparison:
     def __init__(
         self, original: fingerprint.Fingerprint | None, streams: Iterable[int], outsider: int, rehearsal: bool = False
     ) -> None:
-        """`streams`: our descriptors of the pipes and the terminal that the pod has given to the copy.
+        """Set up a comparison.  `streams`: our descriptors of the pipes and terminal that the pod gave the copy.
 
         `outsider`: the root's PID if the original was a part or an adopted process, else 0.
         """
@@ -73,11 +73,11 @@ class Comparison:
 
     @property
     def has_all_memory(self) -> bool:
-        """Whether the source has summed all memory."""
+        """Whether the source has checksummed all memory."""
         return self._original is not None and self._original.contents.get("everything") is True
 
     def note_relayed(self, places: Iterable[tuple[int, int]]) -> None:
-        """Name the PIDs and descriptors of the sockets that lead to a worker's server."""
+        """Record the PIDs and descriptors of the sockets that lead to a worker's server."""
         self._around.relayed = {descriptors.identity(os.stat(f"/proc/{pid}/fd/{fd}")) for pid, fd in places}
 
     def read_mappings(self, found: list[procfs.Stat]) -> dict[int, list[procfs.Mapping]]:
@@ -87,7 +87,7 @@ class Comparison:
         return mapped
 
     def result(self, found: list[procfs.Stat]) -> str:
-        """What differs that may not; "" if nothing does, or if an older omview wrote the images."""
+        """Describe the copy's unexpected differences; "" if there are none, or if an older omview wrote the images."""
         if self._original is None:
             return ""
         copy = fingerprint.take(found, self._mapped, of_copy=True)

@@ -18,7 +18,7 @@ _SIGNAL_SETS = ("ignored signals", "handled signals", "blocked signals", "pendin
 
 
 def differences(original: Fingerprint, copy: Fingerprint) -> Iterator[Difference]:
-    """Every fact that differs, expected or not; raises ValueError or KeyError for a damaged fingerprint."""
+    """Yield every fact that differs, expected or not; raises ValueError or KeyError for a damaged fingerprint."""
     pairs = _Pairs()
     for pid in sorted(original.processes.keys() | copy.processes.keys()):
         if pid not in original.processes or pid not in copy.processes:
@@ -42,7 +42,7 @@ def _existence(exists: object) -> str:
 
 
 def _of_facts(pid: int, kind: str, name: str, old: Facts, new: Facts, process: Facts) -> Iterator[Difference]:
-    """One difference for each fact that both sides know; for a set of signals or flags, one for each member."""
+    """Yield a difference for each changed fact that both sides know; for signal or flag sets, one per member."""
     pairs = [] if old and new else [("existence", _existence(old), _existence(new))]
     for fact, before in old.items():
         after = new.get(fact, before)
@@ -86,7 +86,7 @@ class _Layout:
 
 
 def _of_mappings(pid: int, before: Process, after: Process) -> Iterator[Difference]:
-    """Compare address by address, because the kernel merges and splits neighbouring mappings as it likes."""
+    """Compare mappings address by address, because the kernel may merge or split adjacent ones."""
     same = set(before.mappings) & set(after.mappings)
     old, new = (_Layout([row for row in one.mappings if row not in same]) for one in (before, after))
     for address in sorted({*old.starts, *old.ends, *new.starts, *new.ends}):
@@ -128,7 +128,7 @@ class _Pairs:
 
 
 def describe(difference: Difference) -> str:
-    """One difference as a sentence, without a full stop."""
+    """Describe a fingerprint difference as a sentence without a full stop."""
     who = f"{difference.process.get('name', 'process')} {difference.pid}"
     if difference.kind != PROCESS:
         file = (difference.old or difference.new).get("file", "").removesuffix(procfs.DELETED)

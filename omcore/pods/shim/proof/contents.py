@@ -38,7 +38,7 @@ _SEQUENCE_BYTES = 32  # struct rseq, in which the kernel notes the thread's proc
 
 
 def look(taken: Fingerprint, rootless: bool, everything: bool) -> dict[str, Any]:
-    """Sum the contents of the stopped original; raises OSError or SeizeError."""
+    """Checksum the nameless files and memory of the stopped original; raises OSError or SeizeError."""
     opened = {
         facts["identity"]: (pid, int(fd))
         for pid, process in taken.processes.items()
@@ -75,7 +75,7 @@ def look(taken: Fingerprint, rootless: bool, everything: bool) -> dict[str, Any]
 
 
 def differences(saved: dict[str, Any], copy: Fingerprint) -> Iterator[tuple[int, str]]:
-    """PID and place wherever the copy has other bytes; raises OSError, SeizeError or ValueError."""
+    """Yield (PID, description) wherever the copy's checksums differ; raises OSError, SeizeError or ValueError."""
     for pid, fd, total in criu_images.rows(saved.get("files", []), 3):
         nameless = "size" in copy.processes[pid].descriptors[str(fd)]  # not if a part's output has become a pipe
         if nameless and _of_file(pid, fd) not in (0, total):
@@ -84,7 +84,7 @@ def differences(saved: dict[str, Any], copy: Fingerprint) -> Iterator[tuple[int,
     spans: dict[int, list[list[int]]] = {pid: [] for pid in copy.mapped} if everything else {}
     for pid, *row in criu_images.rows(saved.get("memory", []), 4):
         if not 0 < row[1] - row[0] <= _CHUNK or row[1] >> 63:
-            raise ValueError("the fingerprint sums no piece of memory")
+            raise ValueError("the fingerprint has an invalid memory range")
         spans.setdefault(pid, []).append(row)
     for pid, rows in spans.items():
         forwarded = {one.start for one in copy.mapped[pid] if one.path == SEMAPHORES}
@@ -100,13 +100,13 @@ def differences(saved: dict[str, Any], copy: Fingerprint) -> Iterator[tuple[int,
 
 
 def _is_memory(mapping: procfs.Mapping) -> bool:
-    """False for what the kernel or a device fills."""
+    """Return False for a mapping whose contents come from the kernel or a device."""
     of_kernel = mapping.path.startswith(("[v", "[uprobes]", "anon_inode:", "/[aio]"))
     return not of_kernel and {"io", "pf"}.isdisjoint(mapping.flags.split())
 
 
 def _without(spans: list[Span], holes: list[Span]) -> Iterator[Span]:
-    """The parts of sorted spans that lie in none of the sorted holes."""
+    """Yield the parts of sorted spans that lie in none of the sorted holes."""
     at = 0
     for start, end in spans:
         while at < len(holes) and holes[at][0] < end:
@@ -121,7 +121,7 @@ def _without(spans: list[Span], holes: list[Span]) -> Iterator[Span]:
 
 
 def _of_file(pid: int, fd: int) -> int:
-    """A sum of an open file to which holes and written zeros are the same; 0 if we may not read it."""
+    """Checksum an open file, treating holes and written zeros alike; return 0 if it is not readable."""
     try:
         ours = os.open(f"/proc/{pid}/fd/{fd}", os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC)
     except (PermissionError, BlockingIOError):
@@ -165,7 +165,7 @@ class Memory:
         return os.pread(self._files[name], size, at)
 
     def padded(self, start: int, size: int) -> bytes:
-        """So many bytes, with zeros for those that cannot be read."""
+        """Read `size` bytes of the process's memory, with zeros for those that cannot be read."""
         try:
             return self._read("mem", size, start).ljust(size, b"\0") if 0 <= start < 1 << 62 else bytes(size)
         except OSError as error:
@@ -174,7 +174,7 @@ class Memory:
             return bytes(size)
 
     def worth_reading(self, mapping: procfs.Mapping) -> Iterator[Span]:
-        """Pieces of a mapping: all of a small one of a file, else the pages in use, since reading would make others."""
+        """Yield the ranges to checksum: all of a small file mapping, else only used pages, as reading allocates."""
         if mapping.inode and mapping.size <= _SMALL:
             yield mapping.start, mapping.end
         elif mapping.amount("Rss") or mapping.amount("Swap"):
@@ -186,7 +186,7 @@ class Memory:
                     yield (first + start) * _PAGE, (first + end) * _PAGE
 
     def sum(self, start: int, end: int) -> int:
-        """The checksum of as much of a piece as can be read."""
+        """Return the checksum of the readable part of a memory range."""
         try:
             data: bytes | bytearray = self._read("mem", end - start, start)
         except OSError as error:

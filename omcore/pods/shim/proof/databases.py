@@ -19,7 +19,7 @@ _ENDINGS = (".sqlite", ".sqlite3", ".db")
 
 
 def journal(pid: int, fd: int, path: str, size: int, locks: str) -> str:
-    """ROLLBACK or WAL if this regular file is a database that the process may write to; else "".
+    """Return ROLLBACK or WAL if this regular file is a database that the process may write to; else "".
 
     `locks`: the descriptor's lines of fdinfo.  They and the name are all that a new or encrypted database shows.
     """

@@ -1,4 +1,4 @@
-"""The facts of everything that a stopped process tree has open."""
+"""Collects the fingerprint facts for the open descriptors of a stopped process tree."""
 
 from __future__ import annotations
 
@@ -39,22 +39,22 @@ _SOCKET_OPTIONS = {
 
 
 def is_nameless(link: str) -> bool:
-    """Whether a descriptor's link names nothing that could be opened again."""
+    """Return whether a descriptor's link names nothing that could be opened again."""
     return link.endswith(procfs.DELETED) or link in ("pipe", "socket")
 
 
 def of_mapping(mapping: procfs.Mapping) -> str:
-    """The identity of a mapping's file, which means something on this machine only; "" for plain memory."""
+    """Return the identity of a mapping's file, which means something on this machine only; "" for plain memory."""
     return f"{mapping.device}:{mapping.inode}" if mapping.device != "00:00" else ""
 
 
 def identity(found: os.stat_result) -> str:
-    """The identity of a file, written as `of_mapping` writes it."""
+    """Return the identity of a file, written as `of_mapping` writes it."""
     return f"{os.major(found.st_dev):02x}:{os.minor(found.st_dev):02x}:{found.st_ino}"
 
 
 def look(mapped: dict[int, list[procfs.Mapping]], of_copy: bool) -> dict[int, dict[str, Facts]]:
-    """The facts of each descriptor of these processes, by PID and number; raises OSError."""
+    """Return the facts of each descriptor of these processes, by PID and number; raises OSError."""
     # btrfs and overlayfs tell stat() another device than they show in the maps.
     known = {(one.inode, one.path): of_mapping(one) for every in mapped.values() for one in every if one.deleted}
     found: dict[int, dict[str, Facts]] = {}
@@ -71,7 +71,7 @@ def look(mapped: dict[int, list[procfs.Mapping]], of_copy: bool) -> dict[int, di
 
 
 def _first_holder(holders: list[tuple[int, int, Facts]], pid: int, fd: int, facts: Facts) -> tuple[int, int, Facts]:
-    """The first descriptor that is the same open file, or else this one, which is then added.
+    """Return the first descriptor that is the same open file, or else this one, which is then added.
 
     The holders stay in the kernel's order, because thousands of eventfds all have one identity.
     """
@@ -114,13 +114,13 @@ def _of_descriptor(pid: int, fd: int, known: dict[tuple[int, str], str]) -> Fact
 
 
 def _lock(line: str) -> str:
-    """A lock's kind and range, from "1: POSIX ADVISORY WRITE 4711 08:01:5678 0 EOF"."""
+    """Return a lock's kind and range, from "1: POSIX ADVISORY WRITE 4711 08:01:5678 0 EOF"."""
     words = line.split()
     return " ".join(words[1:4] + words[-2:])
 
 
 def _of_kernel_object(rows: list[tuple[str, str]]) -> Facts:
-    """What fdinfo says of an epoll set, an eventfd, a timerfd and their like."""
+    """Return the fdinfo facts of an epoll set, eventfd, timerfd or similar kernel object."""
     facts, entries = {}, []
     for name, value in rows:
         if name == "tfd":
@@ -134,7 +134,7 @@ def _of_kernel_object(rows: list[tuple[str, str]]) -> Facts:
 
 
 def _of_open_file(pid: int, fd: int, facts: Facts, options: socket_options.Reader) -> Facts:
-    """What only a call on the open file itself tells."""
+    """Return the facts about a pipe, socket, terminal or memfd that need a call on the open file itself."""
     kind, master = facts.get("type"), facts["file"] in terminal.MASTERS
     if not (kind in ("p", "s") or master or facts["file"].startswith("/memfd:")) or int(facts["flags"], 8) & os.O_PATH:
         return {}
@@ -156,7 +156,7 @@ def _of_open_file(pid: int, fd: int, facts: Facts, options: socket_options.Reade
 
 
 def _of_database(pid: int, fd: int, facts: Facts, of_copy: bool) -> Facts:
-    """The one inode number that must not change.  The copy shows it for every file, and so need not be read."""
+    """Return an SQLite database's inode number, which must not change.  The copy reports it for all files, unread."""
     if facts.get("type") != "-" or is_nameless(facts["file"]) or facts["file"].startswith(PAGED):
         return {}
     about = os.stat(f"/proc/{pid}/fd/{fd}")
@@ -187,7 +187,7 @@ def _of_socket(pid: int, fd: int) -> Facts:
 
 
 def _of_unread(fd: int, kind: int) -> Facts:
-    """What waits in a unix socket."""
+    """Return the facts about the unread data in a unix socket."""
     facts, events = {"unread bytes": _unread(fd)}, _events(fd)
     waiting = events & (select.POLLIN | select.POLLERR | select.POLLRDHUP) == select.POLLIN
     if kind != _socket.SOCK_STREAM:  # CRIU drops an empty message, and all behind it

@@ -65,7 +65,7 @@ class Surroundings:
 
 
 class Expected:
-    """A row of the table."""
+    """One kind of difference that a move may cause, with its reason and a test that recognises it."""
 
     def __init__(self, what: str, why: str, test: Callable[[Difference, Surroundings], bool] | None = None) -> None:
         self.what, self.why, self.test = what, why, test
@@ -114,7 +114,7 @@ def _renamed_by_nfs(one: Difference, _: Surroundings) -> bool:
 
 
 def _nfs_inode(path: str) -> str:
-    """NFS calls a deleted file that is in use ".nfs", its inode in 16 digits, and a counter of the client in 8."""
+    """Extract the inode from a deleted NFS file's name: ".nfs", 16 digits of inode, 8 of a client counter."""
     name = os.path.basename(path).removesuffix(procfs.DELETED)
     return name[4:20] if name.startswith(".nfs") and len(name) == 28 else ""
 
@@ -176,7 +176,7 @@ def _signal_of_the_pause(one: Difference, _: Surroundings) -> bool:
 
 
 def entered_handler(one: Difference, _: Surroundings) -> bool:
-    """Whether a thread's mask can have grown because the kernel set up a signal handler on its way to the stop."""
+    """Return whether a thread's signal mask may have grown because it entered a handler just before it stopped."""
     if not one.fact.startswith("blocked signal "):
         return False
     before, after = (int(facts["blocked signals"], 16) for facts in (one.old, one.new))
@@ -221,12 +221,12 @@ TABLE = (
     ),
     Expected(
         "The pipes and the terminal that `omview run` or a deputy gave it",
-        "They are made again on the new node, with the bytes that were in them.",
+        "They are recreated on the new node, with the bytes that were in them.",
         _stream,
     ),
     Expected(
         "The pipes, semaphores and files in `/tmp` that a [worker](spread.md#workers) has",
-        "They stay in its job, and files of its pod stand for them.",
+        "They stay in its job, and files in its pod act as proxies.",
         _forwarded,
     ),
     Expected(
@@ -251,7 +251,7 @@ TABLE = (
     ),
     Expected(
         "The last digits of the name `.nfs…` that NFS gives to a deleted file",
-        "Each node counts these names by itself. The digits before them, the inode, must be that file's.",
+        "Each node has its own counter for these names. The digits before them, the inode, must be that file's.",
         _renamed_by_nfs,
     ),
     Expected(
@@ -286,7 +286,7 @@ TABLE = (
     ),
     Expected(
         "Pending signals of timers, of children and of the terminal's size",
-        "Timers run on while the job is frozen, and the traces of the stop are removed when it resumes.",
+        "Timers keep running while the job is frozen, and the traces of the stop are removed when it resumes.",
         _signal_of_the_pause,
     ),
     Expected(
@@ -311,13 +311,13 @@ TABLE = (
     ),
     Expected(
         "A hard limit (`ulimit -H`) that is lower on the new node; it stays so afterwards",
-        "Linux derives some from the size of the memory. A soft limit may sink with it only for locked memory, core "
+        "Linux derives some from the size of the memory. A soft limit may drop with it only for locked memory, core "
         "files, processes and pending signals (to 1024), and open files (to 65536).",
         _limit_of_node,
     ),
     Expected(
-        "Processor affinity, priorities and similar settings that the new node cannot give",
-        "They are remembered, and given again on a node that can.",
+        "Processor affinity, priorities and similar settings that the new node cannot apply",
+        "They are remembered, and reapplied on a node that can.",
     ),
     Expected(
         "A new mapping of 64 KiB, if the move interrupted a large write",
@@ -336,5 +336,5 @@ TABLE = (
 
 
 def is_expected(difference: Difference, around: Surroundings) -> bool:
-    """Whether the table has a row for this difference."""
+    """Return whether a move is allowed to cause this difference between the original and the copy."""
     return _left_out_of_rehearsal(difference, around) or any(row.test(difference, around) for row in TABLE if row.test)

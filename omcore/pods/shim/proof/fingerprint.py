@@ -1,4 +1,4 @@
-"""What the kernel shows of a stopped process tree."""
+"""Takes, stores and loads fingerprints: the kernel's view of a stopped process tree."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ class Fingerprint:
         self.contents: dict[str, Any] = {}
 
     def nameless(self) -> set[str]:
-        """The identities of all that is open or mapped without a name: pipes, sockets and deleted files."""
+        """Return the identities of all that is open or mapped without a name: pipes, sockets and deleted files."""
         found = {
             descriptors.of_mapping(mapping) for every in self.mapped.values() for mapping in every if mapping.deleted
         }
@@ -68,14 +68,14 @@ class Fingerprint:
 
 
 def mappings_of(found: list[procfs.Stat]) -> dict[int, list[procfs.Mapping]]:
-    """The mappings of each process; this costs about 10 ms for each GiB of small pages in use."""
+    """Return the mappings of each process; this costs about 10 ms for each GiB of small pages in use."""
     return {task.pid: procfs.smaps(task.pid) for task in found if not task.ended}
 
 
 def take(
     found: list[procfs.Stat], mapped: dict[int, list[procfs.Mapping]] | None = None, of_copy: bool = False
 ) -> Fingerprint:
-    """Look at these stopped processes; raises OSError.  `mapped`: their mappings, if those were read already."""
+    """Fingerprint these stopped processes; raises OSError.  `mapped`: their mappings, if those were read already."""
     taken = Fingerprint()
     mapped = mappings_of(found) if mapped is None else mapped
     taken.mapped = {pid: vdso.without_proxy(pid, mappings) for pid, mappings in mapped.items()}
@@ -96,7 +96,7 @@ def take(
 
 
 def look_at_threads_again(taken: Fingerprint, found: list[procfs.Stat]) -> None:
-    """Only after the dump does /proc show the own signal mask of a thread that waits in sigsuspend() or ppoll()."""
+    """Refresh thread facts: /proc shows the real signal mask in sigsuspend() or ppoll() only after the dump."""
     for task in found:
         if task.pid in taken.processes:
             taken.processes[task.pid].threads = {}
@@ -157,7 +157,7 @@ def write(images: int, taken: Fingerprint) -> None:
 
 
 def read(images: int) -> Fingerprint | None:
-    """The original's fingerprint; None if an older omview wrote the images.  Raises OSError or ValueError."""
+    """Return the original's fingerprint; None if an older omview wrote the images.  Raises OSError or ValueError."""
     try:
         packed = criu_images.read(images, FILE)
     except FileNotFoundError:
@@ -179,5 +179,5 @@ def read(images: int) -> Fingerprint | None:
 
 def _facts(saved: Any) -> Facts:
     if not all(type(value) is str for value in saved.values()):
-        raise ValueError("a fact that is no text")
+        raise ValueError("a fact is not a string")
     return dict(saved)

@@ -15,7 +15,7 @@ _DESCRIPTORS = (_socket.SCM_RIGHTS, 4)  # and SCM_PIDFD
 
 
 class Unread:
-    """What waits in a socket that has no pending error, which a peek would take; raises OSError.
+    """The unread messages of a unix socket.  It must have no pending error, which a peek consumes; raises OSError.
 
     `size`: what FIONREAD says.  For datagrams that is only the first one.
     """

@@ -1,1 +1,1 @@
-"""What CRIU changes of open files, or cannot save."""
+"""Open file state that CRIU changes or cannot save."""

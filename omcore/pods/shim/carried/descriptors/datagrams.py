@@ -32,7 +32,7 @@ _MOST_BYTES, _OVERHEAD = 1 << 20, 256  # of the whole tree, and what each datagr
 
 
 def look(pids: list[int]) -> list[list[Any]]:
-    """For each socket of the stopped tree that has such datagrams: its PID, its descriptor, and their list.
+    """Return [PID, descriptor, datagrams] for each UDP socket of the stopped tree with unread loopback datagrams.
 
     A datagram is the sender's host and port, the PID and descriptor of its socket if the tree has that, and the data.
     """
@@ -60,7 +60,7 @@ def _is_udp(sock: _socket.socket) -> bool:
 
 
 def _may_peek(sock: _socket.socket) -> bool:
-    """A peek would take a pending error from the original, and with O_ASYNC the copy would get a second signal."""
+    """Return whether a socket has data to peek safely: no pending error to consume, no O_ASYNC to signal twice."""
     watcher = select.poll()
     watcher.register(sock, select.POLLIN)
     readable = [events for _, events in watcher.poll(0)] == [select.POLLIN]
@@ -86,7 +86,7 @@ def _peek(sock: _socket.socket, room: int) -> list[tuple[Address, bytes]]:
 
 
 def _can_come_again(sock: _socket.socket, sender: Address) -> bool:
-    """A socket that has since chosen another peer or device would refuse it, and the sender would get that error."""
+    """Return whether a datagram can be resent.  If the socket has changed peer or device, the sender gets an error."""
     device = sock.getsockopt(_socket.SOL_SOCKET, _socket.SO_BINDTODEVICE, _DEVICE_NAME).rstrip(b"\0")
     if not is_loopback(sender[0]) or device not in (b"", b"lo"):
         return False
@@ -97,7 +97,7 @@ def _can_come_again(sock: _socket.socket, sender: Address) -> bool:
 
 
 def give(saved: list[list[Any]]) -> None:
-    """Fill the sockets of the restored copy; raises OSError, or ValueError or TypeError for a damaged image."""
+    """Resend unread datagrams to the restored copy; raises OSError, or ValueError or TypeError for a damaged image."""
     users = _users_of_ports() if saved else {}
     for pid, fd, queue in saved:
         own_host, own_port = _address(pid, fd)
@@ -123,7 +123,7 @@ def _address(pid: int, fd: int) -> Address:
 
 
 def _users_of_ports() -> dict[int, int]:
-    """How many UDP sockets of this network are bound to each port."""
+    """Return how many UDP sockets of this network are bound to each port."""
     users: dict[int, int] = {}
     for path in filter(os.path.exists, ("/proc/self/net/udp", "/proc/self/net/udp6")):
         with open(path) as table:

@@ -1,7 +1,7 @@
 """Carries what CRIU gets wrong about deleted files and directories that are still open.
 
-CRIU makes such a thing under its old name and then removes it.  After `rm -r build; mkdir build` it would take the new
-directory for the old one, and it fails where the path now leads through a file.  So the image gets a name that is free.
+CRIU recreates each under its old name and then removes it.  After `rm -r build; mkdir build` it would mistake the new
+directory for the old one, and it fails if the path now leads through a file.  So the image gets an unused name.
 CRIU makes the missing parents of a deleted directory too, but does not remove those.
 
 CRIU also leaves out the extended attributes.
@@ -29,9 +29,9 @@ Attributes = dict[str, dict[str, bytes]]
 
 
 def prepare(images: int) -> list[bytes]:
-    """Call before the restore, once the job's files are in their places; raises OSError, ValueError or KeyError.
+    """Give deleted files usable names in the images, once the job's files are in place and before the restore.
 
-    Returns the directories that CRIU will make and leave behind, for `remove_parents`.
+    Returns the directories CRIU will leave behind, for `remove_parents`.  Raises OSError, ValueError or KeyError.
     """
     try:
         remaps = map(dict, criu_images.messages(images, _REMAPS))
@@ -66,7 +66,7 @@ def prepare(images: int) -> list[bytes]:
 
 
 def remove_parents(parents: Iterable[bytes]) -> None:
-    """Call when CRIU has ended, also if it failed."""
+    """Remove the parents that CRIU created for deleted directories; call after CRIU exits, even if it failed."""
     for path in parents:
         try:
             os.rmdir(path)
@@ -75,7 +75,7 @@ def remove_parents(parents: Iterable[bytes]) -> None:
 
 
 def _file_name(path: bytes) -> bytes:
-    """The path itself if CRIU can use it; else a new name in the nearest directory above it that we may change."""
+    """Return `path` if CRIU can recreate a deleted file there, or else a new name in the nearest writable ancestor."""
     existing = [above for above in _upwards(path)[1:] if os.path.lexists(above)]
     place = next(filter(_may_change, existing), None)
     if place is None or place == existing[0]:
@@ -86,7 +86,7 @@ def _file_name(path: bytes) -> bytes:
 
 
 def _directory_name(path: bytes, contested: bool) -> bytes:
-    """The path itself if it is free and has its parent; else a new one as deep, so that "../.." leads where it did."""
+    """Return `path` if it is free and its parent exists, or else a new path of equal depth, so that "../.." works."""
     place = next(filter(_may_change, _upwards(path)[1:]), None)
     if place is None or (place == os.path.dirname(path) and not contested and not os.path.lexists(path)):
         return path
@@ -98,7 +98,7 @@ def _new_name() -> bytes:
 
 
 def _upwards(path: bytes) -> list[bytes]:
-    """A path, its parent, and so on."""
+    """Return a path followed by all its ancestors."""
     found = [path]
     while (above := os.path.dirname(found[-1])) != found[-1]:
         found.append(above)
@@ -110,7 +110,7 @@ def _may_change(place: bytes) -> bool:
 
 
 def look(pids: list[int]) -> Attributes:
-    """The attributes of the deleted files that these stopped processes have open; raises OSError."""
+    """Return the attributes of the deleted files that these stopped processes have open; raises OSError."""
     found: Attributes = {}
     seen = set()
     for pid, fd, link in procfs.descriptors(pids):
@@ -123,7 +123,7 @@ def look(pids: list[int]) -> Attributes:
 
 
 def give(saved: Attributes) -> None:
-    """Give the restored files their attributes; raises OSError, ValueError or TypeError."""
+    """Restore the extended attributes of deleted files; raises OSError, ValueError or TypeError."""
     for holder, attributes in dict(saved).items():
         pid, fd = map(int, str(holder).split())
         about = os.stat(path := f"/proc/{pid}/fd/{fd}")

@@ -1,10 +1,10 @@
-"""Carries what an epoll set remembers.  CRIU adds each entry anew, which changes three kinds:
+"""Carries the state of epoll sets.  CRIU adds each entry again, which changes three kinds of entry:
 
     spent       a one-shot entry that has fired would report errors and hang-ups again
     quiet       an edge-triggered entry whose file is still ready would report the same edge again
     renumbered  an entry whose descriptor was duplicated and closed would be known by the number of the duplicate
 
-No call sets the first two states, so the pod lets those entries fire and takes their events before the job goes on.
+No call sets the first two states, so the pod lets those entries fire and takes their events before the job resumes.
 The kernel knows an entry by a descriptor's number; that is why a child of the pod does the work.
 """
 
@@ -38,7 +38,7 @@ _IS_SET = bytes((1 << 3, 7))  # how such a file_entry begins
 
 
 def find(pids: Iterable[int]) -> list[tuple[int, int]]:
-    """PID and descriptor of each epoll set that these processes hold, each set once."""
+    """Return the PID and descriptor of each epoll set that these processes hold, each set once."""
     found: list[tuple[int, int]] = []
     for pid, fd, target in procfs.descriptors(pids):
         if target == epoll.LINK and not any(syscalls.same_file(pid, fd, *other) for other in found):
@@ -49,7 +49,7 @@ def find(pids: Iterable[int]) -> list[tuple[int, int]]:
 def look(pids: list[int], images: int, running: Callable[[], Iterable[int]]) -> list[Row]:
     """Note the entries of stopped processes that CRIU would change; raises OSError or ValueError.
 
-    `running`: processes that may share a set with these, and do not stand still.
+    `running`: processes that may share a set with these, and are not stopped.
     """
     rows: list[Row] = []
     for pid, fd in find(pids):
@@ -61,7 +61,7 @@ def look(pids: list[int], images: int, running: Callable[[], Iterable[int]]) -> 
         for entry in found:
             kinds = _QUIET * (entry.data in quiet)
             if any(syscalls.same_file(pid, entry.fd, pid, other) for other in moved):
-                kinds |= _RENUMBERED * (_link(pid, entry.fd) != _SIGNALS)  # it would hear the signals of who adds it
+                kinds |= _RENUMBERED * (_link(pid, entry.fd) != _SIGNALS)  # it would report the adder's signals
             if kinds or entry.spent:
                 rows.append(
                     [pid, fd, entry.number, entry.fd, entry.events, entry.data, kinds, quiet.get(entry.data, 0)]
@@ -73,7 +73,7 @@ def look(pids: list[int], images: int, running: Callable[[], Iterable[int]]) -> 
 
 
 def _once(file: bytes) -> bytes:
-    """A set of the image with one entry for each descriptor: CRIU could not add the second."""
+    """Keep one entry per descriptor in the image of an epoll set, because CRIU cannot add a second."""
     outer = dict(criu_images.fields(file))
     inner = criu_images.fields(outer[_AS_SET])
     targets = {dict(criu_images.fields(one))[_TARGET]: (field, one) for field, one in inner if field == _TARGETS}
@@ -82,7 +82,7 @@ def _once(file: bytes) -> bytes:
 
 
 def _quiet(pid: int, fd: int, found: list[Entry], running: Callable[[], Iterable[int]]) -> dict[int, int]:
-    """The `_level` of each edge-triggered entry that is ready and has no event waiting, by its data.
+    """Return the `_level` of each edge-triggered entry that is ready and has no event waiting, by its data.
 
     Only taking the events shows which wait; they are queued again at once.  Where that would not be exact, no entry
     counts as quiet: an edge that comes twice costs a program one read, and one that is lost makes it hang.
@@ -107,7 +107,7 @@ def _quiet(pid: int, fd: int, found: list[Entry], running: Callable[[], Iterable
 
 
 def _level(pid: int, entry: Entry) -> int:
-    """A number that changes with every new event of an entry's file; 0 if it is not ready, or has no such number."""
+    """Return a value that changes with each new event on an epoll entry's file; 0 if not ready or not measurable."""
     fd = processes.borrow(pid, entry.fd)
     if fd < 0:
         return 0
@@ -118,7 +118,7 @@ def _level(pid: int, entry: Entry) -> int:
         if not ready:
             return 0
         mode = os.fstat(fd).st_mode
-        if stat.S_ISSOCK(mode):  # the queues of listeners and of UDP start anew on the next node
+        if stat.S_ISSOCK(mode):  # the queues of listeners and of UDP start empty on the next node
             kind, listens, family = (
                 syscalls.get_option(fd, _SOL_SOCKET, option) for option in (_SO_TYPE, _SO_ACCEPTCONN, _SO_DOMAIN)
             )
@@ -138,7 +138,7 @@ def _link(pid: int, fd: int) -> str:
 
 
 def give(rows: list[Row]) -> None:
-    """Make the sets of a restored, stopped job what they were; raises OSError."""
+    """Restore the epoll entry states of a restored, stopped job; raises OSError."""
     if not rows:
         return
     if any(max(row[:4]) >> 31 or row[4] >> 32 for row in rows):
@@ -168,7 +168,7 @@ def _renumber(borrowed: _Set, rows: list[Row]) -> None:
 
 
 def _spend(borrowed: _Set, rows: list[Row]) -> None:
-    """Let the spent entries fire.  One whose file cannot be made ready goes on listening for errors and hang-ups."""
+    """Fire the spent one-shot epoll entries.  One whose file cannot be made ready still reports errors and hang-ups."""
     keys = {(row[2], row[3]) for row in rows if not row[4] & epoll.ERROR}
     if not keys:
         return
@@ -213,7 +213,7 @@ def _stir(pid: int, number: int, numbers: set[int]) -> Callable[[], object]:
 
 
 def _hush(borrowed: _Set, rows: list[Row]) -> None:
-    """Take the edges that the job has seen.  The levels are read afterwards, so an edge that has just come stays."""
+    """Consume the epoll edges that the job has already seen.  Levels are read afterwards, so a new edge is kept."""
     levels = {row[5]: row[7] for row in rows if row[6] & _QUIET}
     if not levels:
         return
@@ -226,13 +226,13 @@ def _hush(borrowed: _Set, rows: list[Row]) -> None:
 
 
 class _Set:
-    """An epoll set of the job in the pod's child, which may overwrite its own descriptors of these numbers."""
+    """A job's epoll set, borrowed by a child of the shim that may overwrite its own descriptors in `numbers`."""
 
     def __init__(self, pid: int, fd: int, numbers: set[int]) -> None:
         self.pid, self._theirs, self.numbers = pid, fd, numbers
         self.fd = aside.clear_of(processes.borrow(pid, fd), numbers)
-        # A signalfd is ready by the signals of who asks, and the set would forget an event that is not ready for us.
-        # Here all are pending.  SIGCONT would discard the stop signals; the job gets its own anew.
+        # A signalfd's readiness depends on the caller's signals, and epoll forgets an event that is not ready for us.
+        # So make all signals pending, except SIGCONT: it would discard the stop signals, and the job gets it again.
         wanted = _signal.valid_signals() - {_signal.SIGKILL, _signal.SIGSTOP, _signal.SIGCONT}
         _signal.pthread_sigmask(_signal.SIG_BLOCK, wanted)
         for number in wanted:
@@ -252,7 +252,7 @@ class _Set:
             os.close(entry.number)
 
     def queue_again(self, fired: Iterable[Entry]) -> None:
-        """Undo the taking of these entries' events; a level-triggered one stays queued by itself."""
+        """Requeue the epoll events that we consumed; level-triggered events stay queued anyway."""
         for entry in fired:
             if entry.spent or not entry.events & (epoll.EDGE | epoll.ONE_SHOT):
                 continue

@@ -39,7 +39,7 @@ def take_out(images: int) -> list[Lease]:
 
 
 def _keeps_readers_out(pid: int, fd: int) -> bool:
-    """Whether a breaking lease is a write lease, which the kernel does not show.  Its holder is not signalled again."""
+    """Probe whether a breaking lease is a write lease, which the kernel hides.  The holder gets no second signal."""
     try:
         os.close(os.open(f"/proc/{pid}/fd/{fd}", os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC))
     except BlockingIOError:

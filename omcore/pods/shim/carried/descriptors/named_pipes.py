@@ -27,7 +27,7 @@ _FD_ID, _FD_KIND, _FD_NUMBER = 1, 3, 4  # of fdinfo_entry
 
 
 def look(images: int, pids: list[int]) -> list[Reader]:
-    """The readers of each named pipe of these stopped processes that is empty and has not had a writer."""
+    """Return the readers of each named pipe of these stopped processes that is empty and has not had a writer."""
     if not any(entry.startswith(bytes((_KIND << 3, _FIFO))) for entry in criu_images.entries(images, _FILES)):
         return []
     pipes: dict[tuple[int, int], list[Reader | None]] = {}
@@ -39,7 +39,7 @@ def look(images: int, pids: list[int]) -> list[Reader]:
 
 
 def without_reader(pids: list[int]) -> list[Reader]:
-    """Rows for `give` of the resized pipes that have only writers left; CRIU saves a pipe's size by its reader."""
+    """Return rows for `give` for resized pipes with only writers left; CRIU saves a pipe's size through its reader."""
     rows = []
     for pid, fd in {link: (pid, fd) for pid, fd, link in procfs.descriptors(pids) if link[:5] == "pipe:"}.values():
         if (file := processes.borrow(pid, fd)) < 0:
@@ -69,7 +69,7 @@ def _waiting(pid: int, fd: int) -> Reader | None:
 
 
 def prepare(images: int, readers: list[Reader]) -> None:
-    """Call before the restore; raises OSError, ValueError or KeyError."""
+    """Edit the images so that CRIU opens these named pipes read-only; raises OSError, ValueError or KeyError."""
     if not readers:
         return
     files = {entry[_ID]: entry for entry in map(dict, criu_images.messages(images, _FILES))}
@@ -93,7 +93,7 @@ def prepare(images: int, readers: list[Reader]) -> None:
 
 
 def give(readers: list[Reader]) -> None:
-    """Call on the restored job; raises OSError."""
+    """Restore the blocking mode and size of the restored job's pipes; raises OSError."""
     for pid, fd, blocks, size in readers:
         file = processes.borrow(pid, fd)
         try:

@@ -16,7 +16,7 @@ _AS_REGULAR, _ID, _NAME = 3, 1, 6  # a field of file_entry, and those of the reg
 
 
 def make_unique(images: int) -> list[bytes]:
-    """Rename the links of a dump, and return them.  Each job in a directory would get the same numbers."""
+    """Give a dump's NFS links unique names and return them; jobs in one directory would otherwise collide."""
     new = {link: link + b"." + os.urandom(6).hex().encode() for link in _links(images)}
     for link, name in new.items():
         os.rename(link, name)
@@ -35,7 +35,7 @@ def make_unique(images: int) -> list[bytes]:
 
 
 def remove(links: list[bytes]) -> None:
-    """Call when the original resumes."""
+    """Delete the NFS links that CRIU created; call when the original resumes."""
     while links:
         try:
             os.unlink(links.pop())
@@ -44,7 +44,7 @@ def remove(links: list[bytes]) -> None:
 
 
 def prepare(images: int) -> list[bytes]:
-    """Before a restore: make the links that are gone, and return them.  A restart has put their files back."""
+    """Recreate missing NFS links before a restore, and return them.  A restart has put their files back."""
     gone = {link: file for link, file in _links(images).items() if not os.path.lexists(link)}
     for link, file in gone.items():
         os.link(file, link)
@@ -52,7 +52,7 @@ def prepare(images: int) -> list[bytes]:
 
 
 def _links(images: int) -> dict[bytes, bytes]:
-    """Each link, and the name that NFS has given to its file; raises OSError, ValueError or KeyError."""
+    """Map each of CRIU's links to the .nfs name of its file; raises OSError, ValueError or KeyError."""
     try:
         remaps = [one for one in map(dict, criu_images.messages(images, _REMAPS)) if one.get(_KIND, _LINKED) == _LINKED]
     except FileNotFoundError:

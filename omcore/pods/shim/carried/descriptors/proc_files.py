@@ -20,7 +20,7 @@ _KILL = 9
 
 
 def correct_names(images: int, pids: list[int]) -> None:
-    """Correct the image of these stopped processes; raises OSError or ValueError."""
+    """Strip the stray bytes from /proc/PID directory names in the images; raises OSError or ValueError."""
     links = {target for _, _, target in procfs.descriptors(pids)}
     for pid in pids:
         try:
@@ -46,13 +46,13 @@ def correct_names(images: int, pids: list[int]) -> None:
 
 
 class StandIns:
-    """Processes in whose directories CRIU opens files; most have the PID of one that has ended."""
+    """Placeholder processes through whose /proc directories CRIU opens files; most reuse an exited process's PID."""
 
     def __init__(self) -> None:
         self._pids: list[int] = []
 
     def begin(self, images: int, used: list[int]) -> None:
-        """Call in an empty pod; `used`: the numbers that the restore needs.  Raises OSError or ValueError."""
+        """Start the stand-ins in an empty pod, avoiding the PIDs `used` by the job.  Raises OSError or ValueError."""
         try:
             remaps = [dict(entry) for entry in criu_images.messages(images, _REMAPS)]
         except FileNotFoundError:
@@ -69,12 +69,12 @@ class StandIns:
             criu_images.write_entries(images, _REMAPS, [criu_images.message(one.items()) for one in left])
 
     def hold(self, files: list[int]) -> int:
-        """Start one that has these of our descriptors open, and return its PID."""
+        """Start a stand-in process that has these of our descriptors open, and return its PID."""
         self._pids.append(_fork_idle(files))
         return self._pids[-1]
 
     def end(self) -> None:
-        """Remove them; the job's files then belong to ended processes again."""
+        """Kill the stand-in processes, so that the job's /proc files refer to exited processes again."""
         pids, self._pids = self._pids, []
         for pid in pids:
             try:

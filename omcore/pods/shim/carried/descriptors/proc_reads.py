@@ -1,7 +1,7 @@
 """Notices a process that is in the middle of reading a file of /proc.
 
-The next node would give it the rest of another text, from the middle of a line on.  But programs such as top keep these
-files open, and rewind them for each reading.  So only a position counts that has changed since just before the freeze.
+After a move it would read the rest of a different text, starting mid-line.  But programs such as top keep these files
+open and rewind them for each read, so a position counts only if it has changed since just before the freeze.
 """
 
 from __future__ import annotations
@@ -13,17 +13,17 @@ _LONG = ("/maps", "/smaps")  # on a busy node a reader may get no further betwee
 
 
 class HalfRead(ValueError):
-    """The tree cannot be carried just now."""
+    """The tree cannot move right now, because a process is partway through reading a /proc file."""
 
 
 def at_rest(found: list[procfs.Stat]) -> Positions:
-    """Call while the tree still runs."""
+    """Return the read positions of the tree's open /proc files; call while the tree is still running."""
     running = {task.pid for task in found if task.state == "R"}
     return {one for one in _positions(found) if not (one[0] in running and one[2].endswith(_LONG))}
 
 
 def check(found: list[procfs.Stat], before: Positions) -> None:
-    """Call on the stopped tree; raises `HalfRead`."""
+    """Raise `HalfRead` if the stopped tree has a /proc read position that `at_rest` did not record."""
     for pid, _, path, _ in _positions(found) - before:
         raise HalfRead(f"process {pid} has read only a part of {path}")
 

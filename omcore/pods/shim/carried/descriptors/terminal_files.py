@@ -1,8 +1,8 @@
-"""Carries each open file of a terminal as the file that it is, /dev/tty among them.
+"""Carries each open file description of a terminal separately, including /dev/tty.
 
 CRIU saves /dev/tty only for a session leader that has the foreground, so it is told that this device is external.  But
 it restores all files of an external terminal as one open file, without their flags.  So the image is corrected: it
-names an ordinary file in their place, which CRIU opens anew with the right flags.
+names an ordinary file in their place, which CRIU reopens with the right flags.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ _TELLING = os.O_ACCMODE | os.O_NONBLOCK | os.O_APPEND | os.O_ASYNC
 
 
 def criu_words(pid: int) -> list[str]:
-    """What the command line of a dump needs, so that this process and those below it may have /dev/tty open."""
+    """Return the CRIU dump options that allow this process and its descendants to have /dev/tty open."""
     try:
         alias = os.stat(f"/proc/{pid}/root{ALIAS}")
     except OSError:
@@ -46,7 +46,7 @@ def criu_words(pid: int) -> list[str]:
 
 
 def correct(images: int, pids: Iterable[int], key: str, keys_come: bool = True) -> None:
-    """Correct the image of these stopped processes; raises OSError or ValueError.
+    """Correct the terminal files in the image of these stopped processes; raises OSError or ValueError.
 
     `key`: CRIU's name of the terminal that the next pod replaces; "" if there is none.  `keys_come`: what the user
     types will reach that terminal.
@@ -92,7 +92,7 @@ def correct(images: int, pids: Iterable[int], key: str, keys_come: bool = True) 
 
 
 def _holders(images: int, pids: Iterable[int]) -> dict[int, list[tuple[int, int]]]:
-    """PID and descriptor of all that have a terminal open, by the image's number of that file."""
+    """Map the image ID of each open terminal file to the (PID, descriptor) pairs that hold it."""
     found: dict[int, list[tuple[int, int]]] = {}
     for pid in pids:
         if procfs.state(pid) in "ZX":
@@ -104,7 +104,7 @@ def _holders(images: int, pids: Iterable[int]) -> dict[int, list[tuple[int, int]
 
 
 def _device(held: list[tuple[int, int]]) -> int:
-    """The terminal that /dev/tty stood for when these descriptors were opened."""
+    """Return the terminal that /dev/tty stood for when these descriptors were opened."""
     fd = processes.borrow(*held[0]) if held else -1
     if fd < 0:
         raise ValueError(f"its {ALIAS} cannot be examined")
@@ -117,14 +117,14 @@ def _device(held: list[tuple[int, int]]) -> int:
 
 
 def _regular(file: Entry, number: int, name: str) -> bytes:
-    """A file_entry that opens a path, or opens the pod's terminal anew if `name` is CRIU's name for that."""
+    """Build a file_entry that opens a path, or reopens the pod's terminal if `name` is CRIU's name for it."""
     flags, inherited = file[_FLAGS] | os.O_NOCTTY, int(not name.startswith("/"))
     inner = [(1, number), (2, flags), (3, _NO_POSITION), (5, file[_OWNER]), (6, name.encode()), (9, inherited)]
     return criu_images.message([(_KIND, _REGULAR), (_ID, number), (_AS_REGULAR, criu_images.message(inner))])
 
 
 def _inner_slave(file: Entry, device: int, infos: dict[Any, Entry], files: list[bytes]) -> bytes:
-    """A file_entry for the slave of a terminal that the job made; adds what it refers to.
+    """Return a file_entry for the slave of a terminal that the job made; adds what it refers to.
 
     /dev/tty cannot be opened there: CRIU gives such a terminal to the session leader alone, and late.
     """

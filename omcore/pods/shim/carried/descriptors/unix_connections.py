@@ -17,7 +17,7 @@ _CONNECTED, _LISTENS, _DATAGRAMS = 1, 10, 2
 
 
 def fix_images(images: int) -> None:
-    """Correct the images of a dump; raises OSError or ValueError."""
+    """Sort unix listeners first in the images, and drop lost socket names; raises OSError or ValueError."""
     entries = criu_images.entries(images, _FILES)
     ordered = sorted(entries, key=lambda entry: criu_images.unix_socket(entry).get(_STATE) != _LISTENS)
     if (fixed := list(map(_without_lost_name, ordered))) != entries:

@@ -27,7 +27,7 @@ _MOST = 256  # the pod has all of them open at once; CRIU restores the others in
 
 
 def prepare(images: int, hold: Callable[[list[int]], int]) -> None:
-    """Call before the restore.  `hold` starts a process that keeps these descriptors open, and returns its PID.
+    """Recreate O_TMPFILE files before the restore.  `hold` starts a process that keeps them open, and returns its PID.
 
     Raises OSError, ValueError or KeyError.
     """
@@ -71,7 +71,7 @@ def prepare(images: int, hold: Callable[[list[int]], int]) -> None:
 
 
 def _make(images: int, number: int, place: str) -> int:
-    """The descriptor of a new file like the saved one; -1 where that cannot be made, so that CRIU tries."""
+    """Recreate a saved O_TMPFILE file and return its descriptor; -1 on failure, which leaves the file to CRIU."""
     fd = -1
     try:
         fd = os.open(place, os.O_TMPFILE | os.O_RDWR | os.O_CLOEXEC, 0o600)
@@ -90,7 +90,7 @@ def _make(images: int, number: int, place: str) -> int:
 def _fill(fd: int, ghost: BufferedReader) -> None:
     about = _next(ghost)
     if not stat.S_ISREG(int(about[_MODE])):
-        raise ValueError("an unnamed file in the image is no regular file")
+        raise ValueError("an unnamed file in the image is not a regular file")
     if about.get(_IN_CHUNKS):
         os.ftruncate(fd, int(about[_SIZE]))
         while chunk := _next(ghost):

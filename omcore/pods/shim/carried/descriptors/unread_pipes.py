@@ -22,7 +22,7 @@ _AT_ONCE = os.O_NONBLOCK | os.O_CLOEXEC
 
 
 def look(pids: list[int]) -> list[list[Any]]:
-    """PID, descriptor, size and content of each such pipe of these stopped processes; raises OSError or ValueError."""
+    """Return [PID, descriptor, size, content] for each named pipe without a reader; raises OSError or ValueError."""
     rows = {}
     for pid, fd, link in procfs.descriptors(pids):
         if not link.startswith("/") or link.startswith("/proc/"):
@@ -42,7 +42,7 @@ def look(pids: list[int]) -> list[list[Any]]:
 
 
 def give(rows: list[list[Any]]) -> None:
-    """Call on the restored job; raises OSError, ValueError or TypeError."""
+    """Resize and refill the restored job's named pipes that have no reader; raises OSError, ValueError or TypeError."""
     for pid, fd, size, data in rows:
         file = processes.borrow(pid, fd)
         try:
@@ -53,7 +53,7 @@ def give(rows: list[list[Any]]) -> None:
             if data:
                 with open(os.open(f"/proc/self/fd/{file}", os.O_RDWR | _AT_ONCE), "wb", buffering=0) as both:
                     if both.write(data) != len(data):
-                        raise ValueError("the bytes of its named pipe find no room")
+                        raise ValueError("the unread data does not fit into its named pipe")
         finally:
             if file >= 0:
                 os.close(file)
@@ -70,7 +70,7 @@ def _unread(file: int) -> int:
 
 
 def _peek(path: str, size: int, count: int) -> bytes:
-    """Copy the bytes, and leave them in the pipe."""
+    """Read the contents of a pipe without consuming them."""
     out, into = os.pipe2(_AT_ONCE)
     try:
         fcntl.fcntl(into, fcntl.F_SETPIPE_SZ, size)

@@ -33,7 +33,7 @@ _VMAS, _START, _FLAGS, _ACCESS = 14, 1, 6, 10  # fields of mm_entry and vma_entr
 
 
 def fix_images(images: int, pid: int, mappings: list[Mapping]) -> None:
-    """Keep CRIU from making mappings with more than they had; raises OSError or ValueError."""
+    """Keep CRIU from adding write access or full locks to restored mappings; raises OSError or ValueError."""
     # A memfd with a seal against writing cannot be sealed again while it has a mapping that could become writable.
     read_only = {one.start for one in mappings if one.deleted and one.shared and "mw" not in one.flags}
     on_fault = {one.start for one in mappings if "lf" in one.flags}  # a plain lock would fill them
@@ -53,7 +53,7 @@ def fix_images(images: int, pid: int, mappings: list[Mapping]) -> None:
 
 
 def disputed(mapped: dict[int, list[Mapping]]) -> set[int]:
-    """Where private mappings begin that processes have with different rights, as after fork() and mprotect().
+    """Return the starts of private mappings whose protection differs between processes, as after fork and mprotect.
 
     CRIU lets a child inherit such a mapping, and corrects its rights only if it is not writable.  A lock is not
     inherited, so locked ones count too.
@@ -68,7 +68,7 @@ def disputed(mapped: dict[int, list[Mapping]]) -> set[int]:
 
 
 def save(images: int, pid: int, mappings: list[Mapping], frozen: bool, in_dispute: set[int]) -> dict[str, Any]:
-    """What `give` needs for a stopped process; empty for most.  `in_dispute`: see `disputed`."""
+    """Return a stopped process's memory attributes for `give`, usually empty.  `in_dispute`: see `disputed`."""
     with Helpers(frozen) as helpers:
         allocated = keys.allocated(images, pid, mappings, helpers)
         future = _future_locking(pid, mappings, helpers) if any("lo" in one.flags for one in mappings) else 0
@@ -91,7 +91,7 @@ def save(images: int, pid: int, mappings: list[Mapping], frozen: bool, in_disput
 
 
 def _denies_write_execute(pid: int, helpers: Helpers) -> int:
-    """The flags of PR_SET_MDWE, which the kernel tells only to the process itself."""
+    """Return the flags of PR_SET_MDWE, which the kernel tells only to the process itself."""
     try:
         return agent.call("prctl", _GET_MDWE, 0, 0, 0, 0) if (agent := helpers.agent(pid)) else 0
     except (SeizeError, OSError):  # also before Linux 6.3
@@ -99,7 +99,7 @@ def _denies_write_execute(pid: int, helpers: Helpers) -> int:
 
 
 def _future_locking(pid: int, mappings: list[Mapping], helpers: Helpers) -> int:
-    """The flags of mlockall() that hold for new mappings.  The kernel does not show them, so one is made."""
+    """Return the mlockall() flags for future mappings.  The kernel hides them, so a test mapping is created."""
     try:
         if agent := helpers.agent(pid):
             page = agent.map(0, 1, 1, PRIVATE_ANONYMOUS, 2**64 - 1, 0)
@@ -117,12 +117,12 @@ def _future_locking(pid: int, mappings: list[Mapping], helpers: Helpers) -> int:
 
 
 def has_keys(saved: dict[str, Any]) -> bool:
-    """Whether what `save` has returned for a process names protection keys."""
+    """Return whether a process's saved memory attributes include protection keys."""
     return any(allocated for allocated, _, _ in criu_images.rows(saved.get("process", []), 3))
 
 
 def give(pid: int, saved: dict[str, Any]) -> None:
-    """Give them to a restored process; raises OSError, and ValueError, KeyError or TypeError for a bad image."""
+    """Restore a process's memory attributes; raises OSError, or ValueError, KeyError or TypeError for a bad image."""
     rows, ((allocated, rights, future),) = criu_images.rows(saved["mappings"], 5), criu_images.rows(saved["process"], 3)
     try:
         with Inside(pid) as agent:

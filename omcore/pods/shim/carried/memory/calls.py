@@ -11,7 +11,7 @@ from omcore.pods.shim.carried.agent import Agent
 
 
 class Inside:
-    """A context that gives an `Agent` in one thread; raises SeizeError or OSError.  No cgroup may freeze the thread."""
+    """Context manager for an `Agent` in one thread, which must not be frozen; raises SeizeError or OSError."""
 
     def __init__(self, thread: int) -> None:
         self._thread = thread
@@ -43,7 +43,7 @@ class Inside:
 
 
 class Helpers:
-    """A context that keeps one agent in each process that is asked for.  `frozen`: none can make calls."""
+    """Context manager that creates one `Agent` per process on demand.  `frozen`: no process can make system calls."""
 
     def __init__(self, frozen: bool) -> None:
         self._frozen = frozen
@@ -61,7 +61,7 @@ class Helpers:
                 continue  # it was killed
 
     def agent(self, pid: int) -> Agent | None:
-        """The agent in a process; None if it cannot have one."""
+        """Return the agent in a process; None if it cannot have one."""
         if pid not in self._agents and not self._frozen:
             self._agents[pid], inside = None, Inside(pid)
             try:

@@ -1,6 +1,6 @@
 """Reads a nameless file that no process has open, through the mappings of stopped processes.
 
-Two things need the help of such a process.  The file may go on beyond its last mapped page, and mremap() would reach
+Two things need the help of such a process.  The file may extend beyond its last mapped page, and mremap() would reach
 that: so the process maps it once more, up to its end, for as long as we read.  And reading a hole of a file in memory
 fills it: so the process tells by mincore() where the data is.  Without that help the mapped part is read, all of it.
 """
@@ -42,7 +42,7 @@ class View:
         self.pid, self.start, self.size, self.offset, self.shared = pid, start, size, offset, shared
 
     def extent(self) -> int:
-        """How many of its bytes lie before the end of the file."""
+        """Return how many bytes of the view are within the file."""
         low, high = 0, self.size // PAGE
         if self.reaches(self.size - PAGE):
             return self.size
@@ -52,12 +52,12 @@ class View:
         return low * PAGE
 
     def reaches(self, at: int) -> bool:
-        """Whether the file has a page at this distance from the start; a guard hides that, and counts as one."""
+        """Return whether the file has a page at this offset in the view; a guard page hides that, so it counts."""
         with open(f"/proc/{self.pid}/mem", "rb", buffering=0) as memory:
             return bool(_read(memory.fileno(), self.start + at, 1) or self._entries(at, PAGE)[0] & _GUARD)
 
     def own_pages(self, size: int) -> spans.Spans:
-        """The offsets at which a private mapping shows its own copy instead of the file."""
+        """Return the offsets at which a private mapping shows its own copy instead of the file."""
         found: spans.Spans = []
         for at in range(0, 0 if self.shared else size, _VECTOR * PAGE):
             for page, entry in enumerate(self._entries(at, min(_VECTOR * PAGE, size - at))):
@@ -81,7 +81,7 @@ class Reading:
         self._done: spans.Spans = []
 
     def read(self, file: NamelessFile, helpers: Helpers) -> None:
-        """Read it all; raises OSError or ValueError."""
+        """Read the whole nameless file through its mappings; raises OSError or ValueError."""
         if any(_OF_DEVICES.intersection(mapping.flags.split()) for _, mapping in file.mappings):
             raise ValueError(f"{file.path} is the memory of a device")
         if file.system_v:
@@ -100,7 +100,7 @@ class Reading:
             self._through(view, None)
 
     def _of_segment(self, number: int) -> None:
-        """A System V segment needs no help, because we can attach it ourselves."""
+        """Read a System V segment by attaching it ourselves, which needs no help from the job."""
         with system_v.Attached(number) as segment:
             self.size = -(-segment.size // PAGE) * PAGE
             view = View(os.getpid(), segment.start, self.size, 0)
@@ -169,7 +169,7 @@ def _to_the_end(view: View, agent: Agent) -> View:
 
 
 def _with_data(view: View, size: int, vector: Callable[[int, int], bytes]) -> spans.Spans | None:
-    """The offsets that are no holes; None if part of the file is in swap, which mincore() does not tell from a hole."""
+    """Return the file ranges that hold data; None if some are swapped out, which mincore() reports as holes."""
     if _swapped(view):
         return None
     found: spans.Spans = []

@@ -1,4 +1,4 @@
-"""Shows some system calls of a dumping CRIU to the shim first.
+"""Lets the shim intercept some of CRIU's system calls during a dump.
 
 `ahead/skipping.py` narrows CRIU's search for pages, and `carried/memory/lookups.py` opens files that CRIU may not open.
 They share one trap, because a process can have only one.
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 
 def filtered(found: list[processes.Task]) -> bool:
-    """Whether a thread filters its system calls.  CRIU cannot save it while CRIU has a filter itself."""
+    """Return whether any thread has a seccomp filter.  CRIU cannot dump such a thread while it has a filter itself."""
     for thread in (thread for task in found for thread in procfs.threads(task.pid)):
         try:
             if processes.filters_calls(thread):
@@ -33,7 +33,7 @@ def filtered(found: list[processes.Task]) -> bool:
 
 
 class CriuCalls:
-    """The trap of the latest CRIU.  Serve it until that has ended: a lazy dump goes on after its images are whole."""
+    """The trap on the latest CRIU.  Serve it until CRIU exits: a lazy dump continues after the images are complete."""
 
     def __init__(self) -> None:
         self.fd = -1  # readable when CRIU waits for `serve`
@@ -70,7 +70,7 @@ class CriuCalls:
         return pid
 
     def serve(self) -> None:
-        """Look at the call that waits, and let it go on."""
+        """Handle CRIU's pending trapped call, then let CRIU continue."""
         try:
             call = call_trap.take(self.fd)
         except EOFError:
@@ -85,7 +85,7 @@ class CriuCalls:
             call.finish()
 
     def serve_until(self, fds: list[int], timeout_s: float | None = None) -> list[int]:
-        """Serve until some of these descriptors are readable, and return those; none after the timeout."""
+        """Serve trapped calls until some of `fds` are readable, and return those; [] on timeout."""
         until = None if timeout_s is None else time.monotonic() + timeout_s
         while True:
             poll = select.poll()

@@ -1,4 +1,4 @@
-"""Keeps the death of a stale copy from showing in memory that the copy which goes on shares with it.
+"""Keeps the exit of a stale copy from changing memory that it shares with the surviving copy.
 
 When a thread dies, the kernel marks the robust mutexes that it holds as "owner died", and clears the word that
 set_tid_address() named.  Both may lie in a shared file.  So a copy is disarmed for as long as it may be stale, however
@@ -34,7 +34,7 @@ class Exits:
         self._calls: list[tuple[int, str, tuple[int, ...]]] = []  # that arm it again: thread, name, arguments
 
     def find(self, mappings: dict[int, list[procfs.Mapping]], images: int | None) -> None:
-        """Look at the stopped original; without its images each thread is asked.  Raises OSError or ValueError."""
+        """Find the original's threads to disarm, querying each if `images` is None.  Raises OSError or ValueError."""
         for pid, its in mappings.items():
             if shared := [one for one in its if one.shared and "w" in one.permissions]:
                 threads = procfs.threads(pid)
@@ -44,11 +44,11 @@ class Exits:
                     self._words += [[thread, word] for one in shared if one.start <= word < one.end]
 
     def save(self) -> dict[str, Any]:
-        """The entries for relay.img."""
+        """Return the robust lists and set_tid_address() words for relay.img."""
         return {"robust_lists": self._lists, "exit_words": self._words}
 
     def disarm_original(self, frozen: bool) -> None:
-        """Call when nothing reads the original's memory any more.  `frozen`: it cannot make calls."""
+        """Disarm the original's exit writes, once nothing reads its memory.  `frozen`: it cannot make system calls."""
         self._emptied = True
         robust_lists.empty(self._lists)
         for thread, word in () if frozen else self._words:
@@ -56,7 +56,7 @@ class Exits:
             _call(thread, "set_tid_address", (0,))
 
     def disarm_images(self, images: int, saved: dict[str, Any]) -> None:
-        """Have CRIU restore a disarmed copy; raises OSError or ValueError."""
+        """Edit the images so that the restored copy's exit writes no shared memory; raises OSError or ValueError."""
         self._lists = criu_images.rows(saved.get("robust_lists", []), robust_lists.SAVED)
         self._words = criu_images.rows(saved.get("exit_words", []), 2)
         if any(row[0] < 2 or row[0] not in saved["pids"] for row in self._lists + self._words):
@@ -75,7 +75,7 @@ class Exits:
         self.disarm_original(frozen=True)
 
     def arm(self) -> None:
-        """Undo all of it; call before any thread of the copy runs."""
+        """Restore the robust lists and set_tid_address() words; call before any thread of the copy runs."""
         if self._emptied:
             robust_lists.refill(self._lists)
         for call in self._calls:

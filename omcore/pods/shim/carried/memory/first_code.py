@@ -20,7 +20,7 @@ _EXECUTE, _DONT_NEED = 4, 4
 
 
 def find(pid: int, mappings: list[procfs.Mapping]) -> list[procfs.Mapping]:
-    """The executable mappings of a process below the first that CRIU may write into; raises OSError."""
+    """Return the executable mappings of a process below the first that CRIU may write into; raises OSError."""
     found = []
     # CRIU changes the rights of an unreadable mapping, and would give it back those that it was shown.
     for one in (one for one in mappings if "x" in one.permissions):
@@ -32,7 +32,7 @@ def find(pid: int, mappings: list[procfs.Mapping]) -> list[procfs.Mapping]:
 
 
 def any_in(pids: list[int]) -> bool:
-    """Whether one of these running processes has such a mapping."""
+    """Return whether one of these running processes has code mapped that CRIU must not write into."""
     for pid in pids:
         try:
             if find(pid, procfs.maps(pid)):
@@ -43,7 +43,7 @@ def any_in(pids: list[int]) -> bool:
 
 
 def save(images: int, hidden: dict[int, set[int]], mappings: dict[int, list[procfs.Mapping]], frozen: bool) -> str:
-    """Correct the images; raises OSError or ValueError.  Returns a file that was mapped too late for us, or ""."""
+    """Make hidden code executable in the images; return a file mapped too late, or "".  Raises OSError, ValueError."""
     for pid, starts in hidden.items():
         _make_executable(images, pid, starts)
     late = {pid: one for pid in mappings.keys() - hidden for one in find(pid, mappings[pid])[:1] if not one.shared}
@@ -64,7 +64,7 @@ def _make_executable(images: int, pid: int, starts: set[int]) -> None:
 
 
 def _follow_the_file(pid: int, start: int) -> None:
-    """Drop the copy that CRIU has caused, unless the process had written to the page itself."""
+    """Drop the private page copy that CRIU's write caused, unless the process had modified the page itself."""
     before = processes.peek(pid, start, PAGE)
     try:
         with Inside(pid) as agent:

@@ -21,7 +21,7 @@ _NOWHERE = 1 << 62  # no address of any mapping
 
 
 def allocated(images: int, pid: int, mappings: list[procfs.Mapping], helpers: Helpers) -> int:
-    """The keys that a stopped process has allocated.  If it cannot be asked, those that show signs of use."""
+    """Return a stopped process's allocated protection keys; if it cannot be queried, those that appear to be in use."""
     if not (own := rights(images, pid)) and not any(one.key for one in mappings):
         return 0
     signs = _changed(own)
@@ -40,12 +40,12 @@ def allocated(images: int, pid: int, mappings: list[procfs.Mapping], helpers: He
 
 
 def implicit(mapping: procfs.Mapping, allocated: int) -> bool:
-    """Whether a mapping has the key that the kernel itself gives to memory that may only be executed."""
+    """Return whether a mapping has the key that the kernel itself gives to memory that may only be executed."""
     return mapping.permissions.startswith("--x") and not allocated >> mapping.key & 1
 
 
 def rights(images: int, thread: int) -> int:
-    """The PKRU register in a thread's image; 0 on a processor without keys."""
+    """Return the PKRU register in a thread's image; 0 on a processor without keys."""
     if os.uname().machine != "x86_64":
         return 0
     (found,) = criu_images.messages(images, f"core-{thread}.img")
@@ -57,7 +57,7 @@ def rights(images: int, thread: int) -> int:
 
 
 def give(agent: Agent, allocated: int, pkru: int, mappings: list[list[int]]) -> None:
-    """Allocate the keys, and give each mapping (start, size, protection, key) its own; raises SeizeError."""
+    """Allocate protection keys and assign them to `mappings` (start, size, protection, key); raises SeizeError."""
     needed = {key for key in _KEYS if allocated >> key & 1} | {key for _, _, _, key in mappings}
     taken: list[int] = []
     while max(taken, default=0) < max(needed, default=0):
@@ -78,7 +78,7 @@ def _changed(pkru: int) -> int:
 
 
 def _has(agent: Agent, key: int) -> bool:
-    """The kernel checks the key before it finds that nothing is mapped there, so this changes nothing."""
+    """Return whether a protection key is allocated, by a harmless pkey_mprotect() on an unmapped address."""
     try:
         agent.call("pkey_mprotect", _NOWHERE, 4096, 0, key)
     except CallFailed as error:

@@ -1,4 +1,4 @@
-"""Answers in place of the kernel when an ordinary user's CRIU asks which file a mapping is of.
+"""Answers in place of the kernel when an ordinary user's CRIU asks which file backs a mapping.
 
 CRIU opens /proc/PID/map_files/START-END, which takes a capability on the host.  Without that it guesses, and guesses
 wrong for nameless files.  So the call is trapped (`criu_calls.py`) and CRIU gets a descriptor from us:
@@ -6,7 +6,7 @@ wrong for nameless files.  So the call is trapped (`criu_calls.py`) and CRIU get
     the file itself    if a process of the job has it open, or if it has another name.  CRIU saves it as root's would
     an empty memfd     otherwise.  `contents.py` puts the size and the bytes into the images afterwards
 
-CRIU holds all processes by then, so nothing changes under our hands, and nothing is done to the job.  It also gets an
+CRIU holds all processes by then, so nothing changes in the meantime, and nothing is done to the job.  It also gets an
 edited /proc/PID/smaps where it would fail over the true one; see `system_v.py`, `unreadable.py` and `first_code.py`.
 """
 
@@ -29,7 +29,7 @@ _OWN_INODES = 1 << 62  # for edited lines: CRIU takes over the kind of the mappi
 
 
 class Lookups:
-    """The answers to one dump of the tree below `root`; for `every_key` see `unreadable.find`."""
+    """Answers CRIU's file lookups during one dump of the tree below `root`; for `every_key` see `unreadable.find`."""
 
     def __init__(self, root: int, rootless: bool, every_key: bool) -> None:
         self._root, self._rootless, self._every_key = root, rootless, every_key
@@ -56,7 +56,7 @@ class Lookups:
             print(f"a lookup is left to CRIU: {error}", file=sys.stderr, flush=True)
 
     def _is_ours(self, process: str) -> bool:
-        """Whether CRIU asks about the tree, which it has stopped by then; the first such question makes us look."""
+        """Return whether `process` is in the tree.  The first match scans the tree, which CRIU has stopped by then."""
         if not process.isdigit():
             return False
         if not self._tree:
@@ -112,7 +112,7 @@ class Lookups:
         self.disguised[pid], self.hidden_code[pid] = starts, {one.start for one in code}
 
     def _shown(self, pid: int, line: bytes, unreadable_starts: set[int]) -> bytes:
-        """The first line of a mapping in smaps, as CRIU shall see it."""
+        """Return the first line of a mapping in smaps, as CRIU should see it."""
         mapping = procfs.Mapping(line)
         if mapping.start in unreadable_starts:
             name = unreadable.DISGUISE
@@ -141,7 +141,7 @@ def _hand_over(call: Call, fd: int) -> None:
 
 
 def _borrow(pid: int, fd: int) -> int:
-    """A descriptor for reading; opening the file anew, where that can be avoided, would break a lease."""
+    """Return a readable descriptor for a process's file, borrowed if possible: reopening would break a lease."""
     if fd >= 0 and not int(procfs.fdinfo(pid, fd)["flags"], 8) & os.O_PATH and (copy := processes.borrow(pid, fd)) >= 0:
         return copy
     return os.open(nameless.link_of(pid, fd), os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC)

@@ -27,7 +27,7 @@ _MOST_SEARCHED = 2000  # the job is frozen meanwhile
 
 
 class NamelessFile:
-    """One such file, with all mappings of it in a process tree."""
+    """A mapped file that cannot be opened by its path, with all its mappings in a process tree."""
 
     def __init__(self, first: procfs.Mapping) -> None:
         self.device, self.inode, self.system_v = key(first)
@@ -38,17 +38,17 @@ class NamelessFile:
 
     @property
     def never_named(self) -> bool:
-        """Whether it is of no mounted file system."""
+        """Whether the file belongs to no mounted file system, like a memfd or a System V segment."""
         return self.path.startswith(_NO_OTHER_NAME)
 
 
 def key(mapping: procfs.Mapping) -> Key:
-    """What the mappings of one file have in common."""
+    """Return a key that identifies the file behind a mapping."""
     return mapping.device, mapping.inode, mapping.path.startswith(SYSTEM_V) and mapping.deleted
 
 
 def is_nameless(mapping: procfs.Mapping) -> bool:
-    """Whether a mapping is of such a file."""
+    """Return whether a mapping's file cannot be opened by the path in /proc/PID/maps."""
     if mapping.path.startswith(_NAMED_ANONYMOUS):
         return True
     if mapping.path.startswith(_HUGE) and not mapping.shared:
@@ -57,7 +57,7 @@ def is_nameless(mapping: procfs.Mapping) -> bool:
 
 
 def any_in(pids: list[int]) -> bool:
-    """Whether one of these processes maps such a file, or has one open that has lost one name and kept another."""
+    """Return whether any of these processes maps a nameless file, or has an unlinked file open that has other links."""
     for pid in pids:
         try:
             data = procfs.read(pid, "maps")
@@ -69,7 +69,7 @@ def any_in(pids: list[int]) -> bool:
 
 
 def find(mappings: dict[int, list[procfs.Mapping]]) -> dict[Key, NamelessFile]:
-    """The nameless files among the mappings of stopped processes."""
+    """Return the nameless files among the mappings of stopped processes."""
     found: dict[Key, NamelessFile] = {}
     for pid, its in mappings.items():
         for mapping in filter(is_nameless, its):
@@ -96,7 +96,7 @@ def find(mappings: dict[int, list[procfs.Mapping]]) -> dict[Key, NamelessFile]:
 
 
 def name_of(about: os.stat_result, directory: str, pids: list[int]) -> str:
-    """A name of a file that has lost one in `directory`: there, as these processes use it, or nearby; or ""."""
+    """Find another name for a file unlinked from `directory`: there, in use by `pids`, or nearby; "" if none."""
     if name := _name_in(about.st_ino, [directory]):
         return name
     used = [link for _, _, link, one in _open_files(pids, only_deleted=False) if os.path.samestat(one, about)]
@@ -107,7 +107,7 @@ def name_of(about: os.stat_result, directory: str, pids: list[int]) -> str:
 
 
 def _around(directory: str, device: int) -> Iterator[str]:
-    """Directories of one file system, the nearest first, until `_MOST_SEARCHED` names have been read."""
+    """Yield directories of one file system, the nearest first, until `_MOST_SEARCHED` names have been read."""
     waiting, seen, count = [directory], {directory}, 0
     for place in waiting:
         try:
@@ -126,7 +126,7 @@ def _around(directory: str, device: int) -> Iterator[str]:
 
 
 def _name_in(inode: int, directories: Iterable[str]) -> str:
-    """A name in these directories of the regular file with this inode; "" if there is none."""
+    """Return a name in these directories of the regular file with this inode; "" if there is none."""
     for directory in directories:
         try:
             with os.scandir(directory) as entries:
@@ -139,18 +139,18 @@ def _name_in(inode: int, directories: Iterable[str]) -> str:
 
 
 def memory_device() -> str:
-    """The device of memfds, shared anonymous memory and System V segments, unless they have huge pages."""
+    """Return the device of memfds, shared anonymous memory and System V segments, unless they have huge pages."""
     with open(os.memfd_create("probe"), "rb") as probe:
         return device_of(os.fstat(probe.fileno()))
 
 
 def device_of(about: os.stat_result) -> str:
-    """A file's device as /proc/PID/maps spells it."""
+    """Return a file's device as /proc/PID/maps spells it."""
     return f"{os.major(about.st_dev):02x}:{os.minor(about.st_dev):02x}"
 
 
 def _open_files(pids: Iterable[int], only_deleted: bool) -> Iterable[tuple[int, int, str, os.stat_result]]:
-    """Process, descriptor, link and status of the regular files that are open or executed."""
+    """Yield the PID, descriptor, link and status of the regular files that are open or executed."""
     pids = list(pids)
     for pid, fd, link in [*((pid, -1, _program(pid)) for pid in pids), *procfs.descriptors(pids)]:
         if link.endswith(procfs.DELETED) or (link.startswith("/") and not only_deleted):
@@ -163,7 +163,7 @@ def _open_files(pids: Iterable[int], only_deleted: bool) -> Iterable[tuple[int, 
 
 
 def link_of(pid: int, fd: int) -> str:
-    """The path in /proc for a `handle`."""
+    """Return the /proc path of a process's descriptor, or of its executable if `fd` is -1."""
     return f"/proc/{pid}/fd/{fd}" if fd >= 0 else f"/proc/{pid}/exe"
 
 

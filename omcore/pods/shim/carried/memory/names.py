@@ -25,7 +25,7 @@ _HEADER = struct.Struct("<8sI")
 
 
 def correct(images: int, pids: list[int], links: dict[str, str], rootless: bool) -> None:
-    """`links`: a real name for each link that CRIU only believes it has made.  Raises OSError or ValueError."""
+    """Fix deleted files' names in the images; `links` maps faked links to real names.  Raises OSError or ValueError."""
     try:
         remaps = [dict(entry) for entry in criu_images.messages(images, _REMAPS)]
     except FileNotFoundError:
@@ -54,7 +54,7 @@ def correct(images: int, pids: list[int], links: dict[str, str], rootless: bool)
 
 
 def _instead_of(link: str, lost: str, pids: list[int]) -> str:
-    """Another name of the file that CRIU has really linked, whose link is then removed; "" if none is found."""
+    """Return another name for a file that CRIU has really linked, and remove CRIU's link; "" if none is found."""
     if os.path.basename(lost).startswith(".nfs"):
         return ""
     name = nameless.name_of(os.stat(link), os.path.dirname(link), pids)

@@ -20,12 +20,12 @@ _LONGEST_RUN = 1 << 30
 
 
 def last_number(images: int) -> int:
-    """The highest M.  New ones must follow it and only be appended to, because they are sent while they grow."""
+    """Return the highest M of pages-M.img.  New files must follow it and be append-only: they are sent as they grow."""
     return sum(name.startswith("pages-") for name in os.listdir(images))
 
 
 class Writer:
-    """A context that adds a file to finished images; raises OSError."""
+    """Context manager that adds a memory file's pages to finished images; raises OSError."""
 
     def __init__(self, images: int, shmid: int, number: int) -> None:
         self._images, self._shmid, self._id = images, shmid, number
@@ -35,7 +35,7 @@ class Writer:
         os.fchmod(self._pages.fileno(), 0o640)
 
     def write(self, offset: int, data: bytes) -> None:
-        """Add whole pages."""
+        """Append whole pages, which belong at `offset` in the memory file."""
         self._pages.write(data)
         if self._runs and sum(self._runs[-1]) == offset and self._runs[-1][1] < _LONGEST_RUN:
             self._runs[-1][1] += len(data)
@@ -55,7 +55,7 @@ class Writer:
 
 
 def runs(images: int, shmid: int) -> tuple[str, Iterator[tuple[int, int]]]:
-    """The name of the image with a file's pages, and offset and size of each run in it; raises OSError, ValueError."""
+    """Return the name of a memory file's pages image and its (offset, size) runs; raises OSError or ValueError."""
     head, *entries = map(dict, criu_images.messages(images, f"pagemap-shmem-{shmid}.img"))
     found = ((int(entry[_OFFSET]), int(entry.get(_PAGES) or entry[_PAGES_BEFORE_4_2]) * _PAGE) for entry in entries)
     return f"pages-{int(head[_PAGES_ID])}.img", found

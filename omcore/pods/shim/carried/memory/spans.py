@@ -6,12 +6,12 @@ Spans = list[tuple[int, int]]
 
 
 def size(spans: Spans) -> int:
-    """The number of bytes in a set."""
+    """Return the number of bytes in a set of spans."""
     return sum(end - start for start, end in spans)
 
 
 def joined(spans: Spans) -> Spans:
-    """Make a set of any spans: sort them, and merge those that touch."""
+    """Sort spans and merge those that overlap or touch."""
     found: Spans = []
     for start, end in sorted(spans):
         if found and start <= found[-1][1]:
@@ -22,7 +22,7 @@ def joined(spans: Spans) -> Spans:
 
 
 def without(spans: Spans, holes: Spans) -> Spans:
-    """The difference of two sets."""
+    """Return the difference of two sets of spans."""
     found: Spans = []
     at = 0
     for start, end in spans:
@@ -40,18 +40,18 @@ def without(spans: Spans, holes: Spans) -> Spans:
 
 
 def common(spans: Spans, others: Spans) -> Spans:
-    """The intersection of two sets."""
+    """Return the intersection of two sets of spans."""
     return without(spans, without(spans, others))
 
 
 class Layout:
-    """Where the pages of one process lie in the store.  A page keeps its place, so rounds take no further memory."""
+    """Maps a process's pages to offsets in the store.  Offsets are stable, so later rounds use no extra memory."""
 
     def __init__(self) -> None:
         self._extents: list[tuple[int, int, int]] = []  # start, end, offset
 
     def extend(self, spans: Spans, top: int) -> int:
-        """Give places from `top` on to the addresses that have none; returns the new top."""
+        """Assign store offsets, starting at `top`, to the addresses that have none; return the new top."""
         for start, end in without(spans, [extent[:2] for extent in self._extents]):
             self._extents.append((start, end, top))
             top += end - start
@@ -59,7 +59,7 @@ class Layout:
         return top
 
     def places(self, spans: Spans) -> list[tuple[int, int, int]]:
-        """Address, length and offset of each piece of a set, all of which must have places."""
+        """Return (address, length, store offset) for each piece of `spans`, all of which must have offsets."""
         found = []
         at = 0
         for start, end in spans:

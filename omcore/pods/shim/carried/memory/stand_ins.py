@@ -17,7 +17,7 @@ _SHMID_BITS = 0xFFFFFFFF
 
 
 def fill(images: int, mappings: dict[int, list[procfs.Mapping]], lookups: Lookups | None, frozen: bool) -> None:
-    """Complete the images; raises OSError, or ValueError if CRIU may have saved a nameless file wrongly."""
+    """Add nameless files' contents to the images; raises OSError, or ValueError if CRIU may have saved one wrongly."""
     files = nameless.find(mappings)
     if not files:
         return
@@ -55,7 +55,7 @@ class Unanswered(ValueError):
 
 
 def _needs_no_help(file: nameless.NamelessFile, memory: str) -> bool:
-    """Whether CRIU alone is right: it takes such a file for anonymous memory, and reads it from one mapping."""
+    """Return whether CRIU saves a nameless file correctly unaided, by reading one mapping as anonymous memory."""
     shapes = {(mapping.shared, mapping.offset, mapping.size) for _, mapping in file.mappings}
     whole = len(shapes) == 1 and next(iter(shapes))[:2] == (True, 0)
     return whole and file.device == memory and not file.handle
@@ -67,5 +67,5 @@ def _joined(entry: int | bytes, same: dict[int | bytes, int | bytes]) -> bytes:
 
 
 def _spelled(device: str) -> str:
-    """A device of mountinfo as /proc/PID/maps spells it."""
+    """Return a device of mountinfo as /proc/PID/maps spells it."""
     return ":".join(f"{int(part):02x}" for part in device.split(":"))

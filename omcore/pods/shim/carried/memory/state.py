@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 
 
 class Memory:
-    """`rootless`: CRIU runs in a user namespace."""
+    """Saves and restores the memory state that CRIU misses.  `rootless`: CRIU runs in a user namespace."""
 
     def __init__(self, rootless: bool) -> None:
         self.exits = Exits()
@@ -38,7 +38,7 @@ class Memory:
         self._lookups: Lookups | None = None
 
     def lookups(self, root: int, found: list[processes.Task], thorough: bool) -> Callable[[Call], None] | None:
-        """What must answer CRIU's trapped calls during the dump; None for most jobs, which then pay for no trap.
+        """Return the handler for CRIU's trapped calls during the dump; None for most jobs, which need no trap.
 
         `thorough`: do not rely on a look at the running tree, which may change before CRIU stops it.
         """
@@ -49,7 +49,7 @@ class Memory:
         return self._lookups.serve if self._lookups else None
 
     def correct_names(self, images: int, pids: list[int]) -> None:
-        """Call before the files in /tmp are copied: it removes the links that CRIU has made there."""
+        """Correct the names of deleted files.  Call before /tmp is copied, as this removes CRIU's links there."""
         names.correct(images, pids, self._lookups.links if self._lookups else {}, self._rootless)
 
     def save(self, images: int, mappings: dict[int, list[procfs.Mapping]], frozen: bool) -> dict[str, Any]:
@@ -78,7 +78,7 @@ class Memory:
         return {"memory": own, "system_v": segments, "vdso": rows, "unreadable": runs, **self.exits.save()}
 
     def give(self, images: int, saved: dict[str, Any], pids: list[int]) -> None:
-        """Complete the restored, stopped tree; raises OSError, ValueError, KeyError or TypeError."""
+        """Restore the memory state that CRIU missed; raises OSError, ValueError, KeyError or TypeError."""
         try:
             record_locks.take_again(images, pids)
             system_v.restore(images, saved.get("system_v") or ([], []), pids)

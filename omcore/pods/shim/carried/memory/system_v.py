@@ -33,14 +33,14 @@ _FILE_ID, _MEMFD, _ITS_INODE, _INODE_SHMID, _INODE_ID = 2, 20, 5, 5, 7  # of fil
 
 
 def segments() -> list[list[int]]:
-    """Key, number, size and mode of all segments of the pod."""
+    """Return the key, ID, size and mode of each System V segment in the pod."""
     with open("/proc/sysvipc/shm", encoding="ascii") as file:
         rows = [line.split() for line in file.readlines()[1:]]
     return [[int(row[0]), int(row[1]), int(row[3]), int(row[2], 8)] for row in rows]
 
 
 def apart(pids: Iterable[int]) -> bool:
-    """Whether there is a segment that no process has attached: its bytes would stay behind."""
+    """Return whether any System V segment is not attached to a process; a move would lose its contents."""
     numbers = {number for _, number, _, _ in segments()}
     for pid in pids if numbers else ():
         try:
@@ -51,7 +51,7 @@ def apart(pids: Iterable[int]) -> bool:
 
 
 def save(mappings: dict[int, list[procfs.Mapping]]) -> list[list[list[int]]]:
-    """The segments, and where they are attached: process, start, size, number, and whether it may be written."""
+    """Return the System V segments and their attachments: [PID, start, size, ID, writable]."""
     places = [
         [pid, mapping.start, mapping.size, mapping.inode, int("mw" in mapping.flags)]
         for pid, its in mappings.items()
@@ -62,7 +62,7 @@ def save(mappings: dict[int, list[procfs.Mapping]]) -> list[list[list[int]]]:
 
 
 class Attached:
-    """A context in which this process has a segment attached at `start`; raises OSError."""
+    """Context manager that attaches a System V segment to this process at `start`; raises OSError."""
 
     def __init__(self, number: int) -> None:
         self.size = {known: size for _, known, size, _ in segments()}.get(number, 0)
@@ -78,7 +78,7 @@ class Attached:
 
 
 def restore(images: int, saved: Any, pids: list[int]) -> None:
-    """Make what `save` returned; raises OSError, SeizeError, and ValueError, KeyError or TypeError for a bad image."""
+    """Recreate System V segments; raises OSError, SeizeError, or ValueError, KeyError or TypeError for a bad image."""
     known, places = saved
     places = [place for place in criu_images.rows(places, 5) if place[0] in pids]
     if not places:
@@ -127,11 +127,11 @@ def _make(key: int, number: int, size: int, mode: int) -> None:
         file.write(str(number))
     got = libc.shmget(int(key), ctypes.c_size_t(size), _CREATE | _EXCLUSIVE | mode)
     if got != number:
-        raise OSError(ctypes.get_errno(), f"System V memory {number} cannot be made again")
+        raise OSError(ctypes.get_errno(), f"System V memory {number} cannot be recreated")
 
 
 def _shmid(images: int, pid: int, start: int) -> int:
-    """CRIU's number for the memory that a process has mapped at this address."""
+    """Return CRIU's ID for the memory that a process has mapped at this address."""
     (memory,) = criu_images.messages(images, f"mm-{pid}.img")
     vma = {one[_START]: one for one in (dict(criu_images.fields(data)) for field, data in memory if field == _VMAS)}[
         start

@@ -25,7 +25,7 @@ _KEY = b"\nProtectionKey:"
 
 
 def find(smaps: bytes, every_key: bool) -> set[int]:
-    """The starts of such mappings in the smaps of a process.
+    """Return the start addresses of the private mappings in `smaps` that the process itself cannot read.
 
     A thread's rights cannot be seen from outside.  A key on code is taken for that of a JIT compiler, which forbids
     only writing; with `every_key` it is not.
@@ -41,7 +41,7 @@ def find(smaps: bytes, every_key: bool) -> set[int]:
 
 
 def any_in(pids: list[int], every_key: bool) -> bool:
-    """Whether one of these running processes has such a mapping."""
+    """Return whether one of these running processes has a private mapping that it cannot read."""
     for pid in pids:
         try:
             if find(procfs.read(pid, "smaps"), every_key):
@@ -52,7 +52,7 @@ def any_in(pids: list[int], every_key: bool) -> bool:
 
 
 def save(images: int, disguised: dict[int, set[int]], mappings: dict[int, list[procfs.Mapping]]) -> list[list[int]]:
-    """Correct the images, add the pages, and return process, start and size of each run; raises OSError, ValueError."""
+    """Add unreadable pages to the images, and return [PID, start, size] for each run; raises OSError or ValueError."""
     runs: list[list[int]] = []
     for pid, starts in disguised.items():
         _unmask(images, pid, starts)
@@ -71,7 +71,7 @@ def save(images: int, disguised: dict[int, set[int]], mappings: dict[int, list[p
 
 
 def restore(images: int, saved: Any, pids: list[int]) -> None:
-    """Put the pages into the restored processes; raises OSError or ValueError."""
+    """Write the saved unreadable pages into the restored processes; raises OSError or ValueError."""
     if not (runs := criu_images.rows(saved, 3)):
         return
     with open(os.open(_PAGES, os.O_RDONLY | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=images), "rb") as pages:

@@ -1,4 +1,4 @@
-"""Closes two gaps that CRIU leaves where the destination has another vDSO (`shim/vdso.py`).
+"""Closes two gaps that CRIU leaves where the destination has another vDSO (`pods/shim/vdso.py`).
 
 A thread that is inside the vDSO would resume in other code, and clock_getres() would read a proxy's data: zeros.
 """
@@ -20,7 +20,7 @@ _SIGTRAP, _STOPS_S = 5, 1.0
 _STEPS_S = 2.0  # each timer tick makes a reading start again, so on a busy node it can take thousands of steps
 _FORCED = 1 << 4 | 1 << 6 | 1 << 10  # SIGTRAP, SIGBUS, SIGSEGV: a step or a fault would remove a blocked handler
 SAVED = 5
-"""A row has a PID, a sum of its vDSO, whether a thread is inside, and `Vdso.functions`."""
+"""A row has a PID, a checksum of its vDSO, whether a thread is inside, and `Vdso.functions`."""
 
 
 def _inside(vdso: Vdso) -> list[int]:
@@ -35,21 +35,21 @@ def _inside(vdso: Vdso) -> list[int]:
 
 
 def look(mapped: dict[int, list[procfs.Mapping]]) -> list[list[int]]:
-    """The rows of a dumped tree; raises OSError."""
+    """Return a row describing the vDSO of each dumped process; raises OSError."""
     every = (Vdso(pid, mappings) for pid, mappings in mapped.items())
     return [[one.pid, one.sum(), int(bool(_inside(one))), *one.functions()] for one in every]
 
 
 def give(rows: list[list[int]], last_copy: bool) -> None:
-    """Check and complete the restored processes; raises Unfit or OSError.  `last_copy`: nothing is refused."""
+    """Check and patch the vDSO of the restored processes; raises Unfit or OSError.  `last_copy`: never refuse."""
     for pid, before, inside, *functions in rows:
         if (now := Vdso(pid, procfs.maps(pid))).sum() == before:
             continue
         who, found = f"{procfs.stat(pid).name} {pid}", now.functions()
         if inside and not last_copy:
-            raise Unfit(f"{who} is just reading a clock, and the other kernel has other code for that", IN_A_MOMENT)
+            raise Unfit(f"{who} is reading a clock, and the destination kernel has a different vDSO", IN_A_MOMENT)
         if any(old not in (0, new) for old, new in zip(functions, found, strict=True)) and not last_copy:
-            text = f"{who} knows functions of its kernel that are elsewhere in the other one"
+            text = f"{who} relies on vDSO functions that the destination kernel has at different addresses"
             raise Unfit(text, "Choose a node with the same kernel.")
         if now.proxy and found[0] and os.uname().machine == "x86_64":
             processes.poke(pid, found[0], _CALL_GETRES)

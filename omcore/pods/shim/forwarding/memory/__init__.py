@@ -9,6 +9,6 @@ the memory order of one machine.
 The keeper has the real files, and knows who has each block (`directory.py`).  A pager takes a block out of its kernel
 before it gives it up (`helper.py`).
 
-Whatever blocks cannot do, or do too slowly, *gathers* the workers on the job's node.  When none is left elsewhere, all
-get the real files back at one moment (`job_memory.py`, `worker_memory.py`).
+If paging cannot support an operation, or is too slow, the workers are *gathered* on the job's node.  Once all are
+there, every process switches back to the real files at the same moment (`job_memory.py`, `worker_memory.py`).
 """

@@ -25,7 +25,7 @@ _RECENT_S, _PERIOD_S, _BAD_PERIODS, _BAD_SHARE = 2.0, 1.0, 10, 0.25
 
 
 class _State:
-    """Of one block."""
+    """The state of one block of shared memory in this pod."""
 
     __slots__ = ("changed", "faults", "here", "pages", "since", "tries")
 
@@ -45,11 +45,11 @@ class Contention:
         self._bad = 0
 
     def left(self, block: Block, now: float) -> None:
-        """A block was given up."""
+        """Record that this pod gave up a block."""
         self._left[block] = now
 
     def came(self, block: Block, asked: float, now: float) -> bool:
-        """A block has come; True if that has cost too much for too long."""
+        """Record a block's arrival; return True if waiting for recently held blocks has cost too much for too long."""
         if block in self._left and asked - self._left[block] < _RECENT_S:
             self._waited_s += now - asked
         if now - self._began >= _PERIOD_S:
@@ -60,7 +60,7 @@ class Contention:
 
 
 class Blocks:
-    """`helper_fd`: a socket to the helper.  `say` gets `WANT` or `GIVE`, a block, and whether that was changed."""
+    """A pod's shared memory blocks.  `helper_fd`: the helper's socket.  `say` gets (`WANT` or `GIVE`, block, dirty)."""
 
     def __init__(self, helper_fd: int, say: Callable[[int, Block, bool], None]) -> None:
         self.helper_fd, self._say = helper_fd, say
@@ -75,7 +75,7 @@ class Blocks:
         return len(self._states)
 
     def fault(self, region: int, offset: int, serve: Callable[[], None]) -> None:
-        """The kernel wants a page; `serve` is called when it may have it."""
+        """Handle a page fault in shared memory; `serve` is called once this pod has the block."""
         if (block := (region, offset - offset % BLOCK)) not in self._states:
             self._states[block] = _State()
             self._say(WANT, block, False)
@@ -90,18 +90,18 @@ class Blocks:
         state.faults.clear()
 
     def written(self, region: int, offset: int, size: int) -> None:
-        """The kernel has saved pages; raises ValueError if they were not its to change."""
+        """Mark blocks dirty after a writeback; raises ValueError if this pod does not own them."""
         for start in range(offset - offset % BLOCK, offset + size, BLOCK):
             if (state := self._states.get((region, start))) is None or not state.here:
                 raise ValueError("a page was changed that another pod has")
             state.changed = True
 
     def awaits(self, block: Block) -> bool:
-        """Whether it was asked for and has not come."""
+        """Return whether a block was requested and has not arrived."""
         return block in self._states and not self._states[block].here
 
     def came(self, block: Block) -> None:
-        """An awaited block is this pod's now."""
+        """Take ownership of a requested block and serve its waiting faults."""
         state, now = self._states[block], time.monotonic()
         self.contended |= self._contention.came(block, state.since, now)
         state.here, state.since = True, now
@@ -113,12 +113,12 @@ class Blocks:
             self._recalled[block] = state
 
     def recall_all(self) -> None:
-        """Call again and again, until none is left."""
+        """Start giving up all blocks; call repeatedly until none is left."""
         for block in () if self._recalled else self._states:
             self.recall(block)
 
     def advance(self) -> float | None:
-        """Do what is due, and return the seconds until more is."""
+        """Make progress on giving up recalled blocks, and return the seconds until the next step, if any."""
         now = time.monotonic()
         if self._dropping is None and self._recalled:
             block, state = next(iter(self._recalled.items()))
@@ -135,7 +135,7 @@ class Blocks:
         return None
 
     def hear_helper(self) -> None:
-        """Take its answer; raises ValueError if it has ended, or cannot do its work."""
+        """Handle the helper's reply to a request to drop pages; raises ValueError if it has exited or keeps failing."""
         block, answer = self._dropping, os.read(self.helper_fd, 1)
         if block is None or not answer or self._states[block].tries > _MOST_TRIES:
             raise ValueError("pages of shared memory cannot be taken from the kernel")

@@ -21,7 +21,7 @@ _INTO_ONE, _INTO_SEVERAL = (0, 17), (19, 295, 327)  # read() and its relatives o
 
 
 def start() -> int:
-    """In the shim: start that process, and return the socket for `DirectReads`."""
+    """Start, from the shim, the process that inspects read buffers, and return the socket for `DirectReads`."""
     ours, theirs = syscalls.socketpair()
     processes.start_own(holdings.SERVER, [theirs], lambda: _serve(theirs))
     return ours
@@ -48,7 +48,7 @@ def _reads_into_shared(thread: int) -> bool:
 
 
 class DirectReads:
-    """The requests that wait for an answer, in their order."""
+    """A queue of FUSE reads that wait to learn whether their buffer is in shared memory."""
 
     def __init__(self, fd: int) -> None:
         self.fd = fd
@@ -62,11 +62,11 @@ class DirectReads:
             os.write(self.fd, _THREAD.pack(request.thread))
 
     def interrupt(self, unique: int) -> None:
-        """The kernel says that only once."""
+        """Remember that a queued read was interrupted, because the kernel reports that only once."""
         self._interrupted.update(one.unique for one in self._asked if one.unique == unique)
 
     def answer(self) -> tuple[fuse.Request, bool, bool]:
-        """A request, whether it reads into shared memory, and whether it was interrupted; raises ValueError."""
+        """Return the next read, whether it targets shared memory, and whether it was interrupted; raises ValueError."""
         (shared,), request = os.read(self.fd, 1), self._asked.pop(0)
         if self._asked:
             os.write(self.fd, _THREAD.pack(self._asked[0].thread))

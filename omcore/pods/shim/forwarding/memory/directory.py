@@ -1,7 +1,7 @@
-"""Which pod has each block, and the messages about that.  Pure.
+"""Tracks which pod owns each block of shared memory, and defines the messages that transfer blocks.  Pure.
 
-A pod says `WANT`, and gets `GIVE` when its turn has come.  It keeps the block until it hears `RECALL`, or leaves, and
-then says `GIVE` itself: with the bytes, if it has changed any.  The messages of one pod keep their order.
+A pod sends `WANT` and receives `GIVE` in its turn.  It keeps the block until it receives `RECALL` or leaves, and then
+sends `GIVE` itself, with the data if it changed any.  Each pod's messages stay in order.
 """
 
 from __future__ import annotations
@@ -14,39 +14,39 @@ if TYPE_CHECKING:
     Order = tuple[int, int, Block]  # a pod, and the kind of message that it must get
 
 BLOCK = 64 << 10
-"""Bytes that change hands together.  A round trip costs much more than copying them."""
+"""The unit of transfer, in bytes.  A round trip costs much more than copying a block."""
 WANT, GIVE, RECALL, GATHER = range(4)
-"""`GATHER` has the reason for its bytes."""
+"""Message types.  The payload of `GATHER` is the reason for gathering the workers."""
 _HEAD = struct.Struct("<BIQ")
 MOST_BYTES = _HEAD.size + BLOCK
 
 
 def pack(kind: int, block: Block = (0, 0), data: bytes = b"") -> bytes:
-    """One message."""
+    """Encode a message between a pager and the keeper."""
     return _HEAD.pack(kind, *block) + data
 
 
 def unpack(message: bytes) -> tuple[int, Block, bytes]:
-    """Raises struct.error."""
+    """Decode a pager message into (type, block, data); raises struct.error."""
     kind, region, offset = _HEAD.unpack_from(message)
     return kind, (region, offset), message[_HEAD.size :]
 
 
 class Directory:
-    """The methods raise ValueError for what no pager does."""
+    """The owner and waiters of each shared memory block.  The methods raise ValueError on a protocol violation."""
 
     def __init__(self) -> None:
         self._turns: dict[Block, list[int]] = {}  # the pod that has it, and then those that wait
 
     def want(self, pod: int, block: Block) -> list[Order]:
-        """A pod asks for a block."""
+        """Queue a pod's request for a block, and return the messages to send."""
         if pod in (turns := self._turns.setdefault(block, [])):
             raise ValueError("a block was asked for twice")
         turns.append(pod)
         return [(turns[0], GIVE if len(turns) == 1 else RECALL, block)] if len(turns) <= 2 else []
 
     def give(self, pod: int, block: Block) -> list[Order]:
-        """A pod gives a block back.  Store its bytes before the orders are carried out."""
+        """Take a block back from a pod, and return the messages to send once its data is stored."""
         if (turns := self._turns.get(block, []))[:1] != [pod]:
             raise ValueError("a block came from a pod that does not have it")
         del turns[0]
@@ -55,7 +55,7 @@ class Directory:
         return [(turns[0], kind, block) for kind in (GIVE, RECALL)[: len(turns)]]
 
     def forget(self, pod: int) -> None:
-        """A pod is gone."""
+        """Remove a pod from all wait queues; raises ValueError if it still owns a block."""
         for turns in self._turns.values():
             if turns[0] == pod:
                 raise ValueError("a block was lost with the pod that had it")
@@ -64,5 +64,5 @@ class Directory:
 
     @property
     def empty(self) -> bool:
-        """Whether the real files have all bytes."""
+        """Whether no pod owns a block, so that the real files are up to date."""
         return not self._turns

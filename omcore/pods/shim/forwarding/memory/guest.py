@@ -26,7 +26,7 @@ _PUNCH_HOLE = 3
 
 
 class Guest:
-    """`saved`: the deputy's descriptor of the keeper's socket, and the size of each region."""
+    """A worker's pager.  `saved`: the deputy's descriptor of the keeper's socket, and the size of each region."""
 
     def __init__(
         self, line: Line, restarts: Restarts, saved: dict[str, Any], device: int, helper: int, reads: int
@@ -50,7 +50,7 @@ class Guest:
         return self.pager.closed and not len(self.pager.blocks) and not self._outgoing
 
     def advance(self) -> float | None:
-        """Do what is due, and return the seconds until more is."""
+        """Advance the pager and exchange messages with the keeper; return the seconds until the next step, if any."""
         pause_s = self.pager.advance()
         if self.pager.gathers and not self._gathering:
             self._gathering = True
@@ -64,11 +64,11 @@ class Guest:
         return pause_s
 
     def unwanted(self) -> list[Call]:
-        """The calls that are to be cancelled."""
+        """Return the pending read from the keeper for cancellation, once all blocks are delivered."""
         return [self._reading] if self._reading and self.delivered else []
 
     def close(self) -> None:
-        """End the mount and the helpers."""
+        """Close the pager's descriptors, which ends its mount and its helper processes."""
         for fd in (*self.descriptors, *self.pager.stores.values()):
             os.close(fd)
 
@@ -99,4 +99,4 @@ class Guest:
             store_whole(self.pager.stores[block[0]], data[:BLOCK], block[1])
             self.pager.blocks.came(block)
         else:
-            raise ValueError("a block has come that was not asked for")
+            raise ValueError("a block arrived that was not requested")

@@ -1,4 +1,4 @@
-"""The process that makes those calls for a pager which wait for that pager.
+"""A pager's helper process, for system calls that block until the pager itself replies.
 
 It has no descriptor of /dev/fuse.  A process that has one, and waits for a pager that was killed, can never end.  That
 rules out FUSE's own way to drop pages.
@@ -32,14 +32,14 @@ def _call(*words: int) -> int:
 
 
 class Helper:
-    """`orders`: a socket to the pager."""
+    """Drops pages and wakes futex waiters for a pager.  `orders`: a socket to the pager."""
 
     def __init__(self, orders: int) -> None:
         self._orders = orders
         self._files: dict[int, tuple[int, int]] = {}
 
     def serve(self) -> None:
-        """Serve until the pager hangs up."""
+        """Drop pages on request until the pager hangs up."""
         _thread.start_new_thread(self._wake_sleepers, ())
         try:
             while order := os.read(self._orders, ORDER.size):
@@ -48,7 +48,7 @@ class Helper:
             return
 
     def _file(self, region: int) -> tuple[int, int]:
-        """Our descriptor of a region, and the address of our mapping."""
+        """Return our descriptor of a region, and the address of our mapping."""
         if region not in self._files:
             fd = os.open(regions.path_of(region), os.O_RDWR | os.O_DIRECT)
             if (address := _call(_MAP, 0, os.fstat(fd).st_size + BLOCK, 1, 1, fd, 0)) < 0:
@@ -57,7 +57,7 @@ class Helper:
         return self._files[region]
 
     def _drop(self, region: int, offset: int, pages: int) -> bool:
-        """Before a direct write the kernel unmaps, saves and drops the pages.  Then this one fails: it has no bytes."""
+        """Drop pages with a direct write that has no buffer: the kernel writes back and evicts them before it fails."""
         (fd, address), at = self._file(region), offset
         for run in f"{pages:b}"[::-1].split("0"):
             if run:  # only one byte of the last page, because a write beyond the file's end would resize it
@@ -67,7 +67,7 @@ class Helper:
         return _call(_PRESENT, address + offset, BLOCK, ctypes.addressof(present)) == 0 and not any(present.raw)
 
     def _wake_sleepers(self) -> None:
-        """A wake-up does not reach another node.  So each sleeper looks again often; futex() allows for that."""
+        """Keep waking futex waiters in paged memory: wake-ups do not cross nodes, and futex() allows spurious ones."""
         while True:
             began = time.thread_time()
             for pid in processes.pids():
@@ -80,7 +80,7 @@ class Helper:
 
 
 def _awaited(pid: int) -> set[tuple[int, int]]:
-    """Region and offset of each paged futex on which a thread sleeps."""
+    """Return the region and offset of each paged futex on which a thread sleeps."""
     addresses = []
     for thread in procfs.threads(pid):
         words = procfs.read(f"{pid}/task/{thread}", "syscall").split()

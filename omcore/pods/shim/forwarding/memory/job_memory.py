@@ -32,11 +32,11 @@ _READY_S, _WHOLE_S, _AGAIN_S = 5.0, 4.0, 2.0
 
 
 class MemoryLost(Exception):
-    """The job could read wrong bytes, and must be ended.  Has the reason."""
+    """The job could read wrong data from shared memory and must be killed.  Carries the reason."""
 
 
 class JobMemory:
-    """Does nothing unless the memory is `paged`.  All methods can raise MemoryLost.
+    """Manages a job's shared memory; does nothing unless it is `paged`.  All methods can raise MemoryLost.
 
     `lent` and `sharers` are `Loans.outstanding` and `Loans.sharers`.
     """
@@ -50,11 +50,11 @@ class JobMemory:
 
     @property
     def paged(self) -> bool:
-        """Whether there is a keeper."""
+        """Whether the job's shared memory is being paged by a keeper process."""
         return self._orders >= 0
 
     def ask(self, order: bytes = keeper.LOOK, *files: int) -> dict[str, Any]:
-        """Give the keeper an order, and return its state."""
+        """Send a command to the shared memory keeper and return its state."""
         try:
             os.write(self._orders, order)
             if files:
@@ -78,7 +78,7 @@ class JobMemory:
                 raise ValueError(f"it has more than {regions.MOST} regions")
             self._hold_and_page(fresh, clock)
         if not self.paged:
-            raise ValueError("it has just given that memory up")
+            raise ValueError("it has just released that memory")
         ours, theirs = syscalls.socketpair(packets=True)
         with open(ours, "rb", buffering=0):
             self.ask(keeper.WORKER, ours)
@@ -131,7 +131,7 @@ class JobMemory:
     # -- the end
 
     def watch(self) -> bool:
-        """Call often.  True if no sharer is on another node, so that `reunite` is due."""
+        """Poll the leases and the keeper; return True if no sharer is on another node, so that `reunite` is due."""
         broken = self.leases.broken()
         if broken and self.leases.run_out():
             raise MemoryLost(APART)

@@ -23,14 +23,14 @@ if TYPE_CHECKING:
     from omcore.pods.shim.forwarding.memory.directory import Block, Order
 
 REGION, WORKER, LOOK, OPENED, CLOSE, REOPEN = (bytes([letter]) for letter in b"rwlnco")
-"""The shim's orders, all of which are answered.  A descriptor follows the first two."""
+"""The shim's commands, all of which are answered.  A descriptor follows the first two."""
 BY_NAME = "shared memory that was opened by its name"
 _HERE = -1
 _REPEAT_S = 1.0  # a worker that moves forgets that it is to gather
 
 
 class Keeper:
-    """A pod is known by the descriptor of its socket."""
+    """Hands out blocks of a job's shared memory to pods, each identified by its socket descriptor."""
 
     def __init__(self, device: int, helper: int, orders: int) -> None:
         self._orders, self._directory, self._restarts = orders, Directory(), Restarts()
@@ -40,7 +40,7 @@ class Keeper:
         self._poll, self._repeat_at = select.poll(), 0.0
 
     def serve(self) -> None:
-        """Serve until the shim hangs up."""
+        """Serve block requests until the shim hangs up."""
         children = syscalls.watch_children()
         for fd in (*self._pager.descriptors, self._orders, children):
             self._poll.register(fd, select.POLLIN)
@@ -100,7 +100,7 @@ class Keeper:
             return
         store, offset = self._pager.stores[block[0]], block[1]
         if offset % BLOCK or offset + max(1, len(data)) > os.fstat(store).st_size:
-            raise ValueError("a block that no region has")
+            raise ValueError("a block is outside its region")
         orders = self._directory.want(pod, block) if kind == WANT else self._directory.give(pod, block)
         if data and kind == GIVE:
             store_whole(store, data, offset)

@@ -1,7 +1,7 @@
 """Serves the files of the paged regions in one pod.
 
-They can be mapped.  Any other use of their bytes, size or locks needs the real file: such a call is started again and
-again, until the workers are gathered and its descriptor leads there.
+The files can only be mapped.  Any other use of their data, size or locks needs the real file, so such a call is
+restarted until the workers are gathered and its descriptor refers to the real file.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ _AGAIN_S = 0.05
 
 
 def mount() -> tuple[int, int]:
-    """In the shim: mount the files and start a helper.  Returns the descriptors that a pager needs; raises OSError."""
+    """Mount the paged files and start a helper, from the shim.  Returns the pager's descriptors; raises OSError."""
     os.makedirs(PAGED, 0o755, exist_ok=True)
     device = fuse.mount(holdings.SERVER, PAGED, PAGE)
     ours, theirs = syscalls.socketpair()
@@ -40,23 +40,23 @@ def mount() -> tuple[int, int]:
 
 
 class Pager:
-    """The methods raise OSError or ValueError when memory could be wrong; the process must then end."""
+    """A pod's FUSE server for shared memory.  After OSError or ValueError memory may be wrong, so it must exit."""
 
     def __init__(self, device: int, blocks: Blocks, restarter: restarts.Restarts) -> None:
         self._device, self.blocks, self._restarts = fuse.Device(device), blocks, restarter
         self.stores: dict[int, int] = {}  # by region: a file with the bytes of the blocks that are here
         self.closed = False  # all sharers here are stopped, so only an outsider can ask for a page
-        self.gathers = ""  # why
+        self.gathers = ""  # why the workers must be gathered
         self._nodes = {fuse.ROOT: Node(fuse.ROOT, None, b"", stat.S_IFDIR | 0o500, fixed=True)}
         self._held: list[tuple[float, fuse.Device, fuse.Request]] = []
 
     @property
     def descriptors(self) -> tuple[int, int]:
-        """Those to wait for."""
+        """The descriptors that the pager needs polled."""
         return self._device.fd, self.blocks.helper_fd
 
     def add(self, region: int, store: int) -> None:
-        """Serve a region, which is as long as that file."""
+        """Start serving a shared memory region, with the size of its backing file `store`."""
         node = self._nodes[_FIRST_NODE + region] = Node(_FIRST_NODE + region, None, b"", stat.S_IFREG | 0o600, True)
         node.about[7], self.stores[region] = os.fstat(store).st_size, store
 
@@ -68,12 +68,12 @@ class Pager:
             self.blocks.hear_helper()
 
     def hold(self, device: fuse.Device, request: fuse.Request, why: str) -> None:
-        """Have the workers gathered, and the call of this request started again in a moment."""
+        """Request that the workers be gathered, and schedule this request's system call for a restart."""
         self.gathers = self.gathers or why
         self._held.append((time.monotonic() + _AGAIN_S, device, request))
 
     def advance(self) -> float | None:
-        """Do what is due, and return the seconds until more is."""
+        """Restart held calls and give up recalled blocks; return the seconds until the next step, if any."""
         while self._held and self._held[0][0] <= time.monotonic():
             _, device, request = self._held.pop(0)
             self._restarts.begin(request.thread, restarts.ALWAYS)
@@ -128,6 +128,6 @@ class Pager:
 
 
 def store_whole(store: int, data: bytes, offset: int) -> None:
-    """Raises OSError unless all of it is written."""
+    """Write `data` to a region's backing file; raises OSError on a short write."""
     if os.pwrite(store, data, offset) != len(data):
         raise OSError(errno.ENOSPC, "no room for shared memory")

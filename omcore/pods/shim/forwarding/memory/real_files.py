@@ -49,7 +49,7 @@ def _copy(file: nameless.NamelessFile) -> int:
 
 
 def passes_descriptors(pids: list[int]) -> bool:
-    """Whether a socket holds some that nobody has received.  One of them could be of a region."""
+    """Return whether any socket has descriptors in flight, one of which could refer to a shared memory region."""
     for pid, fd in procfs.sockets(pids):
         try:
             if procfs.fdinfo(pid, fd).get("scm_fds", "0") != "0":
@@ -60,14 +60,14 @@ def passes_descriptors(pids: list[int]) -> bool:
 
 
 class Leases:
-    """Those on the files that have names."""
+    """Write leases on the paged shared memory files that have names."""
 
     def __init__(self) -> None:
         self.files: list[int] = []
         self._unbroken_at = time.monotonic()
 
     def take(self, files: list[int]) -> None:
-        """Take all or none; raises OSError."""
+        """Take a lease on every named file, or on none; raises OSError."""
         before = len(self.files)
         try:
             for fd in (fd for fd in files if os.fstat(fd).st_nlink):
@@ -80,12 +80,12 @@ class Leases:
             self._unbroken_at = time.monotonic()
 
     def release(self, but: int = 0) -> None:
-        """Let the files be opened, except so many of the first."""
+        """Release all leases except the first `but`."""
         while len(self.files) > but:
             fcntl.fcntl(self.files.pop(), fcntl.F_SETLEASE, fcntl.F_UNLCK)
 
     def broken(self) -> bool:
-        """Whether somebody has tried to open one."""
+        """Return whether any process has tried to open a leased file."""
         now = time.monotonic()
         if any(fcntl.fcntl(fd, fcntl.F_GETLEASE) != fcntl.F_WRLCK for fd in self.files):
             return True
@@ -93,10 +93,10 @@ class Leases:
         return False
 
     def run_out(self) -> bool:
-        """Whether the kernel will soon stop waiting for us."""
+        """Return whether the kernel's lease-break-time is about to expire."""
         limit_s = int(procfs.read("sys/fs", "lease-break-time"))
         return 0 < _PATIENCE * limit_s < time.monotonic() - self._unbroken_at
 
     def names(self) -> list[str]:
-        """Those that the files still have."""
+        """Return the paths of the leased files that have not been deleted."""
         return [os.readlink(f"/proc/self/fd/{fd}") for fd in self.files if os.fstat(fd).st_nlink]

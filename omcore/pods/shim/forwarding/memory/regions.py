@@ -1,4 +1,4 @@
-"""Finds the memory that a process tree shares with its job.  Preflight and the shim both ask here."""
+"""Finds the memory that a process tree shares with its job.  Used by preflight and the shim."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     Region = tuple[str, int]  # path and inode
 
 MOST = 200
-"""Regions of one job: their descriptors are passed in one message."""
+"""The maximum number of regions in a job, because their descriptors are passed in one message."""
 _PAGED = PAGED.encode()
 _KINDS = ("/dev/shm/", "/memfd:", "/dev/zero", "[anon_shmem:", PAGED + "/")
 _PLAIN = {"rd", "wr", "sh", "mr", "mw", "me", "ms", "sd", "nr", "ac", "dc", "dd", "sr", "rr", "hg", "nh"}  # VmFlags
@@ -25,27 +25,27 @@ _OF_ONE_KERNEL = {b"pthread_mutexattr_setrobust": "robust", b"pthread_mutexattr_
 
 
 def region(path: str, inode: int) -> Region:
-    """What the mappings and descriptors of one file have in common."""
+    """Return the key that identifies a shared memory file in both mappings and descriptors."""
     return path.removesuffix(procfs.DELETED), inode
 
 
 def is_paged(path: str) -> bool:
-    """Whether this is the file of a pager."""
+    """Return whether a path is served by a shared memory pager."""
     return path.startswith(PAGED + "/")
 
 
 def is_mounted(mountinfo: bytes) -> bool:
-    """Whether these are the mounts of a pod with a pager."""
+    """Return whether these are the mounts of a pod with a pager."""
     return f" {PAGED} ".encode() in mountinfo
 
 
 def path_of(number: int) -> str:
-    """The file of a paged region, in every pod."""
+    """Return the file of a paged region, in every pod."""
     return f"{PAGED}/{number}"
 
 
 def mappings(pids: Iterable[int], flags: bool = False) -> Iterator[tuple[Region, int, procfs.Mapping]]:
-    """Region, process and mapping, for all that could be shared memory."""
+    """Yield (region, PID, mapping) for each mapping that could be shared memory."""
     for pid in pids:
         try:
             found = procfs.smaps(pid) if flags else procfs.maps(pid)
@@ -57,13 +57,13 @@ def mappings(pids: Iterable[int], flags: bool = False) -> Iterator[tuple[Region,
 
 
 def paged_mappings(pid: int) -> list[procfs.Mapping]:
-    """Read only those of paged regions, which is much quicker; raises OSError."""
+    """Read only a process's mappings of paged regions, which is much faster than parsing all; raises OSError."""
     lines = procfs.read(pid, "maps").split(b"\n")
     return [one for line in lines if _PAGED in line and is_paged((one := procfs.Mapping(line)).path)]
 
 
 def descriptors(pids: Iterable[int]) -> Iterator[tuple[Region, int, int]]:
-    """The same for descriptors."""
+    """Yield (region, PID, descriptor) for each open file that could be shared memory."""
     for pid, fd, link in procfs.descriptors(pids):
         try:
             if link.startswith(_KINDS) and stat.S_ISREG((about := os.stat(f"/proc/{pid}/fd/{fd}")).st_mode):
@@ -73,7 +73,7 @@ def descriptors(pids: Iterable[int]) -> Iterator[tuple[Region, int, int]]:
 
 
 def users(pids: Collection[int]) -> dict[Region, set[int]]:
-    """Which of these processes map each region, or have it open."""
+    """Return, for each shared memory region, the processes that map it or have it open."""
     found: dict[Region, set[int]] = {}
     for which, pid, _ in (*mappings(pids), *descriptors(pids)):
         found.setdefault(which, set()).add(pid)
@@ -81,12 +81,12 @@ def users(pids: Collection[int]) -> dict[Region, set[int]]:
 
 
 def paged(pids: Collection[int]) -> dict[Region, int]:
-    """The paged regions that these processes use, with their numbers."""
+    """Return the paged regions that these processes use, with their numbers."""
     return {which: int(os.path.basename(which[0])) for which in users(pids) if is_paged(which[0])}
 
 
 def unpaged(tree: Collection[int], job: Collection[int]) -> set[Region]:
-    """The regions that must be paged before a tree can leave.  A named file that all only read is forwarded instead."""
+    """Return the regions to page before a tree can leave.  A named file that nobody writes is forwarded instead."""
     used, found = users(job), set()
     for which, _, one in mappings(job):
         pids = used.get(which, set())
@@ -98,7 +98,7 @@ def unpaged(tree: Collection[int], job: Collection[int]) -> set[Region]:
 
 
 def obstacles(regions: Collection[Region], job: Collection[int]) -> Iterator[tuple[int, str]]:
-    """A process, and the end of a sentence about why these regions cannot be paged; raises OSError."""
+    """Yield (PID, sentence fragment) for each reason why these regions cannot be paged; raises OSError."""
     pids = sorted({pid for which, its in users(job).items() if which in regions for pid in its})
     for which, pid, one in mappings(pids, flags=True):
         if which in regions and (not one.shared or one.key or not _PLAIN.issuperset(one.flags.split())):
@@ -122,7 +122,7 @@ def obstacles(regions: Collection[Region], job: Collection[int]) -> Iterator[tup
 
 
 def _special_mutex(path: str) -> str:
-    """The kernel itself must know the owner of such a mutex."""
+    """Return the kind of shared mutex with a kernel-tracked owner that an ELF file may use, or ""."""
     with open(path, "rb") as file:
         try:
             names = elf.names(lambda offset, size: os.pread(file.fileno(), size, offset))

@@ -26,7 +26,7 @@ class HalfDone(Exception):
 
 
 def remap(pids: list[int], files: dict[Region, str]) -> None:
-    """`files`: the path of each new file.  Raises HalfDone; or OSError or SeizeError, and then nothing has changed."""
+    """Replace regions with the files at these paths.  Raises HalfDone, or OSError or SeizeError if nothing changed."""
     with Helpers(frozen=False) as helpers:
         change = _Change(helpers)
         try:
@@ -42,7 +42,7 @@ def remap(pids: list[int], files: dict[Region, str]) -> None:
 
 
 class _Change:
-    """The new mappings and descriptors are made beside the old ones, because that can fail."""
+    """A staged remap: new mappings and descriptors are first created beside the old ones, because that can fail."""
 
     def __init__(self, helpers: Helpers) -> None:
         self._helpers, self._door = helpers, Door()

@@ -21,7 +21,7 @@ HERE, STOP, READY, BUSY, RESUME, FILES = (bytes([letter]) for letter in b"hsrbgf
 
 
 def say(link: int, word: bytes) -> None:
-    """Send a word to a shim that may have ended."""
+    """Send a one-byte message to another shim, ignoring errors because it may have exited."""
     try:
         os.write(link, word)
     except OSError:
@@ -29,7 +29,7 @@ def say(link: int, word: bytes) -> None:
 
 
 def hear(link: int, within_s: float | None) -> bytes:
-    """The next word; empty if none comes in time, or the other shim has ended."""
+    """Return the next one-byte message from another shim; b"" on timeout or if it has exited."""
     poll = select.poll()
     poll.register(link, select.POLLIN)
     try:
@@ -39,7 +39,7 @@ def hear(link: int, within_s: float | None) -> bytes:
 
 
 def is_called(link: int) -> bool:
-    """Whether the job waits for this worker to stop."""
+    """Return whether the job waits for this worker to stop."""
     last = b""
     while word := hear(link, 0):
         last = word
@@ -47,7 +47,7 @@ def is_called(link: int) -> bool:
 
 
 def take_real_files(link: int, pids: list[int]) -> bool:
-    """Call when the worker is stopped and has no block.  False if the job has given up."""
+    """Switch a stopped worker that owns no blocks to the real shared memory; return False if the job gave up."""
     if hear(link, 0):  # it has taken too long
         return False
     say(link, READY)
