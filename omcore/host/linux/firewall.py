@@ -21,14 +21,14 @@ def firewall_here(etc: Path = Path("/etc"), cgroups: Path = Path("/sys/fs/cgroup
     for tree in ("", "unified", "systemd"):
         if (cgroups / tree / "system.slice/firewalld.service").is_dir():  # there while the service runs
             return "firewalld"
-    if _says(etc / "ufw/ufw.conf", r"^\s*ENABLED=[\"']?yes"):
+    if _matches(etc / "ufw/ufw.conf", r"^\s*ENABLED=[\"']?yes"):
         return "ufw"
     rules = etc / "nftables.conf"
-    shuts = _says(rules, r"^[^#\n]*hook input[^}\n]*$") and _says(rules, r"^[^#\n]*\b(drop|reject)\b")
+    shuts = _matches(rules, r"^[^#\n]*hook input[^}\n]*$") and _matches(rules, r"^[^#\n]*\b(drop|reject)\b")
     return "nftables" if shuts and any(etc.glob("systemd/system/*.wants/nftables.service")) else ""
 
 
-def _says(file: Path, pattern: str) -> bool:
+def _matches(file: Path, pattern: str) -> bool:
     try:
         return bool(re.search(pattern, file.read_text(errors="replace"), re.MULTILINE | re.IGNORECASE))
     except OSError:

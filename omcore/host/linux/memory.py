@@ -12,13 +12,13 @@ def available_bytes(meminfo: str, arcstats: str = "") -> int:
 
     Kernels before 3.14 have no MemAvailable.  The cache of ZFS shrinks on demand, but the kernel counts it as used.
     """
-    kib = _figure(meminfo, "MemAvailable:")
+    kib = _value(meminfo, "MemAvailable:")
     if "MemAvailable:" not in meminfo:
-        kib = sum(_figure(meminfo, name) for name in ("MemFree:", "Buffers:", "Cached:", "SReclaimable:"))
-        kib = max(0, kib - _figure(meminfo, "Shmem:"))
-    return kib * 1024 + max(0, _figure(arcstats, r"size +\d") - _figure(arcstats, r"c_min +\d"))
+        kib = sum(_value(meminfo, name) for name in ("MemFree:", "Buffers:", "Cached:", "SReclaimable:"))
+        kib = max(0, kib - _value(meminfo, "Shmem:"))
+    return kib * 1024 + max(0, _value(arcstats, r"size +\d") - _value(arcstats, r"c_min +\d"))
 
 
-def _figure(text: str, label: str) -> int:
+def _value(text: str, label: str) -> int:
     found = re.search(rf"^{label}\s+(\d{{1,18}})", text, re.MULTILINE)
     return int(found[1]) if found else 0

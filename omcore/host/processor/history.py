@@ -48,7 +48,7 @@ class History:
         """Note that the instruction at this address has faulted; True if another kind may be able to run it."""
         if (address, self.last) not in self.faults:
             self.faults = [*self.faults, (address, self.last)][-_MOST_FAULTS:]
-        return bool(self._hopes(address))
+        return bool(self._candidates(address))
 
     def lacking(self, kind: Kind) -> int:
         """Return the features that the job may rely on and that this processor lacks."""
@@ -63,13 +63,13 @@ class History:
 
     def rescued_by(self, kind: Kind) -> bool:
         """Return whether the job waits for an instruction that this processor may have."""
-        return bool(self.waits_at) and any(map(kind.covers, self._hopes(self.waits_at)))
+        return bool(self.waits_at) and any(map(kind.covers, self._candidates(self.waits_at)))
 
     def barred_from(self, kind: Kind) -> bool:
         """Return whether the job has needed an instruction that this processor lacks."""
-        return any(failed.covers(kind) and self._hopes(address) for address, failed in self.faults)
+        return any(failed.covers(kind) and self._candidates(address) for address, failed in self.faults)
 
-    def _hopes(self, address: int) -> list[Kind]:
+    def _candidates(self, address: int) -> list[Kind]:
         failed = [kind for place, kind in self.faults if place == address]
         return [kind for kind in self.met if not any(one.covers(kind) for one in failed)]
 

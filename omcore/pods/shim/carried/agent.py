@@ -127,14 +127,14 @@ class Agent:
         self._write(0, data)
         return self._room
 
-    def take(self, door: Door, files: list[int]) -> list[int]:
+    def take(self, passer: Door, files: list[int]) -> list[int]:
         """Pass descriptors to the process and return their numbers there; `leave` closes them."""
-        address = struct.pack("H", _UNIX) + door.path.encode() + b"\0"
+        address = struct.pack("H", _UNIX) + passer.path.encode() + b"\0"
         control = _PAGE - _CONTROL.size - 4 * _MOST_AT_ONCE
         connection = self.open("socket", _UNIX, _STREAM | os.O_CLOEXEC, 0)
         taken: list[int] = []
         self.call("connect", connection, self.argument(address), len(address))
-        ours = door.hand([files[at : at + _MOST_AT_ONCE] for at in range(0, len(files), _MOST_AT_ONCE)])
+        ours = passer.hand([files[at : at + _MOST_AT_ONCE] for at in range(0, len(files), _MOST_AT_ONCE)])
         try:
             while len(taken) < len(files):
                 room = self._room

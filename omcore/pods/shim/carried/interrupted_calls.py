@@ -94,7 +94,7 @@ class Waits:
         self.clock = clock
         self.came = False  # these are of the copy that was dumped elsewhere
         if os.uname().machine == "x86_64" and clock:
-            began = _Beginnings(clock)
+            began = _WaitStarts(clock)
             try:
                 for thread in (thread for pid in pids for thread in procfs.threads(pid)):
                     self._look(thread, began, before or self)
@@ -116,7 +116,7 @@ class Waits:
         """Return the calls and deadlines of these threads, as rows for the relay state."""
         return [[one, self._ends.get(one, 0), self._calls[one][0], *self._calls[one][1]] for one in threads]
 
-    def _look(self, thread: int, began: _Beginnings, before: Waits) -> None:
+    def _look(self, thread: int, began: _WaitStarts, before: Waits) -> None:
         try:
             self._sleeps[thread] = processes.sleeps(thread)
             call, known = _call_of(thread), before._calls.get(thread)
@@ -227,7 +227,7 @@ class Waits:
         return thread in self._ends and known is not None and number in (known[0], _RESTART) and known[1] == arguments
 
 
-class _Beginnings:
+class _WaitStarts:
     """Estimates when each thread began to wait, by the job's clock.
 
     The kernel reports when each last ran, on a per-CPU clock that pauses while the machine does not have that CPU.
@@ -293,7 +293,7 @@ def timeout_of(thread: int, number: int, arguments: list[int]) -> int | None:
         number not in _TIMES
         or not fails_after_stop(number, arguments)
         or not arguments[_TIMES[number]]
-        or _tells(number, arguments)
+        or _updates_timeout(number, arguments)
     ):
         return None
     if number == _CLOCK_NANOSLEEP and (arguments[0] in _OF_WORK or arguments[0] > _LONGEST):
@@ -310,7 +310,7 @@ def _span(thread: int, address: int) -> int:
     return min(int(seconds * _SECOND + rest), 2**62)  # `sleep infinity` must fit into the relay state
 
 
-def _tells(number: int, arguments: list[int]) -> bool:
+def _updates_timeout(number: int, arguments: list[int]) -> bool:
     """Return whether a sleep has its remaining time written over its requested time."""
     first, second, third, fourth = arguments
     return (number == _NANOSLEEP and first == second) or (number == _CLOCK_NANOSLEEP and third == fourth)

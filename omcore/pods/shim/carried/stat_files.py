@@ -95,12 +95,12 @@ def take_over_open_files() -> None:
 
 
 def _replace(holder: int, fd: int, flags: int, pid: int) -> None:
-    file, door = os.open(f"/proc/{pid}/stat", os.O_RDONLY | os.O_CLOEXEC), Door()
+    file, passer = os.open(f"/proc/{pid}/stat", os.O_RDONLY | os.O_CLOEXEC), Door()
 
     def work(thread: int) -> int:
         agent = Agent(thread, thread)
         try:
-            agent.replace(agent.take(door, [file])[0], fd, flags)
+            agent.replace(agent.take(passer, [file])[0], fd, flags)
         finally:
             agent.leave()
         return 0
@@ -108,7 +108,7 @@ def _replace(holder: int, fd: int, flags: int, pid: int) -> None:
     try:
         holding.while_held(holder, work)
     finally:
-        door.close()
+        passer.close()
         os.close(file)
 
 

@@ -111,13 +111,13 @@ class Shared:
 
     def give(self, root: int) -> str:
         """Give the held original these descriptors for its execve(), and return their numbers for the deputy."""
-        door = Door()
+        passer = Door()
         try:
             with Inside(root) as agent:
-                for fd in agent.take(door, self._kept):
+                for fd in agent.take(passer, self._kept):
                     self._given.append(agent.call("fcntl", fd, fcntl.F_DUPFD, 3))
         finally:
-            door.close()
+            passer.close()
         return ",".join(map(str, self._given))
 
     def take_back(self, root: int) -> None:

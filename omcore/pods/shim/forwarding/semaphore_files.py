@@ -81,26 +81,26 @@ class SemaphoreFiles:
             try:
                 hold.take(users)
                 waits.confirm()
-                self._map_anew(users())
+                self._move_to_memfds(users())
             finally:
                 stops.all_wait_on(hold.threads, waits)
 
-    def _map_anew(self, users: dict[int, list[procfs.Mapping]]) -> None:
+    def _move_to_memfds(self, users: dict[int, list[procfs.Mapping]]) -> None:
         """Move semaphores into memfds.  Every step that can fail comes before the first mapping is replaced."""
         made: dict[nameless.Key, int] = {}
-        agents, moves, door = [], [], Door()
+        agents, moves, sock = [], [], Door()
         try:
             for pid, mappings in users.items():
                 for one in (one for one in mappings if nameless.key(one) not in made):
                     fd = made[nameless.key(one)] = os.memfd_create("sem.shared")
                     os.write(fd, processes.peek(pid, one.start, _BYTES))
                 agents.append(agent := Agent(pid, pid))
-                for one, fd in zip(mappings, agent.take(door, [made[nameless.key(m)] for m in mappings]), strict=True):
+                for one, fd in zip(mappings, agent.take(sock, [made[nameless.key(m)] for m in mappings]), strict=True):
                     moves.append((agent, agent.map(0, _PAGE, _READ_WRITE, _SHARED, fd, 0), one.start))
             for agent, new, place in moves:
                 agent.replace_mapping(new, _PAGE, place)
         finally:
-            door.close()
+            sock.close()
             for fd in made.values():
                 about = os.fstat(fd)
                 self.open[nameless.device_of(about), about.st_ino, False] = fd

@@ -125,7 +125,7 @@ class Server:
                     self._restarts.hear(children)
                 elif fd == line.fd:
                     line.receive()
-                elif fd == self._orders and not self._obey():
+                elif fd == self._orders and not self._handle_command():
                     return
             if relays.running and relays.advance(dict(ready)):
                 self._cancel_at = self._cancel_at or time.monotonic()
@@ -161,7 +161,7 @@ class Server:
 
     # -- the shim
 
-    def _obey(self) -> bool:
+    def _handle_command(self) -> bool:
         order = os.read(self._orders, 1)
         if order == CONNECT:
             for fd in syscalls.receive_fds(self._orders, 1):

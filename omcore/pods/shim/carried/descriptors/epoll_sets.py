@@ -150,7 +150,7 @@ def give(rows: list[Row]) -> None:
 
     def work() -> None:
         borrowed = [(_Set(*place, numbers), wanted) for place, wanted in sets.items()]
-        for step in (_renumber, _spend, _hush):  # spending makes edges in other sets
+        for step in (_renumber, _spend, _drop_seen_edges):  # spending makes edges in other sets
             for one, wanted in borrowed:
                 step(one, wanted)
 
@@ -176,7 +176,7 @@ def _spend(borrowed: _Set, rows: list[Row]) -> None:
     spent = [entry for entry in found if (entry.number, entry.fd) in keys]
     undo = []
     for entry in spent:
-        undo.append(_stir(borrowed.pid, entry.fd, borrowed.numbers))
+        undo.append(_make_ready(borrowed.pid, entry.fd, borrowed.numbers))
         borrowed.control(epoll.MODIFY, entry, _ANY)
     taken = epoll.take(borrowed.fd, len(found))
     for step in reversed(undo):
@@ -188,7 +188,7 @@ def _spend(borrowed: _Set, rows: list[Row]) -> None:
     borrowed.queue_again(entry for entry in found if entry.data in taken and (entry.number, entry.fd) not in keys)
 
 
-def _stir(pid: int, number: int, numbers: set[int]) -> Callable[[], object]:
+def _make_ready(pid: int, number: int, numbers: set[int]) -> Callable[[], object]:
     """Make an empty pipe readable or a full one writable, and return what undoes that.
 
     Other files that can hang up are ready for something nearly always.
@@ -212,7 +212,7 @@ def _stir(pid: int, number: int, numbers: set[int]) -> Callable[[], object]:
     return lambda: fcntl.fcntl(end, fcntl.F_SETPIPE_SZ, size)
 
 
-def _hush(borrowed: _Set, rows: list[Row]) -> None:
+def _drop_seen_edges(borrowed: _Set, rows: list[Row]) -> None:
     """Consume the epoll edges that the job has already seen.  Levels are read afterwards, so a new edge is kept."""
     levels = {row[5]: row[7] for row in rows if row[6] & _QUIET}
     if not levels:

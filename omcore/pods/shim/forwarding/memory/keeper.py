@@ -53,14 +53,14 @@ class Keeper:
                 self._receive(pod)
             if children in ready:
                 self._restarts.hear(children)
-            if self._orders in ready and not self._obey():
+            if self._orders in ready and not self._handle_command():
                 return
             self._send()
 
     def _note(self, kind: int, block: Block, _: bool) -> None:
         self._own.append((kind, block))
 
-    def _obey(self) -> bool:
+    def _handle_command(self) -> bool:
         order, pager = os.read(self._orders, 1), self._pager
         if order == REGION:
             pager.add(len(pager.stores), *syscalls.receive_fds(self._orders, 1))

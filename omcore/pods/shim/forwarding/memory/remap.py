@@ -45,7 +45,7 @@ class _Change:
     """A staged remap: new mappings and descriptors are first created beside the old ones, because that can fail."""
 
     def __init__(self, helpers: Helpers) -> None:
-        self._helpers, self._door = helpers, Door()
+        self._helpers, self._passer = helpers, Door()
         self._mappings: list[tuple[Agent, int, procfs.Mapping]] = []
         self._descriptors: list[tuple[Agent, int, int, int]] = []
         self._opened: list[tuple[int, int, int]] = []  # PID and descriptor of an old open file, and ours of the new
@@ -53,7 +53,7 @@ class _Change:
     def _hand(self, pid: int, ours: int) -> tuple[Agent, int]:
         if (agent := self._helpers.agent(pid)) is None:
             raise SeizeError(f"process {pid} cannot make a call")
-        return agent, agent.take(self._door, [ours])[0]
+        return agent, agent.take(self._passer, [ours])[0]
 
     def add_mapping(self, pid: int, old: procfs.Mapping, path: str) -> None:
         flags = old.flags.split()
@@ -91,6 +91,6 @@ class _Change:
             raise HalfDone(str(error)) from error
 
     def close(self) -> None:
-        self._door.close()
+        self._passer.close()
         for _, _, ours in self._opened:
             os.close(ours)
