@@ -34,13 +34,13 @@ from omcore.errors import Refused
 from omcore.pods.shim.caches.network_mounts import NetworkMounts, refresh
 from omcore.pods.shim.scratch.files import place_of
 
-Deed = Literal["rename", "make", "create", "cut", "replace", "remove", "chmod"]
+Action = Literal["rename", "make", "create", "cut", "replace", "remove", "chmod"]
 
 
 class Step(NamedTuple):
     """One rollback action on one path.  "make" creates a `Node`, and "create" a regular file."""
 
-    deed: Deed
+    deed: Action
     file: Saved
     source: str = ""  # of "rename"
     modes: tuple[int, int] = (0, 0)  # before and after "chmod"

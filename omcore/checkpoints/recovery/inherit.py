@@ -43,20 +43,20 @@ class Heir:
         self._settings = settings
         self._keeper = keeper
 
-    async def inherit(self, wish: Restore) -> RestorePlan:
+    async def inherit(self, request: Restore) -> RestorePlan:
         """Become the job's home and mark the job lost; with `dry`, only plan.  Raises `OmError` or OSError."""
-        if wish.job in self._keeper.claiming:
+        if request.job in self._keeper.claiming:
             raise Refused("It is being restored already.", "See: omview jobs")
         # Before anybody is asked: of two nodes that both want it, at least one hears of the other.
-        self._keeper.claiming.add(wish.job)
+        self._keeper.claiming.add(request.job)
         try:
-            return await self._inherit(wish)
+            return await self._inherit(request)
         finally:
-            self._keeper.claiming.discard(wish.job)
+            self._keeper.claiming.discard(request.job)
 
-    async def _inherit(self, wish: Restore) -> RestorePlan:
-        context, job = self._context, wish.job
-        if not wish.dry and (note := self._keeper.known(job)) and context.is_lost(note.home):
+    async def _inherit(self, request: Restore) -> RestorePlan:
+        context, job = self._context, request.job
+        if not request.dry and (note := self._keeper.known(job)) and context.is_lost(note.home):
             with contextlib.suppress(PeerUnreachable):  # it may be back before the gossip says so
                 await context.ask(note.home, AskStandings(job), Standings, ASK_S / 2)
                 raise Refused(f"Its home {context.cluster.name(note.home)} is back.", "See: omview jobs")
@@ -67,16 +67,16 @@ class Heir:
         survey[context.me] = replace(ours, holds=holds_copy(self._jobs.held.get(job)))
         last = verdict.latest(survey) or ours
         silent = self._judge(survey, last, ours.name)
-        choice = choose(verdict.keepers(survey), wish.number)
-        if not wish.on and all(kept.why_not for kept in choice.keepers.values()):
+        choice = choose(verdict.keepers(survey), request.number)
+        if not request.on and all(kept.why_not for kept in choice.keepers.values()):
             why = next(iter(choice.keepers.values())).why_not
             raise Refused(f"No keeper can run {ours.name}: {why}.", "It resumes when its home is back.")
         ages = (context.gossip.board.age(context.cluster.number(node), context.now()) or 0.0 for node in silent)
         idle_s = min(ages, default=0.0)
         text = f"{context.info.name} becomes the home of {ours.name}, which resumes from {choice.cost(idle_s)}."
         plan = RestorePlan(f"{text} Its earlier output stays at its old home.", risk_of(context, silent))
-        if not wish.dry:
-            if not wish.sure:
+        if not request.dry:
+            if not request.sure:
                 raise Refused(f"The home of {ours.name} does not answer.", f"If it is off: omview restore {ours.name}")
             meta = self._meta(entries.get(choice.serial) or entries[min(entries)])
             self._become(meta, note.token, last, replace(ledger_of(survey, silent), suspects=frozenset(silent)))

@@ -47,11 +47,11 @@ LOOK_S = 20.0  # a keeper may have to read the files of the job
 class Keeper:
     """The checkpoints that this node keeps, for its own jobs and for those of others."""
 
-    def __init__(self, jobs: Jobs, examining: Preflight) -> None:
+    def __init__(self, jobs: Jobs, preflight: Preflight) -> None:
         self._jobs = jobs
         self._context = jobs.context
         self.store = Store(jobs.context.paths.state)
-        self.prospects = Prospects(jobs, examining, self.store)
+        self.prospects = Prospects(jobs, preflight, self.store)
         self._once = Once(jobs.context)
         self.claiming: set[JobId] = set()  # this node is about to become their home
         self._coming: Counter[int] = Counter()  # bytes of each user that are being fetched
@@ -82,7 +82,7 @@ class Keeper:
     def obey(self, sender: NodeId, by: Authority) -> None:
         """Note that the sender is the home of a job that has not ended.  Raises `Refused` or OSError."""
         known = self.known(by.job)
-        if known is not None and (not _rules(sender, by, known) or _ended(by, known)):
+        if known is not None and (not _has_authority(sender, by, known) or _ended(by, known)):
             text = f"{self._context.info.name} knows that the job has ended, or has another home."
             raise Refused(text, "See: omview jobs --all")
         self.write(by.job, Note(by.token, by.generation, sender))
@@ -166,7 +166,7 @@ class Keeper:
     async def _hear(self, sender: NodeId, news: messages.CheckpointNews) -> Standings:
         by, job = news.by, news.by.job
         known = self.known(job)
-        if known is None or not _rules(sender, by, known):
+        if known is None or not _has_authority(sender, by, known):
             return self._standings(sender, [job])
         status = known.status if _ended(by, known) else news.status
         try:
@@ -288,9 +288,9 @@ class Keeper:
         )
         async with contextlib.AsyncExitStack() as stack:
             stack.push_async_callback(receiver.close)
-            door = join_address(host, await receiver.start())
+            address = join_address(host, await receiver.start())
             send = messages.SendCheckpoint(
-                order.by, order.manifest.serial, door, ticket.transfer + ticket.key, has_base
+                order.by, order.manifest.serial, address, ticket.transfer + ticket.key, has_base
             )
             sending = context.spawn(self._have_sent(source, send, receiver))
             stack.callback(sending.cancel)
@@ -347,7 +347,7 @@ def _unchecked(standing: Standing) -> Standing:
     return replace(standing, kept=tuple(replace(one, why_not=LATE) for one in standing.kept))
 
 
-def _rules(sender: NodeId, by: Authority, known: Note) -> bool:
+def _has_authority(sender: NodeId, by: Authority, known: Note) -> bool:
     same = (by.generation, sender) == (known.generation, known.home)
     return hmac.compare_digest(by.token, known.token) and (same or by.generation > known.generation)
 

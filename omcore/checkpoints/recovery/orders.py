@@ -53,7 +53,7 @@ class Orders:
     def handlers(self) -> Handlers:
         return Handlers(
             nodes={messages.CheckpointOrder: self._ordered},
-            front_ends={Checkpoint: self._carry, Restore: self._carry, requests.ListCheckpoints: self._list},
+            front_ends={Checkpoint: self._route, Restore: self._route, requests.ListCheckpoints: self._list},
         )
 
     async def _list(self, caller: Caller, request: requests.ListCheckpoints) -> requests.Checkpoints:
@@ -97,11 +97,11 @@ class Orders:
         name = self._context.cluster.name
         return "; ".join(f"on {name(node)}: {clean(kept.why_not, 800)}" for node, kept in warnings[:1] + refusals[:1])
 
-    async def _carry(self, caller: Caller, request: Checkpoint | Restore) -> object:
+    async def _route(self, caller: Caller, request: Checkpoint | Restore) -> object:
         self._check(request)
-        node = self._context.me if self._at_home(request.job) else await self._who(request)
+        node = self._context.me if self._at_home(request.job) else await self._responsible_node(request)
         if node == self._context.me:
-            return await self._obey(request, caller.actor)
+            return await self._execute(request, caller.actor)
         order = messages.CheckpointOrder(CONTROL.encode(request), caller.actor)
         return CONTROL.decode((await ask_long(self._context, node, order, messages.Forwarded)).answer)
 
@@ -113,7 +113,7 @@ class Orders:
         home = self._jobs.homes.get(job)
         return home is not None and (home.end is None or home.end.how is not How.SUPERSEDED)
 
-    async def _who(self, request: Checkpoint | Restore) -> NodeId:
+    async def _responsible_node(self, request: Checkpoint | Restore) -> NodeId:
         """Return the job's home; where that is silent, the keeper that would become it."""
         context = self._context
         survey = await self._supervisor.keeper.survey(request.job, self._supervisor.keeper.workers())
@@ -141,9 +141,9 @@ class Orders:
                 text = f"{cluster.name(sender)} may not order that a job is restored on {cluster.name(node)}."
                 raise Refused(text, f"Leave out --on, or run this on {self._context.info.name}.")
             request = replace(request, on=node)
-        return messages.Forwarded(CONTROL.encode(await self._obey(request, actor)))
+        return messages.Forwarded(CONTROL.encode(await self._execute(request, actor)))
 
-    async def _obey(self, request: Checkpoint | Restore, actor: Actor) -> object:
+    async def _execute(self, request: Checkpoint | Restore, actor: Actor) -> object:
         self._check_owner(request.job, actor)
         if isinstance(request, Restore):
             return await self._once(request, lambda: self._restore(request))
@@ -177,15 +177,15 @@ class Orders:
         await job.tell()
         return requests.Text(task.result())
 
-    async def _restore(self, wish: Restore) -> RestorePlan:
-        if wish.on not in ("", "home"):
-            self._context.cluster.find(wish.on)
-        if not self._at_home(wish.job):
-            plan = await self._supervisor.heir.inherit(wish)
-            if wish.dry:
+    async def _restore(self, request: Restore) -> RestorePlan:
+        if request.on not in ("", "home"):
+            self._context.cluster.find(request.on)
+        if not self._at_home(request.job):
+            plan = await self._supervisor.heir.inherit(request)
+            if request.dry:
                 return plan
-        job = self._protected(wish.job)
+        job = self._protected(request.job)
         if job.restarting:  # an automatic attempt, which may only be waiting for a silent node
             job.retry_at = self._context.now() + 2 * ASK_S
             await until(self._context, lambda: not job.restarting, 2 * ASK_S)
-        return await self._supervisor.restarter.restart(job, wish)
+        return await self._supervisor.restarter.restart(job, request)

@@ -36,11 +36,11 @@ _ELSEWHERE = "Choose another node with --on."
 class Prospects:
     """Checks whether checkpoints can be restored on this node."""
 
-    def __init__(self, jobs: Jobs, examining: Preflight, store: Store) -> None:
+    def __init__(self, jobs: Jobs, preflight: Preflight, store: Store) -> None:
         self._store = store
         self._jobs = jobs
         self._context = jobs.context
-        self._examining = examining
+        self._preflight = preflight
         self.failed: dict[tuple[JobId, Serial], str] = {}  # why the last restart failed although all checks passed
 
     async def ever(self, entry: Entry, home: NodeId, owner: Owner) -> str:
@@ -82,7 +82,7 @@ class Prospects:
         needs = replace(needs, files=files, directories=tuple(set(needs.directories) - planned))
         if owner.account is not None:  # the home decides which user is checked, not the runner
             needs = replace(needs, uid=owner.account.uid, user=about_of(manifest).user)
-        for check in (await self._examining.check(CheckNeeds(pack(needs)), home)).checks:
+        for check in (await self._preflight.check(CheckNeeds(pack(needs)), home)).checks:
             if stops(self._jobs, check, owner) and not (look.running and check.code in PASSING):
                 of_files = check.code.startswith(("file_", "cwd_"))  # their hints are for a move
                 hint = f"Put it back as it was, then: {_command(manifest)}" if of_files else check.hint

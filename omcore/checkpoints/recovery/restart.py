@@ -75,7 +75,7 @@ class Restarter:
         self._settings = settings
         self._keeper = keeper
 
-    async def restart(self, job: Protected, wish: Restore, unasked: bool = False) -> RestorePlan:
+    async def restart(self, job: Protected, request: Restore, unasked: bool = False) -> RestorePlan:
         """Restart a lost job from a checkpoint; on `OmError` the job and its checkpoints are unchanged."""
         name = job.home.meta.name
         if job.restarting:
@@ -85,38 +85,40 @@ class Restarter:
             with in_words(self._context):
                 for _ in range(3 * len(job.ledger.counted)):
                     try:
-                        return await self._restart(job, wish, unasked)
+                        return await self._restart(job, request, unasked)
                     except ImageRefused as error:  # its keeper has deleted it: the next best is taken
                         job.say("error", clean(error.text, 400))
                 raise Refused(f"{name} has no checkpoint to restore.", "See: omview checkpoints")
         finally:
             job.restarting = False
 
-    async def _restart(self, job: Protected, wish: Restore, unasked: bool) -> RestorePlan:
+    async def _restart(self, job: Protected, request: Restore, unasked: bool) -> RestorePlan:
         context, home, name = self._context, job.home, job.home.meta.name
         book = home.machine.book
         survey, silent = await self._survey(job, unasked)
         counted = {one.serial for one in job.ledger.counted}
-        choice = choose({key: who for key, who in verdict.keepers(survey).items() if key in counted}, wish.number)
+        choice = choose({key: who for key, who in verdict.keepers(survey).items() if key in counted}, request.number)
         idle_s = max(1.0, context.now() - home.streams.heard - ASK_OWNER_S) if home.streams.heard else 0.0
         cost, risk = choice.cost(idle_s), risk_of(context, silent)
         source = context.me if context.me in choice.keepers else next(iter(choice.keepers))
         manifest = await context.ask(source, messages.SendCheckpoint(job.by, choice.serial), Manifest, ASK_S)
         check_whose(self._jobs, manifest, home.meta.uid)
-        deaf = not job.input.covers(manifest.taken, home.terminal.forgotten)
-        cost += ", without the input that it got since" if deaf else ""
-        if wish.dry:
-            await self._foresee(job, wish, choice, manifest, survey)
+        no_input = not job.input.covers(manifest.taken, home.terminal.forgotten)
+        cost += ", without the input that it got since" if no_input else ""
+        if request.dry:
+            await self._foresee(job, request, choice, manifest, survey)
             return RestorePlan(f"{name} will resume from {cost}.", risk)
-        if silent and not wish.sure:
+        if silent and not request.sure:
             names = ", ".join(map(context.cluster.name, silent[:6]))
             text = f"{names} must answer first: the job may have resumed there."
             raise PeerUnreachable(text, f"If you are sure that it has not: omview restore {name}")
-        if deaf and unasked:
+        if no_input and unasked:
             raise Refused("The input that it got since its checkpoint is gone.", f"omview restore {name}")
         keep = messages.KeepCheckpoint(job.by, manifest, choice.age_s, source)
-        node, session = await self._prepare(job, self._candidates(job, wish, manifest, survey), keep, wish, unasked)
-        await self._commit(job, book, node, silent, deaf)
+        node, session = await self._prepare(
+            job, self._candidates(job, request, manifest, survey), keep, request, unasked
+        )
+        await self._commit(job, book, node, silent, no_input)
         files = await self._go(job, node, session)
         job.write(replace(job.ledger, counted=tuple(one for one in job.ledger.counted if one.serial <= choice.serial)))
         there = context.cluster.name(node)
@@ -126,13 +128,13 @@ class Restarter:
         return RestorePlan(text, risk)
 
     async def _foresee(
-        self, job: Protected, wish: Restore, choice: Choice, manifest: Manifest, survey: verdict.Survey
+        self, job: Protected, request: Restore, choice: Choice, manifest: Manifest, survey: verdict.Survey
     ) -> None:
         """Raise if each node that would be asked to run the job keeps the checkpoint, and would refuse."""
-        nodes = self._candidates(job, wish, manifest, survey)
+        nodes = self._candidates(job, request, manifest, survey)
         if not nodes or not choice.keepers.keys() >= set(nodes):
             return
-        look = messages.Look(as_is=wish.as_is, put_back=wish.put_back, trying=True)
+        look = messages.Look(as_is=request.as_is, put_back=request.put_back, trying=True)
         question = messages.AskStandings(job.home.id, look=look)
         told = (await self._context.ask_all(nodes, question, messages.Standings, LOOK_S)).told
         found = verdict.keepers({node: next(iter(one.jobs), None) for node, one in told.items()})
@@ -170,10 +172,10 @@ class Restarter:
             raise PeerUnreachable(text, "Try again in a moment; see: omview ps --stopped")
         return survey, found.silent
 
-    def _candidates(self, job: Protected, wish: Restore, manifest: Manifest, survey: verdict.Survey) -> list[NodeId]:
+    def _candidates(self, job: Protected, request: Restore, manifest: Manifest, survey: verdict.Survey) -> list[NodeId]:
         context, home = self._context, job.home
-        if wish.on:
-            node = context.me if wish.on == "home" else context.cluster.find(wish.on)
+        if request.on:
+            node = context.me if request.on == "home" else context.cluster.find(request.on)
             self._settings.refuse_unwished(home, node, False)
             if node not in job.ledger.keepers and not trusted(self._jobs, node, home.meta.uid):
                 text = f"{context.info.name} gives no checkpoints to {context.cluster.name(node)}."
@@ -186,10 +188,12 @@ class Restarter:
         return [node for node in nodes if node in survey and (node in wished or node == home.owner)]
 
     async def _prepare(
-        self, job: Protected, nodes: list[NodeId], keep: messages.KeepCheckpoint, wish: Restore, unasked: bool
+        self, job: Protected, nodes: list[NodeId], keep: messages.KeepCheckpoint, request: Restore, unasked: bool
     ) -> tuple[NodeId, str]:
         """Return the first node that is ready to run the job, and its session; else raise the first refusal."""
-        order = messages.PrepareRestart(job.by, keep.manifest.serial, job.about(), wish.as_is, unasked, wish.put_back)
+        order = messages.PrepareRestart(
+            job.by, keep.manifest.serial, job.about(), request.as_is, unasked, request.put_back
+        )
         refusals = []
         for node in nodes:
             job.write(replace(job.ledger, keepers=job.ledger.keepers | {node}))
@@ -203,13 +207,15 @@ class Restarter:
         hint = f"Name one: omview restore {job.home.meta.name} --on NODE"
         raise refusals[0] if refusals else Refused("No node on which it may run is responding.", hint)
 
-    async def _commit(self, job: Protected, was: Journal, node: NodeId, silent: tuple[NodeId, ...], deaf: bool) -> None:
+    async def _commit(
+        self, job: Protected, was: Journal, node: NodeId, silent: tuple[NodeId, ...], no_input: bool
+    ) -> None:
         """Write the next generation into the journal, unless the job has turned up since it `was` judged."""
         context, home = self._context, job.home
         if home.end is None and home.hearing.silent_s is not None:
             home.feed(inputs.Attested(home.owner))
         await until(context, lambda: home.durable, DISK_S)
-        if deaf and job.lost:  # a terminal that counts other input cannot stay
+        if no_input and job.lost:  # a terminal that counts other input cannot stay
             home.ended.set()
             await until(context, lambda: not home.terminal.attached, ASK_S)
         book, ledger = home.machine.book, job.ledger
@@ -220,7 +226,7 @@ class Restarter:
         epoch = Epoch(book.generation + (LEAP if silent else 1), 1)
         left = tuple(one for one in book.leftovers if one.node != node or one.duty is Duty.DEPOSE)
         self._jobs.events.ended(home.id)  # an old copy loses its way to home's files
-        home.terminal.begin_again(forget_input=deaf)
+        home.terminal.begin_again(forget_input=no_input)
         home.reopen(
             Journal(home.id, epoch.generation, node, epoch, 0, book.token, None, left, epoch, None, book.before)
         )

@@ -216,12 +216,12 @@ class Restorer:
 
 def report(outcome: rollback.Outcome, aside: str) -> str:
     """Describe what a rollback did to the files; `aside` says where the removed data is kept."""
-    deeds = {step.deed for step, _ in outcome.done}
+    actions = {step.deed for step, _ in outcome.done}
     back = [step.file.path for step, _ in outcome.done if step.deed in ("rename", "make", "create")]
     back += [step.file.path for step, _ in outcome.done if step.closed and step.deed == "replace"]
     cut = [step.file.path for step, _ in outcome.done if step.closed and step.deed != "replace"]
     sentences = (
-        f"What it had written since is kept {aside}." if deeds & {"cut", "replace", "remove"} else "",
+        f"What it had written since is kept {aside}." if actions & {"cut", "replace", "remove"} else "",
         f"Put back: {some(back)}." if back else "",
         f"Cut back: {some(cut)}." if cut else "",
     )

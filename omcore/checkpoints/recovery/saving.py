@@ -67,10 +67,10 @@ class Images(NamedTuple):
 class Saver:
     """Saves the jobs that run here, when their homes ask."""
 
-    def __init__(self, jobs: Jobs, examining: Preflight, keeper: Keeper) -> None:
+    def __init__(self, jobs: Jobs, preflight: Preflight, keeper: Keeper) -> None:
         self._jobs = jobs
         self._context = jobs.context
-        self._examining = examining
+        self._preflight = preflight
         self._keeper = keeper
         self._once = Once(jobs.context)
         self._turns: dict[int, asyncio.Lock] = defaultdict(asyncio.Lock)  # one image per user in memory at a time
@@ -91,7 +91,7 @@ class Saver:
             return entry.manifest
         async with self._turns[uid], self._keeper.filling(job, serial) as place:
             archive.need_room(place, 0, await self._keeper.room(owner))
-            examined = await self._examining.examine(Examine(job, "close"), home)
+            examined = await self._preflight.examine(Examine(job, "close"), home)
             async with self._images(self._running(job, home)[1], owner, examined.rss_bytes) as images:
                 manifest, at = await self._save(home, order, examined, images, owner, since_ns)
                 about_of(manifest)

@@ -51,7 +51,7 @@ class Spares:
             else:
                 self._reading -= file.size
                 taken = replace(file, digest=digest_of(fd, file.size))
-            if _as_at_the_cut(fd, file):
+            if _is_unchanged(fd, file):
                 self.number, self.room = self.number + copied, self.room - copied * file.size
                 return taken
         content_of(self._images, self.number).unlink(missing_ok=True)
@@ -72,7 +72,7 @@ def with_digest(file: Saved, images: Path) -> Saved:
         return replace(file, digest=digest_of(content.fileno(), file.size))
 
 
-def _as_at_the_cut(fd: int, file: Saved) -> bool:
+def _is_unchanged(fd: int, file: Saved) -> bool:
     if file.use == "appends":
         return tail_of(fd, file.size) == file.tail
     info = os.fstat(fd)

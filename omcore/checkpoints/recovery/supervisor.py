@@ -40,13 +40,13 @@ LAST_S = 5.0  # for a last checkpoint when the machine goes down
 class Supervisor:
     """Creates the checkpoint components, and drives them once a second."""
 
-    def __init__(self, jobs: Jobs, settings: JobSettings, examining: Preflight, moving: Migrator) -> None:
+    def __init__(self, jobs: Jobs, settings: JobSettings, preflight: Preflight, migrator: Migrator) -> None:
         self._jobs = jobs
         self._context = jobs.context
-        keeper = self.keeper = Keeper(jobs, examining)
-        self.saver = Saver(jobs, examining, keeper)
+        keeper = self.keeper = Keeper(jobs, preflight)
+        self.saver = Saver(jobs, preflight, keeper)
         self.restorer = Restorer(jobs, keeper)
-        self.taker = Taker(jobs, settings, moving, keeper)
+        self.taker = Taker(jobs, settings, migrator, keeper)
         self.restarter = Restarter(jobs, settings, keeper)
         self.heir = Heir(jobs, settings, keeper)
         self._sweep_at = self._context.now() + 60.0
@@ -101,12 +101,12 @@ class Supervisor:
             if (now >= job.due or (job.input.pressing and not job.trouble)) and not self.taker.obstacle(job):
                 self.taker.begin(job)
             return
-        by_itself = job.policy.restart == "auto" and not job.home.hopeful
-        if by_itself and job.ledger.restarts >= MOST_RESTARTS:
-            by_itself, job.trouble = False, job.trouble or f"it was restarted {MOST_RESTARTS} times without success"
-        if not by_itself or now - job.lost_at > TERMINAL_S:
+        automatic = job.policy.restart == "auto" and not job.home.hopeful
+        if automatic and job.ledger.restarts >= MOST_RESTARTS:
+            automatic, job.trouble = False, job.trouble or f"it was restarted {MOST_RESTARTS} times without success"
+        if not automatic or now - job.lost_at > TERMINAL_S:
             job.home.ended.set()
-        if by_itself and now >= job.retry_at and job.home.durable:
+        if automatic and now >= job.retry_at and job.home.durable:
             self._context.spawn(self._restart(job))
 
     async def _restart(self, job: Protected) -> None:

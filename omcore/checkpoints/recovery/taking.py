@@ -31,11 +31,11 @@ RETRY_S = 60.0
 class Taker:
     """Coordinates the checkpoints of the jobs whose home is this node."""
 
-    def __init__(self, jobs: Jobs, settings: JobSettings, moving: Migrator, keeper: Keeper) -> None:
+    def __init__(self, jobs: Jobs, settings: JobSettings, migrator: Migrator, keeper: Keeper) -> None:
         self._jobs = jobs
         self._context = jobs.context
         self._settings = settings
-        self._moving = moving
+        self._migrator = migrator
         self._keeper = keeper
         self._mute: dict[NodeId, float] = {}  # until when they are not asked again
 
@@ -44,7 +44,7 @@ class Taker:
         home = job.home
         if home.end is not None:
             return "is lost" if job.lost else "is suspended" if home.suspended else "has ended"
-        if home.moving or self._moving.running(home.id):
+        if home.moving or self._migrator.running(home.id):
             return "is moving"
         # A dump overwrites where the streams of a restarted copy began; home must have heard that.
         if job.restarting or home.launching or not home.streams.heard or home.hearing.silent_s is not None:

@@ -51,41 +51,41 @@ class SavedJobs:
     def handlers(self) -> Handlers:
         return Handlers(front_ends=dict.fromkeys((Save, InspectSaved, ResumeFile), self._asked))
 
-    async def _asked(self, caller: Caller, wish: Save | InspectSaved | ResumeFile) -> SavedView:
+    async def _asked(self, caller: Caller, request: Save | InspectSaved | ResumeFile) -> SavedView:
         check_own_engine(self._jobs)
-        if not wish.path.startswith("/") or "\0" in wish.path:
+        if not request.path.startswith("/") or "\0" in request.path:
             raise UsageError("The file's path must be absolute.")
-        path = await asyncio.to_thread(os.path.realpath, wish.path)
-        if isinstance(wish, Save):
-            order = Order(self._jobs.home_of(wish.job), replace(wish, path=path))
+        path = await asyncio.to_thread(os.path.realpath, request.path)
+        if isinstance(request, Save):
+            order = Order(self._jobs.home_of(request.job), replace(request, path=path))
             return await self._once(object(), lambda: self._saver.save(order))
-        return await self._once(object(), lambda: self._open(Path(path), wish))
+        return await self._once(object(), lambda: self._open(Path(path), request))
 
-    async def _open(self, path: Path, wish: InspectSaved | ResumeFile) -> SavedView:
+    async def _open(self, path: Path, request: InspectSaved | ResumeFile) -> SavedView:
         with failing_as("The job cannot be resumed", path):
             saved = await asyncio.to_thread(SavedFile, path)
             view = view_of(saved.label, saved.size)
             with contextlib.closing(saved):
-                if isinstance(wish, InspectSaved):
+                if isinstance(request, InspectSaved):
                     return view
                 try:
-                    return await self._resume(saved, view, wish)
+                    return await self._resume(saved, view, request)
                 except MigrationError as no:
-                    if not wish.dry:
+                    if not request.dry:
                         raise
                     return replace(view, why_not=no.text, hint=no.hint)
 
-    async def _resume(self, saved: SavedFile, view: SavedView, wish: ResumeFile) -> SavedView:
-        command = wish.command or f"omview resume {shlex.quote(str(saved.path))}{' --again' * wish.again}"
-        if not wish.again:
+    async def _resume(self, saved: SavedFile, view: SavedView, request: ResumeFile) -> SavedView:
+        command = request.command or f"omview resume {shlex.quote(str(saved.path))}{' --again' * request.again}"
+        if not request.again:
             await asyncio.to_thread(marks.check, saved)
             if (old := self._jobs.homes.get(view.job)) and (old.end is None or old.suspended):
                 raise Refused(f"{old.meta.name} has not ended, and would run twice.", f"omview kill {old.meta.name}")
-        async with self._restorer.unpacked(saved, Choices(command, wish.as_is, wish.put_back)) as unpacked:
-            if wish.dry:
+        async with self._restorer.unpacked(saved, Choices(command, request.as_is, request.put_back)) as unpacked:
+            if request.dry:
                 return view
             async with contextlib.AsyncExitStack() as undo:
-                if await asyncio.to_thread(marks.claim, saved, self._context.info.name, wish.again):
+                if await asyncio.to_thread(marks.claim, saved, self._context.info.name, request.again):
                     undo.push_async_callback(asyncio.to_thread, marks.mark_of(saved.path).unlink, True)
                 job, token = new_job_id(), secrets.token_bytes(16)
                 undo.callback(forget, self._jobs, job)
@@ -94,7 +94,7 @@ class SavedJobs:
                     unpacked,
                     meta,
                     first_record(job, self._context.me, token),
-                    lambda: self._write_down(meta, token, unpacked, wish.detach),
+                    lambda: self._write_down(meta, token, unpacked, request.detach),
                     saved.path.with_name(f"{saved.path.name}.set-aside"),
                 )
                 undo.pop_all()

@@ -22,10 +22,10 @@ SETTLE_S = 10.0
 class Gathering:
     """Brings a job and its parts home for one save.  Methods raise `OmError`."""
 
-    def __init__(self, jobs: Jobs, moving: Migrator, order: Order) -> None:
+    def __init__(self, jobs: Jobs, migrator: Migrator, order: Order) -> None:
         self._jobs = jobs
         self._context = jobs.context
-        self._moving = moving
+        self._migrator = migrator
         self._order = order
         self._kept: list[HomeJob] = []
 
@@ -85,7 +85,7 @@ class Gathering:
         await self._await_rest(one)
         if one.owner != self._context.me and one.end is None:
             try:
-                await self._moving.migrate(
+                await self._migrator.migrate(
                     one.id, "home", by, "" if order.wish.keep_running else order.wish.tcp, pace=pace
                 )
             except MigrationError as error:

@@ -56,10 +56,10 @@ class Unpacked(NamedTuple):
 class FileRestorer:
     """Restores saved jobs.  If a method raises `OmError` or OSError, the job's files are unchanged."""
 
-    def __init__(self, jobs: Jobs, examining: Preflight) -> None:
+    def __init__(self, jobs: Jobs, preflight: Preflight) -> None:
         self._jobs = jobs
         self._context = jobs.context
-        self._examining = examining
+        self._preflight = preflight
 
     @contextlib.asynccontextmanager
     async def unpacked(self, saved: SavedFile, choices: Choices) -> AsyncIterator[Unpacked]:
@@ -91,7 +91,7 @@ class FileRestorer:
         here = self._context.info.name
         if self._context.settings.drain:
             raise Refused(f"{here} is drained: nothing starts on it.", f"omview undrain {here}")
-        for check in (await self._examining.check(CheckNeeds(pack(needs)), self._context.me)).checks:
+        for check in (await self._preflight.check(CheckNeeds(pack(needs)), self._context.me)).checks:
             if check.fatal and check.code not in IN_MEMORY:
                 of_files = check.code.startswith(("file_", "cwd_"))  # their hints are for a move
                 hint = f"Put it back as it was, then: {choices.command}" if of_files else check.hint

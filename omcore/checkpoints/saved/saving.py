@@ -69,11 +69,11 @@ class Piece(NamedTuple):
 class FileSaver:
     """Saves the jobs whose home is here."""
 
-    def __init__(self, jobs: Jobs, examining: Preflight, moving: Migrator) -> None:
+    def __init__(self, jobs: Jobs, preflight: Preflight, migrator: Migrator) -> None:
         self._jobs = jobs
         self._context = jobs.context
-        self._examining = examining
-        self._moving = moving
+        self._preflight = preflight
+        self._migrator = migrator
 
     async def save(self, order: Order) -> SavedView:
         """Save a job to a file; on `OmError` the job keeps running, and an existing file is unchanged."""
@@ -81,7 +81,7 @@ class FileSaver:
         with workspace.failing_as(order.failure, order.path):
             await asyncio.to_thread(_check_target, order.path)
             try:
-                async with (gathering := Gathering(self._jobs, self._moving, order)).at_home():
+                async with (gathering := Gathering(self._jobs, self._migrator, order)).at_home():
                     if isinstance(home.checkpoints, Protected) and home.checkpoints.taking:
                         await asyncio.wait({home.checkpoints.taking})
                     label, size = await with_retries(lambda _: self._attempt(order, gathering), "check", PACE)
@@ -93,7 +93,7 @@ class FileSaver:
 
     async def _examine(self, order: Order, home: HomeJob) -> Piece:
         question = Examine(home.id, order.tcp)
-        examined = await with_looks(lambda: self._examining.examine(question, self._context.me))
+        examined = await with_looks(lambda: self._preflight.examine(question, self._context.me))
         checks = (*examined.checks, *copied_databases(unpack(examined.needs, Needs), PLACES, False))
         if obstacle := first_obstacle((one for one in checks if one.code not in IN_MEMORY), unasked=order.unasked):
             hint = "To close its connections, add: --tcp close" if "--tcp close" in obstacle.hint else obstacle.hint
@@ -147,7 +147,7 @@ class FileSaver:
         return Scratch(PLACES, since, tuple(left_out))
 
     async def _write(self, order: Order, pieces: list[Piece], scratch_files: Scratch) -> tuple[Label, int]:
-        wish, job = order.wish, pieces[0]
+        request, job = order.wish, pieces[0]
         async with contextlib.AsyncExitStack() as always, contextlib.AsyncExitStack() as frozen:
             images = await always.enter_async_context(workspace.images_in(order.path.parent, self._context.paths.state))
             fd, stack = always.enter_context(workspace.opened(images)), always.enter_context(contextlib.ExitStack())
@@ -161,22 +161,22 @@ class FileSaver:
                 await asyncio.to_thread(_check_alone, files, images, len(pieces))
             label = await asyncio.to_thread(self._label, order, job.examined, files, fd)
             label = replace(label, parts=_describe_parts(pieces, files, images))
-            read = files.read if wish.libraries else ()
+            read = files.read if request.libraries else ()
             opened = await asyncio.to_thread(libraries.open_all, job.pod.root_pid, read, files.job.since_ns, stack)
             _check_frozen(pieces)
-            if wish.keep_running:
+            if request.keep_running:
                 await frozen.aclose()
                 self._connect_again(pieces)
-            elif wish.trial:
+            elif request.trial:
                 await self._try(pieces, images)
             await asyncio.to_thread(_finish_images, files, images, len(pieces))
             label, whole = await asyncio.to_thread(file_format.write, label, images, opened)
             if order.suspension:
                 await self._make_lasting(order.home)
-            if not wish.keep_running:
+            if not request.keep_running:
                 _check_frozen(pieces)
             size = await asyncio.to_thread(_commit, whole, order.path)
-            if not wish.keep_running:
+            if not request.keep_running:
                 frozen.pop_all()
                 await self._end(order, pieces, label)
         return label, size

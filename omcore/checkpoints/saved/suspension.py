@@ -45,14 +45,14 @@ class Suspensions:
         jobs: Jobs,
         saver: FileSaver,
         restorer: FileRestorer,
-        moving: Migrator,
+        migrator: Migrator,
         place: Callable[[str, int, JobWishes], NodeId],
     ) -> None:
         self._jobs = jobs
         self._context = jobs.context
         self._saver = saver
         self._restorer = restorer
-        self._moving = moving
+        self._migrator = migrator
         self._place = place
         self._once = Once(jobs.context)
 
@@ -70,18 +70,18 @@ class Suspensions:
                     text = f"the engine ended while suspending or resuming it; if it is lost: omview resume {kept}"
                     self._context.cluster.event("error", home.meta.name, text)
 
-    async def suspend(self, wish: Suspend) -> str:
+    async def suspend(self, request: Suspend) -> str:
         """Write a job to the disk, and free its memory."""
         check_own_engine(self._jobs)
-        home = self._jobs.home_of(wish.job)
-        save = Save(home.id, str(await asyncio.to_thread(self.file_of(home.id).resolve)), tcp=wish.tcp)
-        order = Order(home, save, f"{SUSPENDED} {wish.reason}", unasked=wish.reason in UNASKED)
+        home = self._jobs.home_of(request.job)
+        save = Save(home.id, str(await asyncio.to_thread(self.file_of(home.id).resolve)), tcp=request.tcp)
+        order = Order(home, save, f"{SUSPENDED} {request.reason}", unasked=request.reason in UNASKED)
         view = await self._once(object(), lambda: self._saver.save(order))
         return f"{view.name} is suspended: {mib(view.size_bytes)} on the disk of {view.node}."
 
-    async def resume(self, wish: Resume) -> str:
+    async def resume(self, request: Resume) -> str:
         """Resume a job here, and move it to the chosen or the best node."""
-        return await self._once(object(), lambda: self._resume(wish))
+        return await self._once(object(), lambda: self._resume(request))
 
     async def discard(self, job: JobId) -> None:
         """End a suspended job as SIGKILL would."""
@@ -98,8 +98,8 @@ class Suspensions:
             raise Refused(f"{home.meta.name} is being suspended or resumed.", "Try again in a moment.")
         return home
 
-    async def _resume(self, wish: Resume) -> str:
-        home = self._suspended(wish.job)
+    async def _resume(self, request: Resume) -> str:
+        home = self._suspended(request.job)
         name, path = home.meta.name, self.file_of(home.id)
         home.launching = True
         try:
@@ -107,11 +107,11 @@ class Suspensions:
                 workspace.failing_as(f"{name} stays suspended", path),
                 contextlib.closing(await asyncio.to_thread(lambda: SavedFile(path.resolve()))) as saved,
             ):
-                choices = Choices(f"omview resume {name}", wish.as_is, wish.put_back)
+                choices = Choices(f"omview resume {name}", request.as_is, request.put_back)
                 async with self._restorer.unpacked(saved, choices) as unpacked:
-                    if wish.dry:
+                    if request.dry:
                         return f"{name} can resume. Nothing was changed."
-                    node = self._choose(home, wish.on, view_of(saved.label, 0).memory_bytes)
+                    node = self._choose(home, request.on, view_of(saved.label, 0).memory_bytes)
                     record = await self._next_record(home)
                     meta = replace(home.meta, files="ship") if unpacked.libraries else home.meta
                     note = await self._restorer.restore(unpacked, meta, record, lambda: self._reopen(home, record))
@@ -124,7 +124,7 @@ class Suspensions:
         self._context.audit.note("resumed", job=home.id, program=name)
         self._context.cluster.event("back", name, "resumed")
         home.terminal.tell(Notice(f"{name} has resumed", routine=True))
-        stays = await self._move(home, node, asked=bool(wish.on))
+        stays = await self._move(home, node, asked=bool(request.on))
         return " ".join(filter(None, (f"{name} has resumed on {self._context.cluster.name(home.owner)}.", stays, note)))
 
     def _choose(self, home: HomeJob, on: str, size: int) -> NodeId:
@@ -167,7 +167,7 @@ class Suspensions:
         if node == self._context.me:
             return ""
         try:
-            await self._moving.migrate(home.id, node, by="you" if asked else "balancer")
+            await self._migrator.migrate(home.id, node, by="you" if asked else "balancer")
         except OmError as error:
             return error.text if asked else ""
         return ""

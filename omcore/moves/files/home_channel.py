@@ -120,13 +120,13 @@ class Session:
         self.greeted = False
         self.over = False
         self.gone = False  # the other end does not know this session
-        self._ear, self._bell = socket.socketpair()
+        self._wake_reader, self._wake_writer = socket.socketpair()
         self._next: list[Line | None] = []
 
     def attach(self, line: Line | None) -> None:
         """Hand the session a new connection from another thread; None ends the session."""
         self._next.append(line)
-        self._bell.send(b"!")
+        self._wake_writer.send(b"!")
 
     def begin(self, line: Line) -> None:
         """Resume the session on this connection."""
@@ -177,7 +177,7 @@ class Session:
 
     def _turn(self) -> None:
         with selectors.DefaultSelector() as chosen:
-            chosen.register(self._ear, selectors.EVENT_READ)
+            chosen.register(self._wake_reader, selectors.EVENT_READ)
             local = (selectors.EVENT_READ if len(self.kept) < WINDOW else 0) | (
                 selectors.EVENT_WRITE if self.waiting else 0
             )
@@ -190,8 +190,8 @@ class Session:
                 if reading | writing:
                     chosen.register(line.sock, reading | writing)
             ready = {key.fileobj: mask for key, mask in chosen.select(1.0)}
-        if self._ear in ready:
-            self._ear.recv(64)
+        if self._wake_reader in ready:
+            self._wake_reader.recv(64)
             while self._next:
                 fresh = self._next.pop(0)
                 if fresh is None:

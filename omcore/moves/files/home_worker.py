@@ -74,7 +74,7 @@ class Server:
 
     def __init__(self, task: dict[str, Any]) -> None:
         self._task = task
-        self._door, self._key = bytes.fromhex(task["door"]), bytes.fromhex(task["key"])
+        self._server_id, self._key = bytes.fromhex(task["door"]), bytes.fromhex(task["key"])
         self._sessions: dict[bytes, Session] = {}
         self._callers = threading.BoundedSemaphore(CALLERS)
         self._lock = threading.Lock()
@@ -112,7 +112,7 @@ class Server:
         """Authenticate a client, and only then attach it to its session."""
         until = time.monotonic() + CALLER_S
         first = exactly(caller, _FIRST, until)
-        if not hmac.compare_digest(first[:16], self._door):
+        if not hmac.compare_digest(first[:16], self._server_id):
             raise Broken
         name, nonce = first[16:32], secrets.token_bytes(16)
         caller.settimeout(CALLER_S)
@@ -197,14 +197,14 @@ def serve(task: dict[str, Any]) -> None:
 
 def mount(task: dict[str, Any]) -> None:
     """Join the descriptor of an sshfs to a session at home, until one of them ends."""
-    door, key = bytes.fromhex(task["door"]), bytes.fromhex(task["key"])
+    server_id, key = bytes.fromhex(task["door"]), bytes.fromhex(task["key"])
     session = Session(secrets.token_bytes(16), socket.socket(fileno=task["fd"]))
     ways = [partial(socket.create_connection, tuple(task["address"]), CALLER_S)]
     if task.get("engine"):
-        ways.insert(0 if task["closed"] else 1, partial(_be_called, task["engine"], door))
+        ways.insert(0 if task["closed"] else 1, partial(_request_call_back, task["engine"], server_id))
     pause = 0.1
     while not session.over and not session.gone:
-        line = _call(ways[0], door, session.name, key)
+        line = _call(ways[0], server_id, session.name, key)
         if line is None:
             ways.reverse()
             session.idle(pause)
@@ -216,25 +216,25 @@ def mount(task: dict[str, Any]) -> None:
     session.local.close()
 
 
-def _be_called(engine: str, door: bytes) -> socket.socket:
+def _request_call_back(engine: str, server_id: bytes) -> socket.socket:
     """Have the engine behind this socket file get a connection from the home.  Raises OSError."""
     with contextlib.ExitStack() as stack:
         stack.callback(os.close, file := os.open(engine, os.O_PATH))  # its path may be too long for an address
         sock = stack.enter_context(socket.socket(socket.AF_UNIX))
         sock.settimeout(CALLER_S)
         sock.connect(f"/proc/self/fd/{file}")
-        sock.sendall(door)
+        sock.sendall(server_id)
         return _handed_over(sock)
 
 
-def _call(connect: Callable[[], socket.socket], door: bytes, name: bytes, key: bytes) -> Line | None:
+def _call(connect: Callable[[], socket.socket], server_id: bytes, name: bytes, key: bytes) -> Line | None:
     nonce = secrets.token_bytes(16)
     try:
         sock = connect()
     except OSError:
         return None
     try:
-        sock.sendall(door + name + nonce)
+        sock.sendall(server_id + name + nonce)
         theirs = exactly(sock, 16, time.monotonic() + CALLER_S)
         return Line(sock, key, nonce + theirs, TO_HOME)
     except (Broken, OSError):

@@ -53,7 +53,7 @@ class CallLines:
     def __init__(self, jobs: Jobs) -> None:
         self._jobs = jobs
         self._context = jobs.context
-        self._doors: dict[JobId, socket.socket] = {}
+        self._listeners: dict[JobId, socket.socket] = {}
         self._joining: dict[tuple[JobId, socket.socket], asyncio.Task[None]] = {}
         self._awaiting: WeakValueDictionary[JobId, asyncio.Task[None]] = WeakValueDictionary()
         self._deputies: Relays = {}
@@ -61,18 +61,18 @@ class CallLines:
 
     # -- the job's runner
 
-    def listen(self, job: JobId, door: socket.socket) -> None:
+    def listen(self, job: JobId, listener: socket.socket) -> None:
         """Take ownership of this listening socket, and serve the deputies that connect to it."""
         self.shut(job)
-        self._doors[job] = door
-        self._await_caller(job, door)
+        self._listeners[job] = listener
+        self._await_caller(job, listener)
 
     def shut(self, job: JobId) -> None:
         """Close all call connections of a job that is about to be dumped, or has left this node."""
         loop = asyncio.get_running_loop()
-        if door := self._doors.pop(job, None):
-            loop.remove_reader(door)
-            door.close()
+        if listener := self._listeners.pop(job, None):
+            loop.remove_reader(listener)
+            listener.close()
             for key in [key for key in self._joining if key[0] == job]:
                 self._joining.pop(key).cancel()
                 loop.remove_reader(key[1])
@@ -80,18 +80,18 @@ class CallLines:
             for relay in [relay for relay, ends in self._deputies.items() if ends.job == job]:
                 relay.close()
 
-    def _await_caller(self, job: JobId, door: socket.socket) -> None:
-        if door.fileno() >= 0:
-            asyncio.get_running_loop().add_reader(door, self._accept, job, door)
+    def _await_caller(self, job: JobId, listener: socket.socket) -> None:
+        if listener.fileno() >= 0:
+            asyncio.get_running_loop().add_reader(listener, self._accept, job, listener)
 
-    def _accept(self, job: JobId, door: socket.socket) -> None:
+    def _accept(self, job: JobId, listener: socket.socket) -> None:
         loop = asyncio.get_running_loop()
-        loop.remove_reader(door)
-        loop.call_later(PAUSE_S * len(self._doors), self._await_caller, job, door)
+        loop.remove_reader(listener)
+        loop.call_later(PAUSE_S * len(self._listeners), self._await_caller, job, listener)
         held = sum(key[0] == job for key in self._joining) + sum(one.job == job for one in self._deputies.values())
         with contextlib.suppress(OSError):  # out of descriptors, for now
             if held < MOST_PARTS:
-                deputy, _ = door.accept()
+                deputy, _ = listener.accept()
                 deputy.setblocking(False)
                 self._joining[job, deputy] = self._context.spawn(self._serve_deputy(job, deputy))
 

@@ -32,29 +32,29 @@ class Doors:
 
     def __init__(self, jobs: Jobs) -> None:
         self._jobs = jobs
-        self._doors: dict[JobId, tuple[Pod, socket.socket]] = {}
+        self._listeners: dict[JobId, tuple[Pod, socket.socket]] = {}
         self.calls = CallLines(jobs)
         self.tunnels = Tunnels(jobs.context, to_home=True)
 
     def open(self, job: JobId, pod: Pod) -> None:
         """Listen for deputies in this pod, unless already listening; raises OSError."""
-        if job in self._doors and self._doors[job][0] is pod:
+        if job in self._listeners and self._listeners[job][0] is pod:
             return
         self.shut(job)
         account = self._jobs.records.owner(job)
         if pod.knows_workers:
             self.calls.listen(job, _listen(pod.root_pid, account, CALLS))
-        door = _listen(pod.root_pid, account, DOOR)
-        self._doors[job] = pod, door
-        self._await_caller(job, door, account.uid if account else None)
+        listener = _listen(pod.root_pid, account, DOOR)
+        self._listeners[job] = pod, listener
+        self._await_caller(job, listener, account.uid if account else None)
 
     def shut(self, job: JobId) -> None:
         """Close a job's listener and disconnect its deputies, which retry until it reopens here or elsewhere."""
         self.calls.shut(job)
-        if job in self._doors:
-            _, door = self._doors.pop(job)
-            asyncio.get_running_loop().remove_reader(door)
-            door.close()
+        if job in self._listeners:
+            _, listener = self._listeners.pop(job)
+            asyncio.get_running_loop().remove_reader(listener)
+            listener.close()
             for tunnel in self.tunnels.of(job):
                 tunnel.close()
 
@@ -63,7 +63,7 @@ class Doors:
         pod = self._jobs.running_pod(job)
         if pod is None:
             # Before its dump, `PartRunner.clear` still needs their calls, and then closes the listener itself.
-            if job not in self._doors or not self.borrowers(job):
+            if job not in self._listeners or not self.borrowers(job):
                 self.shut(job)
         elif pod.has_deputies and not self._jobs.held[job].is_being_saved:
             try:
@@ -81,15 +81,15 @@ class Doors:
         held, owner = self._jobs.held, self._jobs.records.owner
         return len({(job in held and held[job].home(), (its := owner(job)) and its.uid) for job in jobs}) == 1
 
-    def _accept(self, job: JobId, door: socket.socket, user: int | None) -> None:
+    def _accept(self, job: JobId, listener: socket.socket, user: int | None) -> None:
         loop = asyncio.get_running_loop()
-        loop.remove_reader(door)
+        loop.remove_reader(listener)
         ends = self.tunnels.of(job)
         if sum(not end.answered for end in ends) >= UNANSWERED:
-            loop.call_later(FULL_S, self._await_caller, job, door, user)
+            loop.call_later(FULL_S, self._await_caller, job, listener, user)
             return
         try:
-            sock, _ = door.accept()
+            sock, _ = listener.accept()
         except OSError:
             self.shut(job)  # out of descriptors: the next tick opens it again
             return
@@ -99,23 +99,23 @@ class Doors:
         else:
             self.tunnels.add(sock, home, job, secrets.randbits(62), user)
         # A job may dial as fast as it likes, and must not get its node cut off for that.
-        loop.call_at(self.tunnels.next_turn(user), self._await_caller, job, door, user)
+        loop.call_at(self.tunnels.next_turn(user), self._await_caller, job, listener, user)
 
-    def _await_caller(self, job: JobId, door: socket.socket, user: int | None) -> None:
-        if door.fileno() >= 0:
-            asyncio.get_running_loop().add_reader(door, self._accept, job, door, user)
+    def _await_caller(self, job: JobId, listener: socket.socket, user: int | None) -> None:
+        if listener.fileno() >= 0:
+            asyncio.get_running_loop().add_reader(listener, self._accept, job, listener, user)
 
     def tick(self, now: float) -> None:
         """Open or close listeners to match the running jobs, and check connections; called once a second."""
         wanted = (job for job, held in self._jobs.held.items() for pod in held.pods.values() if pod.has_deputies)
-        for job in {*self._doors, *wanted}:
+        for job in {*self._listeners, *wanted}:
             self.follow(job)
         self.tunnels.tick(now)
         self.calls.tick()
 
     def close(self) -> None:
         """Close all listeners when the engine shuts down."""
-        for job in tuple(self._doors):
+        for job in tuple(self._listeners):
             self.shut(job)
         self.calls.close()
 
@@ -131,9 +131,9 @@ def _listen(pid: int, account: Account | None, name: str) -> socket.socket:
         path = f"/proc/self/fd/{place}/{os.path.basename(name)}"
         with contextlib.suppress(FileNotFoundError):
             os.unlink(path)
-        door = stack.enter_context(socket.socket(socket.AF_UNIX, socket.SOCK_STREAM))
-        os.fchmod(door.fileno(), 0o600)
-        door.bind(path)
-        door.listen(MOST_PARTS)
-        door.setblocking(False)
-        return door.dup()
+        listener = stack.enter_context(socket.socket(socket.AF_UNIX, socket.SOCK_STREAM))
+        os.fchmod(listener.fileno(), 0o600)
+        listener.bind(path)
+        listener.listen(MOST_PARTS)
+        listener.setblocking(False)
+        return listener.dup()

@@ -113,7 +113,7 @@ class Descriptors:
             found.hold("inotify_unread", who)
         elif kind == "eventpoll":
             entries = procfs.read(pid, f"fdinfo/{fd}")
-            if entries not in self._epolls and _waits_in_vain(pid, fd, entries):
+            if entries not in self._epolls and _watches_closed_file(pid, fd, entries):
                 found.hold("epoll_lost", who)
             self._epolls.add(entries)
         elif kind in ("pipe", "timerfd", "eventfd", "pidfd"):
@@ -212,7 +212,7 @@ class Descriptors:
         }.get(st.S_IFMT(s.st_mode), f"fd {path}")
 
 
-def _waits_in_vain(pid: int, epoll: int, entries: bytes) -> bool:
+def _watches_closed_file(pid: int, epoll: int, entries: bytes) -> bool:
     """Return whether a process's epoll descriptor watches a file that the process no longer has open."""
     for line in entries.splitlines():
         words = line.replace(b":", b" ").split()

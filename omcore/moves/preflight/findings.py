@@ -92,7 +92,7 @@ class _Examination:
         pids = tree(root)
         self._pids.update(pids)
         try:
-            self._look_around(root)
+            self._examine_pod(root)
         except (FileNotFoundError, ProcessLookupError):
             self._without_main_thread(root)
             return found
@@ -108,7 +108,7 @@ class _Examination:
             if ring not in self._descriptors.rings:
                 found.hold("io_uring", who, "io_uring")
         found.highest_pid = max(self._numbers, default=0)
-        self._directories_of_strangers()
+        self._outside_proc_directories()
         self._mapped_files()
         found.sockets = SocketReader(self._descriptors.sockets, self._pids).read()
         if any(sock.external for sock in found.sockets):
@@ -150,16 +150,16 @@ class _Examination:
     def _mapped_files(self) -> None:
         """Record mapped files and their locks.  A lease may be held by a mapping alone, or by a parent that stays."""
         found, own = self.found, self._descriptors.leased
-        anybodys = cache(procfs.leased)  # only if needed: the kernel takes milliseconds to list the locks
-        found.mapped = self._mappings.files(lambda file: file in own or file in anybodys())
+        all_leases = cache(procfs.leased)  # only if needed: the kernel takes milliseconds to list the locks
+        found.mapped = self._mappings.files(lambda file: file in own or file in all_leases())
         closed = [] if self._glance else mapped_locks.find(self._mappings.lockable, self._pids)
         for file, held in self._mappings.lockable.items():
             if held in closed:
                 found.hold("mapped_lock", held.owner, held.thing)
-            elif file in own or (not self._glance and file in anybodys()):
+            elif file in own or (not self._glance and file in all_leases()):
                 found.hold("mapped_lease", held.owner, held.thing)
 
-    def _directories_of_strangers(self) -> None:
+    def _outside_proc_directories(self) -> None:
         """Note each /proc/PID in use whose process lives and stays behind; every pod has a process 1."""
         found = self.found
         for held in (*self._in_proc, *(Held(file.owner, file.path) for file in found.files)):
@@ -185,7 +185,7 @@ class _Examination:
             self.found.rootless = _in_user_namespace(self.found.root_pid)
         self.found.sockets = SocketReader(inodes, set(pids)).read()
 
-    def _look_around(self, root: int) -> None:
+    def _examine_pod(self, root: int) -> None:
         """Examine the root's pod: its namespaces, its mounts, and processes that do not descend from the root."""
         found = self.found
         stat = _stat(root)

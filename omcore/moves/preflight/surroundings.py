@@ -145,11 +145,11 @@ def look_at(pid: int, machine: Mapping[str, str] | None = None, part: bool = Fal
     if now is None:
         return found
     try:
-        _who(found, now)
+        _read_identity(found, now)
         if not found.kernel:
-            _where(found, machine or {})
+            _read_context(found, machine or {})
             _pipes(found, part)
-            _habits(found)
+            _read_behaviour(found)
     except (FileNotFoundError, ProcessLookupError):
         found.alive = False
     except PermissionError:
@@ -157,7 +157,7 @@ def look_at(pid: int, machine: Mapping[str, str] | None = None, part: bool = Fal
     return found
 
 
-def _who(found: Standing, now: Stat) -> None:
+def _read_identity(found: Standing, now: Stat) -> None:
     pid = found.pid
     found.alive = now.state not in "ZX"
     found.name, found.start, found.state = now.comm, now.start, now.state
@@ -174,13 +174,13 @@ def _who(found: Standing, now: Stat) -> None:
     if parent and now.session == pid:
         found.split_session = any(one.sid == parent.session for one in procfs.stats(found.pids))
     found.users = tuple(sorted({uid for one in found.pids for uid in _uids(one)}))
-    papers = procfs.status_or_empty(pid)
+    status = procfs.status_or_empty(pid)
     found.uids = _uids(pid)
-    found.gid = int(papers["Gid"].split()[0]) if "Gid" in papers else 0
-    found.groups = tuple(map(int, papers.get("Groups", "").split()))
+    found.gid = int(status["Gid"].split()[0]) if "Gid" in status else 0
+    found.groups = tuple(map(int, status.get("Groups", "").split()))
 
 
-def _where(found: Standing, machine: Mapping[str, str]) -> None:
+def _read_context(found: Standing, machine: Mapping[str, str]) -> None:
     pid = found.pid
     status = procfs.status_or_empty(pid)
     found.seccomp = status.get("Seccomp", "0").strip() != "0"
@@ -236,7 +236,7 @@ def has_ended(pid: int) -> bool:
         os.close(fd)
 
 
-def _habits(found: Standing) -> None:
+def _read_behaviour(found: Standing) -> None:
     """Collect the facts that decide whether a process may be moved automatically, and find make's jobserver."""
     pid = found.pid
     environment = (read_bytes(f"/proc/{pid}/environ", 1 << 20) or b"").split(b"\0")

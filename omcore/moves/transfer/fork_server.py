@@ -59,14 +59,14 @@ def main() -> NoReturn:
     warm_up()
     gc.disable()
     gc.freeze()  # what is loaded stays shared with the workers
-    with socket.socket(fileno=0) as door:
+    with socket.socket(fileno=0) as control_socket:
         while True:
-            _, descriptors, _, _ = socket.recv_fds(door, 1, 1)
+            _, descriptors, _, _ = socket.recv_fds(control_socket, 1, 1)
             if not descriptors:
                 os._exit(0)
             engine = socket.socket(fileno=descriptors[0])
             if os.fork() == 0:
-                door.close()
+                control_socket.close()
                 work(engine)
             engine.close()
 
@@ -97,21 +97,21 @@ def work(engine: socket.socket) -> NoReturn:
 
 def _work(engine: socket.socket) -> int:
     say = speaker(engine)
-    heard = engine.makefile("rb")
-    first = heard.readline()
+    reader = engine.makefile("rb")
+    first = reader.readline()
     if not first:
         return 1
     task = json.loads(first)
     if task["account"]:
         become(*task["account"])
     lines: Lines = queue.SimpleQueue()
-    threading.Thread(target=_listen, args=(heard, lines), daemon=True).start()
+    threading.Thread(target=_listen, args=(reader, lines), daemon=True).start()
     for _ in range(_TASKS):
         status = _do(task, lines, say)
         if status or not task["again"]:
             return status
         signal.signal(signal.SIGTERM, _cancelled)
-        _be_called("omview-idle")
+        _set_process_name("omview-idle")
         try:
             say("idle")
         except OSError:
@@ -123,7 +123,7 @@ def _work(engine: socket.socket) -> int:
 
 def _do(task: dict[str, Any], lines: Lines, say: Say) -> int:
     try:
-        _be_called("omview-worker")
+        _set_process_name("omview-worker")
         say("began", pid=os.getpid())
         if task["role"] == "recv":
             receive(task, lines, say)
@@ -140,15 +140,15 @@ def _do(task: dict[str, Any], lines: Lines, say: Say) -> int:
     return 0
 
 
-def _be_called(name: str) -> None:
+def _set_process_name(name: str) -> None:
     """Set the process name that ps shows."""
     with contextlib.suppress(OSError), open("/proc/self/comm", "w", encoding="utf-8") as file:
         file.write(name)
 
 
-def _listen(heard: Any, lines: Lines) -> None:
+def _listen(reader: Any, lines: Lines) -> None:
     with contextlib.suppress(ConnectionError):  # the engine was killed before it read all our reports
-        for line in heard:
+        for line in reader:
             lines.put(json.loads(line))
     # The engine has exited or dismissed us.  Signal the main thread, to interrupt its blocking call.  Repeat, because
     # a signal that arrives just before that call does not interrupt it.

@@ -27,15 +27,15 @@ def call_pod(directory: str, name: str = SOCKET) -> socket.socket | None:
     """Connect to the pod that sends or awaits pages; None if there is none."""
     if not directory:
         return None
-    door = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_CLOEXEC)
+    connection = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_CLOEXEC)
     place = os.open(directory, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
-        door.connect(f"/proc/self/fd/{place}/{name}")  # its path may be longer than an address
+        connection.connect(f"/proc/self/fd/{place}/{name}")  # its path may be longer than an address
     except OSError as error:
         raise TransferError(f"cannot connect to the pod for pages: {error.strerror}") from None
     finally:
         os.close(place)
-    return door
+    return connection
 
 
 def carry_pages(link: Link, pod: socket.socket | None, directory: str, bytes_per_s: float = 0) -> None:

@@ -56,8 +56,8 @@ class Line:
             line = b""
         if not line.endswith(b"\n"):
             raise TransportError("the transfer worker died")
-        said: dict[str, Any] = json.loads(line)
-        return said
+        report: dict[str, Any] = json.loads(line)
+        return report
 
     def drop(self) -> None:
         """Close the connection, which makes the worker exit."""
@@ -90,7 +90,7 @@ class ForkServer:
         self.waiting: dict[bytes, Worker] = {}  # those that wait for their source, by transfer
         self._keep_s = keep_s
         self._process: Process | None = None
-        self._door: socket.socket | None = None
+        self._control_socket: socket.socket | None = None
         self._busy = 0
         self._idle: list[Line] = []
         self._ending: asyncio.TimerHandle | None = None
@@ -98,7 +98,7 @@ class ForkServer:
 
     async def warm_up(self) -> None:
         """Start the fork server now, because a transfer is likely to follow."""
-        if self._door is not None:
+        if self._control_socket is not None:
             return
         self._use()
         try:
@@ -119,9 +119,9 @@ class ForkServer:
         try:
             while task["again"] and (idle := self._take(task["account"])):
                 with contextlib.suppress(TransportError):  # it died meanwhile: the next one
-                    return await _begun(idle, task)
+                    return await _start_task(idle, task)
             sock = await self._make()
-            return await _begun(Line(*await asyncio.open_unix_connection(sock=sock, limit=_LINE_BYTES)), task)
+            return await _start_task(Line(*await asyncio.open_unix_connection(sock=sock, limit=_LINE_BYTES)), task)
         except OSError as error:
             self.done()
             raise TransportError(f"the transfer worker cannot be started: {error.strerror}") from error
@@ -137,13 +137,13 @@ class ForkServer:
 
     async def _make(self) -> socket.socket:
         async with self._starting:
-            if self._door is None or self._process is None or self._process.returncode is not None:
+            if self._control_socket is None or self._process is None or self._process.returncode is not None:
                 await self._start()
-            assert self._door is not None
+            assert self._control_socket is not None
             ours, theirs = socket.socketpair()
             with theirs:
                 try:
-                    socket.send_fds(self._door, [b"w"], [theirs.fileno()])
+                    socket.send_fds(self._control_socket, [b"w"], [theirs.fileno()])
                 except OSError:
                     ours.close()
                     raise
@@ -164,7 +164,7 @@ class ForkServer:
                 env=faults.environment(),
                 cwd="/",
             )
-        self._door = ours
+        self._control_socket = ours
 
     def done(self, idle: Line | None = None) -> None:
         """Record that a worker has finished its task, and keep it for reuse if it is `idle`."""
@@ -179,9 +179,9 @@ class ForkServer:
     def _close(self) -> None:
         while self._idle:
             self._idle.pop().drop()
-        if self._door is not None:
-            self._door.close()
-            self._door = None
+        if self._control_socket is not None:
+            self._control_socket.close()
+            self._control_socket = None
 
     async def close(self) -> None:
         """Stop the fork server; busy workers exit when their own sockets close."""
@@ -192,14 +192,14 @@ class ForkServer:
             await self._process.wait()
 
 
-async def _begun(line: Line, task: dict[str, Any]) -> Line:
+async def _start_task(line: Line, task: dict[str, Any]) -> Line:
     """Send the task and wait until the worker has started it.  Raises TransportError."""
     try:
         await line.tell(task)
-        said = await line.hear()
-        if said["event"] != "began":
-            raise TransportError(said.get("text", "the transfer worker is out of step"))
-        line.pid, line.account = int(said["pid"]), task["account"]
+        report = await line.hear()
+        if report["event"] != "began":
+            raise TransportError(report.get("text", "the transfer worker is out of step"))
+        line.pid, line.account = int(report["pid"]), task["account"]
         if line.pidfd < 0:
             with contextlib.suppress(OSError):
                 line.pidfd = os.pidfd_open(line.pid)
@@ -237,16 +237,16 @@ class Worker:
     async def expect(self, event: str) -> dict[str, Any]:
         """Wait until the worker says `event`. Raises TransportError when it says that it failed, or dies."""
         while True:
-            said = await self._known().hear()
-            if said["event"] == "sealed":
+            report = await self._known().hear()
+            if report["event"] == "sealed":
                 self._again = True  # nothing can be rolled back any more, so the worker may finish normally
-            if said["event"] == event:
-                return said
-            if said["event"] == "failed":
+            if report["event"] == event:
+                return report
+            if report["event"] == "failed":
                 self._again = False
-                raise (PeerUnreachable if said.get("unanswered") else TransportError)(said["text"])
-            if said["event"] == "progress" and self._on_progress:
-                self._on_progress(said["done"], said["total"])
+                raise (PeerUnreachable if report.get("unanswered") else TransportError)(report["text"])
+            if report["event"] == "progress" and self._on_progress:
+                self._on_progress(report["done"], report["total"])
 
     def _known(self) -> Line:
         if self._line is None:
@@ -275,9 +275,9 @@ async def _is_idle(line: Line) -> bool:
     with contextlib.suppress(TransportError, TimeoutError):
         async with asyncio.timeout(_IDLE_S):
             while True:
-                said = await line.hear()
-                if said["event"] in ("idle", "failed"):
-                    return bool(said["event"] == "idle")
+                report = await line.hear()
+                if report["event"] in ("idle", "failed"):
+                    return bool(report["event"] == "idle")
     return False
 
 
