@@ -1,1 +1,1 @@
-"""Jobs: how one starts, what is stored of it, and whose it is.  `home/` and `runner/` are its two ends."""
+"""Starting, storing and authorizing jobs.  `home/` and `runner/` hold the two sides of a job."""

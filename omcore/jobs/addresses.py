@@ -1,12 +1,12 @@
-"""Addresses that belong to jobs and move with them: how a node lets its network reach into a pod.
+"""IP addresses that move with their jobs, and the routing from a node's network into a pod.
 
     pod: eth0 ADDRESS/32 ===veth=== om1a2b3c4d5e6f: node, which answers ARP for ADDRESS on its uplink and forwards
 
-`attach` gives an empty pod its link, silent: nothing gets in or out.  `answer` lets it speak and tells the neighbours;
-`silence` is the opposite, and what holds the job's connections still while it is dumped, shipped and restored.  Only
-the node whose copy may run ever answers (the handoff says when), so two never do.  All of it ends with the pod, since
-a link dies with its namespace; what is left then, one entry in the neighbour table, `release` takes away, or `sweep`
-when an engine starts.  IPv4 only, root only; blocking calls of some milliseconds each, done in threads.
+`attach` gives an empty pod a link that is down.  `answer` brings it up and announces the address.  `silence` takes it
+down, which pauses the job's connections while it is dumped, shipped and restored.  Only the node whose copy may run
+answers (the state machine decides), so two never do.  A link dies with the pod's namespace and leaves one entry in the
+neighbour table, which `release` removes, or `sweep` when an engine starts.  IPv4 and root only.  The calls block for a
+few milliseconds each, so they run in threads.
 """
 
 from __future__ import annotations
@@ -36,19 +36,19 @@ from omcore.pods.shim.network import LINK
 log = logging.getLogger(__name__)
 
 GATEWAY = "169.254.1.1"
-"""The node, as seen from every pod: the other end of its link; link-local, so it stands in nobody's way."""
+"""The node's address as seen from every pod.  It is link-local, so it conflicts with no other address."""
 ANNOUNCE_AGAIN_S = (1.0, 3.0)
-"""Announcements may be lost, and some neighbours believe no second word within a second."""
+"""ARP announcements may be lost, and some neighbours ignore a second one within a second."""
 MOST_CANDIDATES = 1024
 _UPLINK = {"/proc/sys/net/ipv4/conf/{}/forwarding": "1", "/proc/sys/net/ipv4/neigh/{}/proxy_delay": "0"}
-_BEFORE = "before-"  # notes of what an uplink was set to, beside those that are named after links
+_BEFORE = "before-"  # prefix of the files with an uplink's original settings; the others are named after links
 _IP_S = 10.0
 _CAP_NET_ADMIN = 12
 _PATH = "/usr/sbin:/usr/bin:/sbin:/bin"
 
 
 class Uplink(msgspec.Struct, frozen=True):
-    """The interface on whose network an address lies, and this node's own address there."""
+    """The interface whose network contains a job's address, and this node's own address there."""
 
     name: str
     own: str
@@ -56,20 +56,20 @@ class Uplink(msgspec.Struct, frozen=True):
 
 
 class Addresses:
-    """The addresses of this node's jobs.  `notes` is a directory that dies with the node, as links do."""
+    """Manages the addresses of this node's jobs.  Like the links, the `notes` directory is lost on a reboot."""
 
     def __init__(self, notes: Path) -> None:
         self._notes = notes
         self._announcing: dict[str, list[asyncio.TimerHandle]] = {}
 
-    # -- before anything is done
+    # -- checks
 
     def why_not(self, address: str) -> tuple[str, str]:
         """Why a job here cannot have this address, and a hint; ("", "") when it can.  Blocking."""
         try:
             ipaddress.IPv4Address(address)
         except ValueError:
-            return "it is no address of IPv4", ""
+            return "it is not an IPv4 address", ""
         if not _may_administer():
             return (
                 "only an engine of root can give a job an address of its own",
@@ -83,7 +83,7 @@ class Addresses:
             return error.text, error.hint
         if uplink is None:
             return (
-                f"{address} lies in none of its networks",
+                f"{address} is not in any of its networks",
                 "Choose a free address of the network that the nodes share.",
             )
         if uplink.own == address:
@@ -91,7 +91,7 @@ class Addresses:
         return "", ""
 
     async def claim(self, address: str) -> None:
-        """Make sure that nobody has the address yet; raises `Refused` with who does."""
+        """Check that the address is unused; raises `Refused`, naming its current user."""
         await asyncio.to_thread(self._claim, address)
 
     def _claim(self, address: str) -> None:
@@ -104,17 +104,17 @@ class Addresses:
         try:
             user = arp.who_has(uplink.name, uplink.own, address) if uplink else ""
         except OSError as error:
-            raise Refused(f"The job cannot start: nobody can be asked who has {address}: {error.strerror}.") from error
+            raise Refused(f"The job cannot start: the ARP query failed for {address}: {error.strerror}.") from error
         if user:
             raise Refused(f"The address {address} is taken: {user} answers for it.", "Choose another one.")
 
     async def taken(self, address: str) -> bool:
-        """Whether somebody near has it, as far as this node may ask."""
+        """Return whether the address is in use on the local network, as far as this node can check."""
         return await asyncio.to_thread(self._taken, address)
 
     def _taken(self, address: str) -> bool:
         if self.why_not(address)[0]:
-            return False  # the node that is to run the job has the last word
+            return False  # the job's runner makes the final check
         try:
             self._claim(address)
         except Refused:
@@ -124,13 +124,13 @@ class Addresses:
     # -- the life of a link
 
     async def attach(self, directory: Path, shim: int, address: str) -> None:
-        """Put a silent link into the pod of PID 1 `shim`; `directory` is the pod's, and names the link."""
+        """Add a link, still down, to the pod whose PID 1 is `shim`.  The pod's `directory` names the link."""
         await asyncio.to_thread(self._attach, link_name(address, directory), shim, address)
 
     def _attach(self, link: str, shim: int, address: str) -> None:
         uplink = _uplink(address)
         if uplink is None:
-            raise PodError(f"the address {address} lies in none of this node's networks")
+            raise PodError(f"the address {address} is not in any of this node's networks")
         mac = "02:6f:" + socket.inet_aton(address).hex(":")
         _ip(f"link add {link} mtu {uplink.mtu} type veth peer name {LINK} mtu {uplink.mtu} address {mac} netns {shim}")
 
@@ -143,7 +143,7 @@ class Addresses:
     def _answer(self, link: str, address: str) -> Uplink:
         uplink = _uplink(address)
         if uplink is None:
-            raise PodError(f"the address {address} lies in none of this node's networks")
+            raise PodError(f"the address {address} is not in any of this node's networks")
         try:
             self._note(link, f"{address} {uplink.name}")
             self._open_uplink(uplink.name)
@@ -175,7 +175,7 @@ class Addresses:
             timer.cancel()
 
     async def silence(self, directory: Path, address: str) -> None:
-        """No longer answer for the address; harmless when it is silent or gone already.  Raises PodError."""
+        """Stop answering for the address; harmless if the link is down or gone.  Raises PodError."""
         link = link_name(address, directory)
         self._hush(link)
         await asyncio.to_thread(self._silence, link)
@@ -187,21 +187,21 @@ class Addresses:
             self._note(link, "")
 
     async def release(self, directory: Path, address: str) -> None:
-        """The pod is dead or dying: leave nothing of its link here."""
+        """Remove the link and neighbour entry of a pod that is dead or dying."""
         link = link_name(address, directory)
         self._hush(link)
         await asyncio.to_thread(self._release, link)
 
     def _release(self, link: str) -> None:
         self._unproxy(link)
-        with contextlib.suppress(PodError):  # it goes by itself with the pod; sooner is better
+        with contextlib.suppress(PodError):  # the link would vanish with the pod, but sooner is better
             if _exists(link):
                 _ip(f"link delete {link}")
         (self._notes / link).unlink(missing_ok=True)
         self._close_uplinks()
 
     def sweep(self) -> None:
-        """At the start of an engine: take away what pods left that died meanwhile, and their links with them."""
+        """At engine start, clean up after pods that died while no engine was running."""
         if not self._notes.is_dir():
             return
         for note in list(self._notes.iterdir()):
@@ -210,7 +210,7 @@ class Addresses:
         self._close_uplinks()
 
     def close(self) -> None:
-        """The engine ends; links stay with their jobs."""
+        """Stop announcing addresses when the engine exits.  The links stay with their jobs."""
         for link in list(self._announcing):
             self._hush(link)
 
@@ -227,9 +227,7 @@ class Addresses:
             _ip(f"neighbor delete proxy {address} dev {uplink}")
 
     def _open_uplink(self, uplink: str) -> None:
-        """The kernel answers ARP for others, and hands packets on, only where an interface may forward; at once only
-        where it need not give a real owner up to 0.8 s to answer first.
-        """
+        """Enable forwarding on the uplink, which proxy ARP needs, and disable the proxy delay of up to 0.8 s."""
         before = [_read(path.format(uplink)) for path in _UPLINK]
         if before != list(_UPLINK.values()):
             note = f"{_BEFORE}{uplink}"
@@ -239,7 +237,7 @@ class Addresses:
                 _write(path.format(uplink), wanted)
 
     def _close_uplinks(self) -> None:
-        """With the last address gone the uplink is set back to what it was."""
+        """Restore the uplinks' original settings once the last job address is gone."""
         if not self._notes.is_dir() or any(not note.name.startswith(_BEFORE) for note in self._notes.iterdir()):
             return
         for note in list(self._notes.iterdir()):
@@ -255,22 +253,22 @@ class Addresses:
 
 
 def link_name(address: str, directory: Path) -> str:
-    """Name of the link of the pod in `directory`: at most 15 letters, the address first."""
+    """Return the link name for the pod in `directory`: at most 15 characters, starting with the address."""
     return f"om{socket.inet_aton(address).hex()}{hashlib.sha256(os.fsencode(directory)).hexdigest()[:5]}"
 
 
 def candidates(ranges: Iterable[str]) -> Iterator[str]:
-    """The addresses of these ranges (`omcore.config.address_range`), as many as anybody would try."""
+    """Return the first `MOST_CANDIDATES` addresses of these ranges (see `omcore.config.address_range`)."""
     numbers = (number for first, last in map(address_range, ranges) for number in range(first, last + 1))
     return (str(ipaddress.IPv4Address(number)) for number in itertools.islice(numbers, MOST_CANDIDATES))
 
 
 def _uplink(address: str) -> Uplink | None:
-    """The interface whose network holds the address; raises PodError when it cannot be asked."""
+    """Return the interface whose network contains the address; raises PodError if `ip` fails."""
     try:
         shown = json.loads(_run(["-json", "-4", "address", "show"]) or "[]")
     except ValueError as error:
-        raise PodError("the ip command says nothing that can be read") from error
+        raise PodError("the output of the ip command cannot be parsed") from error
     wanted = ipaddress.IPv4Address(address)
     for interface in shown:
         for own in interface.get("addr_info", ()):

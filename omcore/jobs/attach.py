@@ -1,4 +1,4 @@
-"""Whoever sits at a job's terminal or pipes: starts it with them, comes back to them, or reads what was printed."""
+"""Serves the front ends that start a job with a terminal or pipes, reattach to it, or read its output."""
 
 from __future__ import annotations
 
@@ -20,11 +20,11 @@ from omcore.types import Actor, JobId, RunSpec
 
 LOG_S = 3.0
 REPLAY = 8192
-"""Bytes of a terminal's past that a newly attached one is shown."""
+"""Bytes of past output that are replayed to a newly attached terminal."""
 
 
 class Line(Protocol):
-    """What connects a deputy with the engine."""
+    """The connection between a deputy and the engine."""
 
     def write(self, message: object) -> None:
         """Queue a message without waiting."""
@@ -36,19 +36,19 @@ class Line(Protocol):
 
     @property
     def pid(self) -> int:
-        """The deputy's process; it proves nothing."""
+        """The deputy's PID; not usable for authentication."""
         ...
 
     async def receive(self) -> Any:
-        """The next message of the deputy."""
+        """Wait for the deputy's next message."""
         ...
 
 
 class Sessions(Protocol):
-    """Who has to know which process sits at which job."""
+    """Tracks which process is attached to which job."""
 
     def seat(self, pid: int, job: JobId) -> None:
-        """Note that this process is attached to the job."""
+        """Record that this process is attached to the job."""
         ...
 
     def unseat(self, pid: int) -> None:
@@ -57,7 +57,7 @@ class Sessions(Protocol):
 
 
 class Seat:
-    """A deputy's place at a job's terminal."""
+    """A deputy's attachment to a job's terminal."""
 
     def __init__(self, line: Line) -> None:
         self._line = line
@@ -68,7 +68,7 @@ class Seat:
 
 
 class Attach:
-    """Seats deputies at the terminals of jobs whose home is here; `home_name` tells where another job's home is."""
+    """Attaches deputies to the terminals of this home's jobs.  `home_name` looks up the home of other jobs."""
 
     def __init__(
         self,
@@ -137,11 +137,11 @@ class Attach:
                 offset = max(offset + len(data), log.floor)
             sent.append(offset)
         if request.follow and not job.ended.is_set():
-            # From where each was read to: what came since belongs to the reader, too.
+            # Continue from the offsets already sent, so that the reader misses nothing.
             await self.sit(job, caller.channel, (sent[0], sent[1], sent[2]), 0)
 
     async def _criu_log(self, caller: Caller, request: requests.AskCriuLog) -> str:
-        """What CRIU said on each node where a move of this job failed."""
+        """Return CRIU's log from each node where a move of this job failed."""
         job, context = self._here(request.job, caller.actor), self._context
         nodes = (context.me, *context.others())
         answers = await context.ask_all(nodes, messages.AskCriuLog(job.id), messages.CriuLog, LOG_S)
@@ -164,7 +164,7 @@ class Attach:
         raise UsageError(f"The terminal of that job is at its home, {home}.", f"Run this on {home}.")
 
     async def sit(self, job: HomeJob, line: Line, offsets: tuple[int, int, int], replay: int) -> None:
-        """Seat a deputy at a job's terminal until the job has ended and all its output is there."""
+        """Keep a deputy attached until the job has ended and all its output has been sent."""
         seat = Seat(line)
         job.terminal.attach(seat, offsets, replay)
         pid = line.pid
@@ -184,7 +184,7 @@ class Attach:
                     if heard.done():
                         if await _with_the_machine(heard.result()):
                             here = self._context.info.name
-                            text = f"{here} goes down, and this terminal with it; {job.meta.name} keeps running"
+                            text = f"{here} is shutting down, which closes this terminal; {job.meta.name} keeps running"
                             await line.send(requests.JobEnded(-heard.result().signum, text))
                             return
                         if job.suspended and (signum := _interrupt(job, heard.result())):
@@ -226,6 +226,6 @@ def _interrupt(job: HomeJob, message: Any) -> int:
 
 
 async def _with_the_machine(message: Any) -> bool:
-    """Whether this signal comes to a terminal since its machine goes down: it is not meant for the job."""
+    """Return whether a terminal got this signal because its machine is shutting down; the job must not get it."""
     ends = isinstance(message, requests.SendSignal) and message.signum in (signal.SIGTERM, signal.SIGHUP)
     return ends and await asyncio.to_thread(systemd.ends_programs)

@@ -1,4 +1,4 @@
-"""Which jobs may have checkpoints, and what their owner hears when one starts."""
+"""Validates a new job's checkpoint options, and warns its owner about their limits."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ LEAST_S, MOST_S = 1.0, 30 * 86400.0
 def check_checkpoints(jobs: JobContext, policy: CheckpointPolicy, ties: Ties) -> None:
     """Raise `UsageError` or `Refused` unless such a job can have checkpoints at this home."""
     if not LEAST_S <= policy.every_s <= MOST_S:
-        raise UsageError("Checkpoints are from one second to 30 days apart.", "For example: --checkpoint 10m")
+        raise UsageError("The interval must be from one second to 30 days.", "For example: --checkpoint 10m")
     if not 1 <= policy.keep <= MOST_KEPT:
         raise UsageError(f"From 1 to {MOST_KEPT} checkpoints can be kept.", "For example: --keep 2")
     if ties.net not in ("host", "none"):
@@ -27,7 +27,7 @@ def check_checkpoints(jobs: JobContext, policy: CheckpointPolicy, ties: Ties) ->
 
 
 def start_notice(cwd: str, node: str) -> str:
-    """Say what a restart cannot put back, for a job that starts on this node; blocking."""
+    """Return the warning about what a restart from a checkpoint cannot restore.  Blocks."""
     text = "A restart closes the job's connections and repeats its work since the checkpoint"
     if is_shared(cwd):
         return text

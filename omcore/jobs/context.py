@@ -1,6 +1,6 @@
-"""What each job of a node works with: the engine's context, what is written down of jobs, and their helpers.
+"""The state that all jobs of a node share: the engine's context, the job stores and the helpers.
 
-A job knows no other job, nor who moves it, adopts it or takes it over: what concerns them it reports to `JobEvents`.
+A job does not know other jobs, or the code that moves, adopts or takes it over.  It reports to `JobEvents`.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ from omcore.types import Account, Actor, HomeDoor, JobId, Machine, NodeId
 
 
 class JobEvents(Protocol):
-    """What a job reports to the rest of its engine, and asks of it; `engine/job_manager.py` answers."""
+    """Callbacks from a job to the rest of its engine, implemented in `omcore/engine/node/job_manager.py`."""
 
     # of a job whose home is here
 
@@ -56,27 +56,27 @@ class JobEvents(Protocol):
     # of a copy on this node
 
     def account_for(self, home: NodeId, actor: Actor | None, job: JobId) -> Account | None:
-        """As whom the job of this user runs here; None: as the engine.  Raises `Refused`."""
+        """Return the local account for the job, or None for the engine's own.  Raises `Refused`."""
         ...
 
     def first_number(self) -> int:
-        """Where the processes of a new job begin to count, apart from those of all others here and elsewhere."""
+        """Choose a new job's first PID, far from the PIDs of other jobs on this and other nodes."""
         ...
 
     def reserve(self, prepare: Prepare) -> None:
-        """Keep room for a guest on its way; raises `Refused`."""
+        """Reserve memory for an incoming guest; raises `Refused`."""
         ...
 
     def home_door(self, job: JobId, token: bytes) -> HomeDoor:
-        """The way to its home's files that a move names; raises `Refused`."""
+        """Return the endpoint for home's files that a move's token refers to; raises `Refused`."""
         ...
 
     async def unpack(self, parcel: bytes, account: Account | None) -> PodFiles:
-        """Files that came along, as a move names them; raises `Refused`."""
+        """Return the shipped files that a move's digest refers to; raises `Refused`."""
         ...
 
     def scratch(self, job: JobId, terms: Scratch | None) -> Scratch | None:
-        """How its files in /tmp and its like leave, as home says and this node sees."""
+        """Return how the job's scratch files are moved, combining home's terms with local findings."""
         ...
 
     async def clear_pod(self, job: JobId) -> None:
@@ -88,11 +88,11 @@ class JobEvents(Protocol):
         ...
 
     def kept_both(self, job: JobId, told: tuple[str, ...]) -> None:
-        """Tell people of scratch files of which two versions were kept."""
+        """Tell the user about scratch files of which two versions were kept."""
         ...
 
     def stream_broke(self, source: NodeId) -> None:
-        """The images of a guest did not come: that node may not get through to this one."""
+        """Record that a guest's images did not arrive; the source may be unable to reach this node."""
         ...
 
     def runs(self, job: JobId) -> None:
@@ -104,7 +104,7 @@ class JobEvents(Protocol):
         ...
 
     def may_hear(self, job: JobId, message: Message) -> bool:
-        """Whether the word of the other end may count already; else it comes again."""
+        """Return whether a peer's message may be processed yet.  If not, the peer repeats it."""
         ...
 
     def dropped(self, job: JobId) -> None:
@@ -112,25 +112,25 @@ class JobEvents(Protocol):
         ...
 
     async def going_down(self) -> set[JobId]:
-        """Let the jobs that can go on from a checkpoint be lost with the machine, instead of ended; returns them."""
+        """At shutdown, let jobs that have checkpoints be lost instead of ended, and return them."""
         ...
 
     # of a guest whose home is gone
 
     def unfinished_claim(self, record: Record) -> Journal | None:
-        """The journal with which an engine before had begun to become its home."""
+        """Return the journal of a takeover that a previous engine began."""
         ...
 
     def claim(self, job: JobId, journal: Journal) -> None:
-        """Write down that this node is its home now."""
+        """Write the journal that makes this node the job's home."""
         ...
 
     def claim_failed(self, job: JobId, action: ClaimFailed) -> None:
-        """Report that the takeover could not be written down."""
+        """Report that the takeover could not be written to disk."""
         ...
 
     def became_home(self, job: JobId, journal: Journal) -> None:
-        """This node is its home now."""
+        """Start acting as the job's home after a takeover."""
         ...
 
 
@@ -154,7 +154,7 @@ class JobContext:
         self.events = events
         paths = context.paths
         self.homes_store = HomeStore(paths.state)
-        # A record must die with the node, as the pod does that it speaks of: on a disk it would outlive a reboot.
+        # A record describes a pod, so it must not survive a reboot, as it would on a disk.
         mortal = paths.runtime if is_tmpfs(paths.runtime) else images
         self.records = RecordStore(mortal, images)
         self.grants = Grants(paths.state)
@@ -171,15 +171,15 @@ class JobContext:
         self.image_cleanup = ImageCleanup(busy)
         self.remembered: dict[int | str, int] = {}  # records of moved jobs: by uid at home, by a guest's user name
         self.reserved: dict[JobId, tuple[str, int]] = {}  # guests on their way: user, and promised bytes of memory
-        self.probing: dict[Path | None, asyncio.Lock] = defaultdict(asyncio.Lock)  # a user can stop his CRIU
-        self.probed: set[Path] = set()  # where it is known what CRIU found out about this kernel
-        self.going_down = False  # the machine, with all that still runs here
+        self.probing: dict[Path | None, asyncio.Lock] = defaultdict(asyncio.Lock)  # users can stop their CRIU
+        self.probed: set[Path] = set()  # caches of CRIU's kernel probe that are filled
+        self.going_down = False  # the machine is shutting down
         self._criu = criu
         self._machine: asyncio.Task[Machine] | None = None
 
     @property
     def criu(self) -> Criu | None:
-        """What saves and restores jobs here; None: there is none yet."""
+        """The CRIU installation of this node; None if there is none yet."""
         return self._criu
 
     @criu.setter
@@ -188,24 +188,24 @@ class JobContext:
         self._machine = None
 
     async def machine(self) -> Machine:
-        """What this machine is, as far as moves depend on it; the first time it takes a tenth of a second."""
+        """Return the properties of this machine that affect moves.  The first call takes 0.1 s."""
         if self._machine is None:
             processor = self.context.info.processor
             self._machine = asyncio.create_task(asyncio.to_thread(this_machine, self._criu, processor))
         return await asyncio.shield(self._machine)
 
     def room(self) -> int:
-        """Bytes of memory that are neither used nor promised here."""
+        """Return the bytes of memory that are neither used nor promised on this node."""
         sample = self.context.sample
         return max(0, sample.mem_total_bytes - sample.mem_used_bytes - sum(size for _, size in self.reserved.values()))
 
     def store_of(self, account: Account | None) -> Path:
-        """Where the files lie that came with jobs of this owner, None: the engine's own."""
+        """Return the directory of the files shipped with this account's jobs; None is the engine's account."""
         paths = self.context.paths
         return paths.state / "files" if account is None else paths.data / "files" / str(account.uid)
 
     def masks(self) -> tuple[str, ...]:
-        """Directories of the engine that no job may see: keys, sockets, the images of other jobs, the stores."""
+        """Return the directories hidden from jobs: keys, sockets, other jobs' images and the file stores."""
         paths = self.context.paths
         more = [paths.data / "files"] if self.permissions.system else []
         if not self.permissions.system and paths.state.parent.name == "omview":

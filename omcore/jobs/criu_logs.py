@@ -1,4 +1,4 @@
-"""What CRIU said when it could not save or restore a job here; asked for by `omview logs --criu`."""
+"""Keeps CRIU's logs of failed dumps and restores for `omview logs --criu`."""
 
 from __future__ import annotations
 
@@ -13,13 +13,13 @@ MOST_CHARS = 60_000  # the end counts, and an answer must fit a message
 
 
 class CriuLogs:
-    """The last such log of the jobs that failed last."""
+    """The latest CRIU log of each job that failed recently."""
 
     def __init__(self) -> None:
         self._logs: dict[JobId, tuple[NodeId | None, float, str]] = {}
 
     def note(self, job: JobId, home: NodeId | None, error: BaseException) -> None:
-        """Keep what an error holds of CRIU's words, for the job's home."""
+        """Keep the CRIU log attached to an error, for the job's home to fetch."""
         if not isinstance(error, CheckpointFailed) or not error.log_tail:
             return
         self._logs.pop(job, None)
@@ -28,6 +28,6 @@ class CriuLogs:
             del self._logs[next(iter(self._logs))]
 
     def answer(self, job: JobId, asker: NodeId) -> CriuLog:
-        """What is kept of a job whose home asks; it names files, so nobody else is told."""
+        """Return a job's CRIU log, but only to its home, because the log contains file names."""
         home, at, text = self._logs.get(job, (None, 0.0, ""))
         return CriuLog(text, time.monotonic() - at) if text and home == asker else CriuLog()

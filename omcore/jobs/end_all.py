@@ -1,7 +1,6 @@
-"""The machine goes down: what runs here still ends in good order, and nothing of it holds the machine up.
+"""Ends the running jobs cleanly when the machine shuts down, so that they do not delay it.
 
-A pod's first process obeys no SIGTERM, as the kernel has it, so without this systemd waits for each for a minute and a
-half before it kills it.
+The kernel shields a pod's first process from SIGTERM, so systemd would otherwise wait 90 s before killing it.
 """
 
 from __future__ import annotations
@@ -20,14 +19,14 @@ from omcore.types import JobId
 log = logging.getLogger(__name__)
 
 TERM_S = 5.0  # from SIGTERM to SIGKILL
-HEARD_S = 3.0  # that homes have to hear of it
+HEARD_S = 3.0  # time for homes to learn that their jobs have ended
 LOOK_S = 0.1
 
 
 async def end_all(jobs: Jobs, farewells: dict[JobId, str]) -> None:
-    """End what runs here: asked first, killed after some seconds; `farewells` are the reasons, by job.
+    """Send SIGTERM to the jobs running here, then SIGKILL.  `farewells` gives the reason for each job.
 
-    A copy that is stopped for a move is no running job: it goes with the machine, and the move ends as after a crash.
+    A copy that is stopped for a move dies with the machine, and its move ends as after a crash.
     """
     running = [held for held in jobs.held.values() if _runs(held)]
     for held in running:
@@ -37,7 +36,7 @@ async def end_all(jobs: Jobs, farewells: dict[JobId, str]) -> None:
         elif held.pod is not None:
             taken = held.pod.counters.signals_taken
             held.pod.signal(taken + 1, SIGTERM)
-            held.pod.signal(taken + 2, SIGCONT)  # one that its user stopped has to hear it, too
+            held.pod.signal(taken + 2, SIGCONT)  # a stopped job must handle SIGTERM too
     await _until(lambda: not any(_runs(held) for held in running), TERM_S)
     for held in running:
         if _runs(held) and held.record is not None:

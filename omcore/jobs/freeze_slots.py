@@ -1,8 +1,8 @@
-"""Which jobs of this node stand still on their way out: few at a time, the others run on until it is their turn.
+"""Limits how many outgoing jobs are frozen at once; the others keep running until their turn.
 
-All that leave together share the processor and the network.  Frozen together, each of them would stand still until the
-last byte of all had gone.  So a large one goes alone; of small ones one is saved while the bytes of another are on
-their way.  Each user has a line of their own, so that nobody waits for another's slow move.
+Concurrent moves share the CPU and the network, so jobs frozen together would all stay frozen until the last byte was
+sent.  A large job therefore moves alone, while one small job is dumped as another is sent.  Each user has a separate
+queue, so that nobody waits for another user's slow move.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ import asyncio
 from omcore.types import JobId
 
 TOGETHER_BYTES = 64 << 20
-"""Memory of those that stand still at the same time: half a second of a gigabit's network.  One may have more."""
+"""Total memory of the jobs frozen at once: half a second of gigabit Ethernet.  A single job may exceed it."""
 
 
 class FreezeSlots:
@@ -23,7 +23,7 @@ class FreezeSlots:
         self._waiting: dict[JobId, tuple[int, asyncio.Future[None]]] = {}
 
     async def enter(self, job: JobId, size_bytes: int, seconds: float) -> None:
-        """Wait until it is the job's turn, or so long, or until it `leave`s: the caller looks which of them it was."""
+        """Wait for the job's turn, the timeout, or a call of `leave`.  The caller checks which happened."""
         if self._waiting or not self._room(size_bytes):
             turn: asyncio.Future[None] = asyncio.get_running_loop().create_future()
             self._waiting[job] = size_bytes, turn

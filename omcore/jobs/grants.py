@@ -1,8 +1,8 @@
-"""Notes on the disk for each move that was granted here: after a reboot they say whether the job ran here.
+"""An on-disk log of the moves granted to this node, which shows after a reboot whether a job ran here.
 
-As a rule a note is written after the job went on, and only sharpens the words of a doubt.  With the setting
-`grant_sync` the disk promises first, at the invitation, that it will hear of the grant before the job goes on: a
-promise without its grant then proves that it never ran here, and nobody has to decide.
+Normally a grant is logged after the job resumes, and only improves the description of a job in doubt.  With
+`grant_sync`, the node logs a promise when it is invited, and the grant before the job resumes.  A promise without a
+grant then proves that the job never ran here, so the user need not decide.
 """
 
 from __future__ import annotations
@@ -26,21 +26,21 @@ PROMISE = "?"
 
 
 class Notes(NamedTuple):
-    """What the disk says of a job; both or nothing, for one without the other would be a false proof."""
+    """A job's logged grants and promises.  Both or neither are loaded, since one alone is a false proof."""
 
     granted: frozenset[Epoch] = frozenset()
     promised: frozenset[Epoch] = frozenset()
 
 
 class Grants:
-    """The notes of one node; one small file a job, with a line for each promise and each grant.  Blocking."""
+    """A node's grant log: one small file per job, with a line for each promise and grant.  Blocks."""
 
     def __init__(self, state: Path) -> None:
         self.root = state / "granted"
 
     @bounded
     def load(self, job: JobId) -> Notes:
-        """The epochs of this job that were granted here, and those whose grant is written before the job goes on."""
+        """Return the epochs of this job that were granted here, and those that were promised."""
         lines = self._lines(job)
         try:
             granted = frozenset(_epoch(line) for line in lines if not line.endswith(PROMISE))
@@ -49,11 +49,11 @@ class Grants:
             return Notes()
 
     def promise(self, job: JobId, epoch: Epoch) -> bool:
-        """Write down and sync that `grant` will be called for this epoch; False: the disk does not take it."""
+        """Durably record that `grant` will be called for this epoch.  Return False if the write fails."""
         return self._write(job, [*self._lines(job), _line(epoch) + PROMISE])
 
     def grant(self, job: JobId, epoch: Epoch) -> bool:
-        """Keep a promise: one write, one sync.  False: nobody knows whether it is on the disk."""
+        """Log a promised grant with one write and one sync.  Return False if it may not be on disk."""
         try:
             with open(self.root / job, "a", encoding="ascii") as file:
                 file.write(f"{_line(epoch)}\n")
@@ -64,12 +64,12 @@ class Grants:
         return True
 
     def note(self, job: JobId, epoch: Epoch) -> None:
-        """Write one down that nobody waits for (in a thread); what cannot be written is passed over."""
+        """Log a grant that nothing waits for, ignoring write errors.  Call this in a thread."""
         if epoch not in self.load(job).granted:
             self._write(job, [*self._lines(job), _line(epoch)])
 
     def _lines(self, job: JobId) -> list[str]:
-        """The newest; a grant stands behind its promise, so none is forgotten before it."""
+        """Return the log's newest lines.  A grant follows its promise, so it is never dropped first."""
         with contextlib.suppress(OSError, ValueError):
             return (self.root / job).read_text("ascii").splitlines()[-KEPT:]
         return []
@@ -84,7 +84,7 @@ class Grants:
         return True
 
     def sweep(self) -> None:
-        """At the start of an engine: forget what is so old that nobody asks for it any more."""
+        """At engine start, delete the grant logs that are older than `KEEP_S`."""
         with contextlib.suppress(OSError):
             for path in self.root.iterdir():
                 if path.stat().st_mtime < time.time() - KEEP_S:

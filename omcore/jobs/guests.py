@@ -1,4 +1,4 @@
-"""Whether this node takes a guest or a further job of a user, and the room that it keeps for a guest on its way."""
+"""Decides whether this node accepts another guest or job of a user, and reserves memory for incoming guests."""
 
 from __future__ import annotations
 
@@ -15,10 +15,9 @@ from omcore.moves.state_machine.messages import Prepare
 from omcore.types import JobId
 
 MOVES_IN = 6
-"""Guests of one user that may be on their way to one node at the same time; it refuses more.
+"""The maximum number of one user's guests that may be moving to a node at once.
 
-The last of ten arrives no sooner with 10 than with 6.  How many of them stand still at the same time:
-`jobs/freeze_slots.py`.
+The last of ten jobs arrives no sooner with 10 than with 6.  `freeze_slots.py` limits how many are frozen.
 """
 MOVES_IN_ALL = 4 * MOVES_IN
 MOST_RECORDS = 10_000
@@ -26,13 +25,13 @@ JOB_DESCRIPTORS = 8  # that the engine holds for a job: journal, logs, pod, term
 
 
 def guests_most(context: Context) -> int:
-    """Guests at the same time: what was set, else what the configuration says."""
+    """Return the maximum number of guests: the node setting if present, otherwise the configured value."""
     most = context.settings.guests_most
     return most if most >= 0 else context.config.max_guests
 
 
 def refuse_guest(jobs: Jobs, job: JobId, user: str) -> None:
-    """Raises `Refused` where this node takes no further guest of this user now."""
+    """Raise `Refused` if this node cannot accept another guest of this user now."""
     context = jobs.context
     name, why = context.info.name, context.settings.guests_why_not
     if why:
@@ -50,7 +49,7 @@ def refuse_guest(jobs: Jobs, job: JobId, user: str) -> None:
 
 
 def refuse_job(jobs: Jobs, uid: int) -> None:
-    """Raises `Refused` where a user of an engine for all has his share of the jobs that it can be the home of."""
+    """Raise `Refused` if a user of a system engine has used up their share of this home's jobs."""
     if jobs.permissions.system and uid != ROOT:
         uids = [home.meta.uid for home in jobs.homes.values() if not home.ended.is_set() or home.needed]
         places = resource.getrlimit(resource.RLIMIT_NOFILE)[0] // JOB_DESCRIPTORS
@@ -59,21 +58,21 @@ def refuse_job(jobs: Jobs, uid: int) -> None:
 
 
 def _check_records(jobs: Jobs, whose: int | str) -> None:
-    """The record of a move cannot be dropped early: it keeps a late message from reviving an old copy."""
+    """Limit a user's move records.  None can be dropped early, or a late message could revive an old copy."""
     if (count := jobs.remembered.get(whose, 0)) >= MOST_RECORDS:
         text = f"{jobs.context.info.name} keeps the records of {count:,} of your jobs that moved in the last hour."
         raise Refused(text, "Try again in some minutes.")
 
 
 def _check_share(context: Context, own: int, free: int, what: str) -> None:
-    """Raises `Refused` unless a user may have one more of the free places; the last one is for who has none."""
+    """Raise `Refused` unless the user may take another free slot.  The last is kept for users who have none."""
     if own and room_for(own, free, context.config.user_share) < 1:
         text = f"{context.info.name} has {own} of your {what}, and keeps its other places for other users."
-        raise Refused(text, "Wait until one has ended; or root there raises user_share in config.toml.")
+        raise Refused(text, "Wait until one has ended; or ask root there to raise user_share in config.toml.")
 
 
 def reserve(jobs: Jobs, prepare: Prepare) -> None:
-    """Keep room for a guest on its way; raises `Refused`."""
+    """Reserve memory for an incoming guest; raises `Refused`."""
     name, reserved = jobs.context.info.name, jobs.reserved
     if jobs.criu is None:
         raise Refused(f"{name} has no CRIU.", "Run there: omview doctor --fix")
@@ -82,7 +81,7 @@ def reserve(jobs: Jobs, prepare: Prepare) -> None:
     user = terms_of(prepare.spec).user
     users = [whose for job, (whose, _) in reserved.items() if job != prepare.job]
     if users.count(user) >= MOVES_IN or len(users) >= MOVES_IN_ALL:
-        raise Refused(f"{name} takes in {len(users)} jobs already.", "Try again in a moment.")
+        raise Refused(f"{name} is receiving {len(users)} jobs already.", "Try again in a moment.")
     if prepare.job not in jobs.homes:
         refuse_guest(jobs, prepare.job, user)
     if 2 * prepare.rss_bytes > jobs.room():

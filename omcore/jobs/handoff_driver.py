@@ -1,4 +1,4 @@
-"""The loop around a handoff machine: inputs go in, what it says is carried out strictly in order, timers wake it."""
+"""Runs a move's state machine: feeds it inputs, executes its outputs strictly in order, and fires its timers."""
 
 from __future__ import annotations
 
@@ -14,15 +14,15 @@ from omcore.moves.state_machine.outputs import Output
 RETRY_S = 0.5
 """Pause before an output that could not be carried out is tried again."""
 JITTER = 0.2
-"""How far the next repetition of a message is stretched or shortened, so that nodes do not march in step."""
+"""Random variation of the resend interval, so that nodes do not resend in lockstep."""
 
 
 class Driver:
-    """One machine at work.
+    """Drives one state machine.
 
-    `act` carries out one output.  Where it returns False (a record that a full tmpfs does not take) that output and
-    all after it wait for `RETRY_S`; where it raises, that output is over, and the rest follows at once, but never only
-    with the next message.
+    `act` executes one output.  If it returns False (a record does not fit on a full tmpfs), that output and all later
+    ones wait for `RETRY_S`.  If it raises, that output is skipped and the rest follow at once, without waiting for the
+    next message.
     """
 
     def __init__(
@@ -41,19 +41,19 @@ class Driver:
         self._timer: asyncio.Handle | None = None
 
     def feed(self, item: Input) -> None:
-        """Give the machine an input and carry out what it says."""
+        """Feed an input to the state machine and execute its outputs in order."""
         self._machine.patience = self._patience()
         self._todo.extend(self._machine.handle(item, self._now(), _jitter()))
         self._work_off()
 
     def close(self) -> None:
-        """The engine ends: nothing wakes the machine any more."""
+        """Cancel the state machine's timer."""
         if self._timer:
             self._timer.cancel()
             self._timer = None
 
     def _work_off(self) -> None:
-        """Carry out what waits; an output that makes the machine speak again queues what it says behind the rest."""
+        """Execute the queued outputs.  Any outputs that they trigger join the end of the queue."""
         if self._working:
             return
         self._working = True

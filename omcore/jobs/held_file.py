@@ -1,4 +1,4 @@
-"""A job's file at its home, which needs no descriptor while the ended job is only kept for `omview logs`."""
+"""A file at a job's home that releases its descriptor while the ended job is only kept for `omview logs`."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ _FLAGS = os.O_RDWR | os.O_CLOEXEC | os.O_NOFOLLOW
 
 
 class HeldFile:
-    """Created if it is missing.  `sync` may run in a thread; all else belongs to the event loop.  Raises OSError."""
+    """A file that is created or reopened on demand.  Only `sync` may run in a thread.  Raises OSError."""
 
     def __init__(self, path: Path) -> None:
         self._path = path
@@ -44,7 +44,7 @@ class HeldFile:
         return self._fd
 
     def sync(self) -> None:
-        """Wait until the disk has what was written."""
+        """Flush the written data to disk."""
         with self._lock:
             fd = self._opened()
             self._syncs += 1
@@ -69,6 +69,6 @@ class HeldFile:
                 os.close(fd)
 
     def close(self) -> None:
-        """Give it up for good."""
+        """Close the file permanently."""
         self._closed = True
         self._release()

@@ -24,7 +24,7 @@ log = logging.getLogger(__name__)
 
 
 class HomeNetworks:
-    """A runner asks for a job's network with each pod, and again while it has none.  That mends whatever was lost."""
+    """Serves jobs' networks.  Runners ask for each new pod and while disconnected, which repairs any loss."""
 
     def __init__(self, jobs: Jobs) -> None:
         self._jobs = jobs
@@ -39,24 +39,24 @@ class HomeNetworks:
     async def open(self, home: HomeJob) -> None:
         """Open the network of a job that is about to start, if it lives here; raises `OmError`."""
         if home.meta.ties.at_home:
-            self._program = None  # a better one may have come
+            self._program = None  # a better passt may have been installed
             async with self._turns[home.meta.uid]:
                 await self._open(home, home.meta.ties.ports)
 
     async def change_ports(self, job: JobId, words: Sequence[str]) -> str:
-        """Add ports to a running job, or take them back; answers in words.  Raises `OmError`."""
+        """Add or remove ports of a running job, and return a message for the user.  Raises `OmError`."""
         home = self._jobs.home_of(job)
         name = home.meta.name
         if not home.meta.ties.at_home:
             raise UsageError(
-                f"The network of {name} does not live at its home.", "Start it with: omview run --net home"
+                f"The network of {name} is not routed through its home.", "Start it with: omview run --net home"
             )
         async with self._turns[home.meta.uid]:
             ports = changed_ports(home.meta.ties.ports, words)
             await self._open(home, ports)
             home.write_down(replace(home.meta, ties=replace(home.meta.ties, ports=ports)))
         self._context.changed()
-        return f"{name}: " + (", ".join(f"port {port.word}" for port in ports) or "no port leads to it")
+        return f"{name}: " + (", ".join(f"port {port.word}" for port in ports) or "no ports are forwarded")
 
     def ended(self, home: HomeJob) -> None:
         """Close the network of a job that has ended, or never began."""
@@ -71,7 +71,7 @@ class HomeNetworks:
             self._context.spawn(close())
 
     def tick(self) -> None:
-        """Once a second: take the keys from nodes that a job has left, or did not reach."""
+        """Once a second, revoke the keys of nodes that a job has left or did not reach."""
         for job, home in self._jobs.homes.items():
             if home.meta.ties.at_home and job not in self._settled and not (home.end or home.moving or home.launching):
                 self._settled.add(job)

@@ -1,7 +1,7 @@
-"""Deleting images when nobody waits for the machine: after a burst of moves rather than between them.
+"""Deletes images after a burst of moves rather than between them.
 
-Giving back memory costs as much as taking it, and while other jobs stand still it costs them time.  Bounded: what is
-large goes at once, for the next move may want the room; and nothing waits longer than two seconds.
+Freeing memory costs as much as allocating it, and would prolong other jobs' freezes.  Large images are deleted at once,
+because the next move may need the space, and nothing waits longer than two seconds.
 """
 
 from __future__ import annotations
@@ -13,13 +13,13 @@ from collections.abc import Callable
 from pathlib import Path
 
 MOST_BYTES = 256 * 1024 * 1024
-"""So much may wait."""
+"""The maximum size of the images that wait for deletion."""
 LONGEST_S = 2.0
 _LOOK_S = 0.1
 
 
 class ImageCleanup:
-    """Directories that nobody needs any more, on their way out."""
+    """A queue of image directories to delete."""
 
     def __init__(self, busy: Callable[[], bool]) -> None:
         """`busy`: whether a move is under way here."""
@@ -28,7 +28,7 @@ class ImageCleanup:
         self._work: asyncio.Task[None] | None = None
 
     def remove(self, directory: Path) -> None:
-        """Delete it soon; it is out of sight already."""
+        """Queue a directory, already renamed, for deletion."""
         self._waiting.append((directory, size_of(directory)))
         if self._work is None or self._work.done():
             self._work = asyncio.create_task(self._run())
@@ -46,7 +46,7 @@ class ImageCleanup:
             self._waiting.pop(0)
 
     async def close(self) -> None:
-        """Delete what waits, now."""
+        """Delete all queued directories now."""
         if self._work is not None:
             self._work.cancel()
             await asyncio.gather(self._work, return_exceptions=True)
@@ -55,7 +55,7 @@ class ImageCleanup:
 
 
 def size_of(directory: Path) -> int:
-    """Bytes of the files in it."""
+    """Return the total size of the files in a directory."""
     try:
         with os.scandir(directory) as entries:
             return sum(entry.stat(follow_symlinks=False).st_size for entry in entries)

@@ -1,4 +1,4 @@
-"""What a node that runs somebody else's job knows of it beside its record: enough to become its home, if it must."""
+"""What a runner knows about a guest besides its record: enough to become its home if necessary."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ OLDEST_S = 100 * 366 * 86400.0
 
 
 class About(msgspec.Struct, frozen=True):
-    """As home tells it with a launch or a move; ages, since no two clocks agree."""
+    """A job's description, sent by its home with a launch or move.  It uses ages, because clocks differ."""
 
     name: str = ""
     command: tuple[str, ...] = ()
@@ -27,10 +27,10 @@ class About(msgspec.Struct, frozen=True):
     tty: tuple[int, ...] = ()
     files: Files = "check"
     locked: bool = False
-    wishes: tuple[str, ...] = ()  # what its owner wants of it, word by word
+    wishes: tuple[str, ...] = ()  # placement rules, split into words
     moves: int = 0
     age_s: float = 0.0
-    noted: float = 0.0  # seconds since 1970 when it came, by the clock of who keeps it
+    noted: float = 0.0  # Unix time of receipt, by the receiver's clock
     checkpoints: CheckpointPolicy | None = None
     uid: Annotated[int, msgspec.Meta(ge=-1, lt=1 << 32)] = -1  # of its owner; told with checkpoints only
     request: Resources | None = None  # what is reserved for it wherever it runs

@@ -1,6 +1,6 @@
-"""What owners want of their jobs, carried out: home decides, and tells whoever runs a job what balancing must know.
+"""Applies jobs' placement rules: the home enforces them, and sends each runner what its balancer needs.
 
-What the holder is told can be lost or late, so nothing rests on it: home refuses what its owner does not want.
+Those messages can be lost or late, so nothing relies on them: the home refuses any move that breaks a rule.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from omcore.language.job_settings import changed, may_go, numbers
 from omcore.types import JobId, JobWishes, NodeId, replace
 
 HOUR_S = 3600.0
-AGAIN_S = 10.0  # what a job's node was told is told again after so long
+AGAIN_S = 10.0  # interval at which settings are resent to a job's runner
 MOVES_KEPT = 1000
 
 
@@ -30,7 +30,7 @@ class JobSettings:
         self._told: dict[JobId, float] = {}
 
     def names(self) -> dict[str, int]:
-        """What nodes are called in lists: names, where one has it alone, and numbers."""
+        """Map the names that rules may use for nodes (unique names, and numbers) to node numbers."""
         cluster = self._context.cluster
         called = {number: cluster.infos[key].name for number, key in cluster.numbers.items() if key in cluster.infos}
         count = Counter(called.values())
@@ -42,7 +42,7 @@ class JobSettings:
         return changed(JobWishes(), words, self.names()) if words else JobWishes()
 
     def set(self, job: JobId, words: Sequence[str]) -> str:
-        """An owner changes his mind; answers in words.  Where the job runs now it stays, whatever is wanted."""
+        """Change a job's settings and return a message for the user.  This never moves the job."""
         home = self._jobs.home_of(job)
         if home.end is not None and not home.suspended:
             raise UsageError(f"{home.meta.name} has ended.")
@@ -51,7 +51,7 @@ class JobSettings:
         try:
             self._jobs.homes_store.save(meta)
         except OSError as error:
-            raise PodError(f"That cannot be written down: {error.strerror}.", "Is the disk full?") from error
+            raise PodError(f"The setting cannot be saved: {error.strerror}.", "Is the disk full?") from error
         home.meta = meta
         self.tell(home)
         for part in self._jobs.family(job)[1:]:
@@ -65,7 +65,7 @@ class JobSettings:
         return text
 
     def why_not(self, home: HomeJob, dest: NodeId) -> str:
-        """Why its owner does not want it there, "": he does not mind."""
+        """Return which rule keeps the job off `dest`, or "" if none does."""
         wishes = home.meta.wishes
         if not (wishes.only or wishes.never):
             return ""
@@ -76,13 +76,13 @@ class JobSettings:
         return f"the job's rule '{set_so}' forbids it"
 
     def refuse_unwished(self, home: HomeJob, dest: NodeId, by_itself: bool) -> None:
-        """Raises `Refused` where the owner does not want this move."""
+        """Raise `Refused` if the job's rules forbid this move."""
         name = home.meta.name
         if why := self.why_not(home, dest):
             there = self._context.cluster.name(dest)
             raise Refused(f"{name} cannot move to {there}: {why}.", f"omview job {name} only any not none")
         if by_itself and self._moves_left(home) == 0:
-            raise Refused(f"{name} has moved {home.meta.wishes.moves_hour} times in this hour, as often as it may.")
+            raise Refused(f"{name} has moved {home.meta.wishes.moves_hour} times in the last hour, its limit.")
 
     def moved(self, home: HomeJob, by_itself: bool, cpu_s: float) -> None:
         """Count a move against the job's limit, and tell the new runner its settings and CPU time."""
@@ -100,7 +100,7 @@ class JobSettings:
         return max(0, most - sum(when > old for when in home.meta.self_moves))
 
     def tell(self, home: HomeJob) -> None:
-        """Tell the node that runs the job what it must know."""
+        """Send the job's settings to its runner."""
         self._told[home.id] = self._context.now()
         wishes = home.meta.wishes
         names = self.names() if wishes.only or wishes.never else {}
@@ -120,7 +120,7 @@ class JobSettings:
         )
 
     def tick(self, now: float, resting: Container[JobId]) -> None:
-        """What was told may have been lost, and who is called so in a list may change."""
+        """Resend settings periodically: messages can be lost, and a name may come to mean another node."""
         for job in self._told.keys() - self._jobs.homes.keys():
             del self._told[job]
         for job, home in self._jobs.homes.items():

@@ -1,4 +1,4 @@
-"""What the node that runs a job knows of its owner's settings: home tells it, and tells it again."""
+"""A runner's copy of its jobs' settings, which their homes resend periodically."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ class KnownSettings:
         self._known: dict[JobId, Known] = {}
 
     def heard(self, message: Wished) -> None:
-        """Home tells us; raises `RemoteProtocolError` for nonsense."""
+        """Store the settings sent by a job's home; raises `RemoteProtocolError` if they are out of range."""
         allowed = () if message.allowed is None else message.allowed
         good = (
             max(len(allowed), len(message.forbidden)) <= MOST_NODES
@@ -61,7 +61,7 @@ class KnownSettings:
         return self._known.get(job, NOTHING)
 
     def is_known(self, job: JobId) -> bool:
-        """Whether its home has told them."""
+        """Return whether the job's home has sent its settings."""
         return job in self._known
 
     def forget(self, job: JobId) -> None:

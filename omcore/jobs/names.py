@@ -1,4 +1,4 @@
-"""Names of jobs: words that can be typed as they are shown, in any shell, and are no option."""
+"""Job names, which need no quoting in any shell and cannot be mistaken for options."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ _SIGNS = frozenset("._-+@:")
 
 
 def checked_name(name: str) -> str:
-    """A name that somebody chose.  Raises UsageError where it is none."""
+    """Validate a job name chosen by the user; raises UsageError."""
     if not name or len(name) > LONGEST or not name[0].isalnum() or not all(map(_fits, name)):
         raise UsageError(
             f"{clean(name, 40)!r} is not a valid job name.",
@@ -22,7 +22,7 @@ def checked_name(name: str) -> str:
 
 
 def name_of(program: str) -> str:
-    """The name of a job that was given none: its program's, with what fits into no name replaced."""
+    """Derive a default job name from the program's name, replacing invalid characters."""
     kept = "".join(char if _fits(char) else "-" for char in os.path.basename(program))
     while kept and not kept[0].isalnum():
         kept = kept[1:]

@@ -1,4 +1,4 @@
-"""How a job is tied to the network: what its holders must know to make its pods, and a move to freeze it."""
+"""A job's network options and the terms of a move, which nodes need to create its pods and to freeze it."""
 
 from __future__ import annotations
 
@@ -23,10 +23,10 @@ LEAST_RATE, MOST_RATE = 64 * 1024, 1 << 50  # bytes a second
 
 
 class Ties(msgspec.Struct, frozen=True):
-    """What was asked for when the job was started; the same wherever it is.
+    """The network options that a job was started with; they apply on every node.
 
-    `net`: "host", the network of its node; "home", that of its home (`omcore/pods/home_network/`); "none", one of its own with
-    only a loopback; or "own", one with an address (IPv4) that moves along.
+    `net` is "host" (its node's network), "home" (its home's, see `omcore/pods/home_network/`), "none" (loopback only)
+    or "own" (an IPv4 address that moves with the job).
     """
 
     net: str = "host"
@@ -48,7 +48,7 @@ class Ties(msgspec.Struct, frozen=True):
 
 
 class AheadTerms(msgspec.Struct, frozen=True):
-    """Bounds of the rounds that copy memory ahead.  `left_s`: how long what they leave may take to send."""
+    """Limits of the copy-ahead rounds.  `left_s` is the time allowed for sending the remaining memory."""
 
     within_s: Annotated[float, msgspec.Meta(ge=0, le=MOST_AHEAD_S)]
     left_s: Annotated[float, msgspec.Meta(ge=0, le=MOST_AHEAD_S)]
@@ -56,16 +56,16 @@ class AheadTerms(msgspec.Struct, frozen=True):
 
 
 class MoveTerms(msgspec.Struct, frozen=True):
-    """What the home says of one move, to source and dest: opaque to the handoff."""
+    """The options of one move, sent by the home to source and destination.  Opaque to the state machine."""
 
     ties: Ties = msgspec.field(default_factory=Ties)
     tcp: str = "refuse"
-    parcel: bytes = b""  # digest of the files that went along; b"": none did
-    home: bytes = b""  # token of the door to home's files, which become its root; b"": they do not
+    parcel: bytes = b""  # digest of the shipped files; b"" if there are none
+    home: bytes = b""  # token of the endpoint for home's files, if they become the job's root
     pace: Pace = PACE
     lazy: bool = False
     park: bool = False  # home's disk has its images before its copy at the source is killed
-    user: str = ""  # whose it is, by home's user database
+    user: str = ""  # the job's owner, according to home's user database
     about: About = msgspec.field(default_factory=About)
     scratch: Scratch | None = None  # of its files in /tmp and its like; None: an engine is too old to take them along
     ahead: AheadTerms | None = None  # None: a plain or lazy move
@@ -73,7 +73,7 @@ class MoveTerms(msgspec.Struct, frozen=True):
 
 
 def ties_of(net: str, tcp: str, lazy: bool = False) -> Ties:
-    """Checked ties from words of a person, "own" without an address included; raises `UsageError`."""
+    """Parse the user's network options, allowing "own" without an address; raises `UsageError`."""
     kind, _, address = net.partition("=")
     if kind not in ("host", "home", "none", "own") or (address and kind != "own"):
         raise UsageError(f"There is no --net {net[:40]!r}.", f"It is one of: {NET_FORMS}")
@@ -81,16 +81,16 @@ def ties_of(net: str, tcp: str, lazy: bool = False) -> Ties:
         try:
             address = str(ipaddress.IPv4Address(address))
         except ValueError as error:
-            text = f"A job's own address is one of IPv4, and {address[:60]!r} is none."
+            text = f"{address[:60]!r} is not an IPv4 address."
             raise UsageError(text, "For example: --net own=192.168.1.50") from error
     return Ties(kind, address, checked_tcp(tcp), lazy)
 
 
 def ties_for(spec: RunSpec, usual: str = "host") -> Ties:
-    """Return the checked ties of a job to start; `usual` is the net where none is chosen.  Raises `UsageError`."""
+    """Return a new job's validated network options; `usual` is the default network.  Raises `UsageError`."""
     ties = ties_of(usual if spec.net == "host" and not spec.net_chosen else spec.net, spec.tcp, spec.lazy)
     if (spec.ports or spec.home_ports) and not ties.at_home:
-        raise UsageError(f"--port and --home-port do not go with --net {ties.net}.", "omview run --net home")
+        raise UsageError(f"--port and --home-port cannot be used with --net {ties.net}.", "omview run --net home")
     return replace(ties, ports=parse_ports(spec.ports), home_ports=checked_home_ports(spec.home_ports))
 
 
@@ -98,14 +98,14 @@ def checked(ties: Ties) -> Ties:
     """Validate network options that another node sent; raises `UsageError`."""
     again = ties_of(f"{ties.net}={ties.address}" if ties.address else ties.net, ties.tcp, ties.lazy)
     if again.net == "own" and not again.address:
-        raise UsageError("A job with an address of its own must have one.")
+        raise UsageError("A job with --net own needs an address.")
     return replace(again, home_ports=checked_home_ports(ties.home_ports))
 
 
 def checked_pace(pace: Pace) -> Pace:
-    """How memory may travel; raises `UsageError` for what makes no sense."""
+    """Validate a move's rate, freeze and compression options; raises `UsageError`."""
     if pace.rate and not LEAST_RATE <= pace.rate <= MOST_RATE:
-        raise UsageError(f"A move cannot be held to {pace.rate} bytes a second.", "64K or more, for example 50M.")
+        raise UsageError(f"A move cannot be limited to {pace.rate} bytes a second.", "64K or more, for example 50M.")
     if not 0 <= pace.freeze_s <= MOST_AHEAD_S:
         raise UsageError(f"A freeze cannot last {pace.freeze_s:g} seconds.", "For example: --freeze 0.5")
     if pace.compress not in ("", *COMPRESS):
@@ -114,14 +114,14 @@ def checked_pace(pace: Pace) -> Pace:
 
 
 def checked_tcp(word: str) -> str:
-    """What is to become of open connections; raises `UsageError` for another word."""
+    """Validate the value of `--tcp`; raises `UsageError`."""
     if word not in TCP_CHOICES:
         raise UsageError(f"There is no --tcp {word[:40]!r}.", f"It is one of: {', '.join(TCP_CHOICES)}")
     return word
 
 
 def terms_of(spec: bytes) -> MoveTerms:
-    """What home said of the move, which may be another member's word; raises `RemoteProtocolError`."""
+    """Decode and validate a move's terms, which may come from another node; raises `RemoteProtocolError`."""
     terms = unpack(spec, MoveTerms) if spec else MoveTerms()
     pace = checked_pace(terms.pace)
     about, scratch = checked_about(terms.about), terms.scratch

@@ -1,4 +1,4 @@
-"""Whose a job is: as whom it runs here, who may give it orders, and what its owner may ask for."""
+"""Job ownership: which account runs a job, who may control it, and what its owner may request."""
 
 from __future__ import annotations
 
@@ -25,20 +25,20 @@ NO_LAZY = (
 
 
 def account_for(jobs: Jobs, home: NodeId, actor: Actor | None, job: JobId | None = None) -> Account | None:
-    """As whom a job of this user, whose home is that node, runs here; None: as the engine.  Raises `Refused`."""
+    """Return the local account for the job, or None for the engine's own.  Raises `Refused`."""
     context, permissions = jobs.context, jobs.permissions
     here, cluster, guests = context.info.name, context.cluster, context.config.guests
     user = actor.name if actor is not None else ""
     if guests and home != context.me and user not in guests:
         text = f"{here} takes no jobs of {clean(user, 32) or 'users without a name'}."
-        raise Refused(text, "guests in its config.toml names those whose jobs it takes.")
+        raise Refused(text, "Add the user to guests in its config.toml.")
     if not permissions.system:
         return None
     number, name = cluster.number(home), cluster.name(home)
     if actor is not None and actor.uid == ROOT:
         if home == context.me or permissions.takes_root(home, number):
             return None
-        hint = f"Where both nodes name the other in root_peers (config.toml) they are taken: here {number}."
+        hint = f"List each node in the other's root_peers (config.toml); on this one, add {number}."
         raise Refused(f"{here} takes no jobs of root from {name}.", hint)
     if home == context.me and actor is not None:
         meta = jobs.homes[job].meta if job in jobs.homes else None
@@ -52,7 +52,7 @@ def account_for(jobs: Jobs, home: NodeId, actor: Actor | None, job: JobId | None
 
 
 def keep_cgroups(jobs: Jobs, job: JobId, account: Account | None) -> None:
-    """Note at a job's home which control groups limit it, so that a trip does not free it.  Raises OSError."""
+    """Record the cgroups that limit a job at home, so that moving away and back keeps them.  Raises OSError."""
     if account is not None and account.cgroups:
         lasting = job in jobs.homes and jobs.homes[job].meta.checkpoints is not None  # it outlives a power cut
         replace_file(jobs.homes_store.directory(job) / CGROUPS, pack(account.cgroups), sync=lasting)
@@ -66,22 +66,22 @@ def _kept_cgroups(jobs: Jobs, job: JobId) -> tuple[str, ...]:
 
 
 def check_owner(jobs: Jobs, job: JobId, actor: Actor) -> None:
-    """Return if this user may signal, lock and move the job, whose home is here; raises `Refused`."""
+    """Raise `Refused` unless this user may signal, lock and move the job, whose home is here."""
     known = jobs.queued.get(job) or jobs.home_of(job).meta
     if jobs.permissions.system and not owns(actor, known.uid):
         user = known.user if isinstance(known, Meta) else known.view().user
-        raise Refused(f"{known.name} is a job of {user}, not yours.", "Its owner may, and root.")
+        raise Refused(f"{known.name} is a job of {user}, not yours.", "Ask its owner or root.")
 
 
 def check_holder(jobs: Jobs, job: JobId, actor: Actor) -> None:
-    """Return if this user may give orders to the copy of a job that this node holds; raises `Refused`."""
+    """Raise `Refused` unless this user may control this node's copy of the job."""
     account = jobs.records.owner(job) if valid_job_id(job) else None
     if jobs.permissions.system and not owns(actor, account.uid if account else ROOT):
-        raise Refused("That is another user's job.", "Its owner may, and root.")
+        raise Refused("That is another user's job.", "Ask its owner or root.")
 
 
 def check_leaves(jobs: JobContext, home: HomeJob, dest: NodeId, lazy: bool) -> None:
-    """Return if a job of this owner may go to that node, and so; raises `Refused`."""
+    """Raise `Refused` unless a job of this owner may move to `dest` in this mode."""
     context, permissions = jobs.context, jobs.permissions
     if not permissions.system:
         return
@@ -89,22 +89,22 @@ def check_leaves(jobs: JobContext, home: HomeJob, dest: NodeId, lazy: bool) -> N
         if dest != context.me and not permissions.takes_root(dest, context.cluster.number(dest)):
             raise Refused(
                 f"Jobs of root do not go to {context.cluster.name(dest)}.",
-                "Where both nodes name the other in root_peers (config.toml) they do.",
+                "List each node in the other's root_peers (config.toml).",
             )
     elif lazy:
         raise Refused(f"{NO_LAZY}.", "omview migrate --plain")
 
 
 def check_policy(jobs: JobContext, files: Files) -> None:
-    """Raise `Refused` where the job of a node of all users is to work on home's files elsewhere."""
+    """Raise `Refused` for `--files home` on a system engine."""
     if jobs.permissions.system and files == "home":
         text = f"{jobs.context.info.name} serves all users, and opens their files to no other node"
         why = "whose root could read and change all that the job's owner may, not only what the job uses"
-        raise Refused(f"{text}, {why}.", "What is lacking there can go along: --files ship")
+        raise Refused(f"{text}, {why}.", "To send the missing files with the job: --files ship")
 
 
 def check_request(jobs: JobContext, spec: RunSpec, ties: Ties) -> None:
-    """What only root, or who has an engine of his own, may ask for; raises `Refused`."""
+    """Raise `Refused` for options that need root or the user's own engine."""
     hint = "Run an engine of your own for that: omview serve --daemon"
     check_policy(jobs, spec.files)
     if ties.lazy:
@@ -113,4 +113,4 @@ def check_request(jobs: JobContext, spec: RunSpec, ties: Ties) -> None:
     if ties.address and not any(
         low <= int(IPv4Address(ties.address)) <= high for low, high in map(address_range, set_aside)
     ):
-        raise Refused(f"{ties.address} is none of the addresses that root has set aside for jobs.", "--net own")
+        raise Refused(f"{ties.address} is not among the addresses that root has set aside for jobs.", "--net own")

@@ -13,7 +13,7 @@ from omcore.types import NodeId, RunSpec, replace
 
 
 def kinds(context: Context) -> dict[str, set[int]]:
-    """The numbers of the nodes that have each kind of processor, as far as they have told it."""
+    """Map each reported kind of processor to the numbers of the nodes that have it."""
     found: dict[str, set[int]] = {}
     for info in context.cluster.infos.values():
         if info.processor:
@@ -22,7 +22,7 @@ def kinds(context: Context) -> dict[str, set[int]]:
 
 
 def mode_for(context: Context, spec: RunSpec, node: NodeId) -> str:
-    """What `--processor` or the setting says for a job that is to start on this node; raises OmError."""
+    """Return the processor mode of a job that starts on `node`, from the option or setting; raises OmError."""
     info, name = context.cluster.infos.get(node), context.cluster.name(node)
     if spec.processor not in ("", *MODES):
         raise UsageError(f"--processor takes one of: {', '.join(MODES)}.")
@@ -32,7 +32,7 @@ def mode_for(context: Context, spec: RunSpec, node: NodeId) -> str:
 
 
 def prepared(context: Context, spec: RunSpec) -> tuple[RunSpec, str]:
-    """A job that starts here with the environment that it gets, and its history."""
+    """Return a new job's spec with its processor environment, and its processor history."""
     if (here := kind_of(context.info.processor)) is None:
         return spec, ""
     mode = spec.processor if spec.processor in MODES else "own"  # an older home could not bring it back
@@ -43,7 +43,7 @@ def prepared(context: Context, spec: RunSpec) -> tuple[RunSpec, str]:
 
 
 def closed_to(history: str, nodes: dict[str, set[int]]) -> frozenset[int]:
-    """Those of the `kinds` of nodes to which the balancer must not send a job."""
+    """Return the nodes whose processors rule them out as balancing targets for a job."""
     return frozenset(number for kind, numbers in nodes.items() if _is_closed(history, kind) for number in numbers)
 
 

@@ -47,7 +47,7 @@ class Queued(Protocol):
 
 
 class Jobs(JobContext):
-    """Finds and counts them; what is done with them is elsewhere."""
+    """The registry that finds and counts a node's jobs.  Other classes act on them."""
 
     def __init__(
         self,
@@ -64,12 +64,12 @@ class Jobs(JobContext):
         self.queued: Mapping[JobId, Queued] = {}
         self.forgotten: deque[JobId] = deque(maxlen=MOST_FORGOTTEN)  # tasks, whose runners may repeat their ends
         self._unreadable = {view.id: view for view in unreadable_jobs(self.homes_store)}
-        self._begun: deque[int] = deque(maxlen=64)  # where the last jobs began to count; some are just starting
+        self._begun: deque[int] = deque(maxlen=64)  # first PIDs of recent jobs, some still starting
 
     # -- at home here
 
     def home_of(self, job: JobId) -> HomeJob:
-        """The job, whose home is here; raises `UsageError`."""
+        """Return a job whose home is here; raises `UsageError`."""
         home = self.homes.get(job)
         if home is None and job in self._unreadable:
             raise UsageError(f"That job is {self._unreadable[job].note}.", "omview ps shows its processes, if any")
@@ -80,18 +80,18 @@ class Jobs(JobContext):
         return home
 
     def is_queued(self, job: JobId) -> bool:
-        """Whether the queue answers for this id.  A single job keeps its id when it starts."""
+        """Return whether the queue handles this id.  A single job keeps its id when it starts."""
         return job in self.queued and (job not in self.homes or self.homes[job].launching)
 
     @staticmethod
     def has_no_process(view: JobView, kind: type[OmError]) -> OmError:
-        """The answer to what only a running job can do."""
+        """Return the error for a request that needs a running job."""
         if view.queue and view.queue.is_list:
             return kind(f"{view.name} is a list of tasks.", f"Name one of them: omview tasks {view.name}")
         return kind(f"{view.name} has not started.", f"See: omview why {view.name}")
 
     def is_stored(self, job: JobId) -> bool:
-        """Test if this home has anything of a job, even if it cannot read it."""
+        """Return whether this home stores anything for a job, even if it is unreadable."""
         return job in self.homes or bounded((self.homes_store.root / job).exists)()
 
     def forget_home(self, home: HomeJob) -> None:
@@ -103,11 +103,11 @@ class Jobs(JobContext):
         self.homes_store.forget(home.id)
 
     def parts_of(self, job: JobId) -> list[HomeJob]:
-        """Return the parts whose deputies stand in this job."""
+        """Return the parts whose deputies run in this job."""
         return [home for home in self.homes.values() if home.meta.part_of == job and home.terminal.awaited]
 
     def part_known_as(self, job: JobId, name: JobId) -> HomeJob | None:
-        """Return the part that a deputy in this job means."""
+        """Return the part that a deputy in this job knows by the id `name`."""
         if resumed := next((one for one in self.parts_of(job) if one.meta.known_as == name), None):
             return resumed
         return part if (part := self.homes.get(name)) and part.meta.part_of == job else None
@@ -129,12 +129,12 @@ class Jobs(JobContext):
         return next((one.meta.name for one in self.ancestry(home) if one.meta.locked), None)
 
     def names(self) -> set[str]:
-        """The names of all that runs or waits at this home."""
+        """Return the names of the running and queued jobs of this home."""
         running = {job.meta.name for job in self.homes.values() if not job.ended.is_set()}
         return running | {entry.name for entry in self.queued.values() if not entry.ended}
 
     def free_name(self, program: str) -> str:
-        """A name after a program that no running job of this home has."""
+        """Return a job name derived from the program that is unused at this home."""
         wanted = name_of(program)
         taken = self.names()
         if wanted not in taken:
@@ -142,12 +142,12 @@ class Jobs(JobContext):
         return next(name for n in range(2, 10_000) if (name := f"{wanted}-{n}") not in taken)
 
     def _listed(self) -> Iterator[HomeJob | Queued]:
-        """The ended tasks of a list are in its counts."""
+        """Yield the jobs to list.  Ended tasks appear only in the counts of their list."""
         yield from (entry for job, entry in self.queued.items() if job not in self.homes)
         yield from (job for job in self.homes.values() if job.listed and not (job.meta.task_of and job.ended.is_set()))
 
     def home_views(self) -> tuple[JobView, ...]:
-        """The jobs whose home is here."""
+        """Return the jobs whose home is here."""
         here = self.context.info.number
         unread = [view for job, view in self._unreadable.items() if job not in self.homes and self.is_stored(job)]
         views = (job.view() for job in self._listed())
@@ -183,7 +183,7 @@ class Jobs(JobContext):
     # -- here
 
     def first_number(self) -> int:
-        """Where the processes of a new job begin to count, apart from those of all others here and elsewhere."""
+        """Choose a new job's first PID, far from the PIDs of other jobs on this and other nodes."""
         cluster = self.context.cluster
         numbers = sorted(cluster.numbers)
         ours = share(numbers.index(cluster.me.number), len(numbers), limit())
@@ -199,19 +199,19 @@ class Jobs(JobContext):
         return pod if pod is not None and pod.phase == "running" else None
 
     def busy(self) -> bool:
-        """Whether a job is on its way from here or to here."""
+        """Return whether a job is on its way from here or to here."""
         return any(held.streaming for held in self.held.values())
 
     def coming(self) -> Iterator[JobId]:
-        """The guests that are on their way here."""
+        """Return the guests that are on their way here."""
         return (job for job, held in self.held.items() if held.machine.state in COMING)
 
     def roots(self) -> dict[int, JobId]:
-        """Root PIDs of the jobs on this node."""
+        """Map the root PIDs of the jobs on this node to their ids."""
         return {pid: job for job, held in self.held.items() if (pid := held.root_pid())}
 
     def held_roots(self) -> tuple[list[int], list[int]]:
-        """Root PIDs of the jobs here whose home is here, and of guests."""
+        """Return the root PIDs of the jobs running here: this home's own, and guests."""
         own: list[int] = []
         guests: list[int] = []
         for held in self.held.values():
@@ -220,18 +220,18 @@ class Jobs(JobContext):
         return own, guests
 
     def counts(self) -> tuple[int, int, int]:
-        """Jobs at home here, guests, jobs away."""
+        """Return the numbers of own jobs running here, of guests, and of own jobs running elsewhere."""
         own, guests = self.held_roots()
         return len(own), len(guests), self.away()
 
     def away(self) -> int:
-        """How many jobs of this home run elsewhere."""
+        """Count the jobs of this home that run elsewhere."""
         me = self.context.me
         return sum(job.end is None and job.owner != me for job in self.homes.values())
 
 
 def _rank(job: HomeJob | Queued) -> tuple[bool, float, int]:
-    """Whether it has ended, a key that puts running before queued and recent before old, and its user."""
+    """Return a job's sort key: ended or not, then running before queued and recent before old, then its uid."""
     if isinstance(job, HomeJob):
         return job.ended.is_set(), -job.meta.ended, job.meta.uid
     return job.ended, 1.0, job.uid

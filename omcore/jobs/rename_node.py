@@ -1,6 +1,6 @@
-"""A node has got another name (it left its cluster, or joined one): its own jobs' papers call it by the new one.
+"""Rewrites the journals and records of a node that got a new id by leaving or joining a cluster.
 
-Only for jobs that are at home and run here: other nodes' papers name them as well, and nobody can rewrite those.
+This works only for jobs that run at home, because the records on other nodes cannot be rewritten.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from omcore.types import NodeId
 
 
 def rename_node(places: Paths, old: NodeId, new: NodeId) -> None:
-    """Put `new` for `old` into every journal and record; may be repeated. No engine may be running."""
+    """Replace `old` with `new` in every journal and record.  Idempotent.  No engine may be running."""
     homes = HomeStore(places.state)
     for meta in homes.load():
         file = JournalFile(homes.directory(meta.id) / JOURNAL)
@@ -29,5 +29,5 @@ def rename_node(places: Paths, old: NodeId, new: NodeId) -> None:
 
 
 def _renamed(data: bytes, old: NodeId, new: NodeId) -> bytes:
-    # Both are 64 hexadecimal digits, so lengths stay; nothing else in these papers looks like a key by chance.
+    # Both are 64 hexadecimal digits, so lengths stay; nothing else in these files looks like a key by chance.
     return data.replace(old.encode(), new.encode())

@@ -1,6 +1,6 @@
-"""The room that this node has reserved.
+"""The cores, memory and GPUs that this node has reserved.
 
-A reservation is not stored.  It is a grant that expires, or a job that is here, so none can outlive its job.
+Reservations are not stored.  Each is an expiring grant or a job on this node, so none can outlive its job.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ MOST_OF_A_HOME = 512  # waiting requests, and grants
 
 
 class Reservations:
-    """Answers the homes that ask for room."""
+    """Handles reservation requests from homes."""
 
     def __init__(self, jobs: Jobs) -> None:
         self._jobs, self._context = jobs, jobs.context
@@ -41,10 +41,10 @@ class Reservations:
     def handlers(self) -> Handlers:
         return Handlers(nodes={Reserve: self._reserve})
 
-    # -- what there is
+    # -- current usage
 
     def claims(self) -> dict[JobId, Claim]:
-        """Of the jobs that are here."""
+        """Return the reservations of the jobs on this node."""
         here = [job for job, held in self._jobs.held.items() if held.takes_room]
         self._claims = {job: self._claims[job] if job in self._claims else self._claim_of(job) for job in here}
         return {job: claim for job, claim in self._claims.items() if claim}
@@ -57,11 +57,11 @@ class Reservations:
         return Claim(told.user, told.request, jobs.records.gpus(job) if told.request.gpus else ())
 
     def reserved(self) -> Resources:
-        """By all jobs that are here."""
+        """Return the total reserved by the jobs on this node."""
         return sum((claim.request for claim in self.claims().values()), Resources())
 
     def usage(self) -> Usage:
-        """Jobs that have reserved no cores count with their load."""
+        """Return this node's capacity and usage.  Jobs without reserved cores count by their load."""
         jobs, sample, claims = self._jobs, self._context.sample, self.claims()
         if (now := self._context.now()) - self._measured[0] > MEASURE_S:
             sizes = ((jobs.held[job].root_pid(), claim.request.mem_bytes) for job, claim in claims.items())
@@ -72,7 +72,7 @@ class Reservations:
         return Usage(capacity, claims, Resources(round(load), self._measured[1]))
 
     def outranked(self, want: Want, usage: Usage) -> list[tuple[JobId, Resources]]:
-        """The jobs that may be suspended for a request, the least important first."""
+        """Return the jobs that may be suspended for a request, the least important first."""
         if self._jobs.permissions.system:
             return []
         known = self._jobs.settings.of
@@ -80,7 +80,7 @@ class Reservations:
         return sorted(lower, key=lambda one: known(one[0]).priority)
 
     def movable(self, usage: Usage) -> list[tuple[JobId, Resources]]:
-        """The jobs that may be asked to make way, the smallest first: those that the queue has started."""
+        """Return the jobs that may be asked to make way, the smallest first: those that the queue has started."""
         jobs = self._jobs
         found = [(job, claim.request) for job, claim in usage.claims.items() if claim.request.cores and not claim.gpus]
         found = [one for one in found if jobs.running_pod(one[0]) and jobs.settings.is_known(one[0])]
@@ -179,13 +179,13 @@ class Reservations:
             self._grant(job, home, Claim(terms.user, request))
 
     def settled(self, job: JobId) -> None:
-        """The job runs here now, or has ended or left.  Either way its grant is used up."""
+        """Release the grant of a job that has started here, ended or left."""
         self.admission.grants.pop(job, None)
         self._claims.pop(job, None)
         self._call_soon()
 
     def tick(self, now: float) -> None:
-        """Once a second."""
+        """Once a second, expire grants and offer free resources to waiting homes."""
         self.admission.expire(now)
         free_cores = self._context.sample.cores - self.reserved().cores if self.admission.wants else 0
         if free_cores > 0 or not all(want.request.cores for want in self.admission.wants.values()):

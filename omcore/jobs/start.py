@@ -1,4 +1,4 @@
-"""How a job begins: written down at its home, then started here or on another node."""
+"""Starts a job: records it at its home, then launches it here or on another node."""
 
 from __future__ import annotations
 
@@ -51,9 +51,9 @@ from omcore.types import (
 
 LAUNCH_S, RESERVE_S = 20.0, 5.0
 LIFE_COST = 10.0
-"""A job's start and end cost the loop about so many times as much as to write it down.  Its user pays at once."""
+"""A job's start and end cost the loop about this many times as much as recording it.  Charged up front."""
 COMMAND_CHARS = 2048
-"""Of a command line that is kept to be shown: it travels in every view of the jobs."""
+"""Length limit of the displayed command line, which is sent with every job listing."""
 MAX_LAUNCH_BYTES = MAX_PEER_BYTES - 4096
 
 
@@ -75,7 +75,7 @@ class Checked(NamedTuple):
 
 
 class JobStarter:
-    """The jobs that begin on this node, or whose home is here."""
+    """Starts the jobs that run on this node or have their home here."""
 
     def __init__(
         self,
@@ -85,7 +85,7 @@ class JobStarter:
         reservations: Reservations,
         place: Callable[[str, int, JobWishes], NodeId],
     ) -> None:
-        """`place`: the node that a person means, or the best one for so many bytes and such wishes."""
+        """`place` returns the node that the user named, or the best one for the given memory and rules."""
         self._jobs = jobs
         self._context = jobs.context
         self._settings = settings
@@ -97,7 +97,7 @@ class JobStarter:
         return Handlers(nodes={Launch: self._launch})
 
     def owner(self, actor: Actor) -> Actor:
-        """Whose job it is if this user starts it."""
+        """Return the owner of a job that this user starts."""
         uid = actor.uid if self._jobs.permissions.system else os.getuid()
         return Actor(uid, user_name(uid))
 
@@ -193,22 +193,22 @@ class JobStarter:
                 home = self._jobs.homes[job] = HomeJob(self._jobs, meta, first_journal(job, owner, token), new=True)
         except OSError as error:
             self._jobs.homes_store.forget(job)
-            text = f"The job cannot be written down in {self._context.paths.state}: {error.strerror}."
-            raise PodError(text, "Is the disk full, or not yours?") from error
+            text = f"The job cannot be recorded in {self._context.paths.state}: {error.strerror}."
+            raise PodError(text, "Is the disk full, or not writable?") from error
         if spec.rows and spec.cols and spec.tty:
             home.terminal.window = (spec.rows, spec.cols)
         if spec.detach:
             home.terminal.type(0, b"", eof=not spec.tty)
         beginning = asyncio.create_task(self._begin(home, spec, owner, token, account, actor))
         self._context.tasks.keep(beginning)
-        # Who asked may hang up at any moment; a job half begun would then be in nobody's hands.
+        # The caller may disconnect at any moment, which must not leave the job half started.
         await asyncio.shield(beginning)
         return home
 
     async def _begin(
         self, home: HomeJob, spec: RunSpec, owner: NodeId, token: bytes, account: Account | None, actor: Actor
     ) -> None:
-        """Start it where it shall run; only what certainly did not start is forgotten."""
+        """Start the job on its runner.  It is forgotten only if it certainly did not start."""
         try:
             if home.meta.entry:
                 await self._make_lasting(home)
@@ -220,7 +220,7 @@ class JobStarter:
                 launch = Launch(home.id, token, spec, actor, pack(home.about()), places)
                 home.streams.descriptors.unknown_to_runner = not (await self._launch_at(owner, launch)).descriptors
         except PeerUnreachable as error:
-            # It may run: its node is asked, and says that it runs or that it never heard of it.
+            # The job may be running.  Its runner is asked later, and confirms or denies it.
             home.launching = False
             hint = "If it started all the same, it shows up in: omview jobs"
             raise PeerUnreachable(f"{error.text.rstrip('.')}: nobody knows whether the job started.", hint) from error
@@ -238,15 +238,15 @@ class JobStarter:
         self._context.changed()
 
     async def _make_lasting(self, home: HomeJob) -> None:
-        """A queued job that a power failure made its home forget would be started twice."""
+        """Sync a queued job to disk, or it could be started twice after a power failure."""
         with contextlib.suppress(OSError):
             await asyncio.to_thread(sync_path, self._jobs.homes_store.root)
             if await until(self._context, lambda: home.durable, LAUNCH_S):
                 return
-        raise PodError(f"The job cannot be written down in {self._context.paths.state}.", "Is the disk full?")
+        raise PodError(f"The job cannot be recorded in {self._context.paths.state}.", "Is the disk full?")
 
     async def _tied(self, ties: Ties) -> Ties:
-        """The same with an address, if it is to have one; raises `UsageError` or `Refused`."""
+        """Assign the job an address if its network options need one; raises `UsageError` or `Refused`."""
         used = {job.meta.ties.address for job in self._jobs.homes.values() if not job.ended.is_set()}
         if ties.address in used - {""}:
             raise UsageError(f"Another job has the address {ties.address}.", "Choose another one.")
@@ -254,14 +254,14 @@ class JobStarter:
             return ties
         if not self._context.config.job_addresses:
             hint = 'omview run --net own=ADDRESS; or job_addresses = ["192.168.1.200-192.168.1.220"] in config.toml'
-            raise UsageError("Which address? There are none set aside for jobs.", hint)
+            raise UsageError("No addresses are set aside for jobs.", hint)
         for address in candidates(self._context.config.job_addresses):
             if address not in used and not await self._jobs.addresses.taken(address):
                 return replace(ties, address=address)
         raise Refused("All addresses set aside for jobs are taken.", "Widen job_addresses in config.toml.")
 
     def name(self, spec: RunSpec) -> str:
-        """The name for a new job or list; raises `UsageError`."""
+        """Return the name for a new job or list; raises `UsageError`."""
         if not spec.name:
             return self._jobs.free_name(spec.command[0])
         wanted = checked_name(spec.name)
@@ -295,19 +295,19 @@ class JobStarter:
         return await self._context.ask(owner, launch, Launched, LAUNCH_S)
 
     async def _launch(self, sender: NodeId, launch: Launch) -> Launched:
-        """Start here what another node is the home of, or this one.  Raises `OmError`."""
+        """Start a job here at the request of its home.  Raises `OmError`."""
         if not valid_job_id(launch.job) or launch.job in self._jobs.held:
             raise UsageError("That job cannot be started twice.")
         if sender != self._context.me:
             refuse_guest(self._jobs, launch.job, launch.actor.name if launch.actor else "")
-        held = self._jobs.held[launch.job] = LocalCopy(self._jobs, launch.job)  # at once: who asks now is not told "no"
+        held = self._jobs.held[launch.job] = LocalCopy(self._jobs, launch.job)  # early, so no query is told "no"
         held.beginning = True
         try:
             account = account_for(self._jobs, sender, launch.actor)
         except Refused:
             self._jobs.events.dropped(held.id)
             raise
-        # What a user may not see he is not told: of a node of all users the shim says it, who is him.
+        # On a system engine the shim checks this as the user, so that hidden directories are not revealed.
         if not self._jobs.permissions.system and not await asyncio.to_thread(_is_directory, launch.spec.cwd):
             self._jobs.events.dropped(held.id)
             raise UsageError(f"{self._context.info.name} has no directory {clean(launch.spec.cwd, 200)}.")
@@ -317,7 +317,7 @@ class JobStarter:
             self._jobs.records.write_files(launch.job, PodFiles(apart=_apart(launch)))
         except OSError as error:
             self._jobs.events.dropped(held.id)
-            raise PodError(f"The job cannot be written down on {self._context.info.name}: {error.strerror}.") from error
+            raise PodError(f"The job cannot be recorded on {self._context.info.name}: {error.strerror}.") from error
         pid = await self._start_here(launch.job, launch.spec, sender, launch.token, account)
         return Launched(pid, descriptors=True)
 
@@ -328,13 +328,13 @@ def _is_directory(path: str) -> bool:
 
 
 def _apart(launch: Launch) -> tuple[str, ...]:
-    """Places for scratch files that it has for itself; not where it works or runs something that is there already."""
+    """Return the job's private scratch directories: not those with its cwd or an existing file it names."""
     named = [launch.spec.cwd, *(word for word in launch.spec.command if word.startswith("/") and os.path.lexists(word))]
     return tuple(place for place in scratch.apart(launch.places) if place not in map(scratch.place_below, named))
 
 
 def shown_command(command: tuple[str, ...], room: int = COMMAND_CHARS) -> tuple[str, ...]:
-    """The words of a command line as they are shown: harmless, and cut where there are too many of them."""
+    """Return a command line for display, sanitized and truncated."""
     words = []
     for word in command:
         if room <= 0:

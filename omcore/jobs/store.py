@@ -1,7 +1,7 @@
-"""Where jobs are written down: what a job is, its journal (on disk, at home) and its record (on tmpfs, where it runs).
+"""Stores jobs: metadata and journal on the home's disk, and the record on the runner's tmpfs.
 
-A record dies with the node that it speaks of, since it lies on the same tmpfs as the pod's socket and the images; a
-journal survives, since it alone says who owns the job.
+A record shares a tmpfs with the pod's socket and the images, so a reboot removes them together.  The journal survives,
+because it alone decides which node runs the job.
 """
 
 from __future__ import annotations
@@ -49,7 +49,7 @@ _JOB_ID = re.compile("[0-9a-f]{32}")
 
 
 class Meta(msgspec.Struct, frozen=True):
-    """What a job is, for people and for starting its terminal again; written at its home."""
+    """A job's metadata, stored at its home for display and for reopening its terminal."""
 
     id: JobId
     name: str
@@ -63,17 +63,17 @@ class Meta(msgspec.Struct, frozen=True):
     moves: int = 0
     ended: float = 0.0  # 0: not yet
     cut: float = 0.0  # when the last move stopped it, by home's clock
-    floor: tuple[int, int] = NEVER  # the streams were taken back to where this epoch begins
+    floor: tuple[int, int] = NEVER  # the streams were rewound to the start of this epoch
     ties: Ties = msgspec.field(default_factory=Ties)
     files: Files = "check"
     wishes: JobWishes = JobWishes()
-    self_moves: tuple[float, ...] = ()  # when it was moved by itself lately, seconds since 1970
+    self_moves: tuple[float, ...] = ()  # Unix times of recent automatic moves
     cpu_s: float = 0.0  # CPU time that it used on the nodes it has left
     gid: int = -1  # of an owner whom the user database does not know
-    began: tuple[int, int, int] = (0, 0, 0)  # where in its streams this node began to keep them
+    began: tuple[int, int, int] = (0, 0, 0)  # stream offsets at which this node became its home
     vault: str = ""  # the lost job whose parked images it began with
     part_of: JobId = JobId("")  # it was a process of that job, and its deputy there has its PID
-    lent: tuple[str, int] = ("", 0)  # the node that sent it away as it was emptied, and `moves` just after that
+    lent: tuple[str, int] = ("", 0)  # the node whose drain moved it away, and `moves` just after that
     deputy: int = 0  # of a part: that PID
     checkpoints: CheckpointPolicy | None = None
     batch: bool = False  # a line of `omview run --each`
@@ -89,26 +89,26 @@ class Meta(msgspec.Struct, frozen=True):
 
 
 class PodFiles(msgspec.Struct, frozen=True):
-    """Files that came along with a guest: their names in the store, and where they are in its pod; or home's door."""
+    """A guest's shipped files (names in the store and paths in its pod), or the endpoint for home's files."""
 
     names: tuple[str, ...] = ()
     places: Places = Places()
     home: HomeDoor | None = None
-    apart: tuple[str, ...] = ()  # places for scratch files that its pod has for itself
+    apart: tuple[str, ...] = ()  # scratch directories that are private to its pod
 
 
 def new_job_id() -> JobId:
-    """A fresh name for a job."""
+    """Return a new random job id."""
     return JobId(secrets.token_hex(16))
 
 
 def valid_job_id(word: str) -> bool:
-    """Whether a word from outside can be a job's id; it becomes part of a path."""
+    """Return whether an untrusted string is a valid job id, and so safe to use in a path."""
     return _JOB_ID.fullmatch(word) is not None
 
 
 class JournalFile:
-    """Two slots in one preallocated file; a torn write leaves the other slot valid (HANDOFF section 3)."""
+    """A job's journal: two slots in a preallocated file, so that a torn write leaves one valid."""
 
     @bounded
     def __init__(self, path: Path) -> None:
@@ -129,7 +129,7 @@ class JournalFile:
                 self.journal = unpack(payload, Journal)
 
     def write(self, journal: Journal) -> None:
-        """One `pwrite` into the slot that is not the last synced one; raises OSError."""
+        """Write the journal with one `pwrite`, sparing the last synced slot; raises OSError."""
         self._sequence += 1
         slot = encode_slot(self._sequence, pack(journal))
         if self.file.call(os.pwrite, slot, self._slots.next_offset()) != len(slot):
@@ -137,7 +137,7 @@ class JournalFile:
         self.journal = journal
 
     def sync(self) -> None:
-        """Wait until the disk has what was written (call it in a thread); raises OSError when that is not certain."""
+        """Flush the journal to disk (call this in a thread); raises OSError if that may have failed."""
         self.file.sync()
         self._slots.confirm()
 
@@ -155,26 +155,26 @@ class HomeStore:
 
     @bounded
     def directory(self, job: JobId) -> Path:
-        """The job's directory, made if it is new."""
+        """Return the job's directory, creating it if necessary."""
         path = self.root / job
         path.mkdir(mode=0o700, exist_ok=True)
         return path
 
     @bounded
     def save(self, meta: Meta, sync: bool = False) -> None:
-        """Write what the job is; wait for the disk with `sync`, and for a job that shall outlive a power failure."""
+        """Write a job's metadata.  Sync it if `sync` is set or the job must survive a power failure."""
         sync = sync or meta.lasting or meta.checkpoints is not None
         replace_file(self.directory(meta.id) / META, stored.encode(meta), sync=sync)
 
     def meta(self, job: JobId) -> Meta | None:
-        """What is written of a job, where it can be read."""
+        """Return a job's metadata, or None if it cannot be read."""
         try:
             return stored.decode((self.root / job / META).read_bytes(), Meta)
         except (OSError, stored.Unreadable):
             return None
 
     def journal(self, job: JobId) -> Journal | None:
-        """The journal of a job as it is on the disk, not synced; None: there is none."""
+        """Read a job's journal without syncing it; return None if there is none."""
         path = self.root / job / JOURNAL
         if not path.exists():
             return None
@@ -185,7 +185,7 @@ class HomeStore:
         return None
 
     def load(self) -> Iterator[Meta]:
-        """Every job written down; directories without a readable meta are left alone."""
+        """Yield the metadata of every stored job, skipping unreadable directories."""
         for path in sorted(self.root.iterdir()):
             meta = self.meta(JobId(path.name))
             if meta is not None and meta.id == path.name:
@@ -206,13 +206,13 @@ class RecordStore:
         self.image_root = images
 
     def directory(self, job: JobId, epoch: tuple[int, int]) -> Path:
-        """The directory of one pod of a job: its socket and its lock."""
+        """Return the directory of one pod of a job: its socket and its lock."""
         path = self.root / job / f"{epoch[0]}.{epoch[1]}"
         path.mkdir(mode=0o700, parents=True, exist_ok=True)
         return path
 
     def images(self, job: JobId, epoch: tuple[int, int]) -> Path:
-        """Where the images of one move lie; the directory is there only if they are."""
+        """Return the directory for a move's images.  It exists only while they do."""
         return self.image_root / f"{job}-{epoch[0]}.{epoch[1]}"
 
     def make_images(self, job: JobId, epoch: tuple[int, int]) -> Path:
@@ -222,7 +222,7 @@ class RecordStore:
         return path
 
     def put_away_images(self, job: JobId, epoch: tuple[int, int]) -> Path | None:
-        """Take the images of one move out of sight at once; who asks deletes what is returned, 0.2 s a GiB."""
+        """Rename a move's images at once.  The caller deletes the returned path, which takes 0.2 s per GiB."""
         path = self.images(job, epoch)
         gone = path.with_name(path.name + GONE)
         try:
@@ -234,16 +234,13 @@ class RecordStore:
         return gone
 
     def whole_images(self, job: JobId) -> tuple[int, int] | None:
-        """Epoch of the newest whole images of this job here: those with the relay state, which is written last.
-
-        None: there are none.
-        """
+        """Return the epoch of the job's newest complete images, if any.  The relay state is written last."""
         whole = (path for path in self.image_root.glob(f"{job}-*") if (path / RELAY).exists())
         names = (path.name.rpartition("-")[2].partition(".") for path in whole)
         return max(((int(a), int(b)) for a, _, b in names if a.isdecimal() and b.isdecimal()), default=None)
 
     def put_away_pieces(self, job: JobId) -> list[Path]:
-        """Take images that are not whole out of sight; who asks deletes what is returned."""
+        """Rename a job's incomplete images.  The caller deletes the returned paths."""
         pieces = [path for path in self.image_root.glob(f"{job}-*") if not (path / RELAY).exists()]
         gone = []
         for path in pieces:
@@ -263,7 +260,7 @@ class RecordStore:
             self.drop_pod(job, epoch)
 
     def sweep_pods(self, job: JobId) -> None:
-        """When an engine takes a job up: what dead pods left behind goes."""
+        """Remove what a job's dead pods left behind."""
         for path in (self.root / job).glob("*.*"):
             if path.is_dir() and not is_alive(path):
                 shutil.rmtree(path, ignore_errors=True)
@@ -272,11 +269,11 @@ class RecordStore:
         """At the start of an engine: delete images of jobs that have no record here, and what was being deleted."""
         for path in self.image_root.iterdir():
             job, dash, _ = path.name.partition("-")
-            if dash and (job not in jobs or path.name.endswith(GONE)):  # records may lie here, too
+            if dash and (job not in jobs or path.name.endswith(GONE)):  # records may be stored here too
                 shutil.rmtree(path, ignore_errors=True)
 
     def tidy(self) -> None:
-        """At the end of an engine: what lies empty in memory goes; what waits for the next engine stays."""
+        """At engine exit, remove empty directories from tmpfs.  Keep what the next engine needs."""
         with contextlib.suppress(OSError):
             self.root.rmdir()
             if self.root.parent == self.image_root:
@@ -293,7 +290,7 @@ class RecordStore:
         replace_file(directory / RECORD, pack(record), sync=False)
 
     def write_ties(self, job: JobId, ties: Ties) -> None:
-        """Note for the job's pods here how it is tied to the network; raises OSError."""
+        """Store the job's network options for its pods on this node; raises OSError."""
         directory = self.root / job
         directory.mkdir(mode=0o700, exist_ok=True)
         replace_file(directory / TIES, pack(ties), sync=False)
@@ -321,7 +318,7 @@ class RecordStore:
             return None
 
     def write_owner(self, job: JobId, account: Account | None) -> None:
-        """Note as whom the job runs here; None: as the engine itself.  Raises OSError."""
+        """Store the account that runs the job here; None is the engine's own.  Raises OSError."""
         path = self.root / job / OWNER
         if account is None:
             path.unlink(missing_ok=True)
@@ -330,43 +327,43 @@ class RecordStore:
             replace_file(path, pack(account), sync=False)
 
     def owner(self, job: JobId) -> Account | None:
-        """As whom it runs here."""
+        """Return the account that runs the job here, or None for the engine's own."""
         try:
             return unpack((self.root / job / OWNER).read_bytes(), Account)
         except FileNotFoundError:
             return None
 
     def user_directory(self, account: Account) -> Path:
-        """Where a user's pods share what CRIU found out; gone with the engine's next start."""
+        """Return the directory in which a user's pods share CRIU's kernel probe, until the next engine start."""
         return self.image_root / f"{USER}-{account.uid}"
 
     def write_about(self, job: JobId, about: About) -> None:
-        """Note what a guest is; raises OSError."""
+        """Store a guest's description; raises OSError."""
         directory = self.root / job
         directory.mkdir(mode=0o700, exist_ok=True)
         replace_file(directory / ABOUT, pack(about), sync=False)
 
     def about(self, job: JobId) -> About:
-        """Return what a guest's home told of it; empty if that cannot be read."""
+        """Return a guest's description; empty if it cannot be read."""
         try:
             return unpack((self.root / job / ABOUT).read_bytes(), About)
         except (OSError, RemoteProtocolError):
             return About()
 
     def write_gpus(self, job: JobId, gpus: tuple[str, ...]) -> None:
-        """Note which cards a job has got; raises OSError."""
+        """Store which GPUs are assigned to a job; raises OSError."""
         (self.root / job).mkdir(mode=0o700, exist_ok=True)
         replace_file(self.root / job / GPUS, pack(gpus), sync=False)
 
     def gpus(self, job: JobId) -> tuple[str, ...]:
-        """Return the cards of a job."""
+        """Return the GPUs assigned to a job."""
         try:
             return unpack((self.root / job / GPUS).read_bytes(), tuple[str, ...])
         except FileNotFoundError:
             return ()
 
     def write_files(self, job: JobId, files: PodFiles) -> None:
-        """Note what came along with a guest; a guest that brought nothing has no note."""
+        """Store which files were shipped with a guest, or remove the entry if there are none."""
         path = self.root / job / FILES
         if files.names or files.home or files.apart:
             path.parent.mkdir(mode=0o700, exist_ok=True)
@@ -382,7 +379,7 @@ class RecordStore:
             return PodFiles()
 
     def load(self) -> Iterator[Record]:
-        """Every record here."""
+        """Yield every readable job record on this node."""
         for path in sorted(self.root.iterdir()):
             with contextlib.suppress(OSError, RemoteProtocolError):
                 record = unpack((path / RECORD).read_bytes(), Record)
@@ -395,7 +392,7 @@ class RecordStore:
 
 
 def incarnation(runtime: Path) -> str:
-    """This run of this node: the kernel's boot and a random word on tmpfs (lab hosts share a kernel)."""
+    """Return an id for this boot: the kernel's boot id plus a random string on tmpfs (lab hosts share a kernel)."""
     path = runtime / INCARNATION
     try:
         word = path.read_text()

@@ -1,4 +1,4 @@
-"""What the jobs on a node use of it: CPU, memory and processes, as front ends and balancers want it."""
+"""Measures the CPU, memory and processes of a node's jobs, for front ends and balancers."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ _RESTING_TURNS = 11  # a prime, so that evenly spaced PIDs get different turns
 
 
 class UsageMeter:
-    """The figures of the jobs that this node holds."""
+    """The metrics of the jobs on this node."""
 
     def __init__(self, host: HostSensor, settings: KnownSettings) -> None:
         self._host = host
@@ -25,7 +25,7 @@ class UsageMeter:
         """The roots of the jobs that slept when they were last measured."""
 
     def turn(self, now: float) -> None:
-        """Once a second: a job stops resting when it wakes, and for one turn every few seconds."""
+        """Once a second, take jobs out of `resting` if they have woken or are due for a periodic measurement."""
         self._turn += 1
         sleeps, turn = self._host.trees.sleeps, self._turn
         self.resting = {job: pid for job, pid in self.resting.items() if (turn + pid) % _RESTING_TURNS and sleeps(pid)}
@@ -33,7 +33,7 @@ class UsageMeter:
             self._meters[job].slept_until(now)
 
     def measure(self, job: JobId, pid: int, stopped: bool, movable: Movable, why_not: str, now: float) -> None:
-        """Take the figures of a job on this node; `pid`: its root, 0 where none runs."""
+        """Measure a job on this node.  `pid` is its root, or 0 if it is not running."""
         self.resting.pop(job, None)
         if not pid:
             self._figures.pop(job, None)
@@ -59,29 +59,29 @@ class UsageMeter:
         )
 
     def rss_bytes(self, job: JobId) -> int:
-        """Memory of a job on this node, as last measured; 0 where it is not known."""
+        """Return the last measured memory of a job on this node, or 0 if unknown."""
         figures = self._figures.get(job)
         return (figures.rss_bytes or 0) if figures else 0
 
     def jobs(self) -> tuple[JobId, ...]:
-        """The jobs that run on this node."""
+        """Return the jobs that run on this node."""
         return tuple(self._figures)
 
     def all(self) -> tuple[Figures, ...]:
-        """What was measured last of the jobs on this node."""
+        """Return the latest metrics of all jobs on this node."""
         return tuple(self._figures.values())
 
     def of(self, job: JobId) -> Figures | None:
-        """What was measured last of a job on this node."""
+        """Return the latest metrics of a job on this node."""
         return self._figures.get(job)
 
     def cpu_time_s(self, job: JobId) -> float:
-        """CPU time that a job on this node has used so far, here and where it came from."""
+        """Return the CPU time that a job has used, on this and previous nodes."""
         meter = self._meters.get(job)
         return self._settings.of(job).cpu_s + (0.0 if meter is None else meter.cpu_time_s)
 
     def forget(self, job: JobId) -> None:
-        """Forget the figures of a job that has left."""
+        """Forget the metrics of a job that has left."""
         self._meters.pop(job, None)
         self.resting.pop(job, None)
         self._figures.pop(job, None)

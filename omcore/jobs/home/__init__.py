@@ -1,1 +1,1 @@
-"""A job at its home: the journal, the terminal, and the decision who runs it."""
+"""A job at its home: the journal, the terminal, and the decision which node runs it."""

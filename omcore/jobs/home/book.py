@@ -1,4 +1,4 @@
-"""What a job's home has written down of it: the journal, what people are shown, who runs it, parked images."""
+"""The state that a home stores for a job: journal, metadata, current runner and parked images."""
 
 from __future__ import annotations
 
@@ -28,11 +28,11 @@ PARKED = "parked-"
 
 
 class Checkpoints(Protocol):
-    """The checkpoints of a job that was started with them; see `recovery/protected.py`."""
+    """The checkpoints of a job that was started with them; see `omcore/checkpoints/recovery/protected.py`."""
 
     @property
     def lost(self) -> bool:
-        """Whether the job is lost, and can go on from one."""
+        """Whether the job is lost and can resume from a checkpoint."""
 
     @property
     def needed(self) -> bool:
@@ -40,13 +40,13 @@ class Checkpoints(Protocol):
 
     @property
     def remark(self) -> str:
-        """What people should read beside the job."""
+        """The remark about checkpoints that is shown beside the job."""
 
     def view(self) -> Protection:
-        """Return how well they protect the job."""
+        """Return how well the checkpoints protect the job."""
 
     def ended(self) -> None:
-        """Set `HomeBook.ended` when the end in the journal is one for terminals, too."""
+        """Set `HomeBook.ended` if the end in the journal is also final for attached terminals."""
 
     def took_input(self, taken: int, again: bool) -> None:
         """Give a restarted job the input that it had taken before; `again`: its runner is new."""
@@ -67,14 +67,14 @@ class HomeBook(ABC):
         self.terminal = Terminal(directory, self.context.config.keep_log_bytes, meta.began)
         self.terminal.awaited = bool(meta.part_of)
         self.deputy_signals = 0  # of a part: the number of the last signal that its deputy passed on
-        self.waits_for = ""  # says which silent nodes have parts of it
+        self.waits_for = ""  # names the unresponsive nodes that run parts of the job
         self.owner: NodeId = journal.owner
         self.epoch: Epoch = journal.epoch
         self.end: End | None = journal.end
         self.ended = asyncio.Event()
         if self.end and not self.suspended:
             self.ended.set()
-            if not meta.ended:  # the engine died between the two: it must not count as one that ended ages ago
+            if not meta.ended:  # the engine died between the two writes; do not treat the job as long ended
                 self.write_down(replace(meta, ended=time.time()))
         self.launching = False
         self.in_queue = bool(meta.entry)  # the queue has not written its result yet
@@ -89,7 +89,7 @@ class HomeBook(ABC):
 
     @abstractmethod
     def feed(self, item: Input) -> None:
-        """Give the machine an input and carry out what it says, in order."""
+        """Feed an input to the state machine and execute its outputs in order."""
 
     def release_files(self) -> None:
         """Close the journal and the logs of an ended job that nobody reads; they open again when they are needed."""
@@ -104,7 +104,7 @@ class HomeBook(ABC):
 
     @property
     def listed(self) -> bool:
-        """Whether people see it.  A part is listed only while it runs: its end is a matter of its job."""
+        """Whether the job is shown to users.  A part is listed only while it runs; its job handles its end."""
         return not self.meta.part_of or (self.meta.deputy > 0 and self.terminal.awaited and self.end is None)
 
     @property
@@ -117,12 +117,12 @@ class HomeBook(ABC):
 
     @property
     def hopeful(self) -> bool:
-        """True if a person declared the job lost, without proof."""
+        """Whether the user declared the job lost, without proof."""
         return self.end is not None and self.end.attested and self.end.how is How.LOST
 
     @property
     def given_up(self) -> bool:
-        """Whether a person gave it up, or it has ended otherwise: nobody waits for it any more."""
+        """Whether the job was abandoned or has ended for certain."""
         return self.end is not None and not self.hopeful
 
     @property
@@ -138,15 +138,15 @@ class HomeBook(ABC):
 
     @property
     def migrating(self) -> bool:
-        """Whether it is `moving` to another node, and not to a file."""
+        """Whether the job is moving to another node, as opposed to being saved to a file."""
         return self.moving and not self.saving
 
     def with_remark(self, text: str) -> str:
-        """Add to a text about the job what there is to say of its checkpoints."""
+        """Append the remark about the job's checkpoints to a text."""
         return "; ".join(filter(None, (text, self.checkpoints.remark if self.checkpoints else "")))
 
     def owner_is(self, owner: NodeId, epoch: Epoch) -> None:
-        """This node runs it from now on."""
+        """Record the job's current runner and epoch."""
         moved = owner != self.owner
         self.owner, self.epoch = owner, epoch
         if moved:
@@ -154,17 +154,17 @@ class HomeBook(ABC):
         self.context.changed()
 
     def runs_at(self, sender: NodeId, epoch: Epoch) -> None:
-        """A node says that it runs the job: if it is the one that the open move was granted to, it is the owner now.
+        """Accept a node's report that it runs the job, if the open move was granted to that node.
 
-        All of a lazy move may still be on its way for long, and what is typed must not wait for that.  It is kept
-        all the same: should that node go down now, a person may go back to the source's copy, and that has read none.
+        A lazy move can stay open for a long time, and input must not wait for it.  The input is still kept: if that
+        node fails, the user may return to the source's copy, which has read none of it.
         """
         book = self.machine.book
         if sender != self.owner and (sender, epoch) == (book.owner, book.epoch):
             self.owner_is(sender, epoch)
 
     def files_are(self, note: str, notice: str) -> None:
-        """Show what its runner says of the files in /tmp of a job that has ended there."""
+        """Show the runner's report on the scratch files of a job that has ended there."""
         if note and note != self.note and self.end is None:
             self.note = note
             self.context.changed()
@@ -177,7 +177,7 @@ class HomeBook(ABC):
         self._jobs.events.tell_settings(self.id)
 
     def write_down(self, meta: Meta) -> None:
-        """Write down what people are shown of it; a full disk must not hold up what the journal has decided."""
+        """Save the job's metadata.  Errors are only logged: a full disk must not block the journal's decision."""
         self.meta = meta
         try:
             deferred(self._jobs.homes_store.save)(meta)
@@ -187,7 +187,7 @@ class HomeBook(ABC):
     # -- parked images
 
     def parking_place(self, epoch: Epoch) -> Path:
-        """Where the images of one move lie on this disk, if they are parked."""
+        """Return the path at which the images of a move are parked."""
         return self._jobs.homes_store.root / self.id / f"{PARKED}{epoch.generation}.{epoch.number}"
 
     @bounded
@@ -197,12 +197,12 @@ class HomeBook(ABC):
         return max((Epoch(int(generation), int(number)) for generation, number in numbers), default=None)
 
     def unpark(self) -> None:
-        """The job runs, has ended, or is given up: its parked images go."""
+        """Delete the parked images of a job that is running, has ended or was abandoned."""
         if self.parked is not None:
             deferred(self.parking_place(self.parked).unlink)(missing_ok=True)
             self.parked = None
 
     @property
     def lost_and_parked(self) -> bool:
-        """True if the job is lost, and could begin again from images that are parked here."""
+        """Whether the job is lost but can be restarted from images parked here."""
         return self.parked is not None and self.end is not None and self.end.how is How.LOST

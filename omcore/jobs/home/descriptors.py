@@ -1,4 +1,4 @@
-"""Passes the pieces of `protocol/pieces.py` between a job's runner and the `omview run` that serves its descriptors."""
+"""Relays `omcore.cluster.protocol.pieces` between a job's runner and the `omview run` that serves its descriptors."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ ABSENT_S = 30.0
 
 
 class DescriptorRelay:
-    """One job's.  It keeps nothing for long: the shim repeats whatever is dropped here."""
+    """Relays the data of one job's extra descriptors.  It may drop data, because the shim resends it."""
 
     def __init__(self, to_runner: Callable[[bytes], None]) -> None:
         self._to_runner = to_runner

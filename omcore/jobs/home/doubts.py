@@ -1,4 +1,4 @@
-"""A doubt in words: what happened to a move, who holds what, and what each choice of a person means.  Pure."""
+"""Describes a job in doubt: what happened to its move, which node holds what, and the user's choices.  Pure."""
 
 from __future__ import annotations
 
@@ -12,11 +12,11 @@ Name = Callable[[NodeId], str]
 Number = Callable[[NodeId], int]
 
 TWICE = "if that is not so, the job may run twice"
-"""What every word of a person in place of a proof can lead to."""
+"""The warning shown whenever the user's confirmation replaces a proof."""
 
 
 def doubt_view(doubt: Doubt, name: Name, number: Number, cut_age_s: float | None) -> DoubtView:
-    """A doubt as front ends show it."""
+    """Describe a job in doubt for the front ends."""
     holder, gone = name(doubt.holder), name(doubt.gone)
     drop = Choice("drop", "the stopped copy is deleted and the job given up")
     if doubt.kind == 1:
@@ -51,9 +51,9 @@ AWAITED = {
 def waits_view(
     silent: NodeId, other: NodeId, name: Name, number: Number, cut_age_s: float | None, heard: bool = False
 ) -> DoubtView:
-    """A move that waits for a node which does not answer: nothing is lost, and a person may know more.
+    """Describe a move that waits for an unresponsive node.  Nothing is lost, and the user may know more.
 
-    `heard`: it is up, and only this job takes long there.
+    `heard` means that the node is up, and only this job is slow there.
     """
     node = name(silent)
     if heard:
@@ -65,7 +65,7 @@ def waits_view(
 
 
 def unheard_view(node: str, number: int, silent_s: float) -> DoubtView:
-    """A job that just ran on a node which is not heard of any more: it may be lost, or go on as if nothing were."""
+    """Describe a job whose runner is not responding.  The job may be lost or still running."""
     text = f"it ran on {node}, which has not responded for {lasting(silent_s)}"
     off = Choice(f"off {node}", f"confirm that {node} is off or was rebooted; the job is lost, unless it comes back")
     drop = Choice("drop", f"abandon the job; if {node} comes back with it, it is killed")
@@ -73,13 +73,13 @@ def unheard_view(node: str, number: int, silent_s: float) -> DoubtView:
 
 
 def homeless_view(home: str, number: int, node: int, silent_s: float) -> DoubtView:
-    """A job of which neither its home nor the node that ran it is heard of: only they can say more."""
+    """Describe a job whose home and runner are both not responding."""
     text = f"its home {home} has not responded for {lasting(silent_s)}"
     return DoubtView(text, (), None, node, number, waits=True, unheard_s=silent_s)
 
 
 def lasting(seconds: float) -> str:
-    """A time in words, as exact as people need it."""
+    """Format a duration, rounded to a convenient unit."""
     for size, unit in ((86400, "days"), (3600, "h"), (60, "min")):
         if seconds >= 2 * size:
             return f"{seconds / size:.0f} {unit}"

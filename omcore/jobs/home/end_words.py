@@ -1,4 +1,4 @@
-"""How a job has ended, in words."""
+"""Texts that describe how a job ended."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from omcore.types import SAVED_STATUS
 
 
 def farewell(end: End, runner: str) -> str:
-    """Why nothing more of the job comes to its terminal; "" where it ended by itself."""
+    """Return why the job's terminal gets no more output, or "" if the job ended normally."""
     if end.how not in (How.LOST, How.DROPPED, How.SUPERSEDED):
         return end.text if end.status == SAVED_STATUS else ""
     if end.how is How.SUPERSEDED:
@@ -22,14 +22,14 @@ def farewell(end: End, runner: str) -> str:
 
 
 def ending(end: End) -> str:
-    """How a job ended, in words."""
+    """Describe a job's exit status or fatal signal."""
     if end.status < 0:
         return f"ended by {signal_name(-end.status)}"
     return f"ended with status {end.status}" if end.status else "ended well"
 
 
 def signal_name(signum: int) -> str:
-    """What people call a signal."""
+    """Return the name of a signal."""
     try:
         return signal.Signals(signum).name
     except ValueError:

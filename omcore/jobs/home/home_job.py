@@ -1,4 +1,4 @@
-"""A job at its home: journal, terminal and the handoff machine that decides who runs it."""
+"""A job at its home: its journal, its terminal, and the state machine that decides where it runs."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ log = logging.getLogger(__name__)
 TELL_S = 7 * 24 * 3600.0
 """How long an ended job is kept only because a former home of it has not come back."""
 WAIT_S = 15.0
-"""A move of which nothing was heard for so long, and for three times its forecast, says whom it waits for."""
+"""Report which node a move waits for after this long without progress, and at least three times its forecast."""
 
 
 class HomeJob(HomeBook):
@@ -47,9 +47,9 @@ class HomeJob(HomeBook):
     def __init__(self, jobs: JobContext, meta: Meta, journal: Journal, new: bool) -> None:
         super().__init__(jobs, meta, journal)
         self.streams = HomeStreams(self, self.terminal)
-        self.launching = new  # its node is starting it: what that says of it meanwhile is no proof of anything
+        self.launching = new  # while the runner starts the job, its answers about the job prove nothing
         self.disk_errors = 0
-        self._silent: NodeId | None = None  # whom the open move waits for, when people should know
+        self._silent: NodeId | None = None  # the node that the open move waits for, once worth reporting
         self._opened = self.context.now()
         self.hearing = RunnerWatch(self, self.streams)
         self._driver = Driver(self.machine, self._act, self.context.now, self._patience)
@@ -64,7 +64,7 @@ class HomeJob(HomeBook):
         return self.context.patience(journal.owner, journal.move.dest if journal.move else None)
 
     def about(self) -> About:
-        """What the node that runs it should know of it."""
+        """Return the description of the job that is sent to its runner."""
         meta = self.meta
         about = About(meta.name, meta.command, meta.user, meta.cwd, meta.tty, meta.files, checkpoints=meta.checkpoints)
         about = replace(about, request=meta.request)
@@ -75,7 +75,7 @@ class HomeJob(HomeBook):
     # -- the machine
 
     def feed(self, item: inputs.Input) -> None:
-        """Give the machine an input and carry out what it says, in order."""
+        """Feed an input to the state machine and execute its outputs in order."""
         self._driver.feed(item)
 
     def _act(self, action: outputs.Output) -> bool:
@@ -84,7 +84,7 @@ class HomeJob(HomeBook):
                 faults.sending("home", action.message)
                 self.context.post(action.to, action.message)
             case outputs.WriteJournal():
-                # While a move is open nothing typed is forgotten: a person may still go back to the source's copy.
+                # Keep all input while a move is open: the user may still return to the source's copy.
                 self.terminal.moving = action.journal.move is not None
                 return self._write(action)
             case outputs.OwnerIs():
@@ -103,7 +103,7 @@ class HomeJob(HomeBook):
                 self._doubted(action)
             case outputs.DiskBad():
                 self.disk_errors += 1
-                self.note = f"the disk refused to write: {action.error}"
+                self.note = f"writing to the disk failed: {action.error}"
                 self.context.cluster.event("error", self.meta.name, self.note)
             case outputs.Dropped():
                 log.debug("dropped job=%s kind=%s reason=%s", self.id[:8], action.kind, action.reason)
@@ -146,7 +146,7 @@ class HomeJob(HomeBook):
         return f"{view.text}. It is frozen until you decide: omview resolve {self.meta.name} {words}"
 
     def doubt_view(self) -> DoubtView | None:
-        """What only a person can settle, or whom its move waits for."""
+        """Return the decision that the user must make, or the node that the job's move waits for."""
         cluster = self.context.cluster
         age = max(0.0, time.time() - self.meta.cut) if self.meta.cut else None
         if self.doubt is not None:
@@ -160,7 +160,7 @@ class HomeJob(HomeBook):
 
     @property
     def settled(self) -> bool:
-        """Whether nothing is open: no doubt, no move, no write."""
+        """Whether the job has no open doubt, move or journal write."""
         machine = self.machine
         return self.end is not None or (self.doubt is None and machine.syncing is None and machine.book.move is None)
 
@@ -223,7 +223,7 @@ class HomeJob(HomeBook):
         terms: MoveTerms,
         max_freeze_s: float | None = None,
     ) -> None:
-        """Carry out a checked move; returns when it ended well, raises `MigrationError` otherwise."""
+        """Carry out a move that has passed preflight; raises `MigrationError` if it fails."""
         self._tracks[track.ticket] = track
         self.feed(
             inputs.MoveRequested(
@@ -240,9 +240,9 @@ class HomeJob(HomeBook):
 
     @property
     def needed(self) -> bool:
-        """Whether somebody still needs the ended job: a terminal, a person who may have its parked images begin again,
-        a node with a stopped copy that only our word lets go, or that may turn up with the job, which only a person's
-        word ended, or, for a week, a former home that does not know yet.
+        """Whether the ended job must be kept: for a terminal, a restart from parked images, a node whose stopped copy
+        awaits our message, a runner that may return with a job that the user declared ended, or (for a week) a former
+        home that has not been told.
         """
         end = self.machine.book.end
         attested = end is not None and end.attested and self.context.cluster.number(self.owner) > 0
@@ -261,10 +261,10 @@ class HomeJob(HomeBook):
         )
 
     def cancel_move(self, track: Track) -> bool:
-        """Take the open move back; False: it is too late."""
+        """Roll back the open move.  Return False if it is too late."""
         track.cancelled = True
         if track.ticket not in self._tracks:
-            # It waits for its turn, or both ends are still being asked whether it can work.
+            # The move is still queued or in preflight.
             text = f"{self.meta.name} stays on {self.context.cluster.name(self.owner)}: cancelled."
             track.ended(Step.REFUSED, self.context.now(), Refused(text))
             self.context.changed()
@@ -277,7 +277,7 @@ class HomeJob(HomeBook):
         return True
 
     def signal(self, signum: int) -> bool:
-        """Signal it, once, wherever it runs; a move does not keep it from being killed.  False: too many wait."""
+        """Deliver a signal to the job once; SIGKILL cancels a move.  Return False if too many are pending."""
         taken = self.terminal.signal(signum)
         if signum == signal.SIGKILL and can_cancel(self.machine):
             if (track := self._current()) is not None:
@@ -291,7 +291,7 @@ class HomeJob(HomeBook):
     def _progress(self, epoch: Epoch, step: Step) -> None:
         if step is Step.FREEZE:
             self.write_down(replace(self.meta, cut=time.time()))
-            return  # it runs on until it is its turn, and then its node says so
+            return  # the job runs until it gets a freeze slot, which its runner reports
         track = self._current()
         if track is not None:
             track.step_to(step, self.context.now())
@@ -326,7 +326,7 @@ class HomeJob(HomeBook):
         self.context.changed()
 
     def _say_waiting(self, now: float) -> None:
-        """Tell people for which silent node the open move waits."""
+        """Report the unresponsive node that the open move waits for."""
         move = self.machine.book.move
         if move is None or self.doubt is not None:
             self._silent = None
@@ -350,10 +350,10 @@ class HomeJob(HomeBook):
             self.context.cluster.event("error", self.meta.name, self.note)
         self.context.changed()
 
-    # -- streams and messages of the owner
+    # -- streams and messages from the runner
 
     def received(self, sender: NodeId, message: Any) -> None:
-        """A stream message of the owner, or of a node that was it a moment ago."""
+        """Handle a stream message from the job's current or previous runner."""
         match message:
             case StreamOut():
                 self.streams.output(sender, message)
@@ -376,7 +376,7 @@ class HomeJob(HomeBook):
         self.context.changed()
 
     def tick(self, now: float) -> None:
-        """Once a second: repeat what the owner has not taken, ask an owner that says nothing."""
+        """Once a second, resend unacknowledged input and query a silent runner."""
         self._say_waiting(now)
         self.hearing.tick()
         self.terminal.feed_all()
@@ -420,11 +420,11 @@ class HomeJob(HomeBook):
 
     @property
     def farewell(self) -> str:
-        """Why nothing more of it comes here, in words; "" where it ended by itself."""
+        """Why no more of the job's output arrives here; "" if it ended normally."""
         return farewell(self.end, self.context.cluster.name(self.owner)) if self.end else ""
 
     def _epitaph(self) -> str:
-        """Return `farewell` for a list, with what can still be done."""
+        """Return `farewell` for job listings, with the remaining options."""
         if self.suspended == FOR_ROOM and self.note:  # says what it waits for
             return self.note
         parked = f"; its images are parked here: omview resolve {self.meta.name} salvage"
@@ -438,7 +438,7 @@ class HomeJob(HomeBook):
         return self.end.status
 
     def state(self) -> JobState:
-        """Where it stands, in one word."""
+        """Return the job's state as shown to users."""
         if self.suspended:
             return JobState.STOPPED
         if self.end is not None:
@@ -454,7 +454,7 @@ class HomeJob(HomeBook):
         return JobState.RUNNING if self.streams.started else JobState.STARTING
 
     def view(self) -> JobView:
-        """Return the job as front ends show it; its runner adds the figures."""
+        """Return the job as front ends show it; its runner adds the metrics."""
         meta = self.meta
         tty = "pty" if meta.tty == (0, 1, 2) else "mixed" if meta.tty else "pipes"
         state = self.state()
@@ -490,7 +490,7 @@ class HomeJob(HomeBook):
         )
 
     def close(self) -> None:
-        """The engine ends; the job does not."""
+        """Close the job's files and timers when the engine exits.  The job keeps running."""
         self._driver.close()
         self.terminal.close()
         self._file.close()

@@ -1,4 +1,4 @@
-"""Whether the node that runs a job is heard of, as the job's home sees it, and what people are told where it is not."""
+"""Watches from a job's home whether its runner responds, and tells the user when it does not."""
 
 from __future__ import annotations
 
@@ -14,19 +14,19 @@ from omcore.jobs.home.streams import HomeStreams
 from omcore.types import DoubtView, NodeState
 
 TAKES_S = 2.0
-"""A node that has not taken a signal by then may be gone, though nobody calls it lost yet."""
+"""A node that has not acknowledged a signal in this time may be down, even if it is not yet marked lost."""
 LOOK_S = 0.05
 
 
 class RunnerWatch:
-    """Follows the node that runs one job; nothing is decided here, for silence proves nothing."""
+    """Watches one job's runner.  It decides nothing, because silence proves nothing."""
 
     def __init__(self, home: HomeBook, streams: HomeStreams) -> None:
         self._home = home
         self._streams = streams
         self._context = home.context
         self._since = home.context.now()
-        self._missed: tuple[float, float] | None = None  # last heard of, and when people were told that it is silent
+        self._missed: tuple[float, float] | None = None  # time of the last contact, and of the warning to the user
         self._up = True
 
     def _state(self) -> NodeState:
@@ -39,9 +39,9 @@ class RunnerWatch:
 
     @property
     def silent_s(self) -> float | None:
-        """For how long the node of a job that just runs there has not been heard of; None: it is, or a move is open.
+        """How long the job's runner has been silent; None if it responds or a move is open.
 
-        Once people were told, it is silent until it speaks of the job: it may come back without.
+        After a warning, the runner counts as silent until it reports on the job, since it may return without it.
         """
         home, now = self._home, self._context.now()
         if home.end is not None or home.doubt is not None or home.launching or home.moving:
@@ -54,10 +54,10 @@ class RunnerWatch:
         board = self._context.gossip.board
         age = board.age(self._context.cluster.number(home.owner), now)
         silent_s = now - max(self._since, self._streams.heard, now - age if age is not None else 0.0)
-        return silent_s if silent_s > board.stale_after_s else None  # else it is back, and not everybody knows
+        return silent_s if silent_s > board.stale_after_s else None  # else it is back, and gossip lags behind
 
     def view(self) -> DoubtView | None:
-        """What a person may settle about a job whose node is not heard of."""
+        """Return the user's choices for a job whose runner is not responding."""
         silent_s, cluster = self.silent_s, self._context.cluster
         if silent_s is None:
             return None
@@ -65,7 +65,7 @@ class RunnerWatch:
 
     @property
     def notice(self) -> str:
-        """One line for the job's terminal meanwhile; "": nothing to say."""
+        """The line for the job's terminal while its runner is not responding; otherwise ""."""
         view = self.view()
         if view is None:
             return ""
@@ -75,7 +75,7 @@ class RunnerWatch:
         return f"{self._home.meta.name} may be lost: {view.text}. If that node stays off: {word}"
 
     def tick(self) -> None:
-        """Once a second: say what has changed, and ask a node that is back whether it has the job still."""
+        """Once a second, report changes, and ask a runner that has returned whether it still has the job."""
         if self._up and self._missed is None and self._home.owner == self._context.me:
             return
         home, up, silent_s = self._home, self._state() is NodeState.UP, self.silent_s
@@ -99,7 +99,7 @@ class RunnerWatch:
         self._context.changed()
 
     async def undelivered(self, said: str) -> str:
-        """Why the job has not got a signal (`said`: its name) yet; "": it has, or gets it when its move is over."""
+        """Return why the signal named `said` is pending; "" if it was delivered or only waits for a move."""
         home = self._home
         name, where = home.meta.name, self._context.cluster.name(home.owner)
         if self.silent_s is None:
@@ -108,14 +108,14 @@ class RunnerWatch:
                 self._context, lambda: not home.terminal.signalled or home.end is not None or home.moving, takes_s
             ):
                 return ""
-            return f"{said} waits for {name}: {where} has not taken it yet. It arrives as soon as {where} answers."
+            return f"{said} waits for {name}: {where} has not received it. It arrives as soon as {where} answers."
         view = self.view()
         since = f": {view.text}" if view is not None else ""
         return f"{said} waits for {name}{since}. It arrives if {where} comes back with the job."
 
 
 async def until(context: Context, true: Callable[[], bool], seconds: float) -> bool:
-    """Wait so long until something is true of the engine; answers whether it is."""
+    """Wait up to `seconds` for a condition on the engine's state, and return whether it holds."""
     with contextlib.suppress(TimeoutError):
         async with asyncio.timeout(seconds):
             while not true():

@@ -1,4 +1,4 @@
-"""One move as people follow it: steps, bytes, freeze; and the future its asker waits for."""
+"""Tracks a move's steps, bytes and freeze time, and holds the future that its caller awaits."""
 
 from __future__ import annotations
 
@@ -23,11 +23,11 @@ BY_QUEUE, BY_OWNER, BY_SUSPENSION = "queue", "owner", "suspension"
 NEED_CORES = ("balancer", "alert", BY_QUEUE, BY_OWNER)
 """These move a job only to where its cores are free.  For the user or a drain, a crowded node is better than none."""
 BY_ITSELF = (*NEED_CORES, BY_SUSPENSION)
-"""Who moves jobs without being asked each time: what owners allow an hour holds for these."""
+"""The initiators of automatic moves, which count against a job's hourly limit."""
 
 
 class Track(msgspec.Struct):
-    """Filled in by the home of the job while the move goes on.
+    """The progress of one move, as recorded by the job's home.
 
     The freeze is what the job itself sees: what it spent stopped at the source until the seal left, plus what it
     spent at the dest from the seal's arrival until it ran; each node measures its part by its own clock.
@@ -44,7 +44,7 @@ class Track(msgspec.Struct):
     forecast_s: float = 0.0  # of the freeze; 0: not known yet
     forecast_total_s: float = 0.0
     step: Step = Step.CHECK
-    changed: float = 0.0  # when anything was last heard of it
+    changed: float = 0.0  # time of the last progress report
     done: asyncio.Future[None] = msgspec.field(default_factory=_future)
     bytes_done: int = 0
     bytes_total: int = 0
@@ -52,7 +52,7 @@ class Track(msgspec.Struct):
     freeze_source_s: float | None = None
     freeze_dest_s: float | None = None
     freeze_home_s: float | None = None
-    cpu_s: float = 0.0  # CPU time that the job had used when it was looked at
+    cpu_s: float = 0.0  # CPU time that the job had used at preflight
     ended_at: float | None = None
     error: str = ""
     hint: str = ""
@@ -71,13 +71,13 @@ class Track(msgspec.Struct):
 
     @property
     def freeze_s(self) -> float | None:
-        """Seconds the job stood still; None while unknown."""
+        """Seconds for which the job was frozen; None while unknown."""
         if self.freeze_source_s is not None and self.freeze_dest_s is not None:
             return self.freeze_source_s + self.freeze_dest_s
         return self.freeze_home_s
 
     def step_to(self, step: Step, now: float) -> None:
-        """A further step; never backwards, since news of source and dest may cross."""
+        """Advance the move to a later step.  Reports from source and destination may arrive out of order."""
         if not self.running or ORDER.index(step) <= ORDER.index(self.step):
             return
         self.step, self.changed = step, now
@@ -85,7 +85,7 @@ class Track(msgspec.Struct):
             self.frozen_since = now
 
     def figures(self, message: Progressed, from_source: bool, now: float) -> None:
-        """Bytes and times from one of the two ends."""
+        """Record the byte counts and times reported by the source or the destination."""
         self.changed = now
         if message.ahead is not None and from_source:
             self.ahead = replace(message.ahead, given_up=clean(message.ahead.given_up, 200))
@@ -100,7 +100,7 @@ class Track(msgspec.Struct):
             self.step_to(Step(message.step), now)
 
     def failed(self, text: str, hint: str, code: str, now: float) -> bool:
-        """The job stays where it was; True if it was never frozen."""
+        """Mark the move as failed.  Return True if the job was never frozen."""
         refused = self.step in (Step.CHECK, Step.PREPARE)
         error = (Refused if refused else MigrationError)(text, hint)
         if not self.cancelled:
@@ -109,7 +109,7 @@ class Track(msgspec.Struct):
         return refused
 
     def ended(self, step: Step, now: float, error: MigrationError | None = None) -> None:
-        """The move is over."""
+        """Mark the move as finished and wake its caller."""
         if not self.running:
             return
         self.step, self.ended_at = step, now
@@ -122,10 +122,10 @@ class Track(msgspec.Struct):
                 self.done.set_result(None)
             else:
                 self.done.set_exception(error)
-                self.done.exception()  # the asker may be gone: not an error of ours
+                self.done.exception()  # mark as retrieved: the caller may be gone
 
     def view(self, source: int, dest: int, now: float) -> MoveView:
-        """What front ends show."""
+        """Return the move as front ends show it."""
         frozen = None if self.frozen_since is None or not self.running else now - self.frozen_since
         done, total = self.bytes_done, self.bytes_total
         if self.ahead is not None:

@@ -1,4 +1,4 @@
-"""The files in which a job's home keeps its output, and the signals that it must still get."""
+"""The files in which a job's home keeps its output and its pending signals."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from omcore.common.stored import replace_file
 from omcore.jobs.held_file import HeldFile
 
 MOST_SIGNALS = 256
-"""Signals that may wait for the owner."""
+"""The maximum number of signals that may wait for the runner."""
 
 _PUNCH_HOLE_KEEP_SIZE = 0x03
 
@@ -25,7 +25,7 @@ class LogFile:
 
     @bounded
     def __init__(self, path: Path, keep_bytes: int, floor: int = 0) -> None:
-        """`floor`: nothing before it was ever here; a file that ends before it goes on there.  Raises OSError."""
+        """Open the log.  `floor` is the first offset kept here; a shorter file is extended.  Raises OSError."""
         self.file = HeldFile(path)
         self._keep = keep_bytes
         self.end = os.fstat(self.file.fd).st_size
@@ -37,7 +37,7 @@ class LogFile:
             self.skip(floor)
 
     def append(self, data: bytes | memoryview) -> None:
-        """Write at the end; raises OSError (disk full) with nothing counted that was not written."""
+        """Append to the log.  On OSError (disk full), only the bytes actually written are counted."""
         view = memoryview(data)
         while view:
             done = self.file.call(os.pwrite, view, self.end)
@@ -45,23 +45,23 @@ class LogFile:
             view = view[done:]
 
     def skip(self, offset: int) -> None:
-        """Go on at a later offset; what would be between is nowhere.  Raises OSError."""
+        """Advance the log to a later offset, leaving a gap.  Raises OSError."""
         self.file.call(os.ftruncate, offset)
         self.end = self.floor = offset
 
     @patiently()
     def rewind(self, offset: int) -> None:
-        """Forget what is after an earlier offset: it is written again.  Raises OSError."""
+        """Truncate the log to an earlier offset, from which it is rewritten.  Raises OSError."""
         self.file.call(os.ftruncate, offset)
         self.file.call(os.fsync)
         self.end, self.floor = offset, min(self.floor, offset)
 
     def read(self, offset: int, size: int) -> bytes:
-        """At most `size` bytes from `offset` on."""
+        """Return at most `size` bytes from `offset` on."""
         return self.file.call(os.pread, max(0, min(size, self.end - offset)), offset)
 
     def trim(self, before: int) -> None:
-        """Free what is older than the kept amount and before `before`, in steps of a quarter of it."""
+        """Free old output before `before` that exceeds the size limit, in steps of a quarter of the limit."""
         limit = min(before, self.end - self._keep) & ~0xFFFF
         if limit - self.floor < self._keep // 4:
             return
@@ -71,7 +71,7 @@ class LogFile:
         self.floor = limit
 
     def sync(self) -> None:
-        """Wait until the disk has it (in a thread); raises OSError when that is not certain."""
+        """Flush the log to disk (call this in a thread); raises OSError if that may have failed."""
         self.file.sync()
 
     def close(self) -> None:
@@ -80,14 +80,14 @@ class LogFile:
 
 
 class SignalFile:
-    """Signals that the owner has not taken: (number, signal) each, number 0 while it is not known what comes next."""
+    """Stores pending signals as (sequence number, signal).  The number is 0 until the runner's count is known."""
 
     def __init__(self, path: Path) -> None:
         self._path = path
 
     @bounded
     def load(self) -> list[tuple[int, int]]:
-        """What an engine before left; nothing where that makes no sense."""
+        """Return the signals saved by a previous engine, or none if the file is invalid."""
         try:
             words = [line.split() for line in self._path.read_text("ascii").splitlines()[:MOST_SIGNALS]]
             found = [(int(seq), int(signum)) for seq, signum in words]
@@ -97,5 +97,5 @@ class SignalFile:
 
     @deferred
     def save(self, signals: Iterable[tuple[int, int]]) -> None:
-        """Write them; no sync, for what is meant is the death of an engine.  Raises OSError."""
+        """Save the signals without a sync, since they need only survive an engine crash.  Raises OSError."""
         replace_file(self._path, "".join(f"{seq} {signum}\n" for seq, signum in signals).encode(), sync=False)

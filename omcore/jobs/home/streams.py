@@ -1,4 +1,4 @@
-"""The streams of a job as its home sees them: what the owner sends and takes, joined with the terminal."""
+"""The home's side of a job's streams: connects the runner's messages with the terminal."""
 
 from __future__ import annotations
 
@@ -30,17 +30,17 @@ from omcore.moves.state_machine.records import End, Epoch
 from omcore.types import NodeId, replace
 
 SYNC_S = 0.2
-"""Least pause between two syncs of a log that nobody reads; what the disk does not have yet is not acknowledged."""
+"""Minimum interval between syncs of a log that nobody reads.  Unsynced output is not acknowledged."""
 FAILED_S = 1.0
 STALLED = f"its output waits: {Stalled().strerror}"
 ASK_OWNER_S = 10.0
-"""How often a remote owner that said nothing is asked whether it still has the job."""
+"""How often a silent remote runner is asked whether it still has the job."""
 ASKS_HERE_PER_S = 2
-"""How often this node asks itself that, for all its jobs together."""
+"""How often this node checks that it still runs its own jobs, summed over all of them."""
 
 
 class HomeStreams:
-    """Between one job's terminal here and whichever node runs the job."""
+    """Connects one job's terminal with the job's current runner."""
 
     def __init__(self, home: HomeBook, terminal: Terminal) -> None:
         self._home = home
@@ -53,11 +53,11 @@ class HomeStreams:
         )
         self.descriptors = DescriptorRelay(lambda piece: self.tell_owner(PieceIn(home.id, piece)))
         self.stopped = 0  # signal by which its user stopped it
-        self.started = False  # the owner has said that it runs
-        self.older_runner = False  # its engine knows no parts
+        self.started = False  # the runner has confirmed that the job runs
+        self.older_runner = False  # the runner's engine does not support parts
         self.heard = 0.0
         self._asked = 0.0
-        self._urgent = False  # to ask
+        self._urgent = False  # query the runner at the next tick
         self._await: End | None = None
         self.closed: set[str] = set()  # pipes that nobody reads any more
         terminal.on_unsynced = self._unsynced
@@ -66,12 +66,12 @@ class HomeStreams:
         self._press = asyncio.Event()
 
     def tell_owner(self, message: object) -> None:
-        """Send to whoever runs the job now; it may be lost."""
+        """Send a message to the job's current runner; it may be lost."""
         if self._home.end is None:
             self._context.post(self._home.owner, message)
 
     def output(self, sender: NodeId, message: StreamOut) -> None:
-        """Bytes that the job wrote."""
+        """Accept output that the job wrote."""
         if self._rewinds(message.generation, message.epoch, None):
             return
         move = self._home.machine.book.move
@@ -85,7 +85,7 @@ class HomeStreams:
             return
         if self._home.note == STALLED and not stalled():
             self._home.note = ""
-        if message.stream in self.closed:  # the owner has not heard of it: lost, or said while the job moved
+        if message.stream in self.closed:  # the runner missed the close: lost, or sent during a move
             self.tell_owner(StreamClose(self._home.id, message.stream))
         self._check_output()
 
@@ -95,7 +95,7 @@ class HomeStreams:
             self.descriptors.from_runner(message.data, self._context.now())
 
     def await_output(self, end: End) -> None:
-        """Tell the machine when all output up to the totals of this end is here."""
+        """Notify the state machine once all output up to the job's final totals has arrived."""
         self._await = end
         self._check_output()
 
@@ -108,7 +108,7 @@ class HomeStreams:
             self._home.feed(inputs.AllOutputDelivered())
 
     def owner_says(self, sender: NodeId, message: Owner) -> None:
-        """How far the owner is with what was typed, and whether it is stopped."""
+        """Handle the runner's report of how much input it has taken and whether the job is stopped."""
         epoch = Epoch(message.generation, message.epoch)
         self._home.runs_at(sender, epoch)
         if sender != self._home.owner or epoch != self._home.epoch:
@@ -135,9 +135,9 @@ class HomeStreams:
             self._context.changed()
         if message.hello:
             if self._home.end is None and self._home.machine.book.move is None:
-                self._home.unpark()  # an engine before may have died over it
+                self._home.unpark()  # a previous engine may have died before doing this
             self._skip_lost(message.acked)
-            # Not what has come: what the disk does not have yet the owner must keep.
+            # Report what is safe, not what was received: the runner must keep unsynced output.
             received = (self.terminal.safe("out"), self.terminal.safe("err"), self.terminal.safe("tty"))
             self._context.post(sender, Welcome(self._home.id, received))
             self._home.tell_wishes()
@@ -157,7 +157,7 @@ class HomeStreams:
             self._syncing = self._context.spawn(self._sync())
 
     async def _sync(self) -> None:
-        """Bring the logs to the disk, at most every `SYNC_S`, sooner where the job would have to wait for it."""
+        """Sync the logs every `SYNC_S` at most, or sooner if the job would have to wait."""
         try:
             while self.terminal.unsynced():
                 if not self.terminal.pressing():
@@ -187,8 +187,8 @@ class HomeStreams:
     # -- after a doubt
 
     def _rewinds(self, generation: int, number: int, began: tuple[int, int, int] | None) -> bool:
-        """After a person's choice the streams go back to the cut, once; until `began` says where that is, and for ever
-        from what ran before, nothing is taken.
+        """Rewind the streams to the freeze, once, after the user resolves a doubt.  Return True to ignore the message:
+        it is from an earlier run, or `began` has not yet given the offsets.
         """
         floor, epoch = self._home.machine.book.out_floor, Epoch(generation, number)
         if epoch < floor:
@@ -207,20 +207,20 @@ class HomeStreams:
         return False
 
     def _skip_lost(self, acked: tuple[int, ...]) -> None:
-        """After a power failure here the owner may have forgotten what our disk never got; else it waited for ever."""
+        """Skip output that this node lost in a power failure and the runner has dropped, or it would wait forever."""
         lost = sum(self.terminal.skip(stream, offset) for stream, offset in zip(STREAMS, acked, strict=False))
         if lost:
             self._home.note = f"{lost} bytes of its output were lost when {self._context.info.name} went down"
             self._context.cluster.event("error", self._home.meta.name, self._home.note)
 
     def resize(self, rows: int, cols: int) -> None:
-        """The window of the caller's terminal changed."""
+        """Forward the new size of the caller's terminal to the runner."""
         if 0 < rows < 10_000 and 0 < cols < 10_000:
             self.terminal.window = (rows, cols)
             self.tell_owner(StreamResize(self._home.id, rows, cols))
 
     def close_output(self, stream: str) -> None:
-        """Nobody reads this stream any more; a terminal stays open."""
+        """Close an output pipe that nobody reads any more.  A terminal stays open."""
         if stream in ("out", "err"):
             self.closed.add(stream)
             self.tell_owner(StreamClose(self._home.id, stream))
@@ -230,7 +230,7 @@ class HomeStreams:
         self._urgent = True
 
     def tick(self, now: float) -> None:
-        """Once a second, while it runs: repeat what the owner has not taken, ask an owner that says nothing."""
+        """Once a second while the job runs, resend unacknowledged input and query a silent runner."""
         if self.terminal.waiting:
             self.terminal.resend_input(self.terminal.taken, 0)
         soon = self._urgent or not self.heard

@@ -4,12 +4,12 @@ Offsets are absolute from the job's start, so nothing is lost or doubled however
 restarts or a terminal reconnects:
 
 * output is accepted at `offset <= received`, kept in a log file per stream (its size *is* `received`, so a
-  restarted engine knows it), and acknowledged to the job's owner once written here.  While deputies are attached,
+  restarted engine knows it), and acknowledged to the job's runner once written here.  While deputies are attached,
   the acknowledgement also waits for the slowest of them, within `WINDOW`: a slow reader slows the job, as a pipe
-  would.  While none is attached the log is all there is: then it waits until the disk has the bytes (`synced`).
-* signals that were not taken yet lie in a small file, so that they outlive the engine.
-* input and signals are kept until the owner has taken them *for good*: its answer carries the epoch it runs under,
-  and while a move is open nothing is forgotten, since the job may still go on from the cut.
+  would.  While none is attached the log is the only copy, so it waits until the log is `synced`.
+* pending signals are stored in a small file, so that they outlive the engine.
+* input and signals are kept until the runner has taken them *for good*: its answer carries the epoch it runs under,
+  and while a move is open nothing is forgotten, since the job may still resume from the freeze.
 """
 
 from __future__ import annotations
@@ -28,19 +28,19 @@ from omcore.common.file_server import Stalled
 from omcore.jobs.home.stream_files import MOST_SIGNALS, LogFile, SignalFile
 
 WINDOW = 256 * 1024
-"""Bytes of a stream that may be under way between two parties."""
+"""Bytes of a stream that may be in flight between two parties."""
 
-_BEHIND = 4 * WINDOW  # after a restart, `_seen` is ahead of the deputy by up to so much
+_BEHIND = 4 * WINDOW  # after a restart, `_seen` can be this far ahead of the deputy
 
 MOST_LOST = 1 << 30
-"""More than a machine's page cache holds back of one file when it goes down."""
+"""An upper bound on the unsynced data of one file that a machine can lose in a crash."""
 
 
 class Viewer(Protocol):
     """A connected deputy, as the terminal sees it."""
 
     def write(self, message: object) -> None:
-        """Queue one message of omcore.cluster.protocol.requests for it."""
+        """Queue a message from `omcore.cluster.protocol.requests` for the deputy."""
         ...
 
 
@@ -56,12 +56,12 @@ class _Seat:
 class Terminal:
     """All streams of one job at its home.
 
-    Callbacks (set by the owner of this object): `on_ack(stream, offset)` the owner node may forget output;
-    `on_input(offset, data, eof)` and `on_signal(seq, signum)` something new to pass to the owner node.
+    The user of this object sets the callbacks.  `on_ack(stream, offset)` lets the runner drop output; `on_input(offset,
+    data, eof)` and `on_signal(seq, signum)` pass new input and signals to the runner.
     """
 
     def __init__(self, directory: Path, keep_bytes: int, began: tuple[int, int, int] = (0, 0, 0)) -> None:
-        """`began`: where in its streams this node began to keep them, as the job's home."""
+        """Open the logs.  `began` holds the stream offsets at which this node became the job's home."""
         floors = zip(STREAMS, began, strict=True)
         self.logs = {name: LogFile(directory / name, keep_bytes, floor) for name, floor in floors}
         self._seats: dict[Viewer, _Seat] = {}
@@ -77,7 +77,7 @@ class Terminal:
         kept = self._signal_file.load()
         self._signals = deque((seq, signum) for seq, signum in kept if seq)
         self.signal_seq = max((seq for seq, _ in kept), default=0)
-        # None: the owner has told how far its numbers are
+        # None once the runner has reported its counters
         self._early: list[int] | None = [signum for seq, signum in kept if not seq]
         self.window: tuple[int, int] | None = None
         self.moving = False
@@ -91,14 +91,14 @@ class Terminal:
         self.on_forget: Callable[[int, bytes], None] = lambda offset, data: None
         self.on_unsynced: Callable[[], None] = lambda: None
 
-    # -- output: owner -> log -> deputies
+    # -- output: runner -> log -> deputies
 
     def received(self, stream: str) -> int:
-        """Everything of the stream before this offset is here."""
+        """Return the offset up to which the stream has been received."""
         return self.logs[stream].end
 
     def deliver(self, stream: str, offset: int, data: bytes) -> None:
-        """Take output of the owner; late repeats are cut off, a gap is ignored (it will be sent again)."""
+        """Accept output from the runner.  Duplicates are trimmed; data after a gap is ignored and will be resent."""
         log = self.logs[stream]
         if offset > log.end or offset + len(data) <= log.end:
             self._acknowledge(stream, again=True)
@@ -109,7 +109,7 @@ class Terminal:
         self._acknowledge(stream)
 
     def skip(self, stream: str, offset: int) -> int:
-        """The owner has nothing before `offset` any more: go on there.  Returns how many bytes are lost."""
+        """Skip to `offset`, because the runner has dropped earlier output.  Return the number of bytes lost."""
         log = self.logs[stream]
         lost = offset - log.end
         if not 0 < lost <= MOST_LOST:
@@ -121,9 +121,9 @@ class Terminal:
         return lost
 
     def rewind(self, stream: str, offset: int) -> int:
-        """A person chose that the job goes on from an earlier moment: so does this stream.
+        """Rewind a stream, because the user chose to resume the job from an earlier point.
 
-        Returns how many bytes will come once more.  Raises OSError.
+        Return how many bytes will be repeated.  Raises OSError.
         """
         log = self.logs[stream]
         again = log.end - offset
@@ -179,39 +179,39 @@ class Terminal:
         log.trim(slowest - _BEHIND if self.awaited else slowest)
 
     def unread(self, stream: str) -> tuple[int, bytes]:
-        """All output that a part's deputy may still ask for, and its offset; raises OSError."""
+        """Return all output that a part's deputy may still ask for, and its offset; raises OSError."""
         log = self.logs[stream]
         start = max(log.floor, self._seen[stream] - _BEHIND)
         return start, log.read(start, log.end - start)
 
     def safe(self, stream: str) -> int:
-        """What need not be sent again: all that was written, as long as somebody reads it; else what is on the disk."""
+        """Return the offset up to which no resend is needed: all received if there is a reader, else all synced."""
         return self.logs[stream].end if self._seats else min(self._synced[stream], self.logs[stream].end)
 
     def unsynced(self) -> dict[str, int]:
-        """Streams whose disk lags behind, with what they have now; nothing while somebody reads them."""
+        """Return the end offsets of the streams that need a sync; none while a reader is attached."""
         if self._seats:
             return {}
         return {name: log.end for name, log in self.logs.items() if log.end > self._synced[name]}
 
     def pressing(self) -> bool:
-        """Whether the job may soon have to wait for the disk."""
+        """Return whether the job may soon have to wait for the disk."""
         return any(end - self._synced[name] >= WINDOW // 2 for name, end in self.unsynced().items())
 
     def sync(self, ends: dict[str, int]) -> None:
-        """Wait for the disk (in a thread); raises OSError."""
+        """Flush these logs to disk (call this in a thread); raises OSError."""
         for name in ends:
             self.logs[name].sync()
 
     def synced(self, ends: dict[str, int]) -> None:
-        """The disk has the streams up to these offsets."""
+        """Record that the streams are on disk up to these offsets."""
         for name, end in ends.items():
             self._synced[name] = max(self._synced[name], min(end, self.logs[name].end))
             self._acknowledge(name)
 
     def not_synced(self, ends: dict[str, int]) -> None:
-        """The disk failed: what was written since may be nowhere (a second sync would not say so), so it must come
-        again from the owner, who has it still.
+        """Forget unsynced output after a failed sync, so that the runner resends it.  The data may be lost, and a
+        second sync would not report that.
         """
         for name in ends:
             log = self.logs[name]
@@ -220,20 +220,20 @@ class Terminal:
                 self._seen[name] = min(self._seen[name], log.end)
 
     def acknowledge_all(self) -> None:
-        """Say again what is acknowledged (the owner is new or was restarted)."""
+        """Repeat all acknowledgements, for a runner that is new or was restarted."""
         for stream in STREAMS:
             if self.logs[stream].end:
                 self._acknowledge(stream, again=True)
 
     def drained(self, viewer: Viewer) -> bool:
-        """Whether this deputy has been sent all output; what others still wait for is no matter to it."""
+        """Return whether this deputy has been sent all output, regardless of other deputies."""
         seat = self._seats.get(viewer)
         return seat is None or all(seat.sent[name] >= log.end for name, log in self.logs.items())
 
     # -- deputies
 
     def attach(self, viewer: Viewer, offsets: tuple[int, int, int], replay: int = 0) -> None:
-        """Seat a deputy; offset -1 means: what nobody has seen yet, and `replay` bytes before that."""
+        """Attach a deputy.  An offset of -1 starts `replay` bytes before the first unseen output."""
         sent = {}
         for name, offset in zip(STREAMS, offsets, strict=True):
             log = self.logs[name]
@@ -241,11 +241,11 @@ class Terminal:
             sent[name] = max(start, log.floor)
         seat = self._seats[viewer] = _Seat(viewer, sent)
         for name in STREAMS:
-            self._take_back(seat, name)  # it saw what has been forgotten since
+            self._take_back(seat, name)  # the deputy may have seen output that was since rewound
             self._feed(seat, name)
 
     def detach(self, viewer: Viewer) -> None:
-        """The deputy is gone; the job no longer waits for it."""
+        """Detach a deputy, so that the job no longer waits for it."""
         if self._seats.pop(viewer, None):
             for name in STREAMS:
                 self._acknowledge(name)
@@ -256,7 +256,7 @@ class Terminal:
         self.acknowledge_all()
 
     def consumed(self, viewer: Viewer, stream: str, offset: int) -> None:
-        """The deputy has written everything before `offset`."""
+        """Record that the deputy has written everything before `offset`."""
         seat = self._seats.get(viewer)
         if seat is None or stream not in seat.sent or not seat.consumed[stream] < offset <= seat.sent[stream]:
             return
@@ -275,10 +275,10 @@ class Terminal:
         for viewer in tuple(self._seats):
             viewer.write(message)
 
-    # -- input and signals: deputies -> owner
+    # -- input and signals: deputies -> runner
 
     def type(self, offset: int, data: bytes, eof: bool) -> None:
-        """Typed bytes of a deputy; only the next ones in order are accepted, within the window."""
+        """Accept input from a deputy, if it is in order and within the window."""
         if self.eof_at is not None or offset > self.typed:
             return
         data = data[self.typed - offset :] if offset < self.typed else data
@@ -295,11 +295,11 @@ class Terminal:
 
     @property
     def next_typed(self) -> int:
-        """The offset of the next typed byte; -1 until the owner has told how far its numbers are."""
+        """The offset of the next input byte; -1 until the runner has reported its counters."""
         return self.typed if self._early is None else -1
 
     def input_state(self, again: bool = False) -> requests.InputState:
-        """What deputies must know of their typed bytes."""
+        """Return the input offsets that deputies need to know."""
         offset, size = self._wanted
         return requests.InputState(
             self.next_typed, self.taken, again, size if offset == self.typed else 0, self._closed
@@ -319,7 +319,7 @@ class Terminal:
             self.tell(self.input_state())
 
     def took_input(self, offset: int) -> None:
-        """The owner has everything typed before `offset`, under its current epoch; kept while a move is open."""
+        """Drop input before `offset`, which the runner took under its current epoch, unless a move is open."""
         if self.moving or self.saving or offset <= self.taken:
             return
         self.taken = min(offset, self.typed)
@@ -329,11 +329,11 @@ class Terminal:
 
     @property
     def forgotten(self) -> int:
-        """Input before this offset cannot be sent again from here."""
+        """The offset before which input can no longer be resent."""
         return self._pending[0][0] if self._pending else self.typed
 
     def begin_again(self, forget_input: bool) -> None:
-        """The job goes on from a checkpoint: signals that wait get their numbers when it says how far it was."""
+        """Prepare for a restart from a checkpoint.  Pending signals are renumbered when the runner reports."""
         self._early = [*(signum for _, signum in self._signals), *(self._early or ())]
         self._signals.clear()
         self.signal_seq = 0
@@ -343,12 +343,12 @@ class Terminal:
             self.typed, self.taken, self.eof_at = 0, 0, None
 
     def adopt_input(self, taken: int, sig_taken: int) -> None:
-        """The owner's first word: after a restart of this engine it is all that is known of what was typed."""
+        """Adopt the runner's first input counters, which are all that is known after an engine restart."""
         first, early, self._early = self._early is not None, self._early or (), None
         gap = taken > self.typed
         self.typed = max(self.typed, taken)
         if first or gap:
-            # Until now a deputy that knew more than we did spoke into a gap, and a new one had no number to begin with.
+            # Until now, input from a deputy that was ahead of us was ignored, and a new deputy had no offset.
             self.tell(self.input_state(again=gap))
         self.took_input(taken)
         self.signal_seq = max(self.signal_seq, sig_taken)
@@ -357,7 +357,7 @@ class Terminal:
             self.signal(signum)
 
     def resend_input(self, taken: int, sig_taken: int) -> None:
-        """Give the owner (again) all that it has not taken."""
+        """Resend all input and signals that the runner has not taken."""
         for start, data in tuple(self._pending):
             skip = max(0, taken - start)
             if skip < len(data):
@@ -369,7 +369,7 @@ class Terminal:
                 self.on_signal(seq, signum)
 
     def signal(self, signum: int) -> bool:
-        """Number a signal and keep it until the owner has applied it; False: too many are kept."""
+        """Number a signal and keep it until the runner applies it.  Return False if too many are pending."""
         if len(self._signals) + len(self._early or ()) >= MOST_SIGNALS and signum != signal.SIGKILL:
             return False
         if self._early is not None:
@@ -383,16 +383,16 @@ class Terminal:
         return True
 
     def signals_after(self, taken: int) -> tuple[int, ...]:
-        """The signals that a copy must still get which has taken so many."""
+        """Return the signals still due to a copy that has taken the first `taken`."""
         return (*(signum for seq, signum in self._signals if seq > taken), *(self._early or ()))
 
     def _keep_signals(self) -> None:
         early = [(0, signum) for signum in self._early or ()]
-        with contextlib.suppress(OSError):  # a full disk: they are in memory, which is as good while the engine lives
+        with contextlib.suppress(OSError):  # on a full disk, memory suffices as long as the engine lives
             self._signal_file.save([*self._signals, *early])
 
     def took_signals(self, seq: int) -> None:
-        """The owner has applied every signal up to `seq`; kept while a move is open."""
+        """Drop the signals up to `seq`, which the runner has applied, unless a move is open."""
         before = len(self._signals)
         while not (self.moving or self.saving) and self._signals and self._signals[0][0] <= seq:
             self._signals.popleft()

@@ -12,7 +12,7 @@ from omcore.types import JobId, JobState, JobView, Movable
 
 
 def unreadable_jobs(store: HomeStore) -> Iterator[JobView]:
-    """Return them as front ends show them, without node numbers."""
+    """Yield the unreadable jobs as front ends show them, without node numbers."""
     for folder in sorted(store.root.iterdir()):
         job = JobId(folder.name)
         if valid_job_id(job) and (fault := _fault(store, folder)):

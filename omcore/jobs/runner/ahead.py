@@ -29,7 +29,7 @@ _kernel_can = functools.cache(written_pages.available)
 
 
 def has_room(jobs: JobContext, rss_bytes: int, copies: int = 0) -> bool:
-    """Whether a store and half as much again for the last dump fit here, beside so many `copies` of the job."""
+    """Return whether a page store, plus half for the last dump, fits here beside `copies` copies of the job."""
     try:
         free = shutil.disk_usage(jobs.images).free
     except OSError:
@@ -38,7 +38,7 @@ def has_room(jobs: JobContext, rss_bytes: int, copies: int = 0) -> bool:
 
 
 class CopyAhead:
-    """Of one job here."""
+    """Samples one job's memory use and runs its copy-ahead rounds."""
 
     def __init__(self, held: CopyPods, jobs: JobContext) -> None:
         self._held = held
@@ -65,7 +65,7 @@ class CopyAhead:
         return "" if has_room(self._jobs, rss_bytes) else f"{here} is short of memory"
 
     async def use(self, rss_bytes: int, sample: bool) -> MemoryUse | None:
-        """What could be copied ahead; None for a small job.  `sample`: take a moment to see how busy it is."""
+        """Return the memory that could be copied ahead; None for a small job.  `sample` measures its activity."""
         pod = self._held.pod
         if pod is None or rss_bytes < LEAST_BYTES:
             return None
@@ -86,7 +86,7 @@ class CopyAhead:
         return self._context.now() - self._sampled_at >= SAMPLE_AGAIN_S
 
     def spared(self, rss_bytes: int, sends_per_s: float) -> int:
-        """Bytes that rounds would take out of the freeze, by the newest sample; an old one is renewed meanwhile."""
+        """Estimate the bytes that copying ahead removes from the freeze.  Renews a stale sample in the background."""
         if rss_bytes >= LEAST_BYTES and self._stale() and not self._sampling.locked():
             self._context.spawn(self._renew(rss_bytes))
         use = self._sample or MemoryUse()
@@ -99,7 +99,7 @@ class CopyAhead:
         self._sample, self._sampled_at = use, self._context.now()
 
     async def _take_sample(self, pod: Pod) -> MemoryUse:
-        """Two looks tell the pages that the job uses all the time from those that it comes to one after the other."""
+        """Sample twice, to tell the pages that the job uses constantly from those it visits in turn."""
         await pod.memory("anew")
         await asyncio.sleep(_SAMPLE_S)
         _, first = await pod.memory("touched")
@@ -110,7 +110,7 @@ class CopyAhead:
         return MemoryUse(whole, max(0, first - more), int(more / (self._context.now() - between)))
 
     async def copy(self, pod: Pod, sender: BulkSender, move: Epoch, terms: AheadTerms) -> bool:
-        """Run the rounds; False if the move goes on as a plain one.  Raises OmError, also after `stop`."""
+        """Run the copy-ahead rounds; False means fall back to a plain move.  Raises OmError, also after `stop`."""
 
         def report(copied: CopiedAhead) -> None:
             if (home := self._held.home()) is not None:

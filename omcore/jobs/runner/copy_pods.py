@@ -1,4 +1,4 @@
-"""The pods of a job on this node, at most one of which runs: made, watched, killed and waited for."""
+"""Creates, watches, kills and reaps a job's pods on this node.  At most one of them runs."""
 
 from __future__ import annotations
 
@@ -27,23 +27,23 @@ from omcore.types import JobId, NodeId, Step
 
 
 class Part(Protocol):
-    """A job that is still a process in the pod of another one, until its first move: see `parts/leaver.py`."""
+    """A job that is still a process in another job's pod, until its first move; see `moves/parts/leaver.py`."""
 
     pid: int
     worker: bool
     gone: bool  # a deputy has its place, and the images are the job
 
     def seen(self) -> Seen:
-        """Return what it needs elsewhere."""
+        """Return what the part needs on another node."""
 
     async def save(self, images: Path, timeout: float, scratch: Scratch | None) -> DumpReport:
-        """As the dump of a pod; raises CheckpointFailed, and then it runs on."""
+        """Dump the part like a pod.  On CheckpointFailed it keeps running."""
 
     async def replace(self) -> None:
-        """Put the deputy in its place; raises CheckpointFailed while it is there as it was, stopped."""
+        """Replace the part with its deputy.  On CheckpointFailed the part is unchanged and still stopped."""
 
     async def let_go(self) -> None:
-        """Let it go on where it is, unless it is gone."""
+        """Resume the part in place, unless its deputy has replaced it."""
 
 
 START_TURN_S, MOVE_TURN_S = 8.0, 3.0
@@ -51,7 +51,7 @@ START_TURN_S, MOVE_TURN_S = 8.0, 3.0
 
 
 class CopyPods(ABC):
-    """What is here of one job; `LocalCopy` decides with it."""
+    """The pods and state of one job on this node; the base of `LocalCopy`."""
 
     def __init__(self, jobs: JobContext, job: JobId) -> None:
         self._jobs = jobs
@@ -63,51 +63,51 @@ class CopyPods(ABC):
         self.pods: dict[Epoch, Pod] = {}
         self._burials: dict[Epoch, asyncio.Task[None]] = {}
         self.starter: NodeId | None = None  # its home, until there is a record
-        self.voice = asyncio.Lock()  # one word after the other about who answers for its own address
+        self.voice = asyncio.Lock()  # serializes changes to who answers for the job's own address
         self.cgroup: Path | None = None  # in which it was frozen for a lazy move
         self.part: Part | None = None  # it has not left the pod of another job yet
-        self.checkpoint: asyncio.Task[Any] | None = None  # it stands still for one until this is done
+        self.checkpoint: asyncio.Task[Any] | None = None  # the job is frozen until this task is done
         self.ending = Ending()
         self.second_look = SecondLook(jobs, job)
-        self.farewell = ""  # why it is ended here, where that is not its own doing
+        self.farewell = ""  # why the job was ended, if it did not exit on its own
 
     @abstractmethod
     def feed(self, item: inputs.Input) -> None:
-        """Give the machine an input and carry out what it says, in order."""
+        """Feed an input to the state machine and execute its outputs in order."""
 
     @abstractmethod
     def event(self, epoch: Epoch, event: PodEvent) -> None:
-        """What the pod of that epoch says."""
+        """Handle an event from the pod of this epoch."""
 
     @abstractmethod
     async def let_go(self, epoch: Epoch, stopped: str) -> None:
-        """Let the tree run: resume it if it is `stopped`; if it runs already that is as good."""
+        """Resume the pod's processes if it is in the phase `stopped`; harmless if they already run."""
 
     @abstractmethod
     def drop_stream(self) -> None:
-        """End what is on its way; what is whole stays."""
+        """Abort any image transfer in progress; complete images are kept."""
 
     @property
     def record(self) -> Record | None:
-        """What is written down of it."""
+        """The job's record on this node."""
         return self.machine.record
 
     @property
     def pod(self) -> Pod | None:
-        """The pod of the copy that counts now."""
+        """The pod of the job's current copy."""
         record = self.record
         return self.pods.get(record.pod) if record else None
 
     def home(self) -> NodeId | None:
-        """Who answers for it."""
+        """Return the job's home, according to its record."""
         return self.record.authority if self.record else None
 
     # -- pods
 
     async def create(self, epoch: Epoch, fork_server: PodForkServer | None = None) -> Pod:
-        """Make a pod for it, with a `fork_server` from there; raises `OmError`, `OSError`."""
+        """Create a pod for the job, through `fork_server` if given; raises `OmError` or `OSError`."""
         if burial := self._burials.get(epoch):
-            # The one before it in that directory: until it is dead there is no place, and its burial sweeps the place.
+            # Wait for the previous pod in this directory: its cleanup would remove the new pod's files.
             await asyncio.wait({burial})
         home = self.home() or self.starter
         may_refuse = self.record is None or self.record.state is CopyState.INVITED
@@ -125,35 +125,35 @@ class CopyPods(ABC):
         return pod
 
     async def address(self, pod: Pod, deed: Callable[[Path, str], Coroutine[Any, Any, None]]) -> None:
-        """Do something to the job's own address, if it has one: let this pod answer for it, or no longer."""
+        """Apply an action, such as answer or silence, to the job's own address, if it has one."""
         # The caller holds `voice`, or nobody else can know the pod yet.
         if address := self._jobs.records.ties(self.id).address:
             await deed(pod.directory, address)
 
     def kill(self, epoch: Epoch) -> None:
-        """End the pod of that epoch, if there is one, and all that is in it."""
+        """Kill the pod of this epoch, if any, with all its processes."""
         pod = self.pods.pop(epoch, None)
         if pod is not None:
             pod.kill()
             self._burials[epoch] = self._context.spawn(self._bury(pod, epoch, self._jobs.records.ties(self.id).address))
 
     def only_images(self, epoch: Epoch) -> None:
-        """Tell the machine that a part has no process here any more; it goes on from its images, if it has any."""
+        """Tell the state machine that a part has no process left here and can resume only from images."""
         self.part = None
         self.feed(inputs.CopyDied(epoch, untouched=True))
 
     @property
     def is_being_saved(self) -> bool:
-        """Whether it is frozen for a checkpoint or a file, or about to be."""
+        """Whether the job is frozen for a checkpoint or a save, or about to be."""
         return self.checkpoint is not None and not self.checkpoint.done()
 
     async def checkpointed(self) -> None:
-        """Wait while the job stands still for a checkpoint."""
+        """Wait while the job is frozen for a checkpoint."""
         if self.checkpoint and self.is_being_saved:
             await asyncio.wait({self.checkpoint})
 
     async def buried(self) -> None:
-        """Wait until the copies that were killed are dead: what they hold on to is free only then."""
+        """Wait until killed copies have exited and so released their resources."""
         if self._burials:
             await asyncio.wait(set(self._burials.values()))
 
@@ -169,13 +169,13 @@ class CopyPods(ABC):
         self.feed(inputs.CopyDied(epoch, self.farewell))
 
     def gone(self, epoch: Epoch) -> None:
-        """The pod died, or another engine has it now."""
+        """Clean up after a pod that died or was taken over by another engine."""
         pod = self.pods.pop(epoch, None)
         address = self._jobs.records.ties(self.id).address
         if pod is not None and address and not is_alive(pod.directory):
             self._context.spawn(self._jobs.addresses.release(pod.directory, address))
         if pod is not None and self.cgroup is not None:
-            freezer.remove(self.cgroup)  # stays where it lives
+            freezer.remove(self.cgroup)  # stays if the pod is alive
         limits.lift(self.id, epoch)
         self._jobs.records.drop_dead_pod(self.id, epoch)
 
@@ -185,10 +185,10 @@ class CopyPods(ABC):
         if burial := self._burials.get(epoch):
             await asyncio.wait({burial})
 
-    # -- progress, for faces
+    # -- progress, for front ends
 
     def report(self, epoch: Epoch, step: Step, done: int = 0, total: int = 0, frozen_s: float = 0.0) -> None:
-        """Tell home how far a move is."""
+        """Report a move's progress to the job's home."""
         home = self.home()
         if home is not None:
             self._context.post(home, Progressed(self.id, epoch[0], epoch[1], step.value, done, total, frozen_s))

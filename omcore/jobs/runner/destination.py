@@ -1,6 +1,6 @@
-"""A job that comes to this node: room, pod and stream are made ready for it, its images taken in, and it is restored.
+"""The destination's side of a move: prepares memory, pod and stream, receives the images and restores the job.
 
-What the handoff machine of the job asks for as the destination of a move; as its source: `source.py`.
+The job's state machine requests these actions.  `source.py` has the other side.
 """
 
 from __future__ import annotations
@@ -46,23 +46,23 @@ class Destination:
         return self._receiver is not None
 
     def drop(self) -> None:
-        """End the stream; what is whole stays."""
+        """Close the image stream; complete images are kept."""
         self._context.cpu.moved(self)
         if self._receiver is not None:
             receiver, self._receiver = self._receiver, None
             self._context.spawn(receiver.close())
 
     def runs(self) -> None:
-        """The job goes on here: tell home how long it stood still, as far as that was here."""
+        """Report this node's share of the freeze time to home, once the job has resumed."""
         if self._sealed_at and self._held.record is not None:
             self._held.report(self._held.record.epoch, Step.COMMIT, frozen_s=self._context.now() - self._sealed_at)
             self._sealed_at = 0.0
 
     async def prepare(self, action: outputs.PreparePod) -> None:
-        """Make a pod and a door for the images, and take what comes; the machine hears how it went."""
+        """Create a pod and a listener, receive the images, and report the result to the state machine."""
         prepare = action.prepare
         if not self._invited(action.session):
-            return  # taken back before it began: there is nothing yet, and nothing must come to be
+            return  # rolled back before it began, so create nothing
         self._held.drop_stream()
         try:
             self._jobs.events.reserve(prepare)
@@ -100,7 +100,7 @@ class Destination:
                 ahead=terms.ahead is not None,
                 patience=self._context.patience(action.source),
             )
-            # Both to their end, whatever comes of them: what was made can only be taken away when it is there.
+            # Let both finish even if one fails: only what has been created can be cleaned up.
             pod, port = await asyncio.gather(
                 self._held.create(action.pod, self._jobs.pod_fork_server), receiver.start(), return_exceptions=True
             )
@@ -134,23 +134,21 @@ class Destination:
             self._held.feed(inputs.StreamSealed(action.session, locks, lazy))
 
     def _owner(self, uid: int, terms: MoveTerms) -> Account | None:
-        """As whom a guest is to run here; raises `Refused`."""
+        """Return the account under which a guest will run; raises `Refused`."""
         home = self._held.home()
         if home is None:
-            raise PodError("nobody answers for it")
+            raise PodError("the job has no home")
         account = self._jobs.events.account_for(home, Actor(uid, terms.user), self._held.id)
         if account is not None and (terms.home or terms.lazy):
-            raise Refused(
-                f"{self._context.info.name} takes jobs of its users whole, not with home's files or memory to come."
-            )
+            raise Refused(f"{self._context.info.name} serves all users, and accepts neither --files home nor --lazy.")
         return account
 
     def _invited(self, session: bytes) -> bool:
-        """Whether this invitation still holds; else it was taken back meanwhile."""
+        """Return whether the invitation of this session is still valid."""
         return self._held.record is not None and self._held.record.session == session
 
     async def _take_files(self, terms: MoveTerms, account: Account | None) -> None:
-        """Note where the files that came along must be, or home's, for every pod that is made for this stay."""
+        """Record where the shipped files, or home's, must appear in each pod of the job on this node."""
         files = PodFiles()
         if terms.home:
             files = PodFiles(home=self._jobs.events.home_door(self._held.id, terms.home))
@@ -161,7 +159,7 @@ class Destination:
         self._jobs.records.write_files(self._held.id, files)
 
     async def restore(self, action: outputs.StartRestore) -> None:
-        """Make the job again from its images, still stopped."""
+        """Restore the job from its images, and leave it stopped."""
         self._context.cpu.make_way(self._held.pod_options.user(), self)
         pod = self._held.pods.get(action.pod)
         try:

@@ -7,18 +7,18 @@ import signal
 
 
 class Ending:
-    """What its runner knows of that wait.  `migration/scratch_home.py` sends the files."""
+    """The state of an ended job whose scratch files are not yet home; see `moves/driver/scratch_home.py`."""
 
     def __init__(self) -> None:
         self.waits = False  # the files exist only in this node's memory
         self.note = ""  # shown beside the job
         self.notice = ""  # shown on its terminal
         self.killed = False  # the user has sent SIGKILL, so no failed attempt is repeated
-        self.hurry = asyncio.Event()  # the wait itself is to end
+        self.hurry = asyncio.Event()  # set to stop waiting
         self.signals = 0  # the number of the last signal that came when no process was left to take it
 
     def signalled(self, number: int, signum: int, taken: int) -> bool:
-        """Note a signal for the job, of which the pod has `taken` so many.  True: it is taken here, not by the pod."""
+        """Record a signal; `taken` is the pod's count.  Return True if it is handled here instead of by the pod."""
         self.killed |= signum == signal.SIGKILL
         if not self.waits or number <= taken:
             return False

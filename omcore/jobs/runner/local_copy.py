@@ -56,19 +56,19 @@ class LocalCopy(CopyPods):
     def __init__(self, jobs: JobContext, job: JobId, recovered: bool = True) -> None:
         super().__init__(jobs, job)
         self._driver = Driver(self.machine, self._act, self._context.now, self._patience)
-        self._last: dict[Epoch, asyncio.Task[None]] = {}  # it has ended, and its files are on their way home
+        self._last: dict[Epoch, asyncio.Task[None]] = {}  # transfers of an ended job's scratch files
         self.source = Source(self, jobs)
         self.destination = Destination(self, jobs)
         self._recovered = recovered  # False: a record is here that the machine has not seen yet
-        self._mute = False  # its own address is not answered for, though it runs here
+        self._mute = False  # the job runs here, but this node does not answer for its address
         self.beginning = False  # the job is being started here; there is no record yet
         self.streams = RunnerStreams(self, jobs.context, lambda: self.source.ahead.running)
 
-    # -- birth and rebirth
+    # -- start and recovery
 
     @property
     def empty(self) -> bool:
-        """Whether nothing is written down of it here."""
+        """Whether this node has no record of the job."""
         return self._recovered and not self.beginning and self.machine.record is None
 
     def _patience(self) -> float:
@@ -77,7 +77,7 @@ class LocalCopy(CopyPods):
         return self._context.patience(record.authority, record.peer) if record else 1.0
 
     async def start(self, spec: RunSpec, home: NodeId, token: bytes, account: Account | None) -> int:
-        """Begin a job here, as this user (None: as ourselves); returns its root's PID.
+        """Start a job here under this account (None: the engine's), and return its root PID.
 
         Raises `PodError` when the program cannot be started.
         """
@@ -110,7 +110,7 @@ class LocalCopy(CopyPods):
         return pid
 
     async def prepare(self, record: Record, account: Account | None, ties: Ties = Ties()) -> None:  # noqa: B008  # frozen
-        """Make the pod of a job of this user's that begins with an image; raises OmError or OSError."""
+        """Create the pod for a job that starts from an image; raises OmError or OSError."""
         self._jobs.records.write_ties(self.id, ties)
         self._jobs.records.write_owner(self.id, account)
         try:
@@ -126,10 +126,10 @@ class LocalCopy(CopyPods):
     async def adopt(
         self, images: Path, record: Record, replace_it: Callable[[], Awaitable[None]], as_is: bool = False
     ) -> None:
-        """Begin a job here with the image of a process of this host; raises OmError or OSError while that is as it was.
+        """Start a job from the image of a local process.  On OmError or OSError that process is unchanged.
 
-        `replace_it` puts the deputy in its place: once it returns the program runs here or nowhere.  `as_is`: see
-        `last_copy` of `Pod.restore`.
+        `replace_it` replaces the process with its deputy; from then on the program can run only in the pod.  For
+        `as_is`, see `last_copy` of `Pod.restore`.
         """
         await self.pods[record.pod].restore(images, RESTORE_S * self._context.patience(), last_copy=as_is)
         self.take_restored(record)
@@ -137,33 +137,33 @@ class LocalCopy(CopyPods):
         await self.run_restored(record)
 
     def take_restored(self, record: Record) -> None:
-        """Write down a restored copy, which a later engine would resume; raises OSError."""
+        """Record a restored copy, so that a later engine would resume it; raises OSError."""
         self.streams.begin(self.pods[record.pod])
         self._jobs.records.write(record)
 
     async def run_restored(self, record: Record) -> None:
-        """Resume that copy."""
+        """Resume a restored copy."""
         self.beginning = False
         self.feed(inputs.EngineRestarted(record, inputs.Facts(pod=record.pod)))
         await self.let_go(record.pod, "restored")
 
     def begin_as_part(self, record: Record, part: Part) -> None:
-        """Begin a job here that is still a process in another one's pod, and has none of its own.  Raises OSError."""
+        """Register a job that is still a process in another job's pod.  Raises OSError."""
         self.part = part
         self._jobs.records.write(record)
         self.beginning = False
         self.feed(inputs.EngineRestarted(record, inputs.Facts(pod=record.pod)))
 
     async def recover(self, record: Record) -> None:
-        """Take up a job that went on (or waits) while no engine was here; until then it answers nobody."""
+        """Reconnect to a job that outlived the previous engine.  Its messages are ignored until this is done."""
         self._recovered = False
-        early: list[PodEvent] = []  # what the shim says before the machine knows that the pod lives
+        early: list[PodEvent] = []  # shim events that arrive before the state machine knows of the pod
         directory = self._jobs.records.directory(self.id, record.pod)
         self._jobs.records.sweep_pods(self.id)
         try:
             pod = await Pod.find(directory, early.append, self._jobs.criu)
         except PodError as error:
-            # It lives but does not answer: that is no proof of anything, so it counts as living and is tried again.
+            # The pod is alive but silent, which proves nothing: assume that it works, and retry.
             log.warning("pod does not answer job=%s error=%s", self.id[:8], error.text)
             self._start(self._reconnect(record))
             return
@@ -189,8 +189,8 @@ class LocalCopy(CopyPods):
             for event in early:
                 self.event(record.pod, event)
             if record.state is CopyState.RUNNING and record.resumed:
-                await self._speak(pod)  # the engine before may have died over it
-                if pod.phase in ("restored", "frozen"):  # or over an adoption, a restart or a checkpoint
+                await self._speak(pod)  # the previous engine may have died before doing this
+                if pod.phase in ("restored", "frozen"):  # or during an adoption, a restart or a checkpoint
                     await self.let_go(record.pod, pod.phase)
             elif pod.phase == "empty":
                 self.kill(record.pod)  # nothing was restored into it
@@ -204,20 +204,20 @@ class LocalCopy(CopyPods):
     # -- the machine
 
     def feed(self, item: inputs.Input) -> None:
-        """Give the machine an input and carry out what it says, in order."""
+        """Feed an input to the state machine and execute its outputs in order."""
         self._driver.feed(item)
 
     def message(self, sender: NodeId, message: Any) -> None:
-        """A handoff message."""
+        """Pass a message of the move protocol to the state machine."""
         record = self.record if self.ending.waits else None
         if record and isinstance(message, Drop) and (sender, message.epoch) == (record.authority, record.epoch):
-            self.ending.hurry.set()  # it has ended anyway; its files are kept first, and home says it again
+            self.ending.hurry.set()  # the job has ended anyway; save its files first, home will repeat the message
             return
         if self._recovered and not self.beginning and self._jobs.events.may_hear(self.id, message):
             self.feed(inputs.Received(sender, message, secrets.token_bytes(16)))
 
     def _act(self, action: outputs.Output) -> bool:
-        """Carry out one output; False: a record that its full tmpfs does not take, so all that follows must wait."""
+        """Execute one output.  Return False if a record cannot be written, so that later outputs wait."""
         match action:
             case outputs.Send():
                 faults.sending("held", action.message)
@@ -280,10 +280,10 @@ class LocalCopy(CopyPods):
     def _start(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         return self._context.spawn(work)
 
-    # -- letting it run
+    # -- resuming
 
     async def let_go(self, epoch: Epoch, stopped: str) -> None:
-        """Let the tree run: resume it if it is `stopped`; if it runs already that is as good."""
+        """Resume the pod's processes if it is in the phase `stopped`; harmless if they already run."""
         pod = self.pods.get(epoch)
         if pod is None:
             self.feed(inputs.CopyDied(epoch, untouched=self._untouched(epoch)))
@@ -295,7 +295,7 @@ class LocalCopy(CopyPods):
                 await (pod.undo() if stopped == "frozen" else pod.resume())
             except OmError as error:
                 if await pod.back():
-                    continue  # nobody heard what became of it: its phase says so now
+                    continue  # the reply was lost; the pod's phase now shows the outcome
                 log.error("resume failed job=%s phase=%s error=%s", self.id[:8], pod.phase, error.text)
                 break
         if pod.phase in ("running", "ended"):
@@ -314,15 +314,15 @@ class LocalCopy(CopyPods):
             self.feed(inputs.CopyDied(epoch, "it could not be resumed", untouched))
 
     def _untouched(self, epoch: Epoch) -> bool:
-        """Whether this pod is dead and died stopped, as it was dumped."""
+        """Return whether this pod is dead and died stopped, as it was dumped."""
         return certainly_held(self._jobs.records.directory(self.id, epoch))
 
     async def _speak(self, pod: Pod) -> None:
-        """Connect the job to its network; what fails is tried again: a job without network is better than none."""
+        """Connect the job to its network.  A failure is retried later, and the job runs without it meanwhile."""
         async with self.voice:
             record = self.record
             if record is None or record.state is not CopyState.RUNNING or self.pods.get(record.pod) is not pod:
-                return  # frozen meanwhile, or gone: another node may have the word
+                return  # frozen or gone meanwhile: another node may be answering
             try:
                 await self.address(pod, self._jobs.addresses.answer)
                 await self.network.join(pod, record.authority)
@@ -353,7 +353,7 @@ class LocalCopy(CopyPods):
         self._jobs.reserved.pop(self.id, None)  # it is here, or will not come
 
     def drop_stream(self) -> None:
-        """End what is on its way; what is whole stays."""
+        """Abort any image transfer in progress; complete images are kept."""
         self.source.drop()
         self.destination.drop()
 
@@ -403,11 +403,11 @@ class LocalCopy(CopyPods):
         return End(How.KILLED if event.status < 0 else How.EXITED, event.status, totals, self.farewell)
 
     def rehome(self) -> None:
-        """Tell the job's new home where its streams stand."""
+        """Report the stream offsets to the job's new home."""
         self.streams.say_hello()
 
     def received(self, sender: NodeId, message: Any) -> None:
-        """A message of home about the job that runs here."""
+        """Handle a message from the home of the job that runs here."""
         record, pod = self.record, self.pod
         if record is None or pod is None or sender != record.authority:
             return
@@ -420,18 +420,18 @@ class LocalCopy(CopyPods):
                 self.streams.received(pod, message)
 
     def tick(self, now: float) -> None:
-        """Once a second: what home did not confirm is said again."""
+        """Once a second, resend what home has not acknowledged."""
         self.streams.tick(now)
         pod, record = self.pod, self.record
         if pod is not None and record is not None and pod.fetching and pod.phase == "running":
-            self.report(record.epoch, Step.COMMIT)  # home knows by it that the move goes on
+            self.report(record.epoch, Step.COMMIT)  # shows home that the move is progressing
         if (self._mute or self.network.due(now)) and (pod := self.pod) is not None:
             self._start(self._speak(pod))
 
     # -- the end
 
     async def close(self) -> None:
-        """The engine ends; pods go on."""
+        """Disconnect from the job's pods when the engine exits.  They keep running."""
         self._driver.close()
         self.streams.close()
         self.drop_stream()
@@ -439,7 +439,7 @@ class LocalCopy(CopyPods):
             await pod.close()
 
     def root_pid(self) -> int:
-        """PID of the job's root on this node; 0: none runs."""
+        """Return the job's root PID on this node, or 0 if it has none."""
         if self.part is not None:
             return self.part.pid
         record = self.machine.record
@@ -448,19 +448,19 @@ class LocalCopy(CopyPods):
 
     @property
     def takes_room(self) -> bool:
-        """Whether its reservation holds on this node."""
+        """Whether the job's reservation applies on this node."""
         if (record := self.machine.record) is None:
             return bool(self.pods) or not self._recovered
         return record.state not in _OVER and (bool(self.pods) or record.state is not CopyState.INVITED)
 
     @property
     def paused(self) -> bool:
-        """True while it is frozen for the machine's owner."""
+        """Whether the job is frozen for the machine's owner."""
         return self.pod is not None and self.pod.paused
 
     @property
     def streaming(self) -> bool:
-        """Whether a move of it is under way here."""
+        """Whether the job is moving from or to this node."""
         return self.source.streaming or self.destination.streaming
 
     @property

@@ -27,7 +27,7 @@ log = logging.getLogger(__name__)
 
 ASK_S = 10.0
 CHECK_S = 5.0
-"""How often a running job's carrier is asked whether it has a line."""
+"""How often a running job's carrier is asked whether it is connected."""
 
 
 class RunnerNetwork:
@@ -74,7 +74,7 @@ class RunnerNetwork:
                 raise PodError(f"{text}: {error.text}", error.hint or cluster.opening(home)) from error
 
     async def join(self, pod: Pod, home: NodeId) -> None:
-        """Let frames pass to this pod; harmless if they do.  What is broken is mended in the background."""
+        """Let frames reach this pod.  Idempotent.  A broken connection is repaired in the background."""
         if not self._at_home:
             return
         self._checked = self._context.now()
@@ -84,11 +84,11 @@ class RunnerNetwork:
             self._context.spawn(self._mend(pod, home))
 
     def due(self, now: float) -> bool:
-        """True if it is time to `join` again, which finds out whether the carrier still works."""
+        """Return True if it is time to `join` again, which finds out whether the carrier still works."""
         return self._checked is not None and now - self._checked > CHECK_S
 
     async def cut(self, pod: Pod, patience: float) -> None:
-        """Let nothing reach the job any more, before its dump; raises `OmError`."""
+        """Stop all traffic to the job before its dump; raises `OmError`."""
         if self._at_home:
             await self._tell(orders.Cut(_name(pod), patience))
 
@@ -98,7 +98,7 @@ class RunnerNetwork:
             await self._tell(orders.Leave(_name(pod)))
 
     async def _mend(self, pod: Pod, home: NodeId) -> None:
-        """Start anew with the home: a relay may have died, or the job has another home now."""
+        """Reconnect to the home: a relay may have died, or the job may have a new home."""
         try:
             await self._ask(home)
             await self._connect(pod, home)
@@ -111,11 +111,11 @@ class RunnerNetwork:
     async def _ask(self, home: NodeId) -> None:
         offered = await self._context.ask(home, AskNetwork(self._id), Network, ASK_S)
         if home != self._context.me and not _sound(offered.door):
-            raise RemoteProtocolError("The job's home names no way to its network.")
+            raise RemoteProtocolError("The job's home sent no valid address for its network.")
         self._offered = offered
 
     async def _connect(self, pod: Pod, home: NodeId | None) -> None:
-        """Have the pod's carrier dial the home, or else the home call; first the way that worked last."""
+        """Connect the pod's carrier to the home in either direction, starting with the one that last worked."""
         door = self._offered.door if self._offered else None
         if door is None or home is None:
             await self._carry(pod, door)

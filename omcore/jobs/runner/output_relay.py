@@ -1,7 +1,7 @@
-"""The owner's side of a job's output: kept until home has it, sent again when home is silent.
+"""Buffers a job's output on its runner until home acknowledges it, and resends it when home is silent.
 
-Pure: bytes and times in, what to send out.  Small writes are joined, so that a program that prints a line at a time
-costs no message a line; the shim's window bounds what is kept here.
+Pure.  Small writes are joined, so that a program that prints line by line does not cost a message per line.  The shim's
+window bounds the buffer.
 """
 
 from __future__ import annotations
@@ -12,11 +12,11 @@ from omcore.cluster.protocol.codec import CHUNK
 
 AGAIN_S = 0.5
 AGAIN_MOST_S = 4.0
-"""Silence of home after which the unacknowledged bytes are sent again; doubles up to the second figure."""
+"""Unacknowledged output is resent after `AGAIN_S` of silence; the delay doubles up to this limit."""
 
 
 class _Stream:
-    """Bytes from `start` (acknowledged) on; those before `sent` are on their way."""
+    """One stream's unacknowledged bytes, from offset `start`.  Those before `sent` are in flight."""
 
     def __init__(self, acked: int) -> None:
         self.start = self.sent = acked
@@ -37,11 +37,11 @@ class OutRelay:
 
     @property
     def acked(self) -> dict[str, int]:
-        """What home has of each stream."""
+        """The offset that home has acknowledged for each stream."""
         return {name: stream.start for name, stream in self._streams.items()}
 
     def add(self, name: str, offset: int, data: bytes, now: float) -> bool:
-        """Keep output the job made; False when it was here before (the shim repeats after a reconnect)."""
+        """Buffer the job's output.  Return False for a duplicate, which the shim sends after reconnecting."""
         stream = self._streams[name]
         if offset > stream.end or offset + len(data) <= stream.end:
             return False
@@ -51,7 +51,7 @@ class OutRelay:
         return True
 
     def outgoing(self) -> Iterator[tuple[str, int, bytes]]:
-        """What was not sent yet, in pieces of at most `CHUNK` bytes; it counts as sent."""
+        """Yield the unsent output in pieces of at most `CHUNK` bytes, and mark it as sent."""
         for name, stream in self._streams.items():
             while stream.sent < stream.end:
                 at = stream.sent - stream.start
@@ -60,7 +60,7 @@ class OutRelay:
                 yield name, offset, data
 
     def acknowledged(self, name: str, offset: int, now: float) -> bool:
-        """Home has everything before `offset`; True when that is news."""
+        """Drop the output before `offset`, which home has received.  Return True if the offset advanced."""
         stream = self._streams.get(name)
         if stream is None or not stream.start < offset <= stream.end:
             return False
@@ -72,12 +72,12 @@ class OutRelay:
         return True
 
     def rewind(self) -> None:
-        """Home is new or was restarted: send all of it again."""
+        """Mark all buffered output as unsent, for a home that is new or was restarted."""
         for stream in self._streams.values():
             stream.sent = stream.start
 
     def due(self, now: float) -> bool:
-        """Whether home was silent for so long that everything is to be sent again (then less soon)."""
+        """Rewind, back off and return True if home has been silent long enough for a resend."""
         waiting = any(stream.sent > stream.start for stream in self._streams.values())
         if not waiting or now - self._quiet_since < self._again_s:
             return False

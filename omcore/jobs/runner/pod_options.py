@@ -1,4 +1,4 @@
-"""What the pods of a job are made with on this node: limits, directories of its owner's, files that came along."""
+"""The options for a job's pods on this node: limits, its owner's directories and shipped files."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ class PodOptions:
         self._id = job
 
     async def spec(self, epoch: Epoch, home: NodeId | None, tap: TapSpec | None) -> PodSpec:
-        """How a pod of this epoch is to be; raises `PodError`."""
+        """Return the specification for the pod of this epoch; raises `PodError`."""
         records = self._jobs.records
         files, account = records.files(self._id), records.owner(self._id)
         return PodSpec(
@@ -59,7 +59,7 @@ class PodOptions:
             await asyncio.to_thread(enter, self.user())
 
     async def _kdat(self, account: Account | None) -> Path:
-        """Where pods share what CRIU found out about this kernel: each user's believe nobody else."""
+        """Return the path of CRIU's kernel probe cache.  Each user has their own, and trusts no other."""
         if account is None:
             return self._context.paths.runtime / "criu.kdat"
         directory = self._jobs.records.user_directory(account)
@@ -69,7 +69,7 @@ class PodOptions:
         return directory / "criu.kdat"
 
     async def probe(self, pod: Pod, kdat: Path | None) -> None:
-        """The first pod of this engine sees to it that CRIU knows the kernel: no job need stand still for that."""
+        """Have the engine's first pod run CRIU's kernel probe, so that it is not part of any freeze."""
         async with self._jobs.probing[kdat]:
             if kdat is None or kdat in self._jobs.probed:
                 return
@@ -78,19 +78,19 @@ class PodOptions:
             self._jobs.probed.add(kdat)
 
     def tie_to_owner(self, pod: Pod) -> None:
-        """Count what a user's pod says as work for him, and kill it as him where the engine has no right to."""
+        """Charge a pod's messages to its user's CPU share, and kill it as that user if the engine may not."""
         account = self._jobs.records.owner(self._id)
         if account is not None:
             pod.cpu_share = self._context.cpu.of(account.uid)
             pod.on_forbidden = lambda pidfd: self._jobs.permissions.kill(account, pidfd)
 
     def user(self) -> int | None:
-        """Its owner's uid, in an engine for all users."""
+        """Return the uid of the job's owner on a system engine, otherwise None."""
         account = self._jobs.records.owner(self._id)
         return account.uid if account else None
 
     async def images(self, epoch: Epoch) -> Path:
-        """A directory for the images of a move, its owner's; raises OSError."""
+        """Create a directory for a move's images that belongs to the job's owner; raises OSError."""
         account = self._jobs.records.owner(self._id)
         if account is None:
             return self._jobs.records.make_images(self._id, epoch)

@@ -1,6 +1,6 @@
-"""Looks at a frozen job once more.  It has run on since preflight, for minutes if it waited or was copied ahead.
+"""Rechecks a frozen job, which has run since preflight, for minutes if it was queued or copied ahead.
 
-CRIU fails over most of what the table refuses, and the comparison finds more.  This look is for the rest.
+CRIU fails on most of what preflight refuses, and the comparison finds more.  This check covers the rest.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ _UNNOTICED = ("mapped_lock", "shared_memory", "shared_process", "thread_apart", 
 
 
 def outline(root: int) -> frozenset[object]:
-    """The threads, descriptors and mapped files of a tree; this blocks for a tenth of the time of a look."""
+    """Return the threads, descriptors and mapped files of a tree.  Blocks a tenth as long as a full check."""
     pids = proc.tree(root)
     found: set[object] = set(procfs.descriptors(pids))
     for pid in pids:
@@ -32,7 +32,7 @@ def outline(root: int) -> frozenset[object]:
 
 
 class SecondLook:
-    """That of one job.  It is left out where the job's outline is still the one that preflight has passed."""
+    """Rechecks one job after its freeze, unless its outline is unchanged since it passed preflight."""
 
     def __init__(self, jobs: JobContext, job: JobId) -> None:
         self._jobs, self._job = jobs, job

@@ -1,7 +1,7 @@
-"""A job that leaves this node: frozen, saved, sent off, and let go on if the move is taken back.
+"""The source's side of a move: freezes, dumps and sends the job, and resumes it after a rollback.
 
-What the handoff machine of the job asks for as the source of a move; the rest of what this node does for it:
-`local_copy.py`.
+Pages are sent while CRIU still writes them.  The job's state machine requests these actions; `local_copy.py` has the
+rest of what this node does for the job.
 """
 
 from __future__ import annotations
@@ -54,7 +54,7 @@ class Source:
         return self._sender is not None
 
     def drop(self) -> None:
-        """End the stream."""
+        """Close the image stream and release the freeze slot."""
         self._context.cpu.moved(self)
         self.ahead.stop()
         self._slots.leave(self._held.id)
@@ -63,7 +63,7 @@ class Source:
             self._sender = None
 
     async def _open_stream(self, action: outputs.StartDump) -> None:
-        """Connect to the dest while the job still runs: the worker's start must not lie inside the freeze."""
+        """Connect to the destination while the job still runs, to keep the worker's start out of the freeze."""
         door = self._held.machine.door
         if door is None:
             return
@@ -91,7 +91,7 @@ class Source:
         self._sender_ready = asyncio.create_task(self._sender.start())
 
     async def dump(self, action: outputs.StartDump) -> None:
-        """Freeze the job and write its images, while their pages go off already; the machine hears how it went."""
+        """Freeze and dump the job while its pages are sent, and report the result to the state machine."""
         pod = self._held.pods.get(action.pod)
         sender: BulkSender | None = None
         try:
@@ -173,18 +173,18 @@ class Source:
         return report
 
     def _freezes(self, move: Epoch) -> bool:
-        """Whether the job is still to be frozen for this move; else it was taken back, or has ended."""
+        """Return whether the job is still to be frozen for this move, that is, not rolled back or ended."""
         record = self._held.record
         return record is not None and record.move == move and record.state is CopyState.FROZEN
 
     async def _tcp(self, pod: Pod, wanted: str) -> str:
-        """What the dump does with TCP connections (`omcore.host.criu.TCP`); the job still runs."""
+        """Return how the dump treats TCP connections (`omcore.host.criu.TCP`).  The job is still running."""
         if self._jobs.records.ties(self._held.id).own_net:
             return "keep"
         return fate_of_connections(*await asyncio.to_thread(read_sockets, pod.root_pid), wanted)
 
     async def ship(self, action: outputs.StartShip) -> None:
-        """Send what has not gone yet; all but the seal."""
+        """Send the remaining images, but not the seal."""
         directory = self._jobs.records.images(self._held.id, action.epoch)
         try:
             if self._sender is None:
@@ -197,7 +197,7 @@ class Source:
                 if not self._freezes(action.epoch):
                     return
             if self._held.part:
-                await self._held.part.replace()  # all of it is here and there; from now on it runs in neither
+                await self._held.part.replace()  # both nodes have the images; from now on neither runs the part
         except (OmError, OSError) as error:
             self._held.feed(inputs.ShipFailed(action.epoch, *words_of(error)))
         else:
@@ -211,7 +211,7 @@ class Source:
             await self._held.second_look.check(pod.root_pid)
 
     async def seal(self) -> None:
-        """Send the last bytes: this node's vote."""
+        """Send the seal that ends the image stream, which is the source's vote."""
         record = self._held.record
         if self._sender is None or record is None or record.move is None:
             return
@@ -225,11 +225,11 @@ class Source:
             log.info("stream after seal job=%s error=%s", self._held.id[:8], error.text)
 
     async def undo(self, action: outputs.UndoFreeze) -> None:
-        """The move is taken back: let the copy here go on."""
-        self._slots.leave(self._held.id)  # it may still wait for its turn to be dumped, and we for that
+        """Resume the local copy after a rollback."""
+        self._slots.leave(self._held.id)  # the dump that we await below may still be waiting for a slot
         self.ahead.stop()
         if self.dumping is not None:
-            # CRIU must have let go of the tree; whatever it came to, what counts is the phase it left.
+            # CRIU must release the tree first.  Whatever its result, only the pod's phase matters.
             await asyncio.wait({self.dumping})
         if (part := self._held.part) is not None:
             await part.let_go()
@@ -239,14 +239,14 @@ class Source:
                 self._held.feed(inputs.ResumeDone(action.pod))
         else:
             await self._held.let_go(action.pod, "frozen")
-        # Not earlier: home must hear from us why, before it hears from the dest that the stream was cut.
+        # Close last: home must get our reason before the destination reports a broken stream.
         self._held.drop_stream()
 
 
 def holds_what_others_wait_for(images: Path) -> bool:
-    """Whether the dumped job held file locks or left bytes in a named pipe; the image of none is eight bytes of magic.
+    """Return whether the dumped job held file locks or left bytes in a named pipe (an empty image has 8 bytes).
 
-    Where both nodes see one file system, locks keep a restore waiting, and a pipe's bytes would be in it twice.
+    On a shared file system, the locks would block a restore, and the pipe's bytes would be duplicated.
     """
     for name in ("filelocks.img", "fifo-data.img"):
         try:
@@ -258,9 +258,9 @@ def holds_what_others_wait_for(images: Path) -> bool:
 
 
 def words_of(error: BaseException) -> tuple[str, str]:
-    """Reason and hint of what went wrong, for people."""
+    """Return the reason and hint to show the user for an error."""
     if isinstance(error, OmError):
         return error.text.rstrip("."), error.hint
     if isinstance(error, OSError) and error.strerror:
-        return f"no room or no right: {error.strerror}", ""
+        return f"a system call failed: {error.strerror}", ""
     return "it took too long", "Is the network or the disk slow? Try again."

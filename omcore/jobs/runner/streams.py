@@ -1,7 +1,4 @@
-"""The streams of a job as the node that runs it sees them: what the pod prints and takes, joined with its home.
-
-The other end is `jobs/home/streams.py`.
-"""
+"""The runner's side of a job's streams.  The home's side is `omcore/jobs/home/streams.py`."""
 
 from __future__ import annotations
 
@@ -31,20 +28,20 @@ from omcore.moves.state_machine.records import CopyState
 from omcore.pods.control.pod import Output, OutputEof, Pod
 
 FLUSH_S = 0.005
-"""Least pause between two messages of a stream: a program that prints line by line fills few messages."""
+"""Minimum interval between messages of a stream, so that line-by-line output is batched."""
 CLOSED_S = 0.05
 """Many programs close their output just before they end.  A part's files must be home before its reader sees that."""
 
 
 class RunnerStreams:
-    """Between the pod of one job here and its home."""
+    """Connects the streams of one job's pod with the job's home."""
 
     def __init__(self, held: CopyPods, context: Context, copies_ahead: Callable[[], bool]) -> None:
         self._copies_ahead = copies_ahead
         self._held = held
         self._context = context
         self._relay = OutRelay(dict.fromkeys(STREAMS, 0))
-        self._welcome = True  # home knows where our streams stand
+        self._welcome = True  # home knows our stream offsets
         self._flushing: asyncio.TimerHandle | None = None
         self._flushed = 0.0
         self.stopped = 0  # signal by which its user stopped it
@@ -52,16 +49,16 @@ class RunnerStreams:
 
     @property
     def acked(self) -> tuple[int, int, int]:
-        """Up to where its home has its streams."""
+        """The stream offsets that home has acknowledged."""
         out, err, tty = (self._relay.acked[stream] for stream in STREAMS)
         return out, err, tty
 
     def begin(self, pod: Pod) -> None:
-        """This pod's copy is the one that speaks from now on: from where its home has heard it."""
+        """Relay this pod's output, starting at the offsets that home has acknowledged."""
         self._relay = OutRelay({stream: pod.counters.acked.get(stream, 0) for stream in STREAMS})
 
     def output(self, event: Output) -> None:
-        """The job wrote something."""
+        """Buffer the job's output and schedule it for sending."""
         if self._relay.add(event.stream, event.offset, event.data, self._context.now()):
             self._flush_soon()
 
@@ -78,12 +75,12 @@ class RunnerStreams:
         asyncio.get_running_loop().call_later(CLOSED_S * self._context.patience(), say)
 
     def stands(self, signum: int) -> None:
-        """Tell home which signal has stopped the job; 0: it goes on."""
+        """Tell home which signal has stopped the job; 0 means that it has resumed."""
         self.stopped = signum
         self.say_owner()
 
     def _flush_soon(self) -> None:
-        """Send what is new: at once after a pause, else together with what comes in the next moments."""
+        """Schedule new output for sending: at once after a pause, otherwise batched with what follows."""
         if self._flushing is None:
             loop = asyncio.get_running_loop()
             at = max(loop.time(), self._flushed + FLUSH_S)
@@ -101,7 +98,7 @@ class RunnerStreams:
                 self._context.post(record.authority, message)
 
     def say_owner(self, hello: bool = False) -> None:
-        """Tell home that the job runs here, how far it is with what was typed, and whether it is stopped."""
+        """Tell home that the job runs here, how much input it has taken, and whether it is stopped."""
         record, pod = self._held.record, self._held.pod
         if record is None or pod is None:
             return
@@ -124,14 +121,14 @@ class RunnerStreams:
             self._context.post(record.authority, Stranded(self._held.id, pod.history))
 
     def say_hello(self) -> None:
-        """Home must hear where the streams stand, until it has answered: the copy, the engine or the home is new."""
+        """Report the stream offsets until home answers.  Needed when the copy, the engine or the home is new."""
         self._welcome = False
         self.say_owner(hello=True)
         self._relay.rewind()
         self._flush_soon()
 
     def received(self, pod: Pod, message: Any) -> None:
-        """A stream message of home for the copy in this pod."""
+        """Handle a stream message from home for the copy in this pod."""
         match message:
             case StreamAck():
                 self._acknowledged(pod, message.stream, message.offset)
@@ -168,7 +165,7 @@ class RunnerStreams:
             pod.acknowledge(stream, offset)
 
     def tick(self, now: float) -> None:
-        """Once a second: what home did not confirm is said again."""
+        """Once a second, resend what home has not acknowledged."""
         self.say_stranded()
         if not self._welcome:
             self.say_owner(hello=True)
@@ -176,6 +173,6 @@ class RunnerStreams:
             self._flush_soon()
 
     def close(self) -> None:
-        """The engine ends."""
+        """Cancel the pending flush when the engine exits."""
         if self._flushing:
             self._flushing.cancel()

@@ -1,1 +1,1 @@
-"""Moving a job: can it go, what would that mean, its files, and what only a person can decide."""
+"""Drives moves: preflight, forecasts, shipping files, and the decisions left to the user."""

@@ -12,11 +12,11 @@ from omcore.moves.driver.past_times import Learned
 from omcore.moves.transfer import rounds
 
 BYTES_PER_S = 600e6
-"""Dump, encrypt, send and restore of memory on one machine; slower networks show in the measured freeze."""
+"""Throughput of dump, encryption, transfer and restore on one machine.  Measured freezes correct for networks."""
 
 
 class Outlook(msgspec.Struct, frozen=True):
-    """`tried` without `spared_bytes`: the job looks too busy, but it may only be reading, and the rounds will show."""
+    """A copy-ahead forecast.  `tried` without `spared_bytes`: the job looks too busy, but may only be reading."""
 
     tried: bool = False
     copied_bytes: int = 0  # by all rounds
@@ -28,7 +28,7 @@ PLAIN = Outlook()
 
 
 def outlook(examined: Examined, answer: NeedsChecked, dest: str, learned: Learned, limit: int = 0) -> Outlook:
-    """What rounds to the node `dest` would do, at the speed of earlier moves or within a `limit` in bytes a second."""
+    """Forecast copying ahead to `dest`, at the speed of earlier moves, capped at `limit` bytes per second."""
     use = examined.memory
     if use is None:
         return PLAIN

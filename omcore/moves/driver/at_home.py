@@ -1,4 +1,4 @@
-"""What may be said about a job at its home: plan, move, cancel, resolve, set, lock and signal it."""
+"""Handles requests at a job's home: plan, move, cancel, resolve, set, lock and signal."""
 
 from __future__ import annotations
 
@@ -23,33 +23,33 @@ from omcore.types import Actor, Files, JobId, MovePlan, MoveResult
 
 
 class Parts(Protocol):
-    """Who has processes leave their job; see `parts/home.py`."""
+    """Moves processes out of their job; see `omcore/moves/parts/home.py`."""
 
     async def plan(self, job: JobId, pid: int) -> MovePlan:
-        """What would happen."""
+        """Forecast the move of one process out of its job."""
 
     async def part(self, job: JobId, pid: int, to: str, files: Files | None, *, allow_unknown: bool) -> MoveResult:
-        """Move one."""
+        """Move one process out of its job."""
 
     async def gather(self, job: JobId, move: Callable[[JobId], Awaitable[MoveResult]]) -> MoveResult:
-        """Bring them home."""
+        """Move a job and its parts home."""
 
 
 class Suspensions(Protocol):
-    """Who writes jobs to the disk; see `saved/suspension.py`."""
+    """Suspends jobs to disk; see `omcore/checkpoints/saved/suspension.py`."""
 
     async def suspend(self, wish: requests.Suspend) -> str:
-        """Suspend one."""
+        """Suspend a job."""
 
     async def resume(self, wish: requests.Resume) -> str:
-        """Resume one."""
+        """Resume a suspended job."""
 
     async def discard(self, job: JobId) -> None:
-        """End one that is suspended."""
+        """End a suspended job."""
 
 
 class AtHome:
-    """Carries out what people wish of the jobs whose home is here."""
+    """Executes users' requests about the jobs whose home is here."""
 
     def __init__(
         self,
@@ -63,7 +63,7 @@ class AtHome:
         suspensions: Suspensions,
         queued: Callable[[JobId, object], Awaitable[object]],
     ) -> None:
-        """`queued` answers for lists, and for jobs that have not started."""
+        """`queued` handles requests about lists and about jobs that have not started."""
         self._queued = queued
         self._jobs = jobs
         self._settings = settings
@@ -75,14 +75,14 @@ class AtHome:
         self._suspensions = suspensions
 
     def check(self, message: Any, actor: Actor) -> None:
-        """Return if the job is this user's; raises `Refused` or `UsageError`."""
+        """Raise `Refused` or `UsageError` unless the job belongs to this user."""
         if isinstance(message, requests.Resolve) and message.choice == "takeover":
             check_holder(self._jobs, message.job, actor)
         else:
             check_owner(self._jobs, message.job, actor)
 
     async def obey(self, message: Any, actor: Actor) -> object:
-        """Carry out a request about a job whose home is here, or shall be.  Raises `OmError`."""
+        """Execute a request about a job whose home is here, or a takeover.  Raises `OmError`."""
         self.check(message, actor)
         if self._jobs.is_queued(message.job):
             return await self._queued(message.job, message)
@@ -132,11 +132,11 @@ class AtHome:
                 waits = await self._signal(message.job, message.signum)
                 return requests.Text(waits) if waits else None
             case _:
-                raise RemoteProtocolError("that is no request for a job's home")
+                raise RemoteProtocolError("that is not a request for a job's home")
         return None
 
     async def _signal(self, job: JobId, signum: int) -> str:
-        """Signal a job wherever it runs; answers why it has not got it yet, or ""."""
+        """Signal a job wherever it runs.  Return why the signal is still pending, or ""."""
         home = self._jobs.home_of(job)
         if home.suspended:
             if signum != signal.SIGKILL:

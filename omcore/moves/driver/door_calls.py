@@ -1,7 +1,7 @@
 """A home that cannot be dialled, as behind NAT, calls the runner of a job that uses its files or its network.
 
 The two engines only make the connection (`Way.called`), and hand its ends to the processes that would have dialled and
-listened.  Those show each other the door's key as always, and keep the connection when an engine restarts.
+listened.  Those authenticate with the endpoint's key as usual, and keep the connection when an engine restarts.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from omcore.types import NodeId
 
 
 class DoorCalls:
-    """Makes such calls as a home; as a runner, asks for them on behalf of the mounts of homes' files."""
+    """Calls runners back as a home; as a runner, requests such calls for the mounts of homes' files."""
 
     def __init__(self, jobs: Jobs) -> None:
         self._jobs = jobs
@@ -48,7 +48,7 @@ class DoorCalls:
         return Nothing()
 
     def listen(self) -> None:
-        """Take the requests of mounts from now on."""
+        """Start accepting connection requests from mounts of homes' files."""
         if not self._listening:
             self._listening = True
             self._context.spawn(self._listen())
@@ -60,7 +60,7 @@ class DoorCalls:
                 await asyncio.Event().wait()
 
     async def _serve_mount(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        """Hear the name of a door, and answer with a connection to it.  A mount that gets none tries again."""
+        """Read an endpoint's name from a mount and reply with a connection to it.  The mount retries on failure."""
         with contextlib.closing(writer), contextlib.suppress(OmError, OSError, EOFError):
             connection = await self._called(await reader.readexactly(16))
             with connection, writer.get_extra_info("socket").dup() as mount:
@@ -71,4 +71,4 @@ class DoorCalls:
             door, home = self._jobs.records.files(job).home, held.home()
             if door is not None and door.door == name and home is not None:
                 return await self._jobs.ways.to(home).called(job, name)
-        raise Refused("No job here has that door.")
+        raise Refused("No job here uses that endpoint.")

@@ -15,7 +15,7 @@ LONGEST_S, LOOK_S = 60.0, 0.05
 
 
 async def wait_for_family(jobs: Jobs, home: HomeJob, examined: Examined, track: Track) -> None:
-    """Wait while the other side moves.  After `LONGEST_S` the move is tried all the same, and may be rolled back."""
+    """Wait while a worker's job, or a job's worker, moves.  After `LONGEST_S`, proceed and risk a rollback."""
     if not (home.meta.part_of or jobs.parts_of(home.id)):
         return
     needs, until = unpack(examined.needs, Needs), jobs.context.now() + LONGEST_S

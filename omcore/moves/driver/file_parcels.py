@@ -1,4 +1,4 @@
-"""Parcels as a job's home sees them: what would have to go along to a node, and seeing to it that it does."""
+"""The home's side of shipping files: finds which files a destination lacks, and has them sent."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ from omcore.moves.preflight.needs import Needs
 from omcore.types import Actor, Check, NodeId, ShippedFile
 
 ASK_S = 70.0
-"""Reading and hashing two gigabytes from a slow disk, on either side."""
+"""Time allowed for reading and hashing two gigabytes from a slow disk, on either node."""
 AGAIN_S = 0.2
 
 
@@ -35,7 +35,7 @@ class Parcel(msgspec.Struct, frozen=True):
 
     digest: bytes = b""  # of the whole parcel, what is there already included; b"": none is needed
     lacking_bytes: int = 0
-    door: bytes = b""  # token of the door to home's files, where those are its root there
+    door: bytes = b""  # token of the endpoint for home's files, if they become the job's root
     checks: tuple[Check, ...] = ()  # how much goes along, and what the job cannot do there
 
 
@@ -43,7 +43,7 @@ NO_PARCEL = Parcel()
 
 
 class Parcels:
-    """The parcels of one job, for as long as one look at it holds."""
+    """Ships the files of one job, based on one preflight result."""
 
     def __init__(self, context: Context, home: HomeJob, examined: Examined) -> None:
         self._context = context
@@ -53,12 +53,12 @@ class Parcels:
         self._summed: dict[tuple[str, ...], asyncio.Task[tuple[ShippedFile, ...]]] = {}
 
     async def look(self, dest: NodeId, paths: tuple[str, ...]) -> Parcel:
-        """How much of these files would go to `dest`. Raises `OmError` where they cannot."""
+        """Return how much of these files `dest` lacks.  Raises `OmError` if they cannot be shipped."""
         files = await self._files(paths)
         return _parcel(files, await self._take(dest, self._question(files)))
 
     async def send(self, dest: NodeId, paths: tuple[str, ...], track: Track) -> Parcel:
-        """Have them sent to `dest`; returns when it has them all, verified. Raises `OmError` otherwise."""
+        """Have the files sent to `dest`, and wait until it has verified them all.  Raises `OmError`."""
         files = await self._files(paths)
         source = self._home.owner
         first = door = await self._take(dest, self._question(files, source))
@@ -80,7 +80,7 @@ class Parcels:
             track.bytes_done = track.bytes_total = 0  # from here on they count the image
             door = await self._take(dest, self._question(files))
         if door.lacking:
-            raise Refused("Its files did not arrive whole.", "Try again.")
+            raise Refused("Its files did not arrive completely.", "Try again.")
         return Parcel(parcel_digest(files), _parcel(files, first).lacking_bytes)
 
     def _question(self, files: tuple[ShippedFile, ...], source: NodeId | None = None) -> TakeFiles:

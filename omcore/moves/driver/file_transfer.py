@@ -1,7 +1,7 @@
-"""Parcels as engines handle them: the source reads and sends, the destination takes in, keeps, and finds places.
+"""Transfers parcels (bundles of a job's files): the source sends them, the destination stores and places them.
 
-What travels goes through a stream of its own before the freeze, while the job still runs. A move then only names its
-parcel; what the pod needs of it is noted beside the job's record, so that a pod made again has its files again.
+A parcel has its own stream and is sent before the freeze, while the job runs.  The move then names it by digest.  What
+the pod needs is stored beside the job's record, so that a recreated pod gets the same files.
 """
 
 from __future__ import annotations
@@ -49,7 +49,7 @@ WAIT_S = 5.0
 
 
 class _Transfer(msgspec.Struct):
-    """One end of a parcel's stream; `error` is told to whoever asks next."""
+    """One end of a file transfer.  `error` is reported to the next caller."""
 
     total: int
     done: int = 0
@@ -61,7 +61,7 @@ class _Transfer(msgspec.Struct):
 
 
 class FileTransfer:
-    """The parcels of one node."""
+    """Sends and receives the shipped files of one node's jobs."""
 
     def __init__(self, jobs: Jobs, examining: Preflight) -> None:
         self._jobs = jobs
@@ -91,7 +91,7 @@ class FileTransfer:
         return Shelf(str(self._jobs.store_of(account)), config.keep_files_bytes, config.user_share if account else 1.0)
 
     def _open_shelf(self, account: Account) -> None:
-        """Have the user's store there, his alone, and without what another engine did not end; blocking."""
+        """Create the user's private file store, and remove a previous engine's unfinished transfers.  Blocks."""
         if account.uid not in self._opened:
             directory = self._jobs.store_of(account)
             make_public(self._context.paths.data, RUNTIME_MODE)
@@ -102,17 +102,17 @@ class FileTransfer:
             self._opened.add(account.uid)
 
     def _offer(self, _: NodeId, offer: OfferHome) -> None:
-        """Keep a door in mind until the move comes that names it."""
+        """Remember an endpoint for home's files until the move that refers to it arrives."""
         check_policy(self._jobs, "home")
         door = offer.door
         if len(offer.token) != 16 or len(door.door) != 16 or len(door.key) != 32 or not 0 < door.port < 65536:
-            raise RemoteProtocolError("a door that is none")
+            raise RemoteProtocolError("invalid endpoint for home's files")
         self._offers[offer.token] = (offer.job, door)
         while len(self._offers) > REMEMBERED:
             self._offers.popitem(last=False)
 
     def offered(self, job: JobId, token: bytes) -> HomeDoor:
-        """The door that a move names; raises `Refused`."""
+        """Return the endpoint for home's files that a move's token refers to; raises `Refused`."""
         whose, door = self._offers.get(token, (None, None))
         if whose != job or door is None:
             raise Refused("its home's files were not offered", "Move it again: the engine was restarted meanwhile.")
@@ -157,11 +157,12 @@ class FileTransfer:
             del self._coming[old]
         if len(self._coming) >= COMING_MOST:
             raise Refused(
-                f"{self._context.info.name} takes in {COMING_MOST} parcels already.", "Try again in a moment."
+                f"{self._context.info.name} is already receiving files for {COMING_MOST} jobs.",
+                "Try again in a moment.",
             )
         total = parcel_bytes(lacking)
-        coming = self._coming[key] = _Transfer(total)  # from here on no second door for the same job
-        async with contextlib.AsyncExitStack() as undo:  # of what was begun, if it comes to nothing
+        coming = self._coming[key] = _Transfer(total)  # prevents a second listener for the same job
+        async with contextlib.AsyncExitStack() as undo:  # cleans up on failure
             undo.callback(self._coming.pop, key)
             keep = {
                 name
@@ -203,7 +204,7 @@ class FileTransfer:
             await self._jobs.permissions.as_user(account).do(arrivals.discard, files)
 
     async def unpack(self, digest: bytes, account: Account | None) -> PodFiles:
-        """What a pod needs of the parcel that a move names. Raises `Refused`."""
+        """Return the shipped files that a move's digest refers to; raises `Refused`."""
         parcel = self._parcels.get((digest, _uid(account)))
         if parcel is None:
             raise Refused("its files are not here", "Move it again: the engine was restarted meanwhile.")
@@ -227,9 +228,9 @@ class FileTransfer:
         return FilesSummed(await sum_files(root, question.paths, self._jobs.records.owner(question.job)))
 
     def _only_its_own(self, job: JobId, paths: set[str]) -> None:
-        """No file leaves this node but one that the job has open or mapped."""
+        """Raise `UsageError` unless the job has all these files open or mapped.  No others may leave this node."""
         if not paths <= self._examining.paths_of(job):
-            raise UsageError("That is no file of the job.")
+            raise UsageError("That file does not belong to the job.")
 
     async def _send(self, sender: NodeId, question: SendFiles) -> FilesSent:
         going = self._going.get(question.key)
@@ -238,7 +239,7 @@ class FileTransfer:
             files = check_parcel(question.files)
             self._only_its_own(question.job, {file.path for file in files})
             if len(question.key) != 48:
-                raise UsageError("That is no key.")
+                raise UsageError("The transfer key is invalid.")
             going = self._going[question.key] = _Transfer(parcel_bytes(files))
             while len(self._going) > REMEMBERED:
                 self._going.popitem(last=False)

@@ -1,4 +1,4 @@
-"""What a move would do, before it is done: pure figures for the dialog."""
+"""Forecasts the duration and benefit of a move, for the dialog.  Pure."""
 
 from __future__ import annotations
 
@@ -15,13 +15,13 @@ from omcore.types import Check, Forecast, LoadSample, NodeView, replace
 FIXED_S = 0.10
 """Freeze of a job of no size: dump, restore and one exchange, measured by `make bench`."""
 TASK_S = 0.02
-"""Each further process: to stop, save, make and start it."""
+"""Time to stop, dump, restore and resume each additional process."""
 FILE_S = 0.0003
-"""Each file in /tmp that goes along: to save it, make it and read it back."""
+"""Time to save, create and read back each scratch file."""
 AROUND_S = 0.25
 """What a move takes beside the freeze: both checks, an empty pod at the destination, four exchanges."""
 MOST_CROWDED = 20.0
-"""Nothing is expected to take longer than so many times as on an idle node: load figures may say anything."""
+"""The largest slowdown assumed relative to an idle node, since reported loads can be arbitrary."""
 
 
 class Target(msgspec.Struct, frozen=True):
@@ -32,12 +32,12 @@ class Target(msgspec.Struct, frozen=True):
 
 
 def freeze_s(rss_bytes: int, tasks: int = 1) -> float:
-    """Expected freeze of a plain move, from the job's resident size and its number of processes."""
+    """Estimate the freeze of a plain move from the job's resident size and number of processes."""
     return FIXED_S + rss_bytes / BYTES_PER_S + max(0, tasks - 1) * TASK_S
 
 
 def scratch_s(examined: Examined) -> float:
-    """What its files in /tmp add to the freeze."""
+    """Estimate the time that a job's scratch files add to the freeze."""
     files = min(max(0, examined.scratch_files), MOST_ENTRIES)  # another node's figures
     return files * FILE_S + max(0, examined.scratch_bytes) / BYTES_PER_S
 
@@ -60,7 +60,7 @@ def expected(
     ahead: Outlook = PLAIN,
     scratch: float = 0.0,
 ) -> tuple[Parts, Parts]:
-    """Freeze and total time of a move by its size and by how busy the busier of both nodes is; see `scratch_s`."""
+    """Estimate a move's freeze and total time from its size and the busier node's load; see `scratch_s`."""
     fixed = freeze_s(0, tasks) + ahead.spared_bytes / FILL_BYTES_PER_S + scratch
     size = (rss_bytes - ahead.spared_bytes) / BYTES_PER_S
     frozen = Parts(fixed * crowd, 0.0 if lazy else size * crowd)
@@ -68,7 +68,7 @@ def expected(
 
 
 def share(load: float, speed: float) -> float:
-    """Speed that one CPU-bound task gets where `load` tasks wait per core, itself included."""
+    """Return the speed of one CPU-bound task at `load` tasks per core, including itself."""
     return speed / max(1.0, load)
 
 
@@ -87,7 +87,7 @@ def forecast(
     lazy: bool = False,
     ahead: Outlook = PLAIN,
 ) -> Target:
-    """What would happen if the job went to `node` (or stays: `here`); `checks` are those of that node.
+    """Forecast moving the job to `node`, or staying if it is `here`; `checks` are those of that node.
 
     `files_bytes` of files would go along; `learned`: how earlier moves went; `moves`: how many are under way.
     """
@@ -134,7 +134,7 @@ def forecast(
 
 
 def plan_targets(targets: list[Target]) -> tuple[Forecast, ...]:
-    """Best first, then where it is, then those that refuse; the best is called so if it is better than staying."""
+    """Sort targets: best first, then the current node, then refusals.  Label the best if it beats staying."""
     able = sorted((t for t in targets if t.forecast.ok), key=lambda t: (-t.gain, t.forecast.load_with))
     rest = sorted((t for t in targets if not t.forecast.ok), key=lambda t: (bool(t.forecast.reason), t.forecast.node))
     found = [target.forecast for target in (*able, *rest)]

@@ -1,4 +1,4 @@
-"""Jobs whose root elsewhere is home's file system: which policy a move has, and the doors that its home keeps open."""
+"""Serves home's file system as the root of remote jobs, and chooses the file policy of a move."""
 
 from __future__ import annotations
 
@@ -24,18 +24,18 @@ ASK_S = 10.0
 
 
 class HomeFiles:
-    """The doors of the jobs whose home is here."""
+    """The endpoints through which this home's jobs reach its files."""
 
     def __init__(self, jobs: Jobs) -> None:
         self._jobs = jobs
         self._context = jobs.context
 
     def rooted(self, home: HomeJob) -> bool:
-        """Whether the job uses home's files where it is."""
+        """Return whether the job uses home's files where it is."""
         return home.owner != self._context.me and bool(self._leases(home.id))
 
     def policy(self, home: HomeJob, dest: NodeId, files: Files | None) -> Files:
-        """Where the job finds its files after this move; raises `Refused` where that would split them in two."""
+        """Return the file policy for this move; raises `Refused` if it would split the job's files in two."""
         wanted = files or home.meta.files
         check_policy(self._jobs, wanted)
         if dest == self._context.me:
@@ -48,12 +48,12 @@ class HomeFiles:
         return wanted
 
     async def offer(self, home: HomeJob, dest: NodeId, examined: Examined) -> bytes:
-        """Open a door for `dest` and tell it; returns the token by which the move names it. Raises `OmError`."""
+        """Open an endpoint for home's files, offer it to `dest`, and return its token.  Raises `OmError`."""
         if home.owner != self._context.me and not self.rooted(home):
             # What it has open there must be what it will have open here.
             lacking = await asyncio.to_thread(find_lacking, unpack(examined.needs, Needs))
             if lacking.paths or any(check.fatal for check in lacking.checks):
-                text = f"The files of {home.meta.name} where it is are not those of its home."
+                text = f"The files of {home.meta.name} on its current node differ from those at its home."
                 raise Refused(text, "Move it home first.")
         token = secrets.token_bytes(16)
         lease = self._directory(home.id) / f"{LEASE}{token.hex()}"
@@ -67,7 +67,7 @@ class HomeFiles:
         return token
 
     def settle(self, home: HomeJob, dest: NodeId, token: bytes, ok: bool) -> None:
-        """After a move: shut what nobody goes through any more."""
+        """Close the endpoints that are no longer used after a move."""
         if ok:
             self._close_others(home.id, token)
         elif token and not home.moving and home.owner != dest:  # else it may yet come to run there
@@ -81,7 +81,7 @@ class HomeFiles:
 
     @deferred
     def ended(self, job: JobId) -> None:
-        """The job has ended."""
+        """Close all file endpoints of a job that has ended."""
         for lease in self._leases(job):
             close_door(lease)
 

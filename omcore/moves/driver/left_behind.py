@@ -14,12 +14,12 @@ from omcore.types import Check, Files
 def left_behind(
     examined: Examined, answer: NeedsChecked, name: str, parted: bool, ties: Ties, files: Files
 ) -> Iterator[Check]:
-    """`name`: of the destination.  `parted`: the job is a part, or has parts."""
+    """Yield checks for what the job cannot take to the node `name`.  `parted`: it is a part, or has parts."""
     needs, update = unpack(examined.needs, Needs), f"Update omview on {name}."
     if ties.at_home and not answer.home_net:
-        yield Check(False, True, "home_net", f"{name} has an older omview, which knows no --net home", update)
+        yield Check(False, True, "home_net", f"{name} has an older omview, which does not support --net home", update)
     if parted and answer.apart is None:
-        yield Check(False, True, "parts", f"{name} has an older omview, which knows no parts", update)
+        yield Check(False, True, "parts", f"{name} has an older omview, which does not support parts", update)
     if (needs.worker or needs.has_workers) and not answer.workers:
         yield Check(False, True, "parts", f"{name} has an older omview, which cannot forward a worker's calls", update)
     if needs.worker and files == "home":

@@ -1,4 +1,4 @@
-"""Moving a job as its home does it: where it could go, whether it may, and the moves people follow."""
+"""The home's side of a move: plans it, checks that it is allowed, starts it and tracks its progress."""
 
 from __future__ import annotations
 
@@ -60,9 +60,9 @@ from omcore.types import (
 )
 
 KEEP_TRACKS = 50
-AT_WORK = 2  # moves, as a rule: of more that are under way the others wait until it is their turn
+AT_WORK = 2  # moves typically active at once; any others wait for a freeze slot
 ASK_S = 10.0
-LOOKS = 3  # at files that come, go and grow, before a move is refused for one
+LOOKS = 3  # checks of files that appear, vanish or grow, before a move is refused
 PASSING = ("file_missing", "file_size")
 ASK_STALE_S = 2.0
 MOST_FREEZE_S = 600.0
@@ -72,7 +72,7 @@ LAZY_AT_HOME = "a job cannot move lazily with home's files as its root", "omview
 
 
 class Taken(NamedTuple):
-    """How a job's scratch files go along; `size` where they do."""
+    """How a job's scratch files are moved, with their size and number."""
 
     how: Scratch | None = None
     size: int = 0
@@ -80,7 +80,7 @@ class Taken(NamedTuple):
 
 
 class Migrator:
-    """Plans and moves of the jobs whose home is here."""
+    """Plans and performs the moves of this home's jobs."""
 
     def __init__(self, jobs: Jobs, settings: JobSettings, home_files: HomeFiles, reachability: Reachability) -> None:
         self._jobs = jobs
@@ -94,16 +94,16 @@ class Migrator:
         self._tickets = 0
 
     def moves(self, now: float) -> tuple[MoveView, ...]:
-        """Moves of jobs whose home is here, newest first."""
+        """Return moves of jobs whose home is here, newest first."""
         number = self._context.cluster.number
         return tuple(t.view(number(t.source), number(t.dest), now) for t in reversed(self._tracks))
 
     def running(self, job: JobId) -> Track | None:
-        """The open move of a job."""
+        """Return the open move of a job."""
         return next((track for track in self._tracks if track.job == job and track.running), None)
 
     async def plan(self, job: JobId, choice: MoveChoice = NO_CHOICE) -> MovePlan:
-        """Where the job could go and what would happen; touches nothing."""
+        """Forecast the job's move to each node, without changing anything."""
         home = self._jobs.home_of(job)
         _check_runs(home)
         ties = home.meta.ties
@@ -151,7 +151,7 @@ class Migrator:
         return MovePlan(job, number, examined.rss_bytes, found, checks, home.meta.name, files=files, tcp=tcp, lazy=lazy)
 
     def _own_checks(self, home: HomeJob) -> Iterator[Check]:
-        """What home itself has against a move just now."""
+        """Yield the home's own objections to moving the job now."""
         name = home.meta.name
         if (locked := self._jobs.locker(home)) is not None:
             yield Check(False, True, "locked", f"{locked} is locked", f"omview unlock {locked}")
@@ -163,7 +163,7 @@ class Migrator:
             yield Check(False, True, "lost", f"{self._context.cluster.name(home.owner)} is lost", _WAIT_FOR_IT)
 
     async def forecast_process(self, examined: Examined, whole: HomeJob | None = None) -> tuple[Forecast, ...]:
-        """Return where a process could go that is no job yet: one of this machine, or one of the job `whole`."""
+        """Forecast moves of a process that is not yet a job: a local one, or one in the job `whole`."""
         views = node_views(self._context)
         source = next((view for view in views if view.id == (whole.owner if whole else self._context.me)), None)
         examined, _ = _steady(examined, None)
@@ -186,11 +186,11 @@ class Migrator:
         name = self._context.cluster.name(home.owner)
         examined = await self._context.ask(home.owner, Examine(home.id, tcp, lazy, since, sample), Examined, ASK_S)
         if not (0 <= examined.rss_bytes <= MOST_RSS_BYTES and 0 <= examined.scratch_bytes <= MOST_RSS_BYTES):
-            raise RemoteProtocolError(f"{name} names a size that cannot be: {examined.rss_bytes} bytes.")
+            raise RemoteProtocolError(f"{name} reported an impossible size: {examined.rss_bytes} bytes.")
         return examined
 
     def _policy(self, home: HomeJob, view: NodeView, files: Files | None) -> Files:
-        """As in `migrate`; what that would refuse is looked at as it was asked for."""
+        """Return the file policy a move would use, or the requested one if that is refused."""
         try:
             return self._home_files.policy(home, view.id, files)
         except Refused:
@@ -223,7 +223,7 @@ class Migrator:
         elif not view.can_guest and not (at_home and view.info.criu):
             reason, hint, code = view.why_not, f"on {view.name}: omview doctor --fix", "criu_missing"
         elif not here:
-            # Its own answer counts, not the age of its news; but a person waits, so one that is silent gets less time.
+            # Ask even a stale node, but with a shorter timeout, because the user is waiting.
             patience = ASK_S if view.state is NodeState.UP else ASK_STALE_S
             try:
                 places = await self._places(examined)
@@ -266,12 +266,11 @@ class Migrator:
         allow_unknown: bool = False,
         tries: int = MOST_TRIES,
     ) -> MoveResult:
-        """Move a job; returns when it ended well, raises `MigrationError` or `UsageError` when it did not.
+        """Move a job; raises `MigrationError` or `UsageError` on failure.
 
-        `tcp`: what open connections do this time; `files`: where it finds its files there; `lazy`: its memory follows;
-        "" and None: as it was started.  `park`: see `parked_images.py`.
-        `max_freeze_s`: for how long it may stand still; 0: as was forecast, and then some.
-        `allow_unknown`: a person takes the risk of what preflight does not know.
+        `tcp`, `files` and `lazy` override the options that the job was started with, unless "" or None.  For `park`,
+        see `parked_images.py`.  `max_freeze_s` limits the freeze; 0 means the forecast plus a margin.  With
+        `allow_unknown`, the user accepts the risk of state that preflight does not recognize.
         """
         home = self._jobs.home_of(job)
         ties = home.meta.ties
@@ -297,7 +296,7 @@ class Migrator:
         max_freeze_s: float,
         allow_unknown: bool,
     ) -> MoveResult:
-        """One try."""
+        """Make one attempt to move the job."""
         job, lazy, park = home.id, terms.lazy, terms.park
         self._check_request(home, dest, by)
         check_leaves(self._jobs, home, dest, lazy)
@@ -365,14 +364,14 @@ class Migrator:
     async def _closed_home(
         self, dest: NodeId, files: Files, ties: Ties, parks: NodeId | None = None
     ) -> tuple[Check, ...]:
-        """What keeps the job from its home's files or network there, or its source from parking images here."""
+        """Check that `dest` can reach home's files or network, and that the source can park images here."""
         closed = await self._reachability.why_no_stream(dest) if files == "home" or ties.at_home else ()
         if parks not in (None, dest) and self._context.me != dest:
             closed += await self._reachability.why_no_stream(parks)
         return closed
 
     def _crowd(self, source: NodeId, dest: NodeId, examined: Examined) -> float:
-        """The factor by which the busier of both nodes slows a move."""
+        """Return the factor by which the busier of both nodes slows a move."""
         samples = {view.id: view.sample for view in node_views(self._context)}
         moves = self._others()
         crowds = [1.0]
@@ -383,7 +382,7 @@ class Migrator:
         return max(crowds)
 
     def _others(self) -> int:
-        """How many moves are at work beside the one that asks; others wait for their turn (`jobs/freeze_slots.py`)."""
+        """Count the other active moves, excluding those that wait for a slot (`jobs/freeze_slots.py`)."""
         return min(AT_WORK, sum(track.running and track.step is not Step.CHECK for track in self._tracks))
 
     def _refuse(self, track: Track, home: HomeJob, error: Exception) -> None:
@@ -416,14 +415,14 @@ class Migrator:
             raise Refused(f"{self._context.cluster.name(node)} is lost: nothing can move to or from it.", _WAIT_FOR_IT)
 
     def _is_lost(self, node: NodeId) -> bool:
-        """A node never heard of yet may just be slow to connect: it is asked, and says no by its silence."""
+        """Return whether a node was seen and is now lost.  One never seen may just be slow to connect."""
         number, rows = self._context.cluster.number(node), self._context.gossip.view(self._context.now())
         return any(one == number and state is NodeState.LOST and age for one, state, _, age in rows)
 
     async def _checked(
         self, home: HomeJob, dest: NodeId, terms: MoveTerms, files: Files, track: Track, allow_unknown: bool
     ) -> tuple[Examined, NeedsChecked, Parcel, Taken]:
-        """Preflight on both sides, before anything is touched; what must go along goes now, while the job runs."""
+        """Run preflight on both nodes, then ship any missing files while the job still runs."""
         name, ties = self._context.cluster.name(dest), terms.ties
         unasked = track.by in BY_ITSELF
         before: Needs | None = None
@@ -443,7 +442,7 @@ class Migrator:
             checks = (*closed, *answer.checks, *left_behind(examined, answer, name, self._parted(home), ties, files))
             fatal = first_obstacle(checks, unasked=unasked)
             if fatal is None or fatal.code not in PASSING:
-                break  # else: it may have been renamed or deleted between the looks
+                break  # else the file may have been renamed or deleted between the checks
         if fatal is not None:
             raise Refused(f"{home.meta.name} cannot move to {name}: {fatal.text}.", fatal.hint)
         taken = await self._taken(home, terms, examined, answer, name)
@@ -455,13 +454,13 @@ class Migrator:
         return examined, answer, await Parcels(self._context, home, examined).send(dest, answer.lacking, track), taken
 
     async def _places(self, examined: Examined) -> dict[str, str]:
-        """The places for scratch files here, for a destination to compare; none where the source takes none along."""
+        """Return this node's scratch directories for a destination to compare; none if the source cannot move them."""
         return {} if examined.apart is None else await asyncio.to_thread(scratch.places)
 
     async def _taken(
         self, home: HomeJob, terms: MoveTerms, examined: Examined, answer: NeedsChecked, name: str
     ) -> Taken:
-        """How its scratch files go along, and how much they are; raises `Refused` where they cannot."""
+        """Return how the job's scratch files move, and their size; raises `Refused` if they cannot."""
         if examined.apart is None or answer.apart is None:
             if not examined.apart:
                 return Taken()
@@ -487,11 +486,11 @@ def _check_runs(home: HomeJob) -> None:
 
 
 def _steady(examined: Examined, before: Needs | None) -> tuple[Examined, Needs]:
-    """Drop from a job's needs the files that come and go, and those that go along; return the needs now, too."""
+    """Drop transient and scratch files from a job's needs.  Also return the current needs for the next check."""
     now = scratch.elsewhere(unpack(examined.needs, Needs), examined.apart or ())
     return replace(examined, needs=pack(still(before, now))), now
 
 
 def _closed(name: str, settings: NodeSettings) -> tuple[str, str, str]:
-    """Reason, hint and code where people set that a node takes no guests."""
+    """Return the reason, hint and code for a node that is set to refuse guests."""
     return settings.guests_why_not, how_to_open(name, settings), "no_guests"

@@ -1,4 +1,4 @@
-"""The times of one move that is about to begin: what it will take, and what it is allowed.  Pure."""
+"""The expected duration and the time limits of a move that is about to begin.  Pure."""
 
 from __future__ import annotations
 
@@ -11,14 +11,14 @@ from omcore.moves.driver.forecast import expected, scratch_s
 from omcore.moves.driver.past_times import Learned, Parts
 
 PARKED_BYTES_S = 50e6
-"""What home's disk takes a second at least, where it is to have the images before the move goes on."""
+"""The lowest write rate assumed for home's disk when images are parked there."""
 _LEAST_AHEAD_S = 20.0
 _PLAIN_MOVES = 10
-"""Rounds may take as long as so many plain moves: the first forecast does not know the network, and the job runs."""
+"""Rounds may last this many plain moves: the first forecast ignores the network, and the job runs meanwhile."""
 
 
 class MoveTimes(msgspec.Struct, frozen=True):
-    """`crowd`: how much the busier of both nodes slows the move."""
+    """Estimates the times of one move.  `crowd` is the slowdown caused by the busier node."""
 
     examined: Examined
     terms: MoveTerms
@@ -28,11 +28,11 @@ class MoveTimes(msgspec.Struct, frozen=True):
 
     @property
     def rate(self) -> int:
-        """The limit in bytes a second; 0: none."""
+        """The move's rate limit in bytes per second; 0 if there is none."""
         return min((rate for rate in (self.terms.pace.rate, self.examined.rate) if rate > 0), default=0)
 
     def parts(self, ahead: Outlook) -> tuple[Parts, Parts]:
-        """Freeze and total time by the formulas alone."""
+        """Return the freeze and total time from the formulas alone."""
         examined = self.examined
         return expected(
             examined.rss_bytes,
@@ -45,7 +45,7 @@ class MoveTimes(msgspec.Struct, frozen=True):
         )
 
     def seconds(self, ahead: Outlook = PLAIN) -> tuple[float, float]:
-        """Freeze and total time to expect."""
+        """Return the expected freeze and total time."""
         size, each_s = self.examined.rss_bytes, 1 / self.rate if self.rate else 0.0
         slow = (size - ahead.spared_bytes) * each_s + (size / PARKED_BYTES_S if self.terms.park else 0.0)
         freeze, total = self.parts(ahead)
@@ -55,7 +55,7 @@ class MoveTimes(msgspec.Struct, frozen=True):
         )
 
     def rounds(self, ahead: Outlook) -> AheadTerms | None:
-        """The bounds of copying ahead; None if it is not possible, not wanted, or not needed."""
+        """Return the limits for copying ahead; None if it is impossible, unwanted or unnecessary."""
         pace, (freeze_s, total_s) = self.terms.pace, self.seconds()
         if not (ahead.tried and pace.ahead) or self.terms.lazy or freeze_s <= pace.freeze_s:
             return None

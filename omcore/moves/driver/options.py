@@ -12,12 +12,12 @@ HAS_GPUS = "it has reserved GPUs of its node", "Wait until it has ended."
 
 
 def check_options(jobs: Jobs, home: HomeJob, dest: NodeId, terms: MoveTerms) -> None:
-    """Raise `Refused` with the option to leave out."""
+    """Raise `Refused` if a move's options cannot be honoured, naming the one to leave out."""
     if home.meta.request and home.meta.request.gpus:
         raise Refused(f"{home.meta.name} cannot move: {HAS_GPUS[0]}.", HAS_GPUS[1])
     if terms.park and (terms.lazy or jobs.permissions.system):
-        why = "memory that follows is in two places" if terms.lazy else "one engine serves all users"
-        raise Refused(f"Where {why} no images are parked.", "Move it without --park-images.")
+        why = "the move is lazy" if terms.lazy else "one engine serves all users"
+        raise Refused(f"Images cannot be parked when {why}.", "Move it without --park-images.")
     if terms.park and home.meta.checkpoints:  # it could begin again from both
         raise Refused(f"{home.meta.name} has checkpoints in place of parked images.", "Leave --park-images out.")
     if terms.pace.verify and terms.lazy:

@@ -1,9 +1,9 @@
-"""Images parked at home while a job moves that must be killed before it is restored (`omview migrate --park-images`).
+"""Parks images at home for a job that must be killed before it is restored (`omview migrate --park-images`).
 
-Where a job holds file locks, its stopped copy has to end before the other is made; from then on it lives in the memory
-of two nodes, and a power failure of both loses it.  So the source first asks home to put the images on its disk,
-encrypted, and says nothing of the destination's HELD to its machine until they are there: to that it is a late message.
-They go when the job runs again.  If it is lost, a person may have home begin a new job with them.
+If a job holds file locks, its stopped copy must die before the new one is restored.  It then exists only in the memory
+of two nodes, and is lost if both lose power.  So the source first has home store the images on disk, encrypted, and
+until then withholds the destination's HELD from its state machine, as if it were late.  The images are deleted when the
+job resumes.  If it is lost, the user can start a new job from them.
 """
 
 from __future__ import annotations
@@ -39,11 +39,11 @@ ASK_S = 20.0
 WAIT_S = 5.0
 """How long home's answer waits for its disk before it says "not yet"."""
 PATIENCE_S = 120.0
-"""Without a word of home for so long the move is given back; the job stands still meanwhile."""
+"""Roll the move back if home has not parked the images in this time.  The job is frozen meanwhile."""
 
 
 class ParkedImages:
-    """What one node parks of its jobs, and asks others to park."""
+    """Parks the images of this home's jobs, and asks other homes to park those of guests."""
 
     def __init__(self, jobs: Jobs) -> None:
         self._jobs = jobs
@@ -59,7 +59,7 @@ class ParkedImages:
     # -- source
 
     def may_hear(self, held: LocalCopy, message: object) -> bool:
-        """Whether the machine of a job here may hear this message; HELD it may not before the images are parked."""
+        """Return False for a HELD message until the images are parked."""
         record = held.record
         if not isinstance(message, Held) or record is None or record.state is not CopyState.SEALED:
             return True
@@ -73,7 +73,7 @@ class ParkedImages:
         return False
 
     async def _ask(self, held: LocalCopy, epoch: Epoch, home: NodeId) -> None:
-        """Have home park the images of this move; what it says last goes to the machine."""
+        """Have home park the images of this move, and report a failure to the state machine."""
         images, name = self._jobs.records.images(held.id, epoch), self._context.cluster.name(home)
         sizes = await asyncio.to_thread(lambda: {path.name: path.stat().st_size for path in images.glob("*.img")})
         size = sum(sizes.values())
@@ -131,12 +131,12 @@ class ParkedImages:
         del self._taking[key]
         if (error := task.exception()) is not None:
             if isinstance(error, OSError):
-                raise Refused(f"its disk does not take them: {error.strerror}") from error
+                raise Refused(f"they cannot be written to its disk: {error.strerror}") from error
             raise error
         return ParkDoor(done=True)
 
     async def _open(self, home: HomeJob, epoch: Epoch, source: NodeId, size: int) -> ParkDoor:
-        """A door for the images; they lie in memory until they are on the disk."""
+        """Open a listener for the images, which stay in memory until they are on disk."""
         if not 0 <= size <= self._jobs.room():
             raise Refused(f"{self._context.info.name} has no room for {size >> 20} MiB of images.")
         directory = self._jobs.records.images(home.id, epoch).with_name(f"{home.id}-parking")
@@ -171,10 +171,10 @@ class ParkedImages:
         home.parked = epoch
         log.info("images parked job=%s bytes=%d", home.id[:8], size)
 
-    # -- a person's word about a job that is lost
+    # -- the user's decision about a lost job
 
     async def settle(self, old: HomeJob, choice: str) -> str:
-        """Begin a new job with the parked images of a lost one, or delete them; answers a sentence."""
+        """Start a new job from a lost job's parked images, or delete them.  Return a message for the user."""
         name = old.meta.name
         if old.id in self._beginning:
             raise Refused(f"{name} is being brought back already.", "See: omview jobs")
@@ -183,7 +183,7 @@ class ParkedImages:
             return f"The images of {name} are deleted."
         if choice != "salvage":
             raise Refused(f"{name} is lost, and its images are parked here.", f"omview resolve {name} salvage or drop")
-        # Who asked may hang up at any moment; a job half begun would be in nobody's hands.
+        # The caller may disconnect at any moment, which must not leave the job half started.
         work = self._beginning[old.id] = asyncio.create_task(self._begin_again(old))
         work.add_done_callback(lambda _: self._beginning.pop(old.id, None))
         try:
@@ -215,7 +215,7 @@ class ParkedImages:
             await asyncio.to_thread(take_out, file, images, key, parked_of(old))
 
             async def begin() -> None:
-                """The images become those of the new job, which is lost with them or lives without."""
+                """Hand the parked images to the new job, which keeps them until it runs."""
                 journal = first_journal(job, me, token)
                 home = HomeJob(jobs, replace(meta, began=held.streams.acked), journal, new=True)
                 home.write_down(home.meta)
@@ -241,5 +241,5 @@ class ParkedImages:
 
 
 def parked_of(home: HomeJob) -> str:
-    """The job whose images these are: what they are bound to on the disk."""
+    """Return the id of the job to which the parked images are bound on disk."""
     return home.meta.vault or home.id

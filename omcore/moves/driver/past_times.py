@@ -1,7 +1,7 @@
-"""How long moves between two nodes really took, beside what their size alone says.  Pure: the clock is an argument.
+"""Corrects forecasts by how long earlier moves between two nodes took.  Pure: the time is an argument.
 
-A slow network, another disk, a machine that is busy with what no load figure shows: all of it is in how the last moves
-went.  Newer ones count more, and what was learned fades, for machines change.
+Past moves reflect slow networks, different disks and work that no load metric shows.  Newer moves count more, and the
+corrections fade, because machines change.
 """
 
 from __future__ import annotations
@@ -14,35 +14,35 @@ from omcore.types import NodeId
 
 HALF_LIFE_S = 1800.0
 NEWEST = 0.5
-"""So much of what the newest move was off is believed at once."""
+"""The share of the latest forecast error that is applied at once."""
 MOST = 16.0
-"""Times as long, or as short, as expected: more is taken for an accident."""
+"""The largest correction factor in either direction; anything beyond it is treated as an outlier."""
 MOST_PAIRS = 512
 
 
 class Parts(msgspec.Struct, frozen=True):
-    """Seconds that the formulas say: what each move takes, and what grows with the bytes that go over."""
+    """A predicted duration, split into a fixed part and a part that grows with the bytes sent."""
 
     fixed_s: float
     size_s: float
 
 
 class Factors(msgspec.Struct, frozen=True):
-    """Logarithms: so many times as long as the formulas say each part takes."""
+    """The logarithms of the correction factors for both parts of a predicted duration."""
 
     fixed: float = 0.0
     size: float = 0.0
 
     def of(self, parts: Parts) -> float:
-        """Seconds to expect."""
+        """Return the corrected duration in seconds."""
         return parts.fixed_s * math.exp(self.fixed) + parts.size_s * math.exp(self.size)
 
     def faded(self, keep: float) -> Factors:
-        """What is left of it."""
+        """Return the corrections scaled by `keep`."""
         return Factors(self.fixed * keep, self.size * keep)
 
     def corrected(self, parts: Parts, took: float) -> Factors:
-        """With one more move in it; each part is to blame as far as it made up what was expected."""
+        """Return the factors updated by one move.  The error is split by each part's share of the forecast."""
         told = self.of(parts)
         if not (math.isfinite(told) and math.isfinite(took) and told > 0 and took > 0):
             return self
@@ -65,7 +65,7 @@ class Learned(msgspec.Struct, frozen=True):
     at: float = 0.0
 
     def faded(self, now: float) -> Learned:
-        """What is left of it by now."""
+        """Return the corrections as decayed until `now`."""
         keep = 0.5 ** (max(0.0, now - self.at) / HALF_LIFE_S)
         return Learned(self.freeze.faded(keep), self.total.faded(keep), now)
 
@@ -74,7 +74,7 @@ NOTHING = Learned()
 
 
 class PastTimes:
-    """What was learned of each pair of nodes, the one that it came from first; of lazy moves apart from plain ones."""
+    """The forecast corrections for each source and destination, kept separately for lazy and plain moves."""
 
     def __init__(self) -> None:
         self._pairs: dict[tuple[NodeId, NodeId, bool], Learned] = {}
@@ -82,7 +82,7 @@ class PastTimes:
     def learn(
         self, way: tuple[NodeId, NodeId, bool], said: tuple[Parts, Parts], took: tuple[float, float], now: float
     ) -> None:
-        """A move on this way (from, to, lazily): what the formulas say of freeze and total, and what they were."""
+        """Learn from the predicted and actual freeze and total time of a move.  `way` is (source, dest, lazy)."""
         before = self._pairs.pop(way, NOTHING).faded(now)
         freeze, total = before.freeze.corrected(said[0], took[0]), before.total.corrected(said[1], took[1])
         self._pairs[way] = Learned(freeze, total, now)
@@ -90,7 +90,7 @@ class PastTimes:
             del self._pairs[next(iter(self._pairs))]
 
     def of(self, way: tuple[NodeId, NodeId, bool], now: float) -> Learned:
-        """What to expect of the next move; where none went that way, what the way back was like."""
+        """Return the corrections for the next move, falling back on those of the opposite direction."""
         source, dest, lazy = way
         return (self._pairs.get(way) or self._pairs.get((dest, source, lazy)) or NOTHING).faded(now)
 

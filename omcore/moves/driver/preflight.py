@@ -1,4 +1,4 @@
-"""Can a job here move, and could one live here?  Asked by its home before each move, and by who looks at jobs."""
+"""Checks whether a job can leave this node or run on it: before each move, and for job listings."""
 
 from __future__ import annotations
 
@@ -38,15 +38,15 @@ from omcore.types import Account, Actor, Check, JobId, Machine, Movable, NodeId,
 SYSTEM_V_S = 2.0
 EXAMINE_AGAIN_S = 10.0
 HELD_BACK_S = 60.0
-"""So often a job that balancing must leave alone is looked at again: a socket may have been closed."""
+"""Interval for rechecking a job that the balancer may not move; it may have closed a socket."""
 LOOK_LATEST_S = 5.0
-"""Whether a job that came can move is looked up when no other is on its way, but not later than this."""
+"""A newly arrived job is checked once no move is active, or after this time at the latest."""
 LOOKS_KEPT = 4
-"""A move looks at a job several times, and ships the files of an earlier look; some may be closed by then."""
+"""A move checks a job several times and ships the files of an earlier check, which may be closed by then."""
 
 
 class Looked(msgspec.Struct):
-    """A recent answer to "can it move?"."""
+    """A recent preflight result for a job."""
 
     at: float
     movable: Movable
@@ -73,7 +73,7 @@ class Preflight:
         self._paths: dict[JobId, list[set[str]]] = {}  # of files that may leave this node, and no others
         self._beside: dict[JobId, tuple[str, ...]] = {}  # scratch files that programs beside a job use
         self._looking: set[JobId] = set()
-        self._quiet = 0.0  # when no job was on its way, last
+        self._quiet = 0.0  # the last time at which no move was active
 
     def handlers(self) -> Handlers:
         return Handlers(
@@ -83,10 +83,10 @@ class Preflight:
             }
         )
 
-    # -- figures
+    # -- metrics
 
     def tick(self, now: float) -> None:
-        """Once a second: measure the jobs here, and look whether those can move of which that is not known."""
+        """Once a second, measure the jobs here and check those not known to be movable."""
         measuring = self._jobs.measuring
         due = [job for job in self._jobs.held if job not in measuring.resting]
         for job in due:
@@ -97,17 +97,17 @@ class Preflight:
         if not jobs or not self._jobs.busy():
             self._quiet = now
         elif now - self._quiet < LOOK_LATEST_S:
-            return  # those that are on their way would wait for it; it can move whatever this says
+            return  # the check would delay active moves, and no move depends on it
         self._look_again(jobs, HELD_BACK_S)
 
     def measure(self, job: JobId, now: float) -> None:
-        """Take the figures of one job here."""
+        """Update the metrics of one job on this node."""
         held, looked = self._jobs.held[job], self._looked.get(job)
         movable, why_not = (looked.movable, looked.why_not) if looked else (Movable.UNKNOWN, "")
         self._jobs.measuring.measure(job, held.root_pid(), held.stopped, movable, why_not, now)
 
     def figures(self) -> tuple[Figures, ...]:
-        """What is measured of the jobs here; somebody looks, so whether they can move is looked up too."""
+        """Return the metrics of the jobs here for a viewer, and refresh their preflight results."""
         measuring = self._jobs.measuring
         self._look_again(measuring.jobs(), EXAMINE_AGAIN_S)
         paused = {job for job, held in self._jobs.held.items() if held.pods and held.paused}
@@ -116,7 +116,7 @@ class Preflight:
     # -- can they move?
 
     def again(self) -> None:
-        """Forget what was found: it may be otherwise now."""
+        """Discard all preflight results, which may be out of date."""
         self._looked.clear()
         self._jobs.measuring.resting.clear()
 
@@ -165,12 +165,12 @@ class Preflight:
         glance: bool = False,
         history: str = "",
     ) -> Looked:
-        """Look at the tree of any process of this machine, as this user: can it move, what does it need elsewhere?"""
+        """Check, as this user, whether a local process tree can move and what it needs elsewhere."""
         question = replace(await self.question(pid, system_v, tcp), glance=glance, history=history)
         return self.answered(await self._jobs.permissions.as_user(account).do(look, question))
 
     async def question(self, pid: int, system_v: tuple[int, int, int] = (0, 0, 0), tcp: str = "refuse") -> Look:
-        """What is to be asked about the tree of a process; the history is that of one outside of all jobs."""
+        """Build the preflight request for a process tree, with the processor history of a process outside any job."""
         jobs = self._jobs
         version = jobs.criu.version if jobs.criu else ()
         history = new_history(self._context.info.processor, self._context.config.processor)
@@ -178,7 +178,7 @@ class Preflight:
         return Look(pid, tcp, system_v, str(jobs.images), version, await jobs.machine(), history=history, mixed=mixed)
 
     def answered(self, seen: Seen) -> Looked:
-        """Add to a look at a process what this node lacks for its move: CRIU, or memory."""
+        """Add to a preflight result what this node lacks for the move: CRIU or memory."""
         jobs, here = self._jobs, self._context.info.name
         version = jobs.criu.version if jobs.criu else ()
         movable, checks = seen.movable, seen.checks
@@ -198,7 +198,7 @@ class Preflight:
         return Looked(self._context.now(), movable, checks, seen.needs, seen.rss_bytes, seen.tasks)
 
     async def _system_v(self, held: LocalCopy | None) -> tuple[int, int, int]:
-        """What only the pod can count; a pod that has no time or is just ending is asked again before the dump."""
+        """Have the pod count its System V objects.  A busy or exiting pod is asked again before the dump."""
         pod = held.pod if held else None
         try:
             async with asyncio.timeout(SYSTEM_V_S):
@@ -207,7 +207,7 @@ class Preflight:
             return (0, 0, 0)
 
     def _look_again(self, jobs: Iterable[JobId], old_s: float = math.inf) -> None:
-        """Look whether these jobs here can move, where that is not known, or for so long, and not being done."""
+        """Start preflight for those jobs that have no result newer than `old_s` and no check in progress."""
         now = self._context.now()
         for job in jobs:
             known = self._looked.get(job)
@@ -256,14 +256,14 @@ class Preflight:
         )
 
     def leaving(self, job: JobId, terms: Scratch | None) -> Scratch | None:
-        """How a job's scratch files leave: without those that programs beside it use."""
+        """Return the terms for moving a job's scratch files, excluding those that other programs use."""
         return replace(terms, others=self._beside.get(job, ())) if terms else None
 
     def paths_of(self, job: JobId) -> set[str]:
-        """Paths of the files that a job running here has open or mapped, in any of the last few looks."""
+        """Return the paths that a job here had open or mapped in any of the last few checks."""
         return set().union(*self._paths.get(job, ()))
 
-    # -- what comes
+    # -- incoming jobs
 
     async def check(self, question: CheckNeeds, sender: NodeId) -> NeedsChecked:
         """Tell a job's home whether the job could run here."""
@@ -299,7 +299,9 @@ class Preflight:
     ) -> tuple[Check, ...]:
         reason, hint = freezer.why_not_fetch() if lazy else ("", "")
         if reason:
-            return (Check(False, True, "lazy", f"No memory can follow to {self._context.info.name}: {reason}", hint),)
+            return (
+                Check(False, True, "lazy", f"A job cannot move lazily to {self._context.info.name}: {reason}", hint),
+            )
         if address:
             reason, hint = self._jobs.addresses.why_not(address)
             if reason:

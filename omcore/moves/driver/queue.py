@@ -1,4 +1,4 @@
-"""Moves that wait until their dest takes in one more."""
+"""Queues moves until their destination accepts another job."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from omcore.types import NodeId
 
 
 class Queue:
-    """One line for each dest and user."""
+    """A queue of moves for each destination and user."""
 
     def __init__(self, cpu: CpuShares) -> None:
         self._cpu = cpu
@@ -24,7 +24,7 @@ class Queue:
     async def turn(self, track: Track, uid: int) -> AsyncIterator[None]:
         """Wait for a turn, and keep it while the block runs; busier users make way meanwhile.
 
-        A move that is ended while it waits leaves the line with its error.
+        A move that is ended while it waits leaves the queue with its error.
         """
         places = self._places.setdefault((track.dest, track.user), asyncio.Semaphore(MOVES_IN))
         got: asyncio.Future[bool] = asyncio.create_task(places.acquire())

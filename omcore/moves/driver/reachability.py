@@ -1,7 +1,7 @@
-"""Do other nodes get through to the ports of this one?  Only they can tell, so one of them is asked to dial.
+"""Tests whether other nodes can reach this node's ports, by asking them to connect.
 
-For that a port is opened as for a job that comes, and closed again at once.  A node that does not know the question
-dials nothing: then nothing is known, and nothing is held against a move.
+A port is opened briefly, as for an incoming job.  A node that does not know the request makes no attempt; the result is
+then unknown and does not block a move.
 """
 
 from __future__ import annotations
@@ -21,21 +21,21 @@ from omcore.moves.transfer.listen import listen_first
 from omcore.types import Check, LinkState, NodeId, NodeState
 
 DIAL_S = 1.5
-"""A port whose packets are dropped never answers. A first packet that is lost is sent again after a second."""
+"""Connect timeout.  A filtered port never answers, and a lost first packet is resent after a second."""
 ASK_S = 3.0
 GREET_S = 6.0
-"""Until a node that has just heard of this one has dialled it."""
+"""Time allowed for a node that has just discovered this one to connect."""
 SILENT_S = 20.0
-"""A node of which nothing came for so long has no connection to this one."""
+"""A node that has been silent for this long has no connection to this one."""
 GOOD_S = 60.0
-"""So long a yes holds. A no is asked again: somebody may have opened the port meanwhile."""
+"""How long a success is cached.  Failures are not cached, because the port may have been opened since."""
 ASKED = 3
-"""Nodes that are asked whether they get through; each is as good a witness as the next."""
+"""The number of nodes asked to test the connection; any will do."""
 _OURS = (errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM, errno.EADDRNOTAVAIL)
 
 
 class Reachability:
-    """What is known of the ways from other nodes to this one."""
+    """Tests and remembers which nodes can connect to this one."""
 
     def __init__(self, context: Context, transport: Transport) -> None:
         self._context = context
@@ -44,7 +44,7 @@ class Reachability:
         self._open: dict[NodeId, tuple[socket.socket, asyncio.TimerHandle]] = {}
 
     async def why_no_stream(self, caller: NodeId) -> tuple[Check, ...]:
-        """A fatal check where neither that node nor this one gets through to what the other opens for jobs."""
+        """Return a fatal check if neither `caller` nor this node can reach the other's ports for moves."""
         if caller == self._context.me or self._context.now() - self._good.get(caller, -GOOD_S) < GOOD_S:
             return ()
         with contextlib.suppress(OmError, OSError):  # what does not answer is no proof of a closed port
@@ -60,7 +60,7 @@ class Reachability:
         self._good.pop(caller, None)
 
     async def _dialled(self, caller: NodeId, patience: float) -> tuple[int, bool | None, bool]:
-        """A port, whether that node got through to it (None: it did not try), and whether this one can call back.
+        """Return a port, whether `caller` reached it (None: not tried), and whether this node can call back.
 
         Raises `OmError`, `OSError`.
         """
@@ -96,7 +96,7 @@ class Reachability:
         return Check(False, True, "port_closed", text, self._context.cluster.opening(context.me))
 
     async def dial(self, sender: NodeId, address: str) -> bool | None:
-        """Whether this node gets through to an address of the one that asks; None: it cannot be tried."""
+        """Return whether this node can connect to an address of `sender`; None if that cannot be tested."""
         host, port = split_address(address)
         if not self._context.cluster.is_at(sender, address):
             return None
@@ -111,22 +111,22 @@ class Reachability:
             except OSError as error:
                 return None if error.errno in _OURS else False
             try:
-                caller.getpeername()  # it may be through, and we were late to look
+                caller.getpeername()  # it may have connected although we timed out
             except OSError:
                 return False
             return True
 
-    # -- for people
+    # -- diagnostics
 
     async def look(self) -> tuple[Check, ...]:
-        """How some of the others get through to this node; nothing: it is alone."""
+        """Check whether a few other nodes can reach this one.  The result is empty if there are none."""
         context = self._context
         states = {number: state for number, state, _, _ in context.gossip.view(context.now())}
         others = [key for _, key in sorted(context.cluster.numbers.items()) if key != context.me]
         up = [key for key in others if states.get(context.cluster.number(key)) is NodeState.UP]
         if up:
             return tuple(await asyncio.gather(*(self._look(key, ASK_S) for key in up[:ASKED])))
-        # Just here, or cut off: any one that gets through will do, whoever else may be down.
+        # This node is new or cut off: one node that reaches it is enough, even if others are down.
         asked = [asyncio.create_task(self._look(key, GREET_S)) for key in others[:ASKED]]
         found = []
         try:
@@ -155,7 +155,7 @@ class Reachability:
         except (OmError, OSError) as error:
             return Check(False, False, "not_tried", f"{name} did not try: {error}")
         if through is None:
-            return Check(True, False, "not_tried", f"{name} does not tell")
+            return Check(True, False, "not_tried", f"{name} did not report a result")
         if back:
             text = f"{name} does not get through to {context.info.name}, so {context.info.name} does the dialling"
             return Check(False, False, "one_way", text, context.cluster.opening(context.me))

@@ -1,4 +1,4 @@
-"""What a person decides about a move, at the job's home: take it back, settle a doubt, swear that a node is off."""
+"""The user's decisions at a job's home: cancel a move, resolve a doubt, or confirm that a node is off."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from omcore.moves.state_machine.records import End, How
 from omcore.types import JobId, NodeId
 
 CONFIRM_S = 8.0
-"""How long the answer waits for the node that carries a decision out; it holds when that node confirms."""
+"""How long to wait for the node that carries out a decision, which takes effect when that node confirms."""
 
 
 class Resolver:
@@ -32,10 +32,10 @@ class Resolver:
         self._parking = parking
         self._context = jobs.context
 
-    # -- take a move back
+    # -- cancel a move
 
     async def cancel(self, job: JobId) -> str:
-        """Take the open move of a job back; answers a sentence.  Raises `UsageError`, or `Refused` when too late."""
+        """Roll back a job's open move and return a message.  Raises `UsageError`, or `Refused` if too late."""
         home = self._jobs.home_of(job)
         track = self._moving.running(job)
         name = home.meta.name
@@ -61,7 +61,7 @@ class Resolver:
     # -- settle a doubt
 
     async def resolve(self, job: JobId, choice: str, node: str = "") -> str:
-        """Carry out a person's choice; answers a sentence.  Raises `UsageError` where it is none."""
+        """Carry out the user's choice and return a message.  Raises `UsageError` for an invalid choice."""
         home = self._jobs.home_of(job)
         if choice == "off":
             return await self._off(home, self._context.cluster.find(node))
@@ -102,17 +102,17 @@ class Resolver:
 
     def _not_written(self, home: HomeJob) -> NoReturn:
         why = f": {home.note}" if home.note else ""
-        raise Refused(f"{self._context.info.name} could not write the decision down{why}.", "Try again.")
+        raise Refused(f"{self._context.info.name} could not record the decision{why}.", "Try again.")
 
     def _no_choice(self, home: HomeJob, choice: str) -> NoReturn:
         name, doubt = home.meta.name, home.doubt_view()
         if doubt is None or not doubt.choices:
             raise UsageError(f"{name} is not in doubt: there is nothing to decide.", "See: omview jobs")
         words = " or ".join(one.word for one in doubt.choices)
-        raise UsageError(f"{choice} is no answer to this doubt about {name}.", f"omview resolve {name} {words}")
+        raise UsageError(f"{choice} is not a valid choice for {name}.", f"omview resolve {name} {words}")
 
     async def _off(self, home: HomeJob, node: NodeId) -> str:
-        """Somebody swears that a node is off or was rebooted since the cut."""
+        """Handle the user's confirmation that a node is off or was rebooted since the freeze."""
         name, word = home.meta.name, self._context.cluster.name(node)
         if node == self._context.me:
             raise UsageError(f"{word} is this node, and it is not off.")
@@ -121,7 +121,8 @@ class Resolver:
             raise UsageError(f"{name} does not wait for {word}.", "See: omview jobs")
         if self._context.is_up(node):
             raise Refused(
-                f"{word} is heard: it is not off.", "If it was rebooted, it says so itself; else stop it or cut it off."
+                f"{word} is responding: it is not off.",
+                "If it was rebooted, it will report that; otherwise shut it down or disconnect it.",
             )
         home.feed(inputs.Attested(node))
         await self._until(lambda: home.settled or home.doubt is not None)

@@ -46,12 +46,12 @@ async def with_looks(look: Callable[[], Awaitable[Examined]]) -> Examined:
 
 
 def momentary(hint: str) -> bool:
-    """Whether an obstacle comes and goes."""
+    """Return whether an obstacle comes and goes."""
     return hint.endswith(IN_A_MOMENT)  # another node puts its name first
 
 
 def _next_pace(error: MigrationError, files: Files, pace: Pace) -> Pace | None:
-    """How to move after this failure; None: not at all."""
+    """Return the options for retrying a failed move, or None for no retry."""
     if momentary(error.hint):
         return pace
     if error.code == OTHER_FILES and files == "ship":

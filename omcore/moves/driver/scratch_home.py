@@ -1,7 +1,7 @@
-"""A job that ends away from home: what it kept in /tmp and its like comes home before anybody hears of the end.
+"""Brings home the scratch files of a job that ends on another node, before its end is reported.
 
-`omview run` returns only then, so that the next command finds the results.  The files of a part go to the
-job that it left instead, wherever that runs, before its parent hears of the end.
+`omview run` returns only then, so that the next command finds the results.  The files of a part go to the job that it
+left instead, wherever that runs, before its parent sees it exit.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ FORGET_S = 300.0
 
 
 class ScratchHome:
-    """The receiving end of that way; `scratch_sender.py` is the other."""
+    """Receives the scratch files of ended jobs from `scratch_sender.py`."""
 
     def __init__(self, jobs: Jobs) -> None:
         self._jobs = jobs
@@ -49,7 +49,7 @@ class ScratchHome:
     # -- where it ended
 
     async def bring(self, held: LocalCopy, epoch: Epoch) -> None:
-        """Bring home what an ended job left in its own places, or keep it here."""
+        """Send an ended job's private scratch files home, or keep them on this node."""
         await ScratchSender(self._jobs, held, epoch, self._name(held.id)).run()
 
     # -- home
@@ -155,7 +155,7 @@ class ScratchHome:
             raise Refused(error.text if pod.phase == "running" else MOVING) from error
 
     def _put_away(self, directory: Path) -> None:
-        """Out of sight at once, for the next attempt takes the same name."""
+        """Rename a directory at once and delete it later, because the next attempt reuses its name."""
         gone = directory.with_name(f"{directory.name}-{self._context.now()}{GONE}")
         with contextlib.suppress(FileNotFoundError):
             directory.rename(gone)
@@ -176,7 +176,7 @@ class ScratchHome:
 
 
 def _few(told: tuple[str, ...]) -> tuple[str, ...]:
-    """Return these sentences as harmless text that fits a message."""
+    """Return these sentences sanitized and shortened to fit a message."""
     if len(told) > MOST_TOLD:
         told = (*told[: MOST_TOLD - 1], f"and likewise for {len(told) - MOST_TOLD + 1} more files")
     return tuple(clean(sentence, 600) for sentence in told)

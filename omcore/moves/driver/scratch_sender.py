@@ -33,11 +33,11 @@ MOST_SENDS = 3
 GRACE_S = 3.0
 """How long files that are on their way may still take after SIGKILL."""
 MOVING = "its job is moving"
-"""The one refusal that passes by itself."""
+"""The only refusal that is temporary."""
 
 
 class ScratchSender:
-    """The way home of one job's files."""
+    """Sends one ended job's scratch files home."""
 
     def __init__(self, jobs: Jobs, held: LocalCopy, epoch: Epoch, name: str) -> None:
         self._jobs, self._context = jobs, jobs.context
@@ -60,7 +60,7 @@ class ScratchSender:
         self._drop_image()
 
     async def _attempt(self) -> bool:
-        """Try once; True: there is nothing more to wait for."""
+        """Try once to send the files.  Return True if there is nothing more to wait for."""
         sends = self._sends
         try:
             if self._why and self._ending.hurry.is_set():
@@ -85,7 +85,7 @@ class ScratchSender:
 
     async def _send_unless_killed(self) -> None:
         async def cut_short(grace_s: float) -> None:
-            """A job that was killed while it ran may take its time, if it is sending."""
+            """Set a deadline after SIGKILL.  A job killed while still running may finish a transfer in progress."""
             if self._ending.killed and not self._ending.hurry.is_set():
                 await asyncio.sleep(grace_s)
             if self._sends or not self._ending.killed:
@@ -122,7 +122,7 @@ class ScratchSender:
             self._jobs.image_cleanup.remove(gone)
 
     async def _send(self, home: NodeId, images: Path, size: int) -> tuple[str, ...]:
-        """Return what home has told the user."""
+        """Send the scratch files, and return home's messages to the user."""
         jobs, job = self._jobs, self._held.id
         if home == self._context.me and job in jobs.homes and not jobs.homes[job].meta.part_of:  # `RunSpec.own_tmp`
             told = await jobs.permissions.as_user(jobs.records.owner(job)).do(scratch.settle, str(images))

@@ -1,4 +1,4 @@
-"""Stopped copies of jobs on this node, and what a person may say to one whose home is not there to say it."""
+"""Lists the stopped copies on this node, and lets the user resolve one while its home is unavailable."""
 
 from __future__ import annotations
 
@@ -21,16 +21,16 @@ from omcore.types import JobId, NodeId, StoppedCopy, StoppedView
 
 ANSWER_S = 3.0
 MOST_TOLD = 500
-"""Copies in one answer: what is more is as if it were on a node that does not answer, and there are never so many."""
+"""The maximum number of copies in one answer; any more are omitted, but there are never that many."""
 SHOWN = 12
-"""Characters of the word that a destination names when it gave its vote back."""
+"""Length of the confirmation code that a destination prints when it withdraws its vote."""
 PARKED = "parked"
 AS_SOURCE = (CopyState.FROZEN, CopyState.SEALED)
 AS_DEST = (CopyState.INVITED, CopyState.HELD, CopyState.RESTORING, CopyState.READY, CopyState.VOID)
 
 
 def spoken(record: Record) -> str:
-    """The word that proves to the source which session the dest gave back; short enough to be read out aloud."""
+    """Return the code that proves to the source which session the destination voided; short enough to dictate."""
     said = f"{record.job} {record.move}".encode() + (record.session or b"")
     return hashlib.sha256(said).hexdigest()[:SHOWN]
 
@@ -56,7 +56,7 @@ class StoppedCopies:
         return self.carry(request.job, request.word, request.said)
 
     async def here(self) -> tuple[StoppedCopy, ...]:
-        """What this node holds stopped."""
+        """Return the stopped copies on this node."""
         held = [one for one in self._jobs.held.values() if one.machine.state in AS_SOURCE + AS_DEST or parked(one)]
         return tuple([await self._copy(one) for one in held[:MOST_TOLD]])
 
@@ -77,7 +77,7 @@ class StoppedCopies:
         )
 
     async def everywhere(self) -> AsyncIterator[StoppedView]:
-        """Ours, then those of all other nodes, as they answer."""
+        """Yield this node's stopped copies, then those of the other nodes as they answer."""
         yield StoppedView(self._context.info.number, self._context.info.name, await self.here())
         context, question = self._context, messages.AskStopped()
         async for node, told in context.ask_each(context.others(), question, messages.StoppedHere, ANSWER_S):
@@ -89,12 +89,12 @@ class StoppedCopies:
             except OmError as error:
                 yield StoppedView(number, name, error=error.text)
 
-    # -- a person's word
+    # -- the user's decisions
 
     def carry(self, job: JobId, word: str, said: str = "") -> str:
-        """Tell the copy that this node holds a word of the other end, or to go; answers a sentence.
+        """Apply void, voided or drop to this node's stopped copy, and return a message for the user.
 
-        Raises `UsageError` where it holds none, or the word makes no sense for it.
+        Raises `UsageError` if there is no such copy or the choice does not apply to it.
         """
         held = self._jobs.held.get(job)
         record = held.record if held else None
@@ -109,11 +109,13 @@ class StoppedCopies:
                 held.feed(Carried(Carry.DROP))
                 return "The stopped copy on this node is deleted."
             case Carry.VOID:
-                raise UsageError("This node is the source of that move.", "Say void on its destination.")
+                raise UsageError(
+                    "This node is the source of that move.", "On its destination, run: omview resolve JOB void."
+                )
             case Carry.VOIDED:
                 raise UsageError("This node is not the source of that move, or resumes the job automatically.")
             case _:
-                raise UsageError(f"{word} is no word for a stopped copy.", "void, voided or drop")
+                raise UsageError(f"{word} is not a valid choice for a stopped copy.", "void, voided or drop")
 
     def _void(self, held: LocalCopy, record: Record) -> str:
         held.feed(Carried(Carry.VOID))
@@ -123,18 +125,20 @@ class StoppedCopies:
 
     def _voided(self, held: LocalCopy, record: Record, said: str) -> str:
         if said and said.strip().lower() != spoken(record):
-            raise UsageError("That word is not of this move.", "Its destination says it: omview resolve JOB void")
+            raise UsageError(
+                "That code does not match this move.", "Get it on the destination: omview resolve JOB void"
+            )
         held.feed(Carried(Carry.VOIDED, record.session if said else None))
         return "The job has resumed on this node, from the freeze."
 
 
 def parked(held: LocalCopy) -> bool:
-    """True if images are all that is left of the job, and could not be restored so far."""
+    """Return True if images are all that is left of the job, and could not be restored so far."""
     return bool(held.machine.parked) and held.machine.state is CopyState.RUNNING
 
 
 def weigh(images: Path) -> tuple[int, float]:
-    """Bytes of the files of a directory of images, and when the newest was written (Unix seconds; 0: there is none)."""
+    """Return the size of an image directory and the Unix time of its newest file (0 if it is empty)."""
     size, newest = 0, 0.0
     try:
         for path in images.iterdir():
@@ -146,9 +150,9 @@ def weigh(images: Path) -> tuple[int, float]:
 
 
 def checked(copies: tuple[StoppedCopy, ...]) -> tuple[StoppedCopy, ...]:
-    """What a node told, where it makes sense; raises `RemoteProtocolError`."""
+    """Validate the stopped copies that another node reported; raises `RemoteProtocolError`."""
     states = {state.value for state in AS_SOURCE + AS_DEST} | {PARKED}
     for one in copies:
         if one.state not in states or min(one.images_bytes, one.rss_bytes) < 0 or len(one.job) != 32:
-            raise RemoteProtocolError("a stopped copy that makes no sense")
+            raise RemoteProtocolError("an invalid stopped copy")
     return copies

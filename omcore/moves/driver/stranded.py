@@ -30,7 +30,7 @@ class Wait:
 
 
 class StrandedJobs:
-    """The jobs of this home that wait."""
+    """Moves this home's jobs that wait for an instruction which their node lacks."""
 
     def __init__(self, jobs: Jobs, moving: Migrator) -> None:
         self._jobs, self._context, self._moving = jobs, jobs.context, moving
@@ -87,7 +87,7 @@ class StrandedJobs:
         self._jobs.ancestry(home)[-1].terminal.tell(requests.Notice(f"{home.meta.name}: {text}"))
 
     def _able(self, history: History, wait: Wait) -> list[NodeId]:
-        """Home first, then the least busy; those that have refused come last."""
+        """Return the nodes with the instruction: home first, then the least busy, and those that refused last."""
         views = [view for view in node_views(self._context) if view.state is not NodeState.LOST]
         turns = {node: turn for turn, node in enumerate(wait.failed)}
         views.sort(key=lambda view: (turns.get(view.id, -1), not view.me, view.sample.load))

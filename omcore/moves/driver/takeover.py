@@ -1,4 +1,4 @@
-"""Guests whose home is gone: shown, and on a person's word this node becomes their home (HANDOFF section 12)."""
+"""Lists guests whose home is gone, and makes this node their home on request (see docs/recovery.md)."""
 
 from __future__ import annotations
 
@@ -28,11 +28,11 @@ log = logging.getLogger(__name__)
 
 ANSWER_S = 10.0
 ANYWAY = "anyway"
-"""Said with a takeover although the home is heard of."""
+"""Forces a takeover although the home is responding."""
 
 
 class Takeovers:
-    """What one node does about guests without a home."""
+    """Handles this node's guests whose home is gone."""
 
     def __init__(self, jobs: Jobs, settings: JobSettings) -> None:
         self._jobs = jobs
@@ -40,10 +40,10 @@ class Takeovers:
         self._context = jobs.context
         self._asked: dict[JobId, asyncio.Future[None]] = {}
 
-    # -- who has no home
+    # -- orphaned guests
 
     def orphans(self) -> tuple[JobView, ...]:
-        """The guests here whose home is not heard of."""
+        """Return the guests here whose home is not responding."""
         found = [(held, held.record) for held in self._jobs.held.values() if held.record is not None]
         return tuple(self._view(held, record) for held, record in found if self._lone(record))
 
@@ -51,7 +51,7 @@ class Takeovers:
         return may_take(record, self._context.me) and self._silent(record.authority)
 
     def _silent(self, home: NodeId) -> bool:
-        """Whether this home is lost, or is no member any more."""
+        """Return whether this home is lost, or is no member any more."""
         return not self._context.cluster.number(home) or self._state(home) is NodeState.LOST
 
     def _state(self, node: NodeId) -> NodeState | None:
@@ -94,14 +94,14 @@ class Takeovers:
         )
 
     def holds(self, job: JobId) -> bool:
-        """Whether the job runs here, or ended here and nobody was told."""
+        """Return whether the job runs here, or ended here and nobody was told."""
         held = self._jobs.held.get(job)
         return held is not None and held.record is not None and held.record.state in MAY
 
-    # -- a person's word
+    # -- the user's decisions
 
     async def take_over(self, job: JobId, anyway: bool) -> str:
-        """Make this node the home of a guest; answers a sentence.  Raises `UsageError` or `Refused`."""
+        """Make this node the home of a guest; return a message.  Raises `UsageError` or `Refused`."""
         held = self._jobs.held.get(job)
         record = held.record if held else None
         me = self._context.info.name
@@ -112,7 +112,7 @@ class Takeovers:
             raise UsageError(f"{me} is the home of that job already.")
         if not may_take(record, self._context.me):
             raise Refused(
-                f"{name} is on its way: only what runs here can be taken over.", "Wait until its move is over."
+                f"{name} is moving: only a job that runs here can be taken over.", "Wait until its move is over."
             )
         if self._jobs.records.files(job).home is not None:
             raise Refused(f"{name} works on the files of {home}: without them it cannot run.", "omview ps --stopped")
@@ -125,20 +125,20 @@ class Takeovers:
             async with asyncio.timeout(ANSWER_S):
                 await asyncio.shield(answer)
         except TimeoutError:
-            return f"{me} is about to become the home of {name}: its disk takes its time."
+            return f"{me} is about to become the home of {name}: it is waiting for its disk."
         return f"{me} is the home of {name} now. Its terminal: omview attach {name}"
 
     # -- what the machine asks for
 
     @patiently()
     def unfinished(self, record: Record) -> Journal | None:
-        """A claim that an engine before wrote down, of which the record does not know yet."""
+        """Return a takeover journal that a previous engine wrote but did not enter in the record."""
         journal = self._jobs.homes_store.journal(record.job) if may_take(record, self._context.me) else None
         return journal if journal is not None and journal.generation > record.generation else None
 
     @patiently()
     def claim(self, held: LocalCopy, journal: Journal) -> None:
-        """J5: on the disk, with what the job is."""
+        """Write the takeover journal (J5) and the job's metadata to disk."""
         old = self._jobs.homes.pop(held.id, None)
         if old is not None:  # this node was its home once: two must not write one file
             old.close()
@@ -173,19 +173,19 @@ class Takeovers:
 
     @patiently()
     def failed(self, held: LocalCopy, action: ClaimFailed) -> None:
-        """The disk refused."""
+        """Report a takeover that could not be written to disk."""
         name = self._jobs.records.about(held.id).name or held.id[:8]
         again = "; it is tried again" if action.again else ""
         self._context.cluster.event("error", name, f"could not be taken over: {action.error}{again}")
         if not action.again:
             self._reopen(held.id)
-        error = PodError(f"{self._context.info.name} could not write down that it is the home now: {action.error}.")
+        error = PodError(f"{self._context.info.name} could not record the takeover: {action.error}.")
         if (asked := self._asked.pop(held.id, None)) is not None and not asked.done():
             asked.set_exception(error)
-            asked.exception()  # who asked may be gone
+            asked.exception()  # mark as retrieved: the caller may be gone
 
     def _reopen(self, job: JobId) -> None:
-        """What this node had of the job from when it was its home."""
+        """Reopen the job's state from when this node was previously its home, if any."""
         meta, journal = self._jobs.homes_store.meta(job), self._jobs.homes_store.journal(job)
         if meta is None or journal is None:
             self._jobs.homes_store.forget(job)
@@ -194,7 +194,7 @@ class Takeovers:
 
     @patiently()
     def become(self, held: LocalCopy, journal: Journal) -> None:
-        """This node is the home now."""
+        """Start acting as the job's home after a takeover."""
         meta = self._meta(held)
         try:
             self._jobs.homes_store.save(meta)
@@ -212,10 +212,10 @@ class Takeovers:
 
 
 def meta_of(job: JobId, about: About, ties: Ties, settings: JobSettings) -> Meta:
-    """Return what a new home writes down of a job of the engine's own user."""
+    """Return the metadata that a new home stores for a job of the engine's own user."""
     try:
         wishes = settings.wishes(about.wishes)
-    except UsageError:  # nodes that are no more
+    except UsageError:  # the rules name nodes that no longer exist
         wishes = JobWishes()
     return Meta(
         id=job,

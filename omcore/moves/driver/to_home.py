@@ -1,4 +1,4 @@
-"""How a request about a job finds its home: the engine where somebody asks carries it there, and home decides."""
+"""Forwards a request about a job from the caller's engine to the job's home, which decides."""
 
 from __future__ import annotations
 
@@ -41,20 +41,20 @@ class KnownJobs(Protocol):
     """What this node has heard of jobs of other homes."""
 
     def jobs(self) -> tuple[JobView, ...]:
-        """Jobs of all homes."""
+        """Return the known jobs of all homes."""
         ...
 
     async def ask(self, node: NodeId) -> None:
-        """Hear of a home's jobs now."""
+        """Fetch a home's jobs now."""
         ...
 
     async def watch_moves(self, home: NodeId) -> None:
-        """Hear of them often, until cancelled."""
+        """Poll a home's jobs frequently, until cancelled."""
         ...
 
 
 class ToHome:
-    """Takes requests about jobs to their homes, and takes in those that come here from other nodes."""
+    """Forwards requests to their jobs' homes, and handles those forwarded by other nodes."""
 
     def __init__(self, jobs: Jobs, at_home: AtHome, heirs: Takeovers, known: KnownJobs) -> None:
         self._context = jobs.context
@@ -101,11 +101,11 @@ class ToHome:
         return self._context.cluster.numbers[self._view(job).home]
 
     def home_name(self, job: JobId) -> str:
-        """The name of a job's home; raises `UsageError` for a job that nobody told of."""
+        """Return the name of a job's home; raises `UsageError` for an unknown job."""
         return self._context.cluster.name(self._home_of(job))
 
     def _runs_at(self, job: JobId) -> NodeId:
-        """The node that runs it: only that one can become its home."""
+        """Return the job's runner, the only node that can take it over."""
         if self._heirs.holds(job):
             return self._context.me
         return self._context.cluster.numbers[self._view(job).node]
@@ -117,10 +117,10 @@ class ToHome:
         raise UsageError("There is no such job.", "See: omview jobs")
 
     async def _forwarded(self, sender: NodeId, question: messages.Forward) -> messages.Forwarded:
-        """A request of a front end at another node, for a job whose home is here."""
+        """Handle a request that another node forwarded for a job whose home is here."""
         request = CONTROL.decode(question.request)
         if requests.who_may(type(request)) is not requests.Who.OWNER:
-            raise RemoteProtocolError("that is no request for a job's home")
+            raise RemoteProtocolError("that is not a request for a job's home")
         cluster = self._context.cluster
         actor = self._permissions.admitted(question.actor, sender, cluster)
         self._at_home.check(request, actor)
@@ -136,9 +136,9 @@ class ToHome:
         return messages.Forwarded(b"" if answer is None else CONTROL.encode(answer))
 
     def _pulled(self, sender: NodeId, job: JobId, dest: NodeId) -> None:
-        """May a node order a job there?  Its word for the owner would bring his memory to itself, or to a friend.
+        """Check that a node may send a job to `dest`; by claiming to act for the owner it could obtain their memory.
 
-        One that has just sent it away, to be emptied, had that already, and has it back.
+        A node that has just drained the job already had that memory, and may have it back.
         """
         meta, cluster = self._jobs.home_of(job).meta, self._context.cluster
         if dest == self._context.me or (dest == sender and meta.lent == (sender, meta.moves)):

@@ -1,6 +1,8 @@
 """The handoff protocol as pure state machines: `Home` (the authority) and `Participant` (source, dest, runner).
 
-`table.py` holds the theory and all transitions.  Inputs, outputs, messages and records are plain frozen data.
+`table.py` has the design and all transitions.  Inputs, outputs, messages and records are plain frozen data.
+A transition's docstring starts with the states in which it applies.  J1 to J5 are the synced journal writes:
+begin, freeze, commit, end and takeover.  The journal's `owner` is the job's runner, not a user.
 """
 
 from omcore.moves.state_machine.home import Home

@@ -36,7 +36,7 @@ SOURCE_ASKED = (Freeze, Abort, Probe, Ask, Voided, Drop, Held)
 
 
 def answer(p: ParticipantCore, sender: NodeId, message: Message) -> None:
-    """The table has no transition: ignore it, or answer a question from the record."""
+    """Handle a message without a transition: answer a question from the record, and ignore anything else."""
     if isinstance(message, (Resumed, Undone)):
         _answer_winner(p, sender, message)
         return
@@ -58,7 +58,7 @@ def answer(p: ParticipantCore, sender: NodeId, message: Message) -> None:
 
 
 def answer_later(p: ParticipantCore, sender: NodeId, message: Message) -> bool:
-    """An authority of a generation that the record here does not know yet: nothing of its epochs is here."""
+    """Answer a home of a newer generation than the record's: this node holds nothing of its epochs."""
     r = p.record
     if r is None or message.epoch.generation <= r.generation or isinstance(message, Prepare):
         return False
@@ -70,7 +70,7 @@ def answer_later(p: ParticipantCore, sender: NodeId, message: Message) -> bool:
 
 
 def _owner_asked(p: ParticipantCore, r: Record, sender: NodeId, message: Message) -> bool:
-    """Home asks the owner, without a session, whether it still runs; an ended one repeats ENDED anyway."""
+    """Answer home's sessionless PROBE of the runner.  An ended job repeats ENDED anyway."""
     owner = p.state in (CopyState.RUNNING, CopyState.ENDED)
     if not (owner and isinstance(message, Probe) and message.session is None and message.epoch == r.epoch):
         return False
@@ -80,7 +80,7 @@ def _owner_asked(p: ParticipantCore, r: Record, sender: NodeId, message: Message
 
 
 def _has_copy(p: ParticipantCore, r: Record, message: Message) -> bool:
-    """A copy is here that an answer to this question must not deny."""
+    """Return whether this node has a copy that the answer to this question must not deny."""
     if p.state in (CopyState.ENDED, CopyState.RUNNING) and isinstance(message, (Probe, Freeze, Abort)):
         return True
     same = p.state in STOPPED_AS_DEST and r.session == message.session
@@ -88,13 +88,13 @@ def _has_copy(p: ParticipantCore, r: Record, message: Message) -> bool:
 
 
 def _answer_empty(p: ParticipantCore, sender: NodeId, message: Message) -> None:
-    """Nothing of that epoch is here, nor will be."""
+    """Answer a question about an epoch of which this node has no copy and never will."""
     if isinstance(message, DEST_ASKED) or (p.state is CopyState.GONE and isinstance(message, (Freeze, Abort, Held))):
         no_copy(p, sender, message)
 
 
 def _answer_open(p: ParticipantCore, r: Record, sender: NodeId, message: Message) -> None:
-    """A question about the move that is open here; silence while its outcome is being carried out."""
+    """Answer a question about the open move, except while its outcome is being carried out."""
     if not isinstance(message, Probe) or p.state in (CopyState.RUNNING, CopyState.ENDED):
         return
     if p.state is CopyState.READY:
@@ -104,7 +104,7 @@ def _answer_open(p: ParticipantCore, r: Record, sender: NodeId, message: Message
 
 
 def _answer_stone(p: ParticipantCore, sender: NodeId, message: Message, fate: Fate, same_session: bool) -> None:
-    """A question about an epoch that ended here.  `won` and `undone` are said only once the copy runs."""
+    """Answer a question from a tombstone.  RESUMED and UNDONE are sent only once the copy runs."""
     job, epoch, session = p.job, message.epoch, message.session
     dest_asked = isinstance(message, DEST_ASKED)
     source_asked = isinstance(message, SOURCE_ASKED)
@@ -125,7 +125,7 @@ def _answer_stone(p: ParticipantCore, sender: NodeId, message: Message, fate: Fa
 
 
 def _answer_winner(p: ParticipantCore, sender: NodeId, message: Resumed | Undone) -> None:
-    """The winner's word at somebody who holds nothing (more) of that epoch; a winner ignores the other's word."""
+    """Confirm RESUMED or UNDONE if nothing of that epoch is left here.  The move's winner ignores them."""
     r = p.record
     if r and r.move is not None and r.move <= message.epoch and p.state is not CopyState.GONE:
         return
@@ -146,12 +146,12 @@ def _answer_winner(p: ParticipantCore, sender: NodeId, message: Resumed | Undone
 
 
 def status(p: ParticipantCore, epoch: Epoch, session: bytes | None, nonce: int = 0) -> Status:
-    """What is held: the answer to a probe, and what a sealed source says unasked."""
+    """Return the STATUS message that answers a probe, and that a sealed source sends unprompted."""
     return Status(job=p.job, epoch=epoch, session=session, state=p.state.value, nonce=nonce, dead=p.hopeless)
 
 
 def no_copy(p: ParticipantCore, sender: NodeId, message: Message) -> None:
-    """Say that no copy of this epoch and session is here.  True for ever: sessions and epochs do not come back."""
+    """Send NOCOPY for this epoch and session.  It stays true, because neither is ever reused."""
     said = NoCopy(
         job=p.job,
         epoch=message.epoch,

@@ -1,4 +1,4 @@
-"""Transitions of the node that shall run the job."""
+"""Transitions of a move's destination."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ from omcore.types import NodeId, Step, replace
 
 
 def voice(p: ParticipantCore, r: Record) -> list[tuple[NodeId, Message]]:
-    """READY repeats its vote and asks the source; VOID repeats that it gave the vote back."""
+    """Return the messages that a destination repeats: READY and ASK, HELD, or VOIDED."""
     if r.move is None or r.peer is None:
         return []
     if r.state is CopyState.READY:
@@ -73,7 +73,7 @@ def voice(p: ParticipantCore, r: Record) -> list[tuple[NodeId, Message]]:
 
 
 def prepare(p: ParticipantCore, sender: NodeId, message: Prepare) -> None:
-    """Nothing here, or only a stopped copy of a lower epoch: accept an invitation above the high water."""
+    """Accept an invitation above the highest epoch seen, if at most an older stopped copy is here."""
     r = p.record
     if r is not None:
         if not may_invite(r, sender, message):
@@ -117,7 +117,7 @@ def prepare(p: ParticipantCore, sender: NodeId, message: Prepare) -> None:
 
 
 def may_invite(r: Record, sender: NodeId, message: Prepare) -> bool:
-    """The authority we know, or one of a higher generation that knows the job's token."""
+    """Return whether the sender is the known home, or one of a later generation with the job's token."""
     if message.epoch.generation > r.generation:
         return message.token == r.token
     return sender == r.authority
@@ -151,7 +151,7 @@ def _accept(p: ParticipantCore, r: Record) -> None:
 
 
 def pod_prepared(p: ParticipantCore, event: PodPrepared) -> None:
-    """INVITED: say where to ship to; the invitation expires if no stream comes."""
+    """INVITED: tell home where to ship the images.  The invitation expires if no stream arrives."""
     r = p.held
     if event.session == r.session:
         p.invitation = (event.address, event.key, event.criu)
@@ -162,19 +162,19 @@ def pod_prepared(p: ParticipantCore, event: PodPrepared) -> None:
 
 
 def stream_started(p: ParticipantCore, event: StreamStarted) -> None:
-    """INVITED: from now on only the stream's own end decides."""
+    """INVITED: stop the invitation's timer, since the image stream has started."""
     if event.session == p.held.session:
         p._stop(Timer.INVITE)
 
 
 def invitation_failed(p: ParticipantCore, event: PodFailed | StreamBroken) -> None:
-    """INVITED: no room, or no whole image: void, nothing kept."""
+    """INVITED: void the move and keep nothing, because the pod or the image stream failed."""
     if event.session == p.held.session:
         void_empty(p, event.reason, event.hint)
 
 
 def void_empty(p: ParticipantCore, reason: str, hint: str = "", code: str = "") -> None:
-    """INVITED, or not all of the job is here: write that this session will never run, delete, say so."""
+    """Void a move whose images are incomplete: record that, delete the pod and images, and send VOIDED."""
     r = p.held
     if r.move is None:
         return
@@ -189,12 +189,12 @@ def void_empty(p: ParticipantCore, reason: str, hint: str = "", code: str = "") 
 
 
 def invite_expired(p: ParticipantCore) -> None:
-    """INVITED and no stream in time."""
+    """INVITED: void the move because no image stream arrived in time."""
     void_empty(p, "no images came in time", "the source may have been unable to reach this node")
 
 
 def reclaimed_early(p: ParticipantCore, sender: NodeId, message: Reclaim) -> None:
-    """INVITED: give it back, if it is this session."""
+    """INVITED: void the move on a RECLAIM for this session."""
     if _ours(p, message):
         void_empty(p, message.why or "taken back")
     else:
@@ -205,7 +205,7 @@ def reclaimed_early(p: ParticipantCore, sender: NodeId, message: Reclaim) -> Non
 
 
 def sealed(p: ParticipantCore, event: StreamSealed) -> None:
-    """INVITED: the images are whole and the source has voted."""
+    """INVITED: the images are complete and the source has voted, so restore, or enter HELD if they hold locks."""
     r = p.held
     if event.session != r.session or r.move is None:
         return
@@ -222,28 +222,28 @@ def _begin_restore(p: ParticipantCore, r: Record) -> None:
 
 
 def source_killed(p: ParticipantCore, sender: NodeId, message: Killed | NoCopy) -> None:
-    """HELD: the source's copy is dead, by its own word or because its node was rebooted: restore."""
+    """HELD: start the restore, since the source's copy was killed or its node was rebooted."""
     if _ours(p, message):
         _begin_restore(p, p.held)
 
 
 def restored(p: ParticipantCore, event: RestoreDone) -> None:
-    """RESTORING: stopped and whole; vote (by `voice`)."""
+    """RESTORING: enter READY now that the copy is restored and stopped.  `voice` sends the vote."""
     r = p.held
     if event.pod == r.pod:
         p.write(replace(r, state=CopyState.READY))
 
 
 def restore_failed(p: ParticipantCore, event: RestoreFailed) -> None:
-    """RESTORING: give the vote up, keep the images until the source runs."""
+    """RESTORING: void the move after a failed restore, keeping the images until the source resumes."""
     if event.pod == p.held.pod:
         void(p, event.reason, event.hint, event.code)
 
 
 def void(p: ParticipantCore, reason: str, hint: str = "", code: str = "") -> None:
-    """RESTORING or READY: will never run under this epoch; the images stay, for a source that may be dead.
+    """RESTORING or READY: never run the job under this epoch, but keep the images in case the source is dead.
 
-    Those of a lazy move do not: nobody can make a job of them any more.
+    The images of a lazy move are deleted, because they cannot be restored alone.
     """
     r = p.held
     if r.part:
@@ -254,7 +254,7 @@ def void(p: ParticipantCore, reason: str, hint: str = "", code: str = "") -> Non
 
 
 def reclaimed(p: ParticipantCore, sender: NodeId, message: Reclaim) -> None:
-    """RESTORING or READY: the source or home wants it back; this excludes GO for ever."""
+    """RESTORING or READY: void the move on RECLAIM from the source or home.  This rules out GO permanently."""
     if _ours(p, message):
         void(p, message.why or "taken back")
     else:
@@ -262,7 +262,7 @@ def reclaimed(p: ParticipantCore, sender: NodeId, message: Reclaim) -> None:
 
 
 def ready_died(p: ParticipantCore, event: CopyDied | JobExited) -> None:
-    """READY: the stopped copy was killed; restore it again from the images, where they are all of it."""
+    """READY: restore a killed copy again, if the images hold the whole job."""
     r = p.held
     if event.pod == r.pod and r.part:
         void(p, "its stopped copy was killed")
@@ -272,7 +272,7 @@ def ready_died(p: ParticipantCore, event: CopyDied | JobExited) -> None:
 
 
 def go(p: ParticipantCore, sender: NodeId, message: Go) -> None:
-    """READY: the grant.  Record, resume; RESUMED is said when it runs.  Where it was promised, the disk hears first."""
+    """READY: on GO, record the grant (syncing it first if promised) and resume.  RESUMED follows once it runs."""
     r = p.held
     if not _ours(p, message) or r.move is None:
         _foreign(p, sender, message)
@@ -284,7 +284,7 @@ def go(p: ParticipantCore, sender: NodeId, message: Go) -> None:
 
 
 def noted(p: ParticipantCore, event: GrantNoted) -> None:
-    """Any state, most of all READY: the note is on the disk, or the vote is given back."""
+    """Handle the grant's sync in any state.  If READY, resume on success and void the move on failure."""
     if event.epoch != p.granting:
         return
     p.granting = None
@@ -294,7 +294,7 @@ def noted(p: ParticipantCore, event: GrantNoted) -> None:
         if event.ok:
             _granted(p, p.held)
         else:
-            void(p, "its disk does not take the note that the job runs there", "look at that disk")
+            void(p, "it could not record on its disk that the job runs there", "look at that disk")
 
 
 def _granted(p: ParticipantCore, r: Record) -> None:
@@ -305,7 +305,7 @@ def _granted(p: ParticipantCore, r: Record) -> None:
 
 
 def voided_again(p: ParticipantCore, sender: NodeId, message: Go | Reclaim) -> None:
-    """VOID: say it again, to this session only."""
+    """VOID: repeat VOIDED, for this session only."""
     r = p.held
     if _ours(p, message) and r.move is not None:
         said = Voided(
@@ -317,7 +317,7 @@ def voided_again(p: ParticipantCore, sender: NodeId, message: Go | Reclaim) -> N
 
 
 def probed(p: ParticipantCore, sender: NodeId, message: Probe) -> None:
-    """READY, RESTORING, VOID: the answer; for a salvage that home gave up, also the trace that it is over."""
+    """READY, RESTORING, VOID: answer a PROBE.  If home abandoned a salvage, also record that it is over."""
     r = p.held
     if r.move is not None and message.session == r.session and message.epoch > r.move:
         p.write(replace(r, state=CopyState.VOID, move=message.epoch, reason="salvage was broken off"))
@@ -346,15 +346,15 @@ def _ours(p: ParticipantCore, message: Message) -> bool:
 
 
 def _foreign(p: ParticipantCore, sender: NodeId, message: Message) -> None:
-    """Another session, or another move: answered from the record."""
+    """Answer a message about another session or move from the record."""
     answer(p, sender, message)
 
 
-# ---- the source went on, or a person decided
+# ---- the source resumed, or the user decided
 
 
 def undone(p: ParticipantCore, sender: NodeId, message: Undone) -> None:
-    """INVITED..VOID: the source runs; delete."""
+    """INVITED..VOID: delete the copy and images, because the source has resumed."""
     r = p.held
     if r.move is None or message.epoch < r.move:
         answer(p, sender, message)
@@ -366,7 +366,7 @@ def undone(p: ParticipantCore, sender: NodeId, message: Undone) -> None:
 
 
 def dropped(p: ParticipantCore, sender: NodeId, message: Drop) -> None:
-    """INVITED..VOID: the job is given up or closed; delete."""
+    """INVITED..VOID: delete the copy and images, because the job was abandoned or closed."""
     r = p.held
     if r.move is not None and message.epoch >= r.move:
         _bury(p, r, Fate.DISCARDED)
@@ -374,13 +374,13 @@ def dropped(p: ParticipantCore, sender: NodeId, message: Drop) -> None:
 
 
 def carried(p: ParticipantCore, event: Carried) -> None:
-    """INVITED..VOID: home cannot say it, so a person does: give the vote back, or give this copy up."""
+    """INVITED..VOID: void the move or delete the copy at the user's request, while home is unavailable."""
     if event.word is Carry.DROP:
         _bury(p, p.held, Fate.DISCARDED)
     elif event.word is Carry.VOID and p.state is CopyState.INVITED:
-        void_empty(p, "a person took it back")
+        void_empty(p, "the user rolled it back")
     elif event.word is Carry.VOID and p.state is not CopyState.VOID:
-        void(p, "a person took it back")
+        void(p, "the user rolled it back")
 
 
 def _bury(p: ParticipantCore, r: Record, fate: Fate) -> None:
@@ -392,7 +392,7 @@ def _bury(p: ParticipantCore, r: Record, fate: Fate) -> None:
 
 
 def adopt(p: ParticipantCore, sender: NodeId, message: Adopt) -> None:
-    """VOID or READY of a lower epoch, same session: a person salvages these images under a new epoch."""
+    """VOID or READY of a lower epoch, same session: the user salvages these images under a new epoch."""
     r = p.held
     if r.move is None or message.epoch <= r.move or message.session != r.session:
         return
@@ -407,7 +407,7 @@ def adopt(p: ParticipantCore, sender: NodeId, message: Adopt) -> None:
 
 
 def restart_invited(p: ParticipantCore, facts: Facts) -> None:
-    """INVITED: the session died with the engine that was receiving."""
+    """INVITED: void the move after a restart, because the session died with the previous engine."""
     void_empty(p, "the destination's engine restarted")
 
 
@@ -425,7 +425,7 @@ def restart_restoring(p: ParticipantCore, facts: Facts) -> None:
 
 
 def restart_held(p: ParticipantCore, facts: Facts) -> None:
-    """HELD: the images are whole; ask on."""
+    """HELD: do nothing after a restart.  The images are complete, and HELD is repeated."""
 
 
 def restart_void(p: ParticipantCore, facts: Facts) -> None:

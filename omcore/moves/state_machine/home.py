@@ -1,6 +1,4 @@
-"""One job at its home: the authority, with the journal.  Its transitions: `table.py`; the acts: `home_move.py`,
-`home_doubt.py`.
-"""
+"""The state machine of a job at its home, which keeps the journal.  `table.py` lists its transitions."""
 
 from __future__ import annotations
 
@@ -57,7 +55,7 @@ class Home(HomeCore):
             self.of_move(sender, message)
 
     def of_move(self, sender: NodeId, message: Message) -> None:
-        """A message of the open move, if the table has it and its sender has that role."""
+        """Dispatch a message about the open move, if it has a transition and its sender has the right role."""
         act = table.HOME.get((self.state, type(message)))
         if act is None:
             return
@@ -68,7 +66,7 @@ class Home(HomeCore):
         act(self, sender, message)
 
     def _is(self, role: str, sender: NodeId, message: Message) -> bool:
-        """Whether `sender` has `role` in the open move and the message is of that move."""
+        """Return whether `sender` has `role` in the open move and the message is of that move."""
         move = self.move
         if message.epoch != move.epoch:
             return False
@@ -98,7 +96,7 @@ class Home(HomeCore):
             home_move.cancel(self)
 
     def expired(self, timer: Timer) -> None:
-        """PREPARE, READY and GRANT."""
+        """Handle the expiry of the PREPARE, READY or GRANT timer."""
         if timer is Timer.RESEND:
             return
         act = table.HOME_TIMERS.get((self.state, timer))
@@ -106,7 +104,7 @@ class Home(HomeCore):
             act(self)
 
     def voice(self) -> list[tuple[NodeId, Message]]:
-        """Leftovers, and the word of the present state."""
+        """Return the messages that home repeats: those for leftovers and those of its current state."""
         if self.journal is None or self.state is HomeState.OPENING:
             return []
         said = home_end.leftover_words(self)

@@ -1,4 +1,4 @@
-"""What the home of a job knows, and how it writes that down; `home.py` says which act follows which input."""
+"""The state of a job's home machine, and its journal writes.  `home.py` dispatches the inputs."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from omcore.types import JobId, NodeId, replace
 
 
 class HomeCore(Machine):
-    """The state of `Home`, for the acts of `home_move.py`, `home_doubt.py`, `home_end.py` and `takeover.py`."""
+    """The state of `Home`, for the actions of `home_move.py`, `home_doubt.py`, `home_end.py` and `takeover.py`."""
 
     __slots__ = (
         "asking_owner",
@@ -52,7 +52,7 @@ class HomeCore(Machine):
         self.state = HomeState.OPENING
         self.new = False
         self.request: MoveRequested | None = None  # of the open move; lost with the engine
-        self.waiting: MoveRequested | None = None  # the one slot
+        self.waiting: MoveRequested | None = None  # the next request; only one can wait
         self.cancelled = False
         self.invitation: Prepared | None = None
         self.source_gone = False  # NOCOPY from the source of the open move
@@ -63,7 +63,7 @@ class HomeCore(Machine):
         self.dropping = False
         self.ending: tuple[NodeId, Ended] | None = None  # waits for the last output
         self.asking_owner = False
-        self.attested = False  # a person's word stands for a node of the open move
+        self.attested = False  # the user vouched that a node of the open move is off
         self.nonce = 0
         self.disk_error = ""
         self.reason = ""
@@ -85,19 +85,19 @@ class HomeCore(Machine):
         return self.book.move
 
     def of_move(self, sender: NodeId, message: Message) -> None:
-        """A message of the open move, if the table has it and its sender has that role."""
+        """Dispatch a message about the open move, if it has a transition and its sender has the right role."""
         raise NotImplementedError
 
     # ---- journal
 
     def note(self, journal: Journal) -> None:
-        """Write; the sync may lag, a restart finds out again by asking."""
+        """Write the journal without a sync.  After a restart, home recovers the change by asking."""
         self.journal = journal
         self.sequence += 1
         self.emit(WriteJournal(self.sequence, journal, sync=False))
 
     def sync(self, what: Sync, journal: Journal) -> None:
-        """Write and wait; `table.SYNCED[what]` goes on."""
+        """Write and sync the journal, then continue with `table.SYNCED[what]`."""
         self.pending = journal
         self.syncing = what
         self.sequence += 1
@@ -112,22 +112,22 @@ class HomeCore(Machine):
         self.unreachable = False
 
     def forget_move(self) -> None:
-        """Back to IDLE: what was only in memory about the move."""
+        """Clear the in-memory state of the move on returning to IDLE."""
         self.request = self.invitation = None
         self.source_gone = self.dest_gone = self.salvaging = self.dropping = self.attested = False
         self.ran = "unknown"
         self.reason = self.hint = self.code = ""
 
     def fail(self, reason: str, hint: str = "", code: str = "") -> None:
-        """Remember why the open move will have failed; the first reason stays."""
+        """Remember why the open move is failing.  The first reason is kept."""
         if not self.reason:
             self.reason, self.hint, self.code = reason, hint, code
 
     def mark(self, *, source_gone: bool = False, dest_gone: bool = False) -> None:
-        """Note a proof of absence."""
+        """Record that the source or the destination provably has no copy."""
         self.source_gone = self.source_gone or source_gone
         self.dest_gone = self.dest_gone or dest_gone
 
     def with_move(self, move: Move | None) -> Journal:
-        """The journal with another state of its move."""
+        """Return the journal with its open move replaced."""
         return replace(self.book, move=move)

@@ -1,4 +1,4 @@
-"""What home does when a node lost its copy: lost by proof, or a doubt that only a person can settle."""
+"""Home's transitions when a node loses its copy: the job is provably lost, or in doubt until the user decides."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ STATES = (HomeState.DOUBT1, HomeState.DOUBT2)
 
 
 def words(h: HomeCore) -> list[tuple[NodeId, Message]]:
-    """In doubt the holder is asked again and again: a fact that arrives wins over any decision."""
+    """Return the message repeated to the holder of a job in doubt.  Its answer overrides any decision."""
     move = h.move
     holder = move.source if h.state is HomeState.DOUBT1 else move.dest
     if h.dropping:
@@ -41,7 +41,7 @@ def words(h: HomeCore) -> list[tuple[NodeId, Message]]:
 
 
 def no_copy(h: HomeCore, sender: NodeId, message: NoCopy) -> None:
-    """FREEZING, UNDOING: the source rebooted, so only the dest can hold the job; or it does not either."""
+    """FREEZING, UNDOING: handle NOCOPY.  If the source rebooted, only the destination can still hold the job."""
     move = h.move
     if sender == move.source:
         h.mark(source_gone=True)
@@ -51,7 +51,7 @@ def no_copy(h: HomeCore, sender: NodeId, message: NoCopy) -> None:
 
 
 def no_copy_committed(h: HomeCore, sender: NodeId, message: NoCopy) -> None:
-    """COMMITTED: the dest rebooted: ask the source what it holds.  Both gone: lost."""
+    """COMMITTED: if the destination rebooted, ask the source what it holds.  If both did, the job is lost."""
     move = h.move
     if sender == move.source:
         h.mark(source_gone=True)
@@ -66,7 +66,7 @@ def no_copy_committed(h: HomeCore, sender: NodeId, message: NoCopy) -> None:
 
 
 def no_copy_doubt(h: HomeCore, sender: NodeId, message: NoCopy) -> None:
-    """In doubt: the holder is gone, too."""
+    """In doubt: close the job if its last holder has lost its copy too."""
     move = h.move
     holder = move.source if h.state is HomeState.DOUBT1 else move.dest
     if sender == holder and (sender == move.source or message.session == move.session):
@@ -74,7 +74,7 @@ def no_copy_doubt(h: HomeCore, sender: NodeId, message: NoCopy) -> None:
 
 
 def gone(h: HomeCore) -> None:
-    """Nobody holds the job any more."""
+    """Close a job that no node holds any more, as dropped or lost."""
     if h.dropping:
         home_end.close(h, End(How.DROPPED, text=home_end.GIVEN_UP))
     else:
@@ -82,12 +82,12 @@ def gone(h: HomeCore) -> None:
 
 
 def lost(h: HomeCore, text: str) -> None:
-    """No copy is left; where a person's word was part of the proof, the end says so."""
+    """Close the job as lost, recording whether that relies on the user's confirmation."""
     home_end.close(h, End(How.LOST, text=text, attested=h.attested))
 
 
 def source_lost(h: HomeCore, *, images: bool) -> None:
-    """The source is gone and the dest gave its vote back: images left are a doubt, none is a loss."""
+    """Handle a lost source after VOIDED: the job is in doubt if images remain, and lost otherwise."""
     if images:
         doubt2(h)
     else:
@@ -95,24 +95,24 @@ def source_lost(h: HomeCore, *, images: bool) -> None:
 
 
 def retired_undoing(h: HomeCore, sender: NodeId, message: Retired) -> None:
-    """UNDOING by a person's word, but the source had heard of the dest and deleted: that stands."""
+    """UNDOING at the user's request: accept that the source already deleted its copy after RESUMED."""
     h.mark(source_gone=True)
 
 
 def dest_holds(h: HomeCore, sender: NodeId, message: Ready | Voided) -> None:
-    """UNDOING: of interest only when the source is known gone."""
+    """UNDOING: handle READY or VOIDED, which matter only if the source is known to be gone."""
     if h.source_gone:
         source_lost(h, images=isinstance(message, Ready) or message.images)
 
 
 def dest_discarded(h: HomeCore, sender: NodeId, message: Discarded) -> None:
-    """FREEZING, UNDOING, DOUBT 2: the source had said UNDONE, ran and is gone."""
+    """FREEZING, UNDOING, DOUBT 2: close the job if the source resumed it, sent UNDONE and is now gone."""
     if h.source_gone:
         gone(h)
 
 
 def dest_void(h: HomeCore, sender: NodeId, message: Voided) -> None:
-    """DOUBT 2: its images are gone after all."""
+    """DOUBT 2: close the job if the destination has no images after all."""
     if not message.images:
         gone(h)
 
@@ -121,7 +121,7 @@ def dest_void(h: HomeCore, sender: NodeId, message: Voided) -> None:
 
 
 def source_holds(h: HomeCore, sender: NodeId, message: Status) -> None:
-    """COMMITTED: a sealed source; with the dest's copy gone that is DOUBT 1, else just a nudge."""
+    """COMMITTED: answer a sealed source's STATUS, or enter DOUBT 1 if the destination's copy is gone."""
     if not h.dest_gone or message.state != "sealed":
         status(h, sender, message)
         return
@@ -132,25 +132,25 @@ def source_holds(h: HomeCore, sender: NodeId, message: Status) -> None:
 
 
 def holder_dead(h: HomeCore, sender: NodeId, message: Status) -> None:
-    """DOUBT 1: there may be nothing left to decide about; then the source is told to go on, and ends the job."""
+    """DOUBT 1: if the source's copy is dead there is nothing to decide, so roll back, which ends the job."""
     if message.dead:
         decided(h, Decision("rerun"))
 
 
 def doubt2(h: HomeCore) -> None:
-    """The dest holds the only images, and the source may have run on before it was rebooted."""
+    """Enter DOUBT 2: the destination has the only images, and the source may have resumed before its reboot."""
     h.become(HomeState.DOUBT2)
     h.salvaging = False
     h.emit(Doubt(h.job, 2, h.move.epoch, h.move.dest, h.move.source, ("salvage", "drop")))
 
 
 def over(h: HomeCore, move: Move) -> None:
-    """The doubt is settled, by a person or by a fact."""
+    """Report that the doubt is resolved, by the user or by a node's answer."""
     h.emit(Doubt(h.job, 0, move.epoch, h.book.owner, h.book.owner))
 
 
 def decided(h: HomeCore, event: Decision) -> None:
-    """A person chose.  It holds when the holder confirms."""
+    """Apply the user's decision, which takes effect when the holder confirms it."""
     if h.syncing is not None:
         return
     if h.state is HomeState.CLOSED and event.choice == "drop":
@@ -171,7 +171,7 @@ def decided(h: HomeCore, event: Decision) -> None:
 
 
 def rerun(h: HomeCore, ok: bool) -> None:
-    """The decision is durable: tell the source."""
+    """Tell the source to resume, once the decision to rerun is durable."""
     if ok:
         h.fail("the destination lost the job after it was handed over")
         h.become(HomeState.UNDOING)
@@ -179,7 +179,7 @@ def rerun(h: HomeCore, ok: bool) -> None:
 
 
 def salvage(h: HomeCore, ok: bool) -> None:
-    """The new number is durable: tell the dest.  From here it is a move whose source is known gone."""
+    """Tell the destination to restore, once the new epoch is durable.  The rest is a move without a source."""
     if ok:
         h.become(HomeState.FREEZING)
         h.source_gone = h.salvaging = True
@@ -188,14 +188,14 @@ def salvage(h: HomeCore, ok: bool) -> None:
 
 
 def dropped(h: HomeCore, sender: NodeId, message: Dropped) -> None:
-    """In doubt: the holder deleted its copy on a person's word."""
+    """In doubt: close the job once the holder has deleted its copy at the user's request."""
     holder = h.move.source if h.state is HomeState.DOUBT1 else h.move.dest
     if h.dropping and sender == holder:
         gone(h)
 
 
 def attested(h: HomeCore, event: Attested) -> None:
-    """A person swears that a node is off or was rebooted: as if it had said NOCOPY.  If that is not so, the job
+    """Treat the user's confirmation that a node is off or was rebooted as its NOCOPY.  If the user is wrong, the job
     may run twice.
     """
     if h.syncing is not None or h.journal is None:
@@ -213,7 +213,7 @@ def attested(h: HomeCore, event: Attested) -> None:
 
 
 def given_back(h: HomeCore, reason: str, hint: str, *, images: bool) -> None:
-    """COMMITTED, but it never ran at the dest: the source is the owner again."""
+    """COMMITTED: make the source the runner again, because the job never ran at the destination."""
     move = h.move
     h.fail(reason, hint)
     undone_phase = replace(move, phase=Phase.UNDONE)
@@ -225,7 +225,7 @@ def given_back(h: HomeCore, reason: str, hint: str, *, images: bool) -> None:
 
 
 def status(h: HomeCore, sender: NodeId, message: Status) -> None:
-    """A sealed source nudges: say our word again, or wait, or that it should ask the dest itself."""
+    """Answer a sealed source's STATUS: repeat ABORT, or tell it to wait or to reclaim the job itself."""
     m, s = h.move.epoch, h.move.session
     if h.state is HomeState.UNDOING:
         h.send(sender, Abort(job=h.job, epoch=m, session=s, dest=h.move.dest))

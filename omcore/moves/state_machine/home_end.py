@@ -1,4 +1,4 @@
-"""What home does about losers that have not confirmed, about the job's end, and to see whether its owner lives."""
+"""Home's transitions for unconfirmed deletions of old copies, for the job's end, and for probing its runner."""
 
 from __future__ import annotations
 
@@ -32,13 +32,13 @@ ENDS = {
     How.DROPPED: "the job was dropped",
     How.SUPERSEDED: "another node has taken the job over",
 }
-"""What a request hears that the job's end came before."""
+"""The reason given to a move request when the job ended first."""
 
 # ---- leftovers
 
 
 def leftover_words(h: HomeCore) -> list[tuple[NodeId, Message]]:
-    """The winner's word, to losers that have not confirmed."""
+    """Return the messages that repeat an outcome to the nodes that have not confirmed it."""
     said: list[tuple[NodeId, Message]] = []
     for left in h.book.leftovers:
         if left.duty is Duty.DEPOSE:
@@ -51,12 +51,12 @@ def leftover_words(h: HomeCore) -> list[tuple[NodeId, Message]]:
 
 
 def word(h: HomeCore, epoch: Epoch) -> Superseded:
-    """What an old authority is told until it has closed its journal; `epoch` names the generation that rules."""
+    """Return the SUPERSEDED sent to a former home until it closes its journal.  `epoch` has the new generation."""
     return Superseded(job=h.job, epoch=epoch, authority=h.me, token=h.book.token)
 
 
 def confirmed(h: HomeCore, sender: NodeId, message: Retired | Discarded | Clean) -> None:
-    """A loser deleted what it held."""
+    """Handle a node's confirmation that it deleted its obsolete copy."""
     duties = {Retired: (Duty.RETIRE,), Discarded: (Duty.DISCARD,), Clean: tuple(Duty)}[type(message)]
     kept = tuple(
         one
@@ -70,7 +70,7 @@ def confirmed(h: HomeCore, sender: NodeId, message: Retired | Discarded | Clean)
 
 
 def ended(h: HomeCore, sender: NodeId, message: Ended) -> None:
-    """From the owner under its epoch, or the source under m + 1: wait for the last output, then close."""
+    """Handle ENDED from the runner, or from the source under m + 1: await the last output, then close."""
     if h.state is HomeState.CLOSED and not hopeful(h):
         h.send(sender, EndedAck(job=h.job, epoch=message.epoch))
     elif ended_by_owner(h, sender, message.epoch):
@@ -82,7 +82,7 @@ def ended(h: HomeCore, sender: NodeId, message: Ended) -> None:
 
 
 def ended_by_owner(h: HomeCore, sender: NodeId, epoch: Epoch) -> bool:
-    """Whether an end under `epoch` can be the job's end."""
+    """Return whether an end under `epoch` can be the job's end."""
     book, move = h.book, h.book.move
     if h.state is HomeState.OPENING:
         return False
@@ -92,7 +92,7 @@ def ended_by_owner(h: HomeCore, sender: NodeId, epoch: Epoch) -> bool:
 
 
 def delivered(h: HomeCore, event: AllOutputDelivered) -> None:
-    """The terminal has everything: J4."""
+    """Write the job's end to the journal (J4), once the terminal has all output."""
     if h.syncing is not None or h.ending is None or (h.state is HomeState.CLOSED and not hopeful(h)):
         return
     sender, message = h.ending
@@ -108,13 +108,13 @@ def delivered(h: HomeCore, event: AllOutputDelivered) -> None:
 
 
 def close(h: HomeCore, end: End, book: Journal | None = None) -> None:
-    """J4 for lost, dropped and superseded; `book`: where more than the end has changed."""
+    """Write the end of a lost, dropped or superseded job (J4).  Pass `book` if other fields change too."""
     h.ending = None
     h.sync(Sync.END, replace(book or h.book, move=None, end=end))
 
 
 def closed(h: HomeCore, ok: bool) -> None:
-    """J4 is durable: show it, acknowledge it.  If not, the question comes again."""
+    """Report and acknowledge the job's end once J4 is durable.  After a failure, a resent message retries it."""
     if not ok:
         return
     end = h.book.end
@@ -137,17 +137,17 @@ def closed(h: HomeCore, ok: bool) -> None:
 
 
 def not_begun(h: HomeCore, event: MoveRequested, why: str) -> MoveEnded:
-    """A request that never got a number."""
+    """Return the result for a move request that never got an epoch."""
     return MoveEnded(h.job, None, False, event.to, event.ticket, bounded(why))
 
 
 GIVEN_UP = "a person gave it up"
 ITS_NODE = "its node"
-"""In the text of an end: the node that ran the job; who knows its name puts that in its place."""
+"""A placeholder in an end's text, replaced with the runner's name for display."""
 
 
 def drop_stray(h: HomeCore, sender: NodeId, message: Ready | Voided | Status | Prepared) -> None:
-    """CLOSED: whoever still holds a stopped copy may delete it; not where only a person's word says that it ended."""
+    """CLOSED: let a node delete its stopped copy, unless the job is only presumed lost."""
     book = h.book
     if hopeful(h):
         if isinstance(message, Status) and sender == book.owner and message.epoch == book.epoch:
@@ -157,12 +157,12 @@ def drop_stray(h: HomeCore, sender: NodeId, message: Ready | Voided | Status | P
 
 
 def hopeful(h: HomeCore) -> bool:
-    """CLOSED, lost, but only by a person's word: its owner may turn up."""
+    """Return whether the job is closed as lost only on the user's confirmation, so its runner may return."""
     return _attested(h, How.LOST)
 
 
 def pursued(h: HomeCore) -> bool:
-    """CLOSED, given up while its owner was not heard of: should that turn up with the job, it is ended there."""
+    """Return whether the job was abandoned while its runner was silent, and must be killed if that returns."""
     return _attested(h, How.DROPPED)
 
 
@@ -172,9 +172,9 @@ def _attested(h: HomeCore, how: How) -> bool:
 
 
 def reopened(h: HomeCore, ok: bool) -> None:
-    """The owner of a lost job has turned up, and that is durable; if not, the question comes again.
+    """Reopen a lost job whose runner has returned, once that is durable.  After a failure, probing continues.
 
-    What it said may be from before its node went down, so it is asked once more.
+    The runner's answer may predate its failure, so it is probed once more.
     """
     if ok:
         h.become(HomeState.IDLE)
@@ -183,47 +183,47 @@ def reopened(h: HomeCore, ok: bool) -> None:
 
 
 def give_up(h: HomeCore) -> None:
-    """IDLE: a person gives up a job whose owner is not heard of."""
+    """IDLE: abandon a job whose runner is not responding, at the user's request."""
     close(h, End(How.DROPPED, text=GIVEN_UP, attested=True))
 
 
 def lost_for_good(h: HomeCore) -> None:
-    """A person waits for it no longer: whatever turns up of it is deleted."""
+    """Abandon a job that was presumed lost, so that any copy which reappears is deleted."""
     if hopeful(h):
         h.sync(Sync.FORGO, replace(h.book, end=End(How.DROPPED, text=GIVEN_UP, attested=True)))
 
 
 def forgone(h: HomeCore, ok: bool) -> None:
-    """That is durable, or the person asks again."""
+    """Report a lost job as abandoned once that is durable.  Otherwise the user must retry."""
     if ok and h.book.end is not None:
         h.emit(ReportEnd(h.job, h.book.end))
 
 
 def owner_dropped(h: HomeCore, sender: NodeId, message: Dropped | NoCopy) -> None:
-    """CLOSED: the owner of a job that was given up holds nothing of it any more."""
+    """CLOSED: record that the runner of an abandoned job no longer holds a copy."""
     end = h.book.end
     if pursued(h) and end is not None and sender == h.book.owner and message.epoch == h.book.epoch:
         h.note(replace(h.book, end=replace(end, attested=False)))
 
 
-# ---- is the owner still there?
+# ---- probing the runner
 
 
 def check_owner(h: HomeCore, event: CheckOwner) -> None:
-    """Ask the owner's node for this very epoch; during a move only afterwards."""
+    """Start probing the runner for the current epoch, after any open move has ended."""
     if h.state is not HomeState.CLOSED:
         h.nonce = event.nonce
         h.asking_owner = True
 
 
 def owner_answers(h: HomeCore, sender: NodeId, message: Status) -> None:
-    """IDLE: it runs."""
+    """IDLE: stop probing, because the runner has confirmed that the job runs."""
     if sender == h.book.owner and message.epoch == h.book.epoch:
         h.asking_owner = False
 
 
 def owner_gone(h: HomeCore, sender: NodeId, message: NoCopy) -> None:
-    """IDLE: NOCOPY to this very question is the proof that the job is lost."""
+    """IDLE: close the job as lost if the runner answers the current probe with NOCOPY."""
     book = h.book
     this = message.answers == "probe" and message.epoch == book.epoch and message.nonce == h.nonce
     if h.asking_owner and sender == book.owner and this and message.session is None:

@@ -32,7 +32,7 @@ from omcore.types import NodeId, Step, replace
 
 
 def words(h: HomeCore) -> list[tuple[NodeId, Message]]:
-    """What the present state keeps saying, apart from leftovers and doubts."""
+    """Return the messages that home repeats in its current state, except those for leftovers and doubts."""
     job, book = h.job, h.book
     asking = h.asking_owner if h.state is HomeState.IDLE else home_end.hopeful(h)
     if asking:
@@ -97,7 +97,7 @@ def _freeze(h: HomeCore, move: Move) -> Freeze:
 
 
 def _most_freeze_s(h: HomeCore, request: MoveRequested) -> float:
-    """Who asks for the move may allow more than usual, and never less than a slow machine needs."""
+    """Return the freeze limit.  The caller can raise it, but not lower it below what a slow machine needs."""
     return max(10.0 * h.patience, 3 * request.forecast_s, request.max_freeze_s or 0.0)
 
 
@@ -105,7 +105,7 @@ def _most_freeze_s(h: HomeCore, request: MoveRequested) -> float:
 
 
 def opened(h: HomeCore, ok: bool) -> None:
-    """The journal is on the disk as we read it: act on it."""
+    """Act on the journal that was read, once it is known to be durable."""
     if not ok:
         h._arm(Timer.GRANT, h.timing.resend_most_s)  # try again; nothing may be said meanwhile
         return
@@ -143,7 +143,7 @@ def open_again(h: HomeCore) -> None:
 
 
 def requested(h: HomeCore, event: MoveRequested) -> None:
-    """Begin now, or wait in the one slot; the latest request wins."""
+    """Start the requested move, or queue it in place of any earlier request."""
     why = _refusal(h, event)
     if why:
         h.emit(Progress(h.job, h.book.epoch, Step.REFUSED, why), home_end.not_begun(h, event, why))
@@ -170,7 +170,7 @@ def _refusal(h: HomeCore, event: MoveRequested) -> str:
 
 
 def _start(h: HomeCore, event: MoveRequested) -> None:
-    """J1: the number m is used up, whatever comes of it."""
+    """Begin a move by writing J1, which uses up the epoch m whatever the outcome."""
     book = h.book
     last = book.last + 2
     m = Epoch(book.generation, last)
@@ -181,11 +181,11 @@ def _start(h: HomeCore, event: MoveRequested) -> None:
 
 
 def begun(h: HomeCore, ok: bool) -> None:
-    """J1 is durable: invite."""
+    """Invite the destination once J1 is durable."""
     if ok:
         h.become(HomeState.PREPARING)
         asked_s = h.request.max_freeze_s if h.request else None
-        # Nothing stands still meanwhile.
+        # The job is not frozen yet.
         h._arm(Timer.PREPARE, max(h.timing.prepare_s * h.patience, asked_s or 0.0))
         return
     h.journal = replace(h.book, last=h.book.last + 2)
@@ -199,7 +199,7 @@ def _next(h: HomeCore) -> None:
 
 
 def cancel_requested(h: HomeCore, event: CancelRequested) -> None:
-    """A person changed their mind: works until the commit."""
+    """Cancel the open move at the user's request, which is possible until the commit."""
     if h.waiting is not None:
         h.emit(home_end.not_begun(h, h.waiting, "cancelled"))
         h.waiting = None
@@ -210,7 +210,7 @@ def cancel_requested(h: HomeCore, event: CancelRequested) -> None:
 
 
 def can_cancel(h: HomeCore) -> bool:
-    """Whether a cancel that comes now takes effect: from the request to the commit."""
+    """Return whether a cancel that comes now takes effect: from the request to the commit."""
     if h.syncing is not None:
         return h.syncing in (Sync.BEGIN, Sync.FREEZE)
     return (
@@ -219,7 +219,7 @@ def can_cancel(h: HomeCore) -> bool:
 
 
 def cancel(h: HomeCore) -> None:
-    """PREPARING: nothing was touched.  FREEZING: undo, unless the source is gone.  Later: too late."""
+    """Cancel the move if PREPARING, or roll it back if FREEZING with a live source.  Later it is too late."""
     h_move = h.book.move
     if h.state is HomeState.PREPARING:
         h.fail("cancelled")
@@ -235,7 +235,7 @@ def cancel(h: HomeCore) -> None:
 
 
 def prepared(h: HomeCore, sender: NodeId, message: Prepared) -> None:
-    """PREPARING: J2, the session is known and the freeze may start."""
+    """PREPARING: write the destination's session to the journal (J2), so that the freeze can start."""
     if message.session is None:
         return
     h._stop(Timer.PREPARE)
@@ -244,7 +244,7 @@ def prepared(h: HomeCore, sender: NodeId, message: Prepared) -> None:
 
 
 def freeze_noted(h: HomeCore, ok: bool) -> None:
-    """J2 is durable: freeze."""
+    """Tell the source to freeze once J2 is durable."""
     if not ok:
         h.fail(h.disk_error, "look at home's disk")
         _cancel_prepared(h)
@@ -256,19 +256,19 @@ def freeze_noted(h: HomeCore, ok: bool) -> None:
 
 
 def refused(h: HomeCore, sender: NodeId, message: Voided) -> None:
-    """PREPARING: the dest cannot; nothing was touched."""
+    """PREPARING: cancel the move because the destination refused it.  The job is untouched."""
     h.fail(message.reason or "the destination refused", message.hint)
     _cancel_prepared(h)
 
 
 def prepare_late(h: HomeCore) -> None:
-    """PREPARING: no answer in time."""
+    """PREPARING: cancel the move because the destination did not answer in time."""
     h.fail("the destination did not answer", "is it up and reachable?")
     _cancel_prepared(h)
 
 
 def _cancel_prepared(h: HomeCore) -> None:
-    """The source was never asked: only the dest must forget."""
+    """Cancel a move before the source is involved, so that only the destination must clean up."""
     move = h.move
     h.note(h.with_move(None).with_leftover(move.epoch, move.dest, Duty.DISCARD))
     h.become(HomeState.IDLE)
@@ -290,7 +290,7 @@ def _close_request(h: HomeCore, epoch: Epoch, ok: bool, reason: str, hint: str) 
 
 
 def ready(h: HomeCore, sender: NodeId, message: Ready) -> None:
-    """FREEZING: the dest's vote.  J3, the commit."""
+    """FREEZING: commit the move (J3) on the destination's vote."""
     h._stop(Timer.READY)
     move = h.move
     h.emit(Progress(h.job, move.epoch, Step.COMMIT))
@@ -299,7 +299,7 @@ def ready(h: HomeCore, sender: NodeId, message: Ready) -> None:
 
 
 def committed(h: HomeCore, ok: bool) -> None:
-    """J3: GO if it is durable; if nobody knows, neither GO nor ABORT, but RECLAIM."""
+    """Send GO if the commit (J3) is durable.  If that is uncertain, send RECLAIM, and neither GO nor ABORT."""
     h.become(HomeState.COMMITTED if ok else HomeState.UNSURE)
     if ok:
         h._await(Timer.GRANT, h.timing.grant_s)
@@ -308,7 +308,7 @@ def committed(h: HomeCore, ok: bool) -> None:
 
 
 def voided(h: HomeCore, sender: NodeId, message: Voided) -> None:
-    """FREEZING, UNSURE: the dest gave up before any GO."""
+    """FREEZING, UNSURE: roll back, because the destination voided the move before any GO."""
     h.fail(message.reason or "the destination gave it back", message.hint, message.code)
     if h.source_gone:
         home_doubt.source_lost(h, images=message.images)
@@ -317,20 +317,20 @@ def voided(h: HomeCore, sender: NodeId, message: Voided) -> None:
 
 
 def ready_late(h: HomeCore) -> None:
-    """FREEZING: no vote in time.  If the source is gone only the dest can still save the job."""
+    """FREEZING: roll back when the vote is late, unless the source is gone and only the destination has the job."""
     if not h.source_gone:
-        h.fail("the destination did not become ready in time", "is it up, and the network well? Move it again")
+        h.fail("the destination did not become ready in time", "check that node and the network, then try again")
         h.become(HomeState.UNDOING)
 
 
 def undone(h: HomeCore, sender: NodeId, message: Undone) -> None:
-    """The source runs as m + 1."""
+    """Finish a rollback: the source runs the job under m + 1."""
     h.fail(message.reason or "taken back", message.hint, message.code)
     _back(h)
 
 
 def discarded(h: HomeCore, sender: NodeId, message: Discarded) -> None:
-    """COMMITTED, UNSURE: the dest deleted its images, so the source told it that it runs; see whether it still does."""
+    """COMMITTED, UNSURE: DISCARDED shows that the source resumed; finish the rollback and probe the source."""
     h.fail("rolled back by the source")
     h.mark(source_gone=True)
     _back(h)
@@ -356,7 +356,7 @@ def _settled(h: HomeCore, move: Move, ok: bool) -> None:
 
 
 def unsure_no_copy(h: HomeCore, sender: NodeId, message: NoCopy) -> None:
-    """UNSURE: the dest rebooted, and no GO was ever sent: it never ran."""
+    """UNSURE: roll back after the destination rebooted.  No GO was sent, so the job never ran there."""
     if sender == h.move.dest and message.session == h.move.session:
         h.fail("the destination was rebooted")
         h.become(HomeState.UNDOING)
@@ -366,12 +366,12 @@ def unsure_no_copy(h: HomeCore, sender: NodeId, message: NoCopy) -> None:
 
 
 def resumed(h: HomeCore, sender: NodeId, message: Resumed) -> None:
-    """COMMITTED: the dest runs."""
+    """COMMITTED: finish the move, because the destination runs the job."""
     _won(h, retired=False)
 
 
 def retired(h: HomeCore, sender: NodeId, message: Retired) -> None:
-    """COMMITTED: the source deleted its copy, so the dest ran."""
+    """COMMITTED: finish the move.  The source deleted its copy, which proves that the destination ran the job."""
     _won(h, retired=True)
 
 
@@ -383,10 +383,10 @@ def _won(h: HomeCore, retired: bool) -> None:
 
 
 def voided_late(h: HomeCore, sender: NodeId, message: Voided) -> None:
-    """COMMITTED: the dest gave it back before it obeyed GO."""
+    """COMMITTED: roll back, because the destination voided the move before it acted on GO."""
     home_doubt.given_back(h, message.reason or "the destination gave it back", message.hint, images=message.images)
 
 
 def grant_late(h: HomeCore) -> None:
-    """COMMITTED: the dest does not answer; the source may be able to reach it."""
+    """COMMITTED: mark the silent destination as unreachable, so that the source tries to reach it."""
     h.unreachable = True

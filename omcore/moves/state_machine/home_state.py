@@ -6,7 +6,7 @@ from enum import StrEnum
 
 
 class HomeState(StrEnum):
-    """Where home stands with its one open move."""
+    """The state of a job's home with respect to its one open move."""
 
     OPENING = "opening"  # the journal is being synced before it is believed
     IDLE = "idle"
@@ -21,14 +21,14 @@ class HomeState(StrEnum):
 
 
 class Sync(StrEnum):
-    """Why a write is waited for."""
+    """The purpose of a synced journal write."""
 
     OPEN = "open"
     BEGIN = "begin"  # J1
     FREEZE = "freeze"  # J2
     COMMIT = "commit"  # J3
     END = "end"  # J4
-    REOPEN = "reopen"  # lost by a person's word, and found
-    FORGO = "forgo"  # lost by a person's word, and nobody waits for it any more
+    REOPEN = "reopen"  # declared lost by the user, then found
+    FORGO = "forgo"  # declared lost by the user, then abandoned
     RERUN = "rerun"
     SALVAGE = "salvage"

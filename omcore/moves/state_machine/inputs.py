@@ -1,4 +1,4 @@
-"""What a driver tells the machines.  Facts name the pod, epoch or session they speak of: late ones are ignored."""
+"""Inputs of the state machines.  Events name their pod, epoch or session, so that stale ones are ignored."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ class Opened(msgspec.Struct, frozen=True):
 
 
 class JournalSynced(msgspec.Struct, frozen=True):
-    """The write with `sync` and this sequence reached the disk (`ok`), or nobody knows whether it did."""
+    """The write with `sync` and this sequence reached the disk (`ok`), or it is unknown whether it did."""
 
     sequence: int
     ok: bool
@@ -55,7 +55,7 @@ class MoveRequested(msgspec.Struct, frozen=True):
 
 
 class CancelRequested(msgspec.Struct, frozen=True):
-    """Take the open move back, if it is not too late."""
+    """Roll back the open move, if it is not too late."""
 
 
 class AllOutputDelivered(msgspec.Struct, frozen=True):
@@ -63,21 +63,21 @@ class AllOutputDelivered(msgspec.Struct, frozen=True):
 
 
 class CheckOwner(msgspec.Struct, frozen=True):
-    """The owner's node came back with another incarnation, or was unreachable: ask it whether it has the job."""
+    """The runner was rebooted or unreachable: ask it whether it still has the job."""
 
     nonce: int = 0
 
 
 class Decision(msgspec.Struct, frozen=True):
-    """A person's choice in doubt: "rerun", "salvage" or "drop"."""
+    """The user's choice for a job in doubt: "rerun", "salvage" or "drop"."""
 
     choice: str
 
 
 class Attested(msgspec.Struct, frozen=True):
-    """A person swears that `node` is off or was rebooted since the cut: counts as NOCOPY from it.
+    """The user confirms that `node` is off or was rebooted since the freeze, which counts as its NOCOPY.
 
-    Where that is not so, the job may run twice.
+    If the user is wrong, the job may run twice.
     """
 
     node: NodeId
@@ -87,11 +87,11 @@ class Attested(msgspec.Struct, frozen=True):
 
 
 class TakeOver(msgspec.Struct, frozen=True):
-    """The job's home is gone for good, somebody says: this node becomes it.  Ignored where the copy may not."""
+    """The user asks this node to replace the job's lost home.  Ignored if the copy's state forbids it."""
 
 
 class HomeClaimed(msgspec.Struct, frozen=True):
-    """The journal of ClaimHome reached the disk (`ok`), certainly did not (`nothing`), or nobody knows."""
+    """The journal of ClaimHome reached the disk (`ok`), certainly did not (`nothing`), or may have."""
 
     ok: bool
     error: str = ""
@@ -99,18 +99,18 @@ class HomeClaimed(msgspec.Struct, frozen=True):
 
 
 class Carry(StrEnum):
-    """What a person may say to a holder whose home is not there to say it."""
+    """The user's commands for a stopped copy whose home is unavailable."""
 
-    VOID = "void"  # at the dest: give the vote back
-    VOIDED = "voided"  # at the source: the dest gave its vote back
+    VOID = "void"  # at the destination: withdraw the vote
+    VOIDED = "voided"  # at the source: the destination withdrew its vote
     DROP = "drop"  # at either: delete the stopped copy
 
 
 class Carried(msgspec.Struct, frozen=True):
-    """A person carries a word between the two ends of a move.
+    """A message that the user relays between the two ends of a move.
 
-    `session` is what the dest named when it gave its vote back; None with VOIDED: the person swears that it did (or is
-    off, or was rebooted since).  Where that is not so, the job may run twice.
+    `session` is the one that the destination voided.  None with VOIDED means that the user confirms that it did (or is
+    off, or was rebooted since).  If the user is wrong, the job may run twice.
     """
 
     word: Carry
@@ -134,9 +134,9 @@ class EngineRestarted(msgspec.Struct, frozen=True):
 
 
 class PodPrepared(msgspec.Struct, frozen=True):
-    """The empty pod and the receiver of the image stream stand.
+    """The empty pod and the receiver of the image stream are ready.
 
-    `promised`: this node's disk says that it will say so before the job is let run here (the setting `grant_sync`).
+    `promised`: this node has logged that it will sync the grant before it resumes the job (`grant_sync`).
     """
 
     session: bytes
@@ -147,7 +147,7 @@ class PodPrepared(msgspec.Struct, frozen=True):
 
 
 class GrantNoted(msgspec.Struct, frozen=True):
-    """The note of SyncGrant reached the disk (`ok`), or nobody knows whether it did."""
+    """The note of SyncGrant reached the disk (`ok`), or it is unknown whether it did."""
 
     epoch: Epoch
     ok: bool
@@ -203,7 +203,7 @@ class RestoreFailed(msgspec.Struct, frozen=True):
 
 
 class RoundsDone(msgspec.Struct, frozen=True):
-    """Memory was copied ahead; from now on the job may stand still for `freeze_s`."""
+    """Memory was copied ahead; from now on the job may be frozen for `freeze_s`."""
 
     epoch: Epoch
     freeze_s: float
@@ -265,7 +265,7 @@ class JobExited(msgspec.Struct, frozen=True):
 class CopyDied(msgspec.Struct, frozen=True):
     """The pod is gone and nobody knows its status (shim killed), or the resume of it failed.
 
-    `untouched`: the stopped copy certainly died before anything of it was let go.
+    `untouched`: the stopped copy certainly died before any of it was resumed.
     """
 
     pod: Epoch

@@ -17,7 +17,7 @@ _MAGIC = b"omJ1"
 
 
 def encode_slot(sequence: int, payload: bytes) -> bytes:
-    """One slot, padded to 4096 bytes.  Raises ValueError for a payload above 2 KiB or a sequence outside u64."""
+    """Encode a slot of 4096 bytes.  Raises ValueError for a payload above 2 KiB or a sequence outside u64."""
     if len(payload) > PAYLOAD_LIMIT or not 0 <= sequence < 1 << 64:
         raise ValueError(f"{len(payload)=} {sequence=}")
     body = _HEAD.pack(_MAGIC, 0, sequence, len(payload))[8:] + payload
@@ -25,7 +25,7 @@ def encode_slot(sequence: int, payload: bytes) -> bytes:
 
 
 def decode_slot(data: bytes) -> tuple[int, bytes] | None:
-    """(sequence, payload) of a whole slot; None if it is torn, empty or foreign."""
+    """Return a slot's (sequence, payload), or None if it is torn, empty or of another format."""
     if len(data) < _HEAD.size:
         return None
     magic, checksum, sequence, length = _HEAD.unpack_from(data)
@@ -43,7 +43,7 @@ def is_newer(data: bytes) -> bool:
 
 
 def decode_file(data: bytes) -> tuple[int, int, bytes] | None:
-    """(slot, sequence, payload) of the newest valid slot of a journal file; None if neither is valid."""
+    """Return (slot, sequence, payload) of a journal's newest valid slot, or None if neither is valid."""
     if is_newer(data):
         return None
     found: tuple[int, int, bytes] | None = None
@@ -65,10 +65,10 @@ class Slots:
         self._written = synced
 
     def next_offset(self) -> int:
-        """Byte offset for the next pwrite."""
+        """Return the byte offset for the next journal write."""
         self._written = 1 - self._synced
         return self._written * SLOT_BYTES
 
     def confirm(self) -> None:
-        """An fdatasync after the last write succeeded."""
+        """Record that the last journal write was synced."""
         self._synced = self._written

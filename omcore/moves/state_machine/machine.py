@@ -1,4 +1,4 @@
-"""What both kinds of machine share: outputs in order, timers, and saying again what is not yet answered."""
+"""The base of both state machines: ordered outputs, timers, and resending of unanswered messages."""
 
 from __future__ import annotations
 
@@ -28,11 +28,11 @@ class Timer(StrEnum):
 
 
 class Timing(msgspec.Struct, frozen=True):
-    """Seconds; the defaults are those of the protocol."""
+    """The protocol's timeouts and intervals, in seconds."""
 
     resend_first_s: float = 0.5
     resend_most_s: float = 5.0
-    status_s: float = 1.0  # at most between two questions of a sealed source: far less than what it takes for silence
+    status_s: float = 1.0  # longest gap between a sealed source's questions; far below `silent_s`
     prepare_s: float = 10.0
     invite_s: float = 30.0
     silent_s: float = 5.0
@@ -40,7 +40,7 @@ class Timing(msgspec.Struct, frozen=True):
     forget_s: float = 3600.0
     park_s: float = 60.0
     reminders: tuple[type[Message], ...] = (Status, Ask)
-    """Said by a state only where the answer is late: in a move that goes well nobody needs them."""
+    """Messages that are sent only when an answer is late; a normal move does not need them."""
 
 
 class Machine:
@@ -52,7 +52,7 @@ class Machine:
         self.job = job
         self.me = me
         self.timing = timing
-        self.patience = 1.0  # set by the driver: so many times as long others may take, where a machine is slow
+        self.patience = 1.0  # set by the driver: the factor by which timeouts grow for slow nodes
         self.timers: tuple[tuple[Timer, float], ...] = ()
         self._out: list[Output] = []
         self._now = 0.0
@@ -70,9 +70,9 @@ class Machine:
         raise NotImplementedError
 
     def tick(self, now: float, jitter: float = 0.0) -> list[Output]:
-        """Let the timers that are due have their effect; nothing before the deadline.
+        """Fire the timers that are due.
 
-        `jitter` in -0.2..0.2 stretches the next interval of repeating, so that nodes do not march in step.
+        `jitter` in -0.2..0.2 varies the next resend interval, so that nodes do not resend in lockstep.
         """
         self._begin(now, jitter)
         for timer, due in self.timers:
@@ -87,7 +87,7 @@ class Machine:
         self._out = []
 
     def _finish(self) -> list[Output]:
-        """Say at once what is new to say, but for reminders; keep repeating all of it while anything is unanswered."""
+        """Send new messages, except reminders, schedule resends of all unanswered ones, and return the outputs."""
         said = tuple(self.voice())
         if said != self._spoken:
             for one in said:
@@ -115,11 +115,11 @@ class Machine:
             self.expired(timer)
 
     def voice(self) -> list[tuple[NodeId, Message]]:
-        """What this state keeps saying until it is answered."""
+        """Return the messages that the current state repeats until they are answered."""
         raise NotImplementedError
 
     def expired(self, timer: Timer) -> None:
-        """A timer other than RESEND is due."""
+        """Handle the expiry of a timer other than RESEND."""
         raise NotImplementedError
 
     def emit(self, *outputs: Output) -> None:
@@ -136,7 +136,7 @@ class Machine:
         self._out.append(Dropped(sender, type(message).__name__.lower(), reason))
 
     def _await(self, timer: Timer, most_s: float) -> None:
-        """Have the timer strike when others took longer than on ordinary machines, or, being slow, than that."""
+        """Arm a timeout for another node, scaled by `patience` for slow machines."""
         self._arm(timer, most_s * self.patience)
 
     def _arm(self, timer: Timer, after_s: float) -> None:

@@ -71,7 +71,7 @@ class Resumed(Envelope, frozen=True, kw_only=True):
 
 
 class Voided(Envelope, frozen=True, kw_only=True):
-    """dest -> home and source: will never run this epoch in this session."""
+    """dest -> home and source: the destination will never run this epoch in this session."""
 
     images: bool
     reason: str = ""
@@ -80,7 +80,7 @@ class Voided(Envelope, frozen=True, kw_only=True):
 
 
 class Abort(Envelope, frozen=True, kw_only=True):
-    """home -> source: the move is undone, go on.  `dest` is for the source's tombstone."""
+    """home -> source: the move is rolled back; resume.  `dest` is for the source's tombstone."""
 
     dest: NodeId
 
@@ -95,7 +95,7 @@ class Undone(Envelope, frozen=True, kw_only=True):
 
 
 class Reclaim(Envelope, frozen=True, kw_only=True):
-    """source or home -> dest: give it back; READY becomes VOID."""
+    """source or home -> dest: withdraw your vote; READY becomes VOID."""
 
     why: str = ""
 
@@ -103,7 +103,7 @@ class Reclaim(Envelope, frozen=True, kw_only=True):
 class Status(Envelope, frozen=True, kw_only=True):
     """source -> home while SEALED, and any holder's answer to PROBE: what is held.
 
-    `dead`: a sealed source has nothing left that could go on: its copy was killed, and a lazy move leaves no images.
+    `dead`: a sealed source has nothing left that could resume: its copy was killed, and a lazy move leaves no images.
     """
 
     state: str
@@ -112,13 +112,13 @@ class Status(Envelope, frozen=True, kw_only=True):
 
 
 class StatusAck(Envelope, frozen=True, kw_only=True):
-    """home -> source: heard; wait, or (`reclaim`) take it back from the dest, which home cannot reach."""
+    """home -> source: STATUS received; wait, or `reclaim` the job from the dest, which home cannot reach."""
 
     reclaim: bool = False
 
 
 class Ask(Envelope, frozen=True, kw_only=True):
-    """dest -> source while READY: answer UNDONE if *you* undid it."""
+    """dest -> source while READY: answer UNDONE if you rolled the move back."""
 
 
 class Retired(Envelope, frozen=True, kw_only=True):
@@ -149,24 +149,24 @@ class NoCopy(Envelope, frozen=True, kw_only=True):
 
 
 class Ended(Envelope, frozen=True, kw_only=True):
-    """owner -> home: the job ended under this epoch."""
+    """runner -> home: the job ended under this epoch."""
 
     end: End
 
 
 class EndedAck(Envelope, frozen=True, kw_only=True):
-    """home -> owner: the end is durable and all output was received."""
+    """home -> runner: the end is durable and all output was received."""
 
 
 class Superseded(Envelope, frozen=True, kw_only=True):
-    """Who knows a higher generation -> the old authority: your journal is history."""
+    """any node that knows a higher generation -> former home: your journal is obsolete."""
 
     authority: NodeId
     token: bytes
 
 
 class Adopt(Envelope, frozen=True, kw_only=True):
-    """home -> dest: a person salvages; restore your images under this new epoch."""
+    """home -> dest: the user salvages; restore your images under this new epoch."""
 
 
 class Drop(Envelope, frozen=True, kw_only=True):
@@ -174,11 +174,11 @@ class Drop(Envelope, frozen=True, kw_only=True):
 
 
 class Dropped(Envelope, frozen=True, kw_only=True):
-    """holder -> home: done."""
+    """holder -> home: the stopped copy is deleted."""
 
 
 class Held(Envelope, frozen=True, kw_only=True):
-    """dest -> source, kill-then-restore: my images are whole, yours may die."""
+    """dest -> source, kill-then-restore: my images are complete, so you may kill your copy."""
 
 
 class Killed(Envelope, frozen=True, kw_only=True):
@@ -258,4 +258,4 @@ TO_PARTICIPANT = (
 )  # fmt: skip
 
 FROM_AUTHORITY = (Prepare, Freeze, Go, Abort, Probe, StatusAck, EndedAck, Adopt, Drop)
-"""What only a job's authority says; of one that was taken over it counts for nothing."""
+"""Messages that only a job's home sends.  They have no effect if that home was superseded."""

@@ -19,7 +19,7 @@ class Send(msgspec.Struct, frozen=True):
 
 
 class WriteRecord(msgspec.Struct, frozen=True):
-    """Finish: write tmp, rename.  No fsync.  Nothing after it in the list may happen before."""
+    """Finish: write the record to a temporary file and rename it, without fsync, before any later output."""
 
     record: Record
 
@@ -48,14 +48,14 @@ class PreparePod(msgspec.Struct, frozen=True):
 
 
 class KillPod(msgspec.Struct, frozen=True):
-    """Finish: kill that pod, whatever it is doing (a restore under way, too); report no exit of it.  Gone is fine."""
+    """Finish: kill the pod if it exists, even during a restore, and do not report its exit."""
 
     job: JobId
     pod: Epoch
 
 
 class DeleteImages(msgspec.Struct, frozen=True):
-    """Delete images and stream receiver of this move; nothing there is fine."""
+    """Delete this move's images and stream receiver, if they exist."""
 
     job: JobId
     epoch: Epoch
@@ -98,7 +98,7 @@ class StartRestore(msgspec.Struct, frozen=True):
 
 
 class Resume(msgspec.Struct, frozen=True):
-    """Let a restored pod go (doing it twice is harmless); feed ResumeDone, JobExited or CopyDied."""
+    """Resume a restored pod (doing it twice is harmless); feed ResumeDone, JobExited or CopyDied."""
 
     job: JobId
     pod: Epoch
@@ -116,14 +116,14 @@ class UndoFreeze(msgspec.Struct, frozen=True):
 
 
 class NoteGrant(msgspec.Struct, frozen=True):
-    """Note on the disk, synced when convenient: this move was granted here."""
+    """Log on disk that this move was granted here, without waiting for the sync."""
 
     job: JobId
     epoch: Epoch
 
 
 class SyncGrant(msgspec.Struct, frozen=True):
-    """Note on the disk, with fdatasync, that this move is granted here; feed GrantNoted.  It runs only then."""
+    """Log and sync that this move is granted here; feed GrantNoted.  The job resumes only after that."""
 
     job: JobId
     epoch: Epoch
@@ -136,7 +136,7 @@ class ClaimHome(msgspec.Struct, frozen=True):
 
 
 class ClaimFailed(msgspec.Struct, frozen=True):
-    """This node could not become the job's home; `again`: it may be on the disk all the same, so it goes on trying."""
+    """This node could not become the job's home.  `again`: the claim may be on disk, so it is retried."""
 
     job: JobId
     error: str
@@ -164,7 +164,7 @@ class ReportEnd(msgspec.Struct, frozen=True):
 
 
 class Reopened(msgspec.Struct, frozen=True):
-    """The job was lost by a person's word only, and its owner has turned up: it runs."""
+    """A job that the user declared lost is running after all: its runner has returned."""
 
     job: JobId
 
@@ -179,7 +179,7 @@ class OwnerIs(msgspec.Struct, frozen=True):
 
 
 class Progress(msgspec.Struct, frozen=True):
-    """For the front ends."""
+    """A move's current step, for the front ends."""
 
     job: JobId
     epoch: Epoch
@@ -188,7 +188,7 @@ class Progress(msgspec.Struct, frozen=True):
 
 
 class MoveEnded(msgspec.Struct, frozen=True):
-    """A requested move is over; `reason` and `hint` are words for people where it failed."""
+    """A requested move is over.  If it failed, `reason` and `hint` explain that to the user."""
 
     job: JobId
     epoch: Epoch | None  # None: refused before it had a number
@@ -201,7 +201,7 @@ class MoveEnded(msgspec.Struct, frozen=True):
 
 
 class Doubt(msgspec.Struct, frozen=True):
-    """Only a person can settle this move.  `choices` are those that Decision takes now; kind 0: the doubt is over.
+    """Only the user can settle this move.  `choices` are those that Decision takes now; kind 0: the doubt is over.
 
     kind 1: committed, the dest (`gone`) was rebooted, the source (`holder`) is sealed.  kind 2: being undone, the
     source (`gone`) was rebooted, the dest (`holder`) has the images.  `ran`: "yes" where the job is known to have run

@@ -1,4 +1,4 @@
-"""One job on one node, as source, as dest or as where it simply runs.  Its transitions: `table.py`."""
+"""The state machine of a job on its source, destination or runner.  `table.py` lists its transitions."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ class Participant(ParticipantCore):
 
     First input: EngineRestarted, also for a job that starts here (with `records.first_record`, a living pod) and
     for one never heard of (record None).  `notes`: epochs that a note on disk says were granted here;
-    `promises`: those of which it would say so.
+    `promises`: epochs whose grant would have been logged.
     """
 
     __slots__ = ()
@@ -74,7 +74,7 @@ class Participant(ParticipantCore):
             takeover.restarted(self, facts)
 
     def expired(self, timer: Timer) -> None:
-        """INVITE, MAX_FREEZE, SILENT, REBUILD, CLAIM and FORGET."""
+        """Handle the expiry of the INVITE, MAX_FREEZE, SILENT, REBUILD, CLAIM or FORGET timer."""
         if timer is Timer.FORGET:
             self.emit(ForgetRecord(self.job))
             return
@@ -86,7 +86,7 @@ class Participant(ParticipantCore):
             act(self)
 
     def voice(self) -> list[tuple[NodeId, Message]]:
-        """A sealed source nudges home; a dest repeats its vote; an ended job its end."""
+        """Return the messages to repeat: a sealed source's status, a destination's vote, or the job's end."""
         if self.record is None:
             return []
         if self.state in STOPPED_AS_DEST:

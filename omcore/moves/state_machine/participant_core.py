@@ -1,4 +1,4 @@
-"""What a node knows of a copy of a job; `participant.py` says which act follows which input."""
+"""The state of a job's copy on one node.  `participant.py` dispatches the inputs."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from omcore.types import JobId, NodeId, replace
 
 
 class ParticipantCore(Machine):
-    """The state of `Participant`, for the acts of `source.py`, `dest.py`, `answers.py` and `takeover.py`."""
+    """The state of `Participant`, for the actions of `source.py`, `dest.py`, `answers.py` and `takeover.py`."""
 
     __slots__ = (
         "aborted",
@@ -54,16 +54,16 @@ class ParticipantCore(Machine):
         self.reclaiming = False  # source, SEALED: ask the dest to give it back
         self.why_back = ""  # source, SEALED: why, where that is not home's silence
         self.copy_dead = False  # source, SEALED: the stopped pod died
-        self.aborted = False  # source, SEALED and killed: home took the move back, the dest must give way first
+        self.aborted = False  # source, SEALED and killed: home rolled back, but the dest must void first
         self.dumped = False  # source, FROZEN or undone since: its images are whole
         self.parked = ""  # source, RUNNING: why its own images could not be restored, again and again
         self.tries = 0  # source, RUNNING: restores of its own images that failed
-        self.heir: Journal | None = None  # J5 on its way to the disk: nobody is heard meanwhile
+        self.heir: Journal | None = None  # J5 is being synced; all messages are ignored meanwhile
         self.fresh = b""  # random bytes that came with the message in hand
 
     @property
     def state(self) -> CopyState:
-        """What is held here."""
+        """The state of the job's copy on this node."""
         return self.record.state if self.record else CopyState.GONE
 
     @property
@@ -75,11 +75,11 @@ class ParticipantCore(Machine):
 
     @property
     def hopeless(self) -> bool:
-        """Source, SEALED: the stopped pod died, and images of a lazy move are no job without it."""
+        """Whether a sealed source's pod died in a lazy move, whose images cannot be restored without it."""
         return self.copy_dead and self.record is not None and self.record.part
 
     def roles_of(self, sender: NodeId, epoch: Epoch) -> frozenset[str]:
-        """What `sender` is for `epoch`, by this record: authority, peer, or just anyone."""
+        """Return the roles that `sender` has for `epoch`: authority, peer or anyone."""
         roles = {"anyone"}
         r = self.record
         if r is not None:
@@ -91,7 +91,7 @@ class ParticipantCore(Machine):
         return frozenset(roles)
 
     def write(self, record: Record) -> None:
-        """Record first: everything emitted later in this input happens after it is written."""
+        """Write the record.  Everything emitted later for this input happens after the write."""
         if self.state is not record.state:
             self._stop(Timer.INVITE, Timer.MAX_FREEZE, Timer.SILENT, Timer.FORGET)
             self.reclaiming = self.aborted = False
@@ -103,11 +103,11 @@ class ParticipantCore(Machine):
         self.emit(WriteRecord(record))
 
     def confirm(self, sender: NodeId, message: Message, said: Message) -> None:
-        """Tell the authority, and a new one that our record does not know yet: homes speak without a session."""
+        """Confirm to the known home, and to a sender without a session, which may be a new home."""
         self.send(self.held.authority, said)
         if message.session is None:
             self.send(sender, said)
 
     def reason(self, reason: str) -> None:
-        """Remember, in memory only, why this move will have failed."""
+        """Remember, in memory only, why this move is failing."""
         self.record = replace(self.held, reason=reason)

@@ -1,4 +1,4 @@
-"""What is written down: epochs, the participant's record (tmpfs) and home's journal (disk).
+"""Stored state: epochs, the participant's record (tmpfs) and home's journal (disk).
 
 All values are frozen and hold only ints, strings, bytes, bools, None, enums and tuples, so that the driver can
 serialise them as they are and a checker can hash them.
@@ -20,24 +20,24 @@ FORMER = 3  # former authorities of a job that are remembered
 
 
 def bounded(text: str) -> str:
-    """A reason or hint cut to what may travel."""
+    """Truncate a reason or hint to fit a message."""
     return text if len(text) <= TEXT_LIMIT else text[: TEXT_LIMIT - 1] + "…"
 
 
 def short(text: str) -> str:
-    """A text of a peer cut to so many bytes that the journal's slot holds it beside everything else."""
+    """Truncate a peer's text to the bytes that fit in a journal slot."""
     return text.encode("utf-8", "replace")[:TEXT_LIMIT].decode("utf-8", "ignore")
 
 
 class Epoch(NamedTuple):
-    """Who may run a job, ordered.  Even number = a move; odd = the source after that move was undone."""
+    """Orders the rights to run a job.  An even number is a move; the next odd one is its rollback."""
 
     generation: int
     number: int
 
     @property
     def undone(self) -> Epoch:
-        """The epoch under which the source goes on when this move is taken back."""
+        """The epoch under which the source resumes if this move is rolled back."""
         return Epoch(self.generation, self.number + 1)
 
 
@@ -46,13 +46,13 @@ NEVER = Epoch(0, 0)
 
 
 AHEAD = 1 << 20
-"""An epoch further ahead of what is known of the job than this many moves was made up."""
+"""An epoch that is further than this ahead of the job's known epoch is rejected as bogus."""
 MOST_RSS_BYTES = 1 << 50
 """More memory than a machine has."""
 
 
 def plausible(epoch: Epoch, known: Epoch) -> bool:
-    """Whether an epoch that a peer names can be of this job, of which `known` is the highest epoch heard of."""
+    """Return whether an epoch that a peer names can be of this job, of which `known` is the highest epoch heard of."""
     start = known.number if epoch.generation == known.generation else 0
     return 0 <= epoch.generation <= known.generation + AHEAD and 0 <= epoch.number <= start + AHEAD
 
@@ -63,14 +63,14 @@ class How(StrEnum):
     EXITED = "exited"
     KILLED = "killed"  # a signal, or its pod died under it
     LOST = "lost"  # no copy is left
-    DROPPED = "dropped"  # a person gave it up
-    SUPERSEDED = "superseded"  # another journal rules now
+    DROPPED = "dropped"  # the user gave it up
+    SUPERSEDED = "superseded"  # another node has taken over as home
 
 
 class End(msgspec.Struct, frozen=True):
     """The end of a job: `status` is the exit code or minus the signal; `totals` are bytes out, err, in, signals.
 
-    `attested`: only a person's word says so; it is withdrawn when the owner turns up.
+    `attested`: the end rests only on the user's confirmation, and is withdrawn if the runner returns.
     """
 
     how: How
@@ -80,7 +80,7 @@ class End(msgspec.Struct, frozen=True):
     attested: bool = False
 
     def cut(self) -> End:
-        """The same, as small as an honest one is."""
+        """Return this end truncated to the size of a legitimate one."""
         return replace(self, totals=self.totals[:4], text=short(self.text))
 
 
@@ -103,10 +103,10 @@ class Fate(StrEnum):
     """How an epoch ended on this node."""
 
     RETIRED = "retired"  # source: the other end ran it, my copy is deleted
-    UNDONE = "undone"  # source: I took it back and run on
+    UNDONE = "undone"  # source: rolled back and resumed here
     ENDED = "ended"
     VOIDED = "voided"  # dest: never ran here, nothing kept
-    DISCARDED = "discarded"  # dest: the source went on, nothing kept
+    DISCARDED = "discarded"  # dest: the source resumed, nothing kept
     WON = "won"  # dest: it ran here
     DIED = "died"  # dest: died in the instant of its resume; may have run
 
@@ -151,14 +151,14 @@ class Record(msgspec.Struct, frozen=True):
     code: str = ""  # as in `MigrationError`
 
     def fate(self, epoch: Epoch) -> Tombstone | None:
-        """How `epoch` ended here, if it did and is still remembered."""
+        """Return how `epoch` ended here, if it did and is still remembered."""
         for stone in self.tombstones:
             if stone.epoch == epoch:
                 return stone
         return None
 
     def bury(self, fate: Fate, epoch: Epoch) -> Record:
-        """The same record with a tombstone for `epoch`, naming the present peer and session."""
+        """Return the record with a tombstone for `epoch` that names the current peer and session."""
         stone = Tombstone(epoch, fate, self.peer, self.session)
         kept = tuple(s for s in self.tombstones if s.epoch != epoch)
         return replace(self, tombstones=(*kept, stone)[-TOMBSTONES:], high=max(self.high, epoch))
@@ -218,16 +218,16 @@ class Journal(msgspec.Struct, frozen=True):
     before: tuple[NodeId, ...] = ()  # authorities that were taken over
 
     def with_leftover(self, epoch: Epoch, node: NodeId, duty: Duty) -> Journal:
-        """The same with one more loser to remind."""
+        """Return the journal with one more node that must confirm its cleanup."""
         left = Leftover(epoch, node, duty)
         return self if left in self.leftovers else replace(self, leftovers=(*self.leftovers, left))
 
 
 def first_journal(job: JobId, owner: NodeId, token: bytes) -> Journal:
-    """The journal of a job that is about to start on `owner`."""
+    """Return the journal of a job that is about to start on `owner`."""
     return Journal(job, 0, owner, FIRST, 0, token)
 
 
 def first_record(job: JobId, authority: NodeId, token: bytes) -> Record:
-    """The record of a job that is about to start here."""
+    """Return the record of a job that is about to start here."""
     return Record(job, CopyState.RUNNING, FIRST, authority, 0, token, FIRST)

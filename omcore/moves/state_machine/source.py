@@ -57,11 +57,11 @@ from omcore.types import NodeId, Step, replace
 
 LATE = "the freeze took longer than allowed"
 REBUILD_TRIES = 3
-"""After so many restores of its own images that failed a copy is parked; before, memory may just have been short."""
+"""A copy is parked after this many failed restores of its own images; fewer may be due to low memory."""
 
 
 def voice(p: ParticipantCore, r: Record) -> list[tuple[NodeId, Message]]:
-    """A sealed source nudges home and, told or tired of waiting, asks the dest; an ended one says so."""
+    """Return the messages that a source repeats: STATUS and perhaps RECLAIM while sealed, or ENDED."""
     said: list[tuple[NodeId, Message]] = []
     if r.state is CopyState.SEALED and r.move and r.peer:
         said.append((r.authority, status(p, r.move, r.session)))
@@ -105,7 +105,7 @@ def freeze(p: ParticipantCore, sender: NodeId, message: Freeze) -> None:
 
 
 def rounds_done(p: ParticipantCore, event: RoundsDone) -> None:
-    """FROZEN: time that the rounds did not use is none for the freeze."""
+    """FROZEN: restart the freeze timer, so that time left over from copying ahead does not extend it."""
     if event.epoch == p.held.move:
         p._arm(Timer.MAX_FREEZE, max(0.0, event.freeze_s))
 
@@ -121,13 +121,13 @@ def dumped(p: ParticipantCore, event: DumpDone) -> None:
 
 
 def failed(p: ParticipantCore, event: DumpFailed | ShipFailed) -> None:
-    """FROZEN: nothing is decided yet, so go on by ourselves."""
+    """FROZEN: resume after a failed dump or transfer.  Nothing is decided yet, so no permission is needed."""
     if event.epoch == p.held.move:
         undo(p, event.reason, event.hint)
 
 
 def shipped(p: ParticipantCore, event: ShipDone) -> None:
-    """FROZEN: record, then seal.  After this only a word lets the copy go."""
+    """FROZEN: record SEALED, then send the seal.  From now on only a message can resume the copy."""
     r = p.held
     if event.epoch != r.move or r.session is None:
         return
@@ -143,7 +143,7 @@ def shipped(p: ParticipantCore, event: ShipDone) -> None:
 
 
 def undo(p: ParticipantCore, reason: str, hint: str = "", code: str = "") -> None:
-    """FROZEN, or SEALED on somebody's word: run on under m + 1.  UNDONE is said when it really runs."""
+    """FROZEN, or SEALED when permitted: resume the job under m + 1.  UNDONE is sent once it runs."""
     r = p.held
     if r.move is None:
         return
@@ -185,12 +185,12 @@ def let_go(p: ParticipantCore) -> None:
 
 
 def rebuilt_as(r: Record) -> Epoch:
-    """The pod into which this node's own images are restored: at a dest in place of the one that died."""
+    """Return the pod into which this node's own images are restored; a destination reuses the dead pod's epoch."""
     return r.pod if r.epoch == r.move else r.epoch
 
 
 def undo_frozen(p: ParticipantCore, sender: NodeId, message: Abort | Voided) -> None:
-    """FROZEN or SEALED: home's ABORT, or the dest's VOIDED of this very session."""
+    """FROZEN or SEALED: roll back on home's ABORT, or on the destination's VOIDED for this session."""
     r = p.held
     if message.epoch != r.move:
         answer(p, sender, message)
@@ -205,7 +205,7 @@ def undo_frozen(p: ParticipantCore, sender: NodeId, message: Abort | Voided) -> 
 
 
 def held_there(p: ParticipantCore, sender: NodeId, message: Held) -> None:
-    """SEALED: whole images are on both nodes now, so whoever goes on can do so from them: kill what is in the way."""
+    """SEALED: kill the stopped copy on HELD.  Both nodes have complete images, so either can restore the job."""
     r = p.held
     if message.epoch != r.move or message.session != r.session:
         answer(p, sender, message)
@@ -230,12 +230,12 @@ def dest_gone(p: ParticipantCore, sender: NodeId, message: NoCopy) -> None:
 
 
 def undo_late(p: ParticipantCore) -> None:
-    """FROZEN for longer than allowed."""
+    """FROZEN: roll back because the freeze has lasted too long."""
     undo(p, LATE)
 
 
 def rebuilt(p: ParticipantCore, event: RestoreDone) -> None:
-    """RUNNING, not yet resumed: our own images are a stopped pod again."""
+    """RUNNING, not yet resumed: resume the pod that was restored from this node's own images."""
     r = p.held
     if r.rebuild and event.pod == rebuilt_as(r):
         p.parked = ""
@@ -244,10 +244,10 @@ def rebuilt(p: ParticipantCore, event: RestoreDone) -> None:
 
 
 def rebuild_failed(p: ParticipantCore, event: RestoreFailed) -> None:
-    """RUNNING, not yet resumed: restore it again after a pause, and, parked, now and then for as long as it takes.
+    """RUNNING, not yet resumed: retry a failed restore after a pause, and indefinitely once the job is parked.
 
-    The images are all that is left of the job, so only a person gives them up.  At a dest they are not: the source has
-    its copy still, and a person can let that go on.
+    At a source the images are all that is left, so only the user can discard them.  A destination gives up, because the
+    source still has a copy that the user can resume.
     """
     r = p.held
     if not r.rebuild or event.pod != rebuilt_as(r):
@@ -263,7 +263,7 @@ def rebuild_failed(p: ParticipantCore, event: RestoreFailed) -> None:
 
 
 def rebuild_again(p: ParticipantCore) -> None:
-    """RUNNING, not yet resumed: what was in the way of the restore may be gone."""
+    """RUNNING, not yet resumed: retry the restore, since the obstacle may be gone."""
     if p.held.rebuild and not p.held.resumed:
         let_go(p)
 
@@ -287,7 +287,7 @@ def resumed(p: ParticipantCore, event: ResumeDone) -> None:
 
 
 def abort_running(p: ParticipantCore, sender: NodeId, message: Abort) -> None:
-    """RUNNING: leave a trace, or the FREEZE that this ABORT overtook would stop the job for nobody."""
+    """RUNNING: leave a tombstone on ABORT, so that a FREEZE which it overtook cannot stop the job."""
     r = p.held
     if message.epoch > r.epoch and r.resumed:
         stone = Tombstone(message.epoch, Fate.UNDONE, message.dest, message.session)
@@ -304,7 +304,7 @@ def abort_running(p: ParticipantCore, sender: NodeId, message: Abort) -> None:
 
 
 def retire(p: ParticipantCore, sender: NodeId, message: Resumed) -> None:
-    """SEALED: the dest runs; kill, delete, then write so and say so."""
+    """SEALED: the destination runs the job, so delete the copy and images, record that and send RETIRED."""
     r = p.held
     if r.move is None or message.epoch < r.move:
         return
@@ -322,7 +322,7 @@ def bury_source(p: ParticipantCore, r: Record) -> None:
 
 
 def invited_again(p: ParticipantCore, sender: NodeId, message: Prepare) -> None:
-    """SEALED: home begins a later move to here, so ours ended well somewhere."""
+    """SEALED: accept an invitation to a later move, which proves that the open one succeeded."""
     r = p.held
     if r.move is not None and message.epoch > r.move and dest.may_invite(r, sender, message):
         bury_source(p, r)
@@ -330,24 +330,24 @@ def invited_again(p: ParticipantCore, sender: NodeId, message: Prepare) -> None:
 
 
 def wait_on(p: ParticipantCore, sender: NodeId, message: StatusAck) -> None:
-    """SEALED: home lives; if it cannot reach the dest, ask the dest ourselves."""
+    """SEALED: keep waiting while home answers.  If home cannot reach the destination, send RECLAIM."""
     if message.epoch == p.held.move:
         p._await(Timer.SILENT, p.timing.silent_s)
         p.reclaiming = p.reclaiming or message.reclaim
 
 
 def reclaim(p: ParticipantCore) -> None:
-    """SEALED, and home silent: ask the dest to give it back, again and again."""
+    """SEALED: start sending RECLAIM to the destination, because home is silent."""
     p.reclaiming = True
 
 
 def reclaim_late(p: ParticipantCore) -> None:
-    """SEALED for longer than home allows, which says nothing about home: the same."""
+    """SEALED: start sending RECLAIM, because the freeze has lasted too long, even if home is responding."""
     p.reclaiming, p.why_back = True, p.why_back or LATE
 
 
 def copy_died(p: ParticipantCore, event: CopyDied | JobExited) -> None:
-    """SEALED: the stopped pod is dead; the images hold the job, nothing is decided."""
+    """SEALED: record that the stopped pod died.  The images still hold the job, so nothing is decided."""
     r = p.held
     if event.pod == r.pod:
         p.copy_dead = True
@@ -356,7 +356,7 @@ def copy_died(p: ParticipantCore, event: CopyDied | JobExited) -> None:
 
 
 def drop_sealed(p: ParticipantCore, sender: NodeId, message: Drop) -> None:
-    """SEALED: a person, or the end of the job, gives this copy up."""
+    """SEALED: delete the copy, because the user abandoned the job or it has ended."""
     r = p.held
     if message.epoch != r.move:
         return
@@ -365,7 +365,7 @@ def drop_sealed(p: ParticipantCore, sender: NodeId, message: Drop) -> None:
 
 
 def drop_running(p: ParticipantCore, sender: NodeId, message: Drop) -> None:
-    """RUNNING: home has closed the job for good; a person gave it up while this node was not heard of."""
+    """RUNNING: kill a job that the user abandoned while this node was not responding."""
     r = p.held
     if message.epoch != r.epoch or message.session is not None or not r.resumed:
         answer(p, sender, message)
@@ -382,7 +382,7 @@ def _discard(p: ParticipantCore, r: Record) -> None:
 
 
 def carried(p: ParticipantCore, event: Carried) -> None:
-    """SEALED: home cannot say it, so a person does: the dest gave its vote back, or this copy is given up."""
+    """SEALED: roll back or delete the copy at the user's request, while home is unavailable."""
     r = p.held
     if event.word is Carry.VOIDED and event.session in (None, r.session):
         undo(p, "a person said that the destination gave it back")
@@ -391,7 +391,7 @@ def carried(p: ParticipantCore, event: Carried) -> None:
 
 
 def drop_parked(p: ParticipantCore, event: Carried) -> None:
-    """RUNNING, not yet resumed: a person gives up the images of which no copy comes to be."""
+    """RUNNING, not yet resumed: discard images that cannot be restored, at the user's request."""
     r = p.held
     if event.word is Carry.DROP and r.rebuild and not r.resumed and r.epoch != r.move:
         p.emit(KillPod(p.job, rebuilt_as(r)))
@@ -399,7 +399,7 @@ def drop_parked(p: ParticipantCore, event: Carried) -> None:
 
 
 def dropped_already(p: ParticipantCore, sender: NodeId, message: Drop) -> None:
-    """GONE: nothing is left to drop."""
+    """GONE: confirm DROP, since nothing is left to delete."""
     p.send(sender, Dropped(job=p.job, epoch=message.epoch))
 
 
@@ -407,9 +407,9 @@ def dropped_already(p: ParticipantCore, sender: NodeId, message: Drop) -> None:
 
 
 def exited(p: ParticipantCore, event: JobExited | CopyDied) -> None:
-    """RUNNING: the end.  A death without status in the instant of a granted resume is none: it may not have run.
+    """RUNNING: end the job, unless it died without a status during a granted resume and so may not have run.
 
-    One that came before the copy was let go is none either: its images are whole, and nothing ran since.
+    A copy that died before it was resumed is restored instead: its images are complete, and nothing ran since.
     """
     r = p.held
     if event.pod != r.pod or r.rebuild:  # the stopped copy is known to be dead
@@ -427,14 +427,14 @@ def exited(p: ParticipantCore, event: JobExited | CopyDied) -> None:
 
 
 def _died_going(p: ParticipantCore, r: Record) -> None:
-    """A dest that was granted lost its copy in the instant of its resume: whether it ran nobody knows."""
+    """Record that a destination's copy died while resuming, so that it is unknown whether it ran."""
     p.emit(DeleteImages(p.job, r.pod))
     gone = replace(r.bury(Fate.DIED, r.epoch), state=CopyState.GONE, move=None, peer=None, session=None, rebuild=False)
     p.write(gone)
 
 
 def exited_frozen(p: ParticipantCore, event: JobExited | CopyDied) -> None:
-    """FROZEN: it ended before the dump had it, and that undoes the move; killed after it, it is rebuilt from it."""
+    """FROZEN: roll back the move.  A job that exited before the dump ends; one killed after it is restored."""
     r = p.held
     if event.pod != r.pod:
         return
@@ -448,7 +448,7 @@ def exited_frozen(p: ParticipantCore, event: JobExited | CopyDied) -> None:
 
 
 def _ended_frozen(p: ParticipantCore, r: Record, end: End) -> None:
-    """Its end takes the move back."""
+    """Roll back the open move and record the job's end."""
     if r.move is not None:
         ended(p, replace(r.bury(Fate.UNDONE, r.move), epoch=r.move.undone), end)
 
@@ -461,7 +461,7 @@ def ended(p: ParticipantCore, r: Record, end: End) -> None:
 
 
 def acknowledged(p: ParticipantCore, sender: NodeId, message: EndedAck) -> None:
-    """ENDED: home has it all."""
+    """ENDED: remove the pod once home has acknowledged the end and all output."""
     r = p.held
     if message.epoch == r.epoch:
         p.emit(KillPod(p.job, r.pod))

@@ -19,7 +19,7 @@ from omcore.types import replace
 
 
 def restart_running(p: ParticipantCore, facts: Facts) -> None:
-    """RUNNING: find it, or its status, or its death; perform an announced resume again."""
+    """RUNNING: after a restart, pick up the job's pod, exit status or death, and repeat a recorded resume."""
     r = p.held
     if facts.end is not None and facts.pod is None:
         source.ended(p, r, facts.end)
@@ -34,7 +34,7 @@ def restart_running(p: ParticipantCore, facts: Facts) -> None:
 
 
 def restart_frozen(p: ParticipantCore, facts: Facts) -> None:
-    """FROZEN: the seal was not sent; go on."""
+    """FROZEN: roll back after a restart, since the seal was not sent."""
     r = p.held
     if facts.pod == r.pod:
         source.undo(p, "the engine restarted")
@@ -48,7 +48,7 @@ def restart_frozen(p: ParticipantCore, facts: Facts) -> None:
 
 
 def restart_sealed(p: ParticipantCore, facts: Facts) -> None:
-    """SEALED: whether or not the seal went out, wait for a word."""
+    """SEALED: after a restart, wait for a message, whether or not the seal was sent."""
     r = p.held
     p.copy_dead = facts.pod != r.pod
     if r.killed and not p.copy_dead:
@@ -57,7 +57,7 @@ def restart_sealed(p: ParticipantCore, facts: Facts) -> None:
 
 
 def restart_quiet(p: ParticipantCore, facts: Facts) -> None:
-    """ENDED or GONE: sweep what should not be there."""
+    """ENDED or GONE: after a restart, remove any remaining pod and images."""
     r = p.held
     if facts.pod is not None:
         p.emit(KillPod(p.job, facts.pod))

@@ -1,4 +1,4 @@
-"""THE TABLE: every transition of the handoff, and why it is safe.
+"""Every transition of the handoff, and why it is safe.
 
 One job, one running copy, whatever fails.  Three roles; any two may be the same node, messages then go to oneself.
 
@@ -18,14 +18,14 @@ One job, one running copy, whatever fails.  Three roles; any two may be the same
 
   home    OPENING -> IDLE -> PREPARING -> FREEZING -J3-> COMMITTED -> IDLE        CLOSED: ended, lost, dropped
                        ^---------'           |    `-J3?-> UNSURE |
-                       '---------------- UNDOING <------'--------'  VOIDED        DOUBT1, DOUBT2: a person
+                       '---------------- UNDOING <------'--------'  VOIDED        DOUBT1, DOUBT2: the user
   source  RUNNING -> FROZEN -> SEALED -> gone                 back to RUNNING under m + 1: from FROZEN by itself,
-                                                              from SEALED only on a word
+                                                              from SEALED only on a message
   dest    gone -> INVITED -> RESTORING -> READY -> RUNNING    from READY back to VOID on RECLAIM, never further
                      `-> gone    `---------`-> VOID -> gone
 
 Invariants
-  I1  Never two copies run.  After the seal of m only source and dest could.  The source goes on only by ABORT(m) or
+  I1  Never two copies run.  After the seal of m only source and dest could.  The source resumes only by ABORT(m) or
       by VOIDED(m, this session).  Home says ABORT(m) only while no GO(m) was ever sent, or after VOIDED(m); it says
       GO(m) only after J3 is durable, and a home that starts again never commits an open move: so GO and ABORT
       exclude each other over every crash.  The dest either writes RUNNING(m) or writes VOID(m): one record, one
@@ -37,10 +37,10 @@ Invariants
   I7  The journal's owner and epoch become the runner's; the end is durable before it is acknowledged.
 
 Who may crash when
-  Engines: any time.  Records say what was being done; it is done again.  INVITED voids, FROZEN goes on by itself,
+  Engines: any time.  Records say what was being done; it is done again.  INVITED voids, FROZEN resumes on its own,
   SEALED, READY and VOID wait and ask.  Home after J3 says GO again, before it ABORT (presumed abort).
   Nodes: a copy dies with its node.  The source after the seal: READY still commits.  The dest before READY: the
-  source goes on.  Between the commit and RESUMED: DOUBT 1, since nobody can know whether the dest ran.  The source
+  source resumes.  Between the commit and RESUMED: DOUBT 1, since nobody can know whether the dest ran.  The source
   while the move is being undone: DOUBT 2, since it may have run on.  A person chooses; both choices are safe.
   Disks: J1, J2 fail: nothing happened.  J3 fails: nobody knows, so neither GO nor ABORT; RECLAIM asks the dest to
   void, and its VOIDED settles it whatever the disk holds.  A journal that is read is synced before it is believed.
@@ -56,12 +56,12 @@ the one copy that runs.  Who knows a higher generation answers a lower one with 
 after a reboot, from its journal.  The old journal closes on SUPERSEDED with the job's token, or on a PREPARE of a
 higher generation, and says CLEAN; until then the new authority repeats it (Duty.DEPOSE).
 
-A person's word while the owner is silent.  "Its node is off" closes the journal as lost, `attested`: home goes on
-asking, and an owner that answers under the journal's epoch opens it again.  "Drop" closes it for good, `attested` as
-long as the owner may have the job: home goes on saying DROP, without a session.  That word alone ends a RUNNING copy,
+User decisions while the runner is silent.  "Its node is off" closes the journal as lost, `attested`: home goes on
+asking, and a runner that answers under the journal's epoch opens it again.  "Drop" closes it for good, `attested` as
+long as the runner may have the job: home keeps sending DROP, without a session.  Only that message ends a RUNNING copy,
 and only one that runs under that very epoch; it is said when the end is durable, and nobody lets the job run again.
 
-Noted grants (the setting `grant_sync` of a dest): at the invitation its disk promises that it will hear of a grant
+Noted grants (the setting `grant_sync` of a dest): at the invitation it logs a promise to sync the grant
 before the copy runs, and GO waits for that.  After a reboot a promise without its note proves that nothing ran there:
 the NOCOPY says so, and counts as VOIDED.  That spares DOUBT 1 for one more sync in the freeze.
 

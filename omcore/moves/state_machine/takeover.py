@@ -1,8 +1,8 @@
-"""A job whose home is gone for good: the node that runs it becomes its authority (J5), and the old one is told.
+"""Takeover: the runner of a job whose home is gone becomes its authority (J5), and notifies the old one.
 
-Only a copy that runs (or has ended) may do it: every grant needs a seal of this very copy, and it seals for nobody but
-the authority in its record.  From the claim until the record names us this copy hears no message at all: if it obeyed a
-FREEZE of the old authority in between there would be two authorities, one of them without a copy.
+Only a running or ended copy may do this: every grant needs a seal from this copy, and it seals only for the authority
+in its record.  From the claim until the record is updated, the copy ignores all messages.  If it obeyed the old
+authority's FREEZE meanwhile, there would be two authorities, one without a copy.
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ MAY = (CopyState.RUNNING, CopyState.ENDED)
 
 
 def receivers(message: Message, generation: int | None) -> tuple[bool, bool]:
-    """Which machines of one job on one node get a message: (home, participant).
+    """Return which machines of one job on one node get a message: (home, participant).
 
     `generation`: that of the home machine there, None where there is none.  What is asked under a lower one is answered
     by that home and never reaches the participant, which may have been rebooted and would say "no copy".
@@ -57,7 +57,7 @@ def receivers(message: Message, generation: int | None) -> tuple[bool, bool]:
 
 
 def may_take(r: Record | None, me: NodeId) -> bool:
-    """Whether this copy may make its node the job's home now."""
+    """Return whether this copy may make its node the job's home now."""
     return r is not None and r.state in MAY and r.resumed and r.authority != me
 
 
@@ -65,19 +65,19 @@ def may_take(r: Record | None, me: NodeId) -> bool:
 
 
 def asked(p: ParticipantCore, event: TakeOver) -> None:
-    """RUNNING or ENDED, a person's word: J5 first."""
+    """RUNNING or ENDED: start the takeover that the user requested by writing J5."""
     if may_take(p.record, p.me) and p.heir is None:
         claim(p, heir_journal(p.held, p.me))
 
 
 def claim(p: ParticipantCore, journal: Journal) -> None:
-    """Write J5; again after a restart that found it written, but not yet in the record."""
+    """Write the takeover journal (J5).  Repeated after a restart if the record was not yet updated."""
     p.heir = journal
     p.emit(ClaimHome(journal))
 
 
 def heir_journal(r: Record, me: NodeId) -> Journal:
-    """The first journal of the new authority: what the old one knew of losers is known here by tombstones."""
+    """Return the new home's first journal, with its leftovers reconstructed from the record's tombstones."""
     generation = r.generation + 1
     before = former(r.before, r.authority, me)
     top = Epoch(generation, 0)
@@ -94,12 +94,12 @@ def heir_journal(r: Record, me: NodeId) -> Journal:
 
 
 def former(before: tuple[NodeId, ...], last: NodeId, me: NodeId) -> tuple[NodeId, ...]:
-    """The authorities that a job had, the last one at the end, without this node; older ones are forgotten."""
+    """Return the job's most recent former homes, oldest first, excluding this node."""
     return tuple(node for node in (*(b for b in before if b != last), last) if node != me)[-FORMER:]
 
 
 def claimed(p: ParticipantCore, event: HomeClaimed) -> None:
-    """J5 is durable: the record names us.  Where nobody knows whether it is, only a later try can settle it."""
+    """Make this node the record's authority once J5 is durable.  Retry the write if that is uncertain."""
     r, heir = p.held, p.heir
     if heir is None:
         return
@@ -116,20 +116,20 @@ def claimed(p: ParticipantCore, event: HomeClaimed) -> None:
 
 
 def claim_again(p: ParticipantCore) -> None:
-    """The disk may take it now."""
+    """Retry writing the takeover journal."""
     if p.heir is not None:
         p.emit(ClaimHome(p.heir))
 
 
 def restarted(p: ParticipantCore, facts: Facts) -> None:
-    """A starting engine found a J5 that its record does not know: finish it."""
+    """Finish a takeover whose journal (J5) a starting engine finds ahead of the record."""
     heir, r = facts.heir, p.record
     if heir is not None and r is not None and may_take(r, p.me) and heir.generation > r.generation:
         claim(p, heir)
 
 
 def outdated(p: ParticipantCore, sender: NodeId, message: Message) -> bool:
-    """Whether this is the word of an authority that was taken over; it is told so."""
+    """Return whether a message comes from a superseded home, and if so notify that home."""
     r = p.record
     if r is None or message.epoch.generation >= r.generation:
         return False
@@ -151,7 +151,7 @@ def outdated(p: ParticipantCore, sender: NodeId, message: Message) -> bool:
 
 
 def superseded(h: HomeCore, sender: NodeId, message: Superseded) -> None:
-    """Another authority with a higher generation, and the job's own token: this journal is history."""
+    """Close this journal on SUPERSEDED with a higher generation and the job's token."""
     if not _rules(h, message.epoch.generation, message.token):
         h.drop(sender, message, "wrong token or generation")
     elif h.book.end is not None and not h.book.end.attested:
@@ -161,7 +161,7 @@ def superseded(h: HomeCore, sender: NodeId, message: Superseded) -> None:
 
 
 def invited(h: HomeCore, sender: NodeId, message: Prepare) -> None:
-    """This node is invited by a later authority: so it is that one's job now."""
+    """Close this journal when a home of a later generation invites this node."""
     end = h.book.end
     if _rules(h, message.epoch.generation, message.token) and (end is None or end.attested):
         _close(h, sender, Epoch(message.epoch.generation, 0))
@@ -172,7 +172,7 @@ def _rules(h: HomeCore, generation: int, token: bytes) -> bool:
 
 
 def _close(h: HomeCore, authority: NodeId, epoch: Epoch) -> None:
-    """J4.  An invitation that the source never heard of ends only by our word."""
+    """Close the journal as superseded (J4).  Only we can cancel an invitation that the source never saw."""
     book, move = h.book, h.book.move
     if move is not None:
         book = book.with_leftover(move.epoch, move.dest, Duty.DISCARD)
@@ -183,9 +183,9 @@ def _close(h: HomeCore, authority: NodeId, epoch: Epoch) -> None:
 
 
 def outdated_asks(h: HomeCore, sender: NodeId, message: Message) -> bool:
-    """Whether this is the word of an authority that this one took over; it is told so.
+    """Return whether a message comes from a home that this one superseded, and if so notify it.
 
-    The other end of a move of that time hears how it ended anyway: it is among the leftovers.
+    The other end of a move from that time is among the leftovers, so it learns the outcome anyway.
     """
     book = h.book
     if message.epoch.generation >= book.generation or not isinstance(message, (*FROM_AUTHORITY, Reclaim, Held)):
