@@ -161,7 +161,7 @@ class Addresses:
         return uplink
 
     def _announce_later(self, link: str, uplink: Uplink, address: str) -> None:
-        self._hush(link)
+        self._cancel_announcements(link)
         loop = asyncio.get_running_loop()
 
         def again() -> None:
@@ -170,14 +170,14 @@ class Addresses:
 
         self._announcing[link] = [loop.call_later(after, again) for after in ANNOUNCE_AGAIN_S]
 
-    def _hush(self, link: str) -> None:
+    def _cancel_announcements(self, link: str) -> None:
         for timer in self._announcing.pop(link, []):
             timer.cancel()
 
     async def silence(self, directory: Path, address: str) -> None:
         """Stop answering for the address; harmless if the link is down or gone.  Raises PodError."""
         link = link_name(address, directory)
-        self._hush(link)
+        self._cancel_announcements(link)
         await asyncio.to_thread(self._silence, link)
 
     def _silence(self, link: str) -> None:
@@ -189,7 +189,7 @@ class Addresses:
     async def release(self, directory: Path, address: str) -> None:
         """Remove the link and neighbour entry of a pod that is dead or dying."""
         link = link_name(address, directory)
-        self._hush(link)
+        self._cancel_announcements(link)
         await asyncio.to_thread(self._release, link)
 
     def _release(self, link: str) -> None:
@@ -212,7 +212,7 @@ class Addresses:
     def close(self) -> None:
         """Stop announcing addresses when the engine exits.  The links stay with their jobs."""
         for link in list(self._announcing):
-            self._hush(link)
+            self._cancel_announcements(link)
 
     # -- the node's side
 

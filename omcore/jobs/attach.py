@@ -182,7 +182,7 @@ class Attach:
                     waits = {heard} if ended.done() else {heard, ended}
                     await asyncio.wait(waits, return_when=asyncio.FIRST_COMPLETED)
                     if heard.done():
-                        if await _with_the_machine(heard.result()):
+                        if await _is_shutdown_signal(heard.result()):
                             here = self._context.info.name
                             text = f"{here} is shutting down, which closes this terminal; {job.meta.name} keeps running"
                             await line.send(requests.JobEnded(-heard.result().signum, text))
@@ -225,7 +225,7 @@ def _interrupt(job: HomeJob, message: Any) -> int:
     return message.signum if isinstance(message, requests.SendSignal) and message.signum in ending else 0
 
 
-async def _with_the_machine(message: Any) -> bool:
+async def _is_shutdown_signal(message: Any) -> bool:
     """Return whether a terminal got this signal because its machine is shutting down; the job must not get it."""
     ends = isinstance(message, requests.SendSignal) and message.signum in (signal.SIGTERM, signal.SIGHUP)
     return ends and await asyncio.to_thread(systemd.ends_programs)

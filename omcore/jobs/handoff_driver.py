@@ -44,7 +44,7 @@ class Driver:
         """Feed an input to the state machine and execute its outputs in order."""
         self._machine.patience = self._patience()
         self._todo.extend(self._machine.handle(item, self._now(), _jitter()))
-        self._work_off()
+        self._run_outputs()
 
     def close(self) -> None:
         """Cancel the state machine's timer."""
@@ -52,7 +52,7 @@ class Driver:
             self._timer.cancel()
             self._timer = None
 
-    def _work_off(self) -> None:
+    def _run_outputs(self) -> None:
         """Execute the queued outputs.  Any outputs that they trigger join the end of the queue."""
         if self._working:
             return
@@ -73,14 +73,14 @@ class Driver:
         self.close()
         loop = asyncio.get_running_loop()
         if self._todo:
-            self._timer = loop.call_later(pause, self._work_off)
+            self._timer = loop.call_later(pause, self._run_outputs)
         elif self._machine.deadline is not None:
             self._timer = loop.call_at(self._machine.deadline, self._tick)
 
     def _tick(self) -> None:
         self._timer = None
         self._todo.extend(self._machine.tick(self._now(), _jitter()))
-        self._work_off()
+        self._run_outputs()
 
 
 def _jitter() -> float:

@@ -64,7 +64,7 @@ class Jobs(JobContext):
         self.queued: Mapping[JobId, Queued] = {}
         self.forgotten: deque[JobId] = deque(maxlen=MOST_FORGOTTEN)  # tasks, whose runners may repeat their ends
         self._unreadable = {view.id: view for view in unreadable_jobs(self.homes_store)}
-        self._begun: deque[int] = deque(maxlen=64)  # first PIDs of recent jobs, some still starting
+        self._recent_first_pids: deque[int] = deque(maxlen=64)  # first PIDs of recent jobs, some still starting
 
     # -- at home here
 
@@ -188,9 +188,9 @@ class Jobs(JobContext):
         numbers = sorted(cluster.numbers)
         ours = share(numbers.index(cluster.me.number), len(numbers), limit())
         roots = [pod.inner_root for held in self.held.values() for pod in held.pods.values()]
-        taken = (*visible_pids(), *roots, *self._begun)
-        self._begun.append(choose_first(taken, ours, Random()))
-        return self._begun[-1]
+        taken = (*visible_pids(), *roots, *self._recent_first_pids)
+        self._recent_first_pids.append(choose_first(taken, ours, Random()))
+        return self._recent_first_pids[-1]
 
     def running_pod(self, job: JobId) -> Pod | None:
         """Return the pod in which a job runs here; None while it moves, or if it is not here."""

@@ -128,12 +128,12 @@ class JobStarter:
             checked = checked._replace(account=replace(checked.account, cgroups=caller.cgroups))
             spec = replace(spec, limits=within(spec.limits, caller.limits))
         if granted is not None:
-            return await self._run(spec, actor, checked._replace(ties=await self._tied(checked.ties)), granted)
+            return await self._run(spec, actor, checked._replace(ties=await self._with_address(checked.ties)), granted)
         if spec.on == "best" and spec.mem_bytes > 0:
             spec = replace(spec, queue=Resources(mem_bytes=spec.mem_bytes))
         granted = await self._choose(spec, self.owner(actor), checked.wishes)
         try:
-            checked = checked._replace(ties=await self._tied(checked.ties))
+            checked = checked._replace(ties=await self._with_address(checked.ties))
             return await self._run(replace(spec, name=self.name(spec)), actor, checked, granted)
         except OmError:
             if spec.queue and self._reserves(granted.node):
@@ -156,10 +156,10 @@ class JobStarter:
         return info is not None and info.knows >= KNOWS_QUEUE
 
     async def _run(self, spec: RunSpec, actor: Actor, checked: Checked, granted: Granted) -> HomeJob:
-        (ties, wishes, account), (job, owner, _, entry), user = checked, granted, self.owner(actor)
+        (ties, wishes, account), (job, runner, _, entry), user = checked, granted, self.owner(actor)
         spec = replace(spec, net=f"own={ties.address}" if ties.address else ties.net)
-        spec = replace(spec, processor=mode_for(self._context, spec, owner))
-        if owner == self._context.me and self._context.settings.drain:
+        spec = replace(spec, processor=mode_for(self._context, spec, runner))
+        if runner == self._context.me and self._context.settings.drain:
             name = self._context.info.name
             raise Refused(
                 f"{name} is drained: nothing starts on it.", f"omview run --on NODE; or: omview undrain {name}"
@@ -190,7 +190,7 @@ class JobStarter:
             with share.timed(LIFE_COST) if share else contextlib.nullcontext():
                 self._jobs.homes_store.save(meta)
                 keep_cgroups(self._jobs, job, account)
-                home = self._jobs.homes[job] = HomeJob(self._jobs, meta, first_journal(job, owner, token), new=True)
+                home = self._jobs.homes[job] = HomeJob(self._jobs, meta, first_journal(job, runner, token), new=True)
         except OSError as error:
             self._jobs.homes_store.forget(job)
             text = f"The job cannot be recorded in {self._context.paths.state}: {error.strerror}."
@@ -199,26 +199,26 @@ class JobStarter:
             home.terminal.window = (spec.rows, spec.cols)
         if spec.detach:
             home.terminal.type(0, b"", eof=not spec.tty)
-        beginning = asyncio.create_task(self._begin(home, spec, owner, token, account, actor))
+        beginning = asyncio.create_task(self._begin(home, spec, runner, token, account, actor))
         self._context.tasks.keep(beginning)
         # The caller may disconnect at any moment, which must not leave the job half started.
         await asyncio.shield(beginning)
         return home
 
     async def _begin(
-        self, home: HomeJob, spec: RunSpec, owner: NodeId, token: bytes, account: Account | None, actor: Actor
+        self, home: HomeJob, spec: RunSpec, runner: NodeId, token: bytes, account: Account | None, actor: Actor
     ) -> None:
         """Start the job on its runner.  It is forgotten only if it certainly did not start."""
         try:
             if home.meta.entry:
                 await self._make_lasting(home)
             await self._networks.open(home)
-            if owner == self._context.me:
-                await self._start_here(home.id, spec, owner, token, account)
+            if runner == self._context.me:
+                await self._start_here(home.id, spec, runner, token, account)
             else:
                 places = await asyncio.to_thread(scratch.places)
                 launch = Launch(home.id, token, spec, actor, pack(home.about()), places)
-                home.streams.descriptors.unknown_to_runner = not (await self._launch_at(owner, launch)).descriptors
+                home.streams.descriptors.unknown_to_runner = not (await self._launch_at(runner, launch)).descriptors
         except PeerUnreachable as error:
             # The job may be running.  Its runner is asked later, and confirms or denies it.
             home.launching = False
@@ -232,9 +232,9 @@ class JobStarter:
             raise
         home.launching = False
         home.streams.started = True
-        self._context.audit.started(actor, home.id, home.meta.name, owner)
+        self._context.audit.started(actor, home.id, home.meta.name, runner)
         if not home.meta.task_of:
-            self._context.cluster.event("started", home.meta.name, f"on {self._context.cluster.name(owner)}")
+            self._context.cluster.event("started", home.meta.name, f"on {self._context.cluster.name(runner)}")
         self._context.changed()
 
     async def _make_lasting(self, home: HomeJob) -> None:
@@ -245,7 +245,7 @@ class JobStarter:
                 return
         raise PodError(f"The job cannot be recorded in {self._context.paths.state}.", "Is the disk full?")
 
-    async def _tied(self, ties: Ties) -> Ties:
+    async def _with_address(self, ties: Ties) -> Ties:
         """Assign the job an address if its network options need one; raises `UsageError` or `Refused`."""
         used = {job.meta.ties.address for job in self._jobs.homes.values() if not job.ended.is_set()}
         if ties.address in used - {""}:
@@ -284,15 +284,15 @@ class JobStarter:
         self._jobs.events.runs(job)
         return pid
 
-    async def _launch_at(self, owner: NodeId, launch: Launch) -> Launched:
+    async def _launch_at(self, runner: NodeId, launch: Launch) -> Launched:
         size = len(pack(launch.spec))
         if size > MAX_LAUNCH_BYTES:
-            name = self._context.cluster.name(owner)
+            name = self._context.cluster.name(runner)
             raise Refused(
                 f"Arguments and environment have {size >> 10} KiB; {MAX_LAUNCH_BYTES >> 10} KiB can go to {name}.",
                 "Start it here without --on, then move it: omview migrate",
             )
-        return await self._context.ask(owner, launch, Launched, LAUNCH_S)
+        return await self._context.ask(runner, launch, Launched, LAUNCH_S)
 
     async def _launch(self, sender: NodeId, launch: Launch) -> Launched:
         """Start a job here at the request of its home.  Raises `OmError`."""

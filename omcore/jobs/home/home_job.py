@@ -423,7 +423,7 @@ class HomeJob(HomeBook):
         """Why no more of the job's output arrives here; "" if it ended normally."""
         return farewell(self.end, self.context.cluster.name(self.owner)) if self.end else ""
 
-    def _epitaph(self) -> str:
+    def _end_note(self) -> str:
         """Return `farewell` for job listings, with the remaining options."""
         if self.suspended == FOR_ROOM and self.note:  # says what it waits for
             return self.note
@@ -474,7 +474,7 @@ class HomeJob(HomeBook):
             stdio=tty,
             attached=self.terminal.attached,
             status=self.status,
-            note=self.with_remark(self._epitaph() or self.note or self.waits_for),
+            note=self.with_remark(self._end_note() or self.note or self.waits_for),
             checkpoints=self.checkpoints.view() if self.checkpoints else None,
             movable=Movable.NO if self.end else movable,
             doubt=None if self.end else self.doubt_view(),

@@ -31,10 +31,10 @@ class RunnerWatch:
 
     def _state(self) -> NodeState:
         """Return the state of the job's runner; one that was removed from the cluster counts as lost."""
-        owner = self._home.owner
-        if owner == self._context.me:
+        runner = self._home.owner
+        if runner == self._context.me:
             return NodeState.UP
-        number = self._context.cluster.number(owner)
+        number = self._context.cluster.number(runner)
         return self._context.gossip.state(number, self._context.now()) if number else NodeState.LOST
 
     @property
@@ -114,12 +114,12 @@ class RunnerWatch:
         return f"{said} waits for {name}{since}. It arrives if {where} comes back with the job."
 
 
-async def until(context: Context, true: Callable[[], bool], seconds: float) -> bool:
+async def until(context: Context, condition: Callable[[], bool], seconds: float) -> bool:
     """Wait up to `seconds` for a condition on the engine's state, and return whether it holds."""
     with contextlib.suppress(TimeoutError):
         async with asyncio.timeout(seconds):
-            while not true():
+            while not condition():
                 with contextlib.suppress(TimeoutError):
                     async with asyncio.timeout(LOOK_S):
                         await context.news.wait()
-    return true()
+    return condition()

@@ -61,7 +61,7 @@ class CopyPods(ABC):
         self.pod_options = PodOptions(jobs, job)
         self.network = RunnerNetwork(jobs, job)
         self.pods: dict[Epoch, Pod] = {}
-        self._burials: dict[Epoch, asyncio.Task[None]] = {}
+        self._reapers: dict[Epoch, asyncio.Task[None]] = {}
         self.starter: NodeId | None = None  # its home, until there is a record
         self.voice = asyncio.Lock()  # serializes changes to who answers for the job's own address
         self.cgroup: Path | None = None  # in which it was frozen for a lazy move
@@ -106,9 +106,9 @@ class CopyPods(ABC):
 
     async def create(self, epoch: Epoch, fork_server: PodForkServer | None = None) -> Pod:
         """Create a pod for the job, through `fork_server` if given; raises `OmError` or `OSError`."""
-        if burial := self._burials.get(epoch):
+        if reaper := self._reapers.get(epoch):
             # Wait for the previous pod in this directory: its cleanup would remove the new pod's files.
-            await asyncio.wait({burial})
+            await asyncio.wait({reaper})
         home = self.home() or self.starter
         may_refuse = self.record is None or self.record.state is CopyState.INVITED
         spec = await self.pod_options.spec(epoch, home, await self.network.prepare(home, may_refuse))
@@ -124,18 +124,18 @@ class CopyPods(ABC):
         await self.network.attach(pod, home, may_refuse)
         return pod
 
-    async def address(self, pod: Pod, deed: Callable[[Path, str], Coroutine[Any, Any, None]]) -> None:
+    async def address(self, pod: Pod, action: Callable[[Path, str], Coroutine[Any, Any, None]]) -> None:
         """Apply an action, such as answer or silence, to the job's own address, if it has one."""
         # The caller holds `voice`, or nobody else can know the pod yet.
         if address := self._jobs.records.ties(self.id).address:
-            await deed(pod.directory, address)
+            await action(pod.directory, address)
 
     def kill(self, epoch: Epoch) -> None:
         """Kill the pod of this epoch, if any, with all its processes."""
         pod = self.pods.pop(epoch, None)
         if pod is not None:
             pod.kill()
-            self._burials[epoch] = self._context.spawn(self._bury(pod, epoch, self._jobs.records.ties(self.id).address))
+            self._reapers[epoch] = self._context.spawn(self._bury(pod, epoch, self._jobs.records.ties(self.id).address))
 
     def only_images(self, epoch: Epoch) -> None:
         """Tell the state machine that a part has no process left here and can resume only from images."""
@@ -154,8 +154,8 @@ class CopyPods(ABC):
 
     async def buried(self) -> None:
         """Wait until killed copies have exited and so released their resources."""
-        if self._burials:
-            await asyncio.wait(set(self._burials.values()))
+        if self._reapers:
+            await asyncio.wait(set(self._reapers.values()))
 
     async def _bury(self, pod: Pod, epoch: Epoch, address: str) -> None:
         await pod.retire()
@@ -165,7 +165,7 @@ class CopyPods(ABC):
             await self._jobs.addresses.release(pod.directory, address)
         limits.lift(self.id, epoch)
         self._jobs.records.drop_pod(self.id, epoch)
-        self._burials.pop(epoch, None)
+        self._reapers.pop(epoch, None)
         self.feed(inputs.CopyDied(epoch, self.farewell))
 
     def gone(self, epoch: Epoch) -> None:
@@ -182,8 +182,8 @@ class CopyPods(ABC):
     async def forget_pod(self, epoch: Epoch) -> None:
         """Kill the pod of a job that could not be started, and wait for its end."""
         self.kill(epoch)
-        if burial := self._burials.get(epoch):
-            await asyncio.wait({burial})
+        if reaper := self._reapers.get(epoch):
+            await asyncio.wait({reaper})
 
     # -- progress, for front ends
 

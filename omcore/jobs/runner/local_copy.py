@@ -60,7 +60,7 @@ class LocalCopy(CopyPods):
         self.source = Source(self, jobs)
         self.destination = Destination(self, jobs)
         self._recovered = recovered  # False: a record is here that the machine has not seen yet
-        self._mute = False  # the job runs here, but this node does not answer for its address
+        self._offline = False  # the job runs here, but this node does not answer for its address
         self.beginning = False  # the job is being started here; there is no record yet
         self.streams = RunnerStreams(self, jobs.context, lambda: self.source.ahead.running)
 
@@ -189,7 +189,7 @@ class LocalCopy(CopyPods):
             for event in early:
                 self.event(record.pod, event)
             if record.state is CopyState.RUNNING and record.resumed:
-                await self._speak(pod)  # the previous engine may have died before doing this
+                await self._join_network(pod)  # the previous engine may have died before doing this
                 if pod.phase in ("restored", "frozen"):  # or during an adoption, a restart or a checkpoint
                     await self.let_go(record.pod, pod.phase)
             elif pod.phase == "empty":
@@ -288,7 +288,7 @@ class LocalCopy(CopyPods):
         if pod is None:
             self.feed(inputs.CopyDied(epoch, untouched=self._untouched(epoch)))
             return
-        await self._speak(pod)
+        await self._join_network(pod)
         await pod.back()
         while pod.phase == stopped:
             try:
@@ -317,7 +317,7 @@ class LocalCopy(CopyPods):
         """Return whether this pod is dead and died stopped, as it was dumped."""
         return certainly_held(self._jobs.records.directory(self.id, epoch))
 
-    async def _speak(self, pod: Pod) -> None:
+    async def _join_network(self, pod: Pod) -> None:
         """Connect the job to its network.  A failure is retried later, and the job runs without it meanwhile."""
         async with self.voice:
             record = self.record
@@ -326,10 +326,10 @@ class LocalCopy(CopyPods):
             try:
                 await self.address(pod, self._jobs.addresses.answer)
                 await self.network.join(pod, record.authority)
-                self._mute = False
+                self._offline = False
                 return
             except OmError as error:
-                self._mute, text = True, error.text
+                self._offline, text = True, error.text
             log.error("address not answered for job=%s error=%s", self.id[:8], text)
 
     async def _resume(self, action: outputs.Resume) -> None:
@@ -425,8 +425,8 @@ class LocalCopy(CopyPods):
         pod, record = self.pod, self.record
         if pod is not None and record is not None and pod.fetching and pod.phase == "running":
             self.report(record.epoch, Step.COMMIT)  # shows home that the move is progressing
-        if (self._mute or self.network.due(now)) and (pod := self.pod) is not None:
-            self._start(self._speak(pod))
+        if (self._offline or self.network.due(now)) and (pod := self.pod) is not None:
+            self._start(self._join_network(pod))
 
     # -- the end
 

@@ -110,31 +110,31 @@ class RunnerNetwork:
 
     async def _ask(self, home: NodeId) -> None:
         offered = await self._context.ask(home, AskNetwork(self._id), Network, ASK_S)
-        if home != self._context.me and not _sound(offered.door):
+        if home != self._context.me and not _is_valid(offered.door):
             raise RemoteProtocolError("The job's home sent no valid address for its network.")
         self._offered = offered
 
     async def _connect(self, pod: Pod, home: NodeId | None) -> None:
         """Connect the pod's carrier to the home in either direction, starting with the one that last worked."""
-        door = self._offered.door if self._offered else None
-        if door is None or home is None:
-            await self._carry(pod, door)
+        endpoint = self._offered.door if self._offered else None
+        if endpoint is None or home is None:
+            await self._carry(pod, endpoint)
             return
         way = self._jobs.ways.to(home)
-        dial, be_called = partial(self._carry, pod, door), partial(self._be_called, pod, door, way)
+        dial, be_called = partial(self._carry, pod, endpoint), partial(self._be_called, pod, endpoint, way)
         first, second = (be_called, dial) if way.closed else (dial, be_called)
         try:
             await first()
         except (Refused, PeerUnreachable):
             await second()
 
-    async def _be_called(self, pod: Pod, door: HomeDoor, way: Way) -> None:
-        await self._carry(pod, door, dials=False)
+    async def _be_called(self, pod: Pod, endpoint: HomeDoor, way: Way) -> None:
+        await self._carry(pod, endpoint, dials=False)
         with await way.called(self._id) as connection:
-            await self._tell(orders.Knock(_name(pod), door), [connection.fileno()])
+            await self._tell(orders.Knock(_name(pod), endpoint), [connection.fileno()])
 
-    async def _carry(self, pod: Pod, door: HomeDoor | None, dials: bool = True) -> None:
-        order = orders.Carry(_name(pod), self._id, door, dials)
+    async def _carry(self, pod: Pod, endpoint: HomeDoor | None, dials: bool = True) -> None:
+        order = orders.Carry(_name(pod), self._id, endpoint, dials)
         if (await self._tell(order)).known:
             return
         descriptors = await pod.tap()
@@ -153,11 +153,11 @@ def _name(pod: Pod) -> str:
     return f"{pod.directory.parent.name}/{pod.directory.name}/{pod.shim_pid}"
 
 
-def _sound(door: HomeDoor | None) -> bool:
-    if door is None:
+def _is_valid(endpoint: HomeDoor | None) -> bool:
+    if endpoint is None:
         return False
     try:
-        ipaddress.ip_address(door.host)
+        ipaddress.ip_address(endpoint.host)
     except ValueError:
         return False
-    return 0 < door.port < 65536 and (len(door.door), len(door.key)) == (16, 32)
+    return 0 < endpoint.port < 65536 and (len(endpoint.door), len(endpoint.key)) == (16, 32)

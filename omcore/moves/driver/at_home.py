@@ -56,9 +56,9 @@ class AtHome:
         jobs: Jobs,
         settings: JobSettings,
         networks: HomeNetworks,
-        moving: Migrator,
-        deciding: Resolver,
-        heirs: Takeovers,
+        migrator: Migrator,
+        resolver: Resolver,
+        takeovers: Takeovers,
         parts: Parts,
         suspensions: Suspensions,
         queued: Callable[[JobId, object], Awaitable[object]],
@@ -68,9 +68,9 @@ class AtHome:
         self._jobs = jobs
         self._settings = settings
         self._networks = networks
-        self._moving = moving
-        self._deciding = deciding
-        self._heirs = heirs
+        self._migrator = migrator
+        self._resolver = resolver
+        self._takeovers = takeovers
         self._parts = parts
         self._suspensions = suspensions
 
@@ -91,10 +91,10 @@ class AtHome:
                 name = self._jobs.home_of(message.job).meta.name
                 raise UsageError(f"{name} is not a list of tasks.", "To make one: omview run -d --each FILE")
             case requests.AskPlan():
-                return await self._moving.plan(message.job, message.choice)
+                return await self._migrator.plan(message.job, message.choice)
             case requests.Migrate():
                 move = partial(
-                    self._moving.migrate,
+                    self._migrator.migrate,
                     to=message.to,
                     by="undrain" if message.undrain else "you",
                     tcp=message.tcp,
@@ -113,11 +113,11 @@ class AtHome:
             case requests.AskPart():
                 return await self._parts.plan(message.job, message.pid)
             case requests.CancelMove():
-                return requests.Text(await self._deciding.cancel(message.job))
+                return requests.Text(await self._resolver.cancel(message.job))
             case requests.Resolve(choice="takeover"):
-                return requests.Text(await self._heirs.take_over(message.job, message.node == ANYWAY))
+                return requests.Text(await self._takeovers.take_over(message.job, message.node == ANYWAY))
             case requests.Resolve():
-                return requests.Text(await self._deciding.resolve(message.job, message.choice, message.node))
+                return requests.Text(await self._resolver.resolve(message.job, message.choice, message.node))
             case requests.SetJob() if any(word in ports.WORDS for word in message.words[::2]):
                 return requests.Text(await self._networks.change_ports(message.job, message.words))
             case requests.SetJob():
@@ -152,6 +152,6 @@ class AtHome:
             hint = "It gets them when its move is over, or its node is back; SIGKILL is always taken."
             raise Refused(f"{home.meta.name} has {MOST_SIGNALS} signals waiting for it.", hint)
         if signum == signal.SIGKILL and (home.doubt is not None or home.hearing.silent_s is not None):
-            said = await self._deciding.resolve(job, "drop")  # no copy would take the signal
+            said = await self._resolver.resolve(job, "drop")  # no copy would take the signal
             return "" if home.end is not None else said
         return await home.hearing.undelivered(signal_name(signum))

@@ -63,9 +63,9 @@ class _Transfer(msgspec.Struct):
 class FileTransfer:
     """Sends and receives the shipped files of one node's jobs."""
 
-    def __init__(self, jobs: Jobs, examining: Preflight) -> None:
+    def __init__(self, jobs: Jobs, preflight: Preflight) -> None:
         self._jobs = jobs
-        self._examining = examining
+        self._preflight = preflight
         self._context = jobs.context
         self._opened: set[int] = set()  # the users whose stores are ready
         arrivals.tidy(self._shelf(None))
@@ -90,7 +90,7 @@ class FileTransfer:
         config = self._context.config
         return Shelf(str(self._jobs.store_of(account)), config.keep_files_bytes, config.user_share if account else 1.0)
 
-    def _open_shelf(self, account: Account) -> None:
+    def _open_store(self, account: Account) -> None:
         """Create the user's private file store, and remove a previous engine's unfinished transfers.  Blocks."""
         if account.uid not in self._opened:
             directory = self._jobs.store_of(account)
@@ -104,19 +104,24 @@ class FileTransfer:
     def _offer(self, _: NodeId, offer: OfferHome) -> None:
         """Remember an endpoint for home's files until the move that refers to it arrives."""
         check_policy(self._jobs, "home")
-        door = offer.door
-        if len(offer.token) != 16 or len(door.door) != 16 or len(door.key) != 32 or not 0 < door.port < 65536:
+        endpoint = offer.door
+        if (
+            len(offer.token) != 16
+            or len(endpoint.door) != 16
+            or len(endpoint.key) != 32
+            or not 0 < endpoint.port < 65536
+        ):
             raise RemoteProtocolError("invalid endpoint for home's files")
-        self._offers[offer.token] = (offer.job, door)
+        self._offers[offer.token] = (offer.job, endpoint)
         while len(self._offers) > REMEMBERED:
             self._offers.popitem(last=False)
 
     def offered(self, job: JobId, token: bytes) -> HomeDoor:
         """Return the endpoint for home's files that a move's token refers to; raises `Refused`."""
-        whose, door = self._offers.get(token, (None, None))
-        if whose != job or door is None:
+        whose, endpoint = self._offers.get(token, (None, None))
+        if whose != job or endpoint is None:
             raise Refused("its home's files were not offered", "Move it again: the engine was restarted meanwhile.")
-        return door
+        return endpoint
 
     async def _take(self, sender: NodeId, question: TakeFiles) -> FilesDoor:
         account = account_for(self._jobs, sender, question.actor, question.job)
@@ -134,14 +139,14 @@ class FileTransfer:
             if coming.error is not None:
                 raise coming.error
         if account is not None:
-            await asyncio.to_thread(self._open_shelf, account)
+            await asyncio.to_thread(self._open_store, account)
         parcel = Parcel(self._shelf(account), files, question.working, self._jobs.masks())
         found = await self._jobs.permissions.as_user(account).do(arrivals.fit, parcel)
         self._remember((parcel_digest(files), _uid(account)), replace(parcel, files=found.needed))
         names = tuple(file.name for file in found.lacking)
         if not found.lacking or question.source is None:
             return FilesDoor(names, checks=found.checks)
-        address, secret = await self._open_door(key, question.source, found.lacking, account)
+        address, secret = await self._open_listener(key, question.source, found.lacking, account)
         return FilesDoor(names, address=address, key=secret, checks=found.checks)
 
     def _remember(self, key: tuple[bytes, int], parcel: Parcel) -> None:
@@ -150,7 +155,7 @@ class FileTransfer:
         while len(self._parcels) > REMEMBERED:
             self._parcels.popitem(last=False)
 
-    async def _open_door(
+    async def _open_listener(
         self, key: tuple[NodeId, JobId], source: NodeId, lacking: tuple[ShippedFile, ...], account: Account | None
     ) -> tuple[str, bytes]:
         for old in [old for old, coming in self._coming.items() if coming.task is not None and coming.task.done()]:
@@ -224,12 +229,12 @@ class FileTransfer:
 
     async def _sum(self, sender: NodeId, question: SumFiles) -> FilesSummed:
         root = self._root(sender, question.job)
-        self._only_its_own(question.job, set(question.paths))
+        self._check_job_uses(question.job, set(question.paths))
         return FilesSummed(await sum_files(root, question.paths, self._jobs.records.owner(question.job)))
 
-    def _only_its_own(self, job: JobId, paths: set[str]) -> None:
+    def _check_job_uses(self, job: JobId, paths: set[str]) -> None:
         """Raise `UsageError` unless the job has all these files open or mapped.  No others may leave this node."""
-        if not paths <= self._examining.paths_of(job):
+        if not paths <= self._preflight.paths_of(job):
             raise UsageError("That file does not belong to the job.")
 
     async def _send(self, sender: NodeId, question: SendFiles) -> FilesSent:
@@ -237,7 +242,7 @@ class FileTransfer:
         if going is None:
             root = self._root(sender, question.job)
             files = check_parcel(question.files)
-            self._only_its_own(question.job, {file.path for file in files})
+            self._check_job_uses(question.job, {file.path for file in files})
             if len(question.key) != 48:
                 raise UsageError("The transfer key is invalid.")
             going = self._going[question.key] = _Transfer(parcel_bytes(files))

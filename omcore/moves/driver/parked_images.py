@@ -81,11 +81,11 @@ class ParkedImages:
             async with asyncio.timeout(PATIENCE_S + size / 1e6):
                 while True:
                     question = ParkImages(held.id, epoch.generation, epoch.number, size)
-                    door = await self._context.ask(home, question, ParkDoor, ASK_S)
-                    if door.done:
+                    reply = await self._context.ask(home, question, ParkDoor, ASK_S)
+                    if reply.done:
                         break
-                    if door.address:
-                        await self._send(images, sorted(sizes), home, door)
+                    if reply.address:
+                        await self._send(images, sorted(sizes), home, reply)
         except (OmError, OSError, TimeoutError) as error:
             text = error.text.rstrip(".") if isinstance(error, OmError) else "it took too long"
             held.feed(NotParked(epoch, f"its images could not be parked on {name}: {text}"))
@@ -93,10 +93,10 @@ class ParkedImages:
             faults.point("source.park.done")
             self._done = {one for one in self._done if one[0] != held.id} | {(held.id, epoch)}
 
-    async def _send(self, images: Path, names: list[str], home: NodeId, door: ParkDoor) -> None:
-        ticket = Ticket(door.key[:16], door.key[16:])
+    async def _send(self, images: Path, names: list[str], home: NodeId, reply: ParkDoor) -> None:
+        ticket = Ticket(reply.key[:16], reply.key[16:])
         way = self._jobs.ways.to(home)
-        stream = BulkSender(images, door.address, ticket, fork_server=self._jobs.fork_server, way=way)
+        stream = BulkSender(images, reply.address, ticket, fork_server=self._jobs.fork_server, way=way)
         try:
             await stream.start()
             await stream.go(names)

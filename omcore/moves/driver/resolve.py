@@ -26,9 +26,9 @@ CONFIRM_S = 8.0
 class Resolver:
     """Decisions about the jobs whose home is here."""
 
-    def __init__(self, jobs: Jobs, moving: Migrator, parking: ParkedImages) -> None:
+    def __init__(self, jobs: Jobs, migrator: Migrator, parking: ParkedImages) -> None:
         self._jobs = jobs
-        self._moving = moving
+        self._migrator = migrator
         self._parking = parking
         self._context = jobs.context
 
@@ -37,7 +37,7 @@ class Resolver:
     async def cancel(self, job: JobId) -> str:
         """Roll back a job's open move and return a message.  Raises `UsageError`, or `Refused` if too late."""
         home = self._jobs.home_of(job)
-        track = self._moving.running(job)
+        track = self._migrator.running(job)
         name = home.meta.name
         if track is None:
             raise UsageError(f"{name} is not moving.", "See: omview jobs")
@@ -135,5 +135,5 @@ class Resolver:
             return f"{name} has resumed on {self._context.cluster.name(home.owner)}."
         return f"{word} counts as rebooted; {TWICE}. The other node of the move is asked what it holds."
 
-    async def _until(self, true: Callable[[], bool]) -> None:
-        await until(self._context, true, CONFIRM_S)
+    async def _until(self, condition: Callable[[], bool]) -> None:
+        await until(self._context, condition, CONFIRM_S)

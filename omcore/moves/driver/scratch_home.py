@@ -67,16 +67,16 @@ class ScratchHome:
         whole = self._jobs.homes.get(home.meta.part_of)
         if whole is None or whole.given_up:
             account = account_for(self._jobs, self._context.me, Actor(home.meta.uid, home.meta.user), home.id)
-            door = await self._receive(question, sender, account)
+            reply = await self._receive(question, sender, account)
         elif whole.migrating:
             await asyncio.sleep(MOVING_S)
             return ParkDoor()
         else:  # sooner than the sender gives up, so that it learns which node is silent
-            door = await self._context.ask(
+            reply = await self._context.ask(
                 whole.owner, BringFiles(home.id, question.size, whole.id, sender), ParkDoor, ASK_S / 2
             )
-        self.tell(home.id, _few(door.told))
-        return door
+        self.tell(home.id, _few(reply.told))
+        return reply
 
     async def _receive(self, question: BringFiles, source: NodeId, account: Account | None) -> ParkDoor:
         key = question.job, question.into

@@ -129,14 +129,14 @@ class ScratchSender:
             jobs.events.kept_both(job, told[:10])
             return told
         patience = self._context.patience(home)
-        while not (door := await self._context.ask(home, BringFiles(self._held.id, size), ParkDoor, ASK_S)).done:
-            if not door.address:
+        while not (reply := await self._context.ask(home, BringFiles(self._held.id, size), ParkDoor, ASK_S)).done:
+            if not reply.address:
                 continue
             self._sends += 1
             stream = BulkSender(
                 images,
-                door.address,
-                Ticket(door.key[:16], door.key[16:]),
+                reply.address,
+                Ticket(reply.key[:16], reply.key[16:]),
                 fork_server=self._jobs.fork_server,
                 account=self._jobs.records.owner(self._held.id),
                 way=self._jobs.ways.to(home),
@@ -149,7 +149,7 @@ class ScratchSender:
                 await stream.delivered()
             finally:
                 await stream.close()
-        return door.told
+        return reply.told
 
     async def _keep(self) -> bool:
         """Keep the files on this node; False: it has no room either, and the user has not killed the job."""

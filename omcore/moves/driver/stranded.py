@@ -32,8 +32,8 @@ class Wait:
 class StrandedJobs:
     """Moves this home's jobs that wait for an instruction which their node lacks."""
 
-    def __init__(self, jobs: Jobs, moving: Migrator) -> None:
-        self._jobs, self._context, self._moving = jobs, jobs.context, moving
+    def __init__(self, jobs: Jobs, migrator: Migrator) -> None:
+        self._jobs, self._context, self._migrator = jobs, jobs.context, migrator
         self._waits: dict[JobId, Wait] = {}
 
     def heard(self, home: HomeJob, sender: NodeId, message: Stranded) -> None:
@@ -61,7 +61,7 @@ class StrandedJobs:
         try:
             for node in self._able(history, wait)[:_TRIED]:
                 try:
-                    result = await self._moving.migrate(home.id, node, by=BY_PROCESSOR, lazy=False)
+                    result = await self._migrator.migrate(home.id, node, by=BY_PROCESSOR, lazy=False)
                 except OmError as error:
                     if home.owner != source or home.end is not None:
                         return

@@ -45,9 +45,9 @@ class Takeovers:
     def orphans(self) -> tuple[JobView, ...]:
         """Return the guests here whose home is not responding."""
         found = [(held, held.record) for held in self._jobs.held.values() if held.record is not None]
-        return tuple(self._view(held, record) for held, record in found if self._lone(record))
+        return tuple(self._view(held, record) for held, record in found if self._is_orphan(record))
 
-    def _lone(self, record: Record) -> bool:
+    def _is_orphan(self, record: Record) -> bool:
         return may_take(record, self._context.me) and self._silent(record.authority)
 
     def _silent(self, home: NodeId) -> bool:

@@ -56,12 +56,12 @@ class KnownJobs(Protocol):
 class ToHome:
     """Forwards requests to their jobs' homes, and handles those forwarded by other nodes."""
 
-    def __init__(self, jobs: Jobs, at_home: AtHome, heirs: Takeovers, known: KnownJobs) -> None:
+    def __init__(self, jobs: Jobs, at_home: AtHome, takeovers: Takeovers, known: KnownJobs) -> None:
         self._context = jobs.context
         self._permissions = jobs.permissions
         self._jobs = jobs
         self._at_home = at_home
-        self._heirs = heirs
+        self._takeovers = takeovers
         self._known = known
 
     def handlers(self) -> Handlers:
@@ -106,7 +106,7 @@ class ToHome:
 
     def _runs_at(self, job: JobId) -> NodeId:
         """Return the job's runner, the only node that can take it over."""
-        if self._heirs.holds(job):
+        if self._takeovers.holds(job):
             return self._context.me
         return self._context.cluster.numbers[self._view(job).node]
 
