@@ -27,7 +27,7 @@ def main() -> None:
     startup.without_tls()
     from omview.cli.open_app import open_app
 
-    sys.exit(at_the_edge(open_app))  # without what reads a command line: it would take a part of the start
+    sys.exit(at_the_edge(open_app))  # skips the command-line parser, to start faster
 
 
 if __name__ == "__main__":

@@ -1,4 +1,4 @@
-"""The terminal app: creates the screens, receives news from the engine, shows notes.
+"""The terminal app: creates the screens, receives updates from the engine, shows notifications.
 
     code = run_app(OmView(client, connect=connect))
 
@@ -48,15 +48,15 @@ from omview.widgets.frame import cluster_state
 from omview.widgets.sheet import Ink
 
 if TYPE_CHECKING:
-    from omcore.client import Client  # the engine's side imports it; here it is only a word
+    from omcore.client import Client  # only needed for annotations
 
 TOAST_S = 8.0
-SLOW_S, SLOW_CHART_S = 5, 60.0  # between two pictures, and two steps of the charts, over a slow line
+SLOW_S, SLOW_CHART_S = 5, 60.0  # intervals of redraws and of chart steps over a slow connection
 LIST_RETRY_S = 2.0
 
 
 def _later(module: str, name: str) -> Callable[[], Screen[Any]]:
-    """Return what makes a screen, which is imported when it is first looked at."""
+    """Return a factory for a screen, which imports its module on first use."""
     return lambda: getattr(import_module(f"omview.screens.{module}"), name)()
 
 
@@ -118,20 +118,20 @@ class OmView(App[int]):
         self.engine_note = engine_note
         self.host = host
         self.view: ClusterView | None = None
-        self.slow = slow  # the line to the terminal: what changes by itself does so seldom
+        self.slow = slow  # the connection to the terminal is slow, so redraw less often
         self.book, self.moments = Book(SLOW_CHART_S if slow else 0.0), Moments()
         self.node = 0
         self.toasts: list[Toast] = []
         self.undo: Undo | None = None
         self.chosen_job = ""  # a job another screen wants the process screen to show
-        self.asked_why: JobView | None = None  # of whom screen 6 shall show the last decision
+        self.asked_why: JobView | None = None  # the job whose last decision screen 6 should show
         self.show_jobs_of = 0  # a node whose jobs the process screen shall list
         self.processes_to_show: ProcessesToShow | None = None
         self.came_from: list[str] = []
         self.just_run: tuple[JobId, str] | None = None
         self.lent = False
         self.live = True
-        self.waits = False  # for the first news, and long enough to say so
+        self.waits = False  # the first snapshot is late enough to tell the user
         self.paused = False
         self.feed = Feed(client, connect, self.post_message)
         self.travel = Travel(
@@ -141,22 +141,22 @@ class OmView(App[int]):
         self._arrived = clock()
         self._gone: EngineGone | None = None
         self._retry_at = 0.0
-        self.moving_by_hand: set[JobId] = set()  # whose moves were asked for here: notes tell how far they are
-        self._alerts: set[tuple[object, ...]] = set()  # those that were told of here
+        self.moving_by_hand: set[JobId] = set()  # moves requested here, whose progress is shown
+        self._alerts: set[tuple[object, ...]] = set()  # alerts already shown
         self.theme = chosen
         self.paint = Paint(tokens_of(self.current_theme), no_color=self.no_color, ascii_only=signs)
 
-    # ---- life
+    # ---- lifecycle
 
     def on_load(self) -> None:
-        """Start the feed, so that the first news come while the first screen is made."""
+        """Start the feed, so that the first snapshot arrives while the first screen is built."""
         if self._first is not None:
             self.book = self._first.look.book
             self.feed.pass_on(self._first.look.view)
         self.run_worker(self.feed.follow(), group="feed", exclusive=True)
 
     def on_mount(self) -> None:
-        """Start the one timer."""
+        """Start the app's only timer."""
         if self._complaint:
             self.sentence("keys", self._complaint, spec="bad")
         self.theme_changed_signal.subscribe(self, lambda _: self._repaint())
@@ -199,22 +199,22 @@ class OmView(App[int]):
 
     def on_key(self, event: events.Key) -> None:
         """Handle a key typed right after `/`, before the filter line had the focus."""
-        gone = not self.screen_stack  # typed behind `q`
+        gone = not self.screen_stack  # typed after `q`
         if gone or (isinstance(self.screen, OmScreen) and self.screen.take_early(event)):
             event.stop()
             event.prevent_default()
 
-    # ---- what arrives
+    # ---- incoming messages
 
     def on_snapshot_arrived(self, message: SnapshotArrived) -> None:
-        """Store the picture; it is drawn with the next second, or at once if a person waits for it."""
+        """Store a cluster snapshot.  It is drawn at the next tick, or at once if the user is waiting for it."""
         before, first = self.view, self.view is None or not self.live
         if self.paused:
             return
         back = not self.live
         self.view, self.live, self._gone = message.view, True, None
         self._arrived = self.clock()
-        if back:  # another engine numbers its events anew
+        if back:  # a new engine restarts its event numbers
             self.moments = Moments()
         self.moments.forget_except(message.view)
         numbers = [node.number for node in message.view.nodes]
@@ -230,7 +230,7 @@ class OmView(App[int]):
             self.redraw()
 
     def _is_news(self, before: ClusterView, view: ClusterView) -> bool:
-        """True if a picture must be drawn at once.  Over a slow connection only a job that moved justifies that."""
+        """True if a snapshot must be drawn at once.  Over a slow connection only a job that moved justifies that."""
         if not self.slow:
             return doings(before) != doings(view)
         # The tasks of a list come and go all the time.
@@ -249,11 +249,11 @@ class OmView(App[int]):
             self.bell()
 
     def on_history_arrived(self, message: HistoryArrived) -> None:
-        """Add older load figures that the engine remembers."""
+        """Add the engine's load history to the charts."""
         self.book.seed(message.history, self.clock())
 
     def on_engine_gone(self, message: EngineGone) -> None:
-        """Tell that the engine does not answer; the last picture stays, dimmed."""
+        """Report that the engine is not responding; the last snapshot stays on screen, dimmed."""
         if self.host and (self._gone is None or self._gone.reason != message.reason):
             self.sentence("line", message.reason, spec="busy")
         self.live, self._gone, self.waits = False, message, self.view is None
@@ -267,7 +267,7 @@ class OmView(App[int]):
             self.set_timer(LIST_RETRY_S, self.screen.engine_back)
 
     def look(self) -> Look | None:
-        """Return the data to draw from; None before the first news."""
+        """Return the data to draw from; None before the first snapshot."""
         if self.view is None:
             return None
         return Look(
@@ -282,7 +282,7 @@ class OmView(App[int]):
         )
 
     def state_words(self) -> Ink:
-        """The state of the cluster, at the right of the header."""
+        """Return the cluster's state, for the right side of the header."""
         return [("slow line  ", "muted"), *self._state_words()] if self.slow else self._state_words()
 
     def _state_words(self) -> Ink:
@@ -296,10 +296,10 @@ class OmView(App[int]):
         return cluster_state(self.view)
 
     def waiting_words(self) -> str:
-        """The text shown before the first news."""
+        """Return the text to show before the first snapshot."""
         return self._gone.reason if self._gone is not None else "Asking the engine for the cluster …"
 
-    # ---- small things
+    # ---- navigation and notifications
 
     def go(self, screen: str) -> None:
         """Switch to another screen; `esc` there leads back."""
@@ -331,7 +331,7 @@ class OmView(App[int]):
             self.memory.note(View(screen.NAME, screen.state()))
 
     def toggle_pause(self) -> None:
-        """Hold the picture, or go on."""
+        """Pause or resume screen updates."""
         self.paused = not self.paused
         self.redraw()
 
@@ -342,7 +342,7 @@ class OmView(App[int]):
         self.memory.theme = self.theme
 
     def save_shot(self) -> None:
-        """Save a picture of the screen in the current directory."""
+        """Save a screenshot in the current directory."""
         try:
             path = self.save_screenshot()
         except OSError as error:
@@ -381,7 +381,7 @@ class OmView(App[int]):
         self.redraw()
 
     def undo_words(self, undo: Undo | None) -> str:
-        """What an undo would do: the job and where it would go."""
+        """Describe what an undo would do: the job and its destination."""
         if undo is None or self.view is None:
             return ""
         known = any(job.id == undo.job for job in live_jobs(self.view))
@@ -397,10 +397,10 @@ class OmView(App[int]):
         text = f"You are viewing {fmt.clock(self.travel.at or 0.0)}. Press {key_for('time.now')} to return to now."
         self.sentence("not-now", text, spec="move")
 
-    # ---- verbs
+    # ---- commands
 
     def ask(self, work: Coroutine[Any, Any, None], name: str) -> None:
-        """Run a request to the engine in the background; an error becomes a note.  In the past nothing is asked."""
+        """Run an engine request in the background and show any error.  Refused while a past moment is shown."""
         if self.travel.at is not None:
             work.close()
             self.say_past()

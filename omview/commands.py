@@ -19,8 +19,8 @@ MAPS = ("cluster", "node", "migrations")  # on which a node is chosen
 TAGGED = ("cluster", "processes")  # on which many can be tagged
 FOUND = ("cluster", "processes", "migrations", "sessions", "decisions", "jobs")  # with a list that can be searched
 FILTERED = (*FOUND, "history")
-NO_KEY = "unbound"  # of a command whose usual key the user gave to another one
-LAST = 99  # place in the footer of what is offered there only for what is tagged
+NO_KEY = "unbound"  # for a command whose default key the user has reassigned
+LAST = 99  # footer rank of commands that appear there only for tagged rows
 
 
 class Command(msgspec.Struct, frozen=True):
@@ -173,7 +173,7 @@ COMMANDS: tuple[Command, ...] = (
     Command("app.help", ("question_mark", "f1"), "help", "help", "this help", "everywhere", ALL),
     Command("app.palette", ("ctrl+p", "colon"), "palette", "all commands", "all commands", "everywhere", ALL),
 )  # fmt: skip
-"""Everything; the order within a group is the order of the help."""
+"""All commands; within a group, the help lists them in this order."""
 
 MOVES: tuple[tuple[str, str], ...] = (
     ("down", "down(1)"), ("up", "down(-1)"), ("j", "down(1)"), ("k", "down(-1)"),
@@ -195,19 +195,19 @@ NEEDS_ENGINE = frozenset(
     if command.group in ("job", "node", "session")
     and command.when not in (when.always, when.rows, when.add, when.there)
 ) | {"app.best", "app.run", "session.migrate"}
-"""What cannot be asked of a machine that is only looked at."""
+"""Commands that are unavailable for machines without an engine."""
 
 
 PAST = "a past moment is shown"
-UNKEPT = frozenset({"processes", "sessions", "jobs"})  # screens of whose things no history holds any
-LOOKS = frozenset({"job.details", "node.open", "node.there"})  # on things, and yet changing nothing
+UNKEPT = frozenset({"processes", "sessions", "jobs"})  # screens whose contents have no history
+LOOKS = frozenset({"job.details", "node.open", "node.there"})  # job and node commands that change nothing
 
 
-ACTS = frozenset(("app.best", "app.run", "app.add"))  # though everywhere
+ACTS = frozenset(("app.best", "app.run", "app.add"))  # global commands that change something
 
 
 def acts(command: Command) -> bool:
-    """True if a command changes something, which is impossible in the past."""
+    """True if a command changes something, which is impossible while a past moment is shown."""
     return (command.group in {"job", "node", "session"} and command.id not in LOOKS) or command.id in ACTS
 
 
@@ -215,7 +215,7 @@ MANY = {
     "processes": frozenset(("job.migrate", "job.home", "job.lock", "job.stop", "job.kill")),
     "cluster": frozenset(("node.settings", "node.stay", "node.block", "node.drain", "node.home")),
 }
-"""By screen, what can be done to many at once; its dialog says of each whether it can."""
+"""For each screen, the commands that can act on many rows at once; the dialog shows which rows qualify."""
 
 
 def on_tagged(command: Command, now: Situation) -> bool:
@@ -237,7 +237,7 @@ def _with_key(reason: str) -> str:
 
 
 def key_name(key: str) -> str:
-    """Return a key as people know it: `/` and not `slash`."""
+    """Return the display name of a key: `/` rather than `slash`."""
     return NAMES.get(key, key)
 
 
@@ -273,7 +273,7 @@ def by_action(screen: str, action: str) -> Command | None:
 
 
 FIRST_ON_CLUSTER = frozenset(("app.run", "node.drain", "node.settings", "app.add", "show.filter"))
-"""What people come for stands before the keys for other drawings."""
+"""The most wanted commands, which come before the layout keys in the footer of Cluster."""
 RANKS_ON_JOBS = {"job.kill": 2.2, "job.suspend": 2.4, "job.wishes": 2.6, "app.run": 7, "node.settings": 0}
 
 
@@ -296,7 +296,7 @@ def footer(now: Situation) -> list[Command]:
         return [command for command in of_screen(now.screen) if command.id in {"job.details", "app.escape"}]
     if now.aim:
         return [command for command in able if command.id in {"node.there", "app.escape"}]
-    if not now.past and now.screen != "history":  # known from the help; the place is for what acts
+    if not now.past and now.screen != "history":  # listed in the help; leave the room to actions
         able = [command for command in able if not command.id.startswith("time.")]
     if now.job is None and not (now.tagged or now.adoptable):  # `m` would only explain; that is nothing to offer
         able = [command for command in able if command.id != "job.migrate"]
@@ -306,7 +306,7 @@ def footer(now: Situation) -> list[Command]:
 
 
 def label(command: Command, now: Situation) -> str:
-    """Return the footer's word for a command in this situation."""
+    """Return the footer label for a command in this situation."""
     if on_tagged(command, now):
         return f"{command.label or command.id.partition('.')[2]} {now.tagged}"
     if command.id == "job.lock" and now.job is not None and now.job.locked:

@@ -28,7 +28,7 @@ Answer = TypeVar("Answer")
 
 
 class Undo(msgspec.Struct, frozen=True):
-    """The move that takes the last one back: this job, to this node."""
+    """The move that undoes the last one: a job and its destination."""
 
     job: JobId
     name: str
@@ -46,9 +46,9 @@ class ProcessesToShow(msgspec.Struct, frozen=True):
 class AppContext(Protocol):
     """The app as its screens and dialogs see it."""
 
-    view: ClusterView | None  # the latest news of the cluster; None before the first
+    view: ClusterView | None  # the latest snapshot of the cluster; None before the first
     live: bool  # False while the engine does not answer
-    waits: bool  # for the first news, for so long that it is worth a sentence
+    waits: bool  # the first snapshot is late enough to tell the user
     node: int  # the number of the node that is chosen, on all screens
     clock: Callable[[], float]  # Unix seconds
     book: Book  # past loads, for charts
@@ -64,7 +64,7 @@ class AppContext(Protocol):
     undo: Undo | None
     moving_by_hand: set[JobId]  # jobs whose moves were asked for in this app
 
-    # What a screen wants another one to show.  Who has shown it clears it.
+    # What a screen wants another one to show.  The screen that shows it clears it.
     chosen_job: str
     asked_why: JobView | None
     show_jobs_of: int
@@ -84,7 +84,7 @@ class AppContext(Protocol):
         """Run a request to the engine in the background; an error becomes a note."""
 
     def look(self) -> Look | None:
-        """The data to draw from; None before the first news."""
+        """Return the data to draw from; None before the first snapshot."""
 
     def sentence(self, key: str, text: str, *, spec: str = "accent", sticky: bool = False) -> None:
         """Show a note of plain text; it replaces the one with an equal `key`."""
@@ -102,16 +102,16 @@ class AppContext(Protocol):
         """Say that commands do not work while a past moment is shown."""
 
     def undo_words(self, undo: Undo | None) -> str:
-        """What an undo would do: the job and where it would go."""
+        """Describe what an undo would do: the job and its destination."""
 
     def state_words(self) -> Ink:
-        """The state of the cluster, at the right of the header."""
+        """Return the cluster's state, for the right side of the header."""
 
     def waiting_words(self) -> str:
-        """What is shown before the first news."""
+        """Return the text to show before the first snapshot."""
 
     def toggle_pause(self) -> None:
-        """Hold the picture, or go on."""
+        """Pause or resume screen updates."""
 
     def next_theme(self) -> None:
         """Change to the next colour theme."""
@@ -120,7 +120,7 @@ class AppContext(Protocol):
         """Show a saved view."""
 
     def save_shot(self) -> None:
-        """Save a picture of the screen as a file."""
+        """Save a screenshot as a file."""
 
     def try_engine_now(self) -> None:
         """Try to reach a lost engine at once."""

@@ -6,7 +6,7 @@ from textual.drivers.linux_driver import LinuxDriver
 
 from omview.first_frame import OWN_SCREEN, FirstFrame
 
-DRAWN_S = 5.0  # after so long keys are read even if nothing was drawn, so that `q` works
+DRAWN_S = 5.0  # after this long keys are read even if nothing was drawn, so that `q` works
 
 
 def taking_over(first: FirstFrame) -> type[LinuxDriver]:

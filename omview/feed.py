@@ -32,13 +32,13 @@ class SnapshotArrived(Message):
     view: ClusterView
 
     def can_replace(self, message: Message) -> bool:
-        """Let newer pictures replace waiting ones, so that a slow terminal skips some."""
+        """Let newer snapshots replace waiting ones, so that a slow terminal skips some."""
         return isinstance(message, SnapshotArrived)
 
 
 @dataclass
 class HistoryArrived(Message):
-    """Past load figures that the engine remembers."""
+    """The engine's load history."""
 
     history: tuple[Series, ...]
 
@@ -74,12 +74,12 @@ class Feed:
         self._now.set()
 
     def pass_on(self, view: ClusterView) -> None:
-        """Hand a picture of the cluster to the app."""
+        """Hand a snapshot of the cluster to the app."""
         self.current = any(node.me and node.info.knows >= KNOWS_NEWS for node in view.nodes)
         self._post(SnapshotArrived(view))
 
     async def follow(self) -> None:
-        """Run for as long as the app does."""
+        """Post the engine's snapshots to the app until it exits, reconnecting as needed."""
         failures = 0
         while True:
             reason = "it closed the connection"

@@ -1,4 +1,4 @@
-"""Shows screen 1 before Textual is loaded, which takes more than half of the app's start."""
+"""Shows screen 1 before Textual loads, which takes over half of the startup.  No import here may load Textual."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ from omview.widgets.sheet import Sheet
 OWN_SCREEN = "\x1b[?1049h"
 _BEGIN = OWN_SCREEN + "\x1b[?25l\x1b[?7l"  # no cursor, no wrapping
 _END = "\x1b[?7h\x1b[?1049l\x1b[?25h"
-ANSWER_S = 1.0  # of a slower engine the app itself says that it waits
+ANSWER_S = 1.0  # after this, the app shows its own waiting message
 
 
 class FirstFrame:
@@ -45,7 +45,7 @@ class FirstFrame:
         print(_BEGIN + drawing, end="", flush=True)
 
     def close(self) -> None:
-        """Give the terminal back, if the app has never begun."""
+        """Restore the terminal if the app never started."""
         if self.modes is not None:
             with suppress(OSError, termios.error):  # it has gone away
                 termios.tcsetattr(0, termios.TCSAFLUSH, self.modes)

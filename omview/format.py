@@ -17,7 +17,7 @@ WIDE_FROM = "\u0300"  # all printable characters before it take one cell
 
 
 def load(value: float | None) -> str:
-    """Runnable tasks per core in at most four cells: `2.31`, `12.3`, `123`."""
+    """Format runnable tasks per core in at most four cells: `2.31`, `12.3`, `123`."""
     if value is None:
         return UNKNOWN
     if value < 9.995:
@@ -26,17 +26,17 @@ def load(value: float | None) -> str:
 
 
 def cores(value: float) -> str:
-    """How many cores a node may use: `8`, `0.67`."""
+    """Format how many cores a node may use: `8`, `0.67`."""
     return f"{round(value, 2):g}"
 
 
 def percent(value: float | None) -> str:
-    """A share in percent without its sign: `99`."""
+    """Format a percentage without the percent sign: `99`."""
     return UNKNOWN if value is None else f"{value:.0f}"
 
 
 def cpu(value: float | None) -> str:
-    """CPU of a process in percent of one core: `398`, `12`, `<1`, and `·` for nothing."""
+    """Format a process's CPU use in percent of one core: `398`, `12`, `<1`, and `·` for nothing."""
     if value is None:
         return UNKNOWN
     if value < 0.05:
@@ -45,7 +45,7 @@ def cpu(value: float | None) -> str:
 
 
 def mem(size: int | None) -> str:
-    """Bytes for a table, in powers of 1024, at most four cells: `8M`, `210M`, `1.2G`, `31G`."""
+    """Format bytes for a table, in powers of 1024, at most four cells: `8M`, `210M`, `1.2G`, `31G`."""
     if size is None:
         return UNKNOWN
     if size <= 0:
@@ -63,7 +63,7 @@ def mem(size: int | None) -> str:
 
 
 def size(value: int | None) -> str:
-    """Bytes for a sentence: `1.2 GiB`, `84 MiB`."""
+    """Format bytes for a sentence: `1.2 GiB`, `84 MiB`."""
     if value is None:
         return UNKNOWN
     if value < 1024:
@@ -77,7 +77,7 @@ def size(value: int | None) -> str:
 
 
 def gib(value: int | None) -> str:
-    """Bytes as a bare number of GiB, whole from 100 on: `41.2`, `224`."""
+    """Format bytes as a bare number of GiB, whole from 100 on: `41.2`, `224`."""
     if value is None:
         return UNKNOWN
     amount = value / 1024**3
@@ -85,7 +85,7 @@ def gib(value: int | None) -> str:
 
 
 def rate_unit(bytes_per_second: float) -> tuple[float, str]:
-    """The unit in which a rate has at most three digits, as its size and its name."""
+    """Return the size and name of the unit in which a rate has at most three digits."""
     for unit, name in ((1.0, "B/s"), (1e3, "kB/s"), (1e6, "MB/s")):
         if bytes_per_second < 999.5 * unit:
             return unit, name
@@ -93,7 +93,7 @@ def rate_unit(bytes_per_second: float) -> tuple[float, str]:
 
 
 def rate(bytes_per_second: float | None) -> tuple[str, str]:
-    """A rate as number and unit: `400`, `kB/s`."""
+    """Format a rate as number and unit: `400`, `kB/s`."""
     if bytes_per_second is None:
         return UNKNOWN, ""
     unit, name = rate_unit(bytes_per_second)
@@ -102,40 +102,40 @@ def rate(bytes_per_second: float | None) -> tuple[str, str]:
 
 
 def short_rate(bytes_per_second: float | None) -> str:
-    """A rate in at most four cells: `400k`, `1.2M`."""
+    """Format a rate in at most four cells: `400k`, `1.2M`."""
     number, unit = rate(bytes_per_second)
     return number + unit[:1]
 
 
 def with_pid(name: str, pid: int | None) -> str:
-    """A name with its PID, if it has one: `nap (PID 22)`."""
+    """Format a name with its PID, if it has one: `nap (PID 22)`."""
     return name + pid_suffix(pid)
 
 
 def pid_suffix(pid: int | None) -> str:
-    """A PID to follow a name.  Without its label it would read as part of the name."""
+    """Format a PID to follow a name.  Without its label it would read as part of the name."""
     return f" (PID {pid})" if pid and pid > 0 else ""
 
 
 def freeze(seconds: float | None) -> str:
-    """How long a job stood still: `0.42 s`, from ten seconds on `11 s`."""
+    """Format how long a job was frozen: `0.42 s`, from ten seconds on `11 s`."""
     if seconds is None:
         return UNKNOWN
     return f"{seconds:.2f} s" if seconds < 9.995 else f"{seconds:.0f} s"
 
 
 def about(seconds: float) -> str:
-    """A forecast duration, with fewer digits: `0.6 s`, `11 s`."""
+    """Format a forecast duration, with fewer digits: `0.6 s`, `11 s`."""
     return f"{seconds:.1f} s" if seconds < 9.95 else f"{seconds:.0f} s"
 
 
 def gain(seconds: float) -> str:
-    """The time a job is expected to save: `9.0 s`, `2 h 10 m`; `<0.1 s` for one that has just begun."""
+    """Format the time a job is expected to save: `9.0 s`, `2 h 10 m`; `<0.1 s` for one that has just begun."""
     return age(seconds) if seconds >= 0.05 else "<0.1 s"
 
 
 def age(seconds: float | None) -> str:
-    """Age, idle time or uptime: `0.4 s`, `19 s`, `4 min`, `1 h 50 m`, `41 d`."""
+    """Format an age, idle time or uptime: `0.4 s`, `19 s`, `4 min`, `1 h 50 m`, `41 d`."""
     if seconds is None:
         return UNKNOWN
     seconds = max(0.0, seconds)
@@ -152,39 +152,39 @@ def age(seconds: float | None) -> str:
 
 
 def cpu_time(seconds: float) -> str:
-    """CPU time used so far: `1:09:31`, under an hour `9:31`."""
+    """Format the CPU time used so far: `1:09:31`, under an hour `9:31`."""
     minutes, rest = divmod(int(seconds), 60)
     hours, minutes = divmod(minutes, 60)
     return f"{hours}:{minutes:02}:{rest:02}" if hours else f"{minutes}:{rest:02}"
 
 
 def clock(moment: float, seconds: bool = True) -> str:
-    """Time of day of a Unix time, in the viewer's zone, 24 h."""
+    """Format the time of day of a Unix time, in the viewer's zone, 24 h."""
     return time.strftime("%H:%M:%S" if seconds else "%H:%M", time.localtime(moment))
 
 
 def day(moment: float) -> str:
-    """The day of a Unix time, in the viewer's zone: `27 Nov`."""
+    """Format the day of a Unix time, in the viewer's zone: `27 Nov`."""
     return time.strftime("%d %b", time.localtime(moment)).lstrip("0")
 
 
 def stamp(moment: float, now: float) -> str:
-    """A moment in a list, in eight cells: its time of day, or its day if that was over 20 hours ago."""
+    """Format a time in eight cells: its time of day, or its day if that was over 20 hours ago."""
     return clock(moment) if now - moment < 20 * 3600 else f"{day(moment):<8}"
 
 
 def count(number: int, one: str, many: str = "") -> str:
-    """A number with its noun: `1 guest`, `3 guests`."""
+    """Format a number with its noun: `1 guest`, `3 guests`."""
     return f"{number} {one if number == 1 else many or one + 's'}"
 
 
 def some(names: Sequence[str]) -> str:
-    """Several names in a sentence: the first three, and how many more there are."""
+    """Join names for a sentence: the first three, and how many more there are."""
     return ", ".join(names[:3]) + (f" and {len(names) - 3} more" if len(names) > 3 else "")
 
 
 def cells(text: str) -> int:
-    """The number of terminal cells that a text takes."""
+    """Return the number of terminal cells that a text takes."""
     return len(text) if text.isascii() else _cells(text)
 
 
@@ -229,7 +229,7 @@ def cut_middle(text: str, width: int) -> str:
         return crop(text, width)
     head = max(1, (width - 1) * 6 // 10)
     tail = width - 1 - head
-    end = text[-tail:] if text.isascii() else text[-5 * tail :]  # up to four marks stand on a sign
+    end = text[-tail:] if text.isascii() else text[-5 * tail :]  # a character has up to four combining marks
     while cells(end) > tail:
         end = end[1:]
     start = crop(text, head)

@@ -8,5 +8,5 @@ Json = None | bool | int | float | str | list["Json"] | dict[str, "Json"]
 
 
 def json_text(value: Json, indent: int | None = None) -> str:
-    """One JSON value, on one line unless `indent` is given."""
+    """Encode one JSON value, on one line unless `indent` is given."""
     return json.dumps(value, indent=indent, allow_nan=False).replace("\x7f", "\\u007f") + "\n"

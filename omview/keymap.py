@@ -46,7 +46,7 @@ def remapped(commands: Sequence[Command], wanted: Keys) -> tuple[Command, ...]:
 
 
 def _yielded(command: Command, own: Sequence[Command]) -> Command:
-    """Return a command that yields without the keys that the user gave to others on its screens."""
+    """Remove from a command with `yields` the keys that the user has assigned to others on its screens."""
     if not command.yields or command in own:
         return command
     taken = {key for other in own if set(other.screens) & set(command.screens) for key in other.keys}
@@ -65,7 +65,7 @@ MOSMON: Mapping[str, tuple[str, ...]] = {
     "node.settings": ("z",),
     "node.home": ("J",),
 }
-"""The keys of mosmon that have other work here, and what makes room for them."""
+"""mosmon's keys that mean something else in omview, and new keys for the commands that they displace."""
 
 
 def mosmon(commands: Sequence[Command]) -> tuple[Command, ...]:

@@ -1,4 +1,4 @@
-"""The question that a person is asked once for each cluster, before his first job with `--net home`."""
+"""Asks for a user's consent once per cluster, before their first job with `--net home`."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def is_needed(view: ClusterView) -> bool:
 
 
 def remember(view: ClusterView) -> None:
-    """Note the yes; where that fails, the question comes again."""
+    """Record the user's consent; if that fails, they are asked again."""
     with contextlib.suppress(OSError):
         _note().parent.mkdir(mode=0o700, parents=True, exist_ok=True)
         with open(_note(), "a", opener=lambda path, flags: os.open(path, flags, 0o600)) as file:

@@ -19,7 +19,7 @@ from omcore.errors import OmError
 
 Value = str | int | bool | list[str]
 State = dict[str, Value]
-"""What one screen wants to find again; it must stand anything there."""
+"""The saved state of one screen, which must tolerate any content."""
 
 MOST_VIEWS = 30
 
@@ -44,7 +44,7 @@ class Memory(msgspec.Struct):
 
     @classmethod
     def read(cls, path: Path) -> Memory:
-        """Read the stored layouts, and skip what makes no sense."""
+        """Read the stored layouts, and skip invalid entries."""
         found = cls(path)
         told = stored.read(path, dict[str, object]) or {}
         found.theme = _text(told.get("theme"))
@@ -82,7 +82,7 @@ class Memory(msgspec.Struct):
         return self.states.get(screen)
 
     def save(self) -> None:
-        """Write the file, as a whole or not at all, with the views that other apps have saved meanwhile."""
+        """Write the layout file atomically, keeping the views that other apps have saved meanwhile."""
         if self.path is None:
             return
         with contextlib.suppress(OSError, OmError):

@@ -45,7 +45,7 @@ Say = Callable[[str], None]
 
 
 class Seat(msgspec.Struct, frozen=True):
-    """What a machine is sent that joins: the signed list of members, who admits it, and at which addresses."""
+    """The data sent to a joining machine: the signed member list, the inviting node and its addresses."""
 
     bundle: bytes
     inviter: str
@@ -87,7 +87,7 @@ async def bring_in(
         data = msgspec.msgpack.encode(given)
         try:
             text = await _seated(session, len(data).to_bytes(4, "big") + data)
-        except UsageError:  # it said no: a machine that does not come must not be counted as a node that is lost
+        except UsageError:  # it declined, and must not show up as a lost node
             if key not in members:
                 await client.forget_node(key)
             raise
@@ -128,7 +128,7 @@ async def _greeted(session: Session, say: Say) -> str:
 
 
 def _compare(uid: int, gid: int, say: Say) -> None:
-    """Warn if programs of this user cannot go there: in a pod of an ordinary user only his own numbers exist."""
+    """Warn if this user's IDs differ on the new machine: an ordinary user's pod maps only their own."""
     mine = os.geteuid(), os.getegid()
     if (uid, gid) != mine:
         say(
@@ -152,7 +152,7 @@ async def _seated(session: Session, data: bytes) -> str:
     if verdict == "no":
         raise UsageError(f"{session.host}: {clean(text, 300)}")
     failure = await session.failure()
-    raise OmError(f"{failure.text} Its pass is signed; say the same again when that is mended.", failure.hint)
+    raise OmError(f"{failure.text} Its pass is signed; fix this, then repeat the command.", failure.hint)
 
 
 def fixing(host: str, program: str | None) -> str:
@@ -161,7 +161,7 @@ def fixing(host: str, program: str | None) -> str:
 
 
 async def _agreed(client: SocketClient, session: Session, program: str | None, say: Say) -> None:
-    """Wait until the new node and this one hear each other."""
+    """Wait until the new node and this one can reach each other."""
     number = 0
     try:
         for _ in range(MAX_LINES):
@@ -186,9 +186,9 @@ async def _agreed(client: SocketClient, session: Session, program: str | None, s
             say(note)
         return
     raise OmError(
-        f"{session.host} is a member now, but it and this node do not hear each other.",
+        f"{session.host} is a member now, but it and this node cannot reach each other.",
         " ".join(closed or await closed_ways())
-        or "A firewall between them? See `omview net`, here and there; what is lacking comes by itself once they do.",
+        or "Check for a firewall with `omview net` on both nodes. They connect automatically once they can.",
     )
 
 
@@ -240,5 +240,5 @@ async def closed_ways() -> list[str]:
     try:
         async with await connect() as client:
             return [f"{check.text}. {check.hint}" for check in await client.ways() if check.fatal]
-    except OmError:  # an engine that starts anew under other keys, say: `omview doctor` tells later
+    except OmError:  # for example, the engine is restarting with new keys; `omview doctor` reports it later
         return []

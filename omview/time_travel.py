@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from omview.widgets.draw_context import Look
 
 MINUTE_S = 60.0
-BEFORE, AFTER = 60, 20  # minutes that are asked for around a moment, so that single steps find them here
+BEFORE, AFTER = 60, 20  # minutes fetched around a moment, so that single steps need no request
 
 
 class Travel:
@@ -57,7 +57,7 @@ class Travel:
         self.set((self.at if self.at is not None else now) + minutes * MINUTE_S)
 
     def words(self) -> str:
-        """The chosen moment for the header; "" for now."""
+        """Format the chosen moment for the header; "" for now."""
         if self.at is None:
             return ""
         return f"PAST {fmt.clock(self.at)}   {fmt.age(self._clock() - self.at)} ago"

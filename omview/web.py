@@ -29,9 +29,9 @@ ADDRESS = "127.0.0.1"
 ESTABLISHED = "01"
 SECRET_BYTES = 16
 TERMINAL = ("env", "-u", "NO_COLOR", "TERM=xterm-256color", "COLORTERM=truecolor", "LC_ALL=C.UTF-8")
-"""What the page can show, whatever the terminal can in which the server was started."""
+"""Describes the web page's terminal, regardless of the one in which the server was started."""
 RULES = "default-src 'self' 'unsafe-inline'; img-src 'self' data:; connect-src 'self' ws:; frame-ancestors 'none'"
-"""What the page may load. textual-serve's asks another site for a font: that would tell it who looks, and when, and
+"""The Content Security Policy.  textual-serve's page loads a font from another site, which could track users, and
 without the internet the page would wait for it."""
 
 Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
@@ -67,7 +67,7 @@ class Door:
     async def guard(self, request: web.Request, handler: Handler) -> web.StreamResponse:
         """Check a request before any page sees it."""
         if self.refuses(request):
-            return web.Response(status=403, text="not from here")
+            return web.Response(status=403, text="requests from other sites are refused")
         if not self.knows(request):
             return web.Response(status=403, text="omview --web shows the address with its key")
         if browser_uid(request) not in (os.geteuid(), 0):  # `ps` shows an address that a browser was started with
@@ -131,7 +131,7 @@ class WebView(Server):
 
 
 def command(control: bool) -> str:
-    """Return the command that runs the app of a page; without `control` it may only look."""
+    """Return the command that runs the app of a page; without `control` it is read-only."""
     words = (*TERMINAL, sys.executable, "-P", "-m", "omview", *(() if control else ("--look",)))
     return shlex.join(words)
 

@@ -18,7 +18,7 @@ DECIDE_KEY = "{decide}"  # `commands.why_not` puts the user's key there
 
 
 class Situation(msgspec.Struct, frozen=True):
-    """What decides which commands can work now."""
+    """The state of the app that decides which commands are available."""
 
     screen: str
     live: bool = True  # the engine answers
@@ -37,12 +37,12 @@ class Situation(msgspec.Struct, frozen=True):
     layout: str = ""  # of the nodes on Cluster: "cards", "rows", "bars" or "map"
     cards_fit: bool = False
     typing: bool = False  # letters go into the filter
-    heard: bool = True  # the node on which the job runs
+    heard: bool = True  # the job's node is responding
     settings: NodeSettings = NodeSettings()  # of the node under the cursor
     node_heard: bool = True
     best: bool = False  # there is a move that would help
-    tagged: int = 0  # processes, on Cluster nodes, on which a verb acts together
-    view_only: bool = False  # nodes without an engine, looked at by plain ssh
+    tagged: int = 0  # processes, on Cluster nodes, on which a command acts together
+    view_only: bool = False  # nodes without an engine, watched over plain ssh
     mapped: bool = False  # there is a map of moves
     on_map: bool = False  # and the cursor is on a node of it
     past: bool = False  # a past moment is shown
@@ -73,7 +73,7 @@ def _no_process(job: JobView | None) -> str:
 
 
 def job(now: Situation) -> str:
-    """A job of one's own under the cursor, that can be acted on at all."""
+    """Return why the job under the cursor cannot be acted on; "" if it can."""
     if now.job is None:
         return HIDDEN
     if not now.live:
@@ -123,7 +123,7 @@ def retry(now: Situation) -> str:
 
 
 def migrate(now: Situation) -> str:
-    if now.job is None:  # a process that is no job: `m` explains, so it stays pressable
+    if now.job is None:  # a process that is not a job: `m` explains, so it stays pressable
         return "" if now.proc is not None and now.live else HIDDEN
     if now.nodes < 2:
         return "there is no other node"

@@ -1,1 +1,1 @@
-"""Small modules that every subject may use."""
+"""Small utility modules that any package may import."""

@@ -1,10 +1,10 @@
-"""Who did what: one JSON object a line in `audit.log`, 0600, at most five files of 10 MB.
+"""The audit log: one JSON object per line in `audit.log` (mode 0600), in at most five files of 10 MB.
 
 Written by the engine, read by its owner.  Keys, tokens, environments and other people's command lines never get here:
 callers give names, fingerprints, job ids and signal numbers.  A full disk stops the log, not the engine.
 
 Nobody can push another's lines out by causing many.  Each source (a user, a node, a kind of event) has an allowance in
-`audit.log`; the rest of its lines go to files of its own in `audit.d`.  What changes who may do what is kept there a
+`audit.log`; the rest of its lines go to files of its own in `audit.d`.  Changes of permissions are kept there a
 second time, in files that hold nothing else.
 """
 
@@ -30,14 +30,14 @@ APART = "audit.d"
 RIGHTS = "rights.log"
 ALLOWANCE_BYTES, ALLOWANCE_PER_S = 256 * 1024, 1.0
 """At this pace one source needs more than a year to replace `audit.log`."""
-SMALLER = 10  # so many times smaller a source's own files are
+SMALLER = 10  # a source's own files are smaller by this factor
 CHANGES_RIGHTS = frozenset((
     "accepted", "expired", "forgotten", "frozen", "invitations revoked", "invited", "joined", "key exported",
     "key made", "key shared", "key taken", "left", "node key ended", "node key rotated", "renewed", "renumbered",
     "rights", "rotated", "turn over",
 ))  # fmt: skip
 OFTEN_S = 1.0
-"""Least pause between two lines that a stranger can cause."""
+"""Minimum interval between two lines that a non-member can cause."""
 
 Value = str | int | float | bool | None
 
@@ -45,7 +45,7 @@ log = logging.getLogger(__name__)
 
 
 class Audit:
-    """The engine's end.  `clock`: wall-clock seconds."""
+    """Writes the audit log.  `clock` returns wall-clock seconds."""
 
     def __init__(
         self, state: Path, clock: Callable[[], float] = time.time, max_bytes: int = MAX_BYTES, files: int = FILES
@@ -60,11 +60,11 @@ class Audit:
         self._used: dict[str, tuple[float, float]] = {}  # bytes of each source's allowance, and when they were counted
 
     def note(self, event: str, **fields: Value) -> None:
-        """Write one line: when, what, and the fields, with every text made harmless."""
+        """Write one audit line with the time, the event and the fields; strings are sanitised."""
         self.note_of(event.replace(" ", "-"), event, **fields)
 
     def note_of(self, source: str, event: str, /, **fields: Value) -> None:
-        """The same for a line that `source` caused, which becomes the name of a file; "" has no limit."""
+        """Write an audit line against the allowance of `source`, which becomes a file name; "" has no limit."""
         line: dict[str, Value] = {"time": round(self._clock(), 3), "event": event}
         line.update((name, clean(value, 400) if isinstance(value, str) else value) for name, value in fields.items())
         data = json.dumps(line).encode() + b"\n"
@@ -87,7 +87,7 @@ class Audit:
             self._broken = True
 
     def note_seldom(self, event: str, **fields: Value) -> None:
-        """The same for what strangers can cause: one line a second, the next one tells how many were left out."""
+        """Log an event that non-members can cause, at most once a second and with a count of the omitted lines."""
         now = self._clock()
         if 0.0 <= now - self._last.get(event, float("-inf")) < OFTEN_S:
             self._left_out[event] = self._left_out.get(event, 0) + 1
@@ -133,7 +133,7 @@ def _numbered(path: Path, number: int) -> Path:
 
 
 def read_audit(state: Path, files: int = FILES) -> Iterator[dict[str, Value]]:
-    """All lines that are there, oldest first; what is no line of ours is passed over."""
+    """Return all lines of the audit log, oldest first, skipping malformed ones."""
     shared = list(_read(state / AUDIT, files))
     there = {json.dumps(line) for line in shared if line["event"] in CHANGES_RIGHTS}
     older = (line for line in read_rights(state) if json.dumps(line) not in there)
@@ -142,7 +142,7 @@ def read_audit(state: Path, files: int = FILES) -> Iterator[dict[str, Value]]:
 
 
 def read_rights(state: Path) -> Iterator[dict[str, Value]]:
-    """The lines that changed who may do what, oldest first."""
+    """Return the audit lines that record changes of permissions, oldest first."""
     return _read(state / APART / RIGHTS, FILES)
 
 

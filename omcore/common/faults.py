@@ -1,12 +1,12 @@
-"""Fault points: places where the tests of faults may interfere with an engine, a shim or a transfer worker.
+"""Fault points: places where chaos tests may interfere with an engine, a shim or a transfer worker.
 
-Their names are those of HANDOFF section 15.  A process that reaches one says so through the socket that the variable
-OMVIEW_FAULTS names, and waits: meanwhile the tests kill it or somebody else, cut a link, fill a disk; then they answer
-"go", or a number: the error that is to happen here.
+A process that reaches a fault point reports its name on the socket in OMVIEW_FAULTS, and waits.  Meanwhile
+the tests may kill it or another process, cut a link or fill a disk.  Then they answer either
+"go" or the errno to raise at this point.
 
-Off without that variable, and off in an installed engine whatever its environment says: only a source tree that has
-`tests/chaos` beside `omcore` can be switched on.  The shim and the worker load this file, too: standard library only,
-and nothing at all while it is off.
+Fault points are off without that variable, and always in an installed engine: only a source tree that has
+`tests/chaos` beside `omcore` can enable them.  The shim and the worker load this file, too: standard library only,
+and no extra imports while they are off.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 VARIABLE = "OMVIEW_FAULTS"
 PATIENCE_S = 20.0
-"""Who does not answer in this time has gone home: the point is passed as if nothing had been."""
+"""If the tests do not answer within this time, the process continues past the fault point."""
 
 
 def _door() -> str:
@@ -65,50 +65,50 @@ _SENDS = {
 
 
 def environment() -> dict[str, str]:
-    """What a child needs to have the same points; {} while they are off."""
+    """Return the variables that enable fault points in a child process; {} if they are off."""
     return {VARIABLE: DOOR} if DOOR else {}
 
 
 def point(name: str) -> None:
-    """A place where something may go wrong.  Raises OSError where the tests want that."""
+    """Pass a fault point.  Raises OSError if the tests inject one."""
     if DOOR and name:
         _knock(name)
 
 
 def sending(side: str, message: Any) -> None:
-    """A message is about to be sent by a job's home ("home") or by who holds it ("held")."""
+    """Pass the fault point before a job's home ("home") or a node with a copy ("held") sends a message."""
     if DOOR:
         kind = type(message).__name__
         point(_SENDS.get((side, kind), f"home.{kind.lower()}.before_send" if side == "home" else ""))
 
 
 def syncing(what: str | None, when: str) -> None:
-    """Home's journal is written and about to be synced ("before"), or durable ("after")."""
+    """Pass the fault point "before" or "after" the home's journal is synced."""
     if DOOR and what:
         point(f"home.{_SYNCS.get(what, what)}.{when}_sync")
 
 
 def noting(journal: Any) -> None:
-    """Home writes without waiting for the disk: how a move ended."""
+    """Pass the fault point before the home writes the outcome of a move, which it does not sync."""
     if DOOR and journal.move is None and journal.leftovers:
         undone = journal.leftovers[-1].duty.value == "discard"
         point(f"home.{'undone' if undone else 'resumed'}.before_write")
 
 
 def recording(record: Any, when: str) -> None:
-    """A participant's record is about to be written ("before"), or written ("after")."""
+    """Pass the fault point "before" or "after" a participant's record is written."""
     if DOOR:
         point(f"{side_of(record)}.{when}_record")
 
 
 def destroying(record: Any, when: str) -> None:
-    """A pod or images are about to be destroyed for the reason that the record tells."""
+    """Pass the fault point for destroying a pod or images; the record gives the reason."""
     if DOOR and record is not None:
         point(f"{side_of(record)}.{when}")
 
 
 def side_of(record: Any) -> str:
-    """The act that a record announces, as a fault point calls it."""
+    """Return the fault point prefix for the action that a record announces."""
     state = record.state.value
     if state in _STATES:
         return _STATES[state]
@@ -121,7 +121,7 @@ def side_of(record: Any) -> str:
 
 
 def shipping(side: str, done: int, total: int, passed: set[str]) -> None:
-    """Bytes of an image stream are on their way: "source.ship" or "dest.recv".  `passed`: its points so far."""
+    """Pass the fault points of an image stream, "source.ship" or "dest.recv", that are not in `passed` yet."""
     for name, least in (("first", 1), ("half", total // 2), ("last" if side == "source.ship" else "full", total)):
         if done >= least and name not in passed:
             passed.add(name)
@@ -129,7 +129,7 @@ def shipping(side: str, done: int, total: int, passed: set[str]) -> None:
 
 
 def _knock(name: str) -> None:
-    import socket  # here: a shim must not carry it in its memory for nothing
+    import socket  # imported late to keep the shim small
 
     with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as door:
         door.settimeout(PATIENCE_S)

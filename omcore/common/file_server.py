@@ -1,10 +1,10 @@
-"""Keeps the event loop from hanging with the file server that has the engine's state or code.
+"""Keeps the event loop responsive when the file server with the engine's state or code hangs.
 
 While `watching`, one thread does the loop's file work, in order, and the loop waits at most `WAIT_S` for it.  After
 that, and until the server has answered, `bounded` work fails at once as on a full disk, and `deferred` work is queued.
 Work that has timed out may still take effect, like a write whose sync has failed; so it must change only files.
 
-In other threads, and where all is on local disks, the work is simply called.
+In other threads, and if everything is on local disks, the work is simply called.
 """
 
 from __future__ import annotations
@@ -58,7 +58,7 @@ class _Worker:
         return self.last
 
     def ask(self) -> Future[Any]:
-        """Send a question that no cache answers, unless something is under way already."""
+        """Probe the file server with an uncached call, unless work is already pending."""
         return self.submit(lambda: list(map(os.statvfs, self.places))) if self.last.done() else self.last
 
     def _run(self) -> None:
@@ -79,7 +79,7 @@ _local = _Local()
 
 @contextlib.contextmanager
 def watching(places: Sequence[str]) -> Iterator[None]:
-    """Protect this thread from the servers of these directories.  The end waits for what was deferred."""
+    """Protect this thread from stalls of these directories' servers.  On exit, wait for deferred work."""
     if not places:
         yield
         return
@@ -93,18 +93,18 @@ def watching(places: Sequence[str]) -> Iterator[None]:
 
 
 def stalled() -> bool:
-    """Test if the server owes an answer."""
+    """Return whether the file server's answer is overdue."""
     return _local.worker is not None and not _local.worker.left_s
 
 
 def tick() -> None:
-    """Ask the server now and then, so that a stall is usually known before the loop needs a file."""
+    """Probe the file server periodically, so that a stall is usually known before the loop needs a file."""
     if (worker := _local.worker) and time.monotonic() - worker.began > ASK_S:
         worker.ask()
 
 
 async def answers(within_s: float) -> None:
-    """Return when the server has just answered; raises `Stalled`."""
+    """Wait for a fresh answer from the file server; raises `Stalled`."""
     until, pause = time.monotonic() + within_s, 0.001
     asked = _local.worker.ask() if _local.worker else None
     while asked is not None and (not asked.done() or stalled()):
@@ -146,7 +146,7 @@ def deferred(work: Callable[P, object]) -> Callable[P, None]:
 
 @contextlib.contextmanager
 def patiently() -> Iterator[None]:
-    """Let a rare step hang with the server, because to fail halfway would be worse.  It must not await."""
+    """Let a rare step block on the file server, because failing halfway would be worse.  It must not await."""
     worker, _local.worker = _local.worker, None
     try:
         wait([worker.last] if worker else [])

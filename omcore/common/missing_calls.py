@@ -31,7 +31,7 @@ def _memfd_create(name: str, flags: int = 1) -> int:
 
 
 def add() -> None:
-    """Put into the standard modules what is missing there."""
+    """Add the missing calls and constants to `os`, `signal` and `fcntl`."""
     for module, name, value in (
         (os, "pidfd_open", _pidfd_open),
         (os, "memfd_create", _memfd_create),

@@ -1,6 +1,6 @@
-"""Where this user's engine keeps what: state, runtime files, configuration, data, images of moving jobs.
+"""Locations of an engine's state, runtime files, configuration, data and job images.
 
-The rules are those of XDG.  State lies in a directory of its own for each machine, because homes are often
+They follow XDG.  Each machine has its own state directory, because home directories are often
 shared by NFS and two nodes must never load one key.  Every private directory is 0700, or refused.
 """
 
@@ -17,7 +17,7 @@ import msgspec
 
 from omcore.errors import ConfigError, NotTrusted
 
-try:  # what hashlib names so; hashlib itself loads OpenSSL, which is a tenth of the start of a command
+try:  # avoids hashlib, which loads OpenSSL: a tenth of a command's startup time
     from _blake2 import blake2b
 except ImportError:
     from hashlib import blake2b
@@ -25,8 +25,8 @@ except ImportError:
 SOCKET_NAME_MAX = 107  # bytes of sun_path without the closing zero
 MACHINE_ID = Path("/etc/machine-id")
 MOUNTS = Path("/proc/self/mountinfo")
-IMAGES_NOTE = "images-at"  # in the runtime directory: the name that `claim_images` drew
-ASIDE = "set-aside"  # the directory for what restarts cut off files
+IMAGES_NOTE = "images-at"  # in the runtime directory: the name that `claim_images` chose
+ASIDE = "set-aside"  # the directory for data that restarts truncated from files
 RUNTIME_MODE, IMAGES_MODE = 0o755, 0o771  # of a system engine
 SHARED_MEMORY = Path("/dev/shm")  # the system's tmpfs; what we make in it is 0700 and checked
 
@@ -37,17 +37,17 @@ SYSTEM_PLACES = {
     "config": ("CONFIGURATION_DIRECTORY", "/etc/omview"),
     "data": ("CACHE_DIRECTORY", "/var/cache/omview"),
 }
-"""Of a system engine: the variable by which systemd names it, and where it is otherwise."""
+"""For each directory of a system engine: the variable that systemd sets, and the default path."""
 
 
 class Paths(msgspec.Struct, frozen=True):
-    """The places of one user's engine on one machine; nothing is made or checked until `make_private`."""
+    """The paths of one user's engine on one machine; nothing is created or checked until `make_private`."""
 
     state: Path  # keys, roster, journal, logs of ended jobs
     runtime: Path  # sockets; gone after a reboot
     config: Path  # config.toml; need not exist
     data: Path  # what can be fetched again, e.g. criu/
-    images: Path  # on a tmpfs: images of jobs on their way
+    images: Path  # on a tmpfs: images of moving jobs
 
     @property
     def socket(self) -> Path:
@@ -56,7 +56,7 @@ class Paths(msgspec.Struct, frozen=True):
 
     @property
     def crash_log(self) -> Path:
-        """Where a front end writes what it did not foresee."""
+        """The file in which a front end logs unexpected errors."""
         return self.state / "crash.log"
 
     @property
@@ -71,7 +71,7 @@ class Paths(msgspec.Struct, frozen=True):
 
 
 def find_paths(environ: Mapping[str, str] | None = None, uid: int | None = None) -> Paths:
-    """The places for this environment and user (both as now, if not given); touches nothing.
+    """Return the paths for an environment and user (default: the current ones), without creating them.
 
     Raises ConfigError where no home directory is known, or the socket's name is too long for the kernel.
     """
@@ -91,7 +91,7 @@ def find_paths(environ: Mapping[str, str] | None = None, uid: int | None = None)
 
 
 def system_paths(environ: Mapping[str, str] | None = None) -> Paths:
-    """The places of this machine's system engine; systemd's own words for them count where it started us."""
+    """Return the paths of the system engine; systemd's directory variables take precedence."""
     env = os.environ if environ is None else environ
     places = {name: Path(env.get(variable) or usual) for name, (variable, usual) in SYSTEM_PLACES.items()}
     runtime = places["runtime"]
@@ -100,14 +100,14 @@ def system_paths(environ: Mapping[str, str] | None = None) -> Paths:
 
 
 def system_socket() -> Path:
-    """The control socket of the system engine of this machine, whether one runs or not."""
+    """Return the path of the system engine's control socket, whether or not it runs."""
     return Path(SYSTEM_PLACES["runtime"][1]) / "engine.sock"
 
 
 def places_in_use() -> Paths:
-    """Return the places of the engine to talk to: the user's own if it has a socket, else the system's."""
+    """Return the paths of the engine to talk to: the user's own if it has a socket, else the system's."""
     own = find_paths()
-    if own.socket == system_socket():  # root's: whose of the two is there its directory tells
+    if own.socket == system_socket():  # for root, the directory's mode tells the two engines apart
         systems = os.path.exists(own.socket) and stat.S_IMODE(own.runtime.stat().st_mode) == RUNTIME_MODE
     else:
         systems = not os.path.exists(own.socket) and os.path.exists(system_socket())
@@ -115,12 +115,12 @@ def places_in_use() -> Paths:
 
 
 def control_socket() -> Path:
-    """The control socket of this user's engine on this machine."""
+    """Return the control socket of this user's engine on this machine."""
     return find_paths().socket
 
 
 def host_id(machine_id: Path = MACHINE_ID) -> str:
-    """This machine's ID, or else its name."""
+    """Return this machine's ID, or else its name."""
     try:
         return machine_id.read_text().strip() or socket.gethostname()
     except OSError:
@@ -128,15 +128,15 @@ def host_id(machine_id: Path = MACHINE_ID) -> str:
 
 
 def host_tag(machine_id: Path = MACHINE_ID) -> str:
-    """A short name for this machine in a home that many share; it does not give the ID away."""
+    """Return a short tag for this machine in a shared home directory; it does not reveal the machine ID."""
     return blake2b(host_id(machine_id).encode(), digest_size=5, person=b"omview-host").hexdigest()
 
 
 def make_private(path: Path) -> Path:
-    """Make the directory (and its parents) if it is missing, and make sure that it is ours alone.
+    """Create a directory and its parents if necessary, and ensure that only this user has access.
 
-    Raises NotTrusted with the command that mends it where it is a symbolic link, another user's, writable for
-    others, or lies in a directory where others may replace it.
+    Raises NotTrusted, with a command to fix it, if it is a symbolic link, belongs to another user, is writable by
+    others, or is in a directory where others can replace it.
     """
     make_private_parent(path)
     try:
@@ -150,7 +150,7 @@ def make_private(path: Path) -> Path:
     if fault:
         raise NotTrusted(f"{path} {fault}", fix)
     if stat.S_IMODE(what.st_mode) & 0o077:
-        os.chmod(path, 0o700)  # readable for others, as umask 022 makes them: mended without a word
+        os.chmod(path, 0o700)  # umask 022 leaves it readable by others; fix that silently
     return path
 
 
@@ -165,7 +165,7 @@ def make_private_parent(path: Path) -> None:
 
 
 def make_public(path: Path, mode: int) -> Path:
-    """The same for a directory of root's that its users come into, as `mode` says; what is below decides for itself."""
+    """Create and check a root-owned directory that users may enter, with `mode`; its contents keep their modes."""
     make_private_parent(path)
     with contextlib.suppress(FileExistsError):
         os.mkdir(path, 0o700)
@@ -179,7 +179,7 @@ def make_public(path: Path, mode: int) -> Path:
 
 
 def private_fault(path: Path, what: os.stat_result, mode: int = 0o700) -> tuple[str, str]:
-    """Why this directory cannot be trusted, and the command that mends it; ("", "") when it can."""
+    """Return why a directory cannot be trusted and the command that fixes it; ("", "") if it is safe."""
     if stat.S_ISLNK(what.st_mode):
         return "is a symbolic link", f"rm {path}"
     if not stat.S_ISDIR(what.st_mode):
@@ -192,12 +192,12 @@ def private_fault(path: Path, what: os.stat_result, mode: int = 0o700) -> tuple[
 
 
 def is_tmpfs(path: Path, mounts: Path = MOUNTS) -> bool:
-    """Whether what is written below `path` stays in memory: the mount that holds it is a tmpfs or ramfs."""
+    """Return whether `path` is on a tmpfs or ramfs."""
     return filesystem(path, mounts) in ("tmpfs", "ramfs")
 
 
 def filesystem(path: Path, mounts: Path = MOUNTS) -> str:
-    """The kind of file system that holds `path`, as the kernel calls it; "" where that is not known."""
+    """Return the type of the file system that holds `path`; "" if unknown."""
     target = os.path.realpath(path)
     best, kind = "", ""
     try:
@@ -214,7 +214,7 @@ def filesystem(path: Path, mounts: Path = MOUNTS) -> str:
 
 
 def claim_images(paths: Paths) -> Paths:
-    """The same places, with a random name for the images where another user has taken theirs in /dev/shm.
+    """Return `paths`, with a random image directory if another user has taken the usual name in /dev/shm.
 
     The usual name comes first, because jobs that outlived an earlier engine hide that one and have their images there.
     """
@@ -232,7 +232,7 @@ def claim_images(paths: Paths) -> Paths:
 
 
 def is_taken(place: Path) -> bool:
-    """Whether something else than a directory of ours has this name in /dev/shm."""
+    """Return whether this name in /dev/shm is taken by anything but a directory that we own."""
     try:
         what = os.lstat(place)
     except OSError:
@@ -248,9 +248,9 @@ def _noted_images(runtime: Path) -> Path | None:
 
 
 def make_images(paths: Paths, system: bool = False) -> Path:
-    """The private directory for images, on a tmpfs and nowhere else: they hold programs' memory.
+    """Create the private directory for images.  It must be on a tmpfs, because they hold programs' memory.
 
-    Of a system engine each user's images lie in directories of his own, which he reaches through it and makes as one
+    With a system engine each user has their own subdirectories, which they create as a member
     of root's group.
 
     Raises ConfigError where the machine has no tmpfs that we may use.
@@ -287,7 +287,7 @@ def _runtime(env: Mapping[str, str], uid: int, state: Path) -> Path:
 
 
 def _images(runtime: Path, uid: int) -> Path:
-    """One directory for each engine: it empties its own when it starts, and must not meet another's."""
+    """Return the image directory.  Each engine needs its own, because it empties it at startup."""
     tag = blake2b(os.fsencode(runtime), digest_size=4, person=b"omview-images").hexdigest()
     if is_tmpfs(SHARED_MEMORY) and os.access(SHARED_MEMORY, os.W_OK):
         return _noted_images(runtime) or SHARED_MEMORY / f"omview-{uid}-{tag}"
@@ -310,6 +310,6 @@ def _unescape(field: str) -> str:
 
 
 def manual() -> Path:
-    """Where the pages of the manual lie: inside an installed package, or else in the source tree."""
+    """Return the directory of the manual: in the installed package, or else in the source tree."""
     above = Path(__file__).parents[2]
     return above / "omview/manual" if (above / "omview/manual").is_dir() else above / "docs"

@@ -1,15 +1,15 @@
-"""How much longer than usual to wait for machines that are slow: a Raspberry Pi, an emulated one.  Pure.
+"""Scales timeouts for slow machines, such as a Raspberry Pi or an emulator.  Pure.
 
-Limits in seconds are made for ordinary machines.  A slow one that is busy answers late, and is neither silent nor gone.
+Timeouts are chosen for ordinary machines.  A busy slow one answers late, and must not be taken for dead.
 """
 
 from __future__ import annotations
 
 MOST = 20.0
-"""Beyond this a person would not wait either."""
+"""The largest timeout factor; a user would not wait any longer."""
 
 
 def patience(*speeds: float) -> float:
-    """Times as long as on ordinary machines, from 1 to `MOST`, by the slowest of these (1.0: a standard core)."""
+    """Return the timeout factor, from 1 to `MOST`, for the slowest of these speeds (1.0: a standard core)."""
     slowest = min(speeds, default=1.0)
     return min(MOST, max(1.0, 1.0 / slowest)) if slowest > 0 else MOST

@@ -1,7 +1,7 @@
-"""Another machine over the user's own OpenSSH: which names are names, and how ssh is called (SECURITY section 8).
+"""Runs commands on another machine through the user's own OpenSSH, and validates host names (docs/security.md).
 
-Nothing of ssh's configuration is changed, host keys are checked as the user has it, no agent and no X11 goes along.
-What comes back is another machine's word: bounded here, and for whoever reads it to distrust.
+The user's ssh configuration and host key checks apply unchanged; neither the agent nor X11 is forwarded.
+Output from the other machine is limited in size here, and callers must treat it as untrusted.
 """
 
 from __future__ import annotations
@@ -21,13 +21,13 @@ from omcore.common.text import clean
 from omcore.errors import OmError, UsageError
 
 FIXED = ("-a", "-x", "-o", "ClearAllForwardings=yes", "-o", "RemoteCommand=none")
-ALIVE = ("-o", "ServerAliveInterval=5", "-o", "ServerAliveCountMax=3")  # a cut line shows within 20 s
+ALIVE = ("-o", "ServerAliveInterval=5", "-o", "ServerAliveCountMax=3")  # detects a broken link within 20 s
 MAX_HOST = 255
 MAX_ERROR_BYTES = 16 * 1024
 NO_SSH = "There is no ssh on this machine."
 
 END_S = 2.0
-CONNECT_S = 10  # of one that nobody watches
+CONNECT_S = 10  # for unattended logins
 LOGIN_S = 120.0  # somebody may have to type a passphrase
 _HOST = re.compile(r"[A-Za-z0-9._:@%-]+")
 _NOT_FOUND = 127
@@ -35,22 +35,22 @@ _SSH_FAILED = 255
 
 
 def check_host(host: str) -> str:
-    """The host, if ssh may be given it as a name; raises UsageError for what could be anything else."""
+    """Return `host` if ssh can only read it as a host name; otherwise raise UsageError."""
     user, _, name = host.rpartition("@")
     good = _HOST.fullmatch(host) and len(host) <= MAX_HOST and host.count("@") <= 1
     if not good or not name or name.startswith("-") or user.startswith("-") or host.startswith("@"):
-        raise UsageError(f"{clean(host, 80)!r} is no host name.", "for example ash, or ana@ash.example.org")
+        raise UsageError(f"{clean(host, 80)!r} is not a valid host name.", "for example ash, or ana@ash.example.org")
     return host
 
 
 def remote_command(program: str, *words: str) -> str:
-    """One word for the login shell there, whichever that is; `program` is looked for where pip puts it, too."""
+    """Return a command string for any remote login shell; `program` is also searched for in pip's directories."""
     call = " ".join(shlex.quote(word) for word in (program, *words))
     return "exec sh -c " + shlex.quote(f'PATH="$PATH:$HOME/.local/bin:/usr/local/bin"; exec {call}')
 
 
 def options(*, terminal: bool = False, alone: bool = False, packed: bool = False) -> tuple[str, ...]:
-    """How ssh is called, up to the host; `alone`: nobody is at hand to type a passphrase; `packed`: compressed."""
+    """Return ssh's arguments up to the host.  `alone` disables prompts; `packed` enables compression."""
     asks = ("-o", "BatchMode=yes", "-o", f"ConnectTimeout={CONNECT_S}") if alone else ()
     return (
         "ssh",
@@ -64,9 +64,9 @@ def options(*, terminal: bool = False, alone: bool = False, packed: bool = False
 
 
 def become(host: str, command: str, *, terminal: bool) -> NoReturn:
-    """Become ssh, running this there: its terminal, signals and exit status are what its user knows.
+    """Replace this process with ssh running `command`, so terminal, signals and exit status behave as usual.
 
-    Raises UsageError for what is no host name, OmError where there is no ssh.
+    Raises UsageError for an invalid host name, OmError if there is no ssh.
     """
     words = (*options(terminal=terminal), check_host(host), command)
     try:
@@ -80,13 +80,13 @@ class Session(msgspec.Struct):
 
     host: str
     process: asyncio.subprocess.Process
-    alone: bool = False  # nobody is at hand to type a passphrase
+    alone: bool = False  # unattended: nobody can type a passphrase
 
     @classmethod
     async def open(cls, host: str, command: str, *, alone: bool = False, packed: bool = False) -> Session:
-        """Call ssh; `alone`: nobody is at hand to type a passphrase; `packed`: for figures and lists over slow lines.
+        """Start ssh.  `alone` disables prompts; `packed` enables compression, for metrics over slow links.
 
-        Raises UsageError for what is no host name, OmError where there is no ssh.
+        Raises UsageError for an invalid host name, OmError if there is no ssh.
         """
         try:
             process = await asyncio.create_subprocess_exec(
@@ -103,7 +103,7 @@ class Session(msgspec.Struct):
         return cls(host, process, alone)
 
     async def failure(self) -> OmError:
-        """Why it ended, in one sentence."""
+        """Return an error that explains why the ssh session ended."""
         assert self.process.stderr is not None
         if self.process.stdin is not None:
             self.process.stdin.close()
@@ -114,16 +114,16 @@ class Session(msgspec.Struct):
                 await self.process.wait()
                 await _closed(self.process.stdin)
         lines = [line.strip() for line in said.decode("utf-8", "replace").splitlines() if line.strip()]
-        last = clean(lines[-1], 200) if lines else "it said nothing"
+        last = clean(lines[-1], 200) if lines else "no error message"
         if self.process.returncode == _NOT_FOUND:
             hint = "Install it there, or say where it is: --program PATH"
             return OmError(f"omview was not found on {self.host}.", hint)
         if self.process.returncode == _SSH_FAILED:
             return self._no_login(lines, last)
-        return OmError(f"{self.host} did not do it: {last}")
+        return OmError(f"{self.host} reported an error: {last}")
 
     def _no_login(self, lines: list[str], last: str) -> OmError:
-        """What ssh's own words mean, as far as it is known."""
+        """Translate ssh's messages about a failed login into an error with a hint."""
         host = self.host
         if any("REMOTE HOST IDENTIFICATION HAS CHANGED" in line for line in lines):
             text = f"The host key of {host} is not the one that ssh knows: another machine may be in its place."
@@ -138,26 +138,26 @@ class Session(msgspec.Struct):
         return OmError(f"ssh could not log in to {host}: {last}", hint)
 
     async def close(self) -> None:
-        """Hang up; ssh ends by itself, or is ended."""
+        """Close the connection, and kill ssh if it does not exit."""
         stdin, pid = self.process.stdin, self.process.pid
         if stdin is not None:
             stdin.close()
         ended = asyncio.gather(
             self.process.wait(), _closed(stdin), *map(_skip, (self.process.stdout, self.process.stderr))
         )
-        # Who waits here may be ended as well, by one who quits the app: then nobody asks how it went.
+        # This task may be cancelled when the user quits the app; then nobody else retrieves the result.
         ended.add_done_callback(lambda done: done.cancelled() or done.exception())
         try:
             async with asyncio.timeout(END_S):
                 await asyncio.shield(ended)
         except TimeoutError:
-            # Not Popen's own call: that looks whether it has ended, and takes the end away from who waits for it.
+            # Popen.kill() polls first, which could take the exit status away from the waiter.
             with contextlib.suppress(ProcessLookupError):
                 os.kill(pid, signal.SIGKILL)
             try:
                 async with asyncio.timeout(END_S):
                     await asyncio.shield(ended)
-            except TimeoutError:  # what ssh had called, such as a ProxyCommand, lives on and holds its pipes
+            except TimeoutError:  # a child of ssh, such as a ProxyCommand, still holds its pipes
                 ended.cancel()
                 self.process._transport.close()  # type: ignore[attr-defined]  # there is no other way to let go of them
                 await asyncio.gather(ended, return_exceptions=True)
@@ -171,6 +171,6 @@ async def _closed(writer: asyncio.StreamWriter | None) -> None:
 
 
 async def _skip(reader: asyncio.StreamReader | None) -> None:
-    """Read what still comes: asyncio takes a process for running as long as a pipe of it is not at its end."""
+    """Discard remaining output: asyncio considers a process running until all its pipes reach EOF."""
     while reader is not None and await reader.read(MAX_ERROR_BYTES):
         pass

@@ -1,7 +1,7 @@
-"""What makes a start short: what is not needed is not loaded, and Python looks for garbage only after, and seldom.
+"""Speeds up startup by skipping needless imports and postponing garbage collection.
 
-Nothing that modules make while they load is garbage, but Python would look through all of it a hundred times: that was
-a seventh of the start.
+Imports create no garbage, but the collector would scan their objects a hundred times.  That took
+a seventh of the startup time.
 """
 
 from __future__ import annotations
@@ -13,11 +13,11 @@ import os
 import sys
 
 LOOK_AFTER = 20_000
-"""New objects between two looks for cycles (Python's own: 700): a tenth of the engine's time went there."""
+"""Allocations between garbage collections.  Python's default of 700 cost a tenth of the engine's time."""
 
 
 def loading() -> None:
-    """A program, or a large part of it, begins to load."""
+    """Disable garbage collection while a program, or a large part of it, is imported."""
     gc.disable()
 
 
@@ -30,7 +30,7 @@ def own_libraries_first() -> None:
 
 
 def any_locale() -> None:
-    """Print a similar sign, or "?", for each one that the terminal's encoding lacks."""
+    """Print a similar character, or "?", for each one that the terminal's encoding lacks."""
     codecs.register_error("omview", _similar)
     for stream in (sys.stdout, sys.stderr):
         if isinstance(stream, io.TextIOWrapper) and codecs.lookup(stream.encoding).name != "utf-8":
@@ -44,17 +44,17 @@ def _similar(error: UnicodeError) -> tuple[str, int]:
 
 
 def without_tls() -> None:
-    """Load asyncio without OpenSSL, which it does not need for what we do with it: a fiftieth of the start."""
+    """Import asyncio without OpenSSL, which omview does not need there; saves 2 % of the startup time."""
     if "ssl" not in sys.modules:
-        sys.modules["ssl"] = None  # type: ignore[assignment]  # "there is none"
+        sys.modules["ssl"] = None  # type: ignore[assignment]  # makes the import fail
         import asyncio  # noqa: F401
 
         del sys.modules["ssl"]
 
 
 def loaded() -> None:
-    """It has loaded what it needs, and works from now on; without `loading` before, nothing changes."""
+    """Enable garbage collection again after `loading`; does nothing otherwise."""
     if not gc.isenabled():
-        gc.freeze()  # what is loaded stays: it need not be looked through again and again
+        gc.freeze()  # imported objects are permanent, so the collector can skip them
         gc.set_threshold(LOOK_AFTER, 10, 10)
         gc.enable()

@@ -1,4 +1,4 @@
-"""Files that outlive a version of omview.  One that is newer or damaged is put aside, where people are told of it."""
+"""Files that outlive a version of omview.  A newer or damaged one is renamed, and the user is warned."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ log = logging.getLogger(__name__)
 T = TypeVar("T")
 
 FORMAT = 1
-"""To be raised only if an older omview would misread a file; a new field with a default is no reason."""
+"""The file format version.  Raise it only if an older omview would misread a file, not for a field with a default."""
 DAMAGED, NEWER = "damaged", "newer"
 REASONS = {DAMAGED: "is damaged", NEWER: "was written by a newer omview"}
 
@@ -30,7 +30,7 @@ class _Mark(msgspec.Struct):
 
 
 def encode(value: object) -> bytes:
-    """Return a Struct or dict as JSON with the mark of its format."""
+    """Return a Struct or dict as JSON with the format version."""
     return msgspec.json.format(msgspec.json.encode({"format": FORMAT, **msgspec.to_builtins(value)}), indent=1)
 
 

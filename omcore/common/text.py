@@ -1,6 +1,6 @@
-"""The one sanitiser: every foreign string passes here before it may meet a terminal, a log or a message.
+"""Sanitises untrusted strings before they reach a terminal, a log or a message.
 
-Foreign is all that somebody else can choose: command lines, names of processes, users, nodes, hosts and jobs,
+That is any string that others can choose: command lines, names of processes, users, nodes, hosts and jobs,
 paths, error texts of peers.
 """
 
@@ -25,7 +25,7 @@ _QUOTED_OR_CR = re.compile(r"""('[^'\n]*+'|"[^"\n]*+")|\r(?!\n)""")
 
 
 class NotText(ValueError):
-    """Bytes that are no text; `line` says where, from 1 on."""
+    """Raised for bytes that are not text; `line` is the line number, starting at 1."""
 
     def __init__(self, line: int) -> None:
         super().__init__(f"line {line}: not UTF-8 text")
@@ -33,9 +33,9 @@ class NotText(ValueError):
 
 
 def decode(data: bytes) -> str:
-    """The text of a file as editors save it: UTF-8, or UTF-16 with its mark.  Raises NotText.
+    """Decode a text file in UTF-8, or in UTF-16 with a byte order mark.  Raises NotText.
 
-    Marks go, also those that `cat` leaves where it joined files.  Lines that end in CR alone get a newline instead.
+    Byte order marks are removed, also where `cat` joined files.  A lone CR becomes a newline.
     """
     coding = "utf-16" if data.startswith(_UTF_16) else "utf-8-sig"
     try:
@@ -57,13 +57,13 @@ def _with_newlines(text: str) -> str:
 
 
 def lines_of(text: str) -> list[str]:
-    """The lines of a text.  Only a newline ends one, with the carriage return before it, if there is one."""
+    """Split text into lines, at LF or CRLF only."""
     lines = text.split("\n")
     return [line.removesuffix("\r") for line in (lines if lines[-1] else lines[:-1])]
 
 
 def clean(s: str, limit: int) -> str:
-    """Make a foreign string harmless to show: at most `limit` characters, all of them printable.
+    """Make an untrusted string safe to display: at most `limit` characters, all of them printable.
 
     What `str.isprintable()` refuses (ESC, C1, BEL, tab, newline, bidi and zero-width controls, surrogates,
     tags) becomes ``\\n``, ``\\t``, ``\\xNN``, ``\\uNNNN`` or ``\\UNNNNNNNN``; of combining marks at most four in a
@@ -107,5 +107,5 @@ def _fewer_marks(s: str) -> str:
 
 
 def mib(size: int) -> str:
-    """A size in words, never nothing."""
+    """Format a byte count in MiB or KiB, as at least 1 KiB."""
     return f"{size / 2**20:.1f} MiB" if size >= 2**20 else f"{max(1, size >> 10)} KiB"

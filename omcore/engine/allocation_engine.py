@@ -28,7 +28,7 @@ _TERMINATED = "terminated"
 _WATCHDOG = f"""exec 3<&0
 (trap ': >"$2/{_TERMINATED}"' TERM; trap '' USR1
 (trap '' TERM; read -r _ <&3; [ -d "$2" ] && exec "$1" -P -m omcore.engine.allocation_engine "$2") & wait) &"""
-"""Its shells have no parent, like pods, so Slurm treats them as it treats the job.  One notes a SIGTERM.  The other
+"""The watchdog's shells have no parent, like pods, so Slurm treats them like the job.  One notes a SIGTERM.  The other
 ends the pods if we are killed, at sites that find processes by their parents and so would leave pods running."""
 
 
@@ -54,7 +54,7 @@ def _has_user_namespaces() -> bool:
 
 
 class AllocationEngine:
-    """Where it keeps its files."""
+    """The files of the engine for one Slurm allocation."""
 
     def __init__(self, place: Path) -> None:
         self._place = place
@@ -67,7 +67,7 @@ class AllocationEngine:
         return (self._place / _TERMINATED).exists()
 
     async def remove(self) -> None:
-        """End its pods and delete its files; the engine has ended."""
+        """End the engine's pods and delete its files, after it has stopped."""
         for directory in tuple(self.paths.runtime.glob("jobs/*/*.*/")):
             with contextlib.suppress(OmError, OSError):
                 if pod := await Pod.find(directory, lambda _: None):
@@ -77,7 +77,7 @@ class AllocationEngine:
 
 @contextlib.asynccontextmanager
 async def allocation_engine(node: str, balance: bool) -> AsyncIterator[AllocationEngine]:
-    """Run it inside this process.  Of the user's settings only those about jobs count."""
+    """Run an allocation's engine in this process.  Only the user's settings about jobs apply."""
     own = load_config(paths.find_paths().config)
     config = Config(
         name=re.sub(r"[^A-Za-z0-9_.-]", "-", node)[:64].strip("_.-"),

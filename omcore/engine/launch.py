@@ -1,4 +1,4 @@
-"""Starting an engine: in the foreground, in the background, inside the app; and finding the one that runs."""
+"""Starts an engine in the foreground, in the background or inside the app, or finds the running one."""
 
 from __future__ import annotations
 
@@ -30,13 +30,13 @@ from omcore.types import replace
 
 SHUTDOWN_S = 60.0  # on a standard machine
 START_S, START_MOST_S = 60.0, 600.0
-"""How long a new engine that lives may do nothing before it answers, and how long it may take in all: a start that is
-not compiled yet, from a slow disk, on a slow machine."""
+"""How long a starting engine may be idle before it answers, and how long it may take in total.  The latter allows for
+missing bytecode, a slow disk and a slow machine."""
 STOP_S = 60.0
 
 
 def log_to(path: Path | None, level: str) -> None:
-    """Send the engine's log to a file (or standard error), one line an event."""
+    """Send the engine's log to a file (or standard error), one line per event."""
     handler: logging.Handler
     if path is None:
         handler = logging.StreamHandler()
@@ -53,7 +53,7 @@ def log_to(path: Path | None, level: str) -> None:
 
 
 def places_of(system: bool) -> paths.Paths:
-    """Where the engine that is meant keeps things; raises `ConfigError` where this user may not run it."""
+    """Return the paths of the system's or the user's engine; raises `ConfigError` if this user may not run it."""
     if not system:
         return paths.find_paths()
     if os.geteuid():
@@ -62,7 +62,7 @@ def places_of(system: bool) -> paths.Paths:
 
 
 def settings(name: str = "", listen: tuple[str, ...] = (), system: bool = False) -> tuple[paths.Paths, Config]:
-    """The places and the configuration, with what the command line overrides; makes the private directories."""
+    """Return paths and configuration, with command-line overrides, and create the private directories."""
     places = places_of(system)
     if inside_job() and os.path.exists(places.state) and not os.access(places.state, os.W_OK):
         raise ConfigError("A job cannot reach the engine.", "Run this command outside of the job.")
@@ -89,7 +89,7 @@ def _answers(path: Path) -> bool:
 
 
 class _Lives:
-    """One engine through its lives: whoever leaves a cluster begins anew, in the same process."""
+    """Runs a node, and restarts it in the same process, for example after it leaves a cluster."""
 
     def __init__(self, places: paths.Paths, config: Config, kind: str) -> None:
         self._new = (places, config, kind)
@@ -99,7 +99,7 @@ class _Lives:
         self.told = math.inf  # Unix time
 
     async def start(self) -> None:
-        """Begin a life."""
+        """Create and start a node."""
         from omcore.engine.node.node import Node
 
         self.node = Node(*self._new)
@@ -107,28 +107,28 @@ class _Lives:
         self._alive = True
 
     async def run(self) -> None:
-        """Live until somebody stops the engine."""
+        """Run until the engine is stopped, restarting the node when it asks for that."""
         while True:
             await self.node.stopping.wait()
             if not self.node.restarting or self._over:
                 return
             await self.close()
             await self.start()
-            if self._over:  # asked to end between two lives
+            if self._over:  # stopped during the restart
                 return
 
     def stop(self) -> None:
-        """End soon, whichever life it is in."""
+        """Ask the engine to stop, even during a restart."""
         self._over, self.told = True, min(self.told, time.time())
         self.node.stopping.set()
 
     def leave(self) -> None:
-        """End soon, and let nothing behind: all that this user runs here ends."""
+        """Ask the engine to drain and stop, because all of this user's processes here are about to end."""
         self.all_ends = True
         self.stop()
 
     async def close(self) -> None:
-        """End, if it lives."""
+        """Close the node if it is running."""
         if self._alive:
             self._alive = False
             await self.node.close()
@@ -163,7 +163,7 @@ def shutdown_s(places: paths.Paths, config: Config) -> float:
 
 
 def all_ends(kind: str) -> bool:
-    """Whether this engine ends because the machine goes down, or all that its user runs here; blocking."""
+    """Return whether the machine, or this user's systemd instance, is shutting down.  Blocking."""
     if not systemd.BOOTED.is_dir():
         return False
     if kind != "system" and "/user@" in Path("/proc/self/cgroup").read_text() and systemd.goes_down(user=True):
@@ -174,7 +174,7 @@ def all_ends(kind: str) -> bool:
 def serve(name: str = "", listen: tuple[str, ...] = (), daemon: bool = False, system: bool = False) -> str:
     """Run an engine until SIGTERM or ^C; with `daemon` return once one answers in the background.
 
-    `system`: that of all users of this machine, as root.  Returns a sentence if one of another version answers.
+    `system` runs the system engine, as root.  Returns a message if an engine of another version answers.
 
     Raises `OmError` in the foreground; in the background `EngineUnreachable` with the end of its log.
     """
@@ -192,7 +192,7 @@ def serve(name: str = "", listen: tuple[str, ...] = (), daemon: bool = False, sy
 def _spawn(
     log_path: Path, name: str, listen: tuple[str, ...], system: bool, before: tuple[str, ...]
 ) -> tuple[subprocess.Popen[bytes], int]:
-    """Start `omview serve` in a session of its own; also where its log begins."""
+    """Start `omview serve` in a new session; return the process and the offset at which its log begins."""
     words = [*before, sys.executable, "-c", "from omview.__main__ import main; main()", "serve"]
     words += ["--system"] if system else []
     words += ["--name", name] if name else []
@@ -225,25 +225,25 @@ async def _start_background(
         if child.poll() is not None and not _locked(places.state):
             if not again:
                 break
-            # It may have met another one: either that one answers now, or it was on its way out and ours can start.
+            # It may have collided with another engine: either that answers now, or it has exited and ours can start.
             child, mark = _spawn(places.engine_log, name, listen, system, before)
             again = False
         await asyncio.sleep(0.05)
     lines = places.engine_log.read_bytes()[mark:].decode(errors="replace").strip().splitlines()
     said = [line.removeprefix("omview: ") for line in lines if line.startswith("omview: ")] or lines
-    said = said or [f"it has said nothing in {START_S:g} s" if child.poll() is None else "it ended without a word"]
+    said = said or [f"no output within {START_S:g} s" if child.poll() is None else "it ended without a message"]
     hints = [line.removeprefix("  hint: ") for line in lines[-1:] if line.startswith("  hint: ")]
     hint = hints[0] if hints else f"Its log: {places.engine_log}"
     raise EngineUnreachable(f"The engine did not start: {' '.join(said[-1:])[-300:]}", hint)
 
 
 def _cpu_seconds(pid: int) -> float:
-    """What a child of ours has computed so far; 0 once it has ended."""
+    """Return the CPU time of a child process; 0 once it has ended."""
     return sum(child.busy for child in procfs.stats([pid])) / os.sysconf("SC_CLK_TCK")
 
 
 async def wait_until_ended(system: bool = False) -> None:
-    """Return when the engine that was told to stop has let go of everything, so that another one can start."""
+    """Wait until a stopping engine has released its lock, so that another one can start."""
     places = places_of(system)
     deadline = time.monotonic() + STOP_S
     while _locked(places.state):
@@ -253,7 +253,7 @@ async def wait_until_ended(system: bool = False) -> None:
 
 
 def _locked(state: Path) -> bool:
-    """Whether an engine holds this state directory."""
+    """Return whether an engine holds this state directory."""
     try:
         with open(state / "lock", "rb") as lock:
             fcntl.flock(lock, fcntl.LOCK_SH | fcntl.LOCK_NB)
@@ -265,7 +265,7 @@ def _locked(state: Path) -> bool:
 
 
 async def connect_or_start(*, here: bool = False) -> SocketClient:
-    """The engine that runs, or a new one in the background; `here`: on this machine, wherever front ends look."""
+    """Connect to the engine, starting one in the background if necessary.  `here` forces this machine's."""
     try:
         return await connect(here=here)
     except EngineUnreachable:
@@ -273,9 +273,9 @@ async def connect_or_start(*, here: bool = False) -> SocketClient:
 
 
 async def connect_or_stay() -> tuple[SocketClient, str]:
-    """The same for an engine that shall outlive this login; also why it will not, in words ("": it will).
+    """Connect to or start an engine that should outlive this login; also return why it will not, or "".
 
-    An engine of another release that `omview add` installed here ends first: ours takes over, and its jobs.
+    An engine of another release that `omview add` installed here is stopped first, and ours takes over its jobs.
     """
     lingering = await asyncio.to_thread(linger)
     try:
@@ -311,7 +311,7 @@ async def _end_other_release() -> bool:
 
 @contextlib.asynccontextmanager
 async def engine() -> AsyncIterator[str]:
-    """Make sure that an engine answers while the block runs: "user" if there was one, else "embedded" in us."""
+    """Ensure that an engine runs during the block; yield "user" for an existing one, else "embedded"."""
     try:
         await (await connect()).close()
     except EngineUnreachable:

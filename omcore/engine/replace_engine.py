@@ -1,4 +1,4 @@
-"""Ending the engine that runs, whatever its version, and starting this version in its place.  Jobs are not touched."""
+"""Stops the running engine, whatever its version, and starts this version instead.  Jobs are not affected."""
 
 from __future__ import annotations
 

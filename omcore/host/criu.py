@@ -1,4 +1,4 @@
-"""CRIU: where it is, how it is called, and what its errors mean in plain words.  It is run by a pod's PID 1 only."""
+"""Finds CRIU, builds its command lines and explains its errors.  Only a pod's PID 1 runs it."""
 
 from __future__ import annotations
 
@@ -27,24 +27,24 @@ COMMON = (
     "--file-locks",
     "--link-remap",
     "--ghost-limit=256M",
-    # Who keeps connections cuts the link of the job's own network instead, and both ends of one inside the job stand
-    # still; setting up nftables costs 10 ms a call, and CRIU would leave its rules with the stopped source.
+    # To keep connections we take the job's network link down instead, and both ends of an internal connection are
+    # frozen; setting up nftables costs 10 ms a call, and CRIU would leave its rules with the stopped source.
     "--network-lock=skip",
 )
 TCP = {"": (), "close": ("--tcp-close", "--skip-in-flight"), "keep": ("--tcp-established",), "inner": ("--tcp-close",)}
-"""What becomes of TCP connections: none may be open; those that are break; they go along; the pod opens them again."""
+"""CRIU's options for each TCP mode: no connections allowed, closed, kept, or reopened by the pod."""
 _SYSTEM_PLACES = ("/usr/local/sbin", "/usr/local/bin", "/usr/sbin", "/usr/bin", "/sbin", "/bin")
 
 
 class Criu(msgspec.Struct, frozen=True):
-    """How to run one CRIU: the words before its own arguments, and its version, (4, 2, 1)."""
+    """An installed CRIU: the command that runs it, and its version, such as (4, 2, 1)."""
 
     command: tuple[str, ...]
     version: tuple[int, ...]
 
 
 class Stdio(msgspec.Struct, frozen=True):
-    """What of a dumped job's stdio must be handed to CRIU again at the restore; read from relay.img."""
+    """The details of a dumped job's stdio that CRIU needs for the restore; read from relay.img."""
 
     tty: tuple[int, ...] = ()
     inodes: tuple[int | str, ...] = (0, 0, 0)  # of the pipes at the source, or paths of files; 0: that one is the pty
@@ -55,10 +55,10 @@ class Stdio(msgspec.Struct, frozen=True):
 
 
 def find_criu(environ: Mapping[str, str] | None = None, private: Path | None = None) -> Criu | None:
-    """The first CRIU that runs: $OMVIEW_CRIU (a program, or a prefix with root/ in it), the user's own, the system's.
+    """Return the first working CRIU: $OMVIEW_CRIU (a program, or a prefix with root/), the user's, the system's.
 
-    `private`: where our own lies, if not where it is for this user.  Runs `criu --version` once per candidate (10 ms).
-    A set but useless $OMVIEW_CRIU gives None: no surprise.
+    `private` overrides the directory of the user's.  Runs `criu --version` once per candidate (10 ms).
+    If $OMVIEW_CRIU is set but does not work, the result is None rather than another CRIU.
     """
     env = os.environ if environ is None else environ
     if named := env.get("OMVIEW_CRIU"):
@@ -77,7 +77,7 @@ def _candidates(env: Mapping[str, str], private: Path) -> Iterator[tuple[str, ..
 
 
 def _command(place: Path) -> tuple[str, ...]:
-    """How to run what a path names: a prefix through its own loader, else the program itself."""
+    """Return the command for the CRIU at a path: a prefix runs through its own loader, a program directly."""
     if place.is_dir():
         return prefix_command(place)
     prefix = place.parents[3] if len(place.parents) > 3 and place.parts[-4:-1] == ("root", "usr", "sbin") else None
@@ -90,7 +90,7 @@ def _try(command: tuple[str, ...]) -> Criu | None:
 
 
 def version(command: Sequence[str]) -> tuple[int, ...]:
-    """What `criu --version` says; () when it does not run."""
+    """Return the version that `criu --version` prints; () if it does not run."""
     if not command:
         return ()
     try:
@@ -102,7 +102,7 @@ def version(command: Sequence[str]) -> tuple[int, ...]:
 
 
 def check(criu: Criu) -> list[str]:
-    """Problems of this CRIU on this kernel, in words; empty: none known.
+    """Return descriptions of the known problems of this CRIU on this kernel.
 
     `criu check` needs root; for other users the version and the user namespaces are all that can be asked.
     """
@@ -130,13 +130,13 @@ def _userns_problems() -> list[str]:
 
 
 def probe_argv(criu: Criu, unprivileged: bool) -> list[str]:
-    """A command line that makes CRIU probe this kernel and cache the result, which saves later runs 35 ms."""
+    """Return a command that makes CRIU probe this kernel and cache the result, which saves later runs 35 ms."""
     argv = [*criu.command, "check", "--no-default-config", "--feature", "mem_dirty_track"]
     return argv + (["--unprivileged"] if unprivileged else [])
 
 
 def dump_argv(criu: Criu, root: int, key: str, unprivileged: bool, tcp: str = "", freezer: str = "") -> list[str]:
-    """The command line of a dump of the tree below `root` (a PID of the pod); `key`: its pty's, or ""; `tcp`: `TCP`.
+    """Return the command that dumps the tree at `root`, a PID in the pod.  `key`: its pty's, or ""; `tcp`: see `TCP`.
 
     With `freezer`, a cgroup in which the tree is frozen, most pages stay behind: this criu serves them afterwards.
     """
@@ -150,13 +150,13 @@ def dump_argv(criu: Criu, root: int, key: str, unprivileged: bool, tcp: str = ""
 
 
 def fetch_argv(criu: Criu) -> list[str]:
-    """The command line of the daemon that fetches pages for a lazy restore, which must be ready before that begins."""
+    """Return the command of the daemon that fetches pages for a lazy restore; it must be ready before the restore."""
     argv = [*criu.command, "lazy-pages", "--no-default-config", "-v2", "--page-server", f"--ps-socket={PAGES_FD}"]
     return [*argv, f"--status-fd={STATUS_FD}", "-D", f"/proc/self/fd/{IMAGES_FD}", "-o", "lazy.log"]
 
 
 def restore_argv(criu: Criu, stdio: Stdio, unprivileged: bool) -> list[str]:
-    """The command line of a restore in a fresh pod: stopped, and a child of the pod's PID 1.
+    """Return the command that restores a job in a fresh pod, stopped and as a child of the pod's PID 1.
 
     Without --shell-job: the new shim has the old one's session number, 1, so sessions and groups fit as they are
     (with it CRIU would move the root into its own process group).
@@ -180,7 +180,7 @@ _ERROR = re.compile(r"^(?:\(\d+\.\d+\))?\s*(?:pie: )?(?:\d+: )?Error \(([^)]*)\)
 
 
 def last_errors(log: str) -> list[str]:
-    """The error lines of a CRIU log, oldest first, without time stamps and source places, harmless ones left out."""
+    """Return the errors in a CRIU log, oldest first, without timestamps, source locations or harmless ones."""
     found = []
     for line in log.splitlines():
         match = _ERROR.match(line)
@@ -190,7 +190,7 @@ def last_errors(log: str) -> list[str]:
 
 
 def failed_at_network(log: str) -> bool:
-    """Whether a CRIU log has an error about an address, a port or a network device."""
+    """Return whether a CRIU log has an error about an address, a port or a network device."""
     return any((match := _ERROR.match(line)) and _OF_NETWORK.search(match[1]) for line in log.splitlines())
 
 
@@ -205,7 +205,7 @@ _BAD_SIZE = r"File (\S+) has bad size (\d+) \(expect (\d+)\)"
 _BAD_BUILD = r"File (\S+) has bad build-ID"
 _MISSING = r"Can't open file (\S+) on restore|Can't open (?:file )?(\S+): No such file|Can't open vma|Can't open cwd"
 _MEANINGS: tuple[tuple[str, Explain], ...] = (
-    (r"io_uring", _words("the job uses io_uring, which cannot be moved", "Many programs have a switch against it.")),
+    (r"io_uring", _words("the job uses io_uring, which cannot be moved", "Many programs can be told not to use it.")),
     (
         r"External socket is used|half of stream unix connection|ext-unix-sk|Can't dump half",
         _words(
@@ -217,7 +217,7 @@ _MEANINGS: tuple[tuple[str, Explain], ...] = (
         r"Connected TCP socket|tcp-established|In-flight connection",
         _words("the job has an open TCP connection", IN_A_MOMENT),
     ),
-    (  # CRIU has taken the error by that, which preflight names as a loss
+    (  # CRIU has consumed the pending error, which preflight reports as a loss
         r"skqueue: recvmsg fail: error: Connection reset",
         _words("a unix connection of the job was reset", IN_A_MOMENT),
     ),
@@ -246,7 +246,7 @@ _MEANINGS: tuple[tuple[str, Explain], ...] = (
     ),
     (
         _BAD_SIZE,
-        _words("the file /{0} is another one there: {1} bytes, not {2}", SAME_VERSION),
+        _words("the file /{0} is different there: {1} bytes, not {2}", SAME_VERSION),
     ),
     (
         _BAD_BUILD,
@@ -318,13 +318,13 @@ _MEANINGS: tuple[tuple[str, Explain], ...] = (
 
 
 def code_of(log: str) -> str:
-    """The code of `MigrationError` for a CRIU log."""
+    """Return the code of `MigrationError` for a CRIU log."""
     of_files = "|".join((_BAD_SIZE, _BAD_BUILD, _MISSING))
     return OTHER_FILES if any(re.search(of_files, error) for error in last_errors(log)) else ""
 
 
 def explain(log: str) -> tuple[str, str]:
-    """What a CRIU log says in one sentence, and a hint; the first cause counts, as later errors follow from it.
+    """Return a one-sentence explanation of a CRIU log, and a hint.  The first known error is taken as the cause.
 
     A log of no known error gives its last error line; an empty log a sentence that says so.
     """
@@ -335,4 +335,4 @@ def explain(log: str) -> tuple[str, str]:
                 return meaning(match)
     if errors:
         return f"CRIU: {next((error for error in errors if not _FOLLOWS.match(error)), errors[0])}", SEE_LOG
-    return "CRIU failed without a word", "Run `omview doctor`."
+    return "CRIU failed without a message", "Run `omview doctor`."

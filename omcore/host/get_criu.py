@@ -3,7 +3,7 @@
 apt does the work: it knows the mirror and the proxy, and it checks every package against Debian's signing
 keys.  It is told to think that nothing is installed (so that it fetches the whole closure, libc included) and to
 keep its lists elsewhere, so an ordinary user may run it.  The result is a small file system that is run by its own
-dynamic loader.  About 8 s and 25 MB.  passt, for `--net home`, lies in the same tree.
+dynamic loader.  About 8 s and 25 MB.  passt, for `--net home`, is stored in the same tree.
 """
 
 from __future__ import annotations
@@ -41,16 +41,16 @@ Say = Callable[[str], None]
 
 
 class NoCriu(OmError):
-    """CRIU could not be got; the hint says what to do about it."""
+    """CRIU could not be installed; the hint says what to do about it."""
 
     title = "No CRIU"
 
 
 def get_criu(prefix: Path | None = None, say: Say = lambda _line: None) -> Path:
-    """Make sure that CRIU 4.2 or newer lies under `prefix` (this user's place by default); the prefix is returned.
+    """Ensure that CRIU 4.2 or newer is installed in `prefix` (default: this user's), and return the prefix.
 
     Does nothing when it is already there.  The new tree appears whole or not at all, and two callers at once
-    do the work once.  `say` hears what is going on, a line each.  Raises NoCriu.
+    do the work once.  `say` receives progress messages.  Raises NoCriu.
     """
     target = prefix if prefix is not None else find_paths().criu
     with workshop(target) as scratch:
@@ -69,7 +69,7 @@ def get_criu(prefix: Path | None = None, say: Say = lambda _line: None) -> Path:
 
 
 def get_passt(prefix: Path, say: Say = lambda _line: None) -> None:
-    """Make sure that passt lies beside the CRIU under `prefix`, which running jobs may be using.  Raises NoCriu."""
+    """Install passt beside the CRIU under `prefix`, which running jobs may be using.  Raises NoCriu."""
     get_criu(prefix, say)
     with workshop(prefix) as scratch:
         if prefix_command(prefix, PASST[-1]):
@@ -96,7 +96,7 @@ def _elsewhere() -> str:
 
 
 def prefix_command(prefix: Path, name: str = "usr/sbin/criu") -> tuple[str, ...]:
-    """How to run a program under this prefix: its loader, its libraries, the program; () when it is not whole."""
+    """Return the command that runs a program with this prefix's loader and libraries; () if any is missing."""
     root = prefix / "root"
     program = root / name
     libraries = sorted(root.glob("usr/lib/*/libc.so.6"))
@@ -110,7 +110,7 @@ def prefix_command(prefix: Path, name: str = "usr/sbin/criu") -> tuple[str, ...]
 
 
 def prefix_version(prefix: Path) -> tuple[int, ...]:
-    """The version of the CRIU under this prefix, (4, 2, 1); () when there is none that runs."""
+    """Return the version of the CRIU under this prefix, (4, 2, 1); () when there is none that runs."""
     command = prefix_command(prefix)
     if not command:
         return ()
@@ -123,10 +123,10 @@ def prefix_version(prefix: Path) -> tuple[int, ...]:
 
 
 def find_mirror() -> str:
-    """The Debian mirror that the user names, or apt's own, or one that a tool here knows.  Raises NoCriu."""
+    """Return the Debian mirror set by the user, used by apt, or known to a local tool.  Raises NoCriu."""
     if named := os.environ.get("OMVIEW_DEBIAN_MIRROR"):
         if not re.fullmatch(r"(https?|file):\S+", named):
-            raise NoCriu("OMVIEW_DEBIAN_MIRROR is no URL", "It looks like http://HOST/debian")
+            raise NoCriu("OMVIEW_DEBIAN_MIRROR is not a URL", "It looks like http://HOST/debian")
         return named
     listed = _apt_text("indextargets", "--format", "$(REPO_URI) $(ORIGIN) $(LABEL)", "Created-By: Packages")
     for line in listed.splitlines():
@@ -148,9 +148,9 @@ def find_mirror() -> str:
 
 @contextmanager
 def workshop(target: Path) -> Iterator[Path]:
-    """A scratch directory beside the target, for one caller at a time; what one that was killed left there is removed.
+    """Yield a scratch directory beside the target, under a lock; remove the leftovers of killed callers.
 
-    Raises NoCriu where the target is the CRIU of another kind of machine, which has the same home.
+    Raises NoCriu if the target is the CRIU of another architecture that shares this home directory.
     """
     target.parent.mkdir(parents=True, exist_ok=True)
     with _alone(target.parent / ".criu.lock"):
@@ -171,7 +171,7 @@ def settle(scratch: Path, target: Path) -> None:
 
 
 def _kind(program: Path) -> bytes:
-    """The ELF class, byte order and machine of a program; b"" if the file is no program."""
+    """Return the ELF class, byte order and machine of a program; b"" if the file is no program."""
     try:
         with open(program, "rb") as file:
             head = file.read(20)
@@ -308,14 +308,14 @@ def _codename() -> str:
 
 @contextmanager
 def _alone(path: Path) -> Iterator[None]:
-    """Let one caller at a time in; the kernel frees the lock of a caller that dies."""
+    """Hold an exclusive file lock, which the kernel releases if the process dies."""
     with open(path, "w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
         yield
 
 
 def main() -> int:
-    """`make criu`: get it and say where it is."""
+    """Install CRIU and passt, and print the location.  Run by `make criu`."""
     try:
         prefix = get_criu(say=lambda line: print(line, flush=True))
         get_passt(prefix, print)

@@ -31,7 +31,7 @@ def digest_of(command: tuple[str, ...]) -> str:
 
 
 class BatchDirectory:
-    """It is made when the job first starts, and deleted when the job has ended by itself."""
+    """A batch job's state directory, created at its first start and deleted when the job finishes."""
 
     def __init__(self, path: Path) -> None:
         self.path = path
@@ -41,7 +41,7 @@ class BatchDirectory:
         self._facts = path / "batch.json"
 
     def read(self) -> Facts | None:
-        """Return None for a new job.  Raises `OmError` for a directory with other files."""
+        """Return the contents of batch.json; None for a new job.  Raises `OmError` if unrelated files are there."""
         try:
             return stored.decode(self._facts.read_bytes(), Facts)
         except stored.Unreadable as error:
@@ -54,7 +54,7 @@ class BatchDirectory:
             return None
 
     def take(self, facts: Facts) -> None:
-        """Make it this allocation's, and delete what a killed one has left."""
+        """Claim the directory for this allocation, and delete the leftovers of a killed one."""
         self.path.mkdir(0o700, parents=True, exist_ok=True)
         replace_file(self._facts, stored.encode(facts), sync=True, mode=0o666)
         self._delete(".omview-images-*", self.next.name, "token-*")
@@ -69,12 +69,12 @@ class BatchDirectory:
             os.close(fd)
 
     def log(self, text: str) -> None:
-        """Note what does not belong into the job's output."""
+        """Append a message to the batch log, which is separate from the job's output."""
         with contextlib.suppress(OSError), open(self.path / "log", "a", encoding="utf-8", errors="replace") as file:
             file.write(f"{time.strftime('%F %T')} {text}\n")
 
     def remove(self, failed: bool = False) -> None:
-        """Delete it, except for what was cut off the job's files.
+        """Delete the batch directory, except for data that was truncated from the job's files.
 
         The last save of a job that has `failed` gets a name under which the same command does not resume it unasked.
         """

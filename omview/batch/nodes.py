@@ -22,7 +22,7 @@ JOIN_S, END_S = 180.0, 15.0
 
 @contextlib.asynccontextmanager
 async def joined(client: Client, nodes: list[str], directory: Path, warn: Callable[[str], None]) -> AsyncIterator[None]:
-    """Tokens pass through the private `directory`, because Slurm does not encrypt the input of a step."""
+    """Join `nodes` during the block.  Tokens go through the private `directory`: Slurm does not encrypt stdin."""
     steps: list[asyncio.subprocess.Process] = []
     turn = asyncio.Semaphore(AT_ONCE)
 
@@ -75,7 +75,7 @@ async def _end_step(step: asyncio.subprocess.Process) -> None:
 
 
 async def serve_step(node: str, token: str) -> None:
-    """Be one of the further nodes."""
+    """Run an engine on an additional node of the allocation, until standard input closes."""
     for number in (signal.SIGTERM, signal.SIGUSR1):  # the first node may still need us to save the job
         signal.signal(number, lambda *_: None)
     async with allocation_engine(node, balance=True) as engine:

@@ -37,7 +37,7 @@ KILLED = 128  # a shell adds this to the signal that has killed its command
 
 
 class Options(NamedTuple):
-    """Those of `omview batch`."""
+    """The options of `omview batch`."""
 
     every_s: float
     libraries: bool
@@ -46,7 +46,7 @@ class Options(NamedTuple):
 
 
 class _Terminal(Attachment):
-    """Passes no signal on with which Slurm ends the allocation, and keeps the news of a save out of the output."""
+    """An attachment that withholds Slurm's termination signals from the job, and suppresses notices of saves."""
 
     on_signal: Callable[[int], None]
 
@@ -59,7 +59,7 @@ class _Terminal(Attachment):
 
 
 class BatchRun:
-    """One allocation."""
+    """Runs a batch job for the duration of one allocation."""
 
     def __init__(self, slurm: Allocation, directory: BatchDirectory, temporary: Temporary, options: Options) -> None:
         self._slurm = slurm
@@ -111,7 +111,7 @@ class BatchRun:
         self._output.say(os.fsencode(f"omview: {clean(text, 2000)}\n"))
 
     async def _prepare(self, client: Client, script: ScriptHold) -> SavedView | None:
-        """Bring output and input to the last save, and return that."""
+        """Restore output and input to their positions at the last save, and return that save."""
         directory = self._directory
         saved = await client.inspect_saved(str(directory.saved)) if directory.saved.exists() else None
         ran_before, cut = directory.output.exists(), saved.output_bytes if saved else (0, 0)
@@ -232,7 +232,7 @@ class BatchRun:
         return all(self._output.written[stream] >= saved.output_bytes[stream] for stream in (OUT, ERR))
 
     async def _requeue(self) -> None:
-        """After a preemption Slurm does that itself, and after scancel nobody may."""
+        """Requeue the job, except after a preemption, when Slurm does it, or after scancel."""
         resume = f" To resume it from its last save, submit: {self._again}" if self._directory.saved.exists() else ""
         if (self._terminated.is_set() or not self._ended_by_us) and not await self._slurm.timed_out():
             self._directory.log(f"Slurm has ended the allocation.{resume}")

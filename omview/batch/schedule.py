@@ -1,4 +1,4 @@
-"""When the job of an allocation is saved.  Pure."""
+"""Decides when the job of an allocation is saved.  Pure."""
 
 from __future__ import annotations
 
@@ -12,11 +12,11 @@ ASSUMED_RATE = 30 << 20  # bytes a second, until a save has been timed that was 
 _TELLING_BYTES = 256 << 20
 PART_S = 2.0  # to bring a part home and freeze it
 _MARGIN = 3
-_RUN_PER_SAVE = 10  # the job runs so many times as long as it is being saved
+_RUN_PER_SAVE = 10  # the job runs this many times as long as it is being saved
 
 
 class Schedule:
-    """Times are monotonic seconds."""
+    """The schedule of saves in one allocation.  Times are monotonic seconds."""
 
     def __init__(self, now: float, every_s: float, resumed: bool) -> None:
         self.end = math.inf  # of the allocation
@@ -36,16 +36,16 @@ class Schedule:
         return max(self.end - lead_s, self._not_before)
 
     def is_due(self, now: float, size: int) -> bool:
-        """Test if it is time for a save after which the job runs on, and that would not delay the last one."""
+        """Return whether a periodic save is due and would not delay the final one."""
         return self._next <= now < self.last_at(size) - self._save_s(size)
 
     def saved(self, now: float, took_s: float, size: int) -> None:
-        """Note a save."""
+        """Record a successful save and schedule the next."""
         self._took_s = took_s
         if size >= _TELLING_BYTES:
             self._rate = size / took_s
         self._next = now + max(self._every_s, _RUN_PER_SAVE * took_s)
 
     def failed(self, now: float) -> None:
-        """Note a save that failed."""
+        """Schedule a retry after a failed save."""
         self._next, self._not_before = now + min(RETRY_S, self._every_s), now + LAST_RETRY_S

@@ -29,7 +29,7 @@ def _script_processes() -> list[int]:
 
 
 class ScriptHold:
-    """`signalled` is called in another thread."""
+    """Intercepts Slurm's signals to the batch script.  `signalled` is called in another thread."""
 
     def __init__(self, signalled: Callable[[int], object]) -> None:
         self._signalled = signalled

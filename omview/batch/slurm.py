@@ -1,4 +1,4 @@
-"""What Slurm says about this allocation, and what is asked of it."""
+"""Queries and controls the current Slurm allocation."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ ANSWER_S = 20.0
 
 
 def seconds_of(text: str) -> float | None:
-    """Parse a time as squeue prints it, [[DAYS-]HOURS:]MINUTES:SECONDS; None if it is none."""
+    """Parse a time as squeue prints it, [[DAYS-]HOURS:]MINUTES:SECONDS; None if it is invalid."""
     if found := re.fullmatch(r"(?:(\d+)-)?(?:(\d+):)?(\d+):(\d+)", text):
         return sum(int(part or 0) * unit for part, unit in zip(found.groups(), (86400, 3600, 60, 1), strict=True))
     return {"UNLIMITED": math.inf, "NOT_SET": math.inf, "INVALID": 0.0}.get(text)  # INVALID: the limit has passed
@@ -36,7 +36,7 @@ async def field(job: str, letter: str) -> str:
 
 
 class Allocation:
-    """The one in which this process runs; raises `UsageError` outside of any."""
+    """The Slurm allocation in which this process runs; raises `UsageError` outside of one."""
 
     def __init__(self) -> None:
         env = os.environ
@@ -50,13 +50,13 @@ class Allocation:
         self.requeued = env.get("SLURM_RESTART_COUNT", "0") != "0"
 
     async def other_nodes(self) -> list[str]:
-        """Return their names."""
+        """Return the names of the allocation's other nodes."""
         if os.environ.get("SLURM_JOB_NUM_NODES", "1") == "1":
             return []
         return [name for name in (await _call("scontrol", "show", "hostnames")).stdout.split() if name != self.node]
 
     async def left_s(self) -> float | None:
-        """Return the time until its limit; None if Slurm does not tell."""
+        """Return the seconds until the allocation's time limit; None if unknown."""
         return seconds_of(await field(self.job, "L"))
 
     async def may_requeue(self) -> bool:
@@ -64,10 +64,10 @@ class Allocation:
         return " Requeue=0 " not in (await _call("scontrol", "-o", "show", "job", self.job)).stdout
 
     async def timed_out(self) -> bool:
-        """Test if Slurm ends it for its time limit, rather than for scancel or another job."""
+        """Return whether the allocation is ending at its time limit, rather than by scancel or preemption."""
         return await field(self.job, "r") == "TimeLimit"
 
     async def requeue(self) -> str:
-        """Return why that failed, or ""."""
+        """Requeue the Slurm job; return the error text, or "" on success."""
         done = await _call("scontrol", "requeue", self.job)
         return (done.stderr.strip() or "scontrol failed") if done.returncode > 0 else ""

@@ -35,7 +35,7 @@ def choose_tmpdir(spec: RunSpec) -> str:
 
 
 class Temporary:
-    """Those of one allocation."""
+    """A batch job's temporary directories during one allocation."""
 
     def __init__(self, tmpdir: str, spec: RunSpec) -> None:
         self._tmpdir = tmpdir
@@ -63,7 +63,7 @@ class Temporary:
         return self._watching and not self._witness.exists()
 
     def close(self, ended: bool) -> None:
-        """The script finds what an `ended` job has left in TMPDIR; if that fails with OSError, it stays in ours."""
+        """Remove our TMPDIR.  An `ended` job's files first move to the script's TMPDIR; on OSError they stay."""
         with contextlib.suppress(OSError):
             self._witness.unlink()
         if os.path.isdir(self._tmpdir):

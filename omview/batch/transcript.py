@@ -25,7 +25,7 @@ _MOST_GAP = 1 << 14
 
 
 class Record(NamedTuple):
-    """One write."""
+    """One write of the job's output, as stored in the transcript."""
 
     stream: int
     at: int
@@ -74,7 +74,7 @@ class Transcript(Deliveries):
         return exact
 
     def _clear(self, streams: Collection[int], cut: tuple[int, ...]) -> bool:
-        """Cut our output off a file if only Slurm has added to it.  False: it is still there, among that of others."""
+        """Truncate our output from a file if only Slurm added to it.  Return False if it remains, mixed with more."""
         fd, start, end, whole, alone = self._fds[min(streams)], -1, -1, True, True
         if not stat.S_ISREG(os.fstat(fd).st_mode):
             return True
@@ -99,7 +99,7 @@ class Transcript(Deliveries):
         return True
 
     def write(self, stream: int, data: bytes) -> None:
-        """Write to the stream's descriptor, and note it."""
+        """Write to the stream's descriptor, and to the transcript."""
         fd, at = self._fds[stream], -1
         with self._lock:
             Delivery("", fd, None, None).write(0, data)
@@ -116,13 +116,13 @@ class Transcript(Deliveries):
         self.written[stream] += len(data)
 
     def sync(self) -> None:
-        """Wait until the disk has the copy."""
+        """Flush the transcript to disk."""
         if self._failure:
             raise self._failure
         os.fsync(self._fd)
 
     def close(self) -> None:
-        """Close the copy; on NFS its directory cannot be removed before."""
+        """Close the transcript; on NFS its directory cannot be removed until then."""
         with self._lock:
             fd, self._fd = self._fd, -1
             if fd >= 0:

@@ -36,7 +36,7 @@ FORWARDED = (
     signal.SIGTSTP,
 )
 LOOK_S = 0.2
-"""How often `omview run` in the background looks if it has the terminal now."""
+"""How often `omview run` in the background checks whether it has the terminal now."""
 STREAM_FDS = {"out": 1, "err": 2}
 ORDER = ("out", "err", "tty")
 
@@ -80,7 +80,7 @@ class Attachment:
 
     def __init__(self, connect: Connect, *, own: bool, escape: bool, deliveries: Deliveries | None = None) -> None:
         self._connect = connect
-        self._own = own  # our death by ^C etc. is the job's business: signals are forwarded
+        self._own = own  # we started the job, so ^C and other signals are forwarded to it
         self._escape = Escape() if escape else None
         self._stream: Stream | None = None
         self._job: JobId | None = None
@@ -97,7 +97,7 @@ class Attachment:
         self._broken: set[str] = set()
         self._lost_output = False  # a program that wrote it itself would have failed
         self._kept = bytearray()  # typed, not yet taken for good
-        self._kept_at = 0  # meaningless until the engine knows where the job is with what others typed
+        self._kept_at = 0  # meaningless until the engine reports the job's input offset
         self._numbered = False
         self._sent_to = 0
         self._eof = False
@@ -111,7 +111,7 @@ class Attachment:
         self._left = asyncio.Event()
         self._room = asyncio.Event()
 
-    # -- life
+    # -- lifecycle
 
     async def run(self, client: SocketClient, spec: RunSpec) -> int:
         """Start a job and stay attached; return its exit code, or minus its signal."""
@@ -131,7 +131,7 @@ class Attachment:
         signal.pthread_sigmask(signal.SIG_UNBLOCK, self._watched)  # the job has the caller's mask, and decides itself
         leave = asyncio.create_task(self._left.wait())
         try:
-            stream = client.open(request)  # not before: from now on signals are the job's business
+            stream = client.open(request)  # only now that signals can be forwarded
             while True:
                 follow = asyncio.create_task(self._follow(stream))
                 await asyncio.wait({follow, leave}, return_when=asyncio.FIRST_COMPLETED)
@@ -213,7 +213,7 @@ class Attachment:
         raise EngineUnreachable("The engine ended the terminal.", "omview attach JOB connects again")
 
     def _waits(self, text: str) -> None:
-        """Until the job has left the queue, signals are meant for this command."""
+        """Show that the job is queued.  Until it starts, signals apply to this command."""
         self._alone = True
         while self._early:
             self._signalled(self._early.pop(0))
@@ -285,7 +285,7 @@ class Attachment:
                 self._say(f"its output cannot be written: {error.strerror}")
             if self._own:
                 self._close_output(name)
-            else:  # the job has its output for others too: it is only we who leave
+            else:  # others may still read the job's output, so only detach
                 self._leave(-signal.SIGPIPE if gone else 1)
         if self._writers[name].delivery.differs and not self._differs:
             self._differs = True
@@ -302,7 +302,7 @@ class Attachment:
             return
         background = not self._raw.enter() if self._raw else 0 in self._caller.tty and not foreground(0)
         if background:
-            # A shell's `fg` tells a job that runs nothing at all: look again.
+            # A shell's `fg` sends no signal to a running job, so poll.
             if self._look is None:
                 self._look = asyncio.get_running_loop().call_later(LOOK_S, self._look_again)
             return
@@ -352,7 +352,7 @@ class Attachment:
             return
         except OSError:
             data = b""
-        self._tell_size()  # the signal may come behind what was typed into the new window
+        self._tell_size()  # SIGWINCH may arrive after input typed into the resized window
         self._take(data)
         if self._full():
             self._stop_reading()
@@ -439,7 +439,7 @@ class Attachment:
         self._left.set()
 
     def _stream_signal(self, number: int) -> None:
-        """Send a signal, or keep it until somebody can take it."""
+        """Send a signal to the job, or queue it until the job is attached."""
         if self._stream is None or self._job is None:
             self._early.append(number)
         else:

@@ -1,6 +1,6 @@
-"""Serves the pipes that stand for the caller's descriptors above 2 in a job: our side of `omcore.cluster.protocol.pieces`.
+"""Serves the pipes that replace the caller's descriptors above 2 in a job (see `omcore.cluster.protocol.pieces`).
 
-Input is only looked at (pread, tee), and taken out of the caller's file or pipe once the job has read it.  What the job
+Input is only peeked at (pread, tee), and taken out of the caller's file or pipe once the job has read it.  What the job
 leaves stays for the next reader, as in a shell.
 """
 
@@ -38,7 +38,7 @@ class Sink:
         self._waiting: deque[asyncio.Future[OSError | None]] = deque()
 
     async def write(self, data: bytes) -> OSError | None:
-        """Write all of it; return the error, if there is one."""
+        """Write all of `data`; return the error, if there is one."""
         self._writer = self._writer or Writer(Delivery("", self._fd, None, None), self._wrote)
         done: asyncio.Future[OSError | None] = asyncio.get_running_loop().create_future()
         self._waiting.append(done)
@@ -82,7 +82,7 @@ class Source:
                 await self._readable()
 
     def _through_pipe(self, call: Callable[[int, int, int], int], most: int) -> bytes:
-        """Unlike read(), these calls can be told not to wait without changing flags that the caller shares with us."""
+        """Read with tee or splice, which can be non-blocking without changing flags that the caller shares."""
         reader, writer = os.pipe()
         try:
             if fcntl.fcntl(self._fd, fcntl.F_GETPIPE_SZ) > USUAL_PIPE:
@@ -116,7 +116,7 @@ def _splice(source: int, target: int, most: int) -> int:
 
 
 class Courier:
-    """The caller's descriptors.  With `many` several jobs use them, so none of the jobs may close one."""
+    """Serves the caller's descriptors to jobs.  With `many`, several jobs share them and none may close one."""
 
     def __init__(
         self, descriptors: Sequence[Descriptor], connect: Connect, say: Callable[[str], None], many: bool = False
@@ -150,7 +150,7 @@ class Courier:
 
 
 class Errand:
-    """The descriptors of one job; `failed` says that it has lost input or output."""
+    """Serves the caller's descriptors to one job; `failed` is set if input or output was lost."""
 
     def __init__(self, courier: Courier, client: SocketClient, connect: Connect, job: JobId) -> None:
         self.failed = False
@@ -168,7 +168,7 @@ class Errand:
         await self._task
 
     def cancel(self) -> None:
-        """Stop serving."""
+        """Stop serving the job's descriptors."""
         self._task.cancel()
 
     async def _serve(self, first: SocketClient, connect: Connect, job: JobId) -> None:
@@ -211,7 +211,7 @@ class Errand:
             return
         if fd in self._working and not self._working[fd].done():
             if fd not in self._peeking or (flag == pieces.MORE and offset <= self._offsets[fd]):
-                return  # it will be repeated if it is news
+                return  # it will be resent if it is new
             self._working[fd].cancel()
         work = self._write(fd, end, offset, flag, data) if isinstance(end, Sink) else self._read(fd, end, offset, flag)
         self._peeking.discard(fd)

@@ -19,7 +19,7 @@ DIFFERS = "after its restart the job's output is not what the reader already has
 
 
 class Delivery:
-    """One stream and its descriptor.  Blocking, for one thread; the methods raise OSError."""
+    """Writes one output stream to its descriptor.  Blocking, for one thread; the methods raise OSError."""
 
     def __init__(self, name: str, fd: int, file: OutputFile | None, repeats: Repeats | None) -> None:
         self._name = name
@@ -56,7 +56,7 @@ class Delivery:
             self._repeats.catch_up()
 
     def _expect_own_end(self, repeats: Repeats, offset: int, shown: int) -> None:
-        """After `run >out` and a restart, `attach >>out` gets bytes with which the file may end already."""
+        """Skip output that the file already ends with, as when `attach` appends to it after a restart."""
         if offset >= shown or not self._found_bytes:
             return
         repeats.begin_at(offset)
@@ -68,7 +68,7 @@ class Delivery:
         repeats.rewind(offset)
 
     def finish(self) -> None:
-        """The stream has ended."""
+        """Write the bytes that were held back, at the end of the stream."""
         if self._repeats:
             self._write(self._repeats.finish())
 
@@ -82,7 +82,7 @@ class Delivery:
 
 
 class Deliveries:
-    """All descriptors of one caller."""
+    """Creates the `Delivery` for each of a caller's output descriptors."""
 
     def __init__(self) -> None:
         self._files: dict[tuple[int, int], OutputFile] = {}

@@ -36,7 +36,7 @@ LOCK_FILE = re.compile(r"(?<![bc])lock|\.lck$|\.pid$", re.I)
 
 
 class Passing(msgspec.Struct):
-    """What becomes of the caller's descriptors."""
+    """The caller's descriptors, sorted into passed, refused and ignored."""
 
     passed: list[Descriptor] = []
     refused: list[str] = []  # a sentence for each one that is meant for the job and cannot be passed
@@ -51,7 +51,7 @@ class Passing(msgspec.Struct):
 
 
 class Evidence:
-    """What shows that a descriptor is meant for the job."""
+    """Evidence from the command, its script and the environment that a descriptor is meant for the job."""
 
     def __init__(self, words: Collection[str], asked: Collection[int], scripts: Collection[str]) -> None:
         self._words, self._asked, self._scripts = words, asked, scripts
@@ -105,7 +105,7 @@ def inherited() -> list[int]:
 def plan(
     spec: RunSpec, asked: Collection[int], lines: Collection[str] = (), shared: bool = False, skip: Collection[int] = ()
 ) -> Passing:
-    """Decide for all inherited descriptors but `skip`.
+    """Decide how to pass each inherited descriptor, except those in `skip`.
 
     `asked`: those of --fd.  `lines`: the commands of --each; `shared`: several of them run at once.
     """
@@ -200,7 +200,7 @@ def _within_bounds(way: Descriptor, spec: RunSpec, passed: list[Descriptor], sha
 
 
 def _same(fd: int, other: int) -> bool:
-    """Whether both lead to the same place, so that the order of what is written to them must be kept."""
+    """Return whether two descriptors share a target, so that the order of their writes must be kept."""
     found = os.fstat(fd)
     if not os.path.samestat(found, os.fstat(other)):
         return False

@@ -1,4 +1,4 @@
-"""A regular file that takes a job's output, and is cut back when the job goes on from an earlier moment.  Blocking."""
+"""A regular file that takes a job's output, and is truncated when the job resumes from an earlier point.  Blocking."""
 
 from __future__ import annotations
 

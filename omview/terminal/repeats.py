@@ -18,7 +18,7 @@ _ANY, _NONE = -1, -2  # in place of a checksum: all bytes fit, and none
 
 
 class Repeats:
-    """One stream, from `start` on."""
+    """Filters repeated output from one stream, beginning at offset `start`."""
 
     def __init__(self, start: int = 0) -> None:
         self.differs = False  # the reader has bytes that the job did not write again, or nobody can tell

@@ -26,7 +26,7 @@ class Writer(threading.Thread):
         self.start()
 
     def put(self, offset: int, data: bytes) -> None:
-        """Queue bytes."""
+        """Queue output for the writer thread."""
         self._steps.put((partial(self.delivery.write, offset, data), len(data)))
 
     def rewind(self, offset: int) -> None:

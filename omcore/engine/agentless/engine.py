@@ -1,4 +1,4 @@
-"""What a front end connects to with `omview --agentless`: speaks like an engine, and may only look.
+"""The read-only stand-in for an engine that front ends connect to with `omview --agentless`.
 
     Elsewhere.door = Onlooker(("ana@ash", "birch")).door
 
@@ -93,7 +93,7 @@ class Onlooker:
             case requests.AskSessions():
                 await channel.send(await self._sessions(message.node))
             case _:
-                raise Refused("These machines are only looked at, by plain ssh: they have no engine.", self._upgrade())
+                raise Refused("These machines are read-only over ssh: they have no engine.", self._upgrade())
 
     def _upgrade(self) -> str:
         return f"omview add {self._hosts[0]}"
@@ -137,7 +137,7 @@ class Onlooker:
                     group.create_task(self._list(machine, channel))
 
     async def _list(self, machine: Machine, channel: Channel) -> None:
-        """Yield the process list of one machine while somebody looks, across all interruptions."""
+        """Stream one machine's process list to a front end, resuming after interruptions."""
         with contextlib.suppress(ConnectionError):
             while True:
                 try:

@@ -15,13 +15,13 @@ from omcore.errors import OmError, PeerUnreachable
 THERE = Path(__file__).with_name("there.sh")
 GREETING = b"omview-look 1\n"
 END = b".\n"
-MAX_LINES = 200  # of what a login there says before
+MAX_LINES = 200  # that a remote login may print first
 ANSWER_S = 20.0
 MAX_ANSWER_BYTES = 16 << 20
 
 
 def command(size: int) -> str:
-    """Return one word for the login shell there, which runs the script that we send."""
+    """Return the command for the remote login shell that runs the script we send."""
     return "exec sh -c " + shlex.quote(f'eval "$(dd bs=1 count={size} 2>/dev/null)"')
 
 

@@ -38,7 +38,7 @@ from omcore.types import (
 
 T = TypeVar("T")
 LOAD_S = 1.0
-SOON_S = 0.3  # to the second question: shares need two
+SOON_S = 0.3  # delay of the second sample: percentages need two
 LIST_S = 2.0
 STALE_S = 3.5
 AGAIN_S = (1.0, 30.0)
@@ -49,12 +49,12 @@ NONSENSE = (ValueError, KeyError, IndexError, OverflowError)
 
 
 class Machine:
-    """`host` is the name for ssh.  `tell` gets events: "lost" with the reason, "back", "session"."""
+    """A machine watched over ssh at `host`.  `tell` gets events: "lost" with the reason, "back", "session"."""
 
     def __init__(self, number: int, host: str, name: str, tell: Callable[[str, str], None]) -> None:
         self.number, self.host, self.name = number, host, clean(name, NODE_LIMIT)
         self.tried = asyncio.Event()
-        """It has answered, or not: what is known of it is worth showing."""
+        """Set once the machine has answered or failed, so that its state is worth showing."""
         self._tell = tell
         self._login: Login | None = None
         self._facts: parse.Machine | None = None
@@ -80,7 +80,7 @@ class Machine:
                 pause = AGAIN_S[0]
             if self._trouble != told_of:
                 self._tell("lost", self._trouble)
-            await asyncio.sleep(pause * random.uniform(0.7, 1.0))  # many that lost one line do not come back at once
+            await asyncio.sleep(pause * random.uniform(0.7, 1.0))  # jitter, so that machines do not reconnect together
             pause = min(2 * pause, AGAIN_S[1])
 
     async def _watch(self) -> None:
@@ -108,7 +108,7 @@ class Machine:
             await login.close()
 
     def view(self) -> NodeView:
-        """Return the machine as a node that takes no part in anything."""
+        """Return the machine as a read-only node."""
         age_s = time.monotonic() - self._heard_at if self._heard_at else None
         lost = self._login is None and self.tried.is_set()
         trouble = self._trouble if lost else "" if self._heard_at else "no answer yet"
@@ -125,7 +125,7 @@ class Machine:
             key, self.number, self.name, state, False, age_s, self._sample, info, can_guest=False, why_not=why
         )
 
-    # -- what is asked for while somebody looks
+    # -- queries on behalf of a front end
 
     def _now(self) -> tuple[Login, parse.Machine]:
         if self._login is None or self._facts is None:
@@ -136,7 +136,7 @@ class Machine:
         return await understood(login, "processes", lambda lines: parse.processes(lines, facts.page_bytes))
 
     async def processes(self) -> AsyncIterator[ProcDelta]:
-        """Yield its processes every two seconds: first all, then differences.  Raises OmError when it is gone."""
+        """Yield the process list every two seconds, first in full, then as deltas.  Raises OmError if disconnected."""
         login, facts = self._now()
         rows = Rows(self.number)
         full = True
@@ -151,23 +151,23 @@ class Machine:
             await asyncio.sleep(LIST_S)
 
     async def sessions(self) -> tuple[SessionView, ...]:
-        """Return who is logged in there.  Raises OmError when it is gone."""
+        """Return the machine's login sessions.  Raises OmError if disconnected."""
         login, facts = self._now()
-        if not self._sessions.members:  # shares need two readings
+        if not self._sessions.members:  # percentages need two readings
             await self._logins(login, facts)
             await asyncio.sleep(SOON_S)
         return await self._logins(login, facts)
 
     def past(self) -> tuple[SessionEvent, ...]:
-        """Return logins and logouts since it is watched, newest first."""
+        """Return logins and logouts since watching began, newest first."""
         now = time.monotonic()
         return tuple(coming.event(self.number, now) for coming in reversed(self._past))
 
     async def _logins(self, login: Login, facts: parse.Machine) -> tuple[SessionView, ...]:
-        """Return its sessions without our own, and report new ones."""
+        """Return the machine's sessions without our own, and report new ones."""
         if ours := parse_connection(facts.came):
             self._ours.add(ours)
-        async with self._reading:  # an older reading would take back what a newer one told
+        async with self._reading:  # an older reading must not overwrite a newer one
             stats = await self._stats(login, facts)
             to_name, to_ask = parse.of_logins(stats)
             host = parse.ToldHost(stats, await named(login, to_name), facts.order, self._sample.uptime_s)
@@ -188,7 +188,7 @@ async def understood(login: Login, question: str, read: Callable[[list[str]], T]
     try:
         return read(lines)
     except NONSENSE as error:
-        raise PeerUnreachable("What answers there says strange things of itself.") from error
+        raise PeerUnreachable("The machine sent an invalid answer.") from error
 
 
 async def named(login: Login, pids: Collection[int]) -> parse.Names:
@@ -209,7 +209,7 @@ class Gauge:
         self._sensor = HostSensor(Limits("machine", "machine", self._cores, 0), lambda path: self._texts.get(path, ""))
 
     def read(self, lines: list[str]) -> LoadSample:
-        """Return the sample in an answer to `load`; raises whatever parsing nonsense raises."""
+        """Parse the answer to `load`; malformed input raises one of `NONSENSE`."""
         self._texts = parse.texts(lines)
         self.terminals = frozenset(self._texts.pop("/dev/pts", "").split())
         self._texts["/proc/self/net/dev"] = self._texts.get("/proc/net/dev", "")

@@ -1,6 +1,6 @@
 """Parser for the answers of `there.sh`.  Another machine sent them, so every value is checked and bounded.  Pure.
 
-Functions raise `ValueError` for nonsense.
+Functions raise `ValueError` for malformed input.
 """
 
 from __future__ import annotations
@@ -18,12 +18,12 @@ from omcore.types import Connection, LoadSample, replace
 
 MOST_PROCESSES = 20_000
 MOST_NUMBER = 1 << 53
-"""Whatever is counted on a machine is less than this, and whoever reads our JSON can hold it."""
+"""Upper bound for counters: above any real value, and small enough for all JSON readers."""
 MOST_CORES = 1 << 16
 
 
 class Machine(msgspec.Struct, frozen=True):
-    """What does not change while the machine runs."""
+    """Facts about a watched machine that do not change while it runs."""
 
     cores: int
     page_bytes: int
@@ -55,10 +55,10 @@ def texts(lines: Iterable[str]) -> dict[str, str]:
 
 
 def bounded(sample: LoadSample) -> LoadSample:
-    """Return the sample if its figures are possible."""
+    """Return the sample if all its values are in range; otherwise raise ValueError."""
     figures = [getattr(sample, name) for name in LoadSample.__struct_fields__]
     if not all(figure is None or 0 <= figure < MOST_NUMBER for figure in figures):
-        raise ValueError("these are no figures of a machine")
+        raise ValueError("a load value is out of range")
     return sample
 
 
@@ -69,7 +69,7 @@ def processes(lines: Iterable[str], page_bytes: int) -> dict[int, Stat]:
         one = parse_stat(text.encode(errors="surrogateescape"))
         numbers = (getattr(one, name) for name in Stat.__struct_fields__ if name not in ("comm", "state"))
         if len(found) == MOST_PROCESSES or len(one.state) != 1 or any(abs(n) >= MOST_NUMBER for n in numbers):
-            raise ValueError("this is no list of processes")
+            raise ValueError("invalid process list")
         found[_pid(path)] = replace(one, rss_pages=one.rss_pages * page_bytes // PAGE_BYTES)
     return found
 
@@ -111,7 +111,7 @@ class ToldHost(msgspec.Struct):
     now: int = 0
 
     def hear(self, lines: Iterable[str]) -> None:
-        """Take in the answer to `logins`."""
+        """Parse and store the answer to `logins`."""
         for line in lines:
             path, _, text = line.partition(":")
             first, _, rest = line.partition(" ")
@@ -200,5 +200,5 @@ def _pid(path: str) -> int:
 
 def _between(least: int, number: int, most: int) -> int:
     if not least <= number < most:
-        raise ValueError("a number that cannot be")
+        raise ValueError("a number is out of range")
     return number

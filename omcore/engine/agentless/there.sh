@@ -1,6 +1,6 @@
-# What runs on a machine that `omview --agentless` looks at: a shell, small programs, /proc. It writes nothing.
+# Runs on a machine that `omview --agentless` watches. Needs a shell, basic tools and /proc, and writes nothing.
 # It answers questions, one a line; a dot ends each answer. What users of that machine can choose (names, command
-# lines) stands only behind a path, so no line of theirs can pass for another.
+# lines) is always prefixed with a path, so that it cannot be mistaken for another line.
 LC_ALL=C
 export LC_ALL
 exec 2>/dev/null

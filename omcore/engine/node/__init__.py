@@ -1,1 +1,1 @@
-"""The node: makes all parts, takes packets and requests, wakes the parts once a second."""
+"""The running node: creates all components, dispatches packets and requests, and ticks once a second."""

@@ -1,4 +1,4 @@
-"""All parts of an engine, made lowest first: each gets the context, and of the others only what it needs."""
+"""Creates the engine's components in dependency order.  Each gets the context and only the others that it needs."""
 
 from __future__ import annotations
 
@@ -71,12 +71,12 @@ from omcore.types import (
 
 
 class Parts(ABC):
-    """Makes the parts and joins them; `Node` lets them live."""
+    """Creates and connects the engine's components; the subclass `Node` runs them."""
 
     context: Context
     transport: ZmqTransport
     host: HostSensor
-    images: Path  # where those of jobs on their way lie
+    images: Path  # the directory for images of moving jobs
 
     def __init__(self, places: Paths, config: Config, kind: str) -> None:
         self.places = places
@@ -91,22 +91,22 @@ class Parts(ABC):
 
     @abstractmethod
     def numbered(self) -> None:
-        """Our own entry in the roster may be new: number, info, and what is built on the number."""
+        """Update this node's number, info and dependent components after a roster change."""
 
     @abstractmethod
     def restart(self) -> None:
-        """Begin a new life soon."""
+        """Schedule a restart of the node."""
 
     @abstractmethod
     def heard_of_me(self, teller: NodeId, info: NodeInfo) -> None:
-        """What others say of this node."""
+        """Handle another node's report about this node."""
 
     @abstractmethod
     def handlers(self) -> Handlers:
-        """What the node itself answers."""
+        """Return the node's own request handlers."""
 
     def make(self, rules: tuple[Rule, ...]) -> None:
-        """Make all parts; `rules`: the alerts of config.toml."""
+        """Create all components; `rules` are the alert rules of config.toml."""
         self._make_membership()
         self.gossip_loop = GossipLoop(self.context, self.transport, self.greeting.greet)
         self.reachability = Reachability(self.context, self.transport)
@@ -117,7 +117,7 @@ class Parts(ABC):
             self.images,
             self.criu,
             self.reachability,
-            place=lambda *wished: self.placement.find(*wished),  # another number makes another one
+            place=lambda *wished: self.placement.find(*wished),  # replaced when the node is renumbered
         )
         self.lending = Lending(self.jobs.jobs, self.node_settings, self.jobs.evictions)
         self._look_around(rules)
@@ -125,7 +125,7 @@ class Parts(ABC):
         self._answer_by()
 
     def _make_membership(self) -> None:
-        """Make what deals with the other members and with keys, lowest first."""
+        """Create the components for membership and keys, in dependency order."""
         context, transport, guard = self.context, self.transport, self.guard
         listening = self.listening = Listening(context, transport, lambda: self.membership.changed())
         signers = self.signers = Signers(context)
@@ -168,7 +168,7 @@ class Parts(ABC):
         self.node_settings = NodeSettingsStore(context, greeting, self.numbered)
 
     def _look_around(self, rules: tuple[Rule, ...]) -> None:
-        """Make what people look at."""
+        """Create the monitoring components."""
         context, jobs = self.context, self.jobs
         self.overview = Overview(context, jobs.jobs, jobs.examining, jobs.moving, jobs.heirs)
         self.rebalance = Rebalancing(context, self.overview, jobs.job_settings)
@@ -211,7 +211,7 @@ class Parts(ABC):
         )
 
     def _answer_by(self) -> None:
-        """Take up what each part answers; `_build_on_number` does so for those that are made anew."""
+        """Register the components' handlers; `build_on_number` registers those that it recreates."""
         context, permissions, jobs = self.context, self.permissions, self.jobs
         to_home = ToHome(jobs.jobs, jobs.at_home, jobs.heirs, self.overview)
         self.attach = Attach(jobs.jobs, jobs.queue.run, self.sessions, to_home.home_name)
@@ -248,7 +248,7 @@ class Parts(ABC):
         )
 
     def build_on_number(self) -> None:
-        """What knows this node by its number is made anew when that changes."""
+        """Create, or recreate, the components that depend on this node's number."""
         number = self.context.info.number
         context, jobs = self.context, self.jobs
         self.placement = Placement(context, random.Random(self.rng.getrandbits(64)), jobs.job_settings)
@@ -271,7 +271,7 @@ class Parts(ABC):
         self.answers.add(self.placement, self.balancer, self.lists)
 
     def _listed(self) -> dict[int, NodeId]:
-        """The other nodes whose processes may be looked at: none, where this one is a member that may only look."""
+        """Return the other nodes whose processes may be listed; none if this node is a read-only member."""
         if self.context.role(self.context.me) is not Role.WORK:
             return {}
         return {number: node for number, node in self.context.cluster.numbers.items() if node != self.context.me}

@@ -1,4 +1,4 @@
-"""What front ends ask of the engine: checked by the table of requests, noted, answered by the part that names it."""
+"""Authorises, audits and dispatches the requests of front ends."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from omcore.types import Actor
 
 
 class FrontEnds:
-    """Takes all requests that come by the control socket."""
+    """Handles all requests that arrive on the control socket."""
 
     def __init__(self, context: Context, permissions: Permissions, answers: Answers) -> None:
         self._context = context
@@ -24,7 +24,7 @@ class FrontEnds:
         self._answers = answers
 
     async def handle(self, request: Any, channel: Channel) -> None:
-        """Answer one request; errors are told by the caller."""
+        """Answer one request; the caller reports errors."""
         actor = self._permissions.actor(channel.uid)
         caller = Caller(actor, channel, self._permissions.sight(actor, channel.confinement.blind))
         user = channel.share.user if channel.share.limited else None
@@ -34,15 +34,15 @@ class FrontEnds:
                 await self._context.cpu.run(user, self._answers.to_front_end(caller, request))
 
     def _allow(self, actor: Actor, request: Any, sandbox: str) -> None:
-        """Whether this user may ask that of a system engine at all; raises `Refused`."""
+        """Raise `Refused` unless the user may send this kind of request to a system engine."""
         if isinstance(request, requests.Drain) and request.what == "look":
-            return  # it only tells
+            return  # read-only
         who = requests.who_may(type(request))
         if self._permissions.system and actor.uid != ROOT and who is requests.Who.ROOT:
             text = f"Only root may do that: this is the engine of all users of {self._context.info.name}."
             raise Refused(text, "Run it with sudo; or run an engine of your own: omview serve --daemon")
         if sandbox and not (who is requests.Who.ANYBODY and type(request) in requests.LOOKING):
-            text = f"This program {sandbox}, so the engine of all users lets it only look."
+            text = f"This program {sandbox}, so the engine of all users gives it read-only access."
             raise Refused(text, "Run the command in an ordinary login.")
         if isinstance(request, requests.Run | requests.SubmitList | requests.Adopt):
             self._permissions.check_runs(actor)

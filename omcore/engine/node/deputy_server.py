@@ -1,7 +1,7 @@
-"""The door for deputies in place: each is seated at its job's terminal as any other deputy, in frames of its own.
+"""The server for deputies: attaches each to its job's terminal, using the deputies' own frame format.
 
-Who may come is known beforehand: the very process that was written down when its program was adopted, which the
-kernel vouches for.  The deputy of a part comes through a tunnel, and the runner of its job vouches for it.
+Only the process that was recorded when its program was adopted may connect, and the
+kernel identifies it.  The deputy of a part comes through a tunnel, and the runner of its job vouches for it.
 """
 
 from __future__ import annotations
@@ -55,10 +55,10 @@ class Deputies:
         self.tunnels = Tunnels(jobs.context, to_home=False)
 
     async def start(self) -> None:
-        """Bind the socket; the engine's lock says that nobody else is there."""
+        """Bind the deputies' socket; the engine's lock guarantees that it is not in use."""
         self._path.unlink(missing_ok=True)
         sock = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
-        mask = os.umask(0o111 if self._jobs.permissions.system else 0o177)  # those of its users are theirs
+        mask = os.umask(0o111 if self._jobs.permissions.system else 0o177)  # deputies run as their users
         try:
             sock.bind(str(self._path))
         finally:
@@ -66,7 +66,7 @@ class Deputies:
         self._server = await asyncio.start_unix_server(self._serve, sock=sock)
 
     def tunnelled(self, sender: NodeId, piece: DeputyBytes) -> None:
-        """Take a piece of the connection of a part's deputy; the first one comes from the runner of its job only."""
+        """Handle tunnelled data from a part's deputy.  Only the job's runner may open a tunnel."""
         whole = self._jobs.homes.get(piece.job)
         new = piece.number == 0 and not piece.last and (sender, piece.line) not in self.tunnels.open
         if new and whole is not None and whole.owner == sender and self._has_room(whole):
@@ -76,7 +76,7 @@ class Deputies:
         self.tunnels.received(sender, piece)
 
     def _has_room(self, whole: HomeJob) -> bool:
-        """Two connections for each part, because that of a killed engine counts until its silence is noticed."""
+        """Return whether a job may open a tunnel.  Each part gets two: a killed engine's counts until it times out."""
         uid, homes = whole.meta.uid, self._jobs.homes.values()
         parts = sum(bool(home.meta.part_of and home.meta.uid == uid and home.terminal.awaited) for home in homes)
         spare = sum(end.user == uid for end in self.tunnels.open.values()) - parts
@@ -86,7 +86,7 @@ class Deputies:
         return sum(end.peer == whole.owner for end in self.tunnels.of(whole.id)) < most
 
     async def close(self) -> None:
-        """Hang up: deputies wait for the next engine."""
+        """Close all connections; deputies wait for the next engine."""
         self.tunnels.close()
         if self._server:
             self._server.close()
@@ -97,7 +97,7 @@ class Deputies:
     async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         stranger = self._deputies.job_of(peer_pid(writer.get_extra_info("socket"))) is None
         closed = self._server is None or not self._server.is_serving()
-        if stranger or closed or len(self._writers) >= MAX_DEPUTIES:  # or a moment too early: then it comes again
+        if stranger or closed or len(self._writers) >= MAX_DEPUTIES:  # a deputy that is too early retries
             writer.close()
             return
         self._writers.add(writer)
@@ -113,7 +113,7 @@ class Deputies:
             self._writers.discard(writer)
 
     async def _serve_part(self, sock: socket.socket, whole: JobId) -> None:
-        """Serve a deputy that stands in the job `whole`, wherever that runs."""
+        """Serve a deputy that is inside the job `whole`, wherever that runs."""
         reader, writer = await asyncio.open_unix_connection(sock=sock)
         with _serving(writer):
             line = _PartLine(reader, writer)
@@ -158,7 +158,7 @@ def _serving(writer: asyncio.StreamWriter) -> Iterator[None]:
 
 
 class _Line:
-    """One deputy's connection, as the terminal of a job wants to see it (`omcore.engine.runtime.control_socket.Channel`)."""
+    """A deputy's connection, with the interface of `control_socket.Channel` that a job's terminal expects."""
 
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self._reader = reader
@@ -170,11 +170,11 @@ class _Line:
 
     @property
     def pid(self) -> int:
-        """The deputy's process."""
+        """The deputy's PID."""
         return peer_pid(self._writer.get_extra_info("socket"))
 
     async def next(self) -> tuple[int, bytes]:
-        """The next frame; raises ConnectionError at the end."""
+        """Return the deputy's next frame; raises ConnectionError at EOF."""
         while not self._ready:
             data = await self._reader.read(READ)
             if not data:
@@ -192,13 +192,13 @@ class _Line:
         return JobId(hello["job"]), (out, err, tty)
 
     async def hear(self) -> None:
-        """Put what the deputy says where `receive` finds it."""
+        """Queue the deputy's messages for `receive`."""
         while True:
             kind, payload = await self.next()
             await self._inbox.put(_request(kind, payload))
 
     async def receive(self) -> Any:
-        """The next message of the deputy."""
+        """Return the deputy's next message."""
         return await self._inbox.get()
 
     def write(self, message: object) -> None:
@@ -248,7 +248,7 @@ class _PartLine(_Line):
 
 
 def _request(kind: int, payload: bytes) -> object:
-    """What a frame of a deputy means; raises ValueError or KeyError for none."""
+    """Convert a deputy's frame to a request; raises ValueError or KeyError if it is invalid."""
     if kind == wire.K_TYPED:
         (offset,) = frames.IN.unpack_from(payload)
         return requests.Input(offset, payload[frames.IN.size :])
@@ -268,7 +268,7 @@ def _request(kind: int, payload: bytes) -> object:
 
 
 def _said(message: object) -> bytes:
-    """The frame for what a job's terminal tells its deputies."""
+    """Encode a message from a job's terminal as a frame for its deputy."""
     match message:
         case requests.Attached():
             return frames.frame(wire.K_ATTACHED, frames.pack({"typed": message.typed}))

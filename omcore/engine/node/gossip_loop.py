@@ -1,4 +1,4 @@
-"""The gossip at work: ticked when it is due, given what comes, and what it says is carried out."""
+"""Drives the gossip protocol: runs its timer, feeds it messages and performs its outputs."""
 
 from __future__ import annotations
 
@@ -21,14 +21,14 @@ log = logging.getLogger(__name__)
 
 GOODBYES, GOODBYE_S = 4, 0.1
 LEAST_S = 0.02  # between two ticks
-UNREAD_S = 0.1  # to the next look, while messages wait to be read: nothing is due before they are
+UNREAD_S = 0.1  # poll interval while messages are unread; nothing is due until they are read
 
 
 class GossipLoop:
-    """Between the gossip, which decides, and the network."""
+    """Connects the pure gossip logic to the network."""
 
     def __init__(self, context: Context, transport: Transport, greet: Callable[[list[NodeId]], None]) -> None:
-        """`greet`: says hello to nodes that are back."""
+        """`greet` is called with nodes that respond again."""
         self._context = context
         self._transport = transport
         self._greet = greet
@@ -36,7 +36,7 @@ class GossipLoop:
         self._wakes = 0.0
 
     def came(self, sender: NodeId, data: bytes) -> None:
-        """A member told us something."""
+        """Handle a gossip message from a member."""
         number = self._context.cluster.number(sender)
         if not number:
             return  # a member whose number another one has: it will get a new one
@@ -46,13 +46,13 @@ class GossipLoop:
             self.perform(self._context.gossip.receive(some, number, self._context.now()))
 
     def failed(self, node: NodeId) -> None:
-        """A node could not be reached: it is asked after sooner."""
+        """Report an unreachable node to the gossip, so that it is probed sooner."""
         number = self._context.cluster.number(node)
         if number:
             self.perform(self._context.gossip.failed(number, self._context.now()))
 
     def perform(self, outputs: list[Output]) -> None:
-        """Carry out what the gossip says."""
+        """Send the messages and record the events that the gossip logic has produced."""
         for output in outputs:
             match output:
                 case Send(to, data):
@@ -79,7 +79,7 @@ class GossipLoop:
         self._context.changed()
 
     async def run(self) -> None:
-        """Tick the gossip when it is due, also where a message that came brought that forward."""
+        """Tick the gossip at each deadline, which an incoming message may bring forward."""
         while True:
             unread = self._transport.unread_since
             wait_s = UNREAD_S if unread else max(LEAST_S, self._context.gossip.deadline - self._context.now())
@@ -93,7 +93,7 @@ class GossipLoop:
                 self.perform(self._context.gossip.tick(self._context.now()))
 
     async def say_goodbye(self) -> None:
-        """Tell the others that we leave, and give the words a moment to go out."""
+        """Announce that this node is leaving, and wait briefly for the messages to be sent."""
         self._context.gossip.unread(None)  # nobody reads any more
         self.perform(self._context.gossip.leave(self._context.now()))
         if len(self._context.cluster.numbers) > 1:
@@ -104,7 +104,7 @@ class GossipLoop:
 
 @contextlib.contextmanager
 def going_on(what: str) -> Iterator[None]:
-    """One round that fails is logged; the next one comes all the same."""
+    """Log and suppress an error in one round of a loop, so that the loop continues."""
     try:
         yield
     except Stalled:

@@ -1,4 +1,4 @@
-"""What the table [gossip] of config.toml means to the gossip."""
+"""Converts the [gossip] table of config.toml to the gossip's configuration."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ ACK_PART = 0.5  # of probe_s: the time to answer before others are asked to try
 
 
 def gossip_config(settings: GossipSettings) -> GossipConfig:
-    """The person's choice where there is one, this project's for everything else."""
+    """Return the gossip configuration: the user's settings, with defaults for the rest."""
     usual = GossipConfig()
     return GossipConfig(
         interval_s=settings.interval_s,

@@ -1,4 +1,4 @@
-"""All jobs of a node: those whose home is here and those that this node holds; and what moving one needs first."""
+"""Manages a node's jobs, both those whose home it is and those it has a copy of, and the components that move them."""
 
 from __future__ import annotations
 
@@ -80,21 +80,21 @@ from omcore.types import Account, Actor, HomeDoor, JobId, JobWishes, NodeId
 
 log = logging.getLogger(__name__)
 
-KEEP_ENDED = 50  # of each user, and as many of his lines of `run --each`
+KEEP_ENDED = 50  # per user, and as many again for `run --each`
 OUTPUT_WAITING = 1024  # pieces of one user
 FIND_S = 3.0
-"""How long a starting engine waits for its pods before it answers faces and nodes."""
+"""How long a starting engine waits for its pods before it answers front ends and nodes."""
 FROM_OWNER = (StreamOut, PieceOut, Owner, NotOwner, Progressed)
 ASKS_HOLDER = (
     handoff.Prepare, handoff.Freeze, handoff.Go, handoff.Abort, handoff.Reclaim, handoff.Ask, handoff.Probe,
     handoff.Adopt, handoff.Drop, handoff.Resumed, handoff.Undone, handoff.Held,
 )  # fmt: skip
-"""What deserves an answer even from a node that never heard of the job (or was rebooted): else home reminds it of its
-leftovers for ever, and too many of those end all moves."""
+"""Messages that need an answer even if this node does not know the job (or was rebooted).  Otherwise the home asks
+about its leftovers forever, and too many of those block all moves."""
 
 
 class JobManager:
-    """The parts that deal with the node's jobs, lowest first; and what jobs report to them (`JobEvents`)."""
+    """Creates the components that deal with jobs, and routes job events (`JobEvents`) to them."""
 
     def __init__(
         self,
@@ -152,10 +152,10 @@ class JobManager:
             self.queue.obey,
         )
 
-    # -- life
+    # -- lifecycle
 
     async def start(self) -> None:
-        """Find the jobs that went on without an engine, and finish or undo what was open."""
+        """Find the jobs that kept running without an engine, and finish or roll back their pending operations."""
         await self.deputies.recover()
         await self.recovery.start()
         await asyncio.to_thread(workspace.sweep, self._context.paths.state)
@@ -165,12 +165,12 @@ class JobManager:
         self.records.sweep_images({record.job for record in records})
         await asyncio.to_thread(self.jobs.addresses.sweep)
         claiming = {record.job for record in records if self.heirs.unfinished(record) is not None}
-        # What is held comes first: a home that asks us must never hear "no copy" because we have not looked yet.
+        # Load local copies first: a home must never be told "no copy" just because we have not looked yet.
         for record in records:
             self.held[record.job] = LocalCopy(self.jobs, record.job, recovered=False)
         if records and not self.jobs.permissions.system:
             self.door_calls.listen()
-        # CRIU may be at work in a pod for minutes; until then that job answers nobody, but all else goes on.
+        # CRIU may be busy in a pod for minutes.  That job does not answer until then, but everything else runs.
         finding = [self._context.spawn(self.held[record.job].recover(record)) for record in records]
         if finding:
             await asyncio.wait(finding, timeout=FIND_S)
@@ -187,7 +187,7 @@ class JobManager:
         self._forget_old()
 
     def _journal(self, meta: Meta) -> Journal | None:
-        """The journal as the disk has it; written again and synced before anybody acts on it."""
+        """Load a job's journal, and rewrite and sync it before anything acts on it."""
         try:
             file = JournalFile(self.jobs.homes_store.directory(meta.id) / JOURNAL)
         except OSError as error:
@@ -206,7 +206,7 @@ class JobManager:
             file.close()
 
     async def close(self) -> None:
-        """The engine ends; shims and jobs go on."""
+        """Close all job components; shims and jobs keep running."""
         self._closed = True
         await self.queue.close()
         await self.adopting.settle()
@@ -223,7 +223,7 @@ class JobManager:
         await asyncio.to_thread(self.jobs.pod_fork_server.close)
 
     def equip(self, criu: Criu) -> None:
-        """There is a CRIU now: the pods that began without one use it, and who could not move is looked at again."""
+        """Give a newly installed CRIU to existing pods, and check unmovable jobs again."""
         self.jobs.criu = criu
         for held in self.held.values():
             for pod in held.pods.values():
@@ -231,7 +231,7 @@ class JobManager:
         self.examining.again()
 
     def tick(self, now: float) -> None:
-        """Once a second: repeat what is unanswered, measure what runs here, forget what ended long ago."""
+        """Resend unanswered messages, measure local jobs and drop long-ended ones.  Called once a second."""
         self.jobs.measuring.turn(now)
         homes = self.homes
         # Nothing crosses the network for a job that sleeps at its home, so it can wait for its turn.
@@ -241,7 +241,7 @@ class JobManager:
         for job in jobs:
             try:
                 job.tick(now)
-            except Exception:  # one job's trouble is not that of the others
+            except Exception:  # one job's failure must not affect the others
                 log.exception("tick failed job=%s", job.id[:8])
         self.deputies.tick()
         self.parting.watch.tick()
@@ -269,7 +269,7 @@ class JobManager:
         return self._asleep_with == len(self.homes)
 
     def _settled(self, job: JobId) -> bool:
-        """Whether a job of this home has ended, or runs here without a move under way."""
+        """Return whether a job of this home has ended, or runs here without a move under way."""
         home = self.homes.get(job)
         if home is None:
             return job not in self.held or not self.held[job].pods
@@ -290,7 +290,7 @@ class JobManager:
     # -- messages
 
     def received(self, sender: NodeId, message: Any) -> None:
-        """A message about jobs, from the network or from ourselves."""
+        """Dispatch a message about a job, from the network or from this node."""
         if isinstance(message, RoomFree):
             self.queue.dispatcher.called(sender, message.ticket)
         elif isinstance(message, Unreserve):
@@ -345,7 +345,7 @@ class JobManager:
             share.do(hand_over)
 
     def parts(self) -> tuple[Part, ...]:
-        """Those that answer other nodes or front ends."""
+        """Return the job components that answer other nodes or front ends."""
         return (
             self.starting,
             self.networks,

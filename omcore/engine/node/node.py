@@ -1,7 +1,7 @@
-"""The engine: one node of the cluster.  Machines' outputs become I/O here, I/O becomes inputs.
+"""The engine as a node of the cluster.  Connects the pure state machines to I/O.
 
-One asyncio loop, a few tasks: receive packets, tick once a second, gossip at its own deadlines.  What they wake is made
-in `parts.py`.
+One asyncio loop runs tasks that receive packets, tick once a second and gossip.  The components are created
+in `assembly.py`.
 """
 
 from __future__ import annotations
@@ -74,17 +74,17 @@ from omcore.types import (
 
 log = logging.getLogger(__name__)
 
-RESTART_S = 0.1  # so that this moment's answers get out
+RESTART_S = 0.1  # lets pending answers go out
 NO_CRIU = "no CRIU here: jobs start but cannot move. omview doctor --fix gets it"
 NO_SETTINGS = NodeSettings()
-CRIU_S = 5.0  # between two looks for it, where there is none
+CRIU_S = 5.0  # interval of searching for CRIU while there is none
 TWIN = "another engine uses this node's key: on a copied disk, remove the state directory before the first start"
 DROPS = {
     Verdict.UNKNOWN: Drop.MALFORMED,
     Verdict.MALFORMED: Drop.MALFORMED,
     Verdict.RATE: Drop.TOO_MANY,
 }
-"""What `omview net` calls the guard's verdicts; the rest is not allowed."""
+"""How `omview net` counts the guard's verdicts; all others count as "not allowed"."""
 IDLE_TASKS, IDLE_PERIOD_S = 0.5, 4
 """A node with many sleeping jobs and fewer runnable tasks than this measures and tends them only this often."""
 
@@ -103,11 +103,11 @@ class Node(Parts):
         self._skipped = 0  # seconds since an idle node last measured
         self._watching = contextlib.ExitStack()
 
-    # -- life
+    # -- lifecycle
 
     async def start(self) -> None:
-        """Open state, sockets and sensors; find the jobs that went on without us.  Raises `OmError`."""
-        # Before anything is begun: a wrong line must be mended.
+        """Open state, sockets and sensors; find the jobs that kept running.  Raises `OmError`."""
+        # Validate the configuration before starting anything.
         find_map(self.config, self.places.config.parent)
         rules = configured_rules(self.config)
         self._lock()
@@ -143,7 +143,7 @@ class Node(Parts):
         await self.control.start()
         self.deputies = Deputies(self.jobs.jobs, self.jobs.deputies, self.jobs.parting.watch, self.attach)
         await self.deputies.start()
-        self.gossip_loop.perform(self.gossip.arrive(self.now()))  # before any answer: who answers is not lost
+        self.gossip_loop.perform(self.gossip.arrive(self.now()))  # before any answer: a node that answers is not lost
         for work in (
             self.packets.receive(),
             self._tick(),
@@ -164,7 +164,7 @@ class Node(Parts):
         return Handlers(front_ends={requests.Stop: lambda _, __: self.stopping.set()})
 
     async def _make_context(self) -> Context:
-        """What all parts share, as the disk has it."""
+        """Load the stored state, and create the context that all components share."""
         places, config = self.places, self.config
         first = not (places.state / NODE_KEY).exists()
         state = await asyncio.to_thread(open_state, places.state, time.time())
@@ -189,7 +189,7 @@ class Node(Parts):
         return find_criu(None, self.places.criu if self.permissions.system else None)
 
     async def _await_criu(self) -> None:
-        """Take up the CRIU that somebody gets while we run, as the warning tells them to; for jobs that run, too."""
+        """Wait for the user to install CRIU, then start using it, also for running jobs."""
         while self.criu is None:
             await asyncio.sleep(CRIU_S)
             self.criu = await asyncio.to_thread(self._find_criu)
@@ -200,7 +200,7 @@ class Node(Parts):
         self.context.changed()
 
     def _lock(self) -> None:
-        """Two engines must never load one key: the kernel's lock on the state directory says who is first."""
+        """Lock the state directory, because two engines must never load the same key."""
         make_private(self.places.state)
         if self.permissions.system:
             make_public(self.places.runtime, RUNTIME_MODE)
@@ -209,7 +209,7 @@ class Node(Parts):
         self._lock_fd = lock_state(self.places.state)
 
     def _renew(self) -> None:
-        """Finish what a leave, a join or a rotation of our key began: this node may have another name, or key."""
+        """Complete a pending leave, join or key rotation, which may change this node's name or key."""
         state = self.places.state
         own_key.take_signed(state)
         for pending, finish in ((own_key.pending, own_key.finish), (own_key.renamed, own_key.drop_name)):
@@ -219,12 +219,12 @@ class Node(Parts):
                 finish(state)
 
     def restart(self) -> None:
-        """Begin a new life soon, when this moment's answers are out: `stopping` is set, `restarting` says why."""
+        """Schedule a restart: set `restarting` now, and `stopping` once pending answers have gone out."""
         self.restarting = True
         asyncio.get_running_loop().call_later(RESTART_S, self.stopping.set)
 
     async def close(self) -> None:
-        """Stop: peers see us leave, shims and jobs go on."""
+        """Stop the engine and announce that to its peers; shims and jobs keep running."""
         await file_server.answers(math.inf)  # the rest writes files, and until then the others must hear us
         self._watching.close()
         self.jobs.queue.stop()
@@ -247,7 +247,7 @@ class Node(Parts):
         unlock_state(self._lock_fd)
         log.info("stopped")
 
-    # -- short words for those who look at an engine from outside
+    # -- shortcuts for code that inspects an engine
 
     @property
     def me(self) -> NodeId:
@@ -286,7 +286,7 @@ class Node(Parts):
     # -- who we are and who the others are
 
     def numbered(self) -> None:
-        """Our own entry in the roster may be new: number, info, and what is built on the number."""
+        """Update this node's number, info and dependent components after a roster change."""
         context, old = self.context, self.context.info
         serial = max(old.serial + 1, int(time.time()))
         settings, addresses = self.node_settings.told, self.listening.addresses
@@ -312,7 +312,7 @@ class Node(Parts):
             self.transport.send(node, PEER.encode(message))
 
     def heard_of_me(self, teller: NodeId, info: NodeInfo) -> None:
-        """Hearsay about this node: where it is of another engine under our key, both say so and the later one stops."""
+        """Check a report about this node for a second engine with our key.  Both warn, and the later one stops."""
         twin = self.duplicate_key.judge(teller, info)
         if twin is Twin.NONE or self.stopping.is_set():
             return
@@ -329,7 +329,7 @@ class Node(Parts):
             self.stopping.set()
 
     def _cut_off(self, node: NodeId) -> None:
-        self.cluster.event("error", self.cluster.name(node), "sent nonsense again and again: cut off for a minute")
+        self.cluster.event("error", self.cluster.name(node), "sent too many invalid messages: cut off for a minute")
         self.context.audit.note(
             "limit", node=self.cluster.name(node), key=self.context.audit.key(node), what="cut off for a minute"
         )
@@ -372,7 +372,7 @@ class Node(Parts):
                 await self._second(loop.time())
 
     async def _second(self, now: float) -> None:
-        """What is done once a second."""
+        """Do the engine's once-a-second work."""
         self.context.cpu.tick(now)
         idle = self.jobs.asleep and self.host.raw_load * self.host.limits.cores < IDLE_TASKS
         self._skipped = (self._skipped + 1) % IDLE_PERIOD_S if idle else 0
@@ -415,7 +415,7 @@ class Node(Parts):
         await self.lists.tick(now)
 
     def _record(self, now: float) -> None:
-        """Keep the figures for the charts of days; a minute is written beside the loop."""
+        """Record metrics for the long-term charts; each full minute is written in the background."""
         gpus = {self.cluster.number(node): gauges.gpu_percent for node, gauges in self.context.gauges.items()}
         board = self.gossip.view(now)
         gpus |= {number: sample.gpu.busy_percent for number, _, sample, _ in board if sample and sample.gpu}
@@ -462,7 +462,7 @@ def own_info(
     addresses: tuple[str, ...] = (),
     system: bool = False,
 ) -> NodeInfo:
-    """What others hear of this node.  A `system` engine cannot tell whether each of its users may open /dev/fuse."""
+    """Return the info that this node announces.  A `system` engine cannot tell if each user may open /dev/fuse."""
     entry = state.roster.entry(state.me)
     return NodeInfo(
         id=state.me,

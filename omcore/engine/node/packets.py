@@ -1,4 +1,4 @@
-"""What comes from other nodes: judged before it is looked into, then handed to whom it concerns."""
+"""Receives packets from other nodes, checks them before decoding, and dispatches them."""
 
 from __future__ import annotations
 
@@ -21,10 +21,10 @@ from omcore.types import Drop, NodeId
 log = logging.getLogger(__name__)
 
 HELLO = bytes((PEER.number(messages.Hello),))
-"""How a greeting begins: all that is taken from a node that speaks another version, for it may be updated."""
+"""The first byte of Hello, the only message accepted from an incompatible node, which may have been updated."""
 NO = {
-    Verdict.ROLE: "{name} lets your node look only.",
-    Verdict.SHARE: "{name} lets other nodes look only (share = look).",
+    Verdict.ROLE: "{name} gives your node read-only access.",
+    Verdict.SHARE: "{name} gives other nodes read-only access (share = look).",
     Verdict.UNSURE: "{name} was started a moment ago and does not know yet whether its roster is current.",
 }
 NO_HINT = {
@@ -46,7 +46,7 @@ class Packets:
         joins: Callable[[Packet], None],
         dispatch: Callable[[NodeId, Any], None],
     ) -> None:
-        """`joins`: hears a newcomer with an invitation; `dispatch`: takes a member's message that is no question."""
+        """`joins` handles packets of invited nodes; `dispatch` handles members' messages other than calls."""
         self._context = context
         self._transport = transport
         self._guard = guard
@@ -55,7 +55,7 @@ class Packets:
         self._dispatch = dispatch
 
     async def receive(self) -> None:
-        """As long as the engine lives."""
+        """Receive and handle packets until the engine stops."""
         while True:
             packet = await self._transport.receive()
             try:
@@ -67,7 +67,7 @@ class Packets:
                 log.exception("packet failed from=%s", self._context.cluster.name(packet.sender))
 
     def _take(self, sender: NodeId, data: bytes) -> None:
-        """A message of a member: judged before it is looked into."""
+        """Check a member's message with the guard, then decode and dispatch it."""
         if self._context.cluster.other_version(sender) and data[:1] != HELLO:
             self._transport.dropped(sender, Drop.VERSION)
             return
@@ -90,13 +90,13 @@ class Packets:
             log.warning("bad packet from=%s error=%s", self._context.cluster.name(sender), error)
 
     def _excused(self, sender: NodeId) -> bool:
-        """Whether a message of an unknown kind may be an honest one of a later version."""
+        """Return whether a message of unknown kind may be a valid one from a later version."""
         info, ours = self._context.cluster.infos.get(sender), self._context.info
         other = info is not None and info.version not in ("", clean(ours.version, VERSION_LIMIT))
         return other and self._guard.judge(sender, messages.Answer, self._context.now()) is Verdict.OK
 
     def _may_ask(self, sender: NodeId, call: messages.Call) -> bool:
-        """Whether to work on a question; a no is told where the one who asks may be an honest engine."""
+        """Return whether to handle a call.  Send a refusal if the caller may be an honest engine."""
         kind = PEER.kinds.get(call.body[0]) if call.body else None
         if kind is None and self._excused(sender):
             text = too_old(self._context.info.name, self._context.info.version)

@@ -15,11 +15,11 @@ from omcore.types import JobId
 
 KEPT = 100
 LAUNCH_ECHO_S = 60.0
-"""A guest's record also keeps a repeated order from starting it twice."""
+"""How long a guest's record is kept, so that a repeated launch request does not start it twice."""
 
 
 class SpentRecords:
-    """Finds the records that can go."""
+    """Finds the job records that are no longer needed."""
 
     def __init__(self, jobs: Jobs) -> None:
         self._jobs = jobs

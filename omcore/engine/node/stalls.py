@@ -1,4 +1,4 @@
-"""What an engine does about a file server that stalls: which requests wait for it, and what people are told."""
+"""Handles a stalled file server: delays the requests that need it, and warns users."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from omcore.pods.shim.caches.network_mounts import NetworkMounts
 
 WAIT_S = 45.0
 """A command gives up after a minute, and should hear the reason before that."""
-WARNING = "the file server does not answer: jobs run on, but their output, starts and moves wait for it"
+WARNING = "the file server does not answer: jobs keep running, but their output, starts and moves wait for it"
 NEED_FILES = frozenset((
     requests.AcceptKey, requests.AdmitKey, requests.Adopt, requests.AskKeys, requests.AskLogs, requests.AskPlan,
     requests.Carry, requests.Checkpoint, requests.ExportKey, requests.Forget, requests.ImportKey, requests.Invite,
@@ -58,18 +58,18 @@ def places_on_servers(paths: Paths) -> list[str]:
 
 @contextlib.asynccontextmanager
 async def answering(context: Context, asked: object) -> AsyncIterator[None]:
-    """Hold a request back until it can have its files; raises `Refused` if that takes too long."""
+    """Hold a request back until the file server answers; raises `Refused` if that takes too long."""
     try:
         if type(asked) in NEED_FILES:
             await file_server.answers(WAIT_S)
         yield
     except file_server.Stalled as error:
         text = f"The file server of {context.info.name} does not answer."
-        raise Refused(text, "Try again when it is back. Jobs run on meanwhile.") from error
+        raise Refused(text, "Try again when it is back. Jobs keep running meanwhile.") from error
 
 
 def tick(context: Context) -> None:
-    """Once a second: show or take back the warning."""
+    """Show or clear the warning about a stalled file server.  Called once a second."""
     file_server.tick()
     if (stalled := file_server.stalled()) != (WARNING in context.warnings):
         context.warnings = (*(text for text in context.warnings if text != WARNING), *[WARNING] * stalled)

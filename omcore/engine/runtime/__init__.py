@@ -1,1 +1,1 @@
-"""What every part of the engine uses: its context, the known nodes, questions to them, control socket, audit log."""
+"""Services for all engine components: context, known nodes, remote calls, control socket and audit log."""

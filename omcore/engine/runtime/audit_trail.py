@@ -1,4 +1,4 @@
-"""What the engine writes into its audit log: orders and results, and once a second what was refused or dropped."""
+"""Writes the engine's audit entries: requests with their results, and refused or dropped traffic."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ RIGHTS = ("share", "invites", "guests", "homes", "root_peers", "remote_pull", "m
 
 
 class Trail:
-    """The audit log of one engine, with names where a person would look for them."""
+    """The audit log of one engine, with readable names for nodes and users."""
 
     def __init__(self, state: State, cluster: Cluster, audit: Audit) -> None:
         self._state = state
@@ -40,34 +40,34 @@ class Trail:
         self._dropped: Counter[tuple[NodeId, Verdict]] = Counter()
 
     def key(self, node: NodeId) -> str:
-        """A node's present key as people compare it."""
+        """Return the fingerprint of a node's current key."""
         return fingerprint(bytes.fromhex(self._state.roster.key(node)))
 
     def refused(self, key: NodeId, address: str) -> None:
-        """A stranger was at the door."""
+        """Log a connection attempt whose key was refused."""
         shown = fingerprint(bytes.fromhex(key))
         cut = any(self._state.roster.key(node) == key for node in self._cluster.infos)
         why = "it is a member that is cut off for now" if cut else "its key is not in the roster"
         self._audit.note_seldom("refused", key=shown, address=address, why=why)
 
     def hung_up(self, uid: int, why: str) -> None:
-        """The control socket ended a user's connection."""
+        """Log that the control socket closed a user's connection."""
         self._audit.note_of(_user(uid, refused=True), "refused", actor=_who(actor_of(uid)), via="local", why=why)
 
     def started(self, actor: Actor, job: JobId, name: str, node: NodeId) -> None:
-        """Somebody at this machine has started a job."""
+        """Log that a local user has started a job."""
         self._audit.note_of(
             _user(actor.uid), "started", actor=_who(actor), job=job, name=name, node=self._cluster.name(node)
         )
 
     def rights(self, config: Config) -> None:
-        """Note the settings that say who may do what, if they differ from those of the last start."""
+        """Log the permission settings if they have changed since the last start."""
         noted = [_rights(Config()), *(line for line in read_rights(self._state.directory) if line["event"] == "rights")]
         if (now := _rights(config))["digest"] != noted[-1].get("digest"):
             self.note("rights", **now)
 
     def dropped(self, counts: Counter[tuple[NodeId, Verdict]]) -> None:
-        """So often each member sent what was not taken, since the start; what is new is noted."""
+        """Log newly dropped messages; `counts` has the totals per member since the start."""
         new = counts - self._dropped
         for (node, why), count in new.items():
             self._audit.note_of(
@@ -83,7 +83,7 @@ class Trail:
 
     @contextmanager
     def order(self, sender: NodeId, question: Any) -> Iterator[None]:
-        """Note what another node told us to do, and how that went."""
+        """Log another node's request and its result."""
         match question:
             case messages.Forward() | messages.CheckpointOrder():
                 told = _told(question.request)
@@ -117,7 +117,7 @@ class Trail:
 
     @contextmanager
     def request(self, actor: Actor, message: Any) -> Iterator[None]:
-        """Note what somebody at this machine told us to do, and how that went."""
+        """Log a local user's request and its result."""
         told = _words(message)
         with self._result(
             told, message, lambda refused: _user(actor.uid, refused), actor=_who(actor), via="local", key=""
@@ -134,7 +134,7 @@ class Trail:
         via: str,
         key: str,
     ) -> Iterator[None]:
-        """Note an order with its result, and a mere question if it is refused."""
+        """Log an action with its result, and a query only if it is refused."""
         result = "cancelled"
         try:
             yield
@@ -152,7 +152,7 @@ class Trail:
 
 
 def _user(uid: int, refused: bool = False) -> str:
-    """A user as a source of lines.  Refusals are easy to cause, so they cannot push out his own deeds either."""
+    """Return a user's audit source.  Refusals are cheap to cause, so they get their own and cannot displace actions."""
     return "" if uid in (0, os.getuid()) else f"user-{person_of(uid)}{'-refused' * refused}"
 
 
@@ -161,14 +161,14 @@ def _node(node: NodeId, refused: bool) -> str:
 
 
 def _rights(config: Config) -> dict[str, Value]:
-    """The digest shows a change also in a list that is too long for a line."""
+    """Return the permission settings, with a digest that reveals changes even in a truncated list."""
     values = {name: getattr(config, name) for name in RIGHTS}
     shown = {name: " ".join(value) if isinstance(value, tuple) else value for name, value in values.items()}
     return {**shown, "digest": hashlib.blake2b(repr(values).encode(), digest_size=6).hexdigest()}
 
 
 def _who(actor: Actor | None) -> str:
-    """An actor as the log names him; of a node's own user there is nothing to say."""
+    """Format an actor for the audit log; "" for a node's own user."""
     if actor is None:
         return ""
     return f"{clean(actor.name, USER_LIMIT)} ({actor.uid})" if actor.name else f"uid {actor.uid}"
@@ -182,7 +182,7 @@ def _told(request: bytes, codec: Codec = requests.CONTROL) -> dict[str, str | in
 
 
 def _words(message: Any) -> dict[str, str | int] | None:
-    """The order in a request; None: it is a question."""
+    """Return the audit fields of a request; None for a query."""
     match message:
         case requests.Migrate():
             return {"what": "migrate", "target": message.job, "to": message.to}

@@ -1,4 +1,4 @@
-"""The known nodes: who they are, their load history, events, and names for people."""
+"""The known nodes: who they are, their load history, events, and display names."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ KNOWN_FILE = "nodes.json"
 VERSION_LIMIT = 32
 MAX_ADDRESSES = 8
 AHEAD_S = 24 * 3600
-"""A serial is its maker's clock: further ahead of ours than this it is refused, or nobody could ever follow it."""
+"""A serial is its sender's clock.  One further ahead than this is refused, since nothing could supersede it."""
 
 
 def load_known(state: Path) -> tuple[NodeInfo, ...]:
@@ -48,12 +48,12 @@ def save_known(state: Path, infos: Iterable[NodeInfo]) -> None:
 
 
 def too_old(name: str, version: str) -> str:
-    """The sentence for a node that does not know a question."""
+    """Return the error text for a node that is too old for a request."""
     return f"{name} has omview {version}, which is too old for that."
 
 
 def checked(info: NodeInfo) -> NodeInfo:
-    """Check and clean what a node says of itself; raises `RemoteProtocolError` for nonsense."""
+    """Validate and sanitise a node's info; raises `RemoteProtocolError` if it is invalid."""
     if len(info.id) != 64 or len(info.addresses) > MAX_ADDRESSES or len(info.criu) > 4 or info.serial < 0:
         raise RemoteProtocolError("a node info out of bounds")
     if not settings_within(info.settings):
@@ -99,7 +99,7 @@ class Cluster:
 
     def set_members(self, members: Iterable[tuple[NodeId, int]]) -> None:
         """Set the members and their numbers, as the roster says."""
-        numbers = {self.me.number: self.me.id}  # ourselves also where our pass has run out
+        numbers = {self.me.number: self.me.id}  # includes this node even if its pass has expired
         numbers.update((number, node) for node, number in members)
         self.numbers = numbers
         keep = set(numbers.values())
@@ -130,7 +130,7 @@ class Cluster:
     def learn(self, info: NodeInfo, itself: bool = False) -> bool:
         """Store a node's info of another member, or of `itself`; True if it was new.
 
-        What a node says of itself always counts, since its clock may have been set back.  Hearsay must be newer.
+        A node's own report always counts, since its clock may have been set back.  Relayed ones must be newer.
         """
         info = checked(info)
         old = self.infos.get(info.id)
@@ -181,12 +181,12 @@ class Cluster:
         }
 
     def number(self, node: NodeId) -> int:
-        """Return the number of a node; 0 for a stranger."""
+        """Return the number of a node; 0 for a non-member."""
         info = self.infos.get(node)
         return info.number if info else 0
 
     def find(self, word: str) -> NodeId:
-        """Return the node that a person means: a number, a name, `name(number)` or the beginning of a key.
+        """Return the node with this number, name, `name(number)` or key prefix.
 
         Raises `UsageError` with the known names.
         """
@@ -207,10 +207,10 @@ class Cluster:
         names = ", ".join(sorted(self.name(node) for node in self.infos))
         raise UsageError(f"There is no node {clean(word, 64)!r}.", f"Nodes here: {names}")
 
-    # -- the ways between nodes
+    # -- connectivity
 
     def host_towards(self, node: NodeId) -> str:
-        """Return our address that a node can reach best: of its family, with the longest common beginning."""
+        """Return our address that a node can reach best: of its family, with the longest common prefix."""
         info = self.infos.get(node)
         theirs = [_host(address) for address in (info.addresses if info else ())]
         ours = [_host(address) for address in self.me.addresses]
@@ -219,18 +219,18 @@ class Cluster:
         return max(ours, key=lambda own: max((len(os.path.commonprefix([own, other])) for other in theirs), default=0))
 
     def opening(self, node: NodeId) -> str:
-        """Return what opens a node's ports for the cluster; a command if its firewall is known."""
+        """Return how to open a node's ports for the cluster; a command if its firewall is known."""
         info = self.infos.get(node)
         if info is None:
             return ""
         return opening(firewall_here() if info is self.me else info.firewall, info.ports, self.name(node))
 
     def is_at(self, node: NodeId, address: str) -> bool:
-        """Whether the host of this address is one that the node calls its own."""
+        """Return whether the host of `address` is among the node's announced addresses."""
         info = self.infos.get(node)
         return info is not None and _host(address) in {_host(known) for known in info.addresses}
 
-    # -- what was
+    # -- history
 
     def record(self, loads: Iterable[tuple[int, float | None]]) -> None:
         """Add one second to the load history of each node."""
@@ -262,7 +262,7 @@ class Cluster:
 
 
 def _host(address: str) -> str:
-    """Return the host in "host:port" or "[v6]:port"; other nodes sent it, so it may be nonsense."""
+    """Return the host in "host:port" or "[v6]:port"; other nodes sent it, so it may be malformed."""
     return address.rpartition(":")[0].strip("[]")
 
 

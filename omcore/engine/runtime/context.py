@@ -1,6 +1,6 @@
-"""What the parts of an engine share: who this node is, what it knows of the others, its clock, and questions to them.
+"""The context that engine components share: this node's identity, the cluster, the clock and remote calls.
 
-A part gets the context, and by name what else it needs.  So none can reach into all others.
+No component gets the whole node: each gets the context, and its other dependencies explicitly.
 """
 
 from __future__ import annotations
@@ -29,20 +29,20 @@ from omcore.errors import NotTrusted, OmError, PeerUnreachable
 from omcore.types import Gauges, LoadSample, NodeId, NodeInfo, NodeSettings, NodeState
 
 T = TypeVar("T")
-LOOK_ONLY = "Its pass says so. It may leave, and join again with an invitation without --look."
+LOOK_ONLY = "Your node has a read-only pass. Leave, then join again with an invitation without --look."
 AT_ONCE = 16
-"""Nodes that are asked at the same time.  More would be heard sooner, but an answer of a large cluster is 200 KB."""
+"""How many nodes are queried at once.  More would be faster, but in a large cluster an answer is 200 KB."""
 
 
 class Answers(NamedTuple, Generic[T]):
-    """What nodes said to one question; `silent` did not answer, or with an error."""
+    """The answers of several nodes to one question; `silent` lists those that failed or did not answer."""
 
     told: dict[NodeId, T]
     silent: tuple[NodeId, ...]
 
 
 class Context:
-    """One engine's life: it is made when the engine starts, and what changes meanwhile changes here."""
+    """The state that an engine's components share, created each time the node starts."""
 
     def __init__(
         self,
@@ -59,10 +59,10 @@ class Context:
         self.kind = kind  # "user", or "system": the engine of all users
         self.config = config
         self.paths = paths
-        self.me = state.me  # a node that gets another name begins a new life
+        self.me = state.me  # constant: a node restarts when its ID changes
         self.state = state
         self.cluster = cluster
-        self.gossip = gossip  # another number makes another one: read it here each time
+        self.gossip = gossip  # replaced when the node is renumbered, so do not keep a reference
         self.audit = audit
         self._post = post
         self._turns = Turns()
@@ -70,21 +70,21 @@ class Context:
         self.tasks = Tasks()
         self.spawn = self.tasks.spawn
         self.calls = Calls(self.post, answer, secrets.randbits(30), cluster.cannot_hear, self.patience)
-        self.settings = NodeSettings()  # what people set of this node while it runs
-        self.warnings: tuple[str, ...] = ()  # people see them until they are taken back
+        self.settings = NodeSettings()  # node settings that users change at run time
+        self.warnings: tuple[str, ...] = ()  # shown to users until cleared
         self.sample = LoadSample()  # of this machine, a second old at most
         self.gauges: dict[NodeId, Gauges] = {}  # of the nodes that told them lately, this one included
-        self.speeds: dict[NodeId, float] = {}  # of the other nodes that are heard of; 1.0: a standard core
+        self.speeds: dict[NodeId, float] = {}  # of the other nodes that respond; 1.0: a standard core
         self.news = asyncio.Event()
-        """Set at the next change that a front end may show.  Then there is another one: take it before you look."""
+        """Set and replaced at each change that a front end may show.  Take a reference before reading the state."""
 
     @property
     def info(self) -> NodeInfo:
-        """What others hear of this node."""
+        """The info that this node announces to others."""
         return self.cluster.me
 
     def now(self) -> float:
-        """Monotonic seconds: the only clock of everything here."""
+        """Return monotonic seconds; all components use this clock."""
         return asyncio.get_running_loop().time()
 
     def post(self, node: NodeId, message: object) -> None:
@@ -92,16 +92,16 @@ class Context:
         self._post(node, message)
 
     def changed(self) -> None:
-        """Something a front end may show has changed: tell them now, not at the next second."""
+        """Notify front ends of a change now, instead of at the next tick."""
         self.news.set()
         self.news = asyncio.Event()
 
     def patience(self, *others: NodeId | None) -> float:
-        """So many times as long as usual may an answer take that passes between us and these."""
+        """Return the timeout factor for calls between this node and `others`."""
         return patience(self.sample.speed, *(self.speeds.get(node, 1.0) for node in others if node))
 
     def role(self, node: NodeId) -> Role | None:
-        """The roster's word about a node; None: no member."""
+        """Return a node's role in the roster; None if it is not a member."""
         roster = self.state.roster
         entry = roster.entry(node)
         return entry.role if entry and roster.is_member(node, time.time()) else None
@@ -109,44 +109,44 @@ class Context:
     # -- questions
 
     async def ask(self, node: NodeId, question: object, answer: type[T], within_s: float) -> T:
-        """What a node answers, this one included.  Raises its error, or `PeerUnreachable`."""
+        """Ask a node, possibly this one, and return its answer.  Raises its error, or `PeerUnreachable`."""
         name = self.cluster.name(node)
         if node == self.me:
             return await self.calls.ask(node, question, answer, within_s, name)
         if ROWS[type(question)].who is Who.WORK and self.role(self.me) is Role.LOOK:
-            raise NotTrusted(f"{name} lets your node look only.", LOOK_ONLY)
+            raise NotTrusted(f"{name} gives your node read-only access.", LOOK_ONLY)
         await self.wait_turn(node, type(question))
         return marked(await self.calls.ask(node, question, answer, within_s, name, foreign=True), name)
 
     async def wait_turn(self, node: NodeId, kind: type) -> None:
-        """Wait if the user for whom this task works has had his share of what that node lets this one ask."""
+        """Wait if the current task's user has used up their share of that node's rate limit."""
         if user := asking.get():
             rate = ROWS[kind].rate
             await asyncio.sleep(self._turns.take((node, rate), rate.value, user[0], self.now()))
 
     def others(self) -> tuple[NodeId, ...]:
-        """All nodes but this one, by number."""
+        """Return all nodes but this one, by number."""
         return tuple(node for _, node in sorted(self.cluster.numbers.items()) if node != self.me)
 
     def is_up(self, node: NodeId) -> bool:
-        """Whether a node is heard of now."""
+        """Return whether a node is responding."""
         number = self.cluster.number(node)
         return any(one == number and state is NodeState.UP for one, state, _, _ in self.gossip.view(self.now()))
 
     def is_lost(self, node: NodeId) -> bool:
-        """Whether a node is not heard of any more; one that was removed from the cluster is as good as lost."""
+        """Return whether a node has stopped responding or was removed from the cluster."""
         number = self.cluster.number(node)
         return node != self.me and (not number or self.gossip.state(number, self.now()) is NodeState.LOST)
 
     def lost(self) -> set[NodeId]:
-        """Nodes that are not heard of any more."""
+        """Return the nodes that have stopped responding."""
         numbers = self.cluster.numbers
         return {numbers[number] for number in self.gossip.lost(self.now()) if number in numbers}
 
     async def ask_each(
         self, nodes: Iterable[NodeId], question: object, answer: type[T], within_s: float
     ) -> AsyncIterator[tuple[NodeId, T | OmError]]:
-        """What these nodes say, or why not, as it comes; of one that is lost that is known at once."""
+        """Ask several nodes and yield each answer or error as it arrives.  Lost nodes fail at once."""
         lost, gate = self.lost(), asyncio.Semaphore(AT_ONCE)
 
         async def one(node: NodeId) -> tuple[NodeId, T | OmError]:
@@ -167,7 +167,7 @@ class Context:
                 left.cancel()
 
     async def ask_all(self, nodes: Iterable[NodeId], question: object, answer: type[T], within_s: float) -> Answers[T]:
-        """What these nodes say, in their order, once each has answered or is given up."""
+        """Ask several nodes and return their answers in order, once each has answered or timed out."""
         nodes = tuple(nodes)
         found = {node: told async for node, told in self.ask_each(nodes, question, answer, within_s)}
         told = {node: one for node in nodes if not isinstance(one := found[node], OmError)}

@@ -1,7 +1,7 @@
 """The engine's control socket: frames, who may connect, and one task per request.
 
-The kernel names the user at the other end, and both ends check it.  So a strange process at the socket's path serves
-nobody, and a stranger is not served.
+The kernel identifies the user at the other end, and both ends check it.  So clients reject an impostor at the
+socket's path, and the engine rejects unauthorised users.
 """
 
 from __future__ import annotations
@@ -33,12 +33,12 @@ HEAD = struct.Struct(">II")
 MAX_CONNECTIONS = 256
 MAX_REQUESTS = 64
 USER_CONNECTIONS = 64
-"""Of each user of a system engine: a job in his terminal needs one."""
+"""Connection limit per user of a system engine; each attached job needs one."""
 ASSURED_CONNECTIONS = 8
-"""A user gets so many although others hold `MAX_CONNECTIONS`, until there are three times as many."""
+"""Connections that a user gets even beyond `MAX_CONNECTIONS`, until the total is three times that limit."""
 TERMINALS = (requests.Run, requests.Attach, requests.AskLogs, requests.ServeDescriptors, requests.SubmitList)
 TYPED = (requests.Consumed, requests.Input, requests.Resize, requests.SendSignal, requests.CloseOutput, requests.Piece)
-"""All that may follow a request, and only one of `TERMINALS`."""
+"""The only messages that may follow a request, which must be one of `TERMINALS`."""
 HELLO_S = 30.0
 """How long a front end may take to greet."""
 CREDENTIALS = struct.Struct("3i")
@@ -59,7 +59,7 @@ def peer_gid(sock: socket.socket) -> int:
 
 
 def peer_pid(sock: socket.socket) -> int:
-    """Return the process at the other end, as of the moment it listened or connected; it proves nothing."""
+    """Return the PID at the other end, as of the moment it listened or connected; not for authentication."""
     raw = sock.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, CREDENTIALS.size)
     pid: int = CREDENTIALS.unpack(raw)[0]
     return pid
@@ -111,7 +111,7 @@ class Channel:
         await self._inbox.put((message, size))
 
     def end(self) -> None:
-        """Give back what the request held."""
+        """Return the request's resources to the user's share."""
         self.share.requests -= 1
         self._hold(-self._held_bytes)
         while not self._inbox.empty():  # the connection may wait for room in it
@@ -119,7 +119,7 @@ class Channel:
 
     @property
     def pid(self) -> int:
-        """The process of the front end; it proves nothing."""
+        """The PID of the front end; not for authentication."""
         return peer_pid(self._writer.get_extra_info("socket"))
 
     def write(self, message: object) -> None:
@@ -157,7 +157,7 @@ class ControlServer:
         hung_up: Callable[[int, str], None] = lambda uid, why: None,
         cpu: CpuShares | None = None,
     ) -> None:
-        """`hung_up` hears of each user whose connection was ended, and why."""
+        """`hung_up` is called with the uid and the reason when the server closes a connection."""
         self._hung_up = hung_up
         self._cpu = cpu or CpuShares(divided=False)
         self._path = path
@@ -226,7 +226,7 @@ class ControlServer:
             writer.close()
 
     def _share_of(self, uid: int) -> Share:
-        """Return a user's share.  It outlives his connections until his pace has recovered."""
+        """Return a user's share.  It outlives their connections until their rate limit has recovered."""
         now = asyncio.get_running_loop().time()
         self._shares = {
             user: one for user, one in self._shares.items() if one.writers or one.requests or not one.pace.is_full(now)
@@ -257,14 +257,14 @@ class _Connection:
         self._channels: dict[int, Channel] = {}
 
     async def talk(self, handler: Handler) -> None:
-        """Answer until it hangs up; raises as `read_frame`."""
+        """Answer requests until the front end disconnects; raises as `read_frame`."""
         if not await self._greet():
             return
         try:
             while True:
                 await self._take(handler, *await self._read())
                 if self.share.limited:
-                    await asyncio.sleep(0)  # frames that are buffered would be read without a turn for anybody else
+                    await asyncio.sleep(0)  # yield, or buffered frames would starve other users
         finally:
             for channel in self._channels.values():
                 if channel.task:
@@ -285,7 +285,7 @@ class _Connection:
         return not self.writer.is_closing()
 
     async def _read(self) -> tuple[int, Any, int]:
-        """Return the next request number, message, and its size in memory.  A frame is judged before it is read."""
+        """Return the next request number, message, and its size in memory.  A frame is checked before it is read."""
         length, number = HEAD.unpack(await self._reader.readexactly(HEAD.size))
         first = await self._reader.readexactly(1) if 0 < length <= MAX_CONTROL_BYTES else b""
         if not first or length > self.share.longest(CONTROL.kinds.get(first[0], object)):
@@ -311,7 +311,7 @@ class _Connection:
             channel.task.add_done_callback(partial(self._answered, channel))
 
     def _answered(self, channel: Channel, task: asyncio.Task[None]) -> None:
-        """Forget a request; log an unforeseen error, and tell the front end that waits for the answer."""
+        """Forget a request; log an unexpected error, and tell the front end that waits for the answer."""
         del self._channels[channel.number]
         channel.end()
         if not task.cancelled() and (error := task.exception()) is not None:

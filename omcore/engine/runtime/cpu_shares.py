@@ -1,6 +1,6 @@
-"""Divides the time of an engine for all users: its one event loop, and its threads.
+"""Shares a system engine's event loop and threads fairly among its users.
 
-Each piece of work for a user is timed.  Once he is over his share, his next pieces wait in a queue of his own, and the
+All work for a user is timed.  Once a user is over their share, further work waits in their own queue, and the
 loop is free for the others meanwhile.  A busy user also waits while the job of a less busy one moves.
 """
 
@@ -25,12 +25,12 @@ from omcore.host.users.rules import ROOT
 T = TypeVar("T")
 
 SHARE = 0.25
-"""Of the engine's time, for one user.  It is low because the loop's own work for him is not timed."""
+"""One user's fraction of the engine's time.  It is low because the loop's overhead is not timed."""
 ALONE, ALONE_AFTER_S = 3, 2.0
-"""He gets so many times as much when the engine has worked for nobody else for so long."""
+"""A user's share grows by this factor once the engine has worked for nobody else for this long."""
 BURST_S = 0.25
 BUSY, LATELY_S = 0.1, 5.0
-"""A user is busy who has had this part of the engine's time, averaged over so many seconds."""
+"""A user counts as busy above this fraction of the engine's time, averaged over this many seconds."""
 COSTLY_S = 0.1
 """What a new pod or a freeze counts towards being busy: other processes do that work, and are not timed."""
 WAY_S, BETWEEN_S = 1.0, 0.05
@@ -39,11 +39,11 @@ COSTLY_AT_ONCE = max(1, (os.cpu_count() or 1) // 2)
 TIDY_S = 5.0
 USER_THREADS = 8
 LASTING_THREADS, COMMON_THREADS = 8, 2048
-"""For work on jobs; all but the lasting ones end with it.  Each may wait for a stopped step or a file server."""
+"""Thread limits for work on jobs, which may block on a stopped step or a file server.  Only lasting ones are reused."""
 
 
 class CpuShare:
-    """One user's share."""
+    """One user's share of the engine's CPU time."""
 
     def __init__(self, is_alone: Callable[[object], bool]) -> None:
         self._is_alone = is_alone
@@ -58,7 +58,7 @@ class CpuShare:
 
     @property
     def over(self) -> bool:
-        """Whether the user has used up their share.  To wait for a move is not that: their pods are still heard."""
+        """Whether the user has used up their share.  Waiting for a move does not count: pods are still served."""
         return bool(self._debt_s() or (self.waiting and not self._held_s()))
 
     def use(self, seconds: float = 0.0) -> float:
@@ -74,7 +74,7 @@ class CpuShare:
         self._moves.add(move)
 
     def release(self, move: Hashable) -> None:
-        """Go on, if this was the last move to wait for."""
+        """Resume the user's work, if this was the last move that it waited for."""
         self._moves.discard(move)
         if self._held_s() and not self._moves:
             self._held_until = time.monotonic()
@@ -100,7 +100,7 @@ class CpuShare:
 
     @contextmanager
     def timed(self, times: float = 1.0) -> Iterator[None]:
-        """Count the time of a block that does not await, so many `times`."""
+        """Charge the user for the CPU time of a block that does not await, multiplied by `times`."""
         began = time.thread_time()
         try:
             yield
@@ -109,7 +109,7 @@ class CpuShare:
             self._spent.take(time.monotonic(), took / (ALONE if self._is_alone(self) else 1))
 
     def do(self, work: Callable[[], object]) -> None:
-        """Do some work now, or when it is his turn."""
+        """Do some work now, or when it is the user's turn."""
         if not (self.waiting or self._wait_s()):
             with self.timed():
                 work()
@@ -122,7 +122,7 @@ class CpuShare:
             self._timer = asyncio.get_running_loop().call_later(self._wait_s(), self._next, context=Context())
 
     def _next(self) -> None:
-        """One piece for each round of the loop: what that wakes is timed before the next one begins."""
+        """Run one queued item per loop iteration, so that what it wakes is timed before the next one."""
         self._timer = None
         try:
             if not self._wait_s():
@@ -133,7 +133,7 @@ class CpuShare:
 
     @types.coroutine
     def run(self, work: Coroutine[Any, Any, T]) -> Generator[Any, None, T]:
-        """Await a coroutine, each of its steps in his turn; those under `working_for(None)` serve others, too."""
+        """Await a coroutine, each step in the user's turn; those under `working_for(None)` do not wait."""
         thrown: BaseException | None = None
         while True:
             if thrown is None and asking.get() and (self.waiting or self._wait_s()):
@@ -155,7 +155,7 @@ class CpuShare:
 
 
 class CpuShares(ThreadPoolExecutor):
-    """The shares of all users.  As the loop's executor it gives the requests of each their own threads."""
+    """The CPU shares of all users.  As the loop's executor, it gives each user's requests separate threads."""
 
     def __init__(self, divided: bool) -> None:
         super().__init__(1)  # asyncio insists on this class; its own thread is never started
@@ -168,13 +168,13 @@ class CpuShares(ThreadPoolExecutor):
         asyncio.get_running_loop().set_default_executor(self)
 
     def _worked_for(self, share: object) -> bool:
-        """Note for whom the engine works; True if he has it to himself."""
+        """Record whom the engine is working for; return True if that user has been the only one for a while."""
         if self._last[0] is not share:
             self._last = share, time.monotonic()
         return time.monotonic() - self._last[1] > ALONE_AFTER_S
 
     def of(self, user: int | None) -> CpuShare | None:
-        """Return a user's share; None where nothing limits him."""
+        """Return a user's CPU share; None if they are not limited."""
         return self._shares[user] if self._divided and user is not None and user != ROOT else None
 
     async def run(self, user: int | None, work: Coroutine[Any, Any, T]) -> T:
@@ -199,14 +199,14 @@ class CpuShares(ThreadPoolExecutor):
             yield
 
     def make_way(self, user: int | None, move: Hashable) -> None:
-        """Hold back those who are busier than this user, until `moved`."""
+        """Pause the work of users who are busier than this one, until `moved` is called."""
         least = max(BUSY, own.use() if (own := self.of(user)) else 0.0)
         for share in self._shares.values():
             if share is not own and share.use() > least:
                 share.hold(move)
 
     def moved(self, move: Hashable) -> None:
-        """Let those go on who wait for a move."""
+        """Resume the work of users who were paused for this move."""
         for share in self._shares.values():
             share.release(move)
 
@@ -222,7 +222,7 @@ class CpuShares(ThreadPoolExecutor):
         return work
 
     def tick(self, now: float) -> None:
-        """End idle threads now and then, or each user who ever came would keep some."""
+        """End idle threads periodically, so that past users do not keep any."""
         if now - self._tidied >= TIDY_S:
             self._tidied = now
             for threads in (self._lasting, *(share.threads for share in self._shares.values())):

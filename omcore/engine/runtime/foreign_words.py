@@ -1,4 +1,4 @@
-"""Words of other nodes that people may copy into a shell: hints say who speaks, and names of jobs are plain words."""
+"""Guards text from other nodes that users may paste into a shell: attributes hints, and sanitises job names."""
 
 from __future__ import annotations
 
@@ -27,23 +27,23 @@ _NAMES = (DrainRow, JobView, MovePlan, MoveView)
 
 
 def said_by(speaker: str, hint: str) -> str:
-    """Return a hint with the node that gave it; "" stands for this one."""
+    """Prefix a hint with the node that gave it; an empty `speaker` means this node."""
     return f"{speaker} says: {hint}" if speaker and hint else hint
 
 
 def _placed(text: str, speaker: str) -> str:
-    """Name the destination that says "here" and "this node": who reads it sits at another."""
+    """Replace "here" and "this node" with the destination's name, since the user is on another node."""
     text = re.sub(r"\b[Tt]his node\b", lambda _: speaker, text)
     return re.sub(r" here(?=[:,.]?( |$))", lambda _: f" on {speaker}", text)
 
 
 def plain_name(name: str) -> str:
-    """Return the name of a job without what a shell would obey; an honest node's stays as it is."""
+    """Replace shell metacharacters in a job name; a valid name is unchanged."""
     return re.sub(r"^-|[^\w.+@:/-]", "_", name)
 
 
 def marked(answer: T, speaker: str) -> T:
-    """Return another node's answer with its hints marked as that node's, and its names of jobs harmless."""
+    """Return another node's answer with its hints attributed to that node and its job names sanitised."""
     found: T = _marked(answer, speaker)
     return found
 

@@ -1,4 +1,4 @@
-"""Which part of an engine answers what: each names its handlers in `handlers()`, by the class of what is asked."""
+"""Dispatches requests to engine components.  Each lists its handlers by request class in `handlers()`."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from omcore.types import Actor, NodeId
 
 
 class Caller(msgspec.Struct, frozen=True):
-    """Who asks at the control socket, and the line to him; only terminals need the line."""
+    """The user behind a request on the control socket, and its channel, which only terminals need."""
 
     actor: Actor
     channel: Channel
@@ -26,7 +26,7 @@ class Caller(msgspec.Struct, frozen=True):
 
 
 class Handlers(msgspec.Struct, frozen=True):
-    """What one part answers.
+    """The request handlers of one engine component.
 
     `nodes`: questions of other nodes.  A handler returns the answer, at once or awaited; None means `Nothing`.
     `front_ends`: requests at the control socket.  A handler returns what is sent, at once, awaited, or one by one as an
@@ -38,10 +38,10 @@ class Handlers(msgspec.Struct, frozen=True):
 
 
 class Part(Protocol):
-    """A part of the engine that answers something."""
+    """An engine component that handles requests."""
 
     def handlers(self) -> Handlers:
-        """What it answers."""
+        """Return the component's request handlers."""
         ...
 
 
@@ -53,17 +53,17 @@ class Answers:
         self.front_ends: dict[type, Callable[[Caller, Any], object]] = {}
 
     def add(self, *parts: Part) -> None:
-        """Take up what these parts answer; one that was made anew replaces the one before."""
+        """Register the handlers of these components, replacing earlier ones for the same requests."""
         for part in parts:
             handlers = part.handlers()
             self.nodes.update(handlers.nodes)
             self.front_ends.update(handlers.front_ends)
 
     async def to_node(self, sender: NodeId, question: object) -> object:
-        """The answer to another node.  Raises `OmError`."""
+        """Return the answer to another node's question.  Raises `OmError`."""
         handler = self.nodes.get(type(question))
         if handler is None:
-            raise RemoteProtocolError(f"{type(question).__name__} is no question")
+            raise RemoteProtocolError(f"{type(question).__name__} is not a question")
         answer = await _awaited(handler(sender, question))
         return Nothing() if answer is None else answer
 
@@ -71,7 +71,7 @@ class Answers:
         """Send the answer to a front end.  Raises `OmError`."""
         handler = self.front_ends.get(type(request))
         if handler is None:
-            raise RemoteProtocolError("that is no request")
+            raise RemoteProtocolError("unknown request")
         answer = handler(caller, request)
         if inspect.isasyncgen(answer):
             async with aclosing(answer) as items:

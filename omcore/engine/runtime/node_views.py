@@ -1,4 +1,4 @@
-"""All nodes as this one knows them, for people and for choosing where jobs go."""
+"""Builds this node's view of all nodes, for display and for job placement."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Questions between nodes: repeated until answered, and answered once however often they arrive."""
+"""Remote calls between nodes: resent until answered, and executed once however often they arrive."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ Answerer = Callable[[NodeId, Any], Awaitable[object]]
 
 
 class Calls:
-    """Asks and answers.  `send(node, message)` may lose messages."""
+    """Makes and answers remote calls.  `send(node, message)` may lose messages."""
 
     def __init__(
         self,
@@ -38,8 +38,8 @@ class Calls:
         patience: Callable[[NodeId], float] = lambda node: 1.0,
     ) -> None:
         self._send = send
-        self._hopeless = hopeless  # a sentence where a node will not understand the question
-        self._patience = patience  # so many times as long a slow node may take
+        self._hopeless = hopeless  # returns the reason if a node cannot understand a question
+        self._patience = patience  # returns the timeout factor for a node
         self._answer = answer
         self._next = first  # random start: a restarted engine must not meet its old numbers
         self._waiting: dict[tuple[NodeId, int], asyncio.Future[Answer]] = {}
@@ -114,7 +114,7 @@ class Calls:
         self._send(sender, answer)
 
     def close(self) -> None:
-        """Stop answering."""
+        """Cancel the handlers of all calls in progress."""
         for task in self._tasks:
             task.cancel()
 

@@ -21,7 +21,7 @@ class Tasks:
         self._tasks: set[asyncio.Task[Any]] = set()
 
     def spawn(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
-        """Run `work` as long as the engine lives; what it did not foresee is logged, not swallowed."""
+        """Run `work` in the background until the engine stops, and log any unexpected error."""
         with working_for(None):
             task = asyncio.create_task(work)
         self.keep(task)
@@ -29,12 +29,12 @@ class Tasks:
         return task
 
     def keep(self, task: asyncio.Task[Any]) -> None:
-        """Let a task live as long as the engine; its failure is somebody else's matter."""
+        """Keep a task alive until the engine stops; the caller handles its errors."""
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 
     async def end(self) -> None:
-        """Cancel all tasks.  One that misses its cancel, as some library's may, is told again, then left behind."""
+        """Cancel all tasks.  One that ignores this, as a library's may, is cancelled again and then abandoned."""
         for _ in range(CLOSE_TRIES):
             for task in tuple(self._tasks):
                 task.cancel()

@@ -10,7 +10,7 @@ T = TypeVar("T")
 
 
 class Threads:
-    """At most so many; only the thread of the event loop may use it."""
+    """A pool of at most `most` threads.  Only the event loop's thread may use it."""
 
     def __init__(self, most: int) -> None:
         self._most = most
@@ -23,7 +23,7 @@ class Threads:
         return len(self._pending) >= self._most
 
     def submit(self, fn: Callable[..., T], /, *args: Any, **kwargs: Any) -> Future[T]:
-        """Run a function in one of them."""
+        """Run a function in a thread of the pool."""
         self._pool = self._pool or ThreadPoolExecutor(self._most)
         work = self._pool.submit(fn, *args, **kwargs)
         self._pending.add(work)

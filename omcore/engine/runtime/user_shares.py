@@ -1,4 +1,4 @@
-"""What one user may take of an engine that serves all: memory at its socket, requests, questions to other nodes."""
+"""Per-user limits of a system engine: memory at the control socket, requests, and calls to other nodes."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ BURST, PER_S = 200.0, 50.0
 OPEN_REQUESTS = 256
 HELD_BYTES = 16 << 20
 UNREAD_BYTES = 32 << 20
-"""Answers that wait for a user: enough for the windows of all his terminals."""
+"""Limit on a user's unread answers; enough for the windows of all their terminals."""
 ITEM_BYTES = 80  # what Python needs for a short string in a tuple
 _LARGE: dict[type, int] = {
     requests.Run: MAX_CONTROL_BYTES,
@@ -29,12 +29,12 @@ asking: ContextVar[list[int] | None] = ContextVar("asking", default=None)
 
 
 def room_for(own: int, free: int, share: float) -> int:
-    """Return how much more a user gets of something that all use: his `share` of what the others have left."""
+    """Return how much more of a shared resource a user may take: up to `share` of what the others have left."""
     return int(share * (own + free)) - own
 
 
 class Bucket:
-    """Limits how fast somebody may ask: `most` at once, then `per_s` a second.  Time in seconds is an argument."""
+    """A rate limiter: a burst of `most`, then `per_s` a second.  The caller passes the time in seconds."""
 
     def __init__(self, most: float, per_s: float) -> None:
         self._ahead_s, self._each_s = most / per_s, 1.0 / per_s
@@ -46,12 +46,12 @@ class Bucket:
         return max(0.0, self._due - now)
 
     def is_full(self, now: float) -> bool:
-        """True if it is as if nobody had asked."""
+        """Return whether the whole burst is available again."""
         return self._due <= now - self._ahead_s
 
 
 class Share:
-    """What one user has at the control socket, over all his connections.  Root's is not `limited`."""
+    """One user's resources at the control socket, across all their connections.  Root is not `limited`."""
 
     def __init__(self, user: int, limited: bool) -> None:
         self.user = user
@@ -62,7 +62,7 @@ class Share:
         self.held_bytes = 0
 
     async def wait_turn(self, count: int = 1) -> None:
-        """Count requests, and wait if he asks too fast."""
+        """Count requests, and wait if the user exceeds the rate limit."""
         if self.limited:
             await asyncio.sleep(self.pace.take(asyncio.get_running_loop().time(), count))
 
@@ -72,9 +72,9 @@ class Share:
 
     @contextmanager
     def holding(self, size: int) -> Iterator[None]:
-        """Count bytes as his during a block; raises `RemoteProtocolError` if they are more than he may have."""
+        """Charge bytes to the user during a block; raises `RemoteProtocolError` above the limit."""
         if self.limited and self.held_bytes + size > HELD_BYTES:
-            raise RemoteProtocolError("more waits in the engine than one user may leave there")
+            raise RemoteProtocolError("pending requests exceed the memory limit for one user")
         self.held_bytes += size
         try:
             yield
@@ -82,7 +82,7 @@ class Share:
             self.held_bytes -= size
 
     def wrote(self) -> None:
-        """Hang up on his slowest reader if too many answers wait for him."""
+        """Close the user's slowest connection if they have too many unread answers."""
         if self.limited and sum(map(_unread, self.writers)) > UNREAD_BYTES:
             max(self.writers, key=_unread).transport.abort()
 
@@ -92,7 +92,7 @@ def _unread(writer: asyncio.StreamWriter) -> int:
 
 
 def decoded_bytes(message: object) -> int:
-    """Estimate what a message needs beyond its frame: short words take twenty times their length in memory."""
+    """Estimate what a message needs beyond its frame: short strings take twenty times their length in memory."""
     if isinstance(message, tuple):
         return ITEM_BYTES * len(message)
     return sum(decoded_bytes(getattr(message, name)) for name in getattr(message, "__struct_fields__", ()))
@@ -119,13 +119,13 @@ async def for_all(lock: asyncio.Lock) -> AsyncIterator[None]:
 
 
 class Turns:
-    """Divides what another node lets this one ask among the users who ask now, and one more who may come."""
+    """Divides another node's rate limit among the active users, with room for one more."""
 
     def __init__(self) -> None:
         self._lines: dict[Hashable, dict[int, Bucket]] = {}
 
     def take(self, line: Hashable, rate: tuple[float, float], user: int, now: float) -> float:
-        """Count a question on a line that takes `rate` (at once, a second); return the seconds that it has to wait."""
+        """Count a call against a limit of `rate` (burst, per second); return the seconds that it must wait."""
         busy = {who: bucket for who, bucket in self._lines.get(line, {}).items() if not bucket.is_full(now)}
         self._lines[line] = busy
         own = busy.setdefault(user, Bucket(*rate))

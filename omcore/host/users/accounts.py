@@ -18,7 +18,7 @@ SHELLS, LOGIN, SUBUID = Path("/etc/shells"), Path("/etc/login.defs"), Path("/etc
 
 
 def actor_of(uid: int) -> Actor:
-    """Return who a uid of this machine is, as other nodes are told."""
+    """Return the identity of a local uid, as it is sent to other nodes."""
     try:
         return Actor(uid, pwd.getpwuid(uid).pw_name)
     except KeyError:
@@ -28,7 +28,7 @@ def actor_of(uid: int) -> Actor:
 def account_of(uid: int, gid: int | None = None) -> Account | None:
     """Return the account with whose rights the engine acts for a uid; the groups are those of this machine.
 
-    A uid without an entry has only the `gid` that the kernel told of its process; None without that.
+    A uid without an entry has only the `gid` that the kernel reported for its process; None without that.
     """
     try:
         entry = pwd.getpwuid(uid)
@@ -39,11 +39,11 @@ def account_of(uid: int, gid: int | None = None) -> Account | None:
 
 
 def person_of(uid: int) -> int:
-    """Return the user who answers for a uid: he may act under all that /etc/subuid gives him."""
+    """Return the user responsible for a uid, which may be one of their subordinate uids in /etc/subuid."""
     with contextlib.suppress(OSError, KeyError):
         for owner, uids in _subordinates(SUBUID, SUBUID.stat().st_mtime_ns):
             if uid in uids and not actor_of(uid).name:
-                # Containers of root's get no share of root's, which has no limits.
+                # Root's containers must not get root's share, which is unlimited.
                 return (int(owner) if owner.isdecimal() else pwd.getpwnam(owner).pw_uid) or uids.start
     return uid
 
@@ -92,9 +92,9 @@ def _shells() -> frozenset[str]:
 
 
 def owner_of(pid: int) -> Account | None:
-    """Return the owner of a process if it is not root: with his rights root may signal it without a capability.
+    """Return the owner of a process, unless that is root.  As that user, root can signal it without a capability.
 
-    By the real uid, as that user may signal a set-uid program, too.
+    This goes by the real uid, since that user may also signal a set-uid program.
     """
     uid = int(procfs.status_or_empty(pid).get("Uid", "0").split()[0])
     return Account(uid, uid) if uid else None

@@ -1,7 +1,7 @@
-"""Actions with the rights of one user: the system calls themselves, for a process that is that user or becomes him.
+"""System calls made with one user's rights, by a process that is or becomes that user.
 
 Standard library only, because the helper's children run this (see `helper_start.py`).  All return errno, 0 for success.
-A process is named by PID and start time and held by a pidfd, so that a reused PID is never meant.
+A process is named by PID and start time and held by a pidfd, so that a reused PID is never hit.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""Keeps a user's job under the limits of the control groups from which he started it.  Standard library only.
+"""Keeps a user's job under the limits of the control groups from which it was started.  Standard library only.
 
 In version 1 the job joins its caller's groups.  In version 2 a group is also what systemd ends with a login, so the job
-goes only as deep as the limits do: usually to `user-N.slice`, beside his sessions.
+goes only as deep as the limits do: usually to `user-N.slice`, beside the user's sessions.
 """
 
 from __future__ import annotations
@@ -75,7 +75,7 @@ def place_for(group: str, uid: int) -> str:
 
 
 def _binds(path: str, uid: int) -> bool:
-    """True if a file holds a limit that this user cannot lift himself."""
+    """True if a file holds a limit that this user cannot lift."""
     return _read(path).split()[:1] not in ([], ["max"]) and os.stat(path).st_uid != uid
 
 

@@ -1,7 +1,7 @@
-"""What confines the process at the other end of the control socket, as the kernel tells it.
+"""Reads the sandbox and limits of the process at the other end of the control socket.
 
-An engine of all users acts with its caller's uid, but from its own place in the system.  So it passes his limits on to
-his jobs, and does nothing for a caller in a sandbox that it cannot rebuild.
+A system engine acts with its caller's uid, but outside the caller's confinement.  So it passes the limits on to
+the caller's jobs, and refuses to act for a caller in a sandbox that it cannot recreate.
 """
 
 from __future__ import annotations
@@ -19,23 +19,23 @@ from omcore.host.users import cgroups
 from omcore.host.users.visibility import proc_hides
 
 Limits = tuple[tuple[int, int, int], ...]
-"""Resource, soft and hard limit; a negative one is none."""
+"""Tuples of resource, soft limit and hard limit; negative means unlimited."""
 
 SO_PEERPIDFD = 77
 NAMESPACES = {"mnt": "mount", "user": "user", "pid": "PID", "net": "network"}
 
 
 class Confinement(msgspec.Struct, frozen=True):
-    """One caller's."""
+    """The sandbox, control groups and resource limits of one caller."""
 
-    sandbox: str = ""  # what shuts him in, in words that follow "this program"
-    blind: bool = False  # his own /proc does not show him other users' processes
+    sandbox: str = ""  # a description that continues "This program ..."
+    blind: bool = False  # the caller's /proc hides other users' processes
     cgroups: tuple[str, ...] = ()
     limits: Limits = ()
 
 
 FREE = Confinement()
-UNKNOWN = Confinement("cannot be looked at by the engine", blind=True)
+UNKNOWN = Confinement("cannot be inspected by the engine", blind=True)
 
 
 def confinement_of(sock: socket.socket, pid: int, uid: int) -> Confinement:
@@ -87,7 +87,7 @@ def _status(pid: int, field: str) -> list[str]:
 
 
 def within(wished: Limits, own: Limits) -> Limits:
-    """Return a job's limits: those wished for, up to its caller's hard ones, and his own where he named none."""
+    """Return a job's limits: the requested ones capped at the caller's hard limits, or else the caller's own."""
     named = {number: (soft, hard) for number, soft, hard in wished}
     found = []
     for number, own_soft, ceiling in own:

@@ -22,7 +22,7 @@ from omcore.types import Account
 
 WORKER = Path(__file__).with_name("helper_start.py")
 DEED_S = 60.0
-"""No deed takes longer, unless who asks says so; most take 2 ms."""
+"""Default timeout of an action; most take 2 ms."""
 _LENGTH = struct.Struct(">I")
 
 
@@ -30,7 +30,7 @@ class Helper:
     """The helper process: it forks a child for each action.  Methods block for milliseconds; thread-safe."""
 
     def __init__(self, whole: bool = False) -> None:
-        """`whole` is for one that can do the steps of `run_as.py`.  The helper starts when first asked."""
+        """With `whole`, the helper can also run the steps of `run_as.py`.  It starts on first use."""
         self._words = ["-I", str(WORKER), "whole"] if whole else ["-I", "-S", str(WORKER)]
         self._process: subprocess.Popen[bytes] | None = None
         self._door: socket.socket | None = None
@@ -106,7 +106,7 @@ class Helper:
             self._door = None
 
     def close(self) -> None:
-        """End the helper; running children go on."""
+        """End the helper; running children continue."""
         self._close()
         if self._process is not None:
             self._process.wait()
@@ -128,7 +128,7 @@ def renice(helper: Helper | None, account: Account | None, pid: int, start: int,
 
 
 def read(helper: Helper | None, account: Account | None, pid: int, start: int) -> int:
-    """Return errno of the question if this user may read the memory of a process."""
+    """Check whether this user may read the memory of a process; return errno."""
     if helper is None or account is None:
         return actions.read(pid, start)
     return int(helper.ask(account, "read", pid=pid, start=start)["errno"])

@@ -36,7 +36,7 @@ def serve() -> NoReturn:
             if not found:
                 os._exit(0)
             if os.fork() == 0:
-                os.dup2(os.open(os.devnull, os.O_RDWR | os.O_CLOEXEC), 0)  # the door is closed to whom we become
+                os.dup2(os.open(os.devnull, os.O_RDWR | os.O_CLOEXEC), 0)  # the user must not get the socket
                 _work(socket.socket(fileno=found[0]))
             os.close(found[0])
 
@@ -67,7 +67,7 @@ def _hear(engine: socket.socket) -> tuple[dict[str, Any], list[int]]:
         descriptors.frombytes(data)
     (length,) = _LENGTH.unpack(head)
     if length > _MOST_BYTES:
-        raise ValueError("a deed of too many words")
+        raise ValueError("the request is too large")
     body = b""
     while len(body) < length and (more := engine.recv(length - len(body))):
         body += more
@@ -138,16 +138,16 @@ def _pod(task: dict[str, Any], descriptors: list[int]) -> dict[str, Any]:
 
 
 def _limit(task: dict[str, Any]) -> None:
-    """Join the control groups of a pod's owner; without them there is no pod, and the engine hears why."""
+    """Join the control groups of a pod's owner; without them there is no pod, and the engine is told why."""
     try:
         cgroups.enter(task["cgroups"], task["as"][0])
     except OSError as error:
-        os.write(1, f"your control group does not take it: {error.strerror}".encode())
+        os.write(1, f"your control group cannot be joined: {error.strerror}".encode())
         raise
 
 
 def _map(pid: int, who: list[Any]) -> None:
-    """Write the maps of a new user namespace: its owner, and a line for each of his groups.
+    """Write the maps of a new user namespace: its owner, and a line for each of their groups.
 
     The kernel wants the writer to be the owner of these files, and to have the right to change ids.
     """

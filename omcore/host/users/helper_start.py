@@ -7,7 +7,7 @@ On descriptor 0 each message is one byte with a descriptor: a socket to the engi
 bytes, big endian) with descriptors and a packed `{"as": [uid, gid, groups] or None, "deed", ...}` follow, answered by
 a packed dictionary.  The end of descriptor 0 ends the helper.
 
-With the word "whole" (and without -S) it loads as much of the engine as it takes to examine programs, to save them, and
+With "whole" (and without -S) it loads as much of the engine as it takes to examine programs, to save them, and
 to keep files for them: 20 MiB.
 """
 

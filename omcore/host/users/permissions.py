@@ -1,4 +1,4 @@
-"""May this actor do that to this process?  The kernel is asked as that user; what its answer means is decided in
+"""Checks what a user may do to a process, by asking the kernel as that user.  The answer is interpreted in
 `omcore.host.users.rules`."""
 
 from __future__ import annotations
@@ -25,19 +25,19 @@ from omcore.types import Account, Actor, NodeId, NodeInfo, ProcKey, ProcSection
 
 
 class Nodes(Protocol):
-    """The known nodes; see `runtime/cluster.py`."""
+    """The known nodes; see `engine/runtime/cluster.py`."""
 
     me: NodeInfo
 
     def number(self, node: NodeId) -> int:
-        """Its number in the roster."""
+        """Return a node's number in the roster."""
 
     def name(self, node: NodeId) -> str:
-        """What it is called."""
+        """Return a node's name."""
 
 
 class Permissions:
-    """What an engine does for its users.  A system engine has a helper and acts as whoever asks; others as itself."""
+    """Acts on behalf of users.  A system engine acts as the caller, through its helper; others act as themselves."""
 
     def __init__(self, system: bool, config: Config | None = None) -> None:
         self.system = system
@@ -52,20 +52,20 @@ class Permissions:
                 one.close()
 
     def as_user(self, account: Account | None) -> Owner:
-        """Return what does steps as this user; None: as the engine itself."""
+        """Return an object that runs steps as this user; None: as the engine itself."""
         return Owner(self._whole_helper, account)
 
     def actor(self, uid: int) -> Actor:
-        """A user of this machine, as he is told to other nodes."""
+        """Return the identity of a local user, as it is sent to other nodes."""
         return accounts.actor_of(uid)
 
     def admit(self, actor: Actor | None, me: str, sender: NodeId, number: int, name: str) -> None:
-        """Return if another node's word for a user counts here; raises `Refused` with the reason.
+        """Raise `Refused` unless the sending node is trusted to speak for this user.
 
         `me` and `name` are what this node and the sender are called, `number` the sender's in the roster.
         """
         if not self.system:
-            return  # all of an engine of one user is his, and who is a member may do as he may
+            return  # a user's engine gives all members that user's rights
         if actor is None:
             raise Refused(
                 f"{me} cannot act without a user: {name} did not say which user is asking.", "Is it up to date?"
@@ -75,19 +75,19 @@ class Permissions:
             raise refusal
 
     def admitted(self, actor: Actor | None, sender: NodeId, cluster: Nodes) -> Actor:
-        """As which user to do what another node asks for this one; raises `Refused` where its word does not count."""
+        """Return the user to act as for another node's request; raises `Refused` if it may not speak for them."""
         self.admit(actor, cluster.me.name, sender, cluster.number(sender), cluster.name(sender))
         return actor if actor is not None and self.system else self.actor(os.getuid())
 
     def check_runs(self, actor: Actor) -> None:
-        """Return if programs are run for this user of this machine; raises `Refused`."""
+        """Raise `Refused` unless this local user may run programs."""
         if self.system and (refusal := why_not_run(actor, accounts.known(actor), self._config.users)) is not None:
             raise refusal
 
     def sight(self, actor: Actor | None, blind: bool = False) -> Sight:
-        """What this user sees of the machine's programs (None: users of other nodes).
+        """Return what a user may see of this machine's programs (None: users of other nodes).
 
-        His own whole, others as /proc shows them to him (`blind`: not at all), or by their names, as `views` says.
+        Users see their own in full, and others as /proc shows them (`blind`: not at all) or by name, per `views`.
         """
         if not self.system or (actor is not None and actor.uid == ROOT):
             return Sight()
@@ -105,12 +105,12 @@ class Permissions:
         return self.system and self._config.views == "names"
 
     def may_pull(self, node: NodeId, number: int) -> bool:
-        """Whether other nodes may order a job of this one to that node."""
+        """Return whether other nodes may move one of this node's jobs to `node`."""
         config = self._config
         return not self.system or config.remote_pull or listed(config.may_host, node, number)
 
     def takes_root(self, node: NodeId, number: int) -> bool:
-        """Whether jobs of root are taken from this node."""
+        """Return whether root's jobs are accepted from `node`."""
         return not self.system or listed(self._config.root_peers, node, number)
 
     def directory(self, account: Account, path: str) -> None:
@@ -127,7 +127,7 @@ class Permissions:
             self.helper.begin(account, "kill", [pidfd]).close()
 
     def account(self, actor: Actor, gid: int | None = None) -> Account | None:
-        """As whom to act for this actor; None: as the engine itself.  Raises `Refused` for a user nobody knows here."""
+        """Return the account to use for an actor, or None for the engine's own.  Raises `Refused` if it is unknown."""
         if not self.system or actor.uid == ROOT:
             return None
         found = accounts.account_of(actor.uid, gid)
@@ -136,10 +136,10 @@ class Permissions:
         return found
 
     async def may(self, actor: Actor, deed: Deed, pid: int, start: int = 0) -> None:
-        """Return if the actor may do this to the process (`start` in ticks since boot; 0: whoever has the PID now).
+        """Check that the actor may do this to a process (`start` in ticks since boot; 0: whichever has the PID).
 
-        Raises `Refused` with the reason, `UsageError` where the process has ended.  For what must not happen to
-        another process of the same PID hold a pidfd, or compare `start` again, when it is done.
+        Raises `Refused` with the reason, or `UsageError` if the process has ended.  To guard against PID
+        reuse, hold a pidfd or compare `start` again afterwards.
         """
         if self.system and actor.uid == ROOT:
             return  # root may become anybody; the engine's own capabilities are no measure of that
@@ -152,7 +152,7 @@ class Permissions:
             raise refusal
 
     async def look_inside(self, actor: Actor, key: ProcKey) -> tuple[ProcSection, ...]:
-        """What a process has, if the actor may look into it; raises as `may`."""
+        """Return the details of a process, if the actor may inspect it; raises as `may`."""
         await self.may(actor, Deed.EXAMINE, key.pid, key.start)
         found = await asyncio.to_thread(look_inside, key.pid)
         await self.may(actor, Deed.EXAMINE, key.pid, key.start)  # another one may have got that PID meanwhile
@@ -174,7 +174,7 @@ class Permissions:
     async def renice(self, actor: Actor, key: ProcKey, nice: int) -> None:
         """Set the niceness of a process as this actor; raises as `may`."""
         if not -20 <= nice <= 19:
-            raise UsageError(f"There is no niceness {nice}.", "It goes from -20 to 19.")
+            raise UsageError(f"Invalid niceness {nice}.", "Use a value from -20 to 19.")
         user = self.account(actor)
         error = await asyncio.to_thread(helper.renice, self.helper, user, key.pid, key.start, nice)
         if error == errno.EPERM and self.system and user is None:  # root's service may lack CAP_SYS_NICE

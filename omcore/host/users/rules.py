@@ -1,8 +1,8 @@
-"""What a user may do to a process or a job, and whether another node's word for a user counts (SECURITY section 7).
+"""Rules for what a user may do to a process or job, and when a node may speak for a user (docs/security.md).
 
-Pure: the kernel's answers and the user database's entries come in, a ruling goes out.  Who may signal a process may
-signal or lock it; who may read its memory may migrate or adopt it; nobody else.  Which of the two is so the kernel
-says, see `omcore.host.users.permissions`.
+Pure: decides from the kernel's answers and the user database.  A user who may signal a process may
+signal or lock it; only one who may read its memory may migrate or adopt it.  The kernel is asked about
+both in `omcore.host.users.permissions`.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ _OF_SERVICES = range(61_184, 65_536)  # systemd's dynamic users, and nobody
 
 
 class Deed(Enum):
-    """What somebody wants to do to a process; the value is how a refusal calls it."""
+    """An action on a process; the value is the verb used in a refusal."""
 
     SIGNAL = "signal"
     RENICE = "renice"
@@ -36,8 +36,8 @@ class Deed(Enum):
 class Question(Enum):
     """What the kernel is asked about a user and a process."""
 
-    KILL = "kill"  # may he signal it?
-    READ = "read"  # may he read its memory? (ptrace's read access; for a set-uid program a no where KILL is a yes)
+    KILL = "kill"  # may the user signal it?
+    READ = "read"  # may the user read its memory? (ptrace read access; unlike KILL, denied for a set-uid program)
 
 
 QUESTIONS: dict[Deed, Question] = {
@@ -56,7 +56,7 @@ _HINTS = {
 
 
 def ruling(deed: Deed, pid: int, error: int) -> OmError | None:
-    """What the kernel's answer means: `error` is its errno, 0 for a yes.  None: it may be done."""
+    """Convert the errno of a permission check to an error; None if the action is allowed."""
     if error == 0:
         return None
     if error in (errno.ESRCH, errno.ENOENT):
@@ -67,21 +67,21 @@ def ruling(deed: Deed, pid: int, error: int) -> OmError | None:
 class Known(msgspec.Struct, frozen=True):
     """What this node's user database says about an actor; None: nothing."""
 
-    uid: int | None  # of whom it calls by the actor's name
-    name: str | None  # of whom it gives the actor's uid
+    uid: int | None  # the local uid for the actor's name
+    name: str | None  # the local name for the actor's uid
     login_shell: str = ""
-    shells: frozenset[str] = frozenset()  # those that log in (/etc/shells); empty: that is not known
+    shells: frozenset[str] = frozenset()  # login shells from /etc/shells; empty if unknown
     least_uid: int = 1000
     most_uid: int = 60_000
 
 
 def is_person(uid: int, least: int, most: int) -> bool:
-    """Whether a uid is a person's.  Directory services number people far above `most`, which is UID_MAX."""
+    """Return whether a uid is a person's.  Directory services number people far above `most`, which is UID_MAX."""
     return uid >= least and (uid <= most or uid not in _OF_SERVICES)
 
 
 def why_not_actor(actor: Actor, known: Known, node: str, sender: str, listed: bool) -> Refused | None:
-    """Why `node` does nothing for this user of the node `sender`; None: it acts as him.
+    """Return why `node` refuses to act for this user of the node `sender`, or None.
 
     `listed`: `sender` is among this node's `homes`.
     """
@@ -89,11 +89,11 @@ def why_not_actor(actor: Actor, known: Known, node: str, sender: str, listed: bo
     who = name or f"uid {actor.uid}"
     if not listed:
         return Refused(
-            f"{node} does nothing for users of {sender}: it is not among its homes.",
+            f"{node} does not act for users of {sender}: it is not among its homes.",
             f"root on {node} can add it to homes in /etc/omview/config.toml.",
         )
     if actor.uid == ROOT:
-        return Refused(f"{node} does nothing for root of {sender}.", f"Do it on {node} itself.")
+        return Refused(f"{node} does not act for root of {sender}.", f"Do it on {node} itself.")
     if known.name is None and known.uid is None:
         return Refused(
             f"{node} has no user {who} with the number {actor.uid}.",
@@ -107,12 +107,12 @@ def why_not_actor(actor: Actor, known: Known, node: str, sender: str, listed: bo
     if not is_person(actor.uid, known.least_uid, known.most_uid):
         return Refused(f"{who} is a system user: {node} does not act for it.", f"Do it on {node} itself.")
     if known.shells and known.login_shell not in known.shells:
-        return Refused(f"{who} may not log in to {node}.", "His shell there is none that logs in (/etc/shells).")
+        return Refused(f"{who} may not log in to {node}.", "Give the user a shell from /etc/shells there.")
     return None
 
 
 def why_not_run(actor: Actor, known: Known, users: tuple[str, ...]) -> Refused | None:
-    """Why a user of this machine gets no program run; None: he does.  `users`: those whom root lets all the same.
+    """Return why a local user may not run programs, or None.  `users` lists the exceptions that root allows.
 
     There is no highest uid here, because directory services number people far above that of /etc/login.defs.
     """
@@ -123,7 +123,7 @@ def why_not_run(actor: Actor, known: Known, users: tuple[str, ...]) -> Refused |
         return None
     who = clean(actor.name, USER_LIMIT) or str(actor.uid)
     return Refused(
-        f"The engine of all users runs programs for people with a login shell, and {who} is none.",
+        f"The engine of all users runs programs for people with a login shell, and {who} is not one.",
         f'root can allow it with users = ["{who}"] in /etc/omview/config.toml, from the engine\'s next start.',
     )
 
@@ -137,12 +137,12 @@ def _clash(actor: Actor, known: Known, node: str, sender: str) -> str:
 
 
 def owns(actor: Actor, uid: int) -> bool:
-    """Whether a job of the user `uid` is this actor's to signal, lock and move; root of a job's home may, too."""
+    """Return whether the actor may signal, lock and move a job of `uid`: its owner and root of its home may."""
     return actor.uid in (ROOT, uid)
 
 
 def listed(words: tuple[str, ...], node: str, number: int) -> bool:
-    """Whether a list of nodes in the settings names this one: by its number, the beginning of its key, or "*".
+    """Return whether a node list in the settings matches a node by number, key prefix or "*".
 
     A name does not count: a node chooses its own.
     """

@@ -1,7 +1,7 @@
-"""The one way to work on a user's programs and files.
+"""Runs all steps that work on a user's programs and files, with that user's rights.
 
 An engine of one user does a step itself.  An engine for all users has a child of its helper become the user first, so
-the kernel decides what is allowed.  A step is a function that takes one question, and then descriptors.
+the kernel decides what is allowed.  A step is a function that takes one request, and then descriptors.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ _YAMA = Path("/proc/sys/kernel/yama/ptrace_scope")
 
 
 class Terms(msgspec.Struct, frozen=True):
-    """How a step is run."""
+    """The timeout, accounting and privileges of a step that runs as a user."""
 
     within_s: float = DEED_S
     charged: bool = True  # to the control groups of the job's caller
@@ -88,19 +88,19 @@ STEPS = {
 
 
 class Owner:
-    """Does steps with the rights of `account`; None: with the engine's own."""
+    """Runs steps with the rights of `account`; None: with the engine's own."""
 
     def __init__(self, helper: Helper | None, account: Account | None) -> None:
         self._helper = helper
         self.account = account
 
     async def do(self, step: Callable[..., A], question: object, *descriptors: int) -> A:
-        """`call` in a thread."""
+        """Run a step as the user, by `call` in a thread."""
         work = asyncio.to_thread(self.call, step, question, *descriptors)
         return await (asyncio.shield(work) if STEPS[_name(step)].recovery else work)
 
     def call(self, step: Callable[..., A], question: object, *descriptors: int) -> A:
-        """Blocks, and raises as the step does.  The descriptors are closed afterwards."""
+        """Run a step as the user, then close the descriptors.  Blocks, and raises the step's errors."""
         try:
             terms = STEPS[_name(step)]
             if self._helper is None or self.account is None:
@@ -153,7 +153,7 @@ def _enter(terms: Terms, task: dict[str, Any], become: Callable[[Any], None]) ->
 
 
 def _criu_needs() -> tuple[int, ...]:
-    """The right to checkpoint, and the right to trace where the kernel lets a user trace only their own children."""
+    """Return CRIU's capabilities: checkpoint, and ptrace if users may trace only their own children."""
     try:
         strict = _YAMA.read_text().strip() != "0"
     except OSError:
@@ -171,6 +171,6 @@ def _load(name: str) -> Any:
 
 @cache
 def _types(step: Callable[..., object]) -> tuple[Any, Any]:
-    """Those of a step's question and of its answer."""
+    """Return the types of a step's request and result."""
     hints = get_type_hints(step)
     return next(iter(hints.values())), hints["return"]

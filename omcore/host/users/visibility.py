@@ -24,7 +24,7 @@ from omcore.types import (
 )
 
 Eye = Callable[[ProcView], ProcView | None]
-"""How somebody sees a row; None: not at all."""
+"""A filter that returns a process row as a user may see it, or None to hide it."""
 
 
 Event = TypeVar("Event", EventView, PastEvent)
@@ -39,7 +39,7 @@ class Sight(msgspec.Struct, frozen=True):
 
     @property
     def whole(self) -> bool:
-        """True if nothing is kept back."""
+        """Whether the user may see everything."""
         return not (self.hides or self.names)
 
     @property
@@ -48,18 +48,18 @@ class Sight(msgspec.Struct, frozen=True):
         return eye_of(self.user, self.hides, self.names)
 
     def jobs(self, jobs: Iterable[JobView]) -> tuple[JobView, ...]:
-        """Filter jobs."""
+        """Return the jobs without the details that the user may not see."""
         return tuple(jobs) if self.whole else jobs_seen(jobs, self.user, self.hides)
 
     def moves(self, moves: Iterable[MoveView]) -> tuple[MoveView, ...]:
-        """Filter moves."""
+        """Return the moves without the errors and hints that the user may not see."""
         return tuple(
             move if self.whole or move.user == self.user else replace(move, error=withheld(move.error), hint="")
             for move in moves
         )
 
     def events(self, events: Iterable[Event]) -> tuple[Event, ...]:
-        """Leave out what alert rules found among jobs and processes, and what names the files of jobs."""
+        """Filter events: hide alerts about jobs and processes, and anything that names a job's files."""
         if self.whole:
             return tuple(events)
         return tuple(
@@ -70,23 +70,23 @@ class Sight(msgspec.Struct, frozen=True):
 
 
 FIGURES = Sight(hides=True)
-"""What members see that may only look."""
+"""What read-only members may see."""
 
 
 def withheld(reason: str) -> str:
-    """Return what stands in the place of why a job cannot move, which names its files and processes."""
+    """Return a placeholder for the reason why a job cannot move, since that names its files and processes."""
     return reason and "its owner is told why: omview can-move"
 
 
 def proc_hides(mountinfo: str) -> bool:
-    """Whether /proc hides other users' processes (hidepid), by the text of /proc/self/mountinfo."""
+    """Return whether /proc hides other users' processes (hidepid), by the text of /proc/self/mountinfo."""
     found = [one for one in procfs.parse_mounts(os.fsencode(mountinfo)) if (one.point, one.kind) == ("/proc", "proc")]
     options = found[-1].super_options if found else []  # the last one is the one that is seen
     return any(word.startswith("hidepid=") and word not in ("hidepid=0", "hidepid=off") for word in options)
 
 
 def eye_of(user: str, hides: bool, names: bool) -> Eye | None:
-    """How the user of this name sees the list of his machine ("": somebody of another); None: all of it as it is."""
+    """Return the process filter for a local user ("": a user of another node); None if nothing is hidden."""
     if not hides and not names:
         return None
 
@@ -99,14 +99,14 @@ def eye_of(user: str, hides: bool, names: bool) -> Eye | None:
 
 
 def seen(eye: Eye | None, rows: Iterable[ProcView]) -> tuple[ProcView, ...]:
-    """The rows as this eye sees them."""
+    """Apply a visibility filter to process rows."""
     if eye is None:
         return tuple(rows)
     return tuple(shown for row in rows if (shown := eye(row)) is not None)
 
 
 def programs_seen(eye: Eye | None, programs: Iterable[PastProgram]) -> tuple[PastProgram, ...]:
-    """Those of the past whose processes this eye would have seen; more than their names is not kept."""
+    """Apply a visibility filter to past programs, of which only the names are stored."""
     if eye is None:
         return tuple(programs)
 
@@ -117,12 +117,12 @@ def programs_seen(eye: Eye | None, programs: Iterable[PastProgram]) -> tuple[Pas
 
 
 def gauges_seen(eye: Eye | None, gauges: Gauges | None) -> Gauges | None:
-    """A node's gauges with those of its busiest programs that this eye would see."""
+    """Apply a visibility filter to the busiest programs in a node's gauges."""
     return replace(gauges, programs=programs_seen(eye, gauges.programs)) if gauges and gauges.programs else gauges
 
 
 def jobs_seen(jobs: Iterable[JobView], user: str, hides: bool = False) -> tuple[JobView, ...]:
-    """Jobs of others by their names alone; where /proc hides processes, without program and PID, too."""
+    """Reduce other users' jobs to their names; if /proc hides processes, also remove program and PID."""
 
     def see(job: JobView) -> JobView:
         job = replace(job, why_not=withheld(job.why_not), note="")
@@ -132,14 +132,14 @@ def jobs_seen(jobs: Iterable[JobView], user: str, hides: bool = False) -> tuple[
 
 
 def alerts_seen(alerts: Iterable[AlertView]) -> tuple[AlertView, ...]:
-    """Alerts for users who see no more than the names of others' programs: those about nodes."""
+    """Return only the alerts about nodes, for users who may see no more than the names of others' programs."""
     return tuple(alert for alert in alerts if not (alert.job or alert.pid))
 
 
 def sessions_seen(sessions: Iterable[SessionView], user: str, node: int | None = None) -> tuple[SessionView, ...]:
-    """Sessions of others as `who` would tell of them: not what they run, nor where they went on to.
+    """Reduce other users' sessions to what `who` shows: no programs and no outgoing connections.
 
-    `node`: only those of that node are meant; None: all.
+    `node` restricts this to one node's sessions; None means all.
     """
     return tuple(
         session

@@ -77,7 +77,7 @@ class CachedView:
             yield entry.name, {"st_ino": entry.inode()}, 0
 
     def open(self, path: str, flags: int) -> int:
-        """Who opens a file sees what was closed before."""
+        """Open a file with close-to-open consistency, as NFS does."""
         stale = not os.path.lexists(f".{path}") or self._told.get(path) != _version(self._look_up(path))
         if stale and self._caller() not in self._repeating:
             self._repeating.add(self._caller())

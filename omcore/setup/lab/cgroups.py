@@ -2,7 +2,7 @@
 
 Both generations are supported: v2 (cpu.max, memory.max) wherever its controllers can be had, else v1
 (cpu.cfs_quota_us, memory.limit_in_bytes).  Groups are made below our own group, or the nearest ancestor that
-lets us; nothing is ever changed in a group that is not ours, but for switching a controller on for children.
+lets us; nothing is ever changed in a group that is not ours, except to enable a controller for children.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ class Hierarchy(msgspec.Struct, frozen=True):
 
 
 class Groups(msgspec.Struct, frozen=True):
-    """What was made: for each host its directories (one per hierarchy), and why a limit could not be had."""
+    """The control groups of a lab: each host's directories, one per hierarchy, and why a limit is unavailable."""
 
     by_host: tuple[tuple[str, ...], ...]
     cpu_limited: bool = False
@@ -39,7 +39,7 @@ class Groups(msgspec.Struct, frozen=True):
 
 
 def hierarchies() -> tuple[Hierarchy, ...]:
-    """All mounted hierarchies with our place in each, v2 first."""
+    """Return all mounted hierarchies with our place in each, v2 first."""
     memberships: dict[str, str] = {}
     with open("/proc/self/cgroup", encoding="utf-8", errors="surrogateescape") as file:
         for line in file:
@@ -66,7 +66,7 @@ def make(
 ) -> Groups:
     """Make the group `label` with one child for each host, limited to `cpu` cores and `memory_bytes` (None: not).
 
-    `announce` hears the directories that may come to be, before they do.  A limit that cannot be had is not an
+    `announce` is called with all candidate directories before any is created.  An unavailable limit is not an
     error: `note` says why.
     """
     announce([os.path.join(place, label) for tree in trees for place in tree.upwards])
@@ -98,7 +98,7 @@ def make(
 
 
 def open_groups(paths: Sequence[str]) -> tuple[int, ...]:
-    """The doors of these groups, to be written to by whoever shall be inside; those closed to us are left out."""
+    """Open the `cgroup.procs` files of these groups for `join`, skipping inaccessible ones."""
     doors: list[int] = []
     for path in paths:
         with suppress(OSError):
@@ -107,7 +107,7 @@ def open_groups(paths: Sequence[str]) -> tuple[int, ...]:
 
 
 def join(doors: Sequence[int]) -> None:
-    """Move this process into the groups behind these doors and close them; a refusal (v2 delegation) is borne."""
+    """Join groups through their open `cgroup.procs` files, and close those.  Ignores refusals (v2 delegation)."""
     for door in doors:
         with suppress(OSError):
             os.write(door, b"0")
@@ -176,7 +176,7 @@ def _limit(group: str, version: int, limits: Limits) -> None:
 
 
 def _upwards(mount_point: str, root: str, path: str) -> tuple[str, ...]:
-    """Our directory below a mount of `root`, then its parents up to the mount."""
+    """Return our directory below a mount of `root`, then its parents up to the mount."""
     inside = os.path.relpath(path, root)
     parts = [] if inside == "." or inside.startswith("..") else inside.split("/")
     return tuple(os.path.join(mount_point, *parts[:depth]) for depth in range(len(parts), -1, -1))

@@ -1,4 +1,4 @@
-"""What makes n empty hosts a cluster: names, addresses, environment, settings, and the engines' keys."""
+"""Configures a lab's hosts as a cluster: names, addresses, environment, settings and keys."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ COVERED = ("/tmp", "/run", "/dev/shm")  # each host has its own
 
 
 class Plan(msgspec.Struct, frozen=True):
-    """All that the keeper, the holder and the hosts have to know; travels as JSON."""
+    """The specification of a lab for its keeper, holder and hosts; passed as JSON."""
 
     name: str
     directory: str
@@ -48,36 +48,36 @@ class Plan(msgspec.Struct, frozen=True):
 
     @property
     def command(self) -> tuple[str, ...]:
-        """What runs as the engine of each host."""
+        """The command that runs as the engine of each host."""
         return self.engine_command or default_engine()
 
 
 def host_name(number: int) -> str:
-    """The name of a host."""
+    """Return the name of a host."""
     return f"node{number}"
 
 
 def host_address(number: int) -> str:
-    """The address of a host on the lab's own switch; other labs have the same ones."""
+    """Return the address of a host on the lab's own switch; other labs have the same ones."""
     return f"10.77.0.{number}"
 
 
 def host_uptime_s(number: int) -> int:
-    """How much longer than this machine a host has been up: as on real machines, no two agree."""
+    """Return a host's uptime offset, so that uptimes differ as they do on real machines."""
     return number * 100_000
 
 
 def default_engine() -> tuple[str, ...]:
-    """The command line of a real engine, from the installation that we are."""
+    """Return the command that starts an engine from this installation."""
     if os.access(os.path.join(os.path.dirname(sys.executable), "omview"), os.X_OK):
         return ("omview", "serve")  # the hosts' PATH begins there
     return (sys.executable, "-m", "omview", "serve")
 
 
 def host_environment(base: Mapping[str, str], name: str) -> dict[str, str]:
-    """The environment for everything that runs in a host: `base`, with places of its own.
+    """Return the environment of a lab host: `base`, with the host's own XDG directories.
 
-    HOME, and with it XDG_DATA_HOME (where CRIU lies), stay: hosts share the machine's file system.
+    HOME, and with it XDG_DATA_HOME (where CRIU is stored), stay: hosts share the machine's file system.
     """
     env = dict(base)
     for variable in ("TMPDIR", "OMVIEW_NAME", "PYTHONDONTWRITEBYTECODE"):
@@ -97,14 +97,14 @@ def host_environment(base: Mapping[str, str], name: str) -> dict[str, str]:
 
 
 def write_settings(plan: Plan, number: int, env: Mapping[str, str]) -> None:
-    """The config.toml of one host. Called in the host."""
+    """Write a host's config.toml.  Called inside the host."""
     path = find_paths(env).config
     path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
     path.write_text(_settings(plan, number))
 
 
 def check_settings(plan: Plan) -> None:
-    """The lines that were asked for, before anything is made.  Raises ConfigError as the engine would, and LabError."""
+    """Validate the lab's extra settings before anything is created.  Raises ConfigError or LabError."""
     if not plan.settings:
         return
     for line in plan.settings:
@@ -114,13 +114,12 @@ def check_settings(plan: Plan) -> None:
         raw = tomllib.loads(_settings(plan, 1))
     except tomllib.TOMLDecodeError as error:
         lines = ", ".join(plan.settings)
-        hint = "the lab itself sets name, listen, port and peers; words stand in quotes"
+        hint = "the lab itself sets name, listen, port and peers; put strings in quotes"
         raise LabError(f"these lines do not fit into the hosts' config.toml: {lines}", hint) from error
     parse_config(raw, "--set")
 
 
 def _settings(plan: Plan, number: int) -> str:
-    """Name, address and peers of one host, and what was asked for."""
     peers = ", ".join(f'"{host_address(other)}:{DEFAULT_PORT}"' for other in plan.numbers if other != number)
     own = (
         f'name = "{host_name(number)}"',
@@ -132,12 +131,12 @@ def _settings(plan: Plan, number: int) -> str:
 
 
 def engine_socket(env: Mapping[str, str]) -> str:
-    """Where the engine of a host answers, as seen in the host."""
+    """Return the path of a host's control socket, as seen inside the host."""
     return str(find_paths(env).socket)
 
 
 def kept_directories(plan: Plan) -> tuple[str, ...]:
-    """Directories under the covered places that a host must still see: our code, Python, CRIU, HOME, the cwd."""
+    """Return the directories below `COVERED` that a host must still see: our code, Python, CRIU, HOME, the cwd."""
     criu = plan.environ.get("OMVIEW_CRIU", "")
     wanted = [
         sys.prefix,
@@ -154,7 +153,7 @@ def kept_directories(plan: Plan) -> tuple[str, ...]:
 
 
 def _tree_of(program: str) -> str:
-    """The prefix around PREFIX/root/usr/sbin/criu (it needs its libraries too), else the program's directory."""
+    """Return the prefix of PREFIX/root/usr/sbin/criu (it needs its libraries too), else the program's directory."""
     folder, marker, _ = program.partition("/root/usr/")
     return folder if marker else os.path.dirname(program)
 

@@ -26,7 +26,7 @@ while True:
 '''
 
 _PI = '''\
-"""The digits of pi, one after the other (Gibbons' spigot, begun anew every 5000): burns one CPU, politely."""
+"""The digits of pi, one after the other (Gibbons' spigot, restarted every 5000): burns one CPU, politely."""
 import os
 os.nice(5)
 while True:
@@ -106,7 +106,7 @@ _SCRIPTS = {
     "four.sh": _FOUR,
     "pool.py": _POOL,
 }
-_JOBS = (  # name, number of the host, command; those that burn come last, for they slow the start of the others
+_JOBS = (  # name, host number, command; CPU-bound jobs come last, because they slow the start of the others
     ("diary", 2, ("python3", "diary.py")),
     ("life", 1, ("python3", "life.py")),
     ("squares", 2, ("bash", "squares.sh")),
@@ -120,7 +120,7 @@ _START_SECONDS = 60.0
 
 
 def start_jobs(lab: LabStatus) -> dict[str, tuple[str, ...]]:
-    """Start the demo jobs: their names, by the host they run on. Raises LabError with what `omview run` said.
+    """Start the demo jobs and return their names by host.  Raises LabError with the error of `omview run`.
 
     The first host gets more than its share of work, and the last one of three nothing: there is a reason to move.
     """

@@ -1,9 +1,9 @@
 """Run a command in a host, as if it had been started there: same terminal, exact signals and exit status.
 
-A PID namespace is joined by children only, so this process stays outside and stands for the command:
-what people or programs do to it happens to the command, and what becomes of the command becomes of it.
+A PID namespace is joined by children only, so this process stays outside and acts as a proxy:
+it forwards signals to the command, and stops or exits when the command does.
 
-The command stays in its caller's control groups: a host's CPU share is for its engine and its jobs, and the one
+The command stays in its caller's control groups: a host's CPU share is for its engine and its jobs, and a user
 who looks at a host, or types into a job there, is not slowed down with it.
 """
 
@@ -50,7 +50,7 @@ _NOT_EXECUTABLE = 126
 
 
 def enter(name: str, node: str, command: Sequence[str]) -> int:
-    """Run `command` in the host `node` (name or number) of the lab `name`; its exit code, or minus its signal.
+    """Run `command` in host `node` (name or number) of lab `name`; return its exit code, or minus its signal.
 
     Changes the namespaces of the calling process for good: call it in a process that has nothing else to do.
     Raises LabError for an unknown lab or host, and where the command cannot be started.
@@ -95,7 +95,7 @@ def end_like(code: int) -> None:
             signal.signal(-code, signal.SIG_DFL)
             signal.pthread_sigmask(signal.SIG_UNBLOCK, {-code})
         os.kill(os.getpid(), -code)
-        code = 128 - code  # a signal that does not kill us, which cannot be
+        code = 128 - code  # not reached, since the signal kills us
     os._exit(code)
 
 
@@ -115,7 +115,7 @@ def _join(lab: LabStatus, host: HostStatus) -> None:
             ns.setns(door, flag)
     except OSError as error:
         raise LabError(
-            f"{host.name} cannot be entered: {error.strerror}", "the lab belongs to who brought it up"
+            f"{host.name} cannot be entered: {error.strerror}", "run this as the user who started the lab"
         ) from error
     finally:
         for door, _ in doors:
@@ -123,7 +123,7 @@ def _join(lab: LabStatus, host: HostStatus) -> None:
 
 
 def _stand_for(child: int, terminal: int | None) -> int:
-    """Wait for the command; pass signals to it, stop and go on with it."""
+    """Wait for the command, forwarding signals, and stopping and continuing along with it."""
     ours = os.getpgrp()
     heard = _PASSED_ON | {signal.SIGCHLD}
     while True:
@@ -142,7 +142,7 @@ def _stand_for(child: int, terminal: int | None) -> int:
 
 
 def _stop_too(child: int, number: int, terminal: int | None) -> None:
-    """The command was stopped (^Z): hand the terminal back, stop, and when woken let the command go on."""
+    """Follow the command's stop (^Z): take back the terminal, stop, and continue the command when resumed."""
     ours = os.getpgrp()
     if terminal is not None:
         _to_foreground(terminal, ours)
@@ -160,9 +160,9 @@ def _stop_too(child: int, number: int, terminal: int | None) -> None:
 
 
 def _own_terminal() -> int | None:
-    """The terminal, when the command has it all for itself: then it gets a process group of its own in it.
+    """Return the terminal if the command is its only user; the command then gets its own process group.
 
-    Shells need that, for they do not see our process group from inside.  In a pipeline (`... | less`) the
+    Shells need that, because they do not see our process group from inside.  In a pipeline (`... | less`) the
     others in our group must keep the terminal, so the command stays in the group.
     """
     try:

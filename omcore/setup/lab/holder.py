@@ -42,7 +42,7 @@ def hold(plan: Plan, status: LabStatus, channel: socket.socket) -> NoReturn:
 
 
 def _build(plan: Plan, status: LabStatus, channel: socket.socket) -> dict[int, int]:
-    """All hosts, wired and let go: their numbers by the pid of their init (in our own numbering)."""
+    """Create, connect and start all hosts; return their numbers by the PID of their init in our namespace."""
     ns.unshare(ns.CLONE_NEWNS | ns.CLONE_NEWNET | ns.CLONE_NEWUTS | ns.CLONE_NEWIPC)
     ns.mount("none", "/", "none", ns.MS_REC | ns.MS_SLAVE)
     ns.mount("proc", "/proc", "proc", ns.MS_NOSUID | ns.MS_NODEV | ns.MS_NOEXEC)
@@ -61,7 +61,7 @@ def _build(plan: Plan, status: LabStatus, channel: socket.socket) -> dict[int, i
 
 
 def _prepare_states(plan: Plan) -> str:
-    """Keys for all engines, on a tmpfs of our own; "" when some other program plays the engine."""
+    """Create all engines' keys on a private tmpfs and return its path; "" with a custom engine command."""
     if plan.engine_command:
         return ""
     stage = os.path.join(plan.directory, _STAGE)
@@ -81,7 +81,7 @@ def _prepare_states(plan: Plan) -> str:
 
 
 def _spawn(plan: Plan, status: LabStatus, number: int, channel: socket.socket) -> socket.socket:
-    """Fork the init of a host into namespaces of its own; returns the door through which it waits for us."""
+    """Fork the init of a host into namespaces of its own; returns the socket on which it waits for us."""
     ours, theirs = socket.socketpair()
     ours.setsockopt(socket.SOL_SOCKET, socket.SO_PASSCRED, 1)
     groups = status.hosts[number - 1].cgroup
@@ -106,7 +106,7 @@ def _spawn(plan: Plan, status: LabStatus, number: int, channel: socket.socket) -
 
 
 def _pid_behind(door: socket.socket) -> int:
-    """The pid of a host's init, as the kernel tells it with its first byte."""
+    """Return the PID of a host's init, from the credentials of its first byte."""
     data, pid = receive(door)
     if not data:
         raise LabError("a host of the lab ended before it had begun", "try again")
@@ -114,7 +114,7 @@ def _pid_behind(door: socket.socket) -> int:
 
 
 def _wire(plan: Plan, inits: dict[int, int]) -> None:
-    """A bridge here, and from it one link into each host, named eth0 there."""
+    """Create a bridge, and a veth link from it to each host's eth0."""
     lines = ["link set lo up", "link add switch type bridge", "link set switch up"]
     for pid, number in inits.items():
         lines.append(f"link add port{number} type veth peer name eth0 netns {pid}")
@@ -137,13 +137,13 @@ def _reap(inits: dict[int, int], channel: socket.socket) -> None:
                 if pid in inits:
                     report(channel, kind="host-ended", number=inits.pop(pid))
             for key, _ in selector.select():
-                if key.fileobj is channel:  # the keeper says nothing: this is its end
+                if key.fileobj is channel:  # the keeper never writes, so this is EOF
                     return
                 bell.recv(4096)
 
 
 def _clean_up(plan: Plan) -> None:
-    """The keeper was killed: do its work."""
+    """Clean up the lab after its keeper was killed."""
     with suppress(ProcessLookupError):
         os.kill(-1, signal.SIGKILL)
     with suppress(ChildProcessError):

@@ -31,7 +31,7 @@ _MODES = {"/tmp": "mode=1777", "/run": "mode=0755", "/dev/shm": "mode=1777"}
 
 
 def live(plan: Plan, number: int, channel: socket.socket, door: socket.socket) -> NoReturn:
-    """Be PID 1 of a host until the lab ends. `door` leads to the holder, `channel` to the keeper."""
+    """Run as a host's PID 1 until the lab ends.  `channel` leads to the keeper, the other socket to the holder."""
     try:
         door.send(b"1")
         _close_all_but(channel.fileno(), door.fileno())
@@ -54,7 +54,7 @@ def live(plan: Plan, number: int, channel: socket.socket, door: socket.socket) -
 
 
 def _furnish(plan: Plan, number: int) -> None:
-    """Name, mounts, network, state and settings of this host."""
+    """Set up the name, mounts, network, state and settings of this host."""
     name = host_name(number)
     socket.sethostname(name)
     state = -1
@@ -87,7 +87,7 @@ def _furnish(plan: Plan, number: int) -> None:
 
 
 def _mount(kept: tuple[str, ...]) -> None:
-    """Own /proc, /tmp, /run and /dev/shm; what we run from stays visible where it lies below one of them."""
+    """Mount a private /proc, /tmp, /run and /dev/shm, leaving the `kept` directories below them visible."""
     ns.mount("proc", "/proc", "proc", ns.MS_NOSUID | ns.MS_NODEV | ns.MS_NOEXEC)
     doors = {path: os.open(path, os.O_PATH | os.O_DIRECTORY) for path in kept}
     for place in COVERED:
@@ -101,7 +101,7 @@ def _mount(kept: tuple[str, ...]) -> None:
 
 
 def _start_engine(plan: Plan, number: int, channel: socket.socket) -> int:
-    """Start the engine and say so; its pid. Raises OSError where the command cannot be run."""
+    """Start the engine, report it and return its PID.  Raises OSError if the command cannot be run."""
     env = host_environment(plan.environ, host_name(number))
     signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGCHLD})
     done, failed = os.pipe()
@@ -139,7 +139,7 @@ def go_to(directory: str, env: Mapping[str, str]) -> None:
 
 
 def _open_stdio() -> None:
-    """Nothing to read, and a log; opened here, so that they belong to the host's own mounts."""
+    """Redirect stdin to /dev/null and output to a log, both opened on the host's own mounts."""
     null = os.open("/dev/null", os.O_RDONLY)
     log = os.open(ENGINE_LOG, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
     os.dup2(null, 0)
@@ -156,7 +156,7 @@ def _reap(engine: int, number: int, channel: socket.socket) -> NoReturn:
 
 
 def _close_all_but(*kept: int) -> None:
-    """Let go of everything that belongs to keeper and holder: the lab's lock above all."""
+    """Close the descriptors inherited from the keeper and the holder, especially the lab's lock."""
     for name in os.listdir("/proc/self/fd"):
         if int(name) > 2 and int(name) not in kept:
             with suppress(OSError):

@@ -1,6 +1,6 @@
 """The keeper: parent of a lab's PID 1, outside of the lab; when that ends, for whatever reason, it cleans up.
 
-It makes the control groups and the outer namespaces, starts the holder, hears what the hosts report, keeps the
+It makes the control groups and the outer namespaces, starts the holder, reads the hosts' reports, keeps the
 record up to date, and at the end removes groups and record.  Should the keeper itself be killed, the holder sees
 its channel close, ends every host and cleans up in its place.  Kill both, and the next `omview lab` command does.
 
@@ -68,7 +68,7 @@ class Keeper:
             record.sweep(self._directory)
 
     def _start(self) -> socket.socket:
-        """Groups, namespaces, holder; returns our end of the hosts' channel."""
+        """Create the control groups, namespaces and holder; return our end of the hosts' channel."""
         plan = self._plan
         label = f"omview-lab-{plan.name}-{os.getpid()}-{os.urandom(3).hex()}"
         names = [host_name(number) for number in plan.numbers]
@@ -95,7 +95,7 @@ class Keeper:
             hold(plan, self._status, theirs)
         theirs.close()
         self._update(holder=self._pid_of_holder)
-        if self._ending:  # we were told to stop while there was nobody to be stopped
+        if self._ending:  # asked to stop before the holder existed
             self._end()
         return ours
 
@@ -103,7 +103,7 @@ class Keeper:
         self._update(leftovers=tuple(paths))
 
     def _watch(self, channel: socket.socket) -> None:
-        """Hear hosts and caller until the holder is gone."""
+        """Handle messages from the hosts and the caller until the holder exits."""
         holder = os.pidfd_open(self._pid_of_holder)
         with selectors.DefaultSelector() as selector:
             selector.register(channel, selectors.EVENT_READ)
@@ -183,7 +183,7 @@ def main() -> None:
     for fd in sys.argv[1:]:
         os.set_inheritable(int(fd), False)  # the lock must not outlive the lab in some stray program
     if os.fork():
-        os._exit(0)  # the keeper belongs to nobody, so that nobody has to wait for it
+        os._exit(0)  # orphan the keeper, so that nobody has to reap it
     os.setsid()
     os.chdir("/")
     ns.name_process(PROCESS_NAME)

@@ -1,4 +1,4 @@
-"""Bring a lab up, ask for it, take it down: what the command line and the tests call."""
+"""Starts, queries and stops a lab, for the command line and the tests."""
 
 from __future__ import annotations
 
@@ -66,7 +66,7 @@ def up(
     plan = replace(plan, cached=_cacheable(cached))
     check_settings(plan)
     directory, lock = record.claim(name)
-    with contextlib.ExitStack() as undo:  # of what was begun, if it comes to nothing
+    with contextlib.ExitStack() as undo:  # cleans up if the start fails
         undo.callback(_stop, directory)
         with contextlib.ExitStack() as claimed:
             claimed.callback(os.close, lock)  # once there is a keeper its copy counts
@@ -82,7 +82,7 @@ def up(
 
 
 def status(name: str = DEFAULT_NAME) -> LabStatus:
-    """The lab as it is now. Raises LabError when there is none of this name."""
+    """Return the current status of a lab.  Raises LabError if there is none of this name."""
     directory = record.lab_directory(name)
     found = record.read(directory) if record.is_alive(directory) else None
     if found is None:
@@ -94,7 +94,7 @@ def status(name: str = DEFAULT_NAME) -> LabStatus:
 
 
 def down(name: str = DEFAULT_NAME) -> bool:
-    """End the lab with all that is in it; False when there was none (a dead one is swept up)."""
+    """Stop a lab and everything in it; return False if none was running (a dead one is cleaned up)."""
     directory = record.lab_directory(name)
     if not record.is_alive(directory):
         return False
@@ -103,7 +103,7 @@ def down(name: str = DEFAULT_NAME) -> bool:
 
 
 def _plan(name: str, n: int, cpu: float | None, engine_command: tuple[str, ...], memory_bytes: int | None) -> Plan:
-    """What was asked for, checked, with all that the hosts inherit from us; the directory is still open."""
+    """Validate the options and return a lab's plan, with what hosts inherit from us but no directory yet."""
     if not 1 <= n <= MAX_HOSTS:
         raise LabError(f"a lab of {n} hosts cannot be made", f"1 to {MAX_HOSTS}")
     if cpu is not None and not 0.05 <= cpu <= 1024:
@@ -139,14 +139,14 @@ def _cacheable(directory: str) -> str:
         return ""
     path = Path(os.path.realpath(directory))
     if not os.path.isdir(path):
-        raise LabError(f"{directory} is no directory", f"mkdir -p {shlex.quote(directory)}")
+        raise LabError(f"{directory} is not a directory", f"mkdir -p {shlex.quote(directory)}")
     if any(Path(own).is_relative_to(path) for own in (*COVERED, "/proc", "/sys")):
         raise LabError(f"{directory} cannot be cached: hosts do not share all of it", "name a directory in your home")
     return str(path)
 
 
 def _start_keeper(directory: Path, lock: int) -> tuple[socket.socket, int]:
-    """The keeper, in a session of its own; returns our end of its control socket, and its log."""
+    """Start the keeper in a new session; return our end of its control socket, and its log."""
     ours, theirs = socket.socketpair()
     log = os.open(directory / _KEEPER_LOG, os.O_RDWR | os.O_CREAT | os.O_APPEND | os.O_CLOEXEC, 0o600)
     code = Path(omcore.__file__).parents[1]
@@ -165,7 +165,7 @@ def _start_keeper(directory: Path, lock: int) -> tuple[socket.socket, int]:
 
 
 def _order(control: socket.socket, plan: Plan, log: int) -> None:
-    """Hand the plan to the keeper and wait for its word. Raises LabError."""
+    """Hand the plan to the keeper and wait for its reply. Raises LabError."""
     control.settimeout(_UP_SECONDS)
     try:
         control.sendall(json.dumps(msgspec.to_builtins(plan)).encode() + b"\n")
@@ -183,7 +183,7 @@ def _order(control: socket.socket, plan: Plan, log: int) -> None:
 
 
 def _wait_for_engines(directory: Path, plan: Plan) -> None:
-    """Wait until each engine's control socket is there. Raises LabError with the last words of one that ended."""
+    """Wait until each engine's control socket is there. Raises LabError with the last log line of one that ended."""
     deadline = time.monotonic() + _UP_SECONDS
     waiting = set(plan.numbers)
     while waiting:
@@ -201,7 +201,7 @@ def _wait_for_engines(directory: Path, plan: Plan) -> None:
 
 
 def _stop(directory: Path) -> None:
-    """Have the keeper end the lab; without a keeper, end it ourselves. Raises LabError if it will not go."""
+    """Have the keeper end the lab; without a keeper, end it ourselves. Raises LabError if it does not end."""
     found = record.read(directory)
     for pid, number in ((found.keeper, signal.SIGTERM), (found.holder, signal.SIGKILL)) if found else ():
         _end_process(pid, number)
@@ -232,10 +232,10 @@ def _tail(path: Path) -> str:
         lines = path.read_text(errors="replace").strip().splitlines()
     except OSError:
         lines = []
-    return lines[-1] if lines else "it said nothing"
+    return lines[-1] if lines else "no error message"
 
 
 def _last_line(log: int) -> str:
     os.lseek(log, 0, os.SEEK_SET)
     lines = os.read(log, 1 << 16).decode(errors="replace").strip().splitlines()
-    return lines[-1] if lines else "it said nothing"
+    return lines[-1] if lines else "no error message"

@@ -1,4 +1,4 @@
-"""What keeper, holder and hosts share: reports with the sender's pid, ended children, the `ip` program."""
+"""Helpers for a lab's keeper, holder and hosts: reports with the sender's pid, ended children, the `ip` program."""
 
 from __future__ import annotations
 
@@ -20,13 +20,13 @@ _MESSAGE_BYTES = 65536
 
 
 def report(channel: socket.socket, **message: object) -> None:
-    """Tell the keeper; it learns our process number from the kernel."""
+    """Send a report to the lab's keeper, which gets our PID from the kernel."""
     with suppress(OSError):  # the keeper is gone, and soon we shall be
         channel.send(json.dumps(message).encode())
 
 
 def receive(channel: socket.socket) -> tuple[bytes, int]:
-    """A message and its sender's pid in our own numbering (needs SO_PASSCRED); b"" at the end of the channel."""
+    """Return a message and its sender's PID in our namespace (needs SO_PASSCRED); b"" at EOF."""
     data, ancillary, _, _ = channel.recvmsg(_MESSAGE_BYTES, socket.CMSG_SPACE(_CREDENTIALS.size))
     for level, kind, content in ancillary:
         if (level, kind) == (socket.SOL_SOCKET, socket.SCM_CREDENTIALS):
@@ -35,7 +35,7 @@ def receive(channel: socket.socket) -> tuple[bytes, int]:
 
 
 def ended_children() -> dict[int, int]:
-    """All children that ended, with their exit codes (negative: the signal)."""
+    """Reap all ended children and return their exit codes (negative: a signal)."""
     ended: dict[int, int] = {}
     with suppress(ChildProcessError):
         while True:
@@ -47,7 +47,7 @@ def ended_children() -> dict[int, int]:
 
 
 def run_ip(program: str, lines: Sequence[str]) -> None:
-    """Give `ip` these commands, one a line. Raises LabError with its first complaint."""
+    """Run these commands with `ip -batch`.  Raises LabError with the first error."""
     done = subprocess.run(
         [program, "-batch", "-"], input="\n".join(lines) + "\n", capture_output=True, text=True, check=False
     )
@@ -57,7 +57,7 @@ def run_ip(program: str, lines: Sequence[str]) -> None:
 
 
 def leave(code: int) -> NoReturn:
-    """End a forked process without running what its parent had planned; a bug on its way is shown first."""
+    """Exit a forked process without running its parent's cleanup; print any pending exception first."""
     kind, error, trace = sys.exc_info()
     if kind is not None and error is not None:
         sys.excepthook(kind, error, trace)
@@ -66,7 +66,7 @@ def leave(code: int) -> NoReturn:
 
 
 def name_of(pid: int) -> str:
-    """What ps calls this process; "" when there is none."""
+    """Return the name of a process as ps shows it; "" if it does not exist."""
     try:
         with open(f"/proc/{pid}/comm", encoding="utf-8", errors="replace") as file:
             return file.read().strip()

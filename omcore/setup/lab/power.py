@@ -1,4 +1,4 @@
-"""A power failure for one host of a lab."""
+"""Simulates a power failure for one host of a lab."""
 
 from __future__ import annotations
 

@@ -1,8 +1,8 @@
-"""What is known of a lab: its frozen status, the file that holds it, and the lock that says whether it lives.
+"""A lab's status, the file that stores it, and the lock that shows whether the lab is running.
 
 A lab owns one directory, DIR/NAME, with `lab.json` and `lock`.  The lock is held (flock) by the keeper and the
 holder for as long as they live and by nobody else, so "is it there?" never depends on process numbers.
-Whoever gets the lock while the directory is still there has found a dead lab and sweeps it up.
+Whoever gets the lock while the directory is still there has found a dead lab and cleans it up.
 """
 
 from __future__ import annotations
@@ -54,13 +54,13 @@ class LabStatus(msgspec.Struct, frozen=True):
     uid: int = 0  # inside the hosts
     rootless: bool = False
     cpu: float | None = None
-    note: str = ""  # a limit that could not be had
+    note: str = ""  # why a limit is unavailable
     engine_command: tuple[str, ...] = ()
     created_at: float = 0.0  # seconds since the epoch
     leftovers: tuple[str, ...] = ()  # directories to remove when all is over
 
     def host(self, which: str) -> HostStatus:
-        """The host of this name or number. Raises LabError."""
+        """Return the host of this name or number. Raises LabError."""
         for one in self.hosts:
             if which in (one.name, str(one.number)):
                 return one
@@ -69,7 +69,7 @@ class LabStatus(msgspec.Struct, frozen=True):
 
 
 def lab_directory(name: str) -> Path:
-    """The private directory of the lab `name`; touches nothing. Raises LabError for a bad name."""
+    """Return the private directory of the lab `name`; touches nothing. Raises LabError for a bad name."""
     if not re.fullmatch(r"[a-z0-9][a-z0-9-]{0,30}", name):
         raise LabError(f"{name!r} is not a valid name for a lab", "lower-case letters, digits and '-', at most 31")
     given = os.environ.get("XDG_RUNTIME_DIR", "")
@@ -81,13 +81,13 @@ def lab_directory(name: str) -> Path:
 
 
 def demo_directory(name: str) -> Path:
-    """Where the demo jobs of a lab keep their files: seen by all hosts alike, gone with the lab."""
+    """Return the directory of a lab's demo jobs, which all hosts share and which is removed with the lab."""
     home = os.environ.get("HOME") or os.path.expanduser("~")
     return Path(home) / ".cache" / "omview" / f"lab-{name}-demo"
 
 
 def all_labs() -> tuple[str, ...]:
-    """The names of this user's labs, dead ones included."""
+    """Return the names of this user's labs, dead ones included."""
     base = lab_directory(DEFAULT_NAME).parent
     with suppress(OSError):
         return tuple(sorted(entry.name for entry in os.scandir(base) if entry.is_dir()))
@@ -95,7 +95,7 @@ def all_labs() -> tuple[str, ...]:
 
 
 def claim(name: str) -> tuple[Path, int]:
-    """Make the directory of a new lab and take its lock: (directory, descriptor). Sweeps up a dead one first.
+    """Create and lock a new lab's directory, cleaning up a dead lab first; return (directory, descriptor).
 
     Raises LabError where a lab of this name is alive.
     """
@@ -119,7 +119,7 @@ def claim(name: str) -> tuple[Path, int]:
 
 
 def is_alive(directory: Path) -> bool:
-    """Whether somebody holds the lab's lock; a dead lab is swept up on the way."""
+    """Return whether the lab's lock is held.  Cleans up a dead lab as a side effect."""
     fd = _lock(directory)
     if fd is None:
         return True
@@ -130,7 +130,7 @@ def is_alive(directory: Path) -> bool:
 
 
 def wait_until_gone(directory: Path, timeout_s: float) -> bool:
-    """Wait for the lab to end, and sweep up what it left; True when it is gone."""
+    """Wait for the lab to end, and clean up after it; True when it is gone."""
     deadline = time.monotonic() + timeout_s
     while is_alive(directory):
         if time.monotonic() > deadline:
@@ -140,7 +140,7 @@ def wait_until_gone(directory: Path, timeout_s: float) -> bool:
 
 
 def read(directory: Path) -> LabStatus | None:
-    """What the keeper wrote last; None where there is nothing to be read yet."""
+    """Return the lab status that the keeper last wrote; None if there is none yet."""
     try:
         raw = json.loads((directory / _RECORD).read_text())
     except (OSError, ValueError):
@@ -149,14 +149,14 @@ def read(directory: Path) -> LabStatus | None:
 
 
 def write(directory: Path, status: LabStatus) -> None:
-    """Replace the record in one step."""
+    """Replace the lab's status file atomically."""
     new = directory / (_RECORD + ".new")
     new.write_text(json.dumps(msgspec.to_builtins(status), indent=1))
     new.replace(directory / _RECORD)
 
 
 def sweep(directory: Path) -> None:
-    """Remove what a lab that ended left on the machine; only for the one who holds its lock."""
+    """Remove what an ended lab left behind.  The caller must hold its lock."""
     status = read(directory)
     for path in status.leftovers if status else ():
         cgroups.remove(path)
@@ -168,7 +168,7 @@ def sweep(directory: Path) -> None:
 
 
 def _lock(directory: Path) -> int | None:
-    """A descriptor with the lab's lock; None: somebody else has it; -1: there is no such lab."""
+    """Lock a lab and return the descriptor; None if it is already locked, -1 if it does not exist."""
     path = directory / _LOCK
     try:
         fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC | os.O_NOFOLLOW, 0o600)
@@ -185,7 +185,7 @@ def _lock(directory: Path) -> int | None:
         same = os.stat(path).st_ino == os.fstat(fd).st_ino
     except FileNotFoundError:
         same = False
-    if not same:  # swept up while we waited at the door
+    if not same:  # removed between open and flock
         os.close(fd)
         return -1
     return fd
@@ -196,4 +196,4 @@ def _make_private(path: Path) -> None:
         path.mkdir(mode=0o700, parents=True)
     what = os.lstat(path)
     if not stat.S_ISDIR(what.st_mode) or what.st_uid != os.geteuid() or what.st_mode & 0o022:
-        raise LabError(f"{path} is not a directory of ours alone", f"as its owner: rm -r {path}")
+        raise LabError(f"{path} is not a private directory of this user", f"as its owner: rm -r {path}")

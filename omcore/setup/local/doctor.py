@@ -1,6 +1,6 @@
 """`omview doctor`: what this machine can do for omview, one finding a line, each with a remedy.
 
-What can be tried cheaply, without leaving a trace, is tried and not looked up.  "bad" means that something a user
+Features are tested directly where that is cheap and leaves no trace.  "bad" means that something a user
 expects will not work; "warn" that it works less well, or is worth knowing.
 """
 
@@ -39,7 +39,7 @@ PROC = Path("/proc")
 TRY_SECONDS = 120.0
 ROOM_BYTES = 512 * 1024 * 1024  # below this a move of an ordinary program may not fit
 SMALLEST = (60, 16)  # columns and rows of the app's full screens
-MAY_WORK = "programs that do not use it move all the same"
+MAY_WORK = "programs that do not use it can still move"
 KERNEL = (5, 9)  # CAP_CHECKPOINT_RESTORE and clone3 with a chosen PID
 PROGRAMS = {"ip": "iproute2", "nft": "nftables", "unshare": "util-linux", "nsenter": "util-linux"}
 
@@ -80,7 +80,7 @@ def examine(paths: Paths | None = None) -> tuple[DoctorLine, ...]:
 def mend(say: Say, paths: Paths | None = None) -> None:
     """Repair what needs neither root nor a decision: get CRIU and passt, close directories that others can read.
 
-    Goes on after a failure, and reports each in a line.
+    Continues after a failure, and reports each in a line.
     """
     places = paths if paths is not None else find_paths()
     shared = paths is None and places_in_use() != places  # root's runtime directory may be that of all users
@@ -117,7 +117,7 @@ def criu_lines(in_use: Paths | None = None) -> Lines:
         return
     yield _ok("CRIU", f"{version} in {criu.command[-1]}")
     if why := why_no_move(criu):
-        fix = "mend the other bad lines first; else this kernel may lack CONFIG_CHECKPOINT_RESTORE"
+        fix = "fix the other bad lines first; otherwise this kernel may lack CONFIG_CHECKPOINT_RESTORE"
         yield _bad("CRIU check", f"a program could not be saved and restored: {clean(why, 200)}", fix)
         return
     yield _ok("CRIU check", "a program was saved and restored in a pod")
@@ -167,7 +167,7 @@ def kernel_lines(proc: Path = PROC) -> Lines:
     if absent:
         yield _warn("kernel features", f"missing: {', '.join(absent)}", "some programs will not move")
     if not (proc / "pressure/cpu").exists():
-        yield _warn("kernel features", "no pressure figures (PSI): wait is not shown", "boot with psi=1")
+        yield _warn("kernel features", "no pressure metrics (PSI): wait is not shown", "boot with psi=1")
 
 
 def cgroup_lines(proc: Path = PROC, mount: Path = Path("/sys/fs/cgroup"), run: Path = Path("/run")) -> Lines:
@@ -178,7 +178,7 @@ def cgroup_lines(proc: Path = PROC, mount: Path = Path("/sys/fs/cgroup"), run: P
     own = next((line[3:] for line in _read(proc / "self/cgroup").splitlines() if line.startswith("0::")), "/")
     home = (mount if unified else mount / "unified") / own.lstrip("/")
     if os.access(home, os.W_OK) and home.is_dir():
-        yield _ok("cgroup", f"{kind}, ours to divide")
+        yield _ok("cgroup", f"{kind}, delegated to you")
     else:
         ours = unified and (run / "systemd/system").is_dir()  # systemd gives each user a part of v2, and of v1 nothing
         fix = "systemd-run --user --scope bash, and the lab from there" if ours else "make the lab as root"
@@ -288,7 +288,7 @@ def terminal_lines() -> Lines:
     else:
         yield _ok("terminal", text)
     if locale.getpreferredencoding(False).upper().replace("-", "") != "UTF8":
-        yield _warn("terminal", "the locale is not UTF-8: plain signs are used", "export LANG=C.UTF-8")
+        yield _warn("terminal", "the locale is not UTF-8: ASCII characters are used", "export LANG=C.UTF-8")
 
 
 def _ok(subject: str, text: str) -> DoctorLine:
@@ -323,7 +323,7 @@ def _complaint(done: subprocess.CompletedProcess[str] | None) -> str:
     if done is None:
         return "could not be tried"
     lines = [line.strip() for line in (done.stderr + done.stdout).splitlines() if line.strip()]
-    errors = [line for line in lines if "Error" in line or "rror:" in line] or lines or ["it failed without a word"]
+    errors = [line for line in lines if "Error" in line or "rror:" in line] or lines or ["it failed without a message"]
     return re.sub(r"^\(?\d+\.\d+\)?\s*|^(Error|Warn)\s*\([^)]*\):\s*", "", errors[-1])[:160]
 
 

@@ -1,4 +1,4 @@
-"""`omview doctor` on what `omview run --net home` needs.  All else works without, so nothing here is "bad"."""
+"""Doctor checks for `omview run --net home`.  Everything else works without it, so no finding is "bad"."""
 
 from __future__ import annotations
 

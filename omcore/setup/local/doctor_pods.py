@@ -24,7 +24,7 @@ MASK = "omview-mask"
 HIDDEN = "omview-run"
 SHOWN = 3
 CAPABILITIES = {6: "setgid", 7: "setuid", 19: "sys_ptrace", 40: "checkpoint_restore"}
-"""What a system engine may have: to act as its users, to see their programs whole, and to adopt them."""
+"""The capabilities that a system engine may have: to act as its users, and to inspect and adopt their programs."""
 HOSTILE = "\x1b]52;c;eA==\x07\x9b2J\u202e\u200b\n\ud800"
 
 Lines = Iterable[DoctorLine]
@@ -58,7 +58,7 @@ def pod_lines(
             own += ", unless they are root's"
         elif uid == 0:
             own = "no user namespace, as they are root's"
-        yield DoctorLine("ok", "pods", f"{looked} looked at: {own}; keys, sockets and images hidden")
+        yield DoctorLine("ok", "pods", f"{looked} checked: {own}; keys, sockets and images hidden")
 
 
 def _faults(process: Path, places: Paths, uid: int, proc: Path) -> list[str]:
@@ -89,7 +89,7 @@ def capability_lines(kind: str, pid: int, uid: int | None = None, proc: Path = P
     try:
         have = int(_status(proc / str(pid))["CapEff"], 16)
     except (OSError, KeyError, ValueError):
-        yield DoctorLine("warn", "privileges", "the kernel does not show the engine's", "run this as its owner")
+        yield DoctorLine("warn", "privileges", "the engine's cannot be read", "run this as its owner")
         return
     if kind != "system" and uid == 0:
         return  # root's own engine: `engine` has said so
@@ -97,7 +97,7 @@ def capability_lines(kind: str, pid: int, uid: int | None = None, proc: Path = P
     over = [_capability(number) for number in range(64) if (have & ~allowed) >> number & 1]
     if over:
         meant = ", ".join(CAPABILITIES.values()) if kind == "system" else "none"
-        text = f"the engine has {', '.join(over[:SHOWN])}{' and more' if len(over) > SHOWN else ''}; meant: {meant}"
+        text = f"the engine has {', '.join(over[:SHOWN])}{' and more' if len(over) > SHOWN else ''}; expected: {meant}"
         fix = "start it without: omview serve --stop, then omview serve --daemon"
         if kind == "system":
             fix = "only the service takes them away; as root: omview serve --system --stop; omview service install"
@@ -112,7 +112,7 @@ def _capability(number: int) -> str:
 
 
 def part_lines(criu: Criu | None, cryptography: str | None = None) -> Lines:
-    """Check the versions of libraries and programs by others."""
+    """Check the versions of third-party libraries and programs."""
     found = cryptography or importlib.metadata.version("cryptography")
     if _numbers(found) < OLDEST_CRYPTOGRAPHY:
         yield DoctorLine("bad", "cryptography", f"{found}: too old (list of {AS_OF})", "pip install -U cryptography")
@@ -133,8 +133,8 @@ def _numbers(version: str) -> tuple[int, ...]:
 
 
 def text_lines() -> Lines:
-    """Check that harmful names and commands are made harmless before they reach this terminal."""
+    """Check that malicious names and commands are sanitised before they reach the terminal."""
     if clean(HOSTILE, 200).isprintable():
-        yield DoctorLine("ok", "foreign text", "control, bidirectional and invisible characters are shown, not obeyed")
+        yield DoctorLine("ok", "foreign text", "control, bidirectional and invisible characters are escaped")
     else:
         yield DoctorLine("bad", "foreign text", "control characters pass", "report this")

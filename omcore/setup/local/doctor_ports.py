@@ -26,7 +26,7 @@ def port_lines(places: Paths) -> Iterator[DoctorLine]:
         yield DoctorLine("bad", "settings", error.text, error.hint)
         return
     if not ports:
-        yield DoctorLine("ok", "ports", "any free ones (port = 0), which no firewall can be told of")
+        yield DoctorLine("ok", "ports", "any free ones (port = 0), so no firewall rule can name them")
         return
     for check in ways:
         if check.fatal:

@@ -1,6 +1,6 @@
 """`omview doctor --security`: whether the security promises of omview hold on this machine, now.
 
-What can be tried is tried: the engine's ports are dialled with a key of no member, which must be refused.  Its
+Checks are active where possible: the engine's ports are dialled with a non-member's key, which must fail.  Its
 listening sockets are read from the kernel and compared with what the engine says.
 """
 
@@ -76,7 +76,7 @@ def engine_lines(view: SecurityView, uid: int | None = None) -> Lines:
     """Report who the engine runs as, what it lets others do, and what it had to refuse."""
     uid = os.geteuid() if uid is None else uid
     if view.kind == "system":
-        yield DoctorLine("ok", "engine", "system: root's, for all users of this machine, each of whom it acts as")
+        yield DoctorLine("ok", "engine", "system: runs as root for all users, and acts with each user's rights")
     elif uid:
         yield DoctorLine("ok", "engine", f"{view.kind}, uid {uid}")
     else:
@@ -84,16 +84,16 @@ def engine_lines(view: SecurityView, uid: int | None = None) -> Lines:
         yield DoctorLine("warn", "engine", f"{view.kind}, runs as root", fix)
     rights = "members may run and move jobs as you"
     if view.kind == "system":
-        rights = "members that are among its homes can do here whatever the users can that both have"
+        rights = "members listed in homes can act here as any user that both machines have"
     if view.share == "look":
-        rights = "members may see figures only"
+        rights = "members may see metrics only"
     who = "every member" if view.invites == "members" else "a keyholder's owner"
     yield DoctorLine("ok", "rights", f"{rights}; {who} may admit and remove")
-    announced = "on, under a name that changes; never an admission" if view.discover else "off"
+    announced = "on, under a changing name; it never admits a node" if view.discover else "off"
     yield DoctorLine("ok", "discovery", announced)
     yield DoctorLine("ok", "strangers", f"{view.refused} refused since the start")
     for drop in view.dropped:
-        text = f"{drop.count} messages of {drop.node} not taken: {drop.why}"
+        text = f"{drop.count} messages from {drop.node} dropped: {drop.why}"
         yield DoctorLine(
             "warn", "members", text, f"if {drop.node} is not to be trusted: omview forget {shlex.quote(drop.node)}"
         )
@@ -161,7 +161,7 @@ def _is_public(address: str) -> bool:
 
 
 async def stray_lines(address: str, node: NodeId) -> Lines:
-    """Check that CURVE refuses a key of no member before it can say anything."""
+    """Check that CURVE refuses a non-member's key before any message is accepted."""
     try:
         await ask_once(address, node, generate_node_key(), b"", DIAL_S)
     except NotTrusted:
@@ -229,7 +229,7 @@ def file_lines(places: Paths) -> Lines:
         if os.access(places.state, os.R_OK) or os.access(places.state, os.X_OK):
             yield DoctorLine("bad", "files", f"{places.state} is open to you", f"as root: chmod 700 {places.state}")
         else:
-            yield DoctorLine("ok", "files", f"{places.state} is closed to you; ask as root whether all is well in it")
+            yield DoctorLine("ok", "files", f"{places.state} is closed to you; run as root to check its contents")
         return
     for load in (load_node_key, load_cluster_key):
         try:
@@ -269,11 +269,11 @@ def memory_lines(proc: Path = PROC, block: Path = BLOCK) -> Lines:
     if " aes" in flags:
         yield DoctorLine("ok", "AES", "in the processor")
     elif flags:
-        yield DoctorLine("warn", "AES", "not in the processor: images travel more slowly", "nothing to mend")
+        yield DoctorLine("warn", "AES", "not in the processor: images travel more slowly", "no action needed")
 
 
 def _is_safe(device: Path) -> bool:
-    """True if a block device is in memory or encrypted, itself or all that it lies on; plain LVM is mapped, too."""
+    """Return whether a block device, or every device below it, is in memory or encrypted; plain LVM is neither."""
     if device.name.startswith("zram") or _read(device / "dm/uuid").startswith(("CRYPT-LUKS", "CRYPT-PLAIN")):
         return True
     below = list(device.glob("slaves/*"))

@@ -79,7 +79,7 @@ def _some(names: list[str]) -> str:
 
 
 def account_lines(nsswitch: Path = _NSSWITCH) -> Iterator[DoctorLine]:
-    """Name the directories that accounts come from, and what that means for a job."""
+    """Report the directory services that provide accounts, and how they affect jobs."""
     try:
         line = re.search(r"^\s*passwd\s*:([^#\n]*)", nsswitch.read_text(errors="replace"), re.MULTILINE)
     except OSError:

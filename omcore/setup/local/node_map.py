@@ -1,4 +1,4 @@
-"""What became of each line of an openMosix map, for `omview doctor` and `setpe`."""
+"""Reports the status of each line of an openMosix map, for `omview doctor` and `setpe`."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ async def _in_use(places: Paths) -> tuple[NodeMap | None, tuple[NodeView, ...]]:
 
 
 def fates(source: str, text: str, nodes: Sequence[NodeView]) -> list[DoctorLine]:
-    """Return one finding for each line of a map that is no comment.  Without `nodes` no engine runs."""
+    """Return one finding for each line of a map that is not a comment.  Without `nodes` no engine runs."""
     entries, mistakes = parse_lines(text, source)
     found = {
         at: DoctorLine("warn", "map", f"{error.text}; it is skipped", error.hint) for at, error in mistakes.items()
@@ -73,17 +73,17 @@ def fates(source: str, text: str, nodes: Sequence[NodeView]) -> list[DoctorLine]
 
 
 def _fate(entry: MapEntry, members: dict[str, NodeView]) -> tuple[str, str]:
-    """Return what an address is, and what to do about it; "" if all is well."""
+    """Return the status of a map entry, and a remedy or ""."""
     if not members:
         return f"{entry.host} will be tried for node {entry.number} once an engine runs", ""
     node = members.get(entry.host) or next((members[ip] for ip in _resolved(entry.host) if ip in members), None)
     if node is None and entry.alias:
         return f"{entry.host} is tried as a further address of node {entry.number}", ""
     if node is None:
-        return f"{entry.host} is no member yet", f"omview add {entry.host}"
+        return f"{entry.host} is not a member yet", f"omview add {entry.host}"
     text = f"{entry.host} is node {node.number} ({node.name})"
     if node.number != entry.number:
-        return f"{text}, not {entry.number}", "omview classic setpe -r prints a map with the numbers that hold"
+        return f"{text}, not {entry.number}", "omview classic setpe -r prints a map with the actual numbers"
     return text, ""
 
 
@@ -95,7 +95,7 @@ def checked(path: Path, own: int) -> tuple[str, str]:
         raise ConfigError(f"{path} has no node {own}.", "-p takes the number of one of its lines")
     named = any(entry.host in hosts for entry in entries)  # before any name is looked up, which may be slow
     if not (own or named or any(hosts & _resolved(entry.host) for entry in entries)):
-        raise ConfigError(f"{path} has no mistake, but this machine is not in it.", "Add its address, or say: -p ID")
+        raise ConfigError(f"{path} is valid, but this machine is not in it.", "Add its address, or use: -p ID")
     return found.source, found.text
 
 

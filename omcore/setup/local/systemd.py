@@ -1,6 +1,6 @@
 """The engine as a systemd service: install, start, show, remove.
 
-Root gets one engine for all users, anybody else an engine of his own.  Everything that could be refused is checked
+Root gets one engine for all users, anybody else an engine of their own.  Everything that could be refused is checked
 first, so nothing is left half done.  Running a command again is harmless.
 """
 
@@ -60,12 +60,12 @@ class Service:
         self.unit = (SYSTEM_UNITS if system else _user_units()) / NAME
 
     def text(self) -> str:
-        """The text of the unit file, as this version writes it."""
+        """Return the text of the unit file, as this version writes it."""
         unit = system_unit(sys.executable, CAPABILITIES.values()) if self.system else user_unit(sys.executable)
         unit = unit if self.system else with_hosts(unit, (_hosts(self.unit) or set()) | {paths.host_id()})
         return with_subgroup(unit, SUBGROUP) if _systemd_runs() and systemd.version() >= SUBGROUPS_FROM else unit
 
-    # -- deeds
+    # -- actions
 
     def install(self) -> list[str]:
         """Write the unit, start it now and at each boot.  Returns sentences about what was done; raises `OmError`."""
@@ -82,7 +82,7 @@ class Service:
         whose = "The engine of all users of this machine" if self.system else "Your engine"
         said = [f"{whose} runs as a service ({self.unit}).", "Jobs keep running when it is restarted."]
         if not self.system and not _lingers():
-            said.append("It ends with your last login here, unless you say: loginctl enable-linger")
+            said.append("It ends with your last login here, unless you run: loginctl enable-linger")
         return said
 
     def remove(self) -> list[str]:
@@ -116,7 +116,7 @@ class Service:
         return systemd.goes_down(user=not self.system)
 
     def leaving_s(self, wanted_s: float) -> float:
-        """How long jobs may take to leave while the service stops.  For a user's service all else waits for that."""
+        """Return how long jobs have to leave when the service stops.  A user's service delays everything else."""
         return wanted_s if self.system else systemd.leaving_s(wanted_s)
 
     # -- systemd
@@ -135,8 +135,8 @@ class Service:
         if _systemd_runs():
             return
         words = command_line(sys.executable, self.system)
-        hint = f"Have what starts programs here start this: {words}"
-        raise OmError("No systemd runs on this machine, so it can have no service of it.", hint)
+        hint = f"Have your init system run: {words}"
+        raise OmError("No systemd runs on this machine, so the service cannot be installed.", hint)
 
     def _refuse_foreign(self) -> None:
         """Refuse to change a unit of this name that somebody else wrote."""
@@ -154,7 +154,7 @@ class Service:
         try:
             done = subprocess.run(command, capture_output=True, text=True, timeout=PATIENCE_S, check=False)
         except (OSError, subprocess.TimeoutExpired) as error:
-            raise OmError(f"{' '.join(command)} failed: {error}.", "Is systemd well? systemctl status") from error
+            raise OmError(f"{' '.join(command)} failed: {error}.", "Check systemd: systemctl status") from error
         if done.returncode:
             why = (done.stderr.strip() or done.stdout.strip()).splitlines()
             hint = "" if self.system else "Log in again, not by su or sudo: systemd knows only users with a session."
@@ -196,7 +196,7 @@ def _lingers() -> bool:
 
 
 def refuse_writable(path: Path) -> None:
-    """Refuse a program for root's service that somebody else can change; raises `NotTrusted` that names him.
+    """Refuse a program for root's service that somebody else can change; raises `NotTrusted` that names them.
 
     Checks the file, all directories above it, and the targets of links.
     """

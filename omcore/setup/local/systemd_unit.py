@@ -1,6 +1,6 @@
 """The text of the engine's systemd unit.  Pure.
 
-A service hands its limits down to what it starts, and an engine starts its users' jobs.  So the unit takes from the
+Jobs inherit the restrictions of the engine's service.  So the unit denies the
 engine only what no job may need.
 """
 
@@ -126,7 +126,7 @@ def with_hosts(unit: str, hosts: Iterable[str]) -> str:
 
 
 def command_line(python: str, system: bool) -> str:
-    """Return the words for ExecStart=.  Root's own Python reads no files of users."""
+    """Return the command for ExecStart=.  Root's own Python reads no files of users."""
     return _omview(python, system, "serve", *(["--system"] if system else []))
 
 

@@ -52,7 +52,7 @@ class Supply:
         await asyncio.shield(self._fetching)
 
     async def parcel(self, machine: str) -> Parcel | None:
-        """Return a CRIU for such machines; None if there is none."""
+        """Return a packed CRIU for this architecture; None if there is none."""
         if machine != platform.machine():
             return None
         if self._packing is None:
@@ -84,14 +84,14 @@ async def equip(session: Session, supply: Supply, say: Say) -> None:
         await talk.order(size=len(parcel.data), sha256=parcel.sha256)
         await talk.write(parcel.data)
     if fault := (await talk.answer(INSTALL_S)).get("fault"):
-        say(f"no CRIU came there: {clean(str(fault), 300)}")
+        say(f"CRIU could not be installed there: {clean(str(fault), 300)}")
 
 
 def be_equipped(source: BinaryIO) -> bool:
     """On the other machine: ask for CRIU if the engine has none, and unpack it; True if there is a new one."""
     try:
         target = place()
-    except OmError:  # no home directory: the start of the engine says it, in a moment
+    except OmError:  # the engine's start will report that
         target = None
     installer.say(lacks=platform.machine() if target else "")
     if target is None:
@@ -113,7 +113,7 @@ def be_equipped(source: BinaryIO) -> bool:
 
 
 def place() -> Path | None:
-    """Return where this machine's engine lacks CRIU; None if it has one, or this user cannot install one."""
+    """Return where to install CRIU; None if the engine has one, or this user cannot install it."""
     places = places_in_use()
     if os.environ.get("OMVIEW_CRIU") or (os.geteuid() and places == system_paths({})):
         return None
@@ -148,16 +148,16 @@ def _for_all(member: tarfile.TarInfo) -> tarfile.TarInfo:
 
 
 def take(target: Path, data: bytes, sha256: str) -> None:
-    """Install a packed CRIU after a test run; one that is as new stays.
+    """Install a packed CRIU after a test run, unless the existing one is at least as new.
 
     Raises NoCriu or OSError, and leaves nothing behind then.
     """
     if hashlib.sha256(data).hexdigest() != sha256:
-        raise NoCriu("it came damaged")
+        raise NoCriu("it arrived damaged")
     with workshop(target) as scratch:
         coming = scratch / "criu"
         coming.mkdir()
-        coming.chmod(0o755)  # whatever the umask: of an engine for all users, all users run it
+        coming.chmod(0o755)  # regardless of umask: all users of a system engine run it
         with tarfile.open(fileobj=io.BytesIO(data), mode="r:gz") as archive:
             # Nothing outside the directory; the first releases of Python 3.11 have no such filter.
             archive.extraction_filter = getattr(tarfile, "tar_filter", None)

@@ -1,4 +1,4 @@
-"""This side of the dialogue with `installer.py`: finds this very omview on another machine, or installs it there.
+"""The local side of `installer.py`: finds an identical omview on another machine, or installs one there.
 
 Everything happens in one login, so a passphrase is typed once.
 """
@@ -25,14 +25,14 @@ OLDEST = (3, 11)  # as pyproject asks
 NEWER = tuple(f"python3.{minor}" for minor in range(16, 10, -1))  # where `python3` itself is too old
 INSTALL_S = 900.0
 PIECE = 1024 * 1024
-MAX_LINES = 200  # of what a login there says before, and of notes
+MAX_LINES = 200  # of login banners and notes
 Say = Callable[[str], None]
 
 _LOADER = "import sys; s = sys.stdin.buffer; exec(compile(s.read(int(s.readline(9))), 'omview-add', 'exec'))"
 
 
 def command() -> str:
-    """Return one word for the login shell there: it finds a Python that is new enough and runs what we send."""
+    """Return the remote shell command that finds a recent enough Python and runs the script we send."""
     test = f"import sys; sys.exit(sys.version_info < {OLDEST})"
     script = (
         'PATH="$PATH:$HOME/.local/bin:/usr/local/bin"; '
@@ -46,7 +46,7 @@ def command() -> str:
 
 
 async def bring(session: Session, words: tuple[str, ...], say: Say) -> None:
-    """Turn the session into this very omview with these arguments, installing it first if it is missing.
+    """Run an identical omview with these arguments in the ssh session, installing it first if necessary.
 
     Raises OmError with what is missing and what to do.
     """
@@ -72,14 +72,14 @@ async def _install(talk: Talk, facts: dict[str, Any]) -> None:
     own = await asyncio.to_thread(wheels.own_wheel)
     why = "its Python has no pip"
     if facts.get("pip") is True:
-        talk.say("installing omview, with what it stands on from the registry there")
+        talk.say("installing omview, with its dependencies from the registry there")
         fault = await talk.install([own], registry=True)
         if fault is None:
             return
         if fault["fault"] != "registry":
             raise _failed(host, fault)
         why = clean(str(fault["text"]), 200)
-    talk.say("installing omview, with what it stands on from here")
+    talk.say("installing omview, with its dependencies from here")
     try:
         more = await asyncio.to_thread(stands_on, _kind(facts))
     except OmError as error:
@@ -121,7 +121,7 @@ def _kind(facts: dict[str, Any]) -> Kind:
     words = [str(facts.get(name, "")) for name in ("python", "implementation", "machine", "libc", "libc_version")]
     for word in words:  # they become words of pip's command line
         if len(word) > 32 or word.startswith("-") or not all(char.isalnum() or char in "._" for char in word):
-            raise OmError("What answered there says strange things of itself.")
+            raise OmError("The machine sent an invalid description of its platform.")
     return Kind(*words)
 
 
@@ -140,18 +140,18 @@ def _failed(host: str, fault: dict[str, Any]) -> OmError:
 
 
 class Talk:
-    """Sends orders to the other side and reads its answers, skipping what the login prints."""
+    """Sends requests to the remote installer and reads its answers, skipping what the login prints."""
 
     def __init__(self, session: Session, say: Say) -> None:
         self.session = session
         self.say = say
 
     async def order(self, **words: object) -> None:
-        """Send the next order."""
+        """Send a request to the remote side as a line of JSON."""
         await self.write(json.dumps(words).encode() + b"\n")
 
     async def write(self, data: bytes) -> None:
-        """Send the bytes that an order announced."""
+        """Send the data that a request announced."""
         stdin = self.session.process.stdin
         assert stdin is not None
         try:
@@ -160,7 +160,7 @@ class Talk:
                     stdin.write(data[start : start + PIECE])
                     await stdin.drain()
         except (ConnectionError, TimeoutError):
-            pass  # the answer that does not come says it, with its reason
+            pass  # `answer` reports the failure, with its reason
 
     async def install(self, given: list[Wheel], registry: bool) -> dict[str, Any] | None:
         """Send the wheels; return None after success, else what went wrong."""
@@ -193,4 +193,4 @@ class Talk:
             raise OmError(f"{self.session.host} did not answer within {most_s:.0f} s.") from None
         except ValueError:  # a line without end, or no JSON
             pass
-        raise OmError(f"What answered on {self.session.host} is not what omview add started there.")
+        raise OmError(f"The installer on {self.session.host} sent an invalid answer.")

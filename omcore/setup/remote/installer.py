@@ -1,6 +1,6 @@
 """Runs on a machine that may not have omview yet: one file, sent as text, standard library only.
 
-It reports what it found in lines of JSON, and follows orders: install the wheels that come next, or become `omview
+It reports what it found in lines of JSON, and executes requests: install the wheels that come next, or become `omview
 seat`. Each release has a directory with a virtual environment, named after its code.  The last step of an installation
 writes a mark; a directory without it is left over from a failure, and is deleted by the next attempt.
 """
@@ -27,7 +27,7 @@ from typing import Any, BinaryIO
 
 SAYS = "omview-there "
 MARK = "complete"
-NEEDS_BYTES = 150 * 1024 * 1024  # a release with all it stands on is 80 MB, and pip wants room to unpack
+NEEDS_BYTES = 150 * 1024 * 1024  # a release with its dependencies is 80 MB, and pip wants room to unpack
 MAX_LINE = 64 * 1024
 MAX_WHEEL_BYTES = 100 * 1024 * 1024
 PIP_S = 600
@@ -39,7 +39,7 @@ PIP = ("install", "-q", "--no-input", "--disable-pip-version-check", "--only-bin
 
 
 class Fault(Exception):
-    """An error as a sentence; `kind` is for the program at the other side."""
+    """An installation error: `text` is for the user, `kind` for `install.py`."""
 
     def __init__(self, kind: str, text: str, hint: str = "") -> None:
         super().__init__(text)
@@ -47,7 +47,7 @@ class Fault(Exception):
 
 
 def say(**facts: object) -> None:
-    """Print one line for the other side."""
+    """Send one line of JSON to the machine that runs `omview add`."""
     print(SAYS + json.dumps(facts), flush=True)
 
 
@@ -86,7 +86,7 @@ def found(imprint: str) -> str:
 
 
 def kind() -> dict[str, object]:
-    """Return what decides which wheels run here, and if there is room."""
+    """Return the platform facts that decide which wheels run here, and the free disk space."""
     place = data_home()
     while not place.exists():
         place = place.parent
@@ -110,7 +110,7 @@ def alone(releases: Path) -> Iterator[None]:
         try:
             fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
-            say(waits="somebody else installs omview there; waiting")
+            say(waits="somebody else is installing omview there; waiting")
             fcntl.flock(lock, fcntl.LOCK_EX)
         yield
 
@@ -119,7 +119,7 @@ def install(source: BinaryIO, order: dict[str, Any]) -> str:
     """Make a release of the wheels that follow; return the program's path.
 
     Raises Fault after any error, and leaves nothing behind.  All announced bytes are read first, so that the dialogue
-    can go on after a Fault.
+    can continue after a Fault.
     """
     wheels = [taken(source, entry) for entry in order["wheels"]]
     release = release_of(order["imprint"])
@@ -145,10 +145,10 @@ def taken(source: BinaryIO, entry: dict[str, Any]) -> tuple[str, bytes]:
     """Read one wheel, and check it against its announcement."""
     name, size = str(entry["name"]), int(entry["size"])
     if not WHEEL.fullmatch(name) or not 0 < size <= MAX_WHEEL_BYTES:
-        raise SystemExit("that is no wheel")
+        raise SystemExit("invalid wheel name or size")
     data = source.read(size)
     if hashlib.sha256(data).hexdigest() != entry["sha256"]:
-        raise SystemExit("a wheel came damaged")
+        raise SystemExit("a wheel arrived damaged")
     return name, data
 
 
@@ -220,7 +220,7 @@ def unpack(release: Path, site: Path, name: str, data: bytes) -> None:
 
 
 def script(path: Path, python: Path) -> None:
-    """Return the program `omview`.  Its first line names sh, as the kernel limits such lines and splits at spaces."""
+    """Write the script `omview`.  Its first line names sh, as the kernel limits such lines and splits at spaces."""
     words = str(python).replace("\\", "\\\\").replace('"', '\\"').replace("$", "\\$").replace("`", "\\`")
     path.write_text(
         f"#!/bin/sh\n'''exec' \"{words}\" \"$0\" \"$@\"\n' '''\n"
@@ -270,18 +270,18 @@ def line(source: BinaryIO) -> dict[str, Any]:
 
 
 def main() -> None:
-    """Report what is here, then follow orders until one turns this process into omview."""
+    """Report on this machine, then execute requests until one replaces this process with omview."""
     source = sys.stdin.buffer
     imprint = str(line(source)["imprint"])
     if not IMPRINT.fullmatch(imprint):
-        raise SystemExit("that is no imprint")
+        raise SystemExit("invalid imprint")
     usual = os.umask(0o077)
     program = found(imprint)
     say(have=program, **kind())
     while True:
         order = line(source)
         if order["do"] == "become":
-            os.umask(usual)  # the engine that is started lives with its user's own
+            os.umask(usual)  # the engine must inherit the user's umask
             os.execv(program, [program, *order["words"]])
         try:
             program = install(source, {**order, "imprint": imprint})

@@ -13,7 +13,7 @@ from omcore.engine.runtime.control_socket import HEAD, frame
 from omcore.errors import OmError
 
 CHUNK = 64 * 1024
-NOT_HERE = Failed("Refused", "This login may only look.", "It is tied to omview stdio --read-only.")
+NOT_HERE = Failed("Refused", "This login is read-only.", "It is restricted to omview stdio --read-only.")
 
 
 async def carry(read_only: bool) -> None:
@@ -49,7 +49,7 @@ async def _all(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> No
 
 
 async def _chosen(reader: asyncio.StreamReader, engine: asyncio.StreamWriter, front_end: asyncio.StreamWriter) -> None:
-    """Pass on requests that only look, and refuse others here.  Invalid frames end the connection."""
+    """Forward read-only requests, and refuse others here.  Invalid frames end the connection."""
     looking: set[int] = set()
     with contextlib.suppress(ConnectionError, asyncio.IncompleteReadError):
         while True:

@@ -16,7 +16,7 @@ from omcore.setup.remote.install import INSTALL_S, Say, Talk
 
 
 def make_trial() -> None:
-    """On the new machine: try, and report what failed.  A missing CRIU is reported by a later step."""
+    """Run a trial move on the new machine and report any failure.  A later step reports a missing CRIU."""
     try:
         criu = find_criu(None, places_in_use().criu)
     except OmError:  # no home directory: the start of the engine says so

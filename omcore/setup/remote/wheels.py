@@ -42,12 +42,12 @@ class Wheel(msgspec.Struct, frozen=True):
 
     @property
     def sha256(self) -> str:
-        """The checksum for both sides."""
+        """The wheel's checksum, which the receiver verifies."""
         return hashlib.sha256(self.data).hexdigest()
 
 
 class Kind(msgspec.Struct, frozen=True):
-    """What decides whether a wheel with compiled parts runs on a machine."""
+    """The platform facts that decide whether a binary wheel runs on a machine."""
 
     python: str  # "3.11"
     implementation: str  # "cpython"
@@ -57,7 +57,7 @@ class Kind(msgspec.Struct, frozen=True):
 
     @property
     def glibc(self) -> int:
-        """The number after "2."; 0 if it is unknown."""
+        """The minor version of glibc; 0 if unknown."""
         _, _, minor = self.libc_version.partition(".")
         return int(minor) if minor.isdigit() else 0
 
@@ -121,12 +121,12 @@ def dependencies() -> list[metadata.Distribution]:
 
 
 def own_dependencies() -> list[Wheel]:
-    """Return their wheels made from files here; raises OmError if that is impossible for some."""
+    """Rebuild the wheels of omview's dependencies from the installed files; raises OmError if one fails."""
     return [_again(dist) for dist in dependencies()]
 
 
 def glibc_needed(wheels: list[Wheel]) -> int:
-    """Return the oldest C library, as the number after "2.", on which all of these run."""
+    """Return the lowest minor version of glibc on which all these wheels run."""
     return max((min(map(int, found)) for wheel in wheels if (found := _GLIBC.findall(wheel.name))), default=0)
 
 
@@ -145,10 +145,10 @@ def _again(dist: metadata.Distribution) -> Wheel:
         try:
             files[str(pure)] = Path(str(dist.locate_file(path))).read_bytes()
         except OSError as error:
-            raise OmError(f"The files of {dist.name} here are not whole: {error.strerror}.") from error
+            raise OmError(f"The files of {dist.name} here are incomplete: {error.strerror}.") from error
     tags = re.findall(r"^Tag: *(\S+?)-(\S+?)-(\S+) *$", dist.read_text("WHEEL") or "", re.M)
     if not folder or not tags:
-        raise OmError(f"{dist.name} here came from no wheel, so it cannot be passed on.")
+        raise OmError(f"{dist.name} here was not installed from a wheel, so it cannot be passed on.")
     tag = "-".join(".".join(sorted(set(part))) for part in zip(*tags, strict=True))
     return Wheel(f"{folder.removesuffix('.dist-info')}-{tag}.whl", _zipped(files, folder))
 
@@ -199,7 +199,7 @@ def downloaded(kind: Kind) -> list[Wheel]:
 
 
 def platforms(kind: Kind) -> list[str]:
-    """Return the tags by which wheels name such machines, newest first."""
+    """Return the wheel platform tags for this kind of machine, newest first."""
     if kind.libc != "glibc":
         return [f"musllinux_1_{minor}_{kind.machine}" for minor in (2, 1)]
     numbers = range(max(kind.glibc, 17), 16, -1)
