@@ -121,10 +121,10 @@ def _none(id_: str) -> tuple[str, ...]:
     raise UsageError(f"keys: {id_} needs a key", "remove the line to use the default")
 
 
-def in_force(keys: Keys, old_hand: bool) -> tuple[Sequence[Command], str]:
+def in_force(keys: Keys, mosmon_keys: bool) -> tuple[Sequence[Command], str]:
     """Return the commands with this user's keys, and on request mosmon's; after a mistake the usual ones and a note."""
     try:
         wanted = remapped(COMMANDS, keys) if keys else COMMANDS
     except UsageError as error:
         return COMMANDS, f"{error.text}: {error.hint}. Using the default keys."
-    return mosmon(wanted) if old_hand else wanted, ""
+    return mosmon(wanted) if mosmon_keys else wanted, ""

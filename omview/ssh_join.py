@@ -81,17 +81,17 @@ async def bring_in(
             await bring(session, (*words, "--equip"), say)
             await equip(session, supply or Supply(), say)
             failure = await result_of_trial(session, say)
-        key = await _greeted(session, say)
+        key = await _read_key(session, say)
         members = {node.id for node in (await client.snapshot()).nodes}
         given = Seat(*await client.admit_key(key, look))
         data = msgspec.msgpack.encode(given)
         try:
-            text = await _seated(session, len(data).to_bytes(4, "big") + data)
+            text = await _send_seat(session, len(data).to_bytes(4, "big") + data)
         except UsageError:  # it declined, and must not show up as a lost node
             if key not in members:
                 await client.forget_node(key)
             raise
-        await _agreed(client, session, program, say)
+        await _wait_connected(client, session, program, say)
         return f"{text} {failure}" if failure and not look else text
     finally:
         await session.close()
@@ -104,7 +104,7 @@ async def line_of(session: Session, most_s: float) -> str:
         return (await session.process.stdout.readline()).decode("utf-8", "replace")
 
 
-async def _greeted(session: Session, say: Say) -> str:
+async def _read_key(session: Session, say: Say) -> str:
     """Return the machine's public key, skipping what its login prints."""
     refusal = ""
     try:
@@ -137,7 +137,7 @@ def _compare(uid: int, gid: int, say: Say) -> None:
         )
 
 
-async def _seated(session: Session, data: bytes) -> str:
+async def _send_seat(session: Session, data: bytes) -> str:
     assert session.process.stdin is not None
     try:
         async with asyncio.timeout(ANSWER_S):
@@ -160,7 +160,7 @@ def fixing(host: str, program: str | None) -> str:
     return f"ssh {host} {shlex.quote(program)} doctor --fix" if program else f"omview --host {host} doctor --fix"
 
 
-async def _agreed(client: SocketClient, session: Session, program: str | None, say: Say) -> None:
+async def _wait_connected(client: SocketClient, session: Session, program: str | None, say: Say) -> None:
     """Wait until the new node and this one can reach each other."""
     number = 0
     try:

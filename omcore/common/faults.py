@@ -22,13 +22,13 @@ PATIENCE_S = 20.0
 """If the tests do not answer within this time, the process continues past the fault point."""
 
 
-def _door() -> str:
+def _socket_path() -> str:
     wanted = os.environ.get(VARIABLE, "")
     tree = os.path.abspath(f"{__file__}/../../..")
     return wanted if wanted and os.path.isdir(os.path.join(tree, "tests", "chaos")) else ""
 
 
-DOOR = _door()
+DOOR = _socket_path()
 
 _SYNCS = {"begin": "move_begin", "freeze": "freeze_record", "commit": "commit", "end": "ended", "open": "start"}
 _STATES = {
@@ -72,7 +72,7 @@ def environment() -> dict[str, str]:
 def point(name: str) -> None:
     """Pass a fault point.  Raises OSError if the tests inject one."""
     if DOOR and name:
-        _knock(name)
+        _report(name)
 
 
 def sending(side: str, message: Any) -> None:
@@ -128,15 +128,15 @@ def shipping(side: str, done: int, total: int, passed: set[str]) -> None:
             point(f"{side}.{name}")
 
 
-def _knock(name: str) -> None:
+def _report(name: str) -> None:
     import socket  # imported late to keep the shim small
 
-    with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as door:
-        door.settimeout(PATIENCE_S)
+    with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as sock:
+        sock.settimeout(PATIENCE_S)
         try:
-            door.connect(DOOR)
-            door.sendall(f"{name} {os.uname().nodename}\n".encode())
-            answer = door.recv(64).decode().strip()
+            sock.connect(DOOR)
+            sock.sendall(f"{name} {os.uname().nodename}\n".encode())
+            answer = sock.recv(64).decode().strip()
         except (OSError, TimeoutError):
             return
     if answer.isdigit():

@@ -88,7 +88,7 @@ def _answers(path: Path) -> bool:
         return sock.connect_ex(str(path)) == 0
 
 
-class _Lives:
+class _NodeLifecycle:
     """Runs a node, and restarts it in the same process, for example after it leaves a cluster."""
 
     def __init__(self, places: paths.Paths, config: Config, kind: str) -> None:
@@ -135,24 +135,24 @@ class _Lives:
 
 
 async def _serve(places: paths.Paths, config: Config, kind: str) -> None:
-    lives = _Lives(places, config, kind)
+    lifecycle = _NodeLifecycle(places, config, kind)
     startup.loading()
-    await lives.start()
+    await lifecycle.start()
     startup.loaded()
     loop = asyncio.get_running_loop()
     for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):  # SIGHUP: the end of a login brings both
         if signal.getsignal(number) is not signal.SIG_IGN:  # nohup
-            loop.add_signal_handler(number, lives.stop)
-    loop.add_signal_handler(ALL_ENDS, lives.leave)
+            loop.add_signal_handler(number, lifecycle.stop)
+    loop.add_signal_handler(ALL_ENDS, lifecycle.leave)
     try:
-        await lives.run()
-        if lives.all_ends:
-            await lives.node.drain.leave(await asyncio.to_thread(systemd.leaving_s, shutdown_s(places, config)))
-            await lives.node.drain.end_all()
+        await lifecycle.run()
+        if lifecycle.all_ends:
+            await lifecycle.node.drain.leave(await asyncio.to_thread(systemd.leaving_s, shutdown_s(places, config)))
+            await lifecycle.node.drain.end_all()
         elif await asyncio.to_thread(all_ends, kind):
-            await lives.node.drain.end_all(lives.told)
+            await lifecycle.node.drain.end_all(lifecycle.told)
     finally:
-        await lives.close()
+        await lifecycle.close()
 
 
 def shutdown_s(places: paths.Paths, config: Config) -> float:
@@ -327,12 +327,12 @@ async def engine() -> AsyncIterator[str]:
 async def engine_inside(places: paths.Paths, config: Config, kind: str = "user") -> AsyncIterator[None]:
     """Run an engine in this process while the block runs."""
     log_to(places.engine_log, config.log_level)
-    lives = _Lives(places, config, kind)
-    await lives.start()
-    living = asyncio.create_task(lives.run())
+    lifecycle = _NodeLifecycle(places, config, kind)
+    await lifecycle.start()
+    running = asyncio.create_task(lifecycle.run())
     try:
         yield
     finally:
-        living.cancel()
-        await asyncio.gather(living, return_exceptions=True)
-        await lives.close()
+        running.cancel()
+        await asyncio.gather(running, return_exceptions=True)
+        await lifecycle.close()

@@ -120,9 +120,9 @@ class Parts(ABC):
             place=lambda *wished: self.placement.find(*wished),  # replaced when the node is renumbered
         )
         self.lending = Lending(self.jobs.jobs, self.node_settings, self.jobs.evictions)
-        self._look_around(rules)
+        self._make_monitoring(rules)
         self.build_on_number()
-        self._answer_by()
+        self._register_handlers()
 
     def _make_membership(self) -> None:
         """Create the components for membership and keys, in dependency order."""
@@ -167,8 +167,7 @@ class Parts(ABC):
         self.address_lookup = Introductions(context)
         self.node_settings = NodeSettingsStore(context, greeting, self.numbered)
 
-    def _look_around(self, rules: tuple[Rule, ...]) -> None:
-        """Create the monitoring components."""
+    def _make_monitoring(self, rules: tuple[Rule, ...]) -> None:
         context, jobs = self.context, self.jobs
         self.overview = Overview(context, jobs.jobs, jobs.examining, jobs.moving, jobs.heirs)
         self.rebalance = Rebalancing(context, self.overview, jobs.job_settings)
@@ -210,7 +209,7 @@ class Parts(ABC):
             best_of=self.rebalance.best_of,
         )
 
-    def _answer_by(self) -> None:
+    def _register_handlers(self) -> None:
         """Register the components' handlers; `build_on_number` registers those that it recreates."""
         context, permissions, jobs = self.context, self.permissions, self.jobs
         to_home = ToHome(jobs.jobs, jobs.at_home, jobs.heirs, self.overview)

@@ -103,12 +103,12 @@ class Deputies:
         self._writers.add(writer)
         try:
             with _serving(writer):
-                line = _Line(reader, writer)
+                line = _DeputyConnection(reader, writer)
                 job, offsets = await line.greeting()
                 home = self._jobs.homes.get(job)
                 if home is not None and self._deputies.job_of(line.pid) == job:
                     line.muted = lambda: self._deputies.stopped_itself(job)
-                    await self._stand(home, line, offsets)
+                    await self._relay(home, line, offsets)
         finally:
             self._writers.discard(writer)
 
@@ -116,11 +116,11 @@ class Deputies:
         """Serve a deputy that is inside the job `whole`, wherever that runs."""
         reader, writer = await asyncio.open_unix_connection(sock=sock)
         with _serving(writer):
-            line = _PartLine(reader, writer)
+            line = _PartConnection(reader, writer)
             job, offsets = await line.greeting()
             if home := self._jobs.part_known_as(whole, job):
                 line.part = home
-                await self._stand(home, line, offsets)
+                await self._relay(home, line, offsets)
             elif self._jobs.is_stored(job):
                 return
             else:  # its part had another home, which is gone: the parent must not wait for ever
@@ -129,7 +129,7 @@ class Deputies:
                 await line.next()
         self._watch.ask_soon(whole)
 
-    async def _stand(self, home: HomeJob, line: _Line, offsets: tuple[int, int, int]) -> None:
+    async def _relay(self, home: HomeJob, line: _DeputyConnection, offsets: tuple[int, int, int]) -> None:
         line.write(requests.Attached(home.id, home.terminal.next_typed, home.meta.tty, home.meta.name))
         seated = asyncio.create_task(self._attach.sit(home, line, offsets, 0))
         hearing = asyncio.create_task(line.hear())
@@ -157,7 +157,7 @@ def _serving(writer: asyncio.StreamWriter) -> Iterator[None]:
         writer.close()
 
 
-class _Line:
+class _DeputyConnection:
     """A deputy's connection, with the interface of `control_socket.Channel` that a job's terminal expects."""
 
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -204,7 +204,7 @@ class _Line:
     def write(self, message: object) -> None:
         """Queue a message without waiting."""
         if not self._writer.is_closing() and not (isinstance(message, requests.Stopped) and self.muted()):
-            self._writer.write(_said(message))
+            self._writer.write(_encode(message))
 
     async def send(self, message: object) -> None:
         """Send a message."""
@@ -213,7 +213,7 @@ class _Line:
             await self._writer.drain()
 
 
-class _PartLine(_Line):
+class _PartConnection(_DeputyConnection):
     """The connection of a part's deputy.  It breaks with every move of the job, so signals are numbered."""
 
     part: HomeJob
@@ -267,7 +267,7 @@ def _request(kind: int, payload: bytes) -> object:
     raise ValueError(f"a frame of kind {kind}")
 
 
-def _said(message: object) -> bytes:
+def _encode(message: object) -> bytes:
     """Encode a message from a job's terminal as a frame for its deputy."""
     match message:
         case requests.Attached():

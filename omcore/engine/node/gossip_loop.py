@@ -88,7 +88,7 @@ class GossipLoop:
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(wait_s):
                     await self._sooner.wait()
-            with going_on("gossip"):
+            with logging_errors("gossip"):
                 self._context.gossip.unread(self._transport.unread_since)
                 self.perform(self._context.gossip.tick(self._context.now()))
 
@@ -103,7 +103,7 @@ class GossipLoop:
 
 
 @contextlib.contextmanager
-def going_on(what: str) -> Iterator[None]:
+def logging_errors(what: str) -> Iterator[None]:
     """Log and suppress an error in one round of a loop, so that the loop continues."""
     try:
         yield

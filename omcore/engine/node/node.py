@@ -38,7 +38,7 @@ from omcore.engine.node import stalls
 from omcore.engine.node.assembly import Parts
 from omcore.engine.node.control_requests import FrontEnds
 from omcore.engine.node.deputy_server import Deputies
-from omcore.engine.node.gossip_loop import going_on
+from omcore.engine.node.gossip_loop import logging_errors
 from omcore.engine.node.gossip_settings import gossip_config
 from omcore.engine.node.packets import Packets
 from omcore.engine.runtime.audit_trail import Trail
@@ -368,7 +368,7 @@ class Node(Parts):
         while True:
             due = max(due + 1.0, loop.time())
             await asyncio.sleep(due - loop.time())
-            with going_on("tick"):
+            with logging_errors("tick"):
                 await self._second(loop.time())
 
     async def _second(self, now: float) -> None:

@@ -77,7 +77,7 @@ class Packets:
                 call = PEER.decode(data)
                 if self._may_ask(sender, call):
                     self._context.calls.received(sender, call)
-            elif kind is None and self._excused(sender):
+            elif kind is None and self._may_be_newer(sender):
                 self._transport.dropped(sender, Drop.VERSION)
             elif self._guard.judge(sender, kind, self._context.now()) is not Verdict.OK:
                 return
@@ -89,7 +89,7 @@ class Packets:
             self._guard.drop(sender, Verdict.MALFORMED, self._context.now())
             log.warning("bad packet from=%s error=%s", self._context.cluster.name(sender), error)
 
-    def _excused(self, sender: NodeId) -> bool:
+    def _may_be_newer(self, sender: NodeId) -> bool:
         """Return whether a message of unknown kind may be a valid one from a later version."""
         info, ours = self._context.cluster.infos.get(sender), self._context.info
         other = info is not None and info.version not in ("", clean(ours.version, VERSION_LIMIT))
@@ -98,7 +98,7 @@ class Packets:
     def _may_ask(self, sender: NodeId, call: messages.Call) -> bool:
         """Return whether to handle a call.  Send a refusal if the caller may be an honest engine."""
         kind = PEER.kinds.get(call.body[0]) if call.body else None
-        if kind is None and self._excused(sender):
+        if kind is None and self._may_be_newer(sender):
             text = too_old(self._context.info.name, self._context.info.version)
             self._context.post(sender, messages.Answer(call.number, b"", PeerUnreachable.__name__, text, UPDATE))
             return False

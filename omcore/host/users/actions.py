@@ -70,7 +70,7 @@ def read(pid: int, start: int, become: Callable[[], None] = lambda: None) -> int
         try:
             become()
             os.close(os.open(f"/proc/{pid}/environ", os.O_RDONLY | os.O_CLOEXEC))
-            _still(descriptor)
+            _check_alive(descriptor)
         finally:
             os.close(descriptor)
     except OSError as error:
@@ -78,7 +78,7 @@ def read(pid: int, start: int, become: Callable[[], None] = lambda: None) -> int
     return 0
 
 
-def _still(descriptor: int) -> None:
+def _check_alive(descriptor: int) -> None:
     """Raise ProcessLookupError if the process died meanwhile: the PID may belong to another one by now."""
     poll = select.poll()
     poll.register(descriptor, select.POLLIN)

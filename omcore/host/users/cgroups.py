@@ -85,19 +85,19 @@ def enter(groups: list[str], uid: int) -> None:
         place = place_for(group, uid)
         if not place:
             continue
-        door = f"{place}/cgroup.procs"
+        procs_file = f"{place}/cgroup.procs"
         # The service's root may not write what is a user's, as a delegated group is.  Its owner lets root's group in.
-        os.seteuid(os.stat(door if os.path.isdir(place) else os.path.dirname(place)).st_uid)
+        os.seteuid(os.stat(procs_file if os.path.isdir(place) else os.path.dirname(place)).st_uid)
         mask = os.umask(0o022)
         try:
             os.makedirs(place, exist_ok=True)
             if os.geteuid():
-                os.chown(door, -1, os.getegid())
-                os.chmod(door, 0o664)
+                os.chown(procs_file, -1, os.getegid())
+                os.chmod(procs_file, 0o664)
         finally:
             os.umask(mask)
             os.seteuid(0)
-        with open(door, "w", encoding="ascii") as file:
+        with open(procs_file, "w", encoding="ascii") as file:
             file.write("0")
 
 

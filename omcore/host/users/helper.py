@@ -21,7 +21,7 @@ from omcore.host.users import actions
 from omcore.types import Account
 
 WORKER = Path(__file__).with_name("helper_start.py")
-DEED_S = 60.0
+ACTION_S = 60.0
 """Default timeout of an action; most take 2 ms."""
 _LENGTH = struct.Struct(">I")
 
@@ -33,15 +33,15 @@ class Helper:
         """With `whole`, the helper can also run the steps of `run_as.py`.  It starts on first use."""
         self._words = ["-I", str(WORKER), "whole"] if whole else ["-I", "-S", str(WORKER)]
         self._process: subprocess.Popen[bytes] | None = None
-        self._door: socket.socket | None = None
+        self._socket: socket.socket | None = None
         self._starting = threading.Lock()
 
     def _send(self, theirs: socket.socket) -> None:
         with self._starting:
-            if self._process is None or self._door is None or self._process.poll() is not None:
+            if self._process is None or self._socket is None or self._process.poll() is not None:
                 self._start()
-            assert self._door is not None
-            socket.send_fds(self._door, [b"d"], [theirs.fileno()])
+            assert self._socket is not None
+            socket.send_fds(self._socket, [b"d"], [theirs.fileno()])
 
     def _start(self) -> None:
         self._close()
@@ -54,20 +54,22 @@ class Helper:
                 env=faults.environment(),
                 cwd="/",
             )
-        self._door = ours
+        self._socket = ours
 
-    def begin(self, account: Account | None, deed: str, descriptors: Sequence[int] = (), **words: Any) -> socket.socket:
+    def begin(
+        self, account: Account | None, action: str, descriptors: Sequence[int] = (), **words: Any
+    ) -> socket.socket:
         """Start an action as `account` (None: as the engine); answers come on the returned socket.
 
         The caller closes the socket.
         """
         who = [account.uid, account.gid, list(account.groups)] if account else None
-        body = frames.pack({"as": who, "cgroups": list(account.cgroups) if account else [], "deed": deed, **words})
+        body = frames.pack({"as": who, "cgroups": list(account.cgroups) if account else [], "deed": action, **words})
         ours, theirs = socket.socketpair()
         try:
             with theirs:
                 self._send(theirs)
-            ours.settimeout(DEED_S)
+            ours.settimeout(ACTION_S)
             socket.send_fds(ours, [_LENGTH.pack(len(body))], list(descriptors))
             ours.sendall(body)
         except OSError as error:
@@ -78,13 +80,13 @@ class Helper:
     def ask(
         self,
         account: Account | None,
-        deed: str,
+        action: str,
         descriptors: Sequence[int] = (),
-        patience: float = DEED_S,
+        patience: float = ACTION_S,
         **words: Any,
     ) -> dict[str, Any]:
         """Do an action within `patience` seconds; return the child's answer.  Raises OmError if it did not work."""
-        with self.begin(account, deed, descriptors, **words) as sock:
+        with self.begin(account, action, descriptors, **words) as sock:
             sock.settimeout(patience)
             said = b""
             try:
@@ -101,9 +103,9 @@ class Helper:
         return answer
 
     def _close(self) -> None:
-        if self._door is not None:
-            self._door.close()
-            self._door = None
+        if self._socket is not None:
+            self._socket.close()
+            self._socket = None
 
     def close(self) -> None:
         """End the helper; running children continue."""

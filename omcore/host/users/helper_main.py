@@ -30,9 +30,9 @@ _MOST_GROUPS = 340  # lines of a map that the kernel takes
 def serve() -> NoReturn:
     """Fork a child for each action until the engine closes descriptor 0."""
     signal.signal(signal.SIGCHLD, signal.SIG_IGN)
-    with socket.socket(fileno=0) as door:
+    with socket.socket(fileno=0) as control_socket:
         while True:
-            _, found, _, _ = socket.recv_fds(door, 1, 1, socket.MSG_CMSG_CLOEXEC)
+            _, found, _, _ = socket.recv_fds(control_socket, 1, 1, socket.MSG_CMSG_CLOEXEC)
             if not found:
                 os._exit(0)
             if os.fork() == 0:
@@ -48,7 +48,7 @@ def _work(engine: socket.socket) -> NoReturn:
             signal.SIGCHLD, signal.SIG_DFL
         )  # a child may have children of its own, and must hear how they end
         task, descriptors = _hear(engine)
-        answer = DEEDS[task["deed"]](task, [*descriptors, engine.fileno()] if task["deed"] == "pod" else descriptors)
+        answer = ACTIONS[task["deed"]](task, [*descriptors, engine.fileno()] if task["deed"] == "pod" else descriptors)
         if answer:
             engine.sendall(frames.pack(answer))
         status = 0
@@ -180,7 +180,7 @@ def _directory(task: dict[str, Any], _: list[int]) -> dict[str, Any]:
     return {"errno": 0}
 
 
-DEEDS: dict[str, Callable[[dict[str, Any], list[int]], dict[str, Any]]] = {
+ACTIONS: dict[str, Callable[[dict[str, Any], list[int]], dict[str, Any]]] = {
     "pod": _pod,
     "directory": _directory,
     "signal": _signal,

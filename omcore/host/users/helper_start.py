@@ -23,7 +23,7 @@ def main() -> None:
     if "whole" in sys.argv:
         sys.path.insert(0, os.path.dirname(above))
         helper = __import__("omcore.host.users.helper_main", fromlist=["serve"])
-        helper.DEEDS.update(__import__("omcore.host.users.run_as", fromlist=["handlers"]).handlers(helper.become))
+        helper.ACTIONS.update(__import__("omcore.host.users.run_as", fromlist=["handlers"]).handlers(helper.become))
         helper.serve()
     package = type(sys)("omcore")
     package.__path__ = [above]

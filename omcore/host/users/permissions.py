@@ -135,7 +135,7 @@ class Permissions:
             raise Refused(f"There is no user with the number {actor.uid} here.", "See: getent passwd")
         return found
 
-    async def may(self, actor: Actor, deed: Deed, pid: int, start: int = 0) -> None:
+    async def may(self, actor: Actor, action: Deed, pid: int, start: int = 0) -> None:
         """Check that the actor may do this to a process (`start` in ticks since boot; 0: whichever has the PID).
 
         Raises `Refused` with the reason, or `UsageError` if the process has ended.  To guard against PID
@@ -144,11 +144,11 @@ class Permissions:
         if self.system and actor.uid == ROOT:
             return  # root may become anybody; the engine's own capabilities are no measure of that
         account = self.account(actor)
-        if QUESTIONS[deed] is Question.KILL:
+        if QUESTIONS[action] is Question.KILL:
             error = await asyncio.to_thread(helper.signal, self.helper, account, pid, start, 0)
         else:
             error = await asyncio.to_thread(helper.read, self.helper, account, pid, start)
-        if (refusal := ruling(deed, pid, error)) is not None:
+        if (refusal := ruling(action, pid, error)) is not None:
             raise refusal
 
     async def look_inside(self, actor: Actor, key: ProcKey) -> tuple[ProcSection, ...]:

@@ -55,13 +55,13 @@ _HINTS = {
 }
 
 
-def ruling(deed: Deed, pid: int, error: int) -> OmError | None:
+def ruling(action: Deed, pid: int, error: int) -> OmError | None:
     """Convert the errno of a permission check to an error; None if the action is allowed."""
     if error == 0:
         return None
     if error in (errno.ESRCH, errno.ENOENT):
         return UsageError(f"Process {pid} has ended.")
-    return Refused(f"You may not {deed.value} process {pid}: it is not yours.", _HINTS[QUESTIONS[deed]])
+    return Refused(f"You may not {action.value} process {pid}: it is not yours.", _HINTS[QUESTIONS[action]])
 
 
 class Known(msgspec.Struct, frozen=True):

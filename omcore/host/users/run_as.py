@@ -23,7 +23,7 @@ from omcore.common.libc import libc
 from omcore.errors import OmError, Refused
 from omcore.host.linux import syscalls
 from omcore.host.users import cgroups
-from omcore.host.users.helper import DEED_S, Helper
+from omcore.host.users.helper import ACTION_S, Helper
 from omcore.types import Account
 
 A = TypeVar("A")
@@ -37,7 +37,7 @@ _YAMA = Path("/proc/sys/kernel/yama/ptrace_scope")
 class Terms(msgspec.Struct, frozen=True):
     """The timeout, accounting and privileges of a step that runs as a user."""
 
-    within_s: float = DEED_S
+    within_s: float = ACTION_S
     charged: bool = True  # to the control groups of the job's caller
     capable: bool = False  # it keeps the capabilities that CRIU needs
     recovery: bool = False  # it cannot be cancelled, and dies with its engine: the next may put the same files back

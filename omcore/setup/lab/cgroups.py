@@ -79,10 +79,10 @@ def make(
         if not useful and tree.version == 1:
             continue
         limits = {name: wanted[name] for name in useful}
-        root, why = _plant(tree, label, hosts, limits)
+        root, why = _create_group(tree, label, hosts, limits)
         if not root and limits and tree.version == 2:
             # a bare v2 group is worth having too: engines make their groups below it, and they go with it
-            root, _ = _plant(tree, label, hosts, {})
+            root, _ = _create_group(tree, label, hosts, {})
             useful = set()
         if root:
             made.append(root)
@@ -99,19 +99,19 @@ def make(
 
 def open_groups(paths: Sequence[str]) -> tuple[int, ...]:
     """Open the `cgroup.procs` files of these groups for `join`, skipping inaccessible ones."""
-    doors: list[int] = []
+    procs_fds: list[int] = []
     for path in paths:
         with suppress(OSError):
-            doors.append(os.open(os.path.join(path, "cgroup.procs"), os.O_WRONLY | os.O_CLOEXEC))
-    return tuple(doors)
+            procs_fds.append(os.open(os.path.join(path, "cgroup.procs"), os.O_WRONLY | os.O_CLOEXEC))
+    return tuple(procs_fds)
 
 
-def join(doors: Sequence[int]) -> None:
+def join(procs_fds: Sequence[int]) -> None:
     """Join groups through their open `cgroup.procs` files, and close those.  Ignores refusals (v2 delegation)."""
-    for door in doors:
+    for fd in procs_fds:
         with suppress(OSError):
-            os.write(door, b"0")
-        os.close(door)
+            os.write(fd, b"0")
+        os.close(fd)
 
 
 def remove(root: str) -> bool:
@@ -132,7 +132,7 @@ def remove(root: str) -> bool:
     return True
 
 
-def _plant(tree: Hierarchy, label: str, hosts: Sequence[str], limits: Limits) -> tuple[str, str]:
+def _create_group(tree: Hierarchy, label: str, hosts: Sequence[str], limits: Limits) -> tuple[str, str]:
     """Make the group as near to ours as allowed: (directory, ""), or ("", why not)."""
     why = ""
     for place in tree.upwards:

@@ -80,7 +80,7 @@ def enter(name: str, node: str, command: Sequence[str]) -> int:
         finally:
             leave(code)
     try:
-        return _stand_for(child, terminal)
+        return _supervise(child, terminal)
     finally:
         signal.pthread_sigmask(signal.SIG_SETMASK, mask)
 
@@ -101,28 +101,28 @@ def end_like(code: int) -> None:
 
 def _join(lab: LabStatus, host: HostStatus) -> None:
     """Enter all namespaces of a host; the PID namespace counts for our children."""
-    doors: list[tuple[int, int]] = []
+    ns_fds: list[tuple[int, int]] = []
     try:
         if lab.rootless:
-            doors.append((os.open(f"/proc/{lab.holder}/ns/user", os.O_RDONLY), ns.CLONE_NEWUSER))
+            ns_fds.append((os.open(f"/proc/{lab.holder}/ns/user", os.O_RDONLY), ns.CLONE_NEWUSER))
         for kind, flag in _KINDS:
-            doors.append((os.open(f"/proc/{host.pid}/ns/{kind}", os.O_RDONLY), flag))
+            ns_fds.append((os.open(f"/proc/{host.pid}/ns/{kind}", os.O_RDONLY), flag))
         if lab.rootless:
-            doors.append((os.open(f"/proc/{host.pid}/ns/user", os.O_RDONLY), ns.CLONE_NEWUSER))
+            ns_fds.append((os.open(f"/proc/{host.pid}/ns/user", os.O_RDONLY), ns.CLONE_NEWUSER))
         if not host.pid or start_of(host.pid) != host.started:
             raise LabError(f"{host.name} is gone", f"omview lab down --name {lab.name}, and up again")
-        for door, flag in doors:
-            ns.setns(door, flag)
+        for fd, flag in ns_fds:
+            ns.setns(fd, flag)
     except OSError as error:
         raise LabError(
             f"{host.name} cannot be entered: {error.strerror}", "run this as the user who started the lab"
         ) from error
     finally:
-        for door, _ in doors:
-            os.close(door)
+        for fd, _ in ns_fds:
+            os.close(fd)
 
 
-def _stand_for(child: int, terminal: int | None) -> int:
+def _supervise(child: int, terminal: int | None) -> int:
     """Wait for the command, forwarding signals, and stopping and continuing along with it."""
     ours = os.getpgrp()
     heard = _PASSED_ON | {signal.SIGCHLD}

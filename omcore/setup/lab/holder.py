@@ -47,14 +47,14 @@ def _build(plan: Plan, status: LabStatus, channel: socket.socket) -> dict[int, i
     ns.mount("none", "/", "none", ns.MS_REC | ns.MS_SLAVE)
     ns.mount("proc", "/proc", "proc", ns.MS_NOSUID | ns.MS_NODEV | ns.MS_NOEXEC)
     stage = _prepare_states(plan)
-    doors = {number: _spawn(plan, status, number, channel) for number in plan.numbers}
-    inits = {_pid_behind(door): number for number, door in doors.items()}
+    sockets = {number: _spawn(plan, status, number, channel) for number in plan.numbers}
+    inits = {_init_pid(sock): number for number, sock in sockets.items()}
     _wire(plan, inits)
-    for door in doors.values():
-        door.send(b"go")
-    for door in doors.values():
-        door.recv(1)  # comes when that host has taken its state from the stage, or is gone
-        door.close()
+    for sock in sockets.values():
+        sock.send(b"go")
+    for sock in sockets.values():
+        sock.recv(1)  # comes when that host has taken its state from the stage, or is gone
+        sock.close()
     if stage:
         ns.unmount(stage)
     return inits
@@ -105,9 +105,9 @@ def _spawn(plan: Plan, status: LabStatus, number: int, channel: socket.socket) -
         leave(code)
 
 
-def _pid_behind(door: socket.socket) -> int:
+def _init_pid(sock: socket.socket) -> int:
     """Return the PID of a host's init, from the credentials of its first byte."""
-    data, pid = receive(door)
+    data, pid = receive(sock)
     if not data:
         raise LabError("a host of the lab ended before it had begun", "try again")
     return pid

@@ -30,15 +30,15 @@ from omcore.setup.lab.plumbing import ended_children, leave, report, run_ip
 _MODES = {"/tmp": "mode=1777", "/run": "mode=0755", "/dev/shm": "mode=1777"}
 
 
-def live(plan: Plan, number: int, channel: socket.socket, door: socket.socket) -> NoReturn:
-    """Run as a host's PID 1 until the lab ends.  `channel` leads to the keeper, the other socket to the holder."""
+def live(plan: Plan, number: int, channel: socket.socket, holder: socket.socket) -> NoReturn:
+    """Run as a host's PID 1 until the lab ends.  `channel` leads to the keeper, `holder` to the holder."""
     try:
-        door.send(b"1")
-        _close_all_but(channel.fileno(), door.fileno())
+        holder.send(b"1")
+        _close_all_but(channel.fileno(), holder.fileno())
         ns.name_process("omview-host", host_name(number))
-        if door.recv(2) == b"go":
-            _furnish(plan, number)
-            door.close()
+        if holder.recv(2) == b"go":
+            _set_up(plan, number)
+            holder.close()
             if plan.rootless:
                 # an ordinary user in the host too: the caps of the lab's user namespace end at the next exec
                 ns.enter_user_namespace(plan.uid, plan.gid)
@@ -53,7 +53,7 @@ def live(plan: Plan, number: int, channel: socket.socket, door: socket.socket) -
         leave(1)
 
 
-def _furnish(plan: Plan, number: int) -> None:
+def _set_up(plan: Plan, number: int) -> None:
     """Set up the name, mounts, network, state and settings of this host."""
     name = host_name(number)
     socket.sethostname(name)
@@ -89,15 +89,15 @@ def _furnish(plan: Plan, number: int) -> None:
 def _mount(kept: tuple[str, ...]) -> None:
     """Mount a private /proc, /tmp, /run and /dev/shm, leaving the `kept` directories below them visible."""
     ns.mount("proc", "/proc", "proc", ns.MS_NOSUID | ns.MS_NODEV | ns.MS_NOEXEC)
-    doors = {path: os.open(path, os.O_PATH | os.O_DIRECTORY) for path in kept}
+    kept_fds = {path: os.open(path, os.O_PATH | os.O_DIRECTORY) for path in kept}
     for place in COVERED:
         if os.path.isdir(place):
             ns.mount("tmpfs", os.path.realpath(place), "tmpfs", ns.MS_NOSUID | ns.MS_NODEV, _MODES[place])
-    for path, door in doors.items():
-        if not os.path.isdir(path) or not os.path.samestat(os.stat(path), os.fstat(door)):
+    for path, fd in kept_fds.items():
+        if not os.path.isdir(path) or not os.path.samestat(os.stat(path), os.fstat(fd)):
             os.makedirs(path, exist_ok=True)
-            ns.mount(f"/proc/self/fd/{door}", path, "none", ns.MS_BIND | ns.MS_REC)
-        os.close(door)
+            ns.mount(f"/proc/self/fd/{fd}", path, "none", ns.MS_BIND | ns.MS_REC)
+        os.close(fd)
 
 
 def _start_engine(plan: Plan, number: int, channel: socket.socket) -> int:
