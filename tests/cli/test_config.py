@@ -62,7 +62,7 @@ def test_all_keys_are_read_and_documented(tmp_path: Path) -> None:
         ("listen = [1]", "listen = [1] is not allowed", "list of addresses"),
         ("max_guests = -1", "max_guests = -1 is not allowed", "from 0 to"),
         ('log_level = "loud"', "log_level = 'loud' is not allowed", '"debug"'),
-        ("port = ", "is not valid TOML", "mend that line"),
+        ("port = ", "is not valid TOML", "fix that line"),
         ("[gossip]\ninterval_s = 0", "gossip.interval_s = 0 is not allowed", "from 0.2 to 60"),
         ("[gossip]\nprobe_s = -1.0", "gossip.probe_s = -1.0 is not allowed", "from 0.2 to 60"),
         ("[gossip]\ninterval_s = nan", "gossip.interval_s = nan is not allowed", "from 0.2 to 60"),

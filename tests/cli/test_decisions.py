@@ -109,4 +109,4 @@ def test_why_finds_last_nights_moves_of_a_job_that_no_list_has(client: FakeClien
     client.decided = Decisions((*[replace(went, dest=None, age_s=9.0)] * 9, went), moves=(drained,))
     text = omview("why", "night").out
     assert text.index("was asked for by a drain: moved, frozen 0.50 s") < text.index("night went to birch")
-    assert "That is no time" in omview("why", "night", "--until", "dawn").err
+    assert "not a time" in omview("why", "night", "--until", "dawn").err

@@ -98,7 +98,7 @@ def test_the_kind_of_cgroups_is_told(tmp_path: Path, folder: str, kind: str) -> 
     (proc / "self").mkdir(parents=True)
     (proc / "self/cgroup").write_text("0::/mine\n")
     (line,) = doctor.cgroup_lines(proc, mount)
-    assert (line.level, line.text) == ("ok", f"{kind}, ours to divide")
+    assert (line.level, line.text) == ("ok", f"{kind}, delegated to you")
     (proc / "self/cgroup").write_text("0::/others\n")
     (line,) = doctor.cgroup_lines(proc, mount, tmp_path)
     assert (line.level, line.fix) == ("warn", "make the lab as root")

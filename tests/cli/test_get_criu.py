@@ -124,7 +124,7 @@ def test_another_distribution_finds_a_mirror_or_is_told_how(tmp_path: Path, monk
     monkeypatch.setenv("OMVIEW_DEBIAN_MIRROR", "http://mirror/debian")
     assert find_mirror() == "http://mirror/debian"
     monkeypatch.setenv("OMVIEW_DEBIAN_MIRROR", "[trusted=yes] http://mirror/debian")
-    with pytest.raises(NoCriu, match="is no URL"):
+    with pytest.raises(NoCriu, match="is not a URL"):
         find_mirror()
 
 

@@ -101,7 +101,7 @@ def test_add_wants_one_host_or_a_list_of_them(omview: Omview, tmp_path: Path) ->
     for words in (("add",), ("add", "--list", str(listed), "ash")):
         assert omview(*words).code == 2
     said = omview("add", "--list", str(listed))
-    assert (said.code, said.err.splitlines()[0]) == (1, "omview: line 2: '-oProxyCommand=x' is no host name.")
+    assert (said.code, said.err.splitlines()[0]) == (1, "omview: line 2: '-oProxyCommand=x' is not a valid host name.")
 
 
 def test_nobody_leaves_without_a_yes(omview: Omview, engine: Membership, typed: None) -> None:

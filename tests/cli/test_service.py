@@ -90,7 +90,7 @@ def test_where_no_systemd_runs_it_says_so_and_does_nothing(
     assert run_cli(["service", "install", "--user"]) == 1
     said = capsys.readouterr().err
     assert "No systemd runs on this machine" in said
-    assert "hint: Have what starts programs here start this: " in said
+    assert "hint: Have your init system run: " in said
     assert not list(tmp_path.iterdir())
     assert run_cli(["service", "status", "--user"]) == 1
     assert run_cli(["service", "remove", "--user"]) == 0

@@ -35,14 +35,14 @@ def test_a_rule_is_understood() -> None:
     ("text", "says"),
     [
         ("load>4", "after the condition an arrow is expected"),
-        ("load>4 -> shout", "shout is no deed of an alert; there are notify, mark, lock, migrate best."),
-        ("load>4 ->", "Nothing is no deed"),
+        ("load>4 -> shout", "Unknown alert action 'shout'. Use one of: notify, mark, lock, migrate best."),
+        ("load>4 ->", "Unknown alert action"),
         ("-> notify", "needs a condition"),
         ("for 60s -> notify", "needs a condition"),
         ("load>4 for 60x -> notify", "for 60x: a time is expected"),
         ("laod>4 -> notify", "there is no field laod; did you mean load?"),
-        ("processes cpu>90 -> lock", "can only be notified of"),
-        ("x" * 500, "may have 400 characters"),
+        ("processes cpu>90 -> lock", "can only notify"),
+        ("x" * 500, "at most 400 characters"),
     ],
 )
 def test_a_wrong_rule_says_what_is_expected(text: str, says: str) -> None:

@@ -38,8 +38,8 @@ def test_the_chosen_job_comes_first_and_each_other_one_says_what_kept_it() -> No
         "its priority is lower",
         "it would gain nothing elsewhere",
         "it is locked",
-        "it has just come, and rests 3 s more",
-        "it seldom runs: nobody is relieved",
+        "it has just arrived and stays 3 s more",
+        "it seldom runs: a move cannot help",
     ]
 
 

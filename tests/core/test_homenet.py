@@ -30,7 +30,7 @@ def test_a_port_is_shown_as_it_was_written(word: str) -> None:
 
 @pytest.mark.parametrize("word", ["", "0", "65536", "80:0", "1:2:3", "http", "1.2.3:80", "80-90", "80/udp", "８０"])
 def test_what_is_no_port_is_refused(word: str) -> None:
-    with pytest.raises(UsageError, match="is no port"):
+    with pytest.raises(UsageError, match="is not a port"):
         parse_port(word)
 
 
@@ -45,7 +45,7 @@ def test_ports_are_added_and_taken_back() -> None:
 def test_ports_need_the_network_of_home() -> None:
     spec = RunSpec(("true",), "/", (), ports=("80",))
     assert ties_for(spec, "home").ports == parse_ports(["80"])
-    with pytest.raises(UsageError, match="do not go with --net host"):
+    with pytest.raises(UsageError, match="with --net host"):
         ties_for(spec)
 
 

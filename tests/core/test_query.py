@@ -95,9 +95,9 @@ def test_a_filter_without_a_word_is_none(text: str) -> None:
         ("name=", "name=: a name is expected after ="),
         ("nme=a", "nme=a: there is no field nme; did you mean name?"),
         ("if=/dev/zero", "if=/dev/zero: there is no field if; there are cpu, mem, time, name"),
-        ("name=a[4-1]", "[4-1] in '[4-1]' is no range."),
+        ("name=a[4-1]", "[4-1] in '[4-1]' is not a range."),
         ("name=a[1-999][1-999]", "name=a[1-999][1-999]: that means more than 4096 names"),
-        ("x" * (MOST_CHARS + 1), f"A filter may have {MOST_CHARS} characters"),
+        ("x" * (MOST_CHARS + 1), f"A filter can have at most {MOST_CHARS} characters"),
     ],
 )
 def test_a_wrong_word_is_named_with_what_is_expected(text: str, says: str) -> None:

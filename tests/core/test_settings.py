@@ -36,8 +36,8 @@ def test_off_and_auto_take_back_and_leave_the_rest(words: str) -> None:
 @pytest.mark.parametrize(
     ("words", "said"),
     [
-        ("", "Nothing to set"),
-        ("stay", "stay needs a word"),
+        ("", "No setting"),
+        ("stay", "stay needs a value"),
         ("stay maybe", "stay is on or off, not 'maybe'"),
         ("stay on nostay", "stay cannot be both on and off"),
         ("speed 1 speed 2", "speed cannot be both 1 and 2"),
@@ -47,8 +47,8 @@ def test_off_and_auto_take_back_and_leave_the_rest(words: str) -> None:
         ("max-guests 4097", "not '4097'"),
         ("fly on", "A node has no setting 'fly'"),
         ("on stay", "no setting 'on'"),
-        ("stay on " * 20, "too much for one command"),
-        ("x" * 65, "too much for one command"),
+        ("stay on " * 20, "too long"),
+        ("x" * 65, "too long"),
     ],
 )
 def test_what_makes_no_sense_is_refused_in_a_sentence(words: str, said: str) -> None:

@@ -105,8 +105,8 @@ async def test_without_ssh_one_sentence(tmp_path: Path, monkeypatch: pytest.Monk
     [
         ("echo 'Permission denied (publickey).' >&2; exit 255", "could not log in to ash: Permission denied"),
         ("exit 127", "omview was not found on ash"),
-        ("printf '\\033]0;x\\007bad' >&2; exit 3", "ash did not do it: "),
-        ("head -c 100000000 /dev/zero >&2", "ash did not do it: "),
+        ("printf '\\033]0;x\\007bad' >&2; exit 3", "ash reported an error: "),
+        ("head -c 100000000 /dev/zero >&2", "ash reported an error: "),
     ],
 )
 async def test_whatever_ssh_says_is_one_clear_sentence(

@@ -253,7 +253,7 @@ def test_accepting_ends_it_and_the_other_is_never_heard_again(
     for roster in quarrel:
         roster.merge_turns(right + wrong, NOW)
     word = parse_turn(right).fingerprint.lower().replace("-", " ")
-    with pytest.raises(UsageError, match="none of the two"):
+    with pytest.raises(UsageError, match="neither"):
         mine.accept_turn("AAAA", NOW)
     for roster in quarrel:  # the second one had followed the thief
         assert roster.accept_turn(word, NOW).raw == right

@@ -30,7 +30,7 @@ def test_a_busy_program_of_a_person_is_taken() -> None:
         ({"sockets": True}, "socket"),
         ({"ends": (End("tty"), NULL, NULL), "tty_group": 7}, "foreground"),
         ({"ends": (End("pipe", inode=3), NULL, NULL), "outside": {3: [Holder(6, "sh", True)]}}, "shares its input"),
-        ({"worker": True}, "no worker of a pool"),
+        ({"worker": True}, "worker of a pool"),
         ({"stays": True}, "OMVIEW_STAY"),
         ({"traffic_bytes": 1 << 30}, "reads and writes"),
     ],

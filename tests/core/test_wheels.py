@@ -93,7 +93,7 @@ def test_pip_here_gets_them_for_another_kind_and_says_what_it_lacks(
 @pytest.mark.parametrize("word", ["--index-url", "x y", "3.11;", "\x1b", "9" * 40])
 def test_what_a_machine_says_of_itself_is_no_option_of_pip(word: str) -> None:
     for name in ("python", "implementation", "machine", "libc", "libc_version"):
-        with pytest.raises(OmError, match="strange"):
+        with pytest.raises(OmError, match="invalid description"):
             install._kind({**{"python": "3.11"}, name: word})
 
 

@@ -65,7 +65,7 @@ async def an_invitation_is_taken_back() -> None:
 
 async def a_caller_gets_no_more_than_he_has() -> None:
     async with system_cluster(ash={"users": ("shut",)}, birch={}, cedar={}) as (ash, *_):
-        await omview(ash, WWW, "run", "--", "true", fails="www-data is none")
+        await omview(ash, WWW, "run", "--", "true", fails="www-data is not one")
         await omview(ash, SHUT, "run", "--", "true")
         await omview(ash, BOB, "run", "--", "true", before=("unshare", "--mount"), fails="mount namespace of its own")
         await start(ash, ANA, "nap", SECRET)
@@ -187,8 +187,8 @@ async def a_look_member_stays_in() -> None:
         await invite(ash, oak, "--look")
         await start(ash, ANA, "nap", "sleep 600")
         await oak.until(lambda view: bool(view.jobs))
-        await omview(oak, BOB, "run", "--on", "ash", "--", "true", fails="look only")
-        await omview(oak, ANA, "kill", "nap", fails="look only")
+        await omview(oak, BOB, "run", "--on", "ash", "--", "true", fails="read-only")
+        await omview(oak, ANA, "kill", "nap", fails="read-only")
         assert not ash.node.guard.is_cut(oak.node.me, ash.node.now())
 
 

@@ -259,7 +259,7 @@ async def words_for_users_that_do_not_count() -> None:
         pid = (await ash.until(lambda view: any(row.id == job and row.pid for row in view.jobs))).jobs[0].pid
         key = ProcKey(1, pid, start_of(pid))
         said = {
-            Actor(0, "root"): "nothing for root of birch",
+            Actor(0, "root"): "not act for root of birch",
             Actor(33, "www-data"): "is a system user",
             Actor(2003, "shut"): "may not log in to ash",
             Actor(2050, "carl"): "has no user carl",

@@ -136,7 +136,7 @@ async def test_of_two_seats_at_once_one_is_taken(ash: Engine, birch: Engine, ced
     [
         (OMVIEW, "other", "ssh could not log in to cedar: .*Permission denied"),
         ("no-such-omview", "me", "omview was not found on cedar"),
-        ("echo", "me", "cedar did not do it"),
+        ("echo", "me", "cedar reported an error"),
         ("yes", "me", "is not omview, or another version"),
     ],
 )
@@ -164,7 +164,7 @@ async def test_this_machine_itself_is_not_admitted(mine: Engine) -> None:
     with pytest.raises(UsageError, match="this machine"):
         await mine.client.admit_key(mine.node.state.key.id)
     for word in ("", "x" * 64, "A" * 64):
-        with pytest.raises(UsageError, match="no public key"):
+        with pytest.raises(UsageError, match="public key"):
             await mine.client.admit_key(word)
     with pytest.raises(OmError):
         await mine.client.take_seat(b"OMVBUND1" + bytes(300), "f" * 64, ())

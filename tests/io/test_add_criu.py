@@ -72,7 +72,7 @@ async def test_a_damaged_one_is_refused_and_leaves_nothing(
     monkeypatch.setattr(bring_criu, "pack", lambda: Parcel("4.2.1", bytes(3_000_000), "0" * 64))
     assert await admit(program=None) == DONE
     told = capsys.readouterr().err
-    assert "cedar: no CRIU came there: it came damaged" in told
+    assert "cedar: CRIU could not be installed there: it arrived damaged" in told
     assert LACKS in told
     assert not left(there)
 
@@ -83,7 +83,7 @@ async def test_without_one_to_give_apt_is_tried_there(
     monkeypatch.setattr(bring_criu, "pack", lambda: None)
     assert await admit(program=None) == DONE
     told = capsys.readouterr().err
-    assert "cedar: no CRIU came there: apt " in told  # how far it gets depends on whether a mirror is known
+    assert "cedar: CRIU could not be installed there: apt " in told  # how far it gets depends on whether a mirror is known
     assert LACKS in told
     assert left(there) == {".criu.lock"}
 

@@ -107,7 +107,7 @@ async def test_without_a_registry_it_is_installed_from_here_and_once(
 ) -> None:
     assert await admit(program=None) == DONE
     await mine.names("ash", "cedar")
-    assert "what it stands on from here" in capsys.readouterr().err
+    assert "dependencies from here" in capsys.readouterr().err
     assert version(there)["imprint"] == wheels.imprint()
     async with await connect(there.socket) as client:
         assert {node.name for node in (await client.snapshot()).nodes} == {"ash", "cedar"}
@@ -336,5 +336,5 @@ async def test_boards_that_do_not_agree_are_an_error_with_a_hint(
         return None
 
     monkeypatch.setattr(ssh_join, "hears", never)
-    with pytest.raises(OmError, match="is a member now, but it and this node do not hear each other"):
+    with pytest.raises(OmError, match="is a member now, but it and this node cannot reach each other"):
         await admit()

@@ -29,7 +29,7 @@ def test_a_list_has_a_host_a_line_and_remarks() -> None:
 @pytest.mark.parametrize(
     ("text", "sentence"),
     [
-        ("ash\n-oProxyCommand=x\n", "line 2: '-oProxyCommand=x' is no host name"),
+        ("ash\n-oProxyCommand=x\n", "line 2: '-oProxyCommand=x' is not a valid host name"),
         ("ash birch\n", "line 1: "),
         ("# nobody\n", "There are 0 hosts"),
         ("\n".join(f"h{number}" for number in range(1001)), "There are 1001 hosts"),

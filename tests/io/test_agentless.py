@@ -121,7 +121,7 @@ async def test_no_argument_of_a_program_ends_an_answer_or_speaks_for_another(
 
 async def test_whoever_wants_more_than_to_look_is_told_how(near: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     async with looking(monkeypatch, "ana@ash") as client:
-        with pytest.raises(Refused, match="only looked at") as refused:
+        with pytest.raises(Refused, match="read-only") as refused:
             await client.invite()
         assert refused.value.hint == "omview add ana@ash"
 
@@ -132,7 +132,7 @@ async def test_whoever_wants_more_than_to_look_is_told_how(near: Path, monkeypat
         (["--agentless"], "Name the machines"),
         (["--agentless", "nodes"], "Name the machines"),
         (["--agentless", "-oProxyCommand=x", "nodes"], "No such option"),
-        (["--agentless", "a;b"], "is no host name"),
+        (["--agentless", "a;b"], "is not a valid host name"),
         (["--agentless", "ash", "migrate", "x", "y"], "migrate needs an engine there"),
         (["--agentless", "ash", "--host", "birch", "nodes"], "cannot be used with --host"),
     ],

@@ -65,7 +65,7 @@ def test_its_jobs_end_in_order_and_the_next_engine_says_why(machine: Machine) ->
     machine.omview("serve", "--daemon")
     job = machine.job()
     assert job["state"] == "ended"
-    assert job["note"].startswith("ended as cedar went down, for it could not leave: ")
+    assert job["note"].startswith("ended as cedar went down, because it could not leave: ")
     assert "nap" in machine.omview("drain", "cedar", "--last")
 
 

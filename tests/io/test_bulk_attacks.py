@@ -129,7 +129,7 @@ async def test_bad_manifest_writes_nothing(dest: Path) -> None:
     async with receiving(dest, ticket) as (receiver, port):
         peer = await asyncio.to_thread(Peer, port, ticket)
         peer.say(peer.frame(MANIFEST, b'[["a.img", 1], ["../x.img", 1]]'))
-        with pytest.raises(TransportError, match="no image's"):
+        with pytest.raises(TransportError, match="invalid image name"):
             await receiver.sealed()
         peer.socket.close()
     assert list(dest.parent.rglob("*.img")) == []

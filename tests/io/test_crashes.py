@@ -159,7 +159,7 @@ async def test_a_doctored_image_is_refused_written_down_and_the_source_goes_on(
         await ash.client.migrate(job, "birch")
     (line,) = (line for line in birch.audit() if line["event"] == "image refused")
     assert (line["job"], line["source"]) == (job, "ash")
-    assert "did not leave" in str(line["why"])
+    assert "the original lacked" in str(line["why"])
     assert any(line["event"] == "moved" and not line["ok"] for line in ash.audit())
     await until(lambda: not any(held.pods for held in birch.node.jobs.held.values()))
     stream.send(requests.Input(0, b"5\n"))

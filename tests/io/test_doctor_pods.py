@@ -27,7 +27,7 @@ async def test_a_running_job_is_looked_at(ash: Engine, monkeypatch: pytest.Monke
     await ash.until(lambda view: any(job.pid for job in view.jobs))
     lines = await asyncio.to_thread(security_lines, ash.places)
     (line,) = (line for line in lines if line.subject == "pods")
-    assert (line.level, line.text[:11]) == ("ok", "1 looked at")
+    assert (line.level, line.text[:9]) == ("ok", "1 checked")
     assert {"foreign text", "cryptography", "CRIU"} <= {line.subject for line in lines if line.level == "ok"}
     lines = tuple(doctor.pod_lines([("mine", os.getpid())], ash.places))  # this process is in no pod
     assert [line.level for line in lines] == ["bad"]

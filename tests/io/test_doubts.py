@@ -125,7 +125,7 @@ async def test_the_destination_goes_down_after_the_commit_and_a_person_says_reru
     assert doubt.cut_age_s is not None
     assert 0 < doubt.cut_age_s < 60
     assert [one.state async for node in ash.client.stopped() for one in node.copies] == ["sealed"]
-    with pytest.raises(UsageError, match="no answer to this doubt"):
+    with pytest.raises(UsageError, match="not a valid choice"):
         await ash.client.resolve(home.id, "salvage")
     with pytest.raises(Refused, match="in doubt: that must be settled first"):
         await ash.client.migrate(home.id, "birch")
@@ -217,7 +217,7 @@ async def test_who_knows_that_a_silent_destination_is_off_says_so(ash: Engine, b
     deaf_to(birch, messages.Resumed)
     moving = asyncio.create_task(ash.client.migrate(home.id, "birch"))
     await until(lambda: home.machine.state is HomeState.COMMITTED and state_at(birch, home.id) is CopyState.RUNNING)
-    with pytest.raises(Refused, match="birch is heard: it is not off"):
+    with pytest.raises(Refused, match="birch is responding"):
         await ash.client.resolve(home.id, "off", "birch")
     with pytest.raises(UsageError, match="is this node"):
         await ash.client.resolve(home.id, "off", "ash")
@@ -277,7 +277,7 @@ async def test_a_person_carries_the_words_of_a_home_that_is_gone(
     assert state_at(cedar, home.id) is CopyState.VOID
     word = said.split()[-1]
     assert f"Now on birch: omview resolve {home.id[:8]} voided {word}" in said
-    with pytest.raises(UsageError, match="not of this move"):
+    with pytest.raises(UsageError, match="does not match this move"):
         await birch.client.carry(home.id, "voided", "0" * 12)
     assert state_at(birch, home.id) is CopyState.SEALED
     assert await birch.client.carry(home.id, "voided", word) == "The job has resumed on this node, from the freeze."

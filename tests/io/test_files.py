@@ -83,16 +83,16 @@ def _huge(tree: Path) -> str:
 @pytest.mark.parametrize(
     ("make", "words"),
     [
-        (_link, "no regular file"),
+        (_link, "not a regular file"),
         (_link_on_the_way, "cannot be read"),
-        (_fifo, "no regular file"),
-        (_socket, "no regular file"),
+        (_fifo, "not a regular file"),
+        (_socket, "not a regular file"),
         (_setuid, "setuid"),
         (_huge, "too big"),
-        (lambda _: "/bin", "no regular file"),
+        (lambda _: "/bin", "not a regular file"),
         (lambda _: "/gone", "cannot be read"),
-        (lambda _: "/bin/../secret", "no absolute path"),
-        (lambda _: "secret", "no absolute path"),
+        (lambda _: "/bin/../secret", "absolute path"),
+        (lambda _: "secret", "absolute path"),
     ],
 )
 async def test_what_does_not_travel(tree: Path, make: Callable[[Path], str], words: str) -> None:
@@ -101,7 +101,7 @@ async def test_what_does_not_travel(tree: Path, make: Callable[[Path], str], wor
 
 
 async def test_a_device_is_not_even_opened() -> None:
-    with pytest.raises(Refused, match="no regular file"):
+    with pytest.raises(Refused, match="not a regular file"):
         await sum_files("/", ["/dev/null"])
 
 
@@ -157,7 +157,7 @@ def test_what_came_once_need_not_come_again(store: FileStore) -> None:
 @pytest.mark.parametrize("content", [b"onf", b"ones", b""])
 def test_another_content_than_announced_is_not_kept_nor_anything_beside_it(store: FileStore, content: bytes) -> None:
     one, two = shipped("/a", b"one"), shipped("/b", b"two")
-    with pytest.raises(TransportError, match="another file"):
+    with pytest.raises(TransportError, match="was announced"):
         arrive(store, (two, b"two"), (one, content))
     assert list(store.directory.iterdir()) == []
 
@@ -257,7 +257,7 @@ def test_engine_directories_cwds_and_directories_in_the_way(tmp_path: Path) -> N
     for working in ("", "keys", "keys/.."):
         with pytest.raises(Refused, match="make no files"):
             place([shipped(tmp_path / "gone", b"1")], (str(tmp_path / working),), ())
-    with pytest.raises(Refused, match="no file"):
+    with pytest.raises(Refused, match="not a regular file"):
         place([shipped(tmp_path / "keys", b"1")], (), ())
 
 

@@ -43,6 +43,6 @@ def test_gossip_goes_on_and_members_come_and_go(root: Path, how: str) -> None:
     assert done.returncode == 0, done.stderr[-3000:]
     lines = done.stdout.splitlines()
     assert lines[:3] == ["joined This machine is now node 3 of that cluster.", "all see all", "again"]
-    assert lines[3].startswith("invited The invitation cannot be written down: ")
+    assert lines[3].startswith("invited The invitation cannot be saved: ")
     assert lines[4].startswith("refused ")
     assert lines[5] == "gossip goes on"

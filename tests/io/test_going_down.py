@@ -92,7 +92,7 @@ async def test_what_stays_ends_in_good_order_and_is_told_of_after_the_boot(
     ends = {job: birch.node.jobs.homes[job].status for job in (polite, deaf)}
     assert ends == {polite: 7, deaf: -signal.SIGKILL}
     await until(lambda: ash.node.jobs.homes[guest].end is not None)
-    why = "ended as birch went down, for it could not leave: sleep is locked"
+    why = "ended as birch went down, because it could not leave: sleep is locked"
     assert ash.node.jobs.homes[guest].view().note == why
 
     await birch.reboot()
@@ -102,7 +102,7 @@ async def test_what_stays_ends_in_good_order_and_is_told_of_after_the_boot(
     assert "3 jobs ended as it went down: omview drain birch --last" in told
     jobs = {job.id: job for job in view.jobs}
     assert jobs[deaf].state is JobState.ENDED
-    assert jobs[deaf].note.startswith("ended as birch went down, for it could not leave: ")
+    assert jobs[deaf].note.startswith("ended as birch went down, because it could not leave: ")
     (last,) = await drained(ash, "birch", "look")
     assert states(last) == {left: Leaving.LEFT, polite: Leaving.ENDED, deaf: Leaving.ENDED, guest: Leaving.ENDED}
     assert {row.dest for row in last.rows if row.job == left} == {1}

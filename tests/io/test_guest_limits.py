@@ -107,7 +107,7 @@ async def test_no_guest_comes_where_a_limit_cannot_be_kept(
     ash: Engine, birch: Engine, root: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setitem(limits._FILES, "pids", ("nothing", "nothing"))
-    with pytest.raises(MigrationError, match="guest_tasks cannot be kept here"):
+    with pytest.raises(MigrationError, match="guest_tasks cannot be enforced"):
         await _guest(ash, birch, BOMB, root)
     await until(lambda: not any(held.pods for held in birch.node.jobs.held.values()))
 

@@ -134,7 +134,7 @@ def test_what_is_about_this_machine_is_refused(there: There, verb: str) -> None:
 )
 def test_what_is_no_host_name_is_refused(there: There, host: str) -> None:
     """Attack case 35."""
-    assert "is no host name" in complaint(there.omview("nodes", host=host))
+    assert "is not a valid host name" in complaint(there.omview("nodes", host=host))
     assert not (there.place / "hosts").exists()
 
 
@@ -176,6 +176,6 @@ def test_who_may_only_look_changes_nothing(cedar: There) -> None:
     cedar.leads_to(f"exec env {words} {OMVIEW} stdio --read-only")
     looked = cedar.omview("nodes", "--json")
     assert [node["name"] for node in json.loads(looked.stdout)] == ["cedar"]
-    assert "may only look" in complaint(cedar.omview("invite"))
-    assert "may only look" in complaint(cedar.omview("leave", "--yes"))
+    assert "read-only" in complaint(cedar.omview("invite"))
+    assert "read-only" in complaint(cedar.omview("leave", "--yes"))
     assert [node["name"] for node in json.loads(cedar.omview("nodes", "--json").stdout)] == ["cedar"]

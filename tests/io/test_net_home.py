@@ -110,7 +110,7 @@ async def test_only_the_node_that_runs_a_job_gets_into_its_network(ash: Engine, 
         with pytest.raises(OmError, match="does not run there"):
             await birch.node.context.ask(*call)
         await ash.client.migrate(talk.job, "birch")
-        with pytest.raises(OmError, match="no address of the node"):
+        with pytest.raises(OmError, match="does not belong"):
             await birch.node.context.ask(*call)
         door = (await birch.node.context.ask(*question)).door
         assert door is not None

@@ -99,7 +99,7 @@ async def test_the_balancer_sends_nothing_to_a_quiet_node(ash: Engine, birch: En
 async def test_a_node_of_all_users_takes_orders_of_keyholders_and_root_only(ash: Engine, birch: Engine) -> None:
     await pair(ash, birch)
     birch.node.context.kind = ash.node.context.kind = "system"
-    with pytest.raises(Refused, match="birch is no keyholder"):
+    with pytest.raises(Refused, match="birch is not a keyholder"):
         await birch.client.set_node("ash", ("block", "on"))
     assert not ash.node.node_settings.settings.block
     assert await ash.client.set_node("birch", ("block", "on")) == "birch: block"

@@ -135,7 +135,7 @@ async def test_a_disk_that_does_not_take_the_images_leaves_the_job_where_it_is(
         raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
 
     monkeypatch.setattr(parking, "put_away", full)
-    with pytest.raises(MigrationError, match="could not be parked on ash: its disk does not take them: No space left"):
+    with pytest.raises(MigrationError, match="could not be parked on ash: .*No space left"):
         await ash.client.migrate(home.id, "birch", park=True)
     assert home.owner == ash.node.me
     (root / "stop").touch()
@@ -155,5 +155,5 @@ async def test_only_the_source_of_an_open_move_may_park_images(ash: Engine, birc
 async def test_parking_is_for_plain_moves(ash: Engine, birch: Engine, root: Path) -> None:
     await pair(ash, birch)
     home, _ = await locking(ash, root / "stop")
-    with pytest.raises(Refused, match="no images are parked"):
+    with pytest.raises(Refused, match="cannot be parked"):
         await ash.client.migrate(home.id, "birch", lazy=True, park=True)

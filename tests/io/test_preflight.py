@@ -127,7 +127,7 @@ def test_datagrams_need_the_address_and_the_port(start: Start) -> None:
     assert [c.code for c in check_needs(needs)] == ["port_taken"] * 2  # by itself
     elsewhere = replace(needs, datagrams=(("192.0.2.1", 5000), ("2001:db8::1", 5000), ("nonsense", 5000)))
     assert [c.text for c in check_needs(elsewhere) if c.fatal] == [
-        f"It has a UDP socket with the address {address}, which is none of this node's"
+        f"It has a UDP socket with the address {address}, which this node does not have"
         for address in ("192.0.2.1", "2001:db8::1")
     ]
 

@@ -44,11 +44,11 @@ async def test_a_closed_port_is_told_and_silence_or_an_older_engine_is_no_proof(
     assert check.hint
     answers.append(None)  # an engine that does not know the question
     assert await ash.node.reachability.why_no_stream(caller) == ()
-    assert [way.text for way in await ash.client.ways()] == ["birch does not tell"]
+    assert [way.text for way in await ash.client.ways()] == ["birch did not report a result"]
 
 
 async def test_only_an_awaited_stream_is_called_back_and_only_at_the_asker(ash: Engine, birch: Engine) -> None:
     await pair(ash, birch)
-    for address, words in (("127.9.9.9:9", "no address of the node"), (ash.node.info.addresses[0], "No such stream")):
+    for address, words in (("127.9.9.9:9", "does not belong"), (ash.node.info.addresses[0], "No such stream")):
         with pytest.raises(Refused, match=words):
             await ash.node.context.ask(birch.node.me, CallBack(bytes(16), address), Nothing, 10)

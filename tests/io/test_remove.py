@@ -91,7 +91,7 @@ async def test_guests_go_first_and_what_cannot_go_keeps_the_node(removing: Engin
 
 @pytest.mark.parametrize(
     ("program", "sentence"),
-    [("no-such-omview", "omview was not found on cedar"), ("yes", "is not omview"), ("echo", "did not do it")],
+    [("no-such-omview", "omview was not found on cedar"), ("yes", "is not omview"), ("echo", "reported an error")],
 )
 async def test_what_fails_is_one_sentence_and_removes_nobody(
     removing: Engine, there: There, program: str, sentence: str

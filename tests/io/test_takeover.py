@@ -156,7 +156,7 @@ async def test_a_takeover_goes_on_where_an_engine_died_over_it(
     monkeypatch.setattr(JournalFile, "sync", then_die)
     asking = asyncio.create_task(heirs.take_over(job, anyway=False))
     await synced.wait()
-    with pytest.raises(Exception, match="could not write down"):
+    with pytest.raises(Exception, match="could not record"):
         await asking
     record = birch.node.jobs.held[job].record
     assert record is not None

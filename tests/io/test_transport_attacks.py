@@ -132,7 +132,7 @@ async def test_message_without_user_id_is_dropped() -> None:  # SECURITY case 3
         client.connect(f"tcp://127.0.0.1:{port}")
         client.send(b"no proof")
         frames = await asyncio.to_thread(open_socket.recv_multipart, 0, False)
-        assert transport._accept(transport._doors[0], frames) is None
+        assert transport._accept(transport._listeners[0], frames) is None
         assert transport.stats.dropped == 1
         client.close(0)
         open_socket.close(0)

@@ -42,7 +42,7 @@ async def test_a_look_member_sees_figures_and_orders_nothing(ash: Engine, birch:
     await meet(ash, birch, look=True)
     view = await birch.names("ash", "birch")
     assert all(node.sample.mem_total_bytes for node in view.nodes)
-    with pytest.raises(NotTrusted, match="ash lets your node look only"):
+    with pytest.raises(NotTrusted, match="ash gives your node read-only"):
         await birch.client.signal_process(ProcKey(1, os.getpid(), 0), 0)
     seen = {row.key.node async for delta in birch.client.processes(once=True) for row in delta.changed}
     assert seen == {2}
@@ -59,7 +59,7 @@ async def test_a_look_member_is_not_cut_off_for_its_owners_commands(ash: Engine,
     await meet(ash, birch, look=True)
     order = messages.SignalHere(ProcKey(1, os.getpid(), 0), 0)
     for _ in range(BAD_LIMIT + 1):
-        with pytest.raises(NotTrusted, match="ash lets your node look only"):
+        with pytest.raises(NotTrusted, match="ash gives your node read-only"):
             await birch.node.calls.ask(ash.node.me, order, messages.Nothing, 5.0)
     assert not ash.node.guard.is_cut(birch.node.me, ash.node.now())
 
@@ -68,7 +68,7 @@ async def test_a_node_may_share_its_figures_only(root: Path, ash: Engine) -> Non
     birch = await Engine.start(root, "birch", "127.0.0.2", share="look")
     try:
         await meet(ash, birch)
-        with pytest.raises(NotTrusted, match="birch lets other nodes look only"):
+        with pytest.raises(NotTrusted, match="birch gives other nodes read-only"):
             await ash.client.signal_process(ProcKey(2, os.getpid(), 0), 0)
         assert await ash.node.calls.ask(birch.node.me, messages.AskJobs(), messages.Jobs, 5.0)
     finally:

@@ -78,7 +78,7 @@ async def test_a_job_whose_node_is_not_heard_of_may_be_lost_until_it_is_back(
     with pytest.raises(Refused, match="cannot move: it ran on birch"):
         await ash.client.migrate(home.id, "ash")
     assert [(check.code, check.fatal) for check in (await ash.client.plan(home.id)).checks] == [("lost", True)]
-    with pytest.raises(UsageError, match="no answer"):
+    with pytest.raises(UsageError, match="not a valid choice"):
         await ash.client.resolve(home.id, "rerun")
 
     await birch.reopen()

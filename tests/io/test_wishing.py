@@ -45,7 +45,7 @@ async def test_a_job_starts_only_where_it_may_run(ash: Engine, birch: Engine) ->
 
     job = await attached(ash.client.run(wished("only", "birch")))
     assert ash.node.jobs.homes[job].owner == birch.node.me
-    with pytest.raises(UsageError, match="shall start on ash, and may not run there"):
+    with pytest.raises(UsageError, match="rules exclude ash"):
         await ash.client.run(wished("only", "birch", on="ash")).__anext__()
 
 
@@ -73,7 +73,7 @@ async def test_moves_by_itself_are_counted_and_what_it_used_goes_along(ash: Engi
     used = ash.node.jobs.homes[job].meta.cpu_s
     assert used > 1.0
     assert birch.node.jobs.jobs.measuring.cpu_time_s(job) >= used
-    with pytest.raises(Refused, match="moved 1 times in this hour"):
+    with pytest.raises(Refused, match="moved 1 times"):
         await ash.node.jobs.moving.migrate(job, "ash", by="balancer")
     ash.node.context.config = type(ash.config)(name="ash")  # by hand it may, and nothing sends it away again
     assert (await ash.client.migrate(job, "home")).ok

@@ -113,7 +113,7 @@ async def power_failures() -> None:
         with acting_as(ANA):
             (work / "table").unlink()
             work.chmod(0o500)
-        await omview(birch, ANA, "restore", "--yes", "--put-back", "sim", fails="that its owner may change")
+        await omview(birch, ANA, "restore", "--yes", "--put-back", "sim", fails="the job may write to")
         with acting_as(ANA):
             work.chmod(0o700)
         assert "has resumed on birch" in await omview(birch, ANA, "restore", "--yes", "sim")

@@ -52,7 +52,7 @@ async def test_home_restarts_its_own_job_three_times_and_then_asks(ash: Engine, 
         assert job.lines == ["ready"]
     await ash.reboot()
     await until(job.home.ended.is_set)
-    assert "3 times in vain" in job.home.view().note
+    assert "restarted 3 times" in job.home.view().note
     assert job.home.needed
     assert "given up" in await ash.client.resolve(job.id, "drop")
     assert await ash.client.checkpoints() == ()

@@ -72,10 +72,10 @@ def test_a_replay_shows_what_a_policy_would_have_made_of_it() -> None:
     ("recording", "said"),
     [
         (Recording(1.0, NODES, ()), "No job computed"),
-        (Recording(1.0, NODES, (RecordedJob("j", 9, 0.0, 1.0, 0),)), "no recording"),
-        (Recording(1.0, (*NODES, NODES[0]), (RecordedJob("j", 3, 0.0, 1.0, 0),)), "no recording"),
-        (Recording(1.0, NODES, (RecordedJob("j", 3, 0.0, float("nan"), 0),)), "no recording"),
-        (Recording(1.0, NODES, (RecordedJob("j", 3, -1.0, 1.0, 0),)), "no recording"),
+        (Recording(1.0, NODES, (RecordedJob("j", 9, 0.0, 1.0, 0),)), "not a recording"),
+        (Recording(1.0, (*NODES, NODES[0]), (RecordedJob("j", 3, 0.0, 1.0, 0),)), "not a recording"),
+        (Recording(1.0, NODES, (RecordedJob("j", 3, 0.0, float("nan"), 0),)), "not a recording"),
+        (Recording(1.0, NODES, (RecordedJob("j", 3, -1.0, 1.0, 0),)), "not a recording"),
     ],
 )
 def test_what_cannot_be_a_recording_is_refused(recording: Recording, said: str) -> None:

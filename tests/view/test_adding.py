@@ -95,7 +95,7 @@ async def test_a_machine_is_added_by_its_name_after_a_question(adding: Adding, v
 
 async def test_what_is_no_name_is_said_before_anybody_is_asked(adding: Adding) -> None:
     async with running(demo.DemoClient(), "N", "minus", *"oProxy", "enter") as (app, pilot):
-        await shows(app, pilot, "'-oProxy' is no host name. Write it for example ash")
+        await shows(app, pilot, "'-oProxy' is not a valid host name")
         await pilot.press("ctrl+u", *"ash", "enter")
         await shows(app, pilot, "Add ash to your cluster?")
 
