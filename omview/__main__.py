@@ -13,13 +13,13 @@ def main() -> None:
     startup.loading()
     startup.own_libraries_first()
     startup.any_locale()
-    from omview.cli.errors import at_the_edge
+    from omview.cli.errors import run_reporting_errors
 
     if (name := sys.argv[0].rpartition("/")[2]) != "omview":
         from omview.cli.classic.names import COMMANDS, run_old
 
         if name in COMMANDS:
-            sys.exit(at_the_edge(lambda: run_old(name, sys.argv[1:])))
+            sys.exit(run_reporting_errors(lambda: run_old(name, sys.argv[1:])))
     if len(sys.argv) > 1 or "_OMVIEW_COMPLETE" in os.environ:
         from omview.cli.root import run_cli
 
@@ -27,7 +27,7 @@ def main() -> None:
     startup.without_tls()
     from omview.cli.open_app import open_app
 
-    sys.exit(at_the_edge(open_app))  # skips the command-line parser, to start faster
+    sys.exit(run_reporting_errors(open_app))  # skips the command-line parser, to start faster
 
 
 if __name__ == "__main__":

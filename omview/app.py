@@ -35,7 +35,16 @@ from omview.driver import taking_over
 from omview.feed import Connect, EngineGone, Feed, HistoryArrived, ListFailed, SnapshotArrived
 from omview.first_frame import FirstFrame
 from omview.keymap import Keys, changes, in_force
-from omview.model.cluster import Book, Moments, doings, job_label, live_jobs, node_name, queued_here, running_moves
+from omview.model.cluster import (
+    MetricHistory,
+    Moments,
+    job_label,
+    live_jobs,
+    node_name,
+    queued_here,
+    redraw_state,
+    running_moves,
+)
 from omview.paint import SIXTEEN_THEME, Paint, needs_ascii, pick_theme
 from omview.saved_layouts import Memory, View
 from omview.screens.base import OmScreen
@@ -43,7 +52,7 @@ from omview.screens.cluster import ClusterScreen
 from omview.theme import THEMES, Styles, tokens_of
 from omview.time_travel import Travel
 from omview.widgets.canvas import Canvas, tightened
-from omview.widgets.draw_context import Look, Toast
+from omview.widgets.draw_context import DrawContext, Toast
 from omview.widgets.frame import cluster_state
 from omview.widgets.sheet import Ink
 
@@ -119,7 +128,7 @@ class OmView(App[int]):
         self.host = host
         self.view: ClusterView | None = None
         self.slow = slow  # the connection to the terminal is slow, so redraw less often
-        self.book, self.moments = Book(SLOW_CHART_S if slow else 0.0), Moments()
+        self.book, self.moments = MetricHistory(SLOW_CHART_S if slow else 0.0), Moments()
         self.node = 0
         self.toasts: list[Toast] = []
         self.undo: Undo | None = None
@@ -232,7 +241,7 @@ class OmView(App[int]):
     def _is_news(self, before: ClusterView, view: ClusterView) -> bool:
         """True if a snapshot must be drawn at once.  Over a slow connection only a job that moved justifies that."""
         if not self.slow:
-            return doings(before) != doings(view)
+            return redraw_state(before) != redraw_state(view)
         # The tasks of a list come and go all the time.
         old, new = ({(job.id, job.node, job.state) for job in one.jobs if not job.task_of} for one in (before, view))
         return old != new
@@ -266,11 +275,11 @@ class OmView(App[int]):
             self.sentence("list", f"The process list stopped: {message.reason}", spec="busy")
             self.set_timer(LIST_RETRY_S, self.screen.engine_back)
 
-    def look(self) -> Look | None:
+    def look(self) -> DrawContext | None:
         """Return the data to draw from; None before the first snapshot."""
         if self.view is None:
             return None
-        return Look(
+        return DrawContext(
             view=self.view,
             book=self.book,
             moments=self.moments,

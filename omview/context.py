@@ -17,11 +17,11 @@ if TYPE_CHECKING:
 
     from omcore.types import ClusterView
     from omview.feed import Feed
-    from omview.model.cluster import Book
+    from omview.model.cluster import MetricHistory
     from omview.paint import Paint
     from omview.saved_layouts import Memory
     from omview.time_travel import Travel
-    from omview.widgets.draw_context import Look, Toast
+    from omview.widgets.draw_context import DrawContext, Toast
     from omview.widgets.sheet import Ink
 
 Answer = TypeVar("Answer")
@@ -51,7 +51,7 @@ class AppContext(Protocol):
     waits: bool  # the first snapshot is late enough to tell the user
     node: int  # the number of the node that is chosen, on all screens
     clock: Callable[[], float]  # Unix seconds
-    book: Book  # past loads, for charts
+    book: MetricHistory  # past loads, for charts
     travel: Travel  # the moment that all screens show
     feed: Feed  # its `client` asks the engine
     memory: Memory  # layouts and saved views
@@ -83,7 +83,7 @@ class AppContext(Protocol):
     def ask(self, work: Coroutine[Any, Any, None], name: str) -> None:
         """Run a request to the engine in the background; an error becomes a note."""
 
-    def look(self) -> Look | None:
+    def look(self) -> DrawContext | None:
         """Return the data to draw from; None before the first snapshot."""
 
     def sentence(self, key: str, text: str, *, spec: str = "accent", sticky: bool = False) -> None:

@@ -16,12 +16,12 @@ from typing import Any, cast
 from omcore.client import Client
 from omcore.errors import OmError
 from omview.commands import Situation
-from omview.model.cluster import Book, Moments
+from omview.model.cluster import MetricHistory, Moments
 from omview.paint import TOKENS, Paint, needs_ascii, pick_theme
 from omview.saved_layouts import Memory, State
 from omview.screens.cluster_picture import ClusterPicture
 from omview.widgets import frame
-from omview.widgets.draw_context import Look
+from omview.widgets.draw_context import DrawContext
 from omview.widgets.pen import written
 from omview.widgets.sheet import Sheet
 
@@ -34,7 +34,7 @@ ANSWER_S = 1.0  # after this, the app shows its own waiting message
 class FirstFrame:
     """Holds the terminal until Textual takes it.  What is typed meanwhile waits there, unseen."""
 
-    def __init__(self, look: Look, drawing: str) -> None:
+    def __init__(self, look: DrawContext, drawing: str) -> None:
         self.look = look
         self.replaced = threading.Event()
         self.modes: list[Any] | None = termios.tcgetattr(0)  # as they were; None once Textual has to restore them
@@ -71,15 +71,15 @@ async def show_first(client: Client, memory: Memory, node: int, plain: bool) -> 
     return FirstFrame(look, written(first_sheet(look, state, width, height), paint, rows, colours))
 
 
-async def _look(client: Client, node: int) -> Look:
+async def _look(client: Client, node: int) -> DrawContext:
     async with aclosing(cast(Any, client.snapshots())) as views:
         view = await anext(views)
-    book, now = Book(), time.time()
+    book, now = MetricHistory(), time.time()
     book.seed(await client.history(), now)
-    return Look(view, book, Moments(), now, node=node or view.number)
+    return DrawContext(view, book, Moments(), now, node=node or view.number)
 
 
-def first_sheet(look: Look, state: State, width: int, height: int) -> Sheet:
+def first_sheet(look: DrawContext, state: State, width: int, height: int) -> Sheet:
     """Return screen 1 in a stored layout."""
     sheet, picture, nodes = Sheet(width, height), ClusterPicture(), len(look.view.nodes)
     picture.restore(state)

@@ -13,7 +13,7 @@ from omview.model.cluster import Moments
 
 if TYPE_CHECKING:
     from omview.feed import Feed
-    from omview.widgets.draw_context import Look
+    from omview.widgets.draw_context import DrawContext
 
 MINUTE_S = 60.0
 BEFORE, AFTER = 60, 20  # minutes fetched around a moment, so that single steps need no request
@@ -62,7 +62,7 @@ class Travel:
             return ""
         return f"PAST {fmt.clock(self.at)}   {fmt.age(self._clock() - self.at)} ago"
 
-    def look(self, look: Look) -> Look | None:
+    def look(self, look: DrawContext) -> DrawContext | None:
         """Return the data to draw the chosen moment; None while the engine is asked for it."""
         if self.at is None:
             return look

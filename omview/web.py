@@ -37,7 +37,7 @@ without the internet the page would wait for it."""
 Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 
 
-class Door:
+class RequestGuard:
     """Checks each request: it needs the secret, and must come from one of our own pages."""
 
     def __init__(self, port: int) -> None:
@@ -105,7 +105,7 @@ def _in_table(host: str, port: int) -> str:
 class WebView(Server):
     """The server: runs one process of the app for each open page."""
 
-    def __init__(self, command: str, port: int, door: Door) -> None:
+    def __init__(self, command: str, port: int, door: RequestGuard) -> None:
         super().__init__(command, host=ADDRESS, port=port, title="omview")
         self.door = door
 
@@ -144,7 +144,7 @@ def make(port: int, control: bool) -> WebView:
             "Use it in a terminal, or from elsewhere with: omview --host HOST",
         )
     number = port or _free_port()
-    return WebView(command(control), number, Door(number))
+    return WebView(command(control), number, RequestGuard(number))
 
 
 def serve(port: int, control: bool) -> None:

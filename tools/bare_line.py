@@ -11,15 +11,15 @@ import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
 
-from omcore.moves.transfer.frames import CHUNK, DATA, Frames, Link
+from omcore.moves.transfer.frames import CHUNK, DATA, Frames, TransferConnection
 from omcore.pods.home_network.requirements import BUFFER_BYTES
 
 PORT, CHUNKS, STALL_S = 7003, 10**9 // CHUNK, 60.0
 BLOCK = b"x" * CHUNK
 
 
-def _link(connection: socket.socket) -> Link:
-    return Link(connection, Frames(bytes(32), b"", 0), Frames(bytes(32), b"", 0), STALL_S)
+def _link(connection: socket.socket) -> TransferConnection:
+    return TransferConnection(connection, Frames(bytes(32), b"", 0), Frames(bytes(32), b"", 0), STALL_S)
 
 
 def take(host: str) -> None:

@@ -25,7 +25,7 @@ from omcore.client import Client, connect
 from omcore.setup.lab.demo import start_jobs
 from omcore.setup.lab.record import demo_directory
 from omview.app import OmView
-from omview.model.cluster import WINDOW_S, Book
+from omview.model.cluster import WINDOW_S, MetricHistory
 from omview.widgets.canvas import Canvas
 from tools.benchlab import OMVIEW, PYTHON, Hosts, hosts
 from tools.browser import chromium, find_chromium
@@ -86,7 +86,7 @@ def text(app: OmView) -> str:
     return canvas.first().sheet.text() if canvas else ""
 
 
-async def take(shot: Shot, folder: Path, book: Book) -> None:
+async def take(shot: Shot, folder: Path, book: MetricHistory) -> None:
     """Start the app with figures that were kept before, press the keys, keep the picture when it shows what it must."""
     async with await connect() as client:
         app = OmView(client, connect=connect, theme=shot.theme)
@@ -127,7 +127,7 @@ async def seen(app: OmView, words: str, shot: Shot) -> None:
         await asyncio.sleep(0.1)
 
 
-async def keep(book: Book) -> None:
+async def keep(book: MetricHistory) -> None:
     """Note the figures of the cluster, as an app does that is left open."""
     async with await connect() as client:
         async for view in client.snapshots():
@@ -167,7 +167,7 @@ def fill_queue() -> None:
 
 async def inside(folder: Path, names: list[str], settle_s: float) -> None:
     """On a host: wait, then take the pictures with these names."""
-    book = Book()
+    book = MetricHistory()
     keeping = asyncio.create_task(keep(book))
     await asyncio.sleep(settle_s)
     if "web" in names and find_chromium():

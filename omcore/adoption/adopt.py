@@ -29,9 +29,9 @@ import msgspec
 
 from omcore.adoption import image, shared_ports
 from omcore.adoption.deputy_program import OURS, Program, program_for
-from omcore.adoption.deputy_registry import Adopted, DeputyRegistry, deputy_stands
+from omcore.adoption.deputy_registry import Adopted, DeputyRegistry, is_deputy_in_place
 from omcore.adoption.rules import LOCKED, Adopter, guard
-from omcore.adoption.steps import Save, Saved, Stood, save, stand
+from omcore.adoption.steps import Inspection, Save, Saved, save, stand
 from omcore.cluster.protocol.codec import pack as pack_wire
 from omcore.cluster.protocol.frames import pack, unpack
 from omcore.cluster.protocol.messages import CheckNeeds, Examined, NeedsChecked
@@ -51,9 +51,9 @@ from omcore.jobs.runner.local_copy import LocalCopy
 from omcore.jobs.start import shown_command
 from omcore.jobs.store import Meta, new_job_id
 from omcore.moves.driver.migrate import Migrator
-from omcore.moves.driver.preflight import Looked, Preflight
+from omcore.moves.driver.preflight import Preflight, PreflightResult
 from omcore.moves.preflight.obstacles import first_obstacle
-from omcore.moves.preflight.surroundings import Standing, machine_spaces
+from omcore.moves.preflight.surroundings import Surroundings, machine_spaces
 from omcore.moves.state_machine.records import FIRST, first_journal, first_record
 from omcore.pods.control.spawn import STANDALONE
 from omcore.pods.shim.carried import interrupted_calls
@@ -71,8 +71,8 @@ class Look(msgspec.Struct, frozen=True):
     """The result of inspecting a process before its adoption."""
 
     account: Account | None  # its owner, unless that is the engine's own user
-    standing: Standing
-    looked: Looked
+    standing: Surroundings
+    looked: PreflightResult
     checks: tuple[Check, ...]
     waits: interrupted_calls.Seen = ()
 
@@ -110,12 +110,12 @@ class Adoptions:
         looked = self._preflight.answered(seen)
         return Look(account, standing, looked, (*rails, *stood.checks, *looked.checks), stood.waits)
 
-    async def _inspect(self, pid: int, account: Account | None) -> Stood:
+    async def _inspect(self, pid: int, account: Account | None) -> Inspection:
         question = replace(await self._preflight.question(pid), spaces=machine_spaces())
         return await self._jobs.permissions.as_user(account).do(stand, question)
 
     async def _adopter(self, account: Account | None, asker: int) -> Adopter:
-        own = next((path for _, path in freezer.doors([os.getpid()])), "")
+        own = next((path for _, path in freezer.procs_files([os.getpid()])), "")
         return Adopter(
             pid=os.getpid(),
             uid=os.geteuid(),
@@ -232,7 +232,7 @@ class Adoptions:
         program = await self.program(account)
         assert program is not None  # otherwise a check would have failed
         place = await asyncio.to_thread(freezer.place_below, standing.pid, job, uid)
-        adopted = Adopted(standing.pid, standing.start, str(place), freezer.doors(list(standing.pids)))
+        adopted = Adopted(standing.pid, standing.start, str(place), freezer.procs_files(list(standing.pids)))
         adopted = replace(adopted, boot=self._jobs.incarnation.decode())
         meta = replace(self._meta(job, standing, files), wishes=JobWishes(moves_hour=UNASKED_MOVES if unasked else -1))
         async with contextlib.AsyncExitStack() as undo:
@@ -283,7 +283,7 @@ class Adoptions:
         self._context.changed()
         return home, MoveResult(job, name, name, True, frozen_s, self._context.now() - began, saved.image_bytes)
 
-    def _meta(self, job: JobId, standing: Standing, files: Files) -> Meta:
+    def _meta(self, job: JobId, standing: Surroundings, files: Files) -> Meta:
         """Return the stored metadata for the job that this process becomes."""
         uid, age_s = standing.uids[0], max(0.0, time.clock_gettime(time.CLOCK_BOOTTIME) - standing.start / TICKS_PER_S)
         return Meta(
@@ -314,10 +314,10 @@ class Adoptions:
         undo.push_async_callback(end)
         return worker
 
-    async def _freeze(self, place: Path, look: Look) -> Standing:
+    async def _freeze(self, place: Path, look: Look) -> Surroundings:
         """Freeze the process tree and inspect it again; raises Refused if it has changed."""
         standing, account = look.standing, look.account
-        back, until = freezer.doors(list(standing.pids)), self._context.now() + UNLOCKED_S
+        back, until = freezer.procs_files(list(standing.pids)), self._context.now() + UNLOCKED_S
         while True:
             try:
                 await asyncio.to_thread(freezer.gather, place, standing.pid, account.uid if account else 0)
@@ -340,7 +340,7 @@ class Adoptions:
             raise Refused(f"{_name(standing)} cannot be adopted now: {fatal.text}.", fatal.hint)
         return now
 
-    async def _save(self, images: Path, standing: Standing, place: Path, look: Look) -> Saved:
+    async def _save(self, images: Path, standing: Surroundings, place: Path, look: Look) -> Saved:
         account = look.account
         if self._jobs.criu is None:
             raise CheckpointFailed("There is no CRIU here.", "omview doctor --fix")
@@ -352,7 +352,7 @@ class Adoptions:
     async def _replace(
         self,
         worker: asyncio.subprocess.Process,
-        standing: Standing,
+        standing: Surroundings,
         place: Path,
         adopted: Adopted,
         job: JobId,
@@ -388,19 +388,19 @@ class Adoptions:
         raise CheckpointFailed(f"No deputy can be put in its place: {clean(str(problem), 200)}.")
 
 
-def _has_committed(worker: asyncio.subprocess.Process, standing: Standing, job: JobId) -> bool:
+def _has_committed(worker: asyncio.subprocess.Process, standing: Surroundings, job: JobId) -> bool:
     """Kill the worker, then return whether the deputy is in place.  Blocking."""
     if worker.returncode is None:
         with contextlib.suppress(ProcessLookupError):
             os.kill(worker.pid, signal.SIGKILL)  # the kernel lets go of what it held
         time.sleep(SETTLE_S)
-    return deputy_stands(standing.pid, standing.start, job)
+    return is_deputy_in_place(standing.pid, standing.start, job)
 
 
-def _fixed_facts(standing: Standing) -> tuple[object, ...]:
+def _fixed_facts(standing: Surroundings) -> tuple[object, ...]:
     """Return the facts that must not change between the inspection and the freeze."""
     return standing.start, standing.ends, standing.session, standing.tty, standing.uids, standing.users
 
 
-def _name(standing: Standing) -> str:
+def _name(standing: Surroundings) -> str:
     return clean(f"{standing.name} {standing.pid}", 60)

@@ -16,7 +16,7 @@ import msgspec
 from omcore.adoption.steps import runs
 from omcore.common.stored import replace_file
 from omcore.errors import PodError
-from omcore.host.users.run_as import Owner
+from omcore.host.users.run_as import UserRunner
 
 DEPUTY = Path(__file__).with_name("deputystart.py")
 _FILES = (
@@ -46,7 +46,7 @@ OURS = Program(sys.executable, str(DEPUTY))
 """The deputy program for the engine's own user."""
 
 
-def program_for(owner: Owner, copy: Path) -> Program | None:
+def program_for(owner: UserRunner, copy: Path) -> Program | None:
     """Return a deputy program for this user, installed in `copy`; None if they can run no suitable Python.
 
     Raises PodError where there is no room for the files.

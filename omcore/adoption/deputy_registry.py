@@ -151,7 +151,7 @@ class DeputyRegistry:
             except (OSError, RemoteProtocolError) as error:
                 log.error("adoption unreadable job=%s error=%s", job[:8], error)
                 continue
-            if adopted.in_place or await asyncio.to_thread(deputy_stands, adopted.pid, adopted.start, job):
+            if adopted.in_place or await asyncio.to_thread(is_deputy_in_place, adopted.pid, adopted.start, job):
                 self._deputies[job] = replace(adopted, in_place=True, place="", back=())
                 if adopted.place:
                     freezer.remove(Path(adopted.place))
@@ -197,7 +197,7 @@ class DeputyRegistry:
         replace_file(self._jobs.homes_store.directory(job) / ADOPTED, to_json(adopted), sync=False)
 
 
-def deputy_stands(pid: int, start: int, job: JobId) -> bool:
+def is_deputy_in_place(pid: int, start: int, job: JobId) -> bool:
     """Return whether a process has become this job's deputy.  Blocks while the process is still traced."""
     until = time.monotonic() + TRACED_S
     while True:

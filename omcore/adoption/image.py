@@ -14,7 +14,7 @@ from omcore.host.criu import COMMON, Criu
 from omcore.host.linux import procfs
 from omcore.host.linux.proc import visible_pids
 from omcore.host.linux.process_numbers import LOWEST, choose_first, limit
-from omcore.moves.preflight.surroundings import End, Standing
+from omcore.moves.preflight.surroundings import End, Surroundings
 from omcore.pods.shim import criu_images, outsider, processes
 from omcore.pods.shim.carried import clocks, interrupted_calls, settings, stops
 from omcore.pods.shim.carried.descriptors import terminal_files
@@ -27,7 +27,7 @@ _NO_NEW_PRIVS_COLUMN = processes.PAPERS.index("NoNewPrivs")
 _STOPPED = "--leave-stopped"
 
 
-def dump_argv(criu: Criu, standing: Standing, images: Path, cgroup: Path) -> list[str]:
+def dump_argv(criu: Criu, standing: Surroundings, images: Path, cgroup: Path) -> list[str]:
     """Return the command line that saves a tree of this host, frozen in `cgroup`, and leaves it frozen."""
     common = [word for word in COMMON if word != _STOPPED]
     argv = [*criu.command, "dump", *common, "--leave-running", "--shell-job", "-t", str(standing.pid)]
@@ -38,7 +38,7 @@ def dump_argv(criu: Criu, standing: Standing, images: Path, cgroup: Path) -> lis
 
 
 def finish(
-    images: Path, standing: Standing, shut_in: bool = False, seen: interrupted_calls.Seen = (), history: str = ""
+    images: Path, standing: Surroundings, shut_in: bool = False, seen: interrupted_calls.Seen = (), history: str = ""
 ) -> int:
     """Convert the image of a frozen tree for use in a pod; return its size.  Raises OSError or ValueError.
 
@@ -52,7 +52,7 @@ def finish(
         if (fifos := images / _FIFO_DATA).exists():  # what is in them is still there for the restored program
             fifos.write_bytes(fifos.read_bytes()[:_HEADER])
         found = procfs.stats(standing.pids)
-        credentials = processes.papers(found)
+        credentials = processes.credentials(found)
         if shut_in:
             for path in images.glob("core-*.img"):
                 criu_images.rewrite_credentials(directory, path.name, _without_rights)
@@ -82,12 +82,12 @@ def signals(images: Path, pid: int) -> list[int]:
         os.close(directory)
 
 
-def relay_state(standing: Standing) -> dict[str, object]:
+def relay_state(standing: Surroundings) -> dict[str, object]:
     """Return the relay state for the standard streams of an adopted process."""
     return outsider.streams_at_rest(list(standing.tty_fds), names(standing), _terminal(standing))
 
 
-def names(standing: Standing) -> list[int | str]:
+def names(standing: Surroundings) -> list[int | str]:
     """Return CRIU's name for each standard stream that a pipe of the pod replaces; 0 for the other streams."""
     pipes = standing.pipe_fds
     return [_name_of(end) if fd in pipes else 0 for fd, end in enumerate(standing.ends)]
@@ -98,7 +98,7 @@ def _name_of(end: End) -> int | str:
     return end.key if end.kind == "output" else end.inode
 
 
-def _terminal(standing: Standing) -> list[object] | None:
+def _terminal(standing: Surroundings) -> list[object] | None:
     """Return the state of the tree's terminal, or None.  A background tree gets the foreground in its pod."""
     if not standing.tty_fds:
         return None
@@ -107,7 +107,7 @@ def _terminal(standing: Standing) -> list[object] | None:
     return outsider.terminal(standing.pid, number, standing.ends[number].key, in_front)
 
 
-def front_group(standing: Standing) -> int:
+def front_group(standing: Surroundings) -> int:
     """Return the process group of the tree that has its terminal's foreground; 0: none has."""
     groups = {task.pgid for task in procfs.stats(standing.pids)}
     return standing.tty_group if standing.tty_fds and standing.tty_group in groups else 0

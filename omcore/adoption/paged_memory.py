@@ -9,14 +9,14 @@ from omcore.common.text import clean
 from omcore.host.linux import procfs
 from omcore.moves.preflight import workers
 from omcore.moves.preflight.shared_memory import Shared
-from omcore.moves.preflight.surroundings import Standing
+from omcore.moves.preflight.surroundings import Surroundings
 from omcore.pods.shim.forwarding.memory import regions
 from omcore.types import SHARE_MEMORY, Check
 
 _WHOLE = "Move all of the job."
 
 
-def note(standing: Standing) -> None:
+def note(standing: Surroundings) -> None:
     """Record the memory regions that the process would share remotely, if its user has allowed that."""
     with contextlib.suppress(OSError):  # then the rules for other processes keep it where it is
         paged = regions.paged(standing.pids) if regions.is_mounted(procfs.read(standing.pid, "mountinfo")) else {}
@@ -28,7 +28,7 @@ def note(standing: Standing) -> None:
     standing.scratch_shared = tuple(one for one in standing.scratch_shared if one.path not in paths)
 
 
-def obstacles(standing: Standing) -> Iterator[Check]:
+def obstacles(standing: Surroundings) -> Iterator[Check]:
     """Yield the reasons why the process's shared regions cannot be paged."""
     fresh = {which for which in standing.regions if not regions.is_paged(which[0])}
     with contextlib.suppress(OSError):  # the shim looks again

@@ -12,7 +12,7 @@ from omcore.common.text import clean
 from omcore.host.linux.ptrace import MACHINES
 from omcore.moves.preflight.job_facts import Findings
 from omcore.moves.preflight.preflight import DEPUTY
-from omcore.moves.preflight.surroundings import Standing
+from omcore.moves.preflight.surroundings import Surroundings
 from omcore.moves.preflight.table import UNKNOWN
 from omcore.moves.preflight.workers import SHARE_OR_STAY
 from omcore.pods.shim.forwarding.holdings import is_forwarded
@@ -25,7 +25,7 @@ _OWN_LOG = "Move all of the job. If no other process appends to that file: omvie
 _TOGETHER = "Close it in the one or the other, or move all of the job."
 
 
-def may_leave(standing: Standing, findings: Findings, arch: str) -> Iterator[Check]:
+def may_leave(standing: Surroundings, findings: Findings, arch: str) -> Iterator[Check]:
     """Yield the reasons why this process or a descendant must stay with its job."""
     who = clean(f"{standing.name} {standing.pid}", 60)
     if arch not in MACHINES:
@@ -70,24 +70,24 @@ def may_leave(standing: Standing, findings: Findings, arch: str) -> Iterator[Che
     yield from _descriptors(standing, who)
 
 
-def needs_forwarding(standing: Standing, shares_semaphores: bool) -> bool:
+def needs_forwarding(standing: Surroundings, shares_semaphores: bool) -> bool:
     """Test if a process can leave only as a worker.  Other parts need no /dev/fuse, and have a /tmp of their own."""
     return shares_semaphores or bool(standing.relayed or standing.regions or _outside_pipes(standing))
 
 
-def _outside_pipes(standing: Standing) -> list[int]:
+def _outside_pipes(standing: Surroundings) -> list[int]:
     """Return the pipes to the job that are not standard streams."""
     carried = {standing.ends[fd].inode for fd in standing.pipe_fds}
     return [inode for inode in standing.outside if inode not in carried and inode != standing.jobserver]
 
 
-def shares_input(standing: Standing) -> bool:
+def shares_input(standing: Surroundings) -> bool:
     """Test if others may read the process's standard input, too.  Its deputy then reads only what it waits for."""
     end = standing.ends[0]
     return end.kind == "tty" or (end.kind == "pipe" and any(held.reads for held in standing.outside.get(end.inode, ())))
 
 
-def _terminal(standing: Standing, who: str) -> Iterator[Check]:
+def _terminal(standing: Surroundings, who: str) -> Iterator[Check]:
     """Yield terminal obstacles: a deputy forwards lines, but cannot change the mode or the foreground group."""
     if standing.makes_terminal:
         yield _no("terminal", f"{who} has made a terminal of its own", "Move all of the job.")
@@ -104,7 +104,7 @@ def _may_hold_tokens(findings: Findings) -> bool:
     return side_by_side or any(task.name in ("make", "gmake", "ninja", "lto-wrapper") for task in tasks)
 
 
-def _descriptors(standing: Standing, who: str) -> Iterator[Check]:
+def _descriptors(standing: Surroundings, who: str) -> Iterator[Check]:
     for fd, end in enumerate(standing.ends):
         if end.kind == "other":
             text = f"Descriptor {fd} of {who} is {clean(end.path, 80)}, which a deputy cannot forward"

@@ -10,7 +10,7 @@ from omcore.cluster.protocol import requests
 from omcore.engine.runtime.handlers import Caller, Handlers
 from omcore.errors import Refused, UsageError
 from omcore.host.linux.proc import stat, tree
-from omcore.host.users.rules import Deed
+from omcore.host.users.rules import ProcessAction
 from omcore.jobs.registry import Jobs
 from omcore.moves.driver.to_home import ToHome
 from omcore.types import Check, JobId, MovePlan
@@ -39,11 +39,11 @@ class ProcessRequests:
         """Run only the local checks.  Process lists ask for many rows, so a refusal is returned, not raised."""
         key = request.key
         try:
-            await self._permissions.may(caller.actor, Deed.ADOPT, key.pid, key.start)
+            await self._permissions.may(caller.actor, ProcessAction.ADOPT, key.pid, key.start)
             look = await self._adopting.look(key.pid, False, caller.channel.pid)
             if look.standing.start != key.start:
                 raise UsageError(f"Process {key.pid} has ended.")
-            await self._permissions.may(caller.actor, Deed.ADOPT, key.pid, key.start)
+            await self._permissions.may(caller.actor, ProcessAction.ADOPT, key.pid, key.start)
             checks = look.checks
         except (Refused, UsageError) as error:
             checks = (Check(False, True, "unreadable", error.text.rstrip("."), error.hint),)
@@ -61,7 +61,7 @@ class ProcessRequests:
             )
         start = now.start if (now := stat(pid)) is not None else 0
         if self._permissions.system:
-            await self._permissions.may(caller.actor, Deed.ADOPT, pid, start)
+            await self._permissions.may(caller.actor, ProcessAction.ADOPT, pid, start)
         return await self._adopting.adopt(
             pid, request.to, request.files, request.container, asker, start, allow_unknown=allow
         )
@@ -77,10 +77,10 @@ class ProcessRequests:
         if not self._permissions.system:
             return await self._adopting.plan(pid, request.container, asker)
         start = now.start if (now := stat(pid)) is not None else 0
-        await self._permissions.may(caller.actor, Deed.EXAMINE, pid, start)
+        await self._permissions.may(caller.actor, ProcessAction.EXAMINE, pid, start)
         plan = await self._adopting.plan(pid, request.container, asker)
         # The PID may have been reused meanwhile; reveal nothing about the new process.
-        await self._permissions.may(caller.actor, Deed.EXAMINE, pid, start)
+        await self._permissions.may(caller.actor, ProcessAction.EXAMINE, pid, start)
         return plan
 
     def _is_part(self, pid: int) -> bool:

@@ -15,7 +15,7 @@ import msgspec
 from omcore.common.text import clean
 from omcore.host.linux.ptrace import MACHINES
 from omcore.moves.preflight.job_facts import Findings
-from omcore.moves.preflight.surroundings import Standing
+from omcore.moves.preflight.surroundings import Surroundings
 from omcore.types import Check
 
 LEAST_MEMORY = 256 << 20
@@ -43,7 +43,7 @@ class Adopter(msgspec.Struct, frozen=True):
     has_deputy: bool = True  # the process's owner can run one
 
 
-def guard(standing: Standing, adopter: Adopter, container: bool = False) -> Iterator[Check]:
+def guard(standing: Surroundings, adopter: Adopter, container: bool = False) -> Iterator[Check]:
     """Yield the reasons why a process must not be touched.  `container` allows members of a container."""
     pid = standing.pid
     who = clean(f"{standing.name} {pid}", 60)
@@ -81,7 +81,7 @@ def guard(standing: Standing, adopter: Adopter, container: bool = False) -> Iter
     yield from _owner(standing, adopter, who)
 
 
-def _owner(standing: Standing, adopter: Adopter, who: str) -> Iterator[Check]:
+def _owner(standing: Surroundings, adopter: Adopter, who: str) -> Iterator[Check]:
     """Check that all processes of the tree belong to one user, whom this engine serves."""
     owner = standing.uids[0] if standing.uids else adopter.uid
     if others := [uid for uid in standing.users if uid != owner]:
@@ -110,7 +110,7 @@ def _engine_obstacles(adopter: Adopter) -> Iterator[tuple[str, str, str]]:
         yield "no_freezer", f"It cannot be frozen: {adopter.no_freezer}", _AS_JOB
 
 
-def _infrastructure(standing: Standing, adopter: Adopter, who: str) -> Iterator[Check]:
+def _infrastructure(standing: Surroundings, adopter: Adopter, who: str) -> Iterator[Check]:
     """Refuse omview's own processes, the caller's ancestors and the SSH server."""
     if adopter.pid in standing.pids:
         what = "is this engine" if standing.pid == adopter.pid else "has this engine below it"
@@ -139,7 +139,7 @@ def _contained(path: str) -> bool:
     return any(word in f"/{path.lstrip('/')}" for word in _CONTAINERS)
 
 
-def replaceable(standing: Standing, findings: Findings) -> Iterator[Check]:
+def replaceable(standing: Surroundings, findings: Findings) -> Iterator[Check]:
     """Yield what prevents a deputy from replacing the process, or two copies from existing briefly."""
     who = clean(f"{standing.name} {standing.pid}", 60)
     if standing.state in "Tt":
@@ -183,7 +183,7 @@ def _as_job() -> str:
     return _AS_JOB[0].lower() + _AS_JOB[1:]
 
 
-def _stdio(standing: Standing, who: str) -> Iterator[Check]:
+def _stdio(standing: Surroundings, who: str) -> Iterator[Check]:
     names = ("input", "output", "errors")
     for fd, end in enumerate(standing.ends):
         if end.kind == "other":
@@ -214,7 +214,7 @@ def _stdio(standing: Standing, who: str) -> Iterator[Check]:
         yield _no("input_shared", text, "A deputy would consume the input of both.")
 
 
-def _turns(standing: Standing, who: str) -> Iterator[Check]:
+def _turns(standing: Surroundings, who: str) -> Iterator[Check]:
     """Check for file offsets shared with other processes, which a move would stop sharing."""
     for turns in standing.turns:
         path, other = clean(turns.path, 120), clean(turns.owner, 60)

@@ -24,17 +24,17 @@ from omcore.moves.preflight.descriptors import READS_KEYS
 from omcore.moves.preflight.findings import examine
 from omcore.moves.preflight.shared_objects import WITH_STATE, add_shared_objects
 from omcore.moves.preflight.steps import Look, Seen, judged
-from omcore.moves.preflight.surroundings import End, Standing, has_ended, look_at, neighbours
+from omcore.moves.preflight.surroundings import End, Surroundings, look_at, neighbours, stdin_at_eof
 from omcore.pods.shim.carried import interrupted_calls
 from omcore.pods.shim.criu_images import log_of
 from omcore.pods.shim.exec import CRIU_ENVIRONMENT
 from omcore.types import Check, replace
 
 
-class Stood(msgspec.Struct, frozen=True):
+class Inspection(msgspec.Struct, frozen=True):
     """A process's surroundings and the obstacles to replacing it.  `seen` is None if it is not a live program."""
 
-    standing: Standing
+    standing: Surroundings
     checks: tuple[Check, ...] = ()
     seen: Seen | None = None
     waits: interrupted_calls.Seen = ()
@@ -44,7 +44,7 @@ class Save(msgspec.Struct, frozen=True):
     """The request to save a frozen process tree."""
 
     criu: Criu
-    standing: Standing
+    standing: Surroundings
     images: str
     place: str  # the cgroup that freezes it
     probes: str = ""  # the directory for CRIU's cache of kernel features; "" for root's
@@ -52,11 +52,11 @@ class Save(msgspec.Struct, frozen=True):
     history: str = ""  # of its processors
 
 
-def stand(question: Look) -> Stood:
+def stand(question: Look) -> Inspection:
     """Inspect a candidate for adoption; takes a few milliseconds."""
     standing = look_at(question.pid, question.spaces, question.part)
     if question.pid == 1 or standing.kernel or not standing.alive:
-        return Stood(standing)
+        return Inspection(standing)
     if question.workers and standing.sockets:
         standing.relayed = relayed_sockets.find(standing.pids, neighbours(question.pid, True))
     if question.paging:
@@ -79,7 +79,7 @@ def stand(question: Look) -> Stood:
     return replace(plain, seen=replace(plain.seen, checks=(*plain.seen.checks, live_tmp.copied(why, obstacle))))
 
 
-def _stood(standing: Standing, question: Look) -> Stood:
+def _stood(standing: Surroundings, question: Look) -> Inspection:
     findings = examine(question.pid, worker=standing.worker, relayed=standing.relayed, regions=standing.regions)
     forwards_streams = standing.worker and not standing.for_files
     if forwards_streams:
@@ -91,7 +91,7 @@ def _stood(standing: Standing, question: Look) -> Stood:
         standing.unrest = workers.unrest(question.pid) if question.unasked else 0.0
     outputs = {end.path for end in standing.ends if end.kind == "output"}  # these stay here, with the deputy
     findings.files = [file for file in findings.files if file.path not in outputs]
-    if question.part and not forwards_streams and has_ended(question.pid):  # its copy has one that has ended, too
+    if question.part and not forwards_streams and stdin_at_eof(question.pid):  # its copy has one that has ended, too
         standing.outside.pop(standing.ends[0].inode, None)
         standing.ends = (End("null"), *standing.ends[1:])
     if findings.sockets or findings.holds.keys() & {f"fd {kind}" for kind in WITH_STATE}:
@@ -109,7 +109,7 @@ def _stood(standing: Standing, question: Look) -> Stood:
             *paged_memory.obstacles(standing),
         )
     waits = () if question.part else interrupted_calls.before_freeze(standing.pids)
-    return Stood(standing, checks, judged(findings, question), waits)
+    return Inspection(standing, checks, judged(findings, question), waits)
 
 
 class Saved(msgspec.Struct, frozen=True):

@@ -23,7 +23,7 @@ REPLAY = 8192
 """Bytes of past output that are replayed to a newly attached terminal."""
 
 
-class Line(Protocol):
+class TerminalConnection(Protocol):
     """The connection between a deputy and the engine."""
 
     def write(self, message: object) -> None:
@@ -59,7 +59,7 @@ class Sessions(Protocol):
 class Seat:
     """A deputy's attachment to a job's terminal."""
 
-    def __init__(self, line: Line) -> None:
+    def __init__(self, line: TerminalConnection) -> None:
         self._line = line
 
     def write(self, message: object) -> None:
@@ -163,7 +163,7 @@ class Attach:
         home = self._home_name(job)
         raise UsageError(f"The terminal of that job is at its home, {home}.", f"Run this on {home}.")
 
-    async def sit(self, job: HomeJob, line: Line, offsets: tuple[int, int, int], replay: int) -> None:
+    async def sit(self, job: HomeJob, line: TerminalConnection, offsets: tuple[int, int, int], replay: int) -> None:
         """Keep a deputy attached until the job has ended and all its output has been sent."""
         seat = Seat(line)
         job.terminal.attach(seat, offsets, replay)

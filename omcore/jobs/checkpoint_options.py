@@ -5,7 +5,7 @@ from __future__ import annotations
 from omcore.common.text import clean
 from omcore.errors import Refused, UsageError
 from omcore.jobs.context import JobContext
-from omcore.jobs.network_options import Ties
+from omcore.jobs.network_options import NetworkOptions
 from omcore.moves.files.volumes import is_shared
 from omcore.types import CheckpointPolicy
 from omcore.types.checkpoints import MOST_KEPT
@@ -13,7 +13,7 @@ from omcore.types.checkpoints import MOST_KEPT
 LEAST_S, MOST_S = 1.0, 30 * 86400.0
 
 
-def check_checkpoints(jobs: JobContext, policy: CheckpointPolicy, ties: Ties) -> None:
+def check_checkpoints(jobs: JobContext, policy: CheckpointPolicy, ties: NetworkOptions) -> None:
     """Raise `UsageError` or `Refused` unless such a job can have checkpoints at this home."""
     if not LEAST_S <= policy.every_s <= MOST_S:
         raise UsageError("The interval must be from one second to 30 days.", "For example: --checkpoint 10m")

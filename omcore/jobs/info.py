@@ -7,7 +7,7 @@ from typing import Annotated, get_args
 import msgspec
 
 from omcore.common.text import clean
-from omcore.engine.runtime.foreign_words import plain_name
+from omcore.engine.runtime.peer_text import plain_name
 from omcore.types import CheckpointPolicy, Files, Resources, replace
 
 NAME_CHARS = 64

@@ -22,7 +22,7 @@ TCP_CHOICES = ("refuse", "close")
 LEAST_RATE, MOST_RATE = 64 * 1024, 1 << 50  # bytes a second
 
 
-class Ties(msgspec.Struct, frozen=True):
+class NetworkOptions(msgspec.Struct, frozen=True):
     """The network options that a job was started with; they apply on every node.
 
     `net` is "host" (its node's network), "home" (its home's, see `omcore/pods/home_network/`), "none" (loopback only)
@@ -58,7 +58,7 @@ class AheadTerms(msgspec.Struct, frozen=True):
 class MoveTerms(msgspec.Struct, frozen=True):
     """The options of one move, sent by the home to source and destination.  Opaque to the state machine."""
 
-    ties: Ties = msgspec.field(default_factory=Ties)
+    ties: NetworkOptions = msgspec.field(default_factory=NetworkOptions)
     tcp: str = "refuse"
     parcel: bytes = b""  # digest of the shipped files; b"" if there are none
     home: bytes = b""  # token of the endpoint for home's files, if they become the job's root
@@ -72,7 +72,7 @@ class MoveTerms(msgspec.Struct, frozen=True):
     may_crowd: bool = False  # it may arrive although all cores are reserved
 
 
-def ties_of(net: str, tcp: str, lazy: bool = False) -> Ties:
+def parse_network_options(net: str, tcp: str, lazy: bool = False) -> NetworkOptions:
     """Parse the user's network options, allowing "own" without an address; raises `UsageError`."""
     kind, _, address = net.partition("=")
     if kind not in ("host", "home", "none", "own") or (address and kind != "own"):
@@ -83,20 +83,20 @@ def ties_of(net: str, tcp: str, lazy: bool = False) -> Ties:
         except ValueError as error:
             text = f"{address[:60]!r} is not an IPv4 address."
             raise UsageError(text, "For example: --net own=192.168.1.50") from error
-    return Ties(kind, address, checked_tcp(tcp), lazy)
+    return NetworkOptions(kind, address, checked_tcp(tcp), lazy)
 
 
-def ties_for(spec: RunSpec, usual: str = "host") -> Ties:
+def network_options_for(spec: RunSpec, usual: str = "host") -> NetworkOptions:
     """Return a new job's validated network options; `usual` is the default network.  Raises `UsageError`."""
-    ties = ties_of(usual if spec.net == "host" and not spec.net_chosen else spec.net, spec.tcp, spec.lazy)
+    ties = parse_network_options(usual if spec.net == "host" and not spec.net_chosen else spec.net, spec.tcp, spec.lazy)
     if (spec.ports or spec.home_ports) and not ties.at_home:
         raise UsageError(f"--port and --home-port cannot be used with --net {ties.net}.", "omview run --net home")
     return replace(ties, ports=parse_ports(spec.ports), home_ports=checked_home_ports(spec.home_ports))
 
 
-def checked(ties: Ties) -> Ties:
+def checked(ties: NetworkOptions) -> NetworkOptions:
     """Validate network options that another node sent; raises `UsageError`."""
-    again = ties_of(f"{ties.net}={ties.address}" if ties.address else ties.net, ties.tcp, ties.lazy)
+    again = parse_network_options(f"{ties.net}={ties.address}" if ties.address else ties.net, ties.tcp, ties.lazy)
     if again.net == "own" and not again.address:
         raise UsageError("A job with --net own needs an address.")
     return replace(again, home_ports=checked_home_ports(ties.home_ports))

@@ -12,7 +12,7 @@ from omcore.errors import Refused, RemoteProtocolError
 from omcore.host.users.rules import ROOT, owns
 from omcore.jobs.context import JobContext
 from omcore.jobs.home.home_job import HomeJob
-from omcore.jobs.network_options import Ties
+from omcore.jobs.network_options import NetworkOptions
 from omcore.jobs.registry import Jobs
 from omcore.jobs.store import Meta, valid_job_id
 from omcore.types import Account, Actor, Files, JobId, NodeId, RunSpec, replace
@@ -103,7 +103,7 @@ def check_policy(jobs: JobContext, files: Files) -> None:
         raise Refused(f"{text}, {why}.", "To send the missing files with the job: --files ship")
 
 
-def check_request(jobs: JobContext, spec: RunSpec, ties: Ties) -> None:
+def check_request(jobs: JobContext, spec: RunSpec, ties: NetworkOptions) -> None:
     """Raise `Refused` for options that need root or the user's own engine."""
     hint = "Run an engine of your own for that: omview serve --daemon"
     check_policy(jobs, spec.files)

@@ -27,7 +27,7 @@ from omcore.jobs.home_networks import HomeNetworks
 from omcore.jobs.info import About, checked_about
 from omcore.jobs.job_settings import JobSettings
 from omcore.jobs.names import checked_name
-from omcore.jobs.network_options import Ties, ties_for
+from omcore.jobs.network_options import NetworkOptions, network_options_for
 from omcore.jobs.ownership import account_for, check_request, keep_cgroups
 from omcore.jobs.processors import mode_for
 from omcore.jobs.registry import Jobs
@@ -69,7 +69,7 @@ class Granted(NamedTuple):
 class Checked(NamedTuple):
     """What a valid `RunSpec` asks for."""
 
-    ties: Ties
+    ties: NetworkOptions
     wishes: JobWishes
     account: Account | None
 
@@ -103,7 +103,7 @@ class JobStarter:
 
     def check(self, spec: RunSpec, actor: Actor, gid: int, wishes: JobWishes | None = None) -> Checked:
         """Make the checks that do not depend on the node; raises `OmError`."""
-        ties = ties_for(spec, self._context.config.net)
+        ties = network_options_for(spec, self._context.config.net)
         if spec.checkpoints:
             check_checkpoints(self._jobs, spec.checkpoints, ties)
         if (gpus := spec.queue and spec.queue.gpus) and spec.checkpoints:
@@ -245,7 +245,7 @@ class JobStarter:
                 return
         raise PodError(f"The job cannot be recorded in {self._context.paths.state}.", "Is the disk full?")
 
-    async def _with_address(self, ties: Ties) -> Ties:
+    async def _with_address(self, ties: NetworkOptions) -> NetworkOptions:
         """Assign the job an address if its network options need one; raises `UsageError` or `Refused`."""
         used = {job.meta.ties.address for job in self._jobs.homes.values() if not job.ended.is_set()}
         if ties.address in used - {""}:

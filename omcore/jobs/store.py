@@ -25,7 +25,7 @@ from omcore.common.stored import replace_file
 from omcore.errors import RemoteProtocolError
 from omcore.jobs.held_file import HeldFile
 from omcore.jobs.info import About
-from omcore.jobs.network_options import Ties
+from omcore.jobs.network_options import NetworkOptions
 from omcore.moves.files.placement import Places
 from omcore.moves.state_machine.journal import FILE_BYTES, Slots, decode_file, encode_slot
 from omcore.moves.state_machine.records import NEVER, Epoch, Journal, Record
@@ -64,7 +64,7 @@ class Meta(msgspec.Struct, frozen=True):
     ended: float = 0.0  # 0: not yet
     cut: float = 0.0  # when the last move stopped it, by home's clock
     floor: tuple[int, int] = NEVER  # the streams were rewound to the start of this epoch
-    ties: Ties = msgspec.field(default_factory=Ties)
+    ties: NetworkOptions = msgspec.field(default_factory=NetworkOptions)
     files: Files = "check"
     wishes: JobWishes = JobWishes()
     self_moves: tuple[float, ...] = ()  # Unix times of recent automatic moves
@@ -289,18 +289,18 @@ class RecordStore:
         directory.mkdir(mode=0o700, exist_ok=True)
         replace_file(directory / RECORD, pack(record), sync=False)
 
-    def write_ties(self, job: JobId, ties: Ties) -> None:
+    def write_ties(self, job: JobId, ties: NetworkOptions) -> None:
         """Store the job's network options for its pods on this node; raises OSError."""
         directory = self.root / job
         directory.mkdir(mode=0o700, exist_ok=True)
         replace_file(directory / TIES, pack(ties), sync=False)
 
-    def ties(self, job: JobId) -> Ties:
+    def ties(self, job: JobId) -> NetworkOptions:
         """Return the job's network options; the defaults if none were written."""
         try:
-            return unpack((self.root / job / TIES).read_bytes(), Ties)
+            return unpack((self.root / job / TIES).read_bytes(), NetworkOptions)
         except FileNotFoundError:
-            return Ties()
+            return NetworkOptions()
 
     def write_parks(self, job: JobId, epoch: Epoch | None) -> None:
         """Note the move whose images home must have on its disk before the copy here is killed; raises OSError."""

@@ -85,7 +85,7 @@ def _split_duration(condition: str) -> tuple[str, float]:
     return (match[1] or "").strip(), float(match[2]) * size
 
 
-class Thing(msgspec.Struct, frozen=True, eq=False):
+class AlertSubject(msgspec.Struct, frozen=True, eq=False):
     """A node, job or process.  It stays the same thing when its name changes, and a job also when it moves."""
 
     job: JobId | Literal[""]
@@ -99,12 +99,12 @@ class Thing(msgspec.Struct, frozen=True, eq=False):
         return self.job, self.pid, self.number
 
     def __eq__(self, other: object) -> bool:
-        return isinstance(other, Thing) and self._identity == other._identity
+        return isinstance(other, AlertSubject) and self._identity == other._identity
 
     def __hash__(self) -> int:
         return hash(self._identity)
 
-    def __lt__(self, other: Thing) -> bool:
+    def __lt__(self, other: AlertSubject) -> bool:
         return self._identity < other._identity
 
 
@@ -113,12 +113,14 @@ class Watch:
 
     def __init__(self, rule: Rule) -> None:
         self.rule = rule
-        self._since: dict[Thing, float] = {}
-        self._calm: dict[Thing, float] = {}  # fired already; the time since which it no longer matches
-        self._fired: dict[Thing, float] = {}
+        self._since: dict[AlertSubject, float] = {}
+        self._calm: dict[AlertSubject, float] = {}  # fired already; the time since which it no longer matches
+        self._fired: dict[AlertSubject, float] = {}
         self._looked = float("-inf")
 
-    def judge(self, holding: Iterable[Thing], now: float) -> tuple[tuple[Thing, ...], tuple[Thing, ...]]:
+    def judge(
+        self, holding: Iterable[AlertSubject], now: float
+    ) -> tuple[tuple[AlertSubject, ...], tuple[AlertSubject, ...]]:
         """Take in what matches now.  Returns the things for which the rule fires, and those due for another move."""
         if now - self._looked > GAP_S:
             self._since = {thing: now if thing not in self._fired else at for thing, at in self._since.items()}
@@ -141,7 +143,7 @@ class Watch:
         self._fired.update(dict.fromkeys((*new, *again), now))
         return new, again
 
-    def holding(self) -> tuple[tuple[Thing, float, bool], ...]:
+    def holding(self) -> tuple[tuple[AlertSubject, float, bool], ...]:
         """Return each matching thing, since when it matches, and whether that is long enough."""
         return tuple((thing, at, thing in self._fired) for thing, at in self._since.items() if thing not in self._calm)
 

@@ -20,9 +20,9 @@ from omcore.engine.runtime.handlers import Caller, Handlers
 from omcore.errors import ConfigError, OmError, UsageError
 from omcore.host.users.visibility import Sight, alerts_seen, seen
 from omcore.jobs.registry import Jobs
-from omcore.language.alert_rules import About, Rule, Thing, Watch, parse_rule, past_alerts
+from omcore.language.alert_rules import About, AlertSubject, Rule, Watch, parse_rule, past_alerts
 from omcore.language.fields import Seen, root_of
-from omcore.monitor.history import Figures, Past
+from omcore.monitor.history import Figures, HistoryFile
 from omcore.monitor.overview import Overview
 from omcore.moves.driver.migrate import Migrator
 from omcore.types import (
@@ -61,7 +61,7 @@ class Alerting:
         jobs: Jobs,
         moving: Migrator,
         overview: Overview,
-        past: Past,
+        past: HistoryFile,
         follow: Callable[[tuple[int, ...], bool], AsyncIterator[ProcDelta]],
         best_of: Callable[[Sequence[NodeView], Sequence[JobView], Container[JobId]], ProposedMove | None],
     ) -> None:
@@ -78,7 +78,7 @@ class Alerting:
         self._looking: asyncio.Task[None] | None = None
         self._listing: asyncio.Task[None] | None = None
         self._processes: dict[ProcKey, ProcView] = {}
-        self._said: dict[tuple[str, Thing], str] = {}
+        self._said: dict[tuple[str, AlertSubject], str] = {}
         self._moved: deque[float] = deque(maxlen=MOVES_HOUR)
         self._move_running = False
 
@@ -126,11 +126,11 @@ class Alerting:
 
     # -- facts
 
-    def _matches(self, rule: Rule, sight: Sight) -> list[Thing]:
+    def _matches(self, rule: Rule, sight: Sight) -> list[AlertSubject]:
         """Return what a rule matches, limited to `sight` so that the matches cannot reveal hidden data."""
         if rule.of_node is not None:
             return [
-                Thing("", 0, node.number, node.name, node.number)
+                AlertSubject("", 0, node.number, node.name, node.number)
                 for node in self._overview.nodes()
                 if rule.of_node(node)
             ]
@@ -138,7 +138,7 @@ class Alerting:
         jobs = sight.jobs(self._at_home())
         if rule.about == "jobs":
             return [
-                Thing(job.id, 0, 0, job.name, job.node)
+                AlertSubject(job.id, 0, 0, job.name, job.node)
                 for job in jobs
                 if rule.of_process(self._seen(root_of(job), job))
             ]
@@ -146,7 +146,7 @@ class Alerting:
         processes = seen(sight.eye, self._processes.values())
         rows = [self._seen(row, by_id.get(row.job) if row.job else None) for row in processes]
         here = self._context.info.number
-        return [Thing("", row.proc.key.pid, here, row.proc.name, here) for row in rows if rule.of_process(row)]
+        return [AlertSubject("", row.proc.key.pid, here, row.proc.name, here) for row in rows if rule.of_process(row)]
 
     def _at_home(self) -> list[JobView]:
         """Return the jobs whose home is here."""
@@ -166,7 +166,7 @@ class Alerting:
 
     # -- actions
 
-    async def _fire(self, rule: Rule, new: Sequence[Thing], again: Sequence[Thing]) -> None:
+    async def _fire(self, rule: Rule, new: Sequence[AlertSubject], again: Sequence[AlertSubject]) -> None:
         if new:
             self._tell(rule, new, "")
         for action in rule.deeds:
@@ -175,7 +175,7 @@ class Alerting:
             elif action == "migrate best" and not self._move_running:
                 self._context.spawn(self._move(rule, (*new, *again)))
 
-    def _tell(self, rule: Rule, things: Sequence[Thing], said: str) -> None:
+    def _tell(self, rule: Rule, things: Sequence[AlertSubject], said: str) -> None:
         """Report matches: as an event, in the audit log, and in the view."""
         names = ", ".join(thing.name for thing in things[:NAMED])
         more = f" and {len(things) - NAMED} more" if len(things) > NAMED else ""
@@ -186,13 +186,13 @@ class Alerting:
         self._context.audit.note("alert", rule=rule.text, target=names + more, said=said)
         self._context.changed()
 
-    def _affected_jobs(self, things: Iterable[Thing]) -> list[JobView]:
+    def _affected_jobs(self, things: Iterable[AlertSubject]) -> list[JobView]:
         """Return the jobs a rule is about: the matching job, or our jobs on the matching node."""
         chosen = {thing.job for thing in things if thing.job}
         nodes = {thing.number for thing in things if not thing.job}
         return [job for job in self._at_home() if job.id in chosen or job.node in nodes]
 
-    def _lock(self, rule: Rule, things: Sequence[Thing]) -> None:
+    def _lock(self, rule: Rule, things: Sequence[AlertSubject]) -> None:
         jobs = [job for job in self._affected_jobs(things) if not job.locked]
         if not jobs:
             return
@@ -208,7 +208,7 @@ class Alerting:
                 return
         self._tell(rule, things, f"locked {names}")
 
-    async def _move(self, rule: Rule, things: Sequence[Thing]) -> None:
+    async def _move(self, rule: Rule, things: Sequence[AlertSubject]) -> None:
         """Make the move that helps most, if the balancer would make one, too."""
         overview, now = self._overview, self._context.now()
         jobs = overview.jobs()

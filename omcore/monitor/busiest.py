@@ -16,7 +16,7 @@ from omcore.host.sensors.busiest import BusySensor
 from omcore.host.users.permissions import Permissions
 from omcore.host.users.visibility import Eye, programs_seen
 from omcore.jobs.registry import Jobs
-from omcore.monitor.history import KEEP_S, MOST_PROGRAMS, Figures, Past, Recorder
+from omcore.monitor.history import KEEP_S, MOST_PROGRAMS, Figures, HistoryFile, Recorder
 from omcore.monitor.journal import Journal
 from omcore.types import NodeId, NodeThen, PastEvent, PastProgram, PastView, replace
 
@@ -25,11 +25,17 @@ MOST_NODES = 16
 """Maximum number of nodes in one query; a longer list of programs would not be useful."""
 
 
-class LookingBack:
+class BusiestPrograms:
     """Stores this node's busiest programs, and asks other nodes for theirs."""
 
     def __init__(
-        self, context: Context, permissions: Permissions, past: Past, recorder: Recorder, jobs: Jobs, journal: Journal
+        self,
+        context: Context,
+        permissions: Permissions,
+        past: HistoryFile,
+        recorder: Recorder,
+        jobs: Jobs,
+        journal: Journal,
     ) -> None:
         self._journal = journal
         self._context = context

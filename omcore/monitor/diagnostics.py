@@ -35,7 +35,7 @@ MAX_LOAD = 1_000_000
 STATES = tuple(NodeState)
 
 
-class Insight:
+class Diagnostics:
     """Answers `omview board`, `net` and `doctor --security`."""
 
     def __init__(

@@ -53,7 +53,7 @@ class Figures(msgspec.Struct, frozen=True):
     gpu_percent: float | None = None
 
 
-class Past(Database):
+class HistoryFile(Database):
     """The SQLite file that holds the per-minute history.  Blocking and thread-safe."""
 
     def __init__(self, directory: Path) -> None:

@@ -10,7 +10,7 @@ from omcore.engine.runtime.cluster import MAX_EVENTS
 from omcore.engine.runtime.context import Context
 from omcore.engine.runtime.user_shares import for_all
 from omcore.monitor.events import OWN, EventFile, Kind, LogLine, Noted
-from omcore.monitor.history import Past, Recorder
+from omcore.monitor.history import HistoryFile, Recorder
 from omcore.types import DecisionView, EventView, MoveView, PastEvent, Step, replace
 
 MOVES_SHOWN = 50
@@ -23,7 +23,7 @@ class Journal:
     """Buffers writes to the `EventFile`, and keeps recent moves in memory."""
 
     def __init__(
-        self, context: Context, past: Past, recorder: Recorder, moves: Callable[[float], Sequence[MoveView]]
+        self, context: Context, past: HistoryFile, recorder: Recorder, moves: Callable[[float], Sequence[MoveView]]
     ) -> None:
         """`moves(now)` returns the moves of the jobs whose home is this node."""
         self._context = context

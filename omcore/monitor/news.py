@@ -16,8 +16,8 @@ from omcore.cluster.protocol import messages
 from omcore.cluster.protocol.codec import MAX_PEER_BYTES, pack
 from omcore.common.text import NODE_LIMIT, USER_LIMIT, clean
 from omcore.engine.runtime.context import Context
-from omcore.engine.runtime.foreign_words import plain_name
 from omcore.engine.runtime.handlers import Handlers
+from omcore.engine.runtime.peer_text import plain_name
 from omcore.errors import OmError, RemoteProtocolError
 from omcore.host.users.permissions import Permissions
 from omcore.host.users.visibility import gauges_seen

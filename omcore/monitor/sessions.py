@@ -17,10 +17,10 @@ from omcore.common.text import USER_LIMIT, clean
 from omcore.engine.runtime.context import Context
 from omcore.engine.runtime.handlers import Caller, Handlers
 from omcore.errors import OmError, Refused, UsageError
-from omcore.host.sensors.session_changes import Coming, Comings
+from omcore.host.sensors.session_changes import SessionChange, SessionTracker
 from omcore.host.sensors.sessions import COMMAND_CHARS, SessionSensor, terminals
 from omcore.host.users.permissions import Permissions
-from omcore.host.users.rules import Deed
+from omcore.host.users.rules import ProcessAction
 from omcore.host.users.visibility import sessions_seen
 from omcore.monitor.overview import Overview
 from omcore.types import Actor, JobId, JobView, Movable, NodeId, ProcKey, SessionView, replace
@@ -61,9 +61,9 @@ class Sessions:
         self._reading: asyncio.Task[tuple[SessionView, ...]] | None = None
         self._read_at = -FRESH_S
         self._read: tuple[SessionView, ...] = ()
-        self._comings = Comings()
+        self._comings = SessionTracker()
         self._looking = 0
-        self._events: deque[Coming] = deque(maxlen=KEPT_EVENTS)
+        self._events: deque[SessionChange] = deque(maxlen=KEPT_EVENTS)
         self._seats: dict[int, JobId] = {}  # by the PID of the deputy
         self._adoptable: dict[ProcKey, tuple[float, bool]] = {}  # time and result of the last check
         self._names: dict[str, str] = {}  # by remote address; "" if pending or unresolved
@@ -229,7 +229,7 @@ class Sessions:
             raise UsageError("That session has ended.", "See: omview sessions")
         if not view.tty:
             raise UsageError(f"That session of {view.user} has no terminal.")
-        await self._permissions.may(actor, Deed.SIGNAL, key.pid, key.start)
+        await self._permissions.may(actor, ProcessAction.SIGNAL, key.pid, key.start)
         who = clean(actor.name or f"uid {actor.uid}", USER_LIMIT)
         # \r as well: a full-screen program may have its terminal raw
         line = f"\r\n\a{who} on {sender}, {time.strftime('%H:%M')}: {text}\r\n"
@@ -266,7 +266,7 @@ class Sessions:
     async def _watch(self) -> None:
         await self._look()
 
-    def _note(self, coming: Coming) -> None:
+    def _note(self, coming: SessionChange) -> None:
         coming = replace(coming, view=self._named(coming.view))
         self._events.append(coming)
         view, what = coming.view, "opened" if coming.opened else "closed"

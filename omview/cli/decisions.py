@@ -149,7 +149,7 @@ def why(job: str, until: str, as_json: bool) -> None:
     for at, (_, one) in enumerate(sorted(story, key=lambda pair: pair[0])):
         if at:
             click.echo()
-        _explain(view, one) if isinstance(one, DecisionView) else click.echo(_ordered(view, one))
+        _explain(view, one) if isinstance(one, DecisionView) else click.echo(_requested_move_line(view, one))
 
 
 async def _about(client: Client, word: str, age_s: float) -> tuple[ClusterView, Decisions, str, str]:
@@ -181,7 +181,7 @@ def _ago(age_s: float) -> str:
     return f"{fmt.age(age_s)} ago" + (f" ({fmt.day(at)} {fmt.clock(at, False)})" if age_s >= 3600 else "")
 
 
-def _ordered(view: ClusterView, move: MoveView) -> str:
+def _requested_move_line(view: ClusterView, move: MoveView) -> str:
     """Return a line about a move that no balancer decided."""
     way = f"from {node_name(view, move.source)} to {node_name(view, move.dest)}"
     result = f"{RESULTS[move.step]}, {move.error or f'frozen {freeze(move.freeze_s)}'}"

@@ -14,7 +14,7 @@ from omview.cli.move_arguments import best_for, check_order, means_best, plan_fo
 from omview.cli.output import print_json
 
 
-def foretell(
+def print_dry_run(
     what: str, node: str, choice: MoveChoice, container: bool, as_json: bool, allow_unknown: bool = False
 ) -> int:
     """Print what `omview migrate` would do. Return 1 if it would refuse the move."""

@@ -19,7 +19,7 @@ from omcore.errors import OmError
 INTERRUPTED = 130
 
 
-def at_the_edge(work: Callable[[], Any]) -> int:
+def run_reporting_errors(work: Callable[[], Any]) -> int:
     """Run a command; return its exit code.  Only this function prints errors."""
     try:
         result = work()

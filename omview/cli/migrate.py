@@ -17,7 +17,7 @@ from omcore.errors import OmError, UsageError
 from omcore.types import COPY_AHEAD, FILES, ClusterView, Files, JobId, MoveChoice, MoveResult, MoveView, Pace, Step
 from omview import format as fmt
 from omview.cli.connect import close_stream, view_with, with_client
-from omview.cli.dry_run import foretell
+from omview.cli.dry_run import print_dry_run
 from omview.cli.find import SHORT_ID, find_job, find_node, find_part, node_name
 from omview.cli.listing import as_json
 from omview.cli.move_arguments import best_for, check_order, is_process, means_best, plan_for
@@ -126,7 +126,7 @@ def migrate(
     pace = Pace(_rate(limit), compress or "", not no_ahead, freeze_s or 0.0, verify)
     choice = MoveChoice(files, tcp or "", lazy)
     if dry_run:
-        return foretell(job, node, choice, container, as_json, allow_unknown)
+        return print_dry_run(job, node, choice, container, as_json, allow_unknown)
     watched = sys.stdout.isatty() and not as_json
     name = job
     steps_shown: list[str] = []  # steps printed on the current line

@@ -15,7 +15,7 @@ import msgspec
 from omcore import __version__
 from omcore.common import startup
 from omcore.errors import OmError, UsageError
-from omview.cli.errors import INTERRUPTED, at_the_edge, complain
+from omview.cli.errors import INTERRUPTED, complain, run_reporting_errors
 from omview.cli.examples import add_examples
 from omview.cli.overview import GROUPS, overview
 
@@ -272,7 +272,7 @@ def _use_agentless(hosts: tuple[str, ...], words: list[str]) -> None:
     """Set up a command, or the app, to watch machines that have no omview installed."""
     from omcore.client import Elsewhere
     from omcore.common import ssh
-    from omcore.engine.agentless.engine import Onlooker
+    from omcore.engine.agentless.engine import AgentlessEngine
 
     if not hosts:
         raise click.UsageError("Name the machines: omview --agentless ana@ash birch")
@@ -281,7 +281,7 @@ def _use_agentless(hosts: tuple[str, ...], words: list[str]) -> None:
     if words and words[0] not in AGENTLESS_COMMANDS:
         text = f"{words[0]} needs an engine there, and --agentless starts none."
         raise UsageError(text, f"omview add {hosts[0]}")
-    Elsewhere.door = Onlooker(hosts).door
+    Elsewhere.door = AgentlessEngine(hosts).door
 
 
 def run_cli(args: Sequence[str]) -> int:
@@ -303,7 +303,7 @@ def run_cli(args: Sequence[str]) -> int:
         except click.Abort:
             return INTERRUPTED
 
-    return at_the_edge(run)
+    return run_reporting_errors(run)
 
 
 def _usage(error: click.ClickException) -> int:

@@ -31,7 +31,7 @@ NAMES = ("balance", "stay", "lstay", "block", "quiet", "max-guests", "speed", "t
 """The settings in display order. Append new ones, because users reach the others by a fixed number of key presses."""
 
 
-class Line(msgspec.Struct, frozen=True):
+class SettingRow(msgspec.Struct, frozen=True):
     """One setting as the dialog shows it."""
 
     name: str
@@ -115,19 +115,20 @@ class SettingsDialog(Question[tuple[str, ...]]):
         buttons(sheet, sheet.height - 3, "Cancel", yes, on_no=self.on_no)
 
 
-def lines(settings: NodeSettings, nodes: Sequence[NodeView]) -> list[Line]:
+def lines(settings: NodeSettings, nodes: Sequence[NodeView]) -> list[SettingRow]:
     """Return all settings in the order of `NAMES`."""
     found = [
-        Line(name, "on", on) if getattr(settings, name) else Line(name, "off", off) for name, (off, on) in FLAGS.items()
+        SettingRow(name, "on", on) if getattr(settings, name) else SettingRow(name, "off", off)
+        for name, (off, on) in FLAGS.items()
     ]
     most = "auto" if settings.guests_most < 0 else str(settings.guests_most)
-    found.append(Line("max-guests", most, "guest limit; auto: from config.toml"))
+    found.append(SettingRow("max-guests", most, "guest limit; auto: from config.toml"))
     speed = f"{settings.speed:g}" if settings.speed else "auto"
     believed = [node.sample.speed for node in nodes]
     more = f" to {max(believed):.3g}" if len(nodes) > 1 else ""
-    found.append(Line("speed", speed, f"of a core; currently: {min(believed):.3g}{more}"))
+    found.append(SettingRow("speed", speed, f"of a core; currently: {min(believed):.3g}{more}"))
     lent = LENDS.get(settings.lend, "it takes guests during these hours")
-    found.append(Line("lend", settings.lend or "always", lent + "; not now" * settings.reclaimed))
+    found.append(SettingRow("lend", settings.lend or "always", lent + "; not now" * settings.reclaimed))
     return sorted(found, key=lambda line: NAMES.index(line.name))
 
 

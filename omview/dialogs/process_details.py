@@ -14,7 +14,7 @@ from omview.model.cluster import node_name
 from omview.widgets.sheet import Ink, Sheet
 
 
-class InsideDialog(ScrolledDialog):
+class ProcessDetailsDialog(ScrolledDialog):
     """Shows a process's details in sections. They are fetched on opening, and Enter refreshes them."""
 
     BINDINGS: ClassVar[list[BindingType]] = [

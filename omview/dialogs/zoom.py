@@ -12,8 +12,8 @@ from omcore.types import HardwareView, replace
 from omview import format as fmt
 from omview.dialogs.base import Dialog
 from omview.model.cluster import WINDOW_S, Metric
-from omview.widgets.draw_context import Look
-from omview.widgets.plot import Line, Scale, draw, token_of
+from omview.widgets.draw_context import DrawContext
+from omview.widgets.plot import ChartSeries, Scale, draw, token_of
 from omview.widgets.sheet import Sheet
 
 MOST = 8  # more lines than this cannot be told apart: the busiest are drawn
@@ -113,7 +113,7 @@ class ZoomDialog(Dialog[None]):
         sheet.ink(3, sheet.height - 2, [part for key, text in keys for part in ((key, "accent b"), (text, "muted"))])
         sheet.right(sheet.width - 3, sheet.height - 2, [("minutes", "faint")])
 
-    def _of_nodes(self, look: Look, count: int) -> tuple[list[Line], int, float]:
+    def _of_nodes(self, look: DrawContext, count: int) -> tuple[list[ChartSeries], int, float]:
         """Return the nodes' chart lines, the index of the highlighted one, and the seconds per value."""
         nodes = sorted(look.view.nodes, key=lambda node: (node.number != look.node, -node.sample.load))[:MOST]
         columns = {
@@ -123,7 +123,7 @@ class ZoomDialog(Dialog[None]):
         drawn.sort(key=lambda node: node.number)
         factor = SCALES[self.metric].factor
         lines = [
-            Line(
+            ChartSeries(
                 fmt.cut_middle(node.name, 12),
                 tuple(None if value is None else value * factor for value in columns[node.number].values),
                 token_of(index),
@@ -133,7 +133,7 @@ class ZoomDialog(Dialog[None]):
         chosen = next((index for index, node in enumerate(drawn) if node.number == look.node), 0)
         return lines, chosen, columns[drawn[0].number].span_s if drawn else 1.0
 
-    def _of_cores(self, look: Look) -> tuple[list[Line], int, float]:
+    def _of_cores(self, look: DrawContext) -> tuple[list[ChartSeries], int, float]:
         """Return lines for a node's busiest cores, the index of the highlighted one, and the seconds per value."""
         known = look.book.hardware.get(look.node, HardwareView())
         past = [step for step in known.past if len(step) == len(known.cores)]
@@ -141,13 +141,13 @@ class ZoomDialog(Dialog[None]):
         self._cores = sorted(busiest)
         top = self._core if self._core in busiest else next(iter(busiest), 0)
         lines = [
-            Line(f"core {core}", tuple(float(step[core]) for step in past), "accent" if core == top else "faint")
+            ChartSeries(f"core {core}", tuple(float(step[core]) for step in past), "accent" if core == top else "faint")
             for core in self._cores
         ]
         return lines, self._cores.index(top) if self._cores else 0, known.past_step_s
 
 
-def _in_best_unit(scale: Scale, lines: list[Line]) -> tuple[Scale, list[Line]]:
+def _in_best_unit(scale: Scale, lines: list[ChartSeries]) -> tuple[Scale, list[ChartSeries]]:
     """Convert bytes per second to the unit that suits the highest value."""
     unit, name = fmt.rate_unit(max((value or 0.0 for line in lines for value in line.values), default=0.0))
     scaled = [replace(line, values=tuple(value and value / unit for value in line.values)) for line in lines]

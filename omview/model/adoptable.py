@@ -13,7 +13,7 @@ from omcore.types import Check, ClusterView, ProcKey, ProcView
 from omview import format as fmt
 from omview.commands import key_for
 from omview.model.cluster import node_name, since
-from omview.model.machinery import is_kernel, is_ours
+from omview.model.system_processes import is_kernel, is_ours
 
 CURSOR_S, OTHERS_S = 30.0, 600.0  # how long a verdict is cached: for the selected row, and for other rows
 _OF_THE_ENGINE = frozenset(("no_root", "arch", "no_criu", "no_freezer"))  # these hold for every process

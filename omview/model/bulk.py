@@ -10,7 +10,7 @@ import msgspec
 from omcore.language.fields import Seen
 from omcore.types import Forecast, JobState, JobView, MovePlan, ProcKey, replace
 from omview.model.cluster import job_label
-from omview.model.machinery import holds
+from omview.model.system_processes import kill_consequences
 
 Verb = Literal["move", "home", "lock", "unlock", "stop", "continue", "kill"]
 ASKING = "asking …"
@@ -36,7 +36,7 @@ def items(verb: Verb, chosen: Sequence[Seen]) -> list[Item]:
     found: dict[object, Item] = {}
     for seen in chosen:
         item = _item(verb, seen.job, seen.proc.key, seen.proc.name)
-        if verb == "kill" and (warning := holds(seen.proc)):
+        if verb == "kill" and (warning := kill_consequences(seen.proc)):
             item = replace(item, note=warning)
         found.setdefault(seen.job.id if seen.job else seen.proc.key, item)
     return in_order(found.values())

@@ -59,7 +59,7 @@ def since(then: float, now: float) -> float:
     return now - then if now >= then else math.inf
 
 
-class Book:
+class MetricHistory:
     """The recent metrics of every node, from the app's own samples and the engine's history."""
 
     def __init__(self, step_s: float = 0.0) -> None:
@@ -345,7 +345,7 @@ def running_moves(view: ClusterView) -> list[MoveView]:
     return [move for move in view.moves if move.step not in ENDS]
 
 
-def doings(view: ClusterView) -> object:
+def redraw_state(view: ClusterView) -> object:
     """Return the job and move state whose changes need an immediate redraw. Metrics are redrawn once a second."""
     jobs = [(job.id, job.node, job.state, job.locked, job.movable, job.wishes, job.doubt is None) for job in view.jobs]
     return jobs, [(move.id, move.step, move.bytes_done) for move in view.moves]

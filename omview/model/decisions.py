@@ -312,7 +312,7 @@ def _sentence(text: str) -> str:
     return f"{text[:1].upper()}{text[1:].rstrip('.')}." if text else ""
 
 
-def stands(job: Weighed, one: DecisionView) -> tuple[str, str]:
+def considered_job_sign(job: Weighed, one: DecisionView) -> tuple[str, str]:
     """Return the symbol and colour token for a job that the balancer considered."""
     if job.job != one.job:
         return fmt.ZERO, "muted"

@@ -23,14 +23,14 @@ _ASKED = {
     BY_SHARING: "because the worker needed its job's node",
 }
 
-Line = MoveView | Entry | int
+MoveLogLine = MoveView | Entry | int
 """A line of the move log. An integer is a count of omitted entries."""
 
 
-def lines(moves: Sequence[tuple[MoveView, float]], entries: Sequence[Entry]) -> list[Line]:
+def lines(moves: Sequence[tuple[MoveView, float]], entries: Sequence[Entry]) -> list[MoveLogLine]:
     """Merge (move, start time) pairs and log entries into one list. Inputs and result are newest first."""
     others = [entry for entry in entries if entry.what in _OF_NODES]
-    found: list[Line] = []
+    found: list[MoveLogLine] = []
     for move, began in moves:
         newer = [entry for entry in others if entry.at > began]
         others = others[len(newer) :]

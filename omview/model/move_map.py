@@ -19,7 +19,7 @@ LEAST_TILE = 3  # rows: title, load bar, jobs
 GAP = 40  # columns between the tiles at least: names and figures of moves stand there
 
 
-class Link(msgspec.Struct, frozen=True):
+class MoveArrow(msgspec.Struct, frozen=True):
     """A job that moves, moved or could move from one node to another."""
 
     kind: Kind
@@ -44,28 +44,28 @@ class Tile(msgspec.Struct, frozen=True):
 class Trail(msgspec.Struct, frozen=True):
     """The map cells that a move's line passes through, from source to destination."""
 
-    link: Link
+    link: MoveArrow
     cells: tuple[Cell, ...]
 
 
-def links(view: ClusterView, behind_s: float, aim: tuple[JobView, int] | None = None) -> list[Link]:
+def links(view: ClusterView, behind_s: float, aim: tuple[JobView, int] | None = None) -> list[MoveArrow]:
     """Return what to draw between nodes, the most important first; `behind_s` is the age of the view."""
-    found = [Link("runs", move.job, move.name, move.source, move.dest, move) for move in running_moves(view)]
+    found = [MoveArrow("runs", move.job, move.name, move.source, move.dest, move) for move in running_moves(view)]
     if aim is not None:
         job, dest = aim
-        found.append(Link("aim", job.id, job_label(job), job.node, dest))
+        found.append(MoveArrow("aim", job.id, job_label(job), job.node, dest))
     elif view.best_move is not None:
         best = view.best_move
-        found.append(Link("best", best.job, best.name, best.source, best.dest))
+        found.append(MoveArrow("best", best.job, best.name, best.source, best.dest))
     traces = [
-        Link("past", move.job, move.name, move.source, move.dest, move)
+        MoveArrow("past", move.job, move.name, move.source, move.dest, move)
         for move in ended_moves(view)
         if move.step is Step.DONE and move.started_age_s + behind_s <= LATELY_S
     ]
     return [link for link in found + traces[:MOST_TRACES] if link.source != link.dest]
 
 
-def shown(view: ClusterView, drawn: Iterable[Link], chosen: int, most: int, aiming: JobView | None) -> list[int]:
+def shown(view: ClusterView, drawn: Iterable[MoveArrow], chosen: int, most: int, aiming: JobView | None) -> list[int]:
     """Return the nodes that get a tile: all, or the chosen one, those with moves, and possible targets."""
     numbers = [node.number for node in view.nodes]
     if len(numbers) <= most:
@@ -95,7 +95,7 @@ def tiles(numbers: Sequence[int], x: int, y: int, width: int, height: int) -> li
     ]
 
 
-def trails(placed: Iterable[Tile], drawn: Iterable[Link]) -> list[Trail]:
+def trails(placed: Iterable[Tile], drawn: Iterable[MoveArrow]) -> list[Trail]:
     """Return the paths between tiles; a path without a free row is left out."""
     by = {tile.node: tile for tile in placed}
     taken: set[int] = set()

@@ -23,7 +23,7 @@ from omcore.types import (
     replace,
 )
 from omview.model import history as logic
-from omview.model.cluster import ENDS, WINDOW_S, Book, Columns, Metric, span_for
+from omview.model.cluster import ENDS, WINDOW_S, Columns, Metric, MetricHistory, span_for
 
 
 def view_then(now: ClusterView, past: PastView, at: float, moves: tuple[tuple[MoveView, float], ...]) -> ClusterView:
@@ -85,7 +85,7 @@ def _event(number: int, event: PastEvent, at: float) -> EventView:
     return EventView(number, at - event.at, event.kind, event.subject, event.text, event.node)
 
 
-class PastBook(Book):
+class PastBook(MetricHistory):
     """Chart data that ends at a past moment, taken from the engine's per-minute history."""
 
     def __init__(self, past: PastView) -> None:
@@ -94,7 +94,7 @@ class PastBook(Book):
         self._series = {series.node: series for series in past.nodes}
 
     def columns(self, node: int, metric: Metric, count: int, now: float, window_s: float = WINDOW_S) -> Columns:
-        """Return columns like `Book.columns`; nothing for metrics that the history lacks."""
+        """Return columns like `MetricHistory.columns`; nothing for metrics that the history lacks."""
         span, series = span_for(count, window_s), self._series.get(node)
         kept = {} if series is None else {"load": series.loads, "cpu": series.cpu_percent, "mem": series.mem_percent}
         values = kept.get(metric, ())

@@ -15,9 +15,9 @@ from omcore.types import ClusterView, JobId, JobState, JobView, ProcKey, ProcVie
 from omview.model import processes as procs
 from omview.model.adoptable import Adoptable
 from omview.model.cluster import live_jobs, since
-from omview.model.machinery import is_hidden
 from omview.model.parts import parents, part_behind, whole_jobs
 from omview.model.processes import EXAMPLES, Filter, ProcBook
+from omview.model.system_processes import is_hidden
 from omview.model.tags import Tags
 
 REORDER_S = 2.0  # rows that jump every second cannot be read

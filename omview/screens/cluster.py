@@ -13,7 +13,7 @@ from omview.screens.base import bindings
 from omview.screens.cluster_picture import HOLD_S, ORDER_S, ClusterPicture
 from omview.screens.filtered import FilteredScreen
 from omview.widgets import heatmap
-from omview.widgets.draw_context import Look
+from omview.widgets.draw_context import DrawContext
 from omview.widgets.sheet import Hit, Sheet
 
 
@@ -76,7 +76,7 @@ class ClusterScreen(FilteredScreen):
     def cursor_line(self) -> int | None:
         return self.picture.line
 
-    def draw(self, sheet: Sheet, look: Look) -> None:
+    def draw(self, sheet: Sheet, look: DrawContext) -> None:
         tagged = replace(look, tagged=frozenset(self._tags))
         self.picture.draw(sheet, tagged, lambda y: self.draw_filter(sheet, y, len(look.view.nodes)))
 

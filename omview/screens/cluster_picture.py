@@ -15,7 +15,7 @@ from omview.saved_layouts import State
 from omview.widgets import heatmap, node_rows, skyline
 from omview.widgets.bars import LOAD_TOP, nice_top
 from omview.widgets.cards import LEAST, card
-from omview.widgets.draw_context import Look
+from omview.widgets.draw_context import DrawContext
 from omview.widgets.first_steps import draw_first_steps
 from omview.widgets.moves import now_line, now_section
 from omview.widgets.process_table import scroll_bar
@@ -74,7 +74,7 @@ class ClusterPicture:
         test = self.filter.hides
         return (self.lost or node.state is not NodeState.LOST) and (test is None or test(node))
 
-    def draw(self, sheet: Sheet, look: Look, filter_bar: Callable[[int], int] = lambda y: y) -> None:
+    def draw(self, sheet: Sheet, look: DrawContext, filter_bar: Callable[[int], int] = lambda y: y) -> None:
         """Draw the rows between header and footer.  `filter_bar` draws at a row, and returns the next free one."""
         wide = sheet.width >= 100
         top = 2 if sheet.height >= 30 else 1
@@ -102,7 +102,7 @@ class ClusterPicture:
         else:
             now_section(sheet, bottom, now_height, look)
 
-    def _ordered(self, look: Look) -> list[NodeView]:
+    def _ordered(self, look: DrawContext) -> list[NodeView]:
         """Return the visible nodes.  The order by load changes every few seconds, but not while the cursor moves."""
         old = look.now - self.ordered_at > ORDER_S or len(self._order) != len(look.view.nodes)
         if self.by_load and old:
@@ -111,7 +111,7 @@ class ClusterPicture:
             self.ordered_at = look.now
         return self.in_order(look.view)
 
-    def _draw_nodes(self, sheet: Sheet, top: int, bottom: int, nodes: list[NodeView], look: Look) -> None:
+    def _draw_nodes(self, sheet: Sheet, top: int, bottom: int, nodes: list[NodeView], look: DrawContext) -> None:
         """Draw the nodes in the chosen layout, or the first that has room: cards, rows, bars, map."""
         room = bottom - top
         rows = room - len(nodes) - 2 >= (8 if sheet.height >= 30 else 0)
@@ -130,7 +130,7 @@ class ClusterPicture:
         else:
             self._rows(sheet, top, bottom, nodes, look)
 
-    def _cards(self, sheet: Sheet, top: int, bottom: int, nodes: list[NodeView], look: Look) -> bool:
+    def _cards(self, sheet: Sheet, top: int, bottom: int, nodes: list[NodeView], look: DrawContext) -> bool:
         self.fit, self.shown = False, "rows"
         columns = max(1, min(len(nodes), (sheet.width - 2) // (LEAST[0] + 2)))
         while columns > 1 and (bottom - top + 1) // -(-len(nodes) // columns) - 1 > HIGHEST:
@@ -160,7 +160,7 @@ class ClusterPicture:
             card(sheet, 2 + column * (width + 2), top + row * (height + 1), width, height, node, look, scale, most)
         return True
 
-    def _rows(self, sheet: Sheet, top: int, bottom: int, nodes: list[NodeView], look: Look) -> None:
+    def _rows(self, sheet: Sheet, top: int, bottom: int, nodes: list[NodeView], look: DrawContext) -> None:
         self.grid = [[node.number] for node in nodes]
         room = bottom - top
         detail = max(8, room - len(nodes) - 2)
@@ -179,7 +179,7 @@ class ClusterPicture:
         if detail:
             self._detail(sheet, top + listed + 2, detail, nodes, look)
 
-    def _detail(self, sheet: Sheet, y: int, height: int, nodes: list[NodeView], look: Look) -> None:
+    def _detail(self, sheet: Sheet, y: int, height: int, nodes: list[NodeView], look: DrawContext) -> None:
         """Draw details of the node under the cursor; its chart has the scale of all charts."""
         chosen = next((node for node in nodes if node.number == look.node), nodes[0])
         some = nodes if len(nodes) <= 16 else [chosen]
@@ -190,7 +190,7 @@ class ClusterPicture:
         """Return how many rows the details below the nodes get."""
         return max(9, min(14, room // 3)) if room >= 20 else 0
 
-    def _bars(self, sheet: Sheet, top: int, bottom: int, nodes: list[NodeView], look: Look) -> None:
+    def _bars(self, sheet: Sheet, top: int, bottom: int, nodes: list[NodeView], look: DrawContext) -> None:
         self.shown = "bars"
         detail = self._split(bottom - top)
         fit = skyline.room(sheet.width)
@@ -202,7 +202,7 @@ class ClusterPicture:
         if detail:
             self._detail(sheet, bottom - detail, detail, nodes, look)
 
-    def _map(self, sheet: Sheet, top: int, bottom: int, nodes: list[NodeView], look: Look) -> None:
+    def _map(self, sheet: Sheet, top: int, bottom: int, nodes: list[NodeView], look: DrawContext) -> None:
         self.shown = "map"
         how = heatmap.plan(nodes, sheet.width, bottom - top, self.cell)
         self.grid = heatmap.heatmap(sheet, top, nodes, look, DISPLAYS[self.display], how)

@@ -17,7 +17,7 @@ from omview.screens.base import bindings
 from omview.screens.filtered import FilteredScreen
 from omview.screens.polling import LogScreen
 from omview.widgets import decisions as drawing
-from omview.widgets.draw_context import Look
+from omview.widgets.draw_context import DrawContext
 from omview.widgets.explanation import draw_answer
 from omview.widgets.process_table import scroll_bar
 from omview.widgets.sheet import Hit, Sheet
@@ -49,7 +49,7 @@ class DecisionScreen(FilteredScreen, LogScreen):
         self.key, self._at = "", 0
         self.redraw()
 
-    def _collect(self, look: Look) -> None:
+    def _collect(self, look: DrawContext) -> None:
         if self.om.asked_why is not None:
             self.shown = "all"
             self._filter.type("")
@@ -99,7 +99,7 @@ class DecisionScreen(FilteredScreen, LogScreen):
 
     # ---- drawing
 
-    def draw(self, sheet: Sheet, look: Look) -> None:
+    def draw(self, sheet: Sheet, look: DrawContext) -> None:
         self._collect(look)
         y = 2 if sheet.height >= 30 else 1
         drawing.counts_line(sheet, y, logic.counts(self.told.decisions if self.told else ()), self.shown)

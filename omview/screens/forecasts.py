@@ -12,7 +12,7 @@ from omcore.language.fields import Seen
 from omcore.types import JobId, MovePlan, ProcKey
 from omview import format as fmt
 from omview.model.cluster import movable, since
-from omview.widgets.draw_context import Look
+from omview.widgets.draw_context import DrawContext
 
 if TYPE_CHECKING:
     from omview.screens.base import OmScreen
@@ -29,7 +29,7 @@ class Forecasts:
         self._known: dict[JobId | ProcKey, tuple[float, MovePlan | str]] = {}
         self._asking: Worker[None] | None = None
 
-    def of(self, seen: Seen | None, look: Look, moved_at: float, *, full: bool) -> MovePlan | str | None:
+    def of(self, seen: Seen | None, look: DrawContext, moved_at: float, *, full: bool) -> MovePlan | str | None:
         """Return the move forecast or the reason why there is none; None if it is pending or does not apply.
 
         `full` means that the details fill the screen. Only then are forecasts requested for ordinary processes.
@@ -61,7 +61,7 @@ class Forecasts:
         self._screen.redraw()
 
 
-def _local_process_key(seen: Seen | None, look: Look) -> ProcKey | None:
+def _local_process_key(seen: Seen | None, look: DrawContext) -> ProcKey | None:
     """Return the key of an ordinary process if it can have a forecast, else None. Only local processes can."""
     if seen is None or seen.proc.key.node != look.view.number or seen.proc.key.pid <= 1:
         return None

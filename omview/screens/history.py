@@ -27,7 +27,7 @@ from omview.screens.filtered import FilteredScreen
 from omview.widgets.bars import area, fit_top, level, nice_top
 from omview.widgets.busiest import draw_busiest
 from omview.widgets.canvas import TIME, Canvas
-from omview.widgets.draw_context import Look
+from omview.widgets.draw_context import DrawContext
 from omview.widgets.sheet import Hit, Ink, Sheet
 
 EXAMPLES = ("gpu", "name=atlas[1-4]", "load>1", "!lost")
@@ -170,7 +170,7 @@ class HistoryScreen(FilteredScreen):
 
     # ---- drawing
 
-    def draw(self, sheet: Sheet, look: Look) -> None:
+    def draw(self, sheet: Sheet, look: DrawContext) -> None:
         self._ask()
         y = 2 if sheet.height >= 30 else 1
         past = self.past
@@ -245,7 +245,9 @@ class HistoryScreen(FilteredScreen):
         sheet.right(sheet.width - 11, y, [(form(then), spec if then is not None else "muted")])
         sheet.right(sheet.width - 2, y, [(logic.change(then, other, form) if self.changes else form(other), "muted")])
 
-    def _strips(self, sheet: Sheet, y: int, end: int, past: PastView, columns: int, cursor: int, look: Look) -> int:
+    def _strips(
+        self, sheet: Sheet, y: int, end: int, past: PastView, columns: int, cursor: int, look: DrawContext
+    ) -> int:
         known = self._known(past, look)
         shown = _hottest(known, max(1, end - y))
         if not shown:
@@ -270,7 +272,7 @@ class HistoryScreen(FilteredScreen):
             y += 1
         return y
 
-    def _known(self, past: PastView, look: Look) -> list[PastSeries]:
+    def _known(self, past: PastView, look: DrawContext) -> list[PastSeries]:
         """Return the nodes of then and now that match the filter."""
         alive = {node.number for node in look.view.nodes}
         known = [one for one in past.nodes if one.node in alive or any(load is not None for load in one.loads)]
@@ -279,7 +281,9 @@ class HistoryScreen(FilteredScreen):
         matching = {node.number for node in self.listed()}
         return [one for one in known if one.node in matching]
 
-    def _cluster(self, sheet: Sheet, y: int, height: int, past: PastView, columns: int, cursor: int, look: Look) -> int:
+    def _cluster(
+        self, sheet: Sheet, y: int, height: int, past: PastView, columns: int, cursor: int, look: DrawContext
+    ) -> int:
         total, jobs = sums(look.view), live_jobs(look.view)
         memory = 100.0 * total.mem_used_bytes / total.mem_total_bytes if total.mem_total_bytes else None
         moves = logic.moves_per_column(past, columns)

@@ -19,7 +19,7 @@ from omview.model.processes import Filter
 from omview.screens import jobs_picture as drawing
 from omview.screens.base import bindings
 from omview.screens.filtered import FilteredScreen
-from omview.widgets.draw_context import Look
+from omview.widgets.draw_context import DrawContext
 from omview.widgets.process_table import scroll_bar
 from omview.widgets.sheet import Hit, Sheet
 
@@ -82,7 +82,7 @@ class JobScreen(FilteredScreen):
         found = (index for index, job in enumerate(self._jobs) if chosen and job.id == chosen.id)
         self._at = next(found, max(0, min(place, len(self._jobs) - 1)))
 
-    def _failed_tasks(self, job: JobView, look: Look) -> Sequence[TaskView] | str:
+    def _failed_tasks(self, job: JobView, look: DrawContext) -> Sequence[TaskView] | str:
         """Return the cached failed tasks of a list, and refresh them if they are outdated."""
         if (queue := logic.list_of(job)) is None or not queue.failed:
             return ()
@@ -133,7 +133,7 @@ class JobScreen(FilteredScreen):
 
     # ---- drawing
 
-    def draw(self, sheet: Sheet, look: Look) -> None:
+    def draw(self, sheet: Sheet, look: DrawContext) -> None:
         self._collect(look.view)
         gap = 2 if sheet.height >= 30 else 1
         drawing.draw_counts(sheet, gap, self._counts)

@@ -16,7 +16,7 @@ from omview.screens.base import bindings
 from omview.screens.filtered import FilteredScreen
 from omview.screens.polling import LogScreen
 from omview.widgets.bars import nice_top
-from omview.widgets.draw_context import Look
+from omview.widgets.draw_context import DrawContext
 from omview.widgets.explanation import draw_answer
 from omview.widgets.move_map import Pointed, draw_map, tile_jobs
 from omview.widgets.moves import between_line, doubts_section, history_head, history_line, in_words, two_lines
@@ -239,7 +239,7 @@ class MigrationScreen(FilteredScreen, LogScreen):
 
     # ---- drawing
 
-    def draw(self, sheet: Sheet, look: Look) -> None:
+    def draw(self, sheet: Sheet, look: DrawContext) -> None:
         running, ended = self._moves(look.view)
         index = self._index()
         y = 2 if sheet.height >= 30 else 1
@@ -267,7 +267,7 @@ class MigrationScreen(FilteredScreen, LogScreen):
             y += 1
         self._history(sheet, y + 1, ended, index - len(running), look)
 
-    def _map(self, sheet: Sheet, y: int, look: Look) -> int:
+    def _map(self, sheet: Sheet, y: int, look: DrawContext) -> int:
         """Draw the map if there is room; return the row below."""
         height = (sheet.height - y) // 2 - 2
         most = move_map.room_for(sheet.width - 4, height) if sheet.height >= 30 else 0
@@ -306,7 +306,7 @@ class MigrationScreen(FilteredScreen, LogScreen):
         draw_map(sheet, self._tiles, move_map.trails(self._tiles, drawn), look, pointed)
         return max(tile.y + tile.height for tile in self._tiles) + 1
 
-    def _history(self, sheet: Sheet, y: int, ended: list[MoveView], index: int, look: Look) -> None:
+    def _history(self, sheet: Sheet, y: int, ended: list[MoveView], index: int, look: DrawContext) -> None:
         freezes = sorted(move.freeze_s for move in ended if move.freeze_s is not None)
         figures: Ink = [(move_log.outcomes(ended), "text b")]
         if freezes and sheet.width >= 76:
@@ -325,7 +325,9 @@ class MigrationScreen(FilteredScreen, LogScreen):
             sheet.put(2, y + 1, f"No moves yet. Select a job and press {key_for('job.migrate')}.", "faint")
         self._log(sheet, y + 2, ended, ended[index] if 0 <= index < len(ended) else None, worst, look)
 
-    def _log(self, sheet: Sheet, y: int, ended: list[MoveView], at: MoveView | None, worst: float, look: Look) -> None:
+    def _log(
+        self, sheet: Sheet, y: int, ended: list[MoveView], at: MoveView | None, worst: float, look: DrawContext
+    ) -> None:
         """Draw the ended moves with what happened between them, and below why the move `at` the cursor was made."""
         entries, rows = self.entries(look), sheet.height - 1 - y
         timed = [(move, look.moments.of_move(move, look.now)) for move in ended]

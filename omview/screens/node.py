@@ -20,9 +20,9 @@ from omview.model.node_words import settings_sentence
 from omview.saved_layouts import State
 from omview.screens.base import bindings
 from omview.screens.node_sections import draw_sections
-from omview.screens.polling import AskingScreen
+from omview.screens.polling import PollingScreen
 from omview.widgets import hardware as hard
-from omview.widgets.draw_context import Look
+from omview.widgets.draw_context import DrawContext
 from omview.widgets.node_charts import charts, load_chart
 from omview.widgets.node_facts import machine
 from omview.widgets.node_rows import lost_words
@@ -36,7 +36,7 @@ SPANS_S = (120.0, 300.0, WINDOW_S, 900.0)
 TRENDS_LEAST = 18  # rows: with fewer the lists need them
 
 
-class NodeScreen(AskingScreen):
+class NodeScreen(PollingScreen):
     """Shows one node. `[` and `]` switch nodes, Tab selects a chart, Enter zooms it, up and down select a job."""
 
     NAME = "node"
@@ -97,10 +97,10 @@ class NodeScreen(AskingScreen):
                 self.om.book.recall(node, past, self.om.clock())
                 self.redraw()
 
-    def _hardware(self, look: Look) -> HardwareView | None:
+    def _hardware(self, look: DrawContext) -> HardwareView | None:
         return None if self._hidden(look) else self.hardware
 
-    def _hidden(self, look: Look) -> bool:
+    def _hidden(self, look: DrawContext) -> bool:
         """Return True if the node's last answer belongs to another moment than the one shown."""
         node = look.node_view(look.node)
         return look.past or node is None or node.state is NodeState.LOST or self._asked != look.node
@@ -121,7 +121,7 @@ class NodeScreen(AskingScreen):
 
     # ---- drawing
 
-    def draw(self, sheet: Sheet, look: Look) -> None:
+    def draw(self, sheet: Sheet, look: DrawContext) -> None:
         look = replace(look, window_s=self.window_s, pane=self.pane)
         node = look.node_view(look.node)
         if node is None:
@@ -155,7 +155,7 @@ class NodeScreen(AskingScreen):
         if self.pane not in self._panes:
             self.pane = "load"
 
-    def _nodes_line(self, sheet: Sheet, y: int, look: Look, node: NodeView) -> None:
+    def _nodes_line(self, sheet: Sheet, y: int, look: DrawContext, node: NodeView) -> None:
         facts = machine(node, look)
         if not look.past:
             criu = "CRIU " + ".".join(map(str, node.info.criu)) if node.info.criu else "no CRIU"
@@ -187,7 +187,7 @@ class NodeScreen(AskingScreen):
                 return
             right = sheet.right(right, y, fact) - 3
 
-    def _lists(self, sheet: Sheet, x: int, y: int, width: int, bottom: int, node: NodeView, look: Look) -> None:
+    def _lists(self, sheet: Sheet, x: int, y: int, width: int, bottom: int, node: NodeView, look: DrawContext) -> None:
         if node.state is NodeState.LOST and not look.past:
             for text in fmt.wrap(lost_words(node, look), width, 4):
                 sheet.put(x, y, text, "bad")
@@ -204,7 +204,7 @@ class NodeScreen(AskingScreen):
             sheet.fill(x - 1, self._line, width + 2, 1, "selrow")
             sheet.put(x - 1, self._line, "▌", "accent")
 
-    def _settings_line(self, sheet: Sheet, y: int, node: NodeView, look: Look) -> None:
+    def _settings_line(self, sheet: Sheet, y: int, node: NodeView, look: DrawContext) -> None:
         """Draw a one-sentence summary of the node's settings, and the key that edits them."""
         settings, x = node.info.settings, 2 if sheet.width >= 120 else 1
         if look.past:

@@ -13,7 +13,7 @@ from omview import format as fmt
 from omview.model.cluster import jobs_away
 from omview.model.decisions import without_kind
 from omview.model.sessions import paths
-from omview.widgets.draw_context import Look
+from omview.widgets.draw_context import DrawContext
 from omview.widgets.gauges import disk_line, gpu_line, is_tight
 from omview.widgets.hardware import Figure
 from omview.widgets.node_facts import job_counts
@@ -43,7 +43,7 @@ def draw_sections(
     width: int,
     bottom: int,
     node: NodeView,
-    look: Look,
+    look: DrawContext,
     seen: SessionsSeen | None,
     job: JobView | None,
     figures: Sequence[Figure],
@@ -80,7 +80,7 @@ def _share(wanted: Sequence[int], room: int, frame: int) -> list[int]:
     return rows
 
 
-def _programs(node: NodeView, look: Look, job: JobView | None) -> Section:
+def _programs(node: NodeView, look: DrawContext, job: JobView | None) -> Section:
     found = [*programs_on(look.view, [node]), *map(of_job, jobs_away(look.view, node.number))]
     own, guests, away, _ = job_counts(node, look)
     counts = (own, fmt.count(own, "job")), (guests, fmt.count(guests, "guest")), (away, f"{away} away")
@@ -92,7 +92,7 @@ def _programs(node: NodeView, look: Look, job: JobView | None) -> Section:
     )
 
 
-def _others(node: NodeView, look: Look, seen: SessionsSeen | None) -> list[Section]:
+def _others(node: NodeView, look: DrawContext, seen: SessionsSeen | None) -> list[Section]:
     gauges = node.gauges or Gauges()
     disks = sorted(gauges.disks, key=lambda disk: not is_tight(disk))
     logins = [path for path in paths(seen, look.view) if path.session.key.node == node.number] if seen else []
@@ -117,7 +117,7 @@ def _figures_line(sheet: Sheet, x: int, y: int, width: int, figures: Sequence[Fi
         sheet.ink(x + index * width // 2, y, [(f"{one.name:<8}", "muted"), *one.value])
 
 
-def _event_line(sheet: Sheet, x: int, y: int, width: int, event: EventView, look: Look) -> None:
+def _event_line(sheet: Sheet, x: int, y: int, width: int, event: EventView, look: DrawContext) -> None:
     at = sheet.put(x, y, fmt.stamp(look.moments.of_event(event, look.now), look.now), "faint") + 2
     text = f"{event.kind} {event.subject}  {without_kind(event.kind, event.text)}"
     sheet.put(at, y, fmt.cut(text, x + width - at), "muted")

@@ -18,7 +18,7 @@ from omview.model.parts import Families
 from omview.saved_layouts import State
 from omview.widgets import frame
 from omview.widgets.canvas import Canvas
-from omview.widgets.draw_context import Carrying, Hint, Look
+from omview.widgets.draw_context import Carrying, DrawContext, Hint
 from omview.widgets.moves import event_line
 from omview.widgets.sheet import Sheet
 
@@ -50,7 +50,7 @@ class PictureScreen(Screen[None]):
 
     # ---- what subclasses fill in
 
-    def draw(self, sheet: Sheet, look: Look) -> None:
+    def draw(self, sheet: Sheet, look: DrawContext) -> None:
         """Draw the rows between header and footer."""
         raise NotImplementedError
 
@@ -165,7 +165,7 @@ class PictureScreen(Screen[None]):
         """Return the canvas; None before it is mounted, and when the app ends."""
         return next((child for child in self.children if isinstance(child, Canvas)), None)
 
-    def _draw_at(self, sheet: Sheet, look: Look) -> None:
+    def _draw_at(self, sheet: Sheet, look: DrawContext) -> None:
         """Draw the chosen moment, or say why that is impossible."""
         travel = self.om.travel
         then = travel.look(look) if self.TRAVELS else look
@@ -214,7 +214,7 @@ class PictureScreen(Screen[None]):
         return bool(reason)
 
 
-def draw_unkept(sheet: Sheet, look: Look, what: str) -> None:
+def draw_unkept(sheet: Sheet, look: DrawContext, what: str) -> None:
     """Draw the events until a past moment, for screens whose own data no history holds."""
     y = 3 if sheet.height >= 30 else 2
     sheet.put(2, y, f"History does not record {what}. Events until {fmt.clock(look.now)}:", "muted")

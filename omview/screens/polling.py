@@ -10,7 +10,7 @@ from textual.worker import Worker
 from omcore.types import replace
 from omview.model.decisions import Entry, entries
 from omview.screens.base import OmScreen
-from omview.widgets.draw_context import Look
+from omview.widgets.draw_context import DrawContext
 
 if TYPE_CHECKING:
     from omcore.cluster.protocol.requests import Decisions
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 AHEAD_S = 300.0  # prefetch this far beyond a past moment, for stepping forward
 
 
-class AskingScreen(OmScreen):
+class PollingScreen(OmScreen):
     """A screen that runs `follow` until the user leaves it or the engine disconnects."""
 
     def __init__(self) -> None:
@@ -49,7 +49,7 @@ class AskingScreen(OmScreen):
             self.ask()
 
 
-class LogScreen(AskingScreen):
+class LogScreen(PollingScreen):
     """A screen that merges the decisions of all balancers and the events of all nodes into one log."""
 
     def __init__(self) -> None:
@@ -77,7 +77,7 @@ class LogScreen(AskingScreen):
         self._job = self._job if about else ""
         return replace(told, decisions=told.decisions + about, moves=told.moves + older.moves)
 
-    def with_kept_moves(self, look: Look) -> Look:
+    def with_kept_moves(self, look: DrawContext) -> DrawContext:
         """Return `look` extended with the older moves that the explanations refer to."""
         late = look.now - self._arrived
         kept = (replace(one, started_age_s=one.started_age_s + late) for one in (self.told.moves if self.told else ()))
@@ -97,7 +97,7 @@ class LogScreen(AskingScreen):
         self.error = reason
         self.redraw()
 
-    def entries(self, look: Look) -> tuple[Entry, ...]:
+    def entries(self, look: DrawContext) -> tuple[Entry, ...]:
         """Return the log up to the moment that is shown, newest first."""
         events = [(event, look.moments.of_event(event, look.now)) for event in look.view.events]
         every = entries(self.told.decisions if self.told else (), events, look.view, self._arrived or look.now)

@@ -17,9 +17,9 @@ from omview.dialogs.many_jobs import ask_many
 from omview.model import processes as procs
 from omview.model.bulk import Verb
 from omview.model.cluster import node_name
-from omview.model.machinery import holds
 from omview.model.process_list import ProcList
 from omview.model.processes import Filter
+from omview.model.system_processes import kill_consequences
 from omview.saved_layouts import State
 from omview.screens.base import bindings
 from omview.screens.filtered import FilteredScreen
@@ -27,7 +27,7 @@ from omview.screens.forecasts import Forecasts
 from omview.screens.row_questions import RowQuestions
 from omview.widgets import details, process_table, program
 from omview.widgets import processes as drawing
-from omview.widgets.draw_context import Look
+from omview.widgets.draw_context import DrawContext
 from omview.widgets.filter_bar import draw_bar
 from omview.widgets.sheet import Hit, Ink, Sheet
 
@@ -149,7 +149,7 @@ class ProcessScreen(FilteredScreen):
         self._listen()
         self.redraw()
 
-    def _keep_following(self, look: Look) -> None:
+    def _keep_following(self, look: DrawContext) -> None:
         """Show the node to which the followed process moved; say so when it ended."""
         followed = self.list.followed
         if followed is None:
@@ -194,11 +194,11 @@ class ProcessScreen(FilteredScreen):
 
     def kill_warning(self) -> str:
         proc = self.proc_at_cursor()
-        return holds(proc, self.list.book.procs.values(), self.om.view) if proc is not None else ""
+        return kill_consequences(proc, self.list.book.procs.values(), self.om.view) if proc is not None else ""
 
     # ---- drawing
 
-    def draw(self, sheet: Sheet, look: Look) -> None:
+    def draw(self, sheet: Sheet, look: DrawContext) -> None:
         self.list.update(look.view, look.now)
         self._keep_following(look)
         y = 1
@@ -303,9 +303,9 @@ class ProcessScreen(FilteredScreen):
         """Show files, sockets, limits and environment of the process."""
         proc = self.proc_at_cursor()
         if proc is not None and self.may("inside"):
-            from omview.dialogs.process_details import InsideDialog
+            from omview.dialogs.process_details import ProcessDetailsDialog
 
-            self.app.push_screen(InsideDialog(proc))
+            self.app.push_screen(ProcessDetailsDialog(proc))
 
     def action_renice(self) -> None:
         """Ask for the new niceness of the process."""

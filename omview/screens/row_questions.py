@@ -15,7 +15,7 @@ from omview.model.output import Printed
 from omview.model.process_list import ProcList
 from omview.screens.base import OmScreen
 from omview.screens.forecasts import REST_S
-from omview.widgets.draw_context import Look
+from omview.widgets.draw_context import DrawContext
 
 CREDIT_S, SHARE = 2.0, 0.01  # engine time for unselected rows: the initial budget, and the share of each second
 TAIL_BYTES, TAIL_S = 4096, 1.0
@@ -31,7 +31,7 @@ class RowQuestions:
         self._spent_until = float("-inf")  # monotonic: until then the share is used up
         self._tail: tuple[JobId, Printed] | None = None
 
-    def check_rows(self, look: Look, *, column: bool) -> None:
+    def check_rows(self, look: DrawContext, *, column: bool) -> None:
         """Check whether the selected row can be adopted; with `column`, also visible busy or terminal processes.
 
         One check costs as much as running the app for a second, so idle daemons are skipped.
@@ -40,7 +40,7 @@ class RowQuestions:
         if idle and self._screen.om.feed.current and look.live and self._next(look, column):
             self._checking = self._screen.run_worker(partial(self._check, look, column), group="adoptable")
 
-    def _next(self, look: Look, column: bool) -> ProcKey | None:
+    def _next(self, look: DrawContext, column: bool) -> ProcKey | None:
         shown, at = self._list, self._list.current()
         key = shown.adoptable.due([at.proc] if at else [], look.view, look.now, cursor=True)
         if key is None and column and self._spent_until < time.monotonic():
@@ -52,7 +52,7 @@ class RowQuestions:
             return shown.adoptable.due(rows, look.view, look.now, cursor=False)
         return key
 
-    async def _check(self, look: Look, column: bool) -> None:
+    async def _check(self, look: DrawContext, column: bool) -> None:
         while self._screen.is_current and (key := self._next(look, column)) is not None:
             began, checks = time.monotonic(), None
             with suppress(OmError):  # it stays unknown

@@ -14,9 +14,9 @@ from omview.model.sessions import GROUPS, Group, GroupBy, Path, groups, in_words
 from omview.saved_layouts import State
 from omview.screens.base import bindings
 from omview.screens.filtered import FilteredScreen
-from omview.screens.polling import AskingScreen
+from omview.screens.polling import PollingScreen
 from omview.widgets import sessions as drawing
-from omview.widgets.draw_context import Look
+from omview.widgets.draw_context import DrawContext
 from omview.widgets.process_table import scroll_bar
 from omview.widgets.sheet import Hit, Sheet
 
@@ -27,7 +27,7 @@ TREE_ROWS = 7
 EXAMPLES = ("ana", "node=atlas", "from=laptop", "idle>1h", "!chain", "command=*vim*")
 
 
-class SessionScreen(FilteredScreen, AskingScreen):
+class SessionScreen(FilteredScreen, PollingScreen):
     """The sessions in groups, and below them processes and path of the chosen one."""
 
     NAME = "sessions"
@@ -106,7 +106,7 @@ class SessionScreen(FilteredScreen, AskingScreen):
 
     # ---- drawing
 
-    def draw(self, sheet: Sheet, look: Look) -> None:
+    def draw(self, sheet: Sheet, look: DrawContext) -> None:
         y = 2 if sheet.height >= 30 else 1
         every = self._paths()
         self._line = None
@@ -151,7 +151,7 @@ class SessionScreen(FilteredScreen, AskingScreen):
         if extra and bottom - y >= 3:
             drawing.draw_lately(sheet, 2, y, sheet.width - 4, min(bottom - y, 12), self.seen.events, look)
 
-    def _below(self, sheet: Sheet, y: int, height: int, at: Path, every: tuple[Path, ...], look: Look) -> None:
+    def _below(self, sheet: Sheet, y: int, height: int, at: Path, every: tuple[Path, ...], look: DrawContext) -> None:
         if sheet.width >= 130:
             half = sheet.width // 2
             drawing.draw_tree(sheet, 2, y, half - 4, height - 1, at.session, look)
@@ -159,7 +159,7 @@ class SessionScreen(FilteredScreen, AskingScreen):
         else:
             drawing.draw_tree(sheet, 2, y, sheet.width - 4, height - (1 if height > 5 else 0), at.session, look)
 
-    def _list(self, sheet: Sheet, y: int, bottom: int, look: Look) -> int:
+    def _list(self, sheet: Sheet, y: int, bottom: int, look: DrawContext) -> int:
         """Draw the list between two rows; return the row below."""
         columns = drawing.plan(sheet.width)
         drawing.draw_head(sheet, y, columns, self.by)

@@ -20,7 +20,7 @@ from omcore.errors import EngineUnreachable, OmError
 from omcore.host.linux.raw_terminal import RawTerminal, foreground
 from omcore.types import JobId, RunSpec
 from omview.terminal.caller import Caller, window_size
-from omview.terminal.courier import Courier, Errand
+from omview.terminal.courier import Courier, DescriptorSession
 from omview.terminal.delivery import DIFFERS, Deliveries
 from omview.terminal.writer import Writer
 
@@ -84,8 +84,8 @@ class Attachment:
         self._escape = Escape() if escape else None
         self._stream: Stream | None = None
         self._job: JobId | None = None
-        self._begin_errand: Callable[[requests.Attached], Errand | None] = lambda item: None
-        self._errand: Errand | None = None
+        self._begin_errand: Callable[[requests.Attached], DescriptorSession | None] = lambda item: None
+        self._errand: DescriptorSession | None = None
         self._tty: tuple[int, ...] = ()
         self._caller = Caller()
         self._raw: RawTerminal | None = None

@@ -131,11 +131,11 @@ class Courier:
         self._connect = connect
         self._many = many
 
-    def begin(self, client: SocketClient, job: requests.Attached) -> Errand | None:
+    def begin(self, client: SocketClient, job: requests.Attached) -> DescriptorSession | None:
         """Serve the descriptors of a job over this connection, and over new ones if the engine is restarted."""
         if not job.descriptors and (self.ends or self._others):
             self.say(TOO_OLD)
-        return Errand(self, client, self._connect, job.job) if job.descriptors and self.ends else None
+        return DescriptorSession(self, client, self._connect, job.job) if job.descriptors and self.ends else None
 
     def release(self, fd: int) -> None:
         """Let go of a descriptor that the job has closed, so that the process at its other end notices."""
@@ -149,7 +149,7 @@ class Courier:
             os.close(null)
 
 
-class Errand:
+class DescriptorSession:
     """Serves the caller's descriptors to one job; `failed` is set if input or output was lost."""
 
     def __init__(self, courier: Courier, client: SocketClient, connect: Connect, job: JobId) -> None:

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 from omcore.types import JobView, PastProgram
 from omview import format as fmt
 from omview.model.cluster import job_label, job_sign, live_jobs, node_name
-from omview.widgets.draw_context import Look
+from omview.widgets.draw_context import DrawContext
 from omview.widgets.programs import cpu_ink
 from omview.widgets.sheet import Sheet
 
@@ -15,7 +15,9 @@ if TYPE_CHECKING:
     from omcore.cluster.protocol.requests import ThenSeen
 
 
-def draw_busiest(sheet: Sheet, x: int, y: int, width: int, bottom: int, then: ThenSeen | None, look: Look) -> None:
+def draw_busiest(
+    sheet: Sheet, x: int, y: int, width: int, bottom: int, then: ThenSeen | None, look: DrawContext
+) -> None:
     """Draw the busiest programs of a past moment with user, node and CPU, plus the current CPU of live jobs."""
     silent = [node_name(look.view, number) for number in then.silent] if then is not None else []
     head = f"no answer: {', '.join(silent)}" if silent else ""
@@ -34,7 +36,7 @@ def draw_busiest(sheet: Sheet, x: int, y: int, width: int, bottom: int, then: Th
 
 
 def _row(
-    sheet: Sheet, x: int, y: int, width: int, one: PastProgram, node: int, job: JobView | None, look: Look
+    sheet: Sheet, x: int, y: int, width: int, one: PastProgram, node: int, job: JobView | None, look: DrawContext
 ) -> None:
     sign = job_sign(job) if job is not None else ("●", "own") if one.job else job_sign(None)
     sheet.put(x, y, *sign)

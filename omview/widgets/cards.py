@@ -7,7 +7,7 @@ from omview import format as fmt
 from omview.model.cluster import node_sign
 from omview.model.node_words import state_words
 from omview.widgets.bars import LOAD_TOP, area, fit_top, level, share_bar
-from omview.widgets.draw_context import Look
+from omview.widgets.draw_context import DrawContext
 from omview.widgets.gauges import is_tight
 from omview.widgets.node_facts import job_counts, machine, memory
 from omview.widgets.programs import program_line, programs_on
@@ -18,7 +18,7 @@ _FIGURES = 22  # columns for the figures beside the chart
 
 
 def card(
-    sheet: Sheet, x: int, y: int, width: int, height: int, node: NodeView, look: Look, top: float, most: int
+    sheet: Sheet, x: int, y: int, width: int, height: int, node: NodeView, look: DrawContext, top: float, most: int
 ) -> None:
     """Draw a card.  All cards share the scale's end `top`, and leave room for `most` jobs."""
     chosen = node.number == look.node
@@ -48,7 +48,7 @@ def card(
         program_line(sheet, x + 2, line, min(width - 4, 100), one, look.view, node.number)
 
 
-def _title(sheet: Sheet, x: int, y: int, width: int, node: NodeView, look: Look, chosen: bool) -> None:
+def _title(sheet: Sheet, x: int, y: int, width: int, node: NodeView, look: DrawContext, chosen: bool) -> None:
     sheet.fill(x, y, width, 1, "selrow" if chosen else "panel")
     sign, spec = node_sign(node, look.view)
     if node.number in look.tagged:
@@ -73,7 +73,7 @@ def set_words(node: NodeView) -> tuple[str, ...]:
 
 
 def _chart(
-    sheet: Sheet, x: int, y: int, width: int, height: int, node: NodeView, look: Look, top: float, *, axis: bool
+    sheet: Sheet, x: int, y: int, width: int, height: int, node: NodeView, look: DrawContext, top: float, *, axis: bool
 ) -> None:
     scale = fit_top(top, height)
     columns = look.book.columns(node.number, "load", width, look.now)
@@ -94,14 +94,14 @@ def labels(sheet: Sheet, end: int, y: int, height: int, scale: float) -> None:
         sheet.right(end, y + height - 1, [("0.0", "faint")])
 
 
-def _figures(sheet: Sheet, x: int, y: int, room: int, node: NodeView, look: Look) -> None:
+def _figures(sheet: Sheet, x: int, y: int, room: int, node: NodeView, look: DrawContext) -> None:
     for row, (name, value, unit) in enumerate(figures(node, look)[:room]):
         sheet.put(x, y + row, name, "muted")
         sheet.right(x + 11, y + row, [value])
         sheet.put(x + 12, y + row, unit, "faint")
 
 
-def figures(node: NodeView, look: Look) -> list[tuple[str, tuple[str, str], str]]:
+def figures(node: NodeView, look: DrawContext) -> list[tuple[str, tuple[str, str], str]]:
     """Return the name, (value, style) and unit of each metric of a node. A lost node also gets a `lost` row."""
     sample = node.sample
     if node.age_s is None:
@@ -131,7 +131,7 @@ def figures(node: NodeView, look: Look) -> list[tuple[str, tuple[str, str], str]
     return rows
 
 
-def _shares(sheet: Sheet, x: int, y: int, width: int, node: NodeView, look: Look) -> None:
+def _shares(sheet: Sheet, x: int, y: int, width: int, node: NodeView, look: DrawContext) -> None:
     sample = node.sample
     start = sheet.right(x + width, y, memory(sample.mem_used_bytes, sample.mem_total_bytes, look))
     bar = max(6, (start - 2 - x - 4 - 3 - 4) // 2)
@@ -143,7 +143,7 @@ def _shares(sheet: Sheet, x: int, y: int, width: int, node: NodeView, look: Look
     share_bar(sheet, x + 8 + bar + 3, y, bar, share, "busy" if share >= 0.9 else "mem")
 
 
-def _jobs_line(sheet: Sheet, x: int, y: int, width: int, node: NodeView, look: Look) -> None:
+def _jobs_line(sheet: Sheet, x: int, y: int, width: int, node: NodeView, look: DrawContext) -> None:
     own, guests, away, locked = job_counts(node, look)
     at = sheet.put(x, y, "jobs", "muted") + 1
     if not own + guests + away:

@@ -15,7 +15,7 @@ from omview.model.cluster import job_label, job_sign, movable, move_share, node_
 from omview.model.parts import Families
 from omview.model.recent_usage import SPAN_S, Trails
 from omview.widgets.bars import area, gain_bar, level, nice_top, share_bar
-from omview.widgets.draw_context import Look
+from omview.widgets.draw_context import DrawContext
 from omview.widgets.moves import _RESULT, moves_of, route_short, running_words
 from omview.widgets.node_facts import rate_ink
 from omview.widgets.sheet import Ink, Sheet
@@ -56,7 +56,7 @@ class About(msgspec.Struct, frozen=True):
         )
 
 
-def side(sheet: Sheet, x: int, y: int, width: int, height: int, about: About, look: Look) -> None:
+def side(sheet: Sheet, x: int, y: int, width: int, height: int, about: About, look: DrawContext) -> None:
     """Draw a process's details in the side pane or full screen, with as many sections as fit."""
     seen, plan, trails = about.seen, about.plan, about.trails
     sheet.clear(x, y, width, height, "surface")
@@ -109,7 +109,7 @@ def _trail(sheet: Sheet, x: int, y: int, width: int, height: int, values: Sequen
     return y + rows
 
 
-def _facts(seen: Seen, look: Look) -> list[tuple[str, Ink]]:
+def _facts(seen: Seen, look: DrawContext) -> list[tuple[str, Ink]]:
     proc, job = seen.proc, seen.job
     facts: list[tuple[str, Ink]] = [
         (
@@ -220,7 +220,9 @@ def _checks(checks: Iterable[Check]) -> Iterator[tuple[str, str, str, str]]:
             yield " ", "faint", check.hint, "muted"
 
 
-def _targets(sheet: Sheet, x: int, y: int, width: int, bottom: int, look: Look, plan: MovePlan | str | None) -> int:
+def _targets(
+    sheet: Sheet, x: int, y: int, width: int, bottom: int, look: DrawContext, plan: MovePlan | str | None
+) -> int:
     if not isinstance(plan, MovePlan):
         return y
     targets = [target for target in plan.targets if target.node != plan.source]
@@ -250,7 +252,9 @@ def _targets(sheet: Sheet, x: int, y: int, width: int, bottom: int, look: Look, 
     return _obstacles(sheet, x, y + 2, width, bottom, targets, look)
 
 
-def _obstacles(sheet: Sheet, x: int, y: int, width: int, bottom: int, targets: Sequence[Forecast], look: Look) -> int:
+def _obstacles(
+    sheet: Sheet, x: int, y: int, width: int, bottom: int, targets: Sequence[Forecast], look: DrawContext
+) -> int:
     """Draw each destination's problems and their fixes, if there is room."""
     told = [target for target in targets if target.checks]
     if not told or y + 2 >= bottom or width < OBSTACLES_FROM:
@@ -271,7 +275,7 @@ def _obstacles(sheet: Sheet, x: int, y: int, width: int, bottom: int, targets: S
     return y + 2
 
 
-def _moves(sheet: Sheet, x: int, y: int, width: int, bottom: int, seen: Seen, look: Look) -> int:
+def _moves(sheet: Sheet, x: int, y: int, width: int, bottom: int, seen: Seen, look: DrawContext) -> int:
     assert seen.job is not None
     moves = moves_of(look, seen.job)
     if not moves or y + 2 >= bottom:
@@ -291,7 +295,7 @@ def _moves(sheet: Sheet, x: int, y: int, width: int, bottom: int, seen: Seen, lo
     return y + 3
 
 
-def below(sheet: Sheet, y: int, about: About, look: Look) -> None:
+def below(sheet: Sheet, y: int, about: About, look: DrawContext) -> None:
     """Draw four lines at the bottom: name, home and moves, best target or running move, command."""
     width, seen = sheet.width, about.seen
     job, proc = seen.job, seen.proc
@@ -340,7 +344,7 @@ def _parts(sheet: Sheet, x: int, y: int, parts: list[Ink]) -> None:
         x = sheet.ink(x, y, part) + 3
 
 
-def _second(sheet: Sheet, y: int, about: About, look: Look) -> None:
+def _second(sheet: Sheet, y: int, about: About, look: DrawContext) -> None:
     job, plan, width = about.seen.job, about.plan, sheet.width
     if job is None:
         sheet.put(2, y, fmt.cut(about.no_job, width - 4), "muted")

@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from omcore.types import ClusterView, JobView, MoveView, NodeView
-from omview.model.cluster import WINDOW_S, Book, Columns, Metric, Moments
+from omview.model.cluster import WINDOW_S, Columns, Metric, MetricHistory, Moments
 from omview.widgets.sheet import Ink
 
 
@@ -36,11 +36,11 @@ class Carrying(msgspec.Struct, frozen=True):
     why_not: str = ""  # why it cannot go there
 
 
-class Look(msgspec.Struct, frozen=True):
+class DrawContext(msgspec.Struct, frozen=True):
     """The data needed to draw one frame."""
 
     view: ClusterView
-    book: Book
+    book: MetricHistory
     moments: Moments
     now: float
     behind_s: float = 0.0  # since the view arrived

@@ -10,10 +10,10 @@ from omcore.types import Considered, DecisionView, MoveView, Step, Weighed
 from omview import format as fmt
 from omview.commands import key_for
 from omview.model.cluster import Columns, job_label, node_name, per_core
-from omview.model.decisions import Entry, answer, failed, measured, move_of, question, stands, verdict
+from omview.model.decisions import Entry, answer, considered_job_sign, failed, measured, move_of, question, verdict
 from omview.widgets.bars import LOAD_TOP, area, fit_top, gain_bar, nice_top
 from omview.widgets.cards import labels
-from omview.widgets.draw_context import Look
+from omview.widgets.draw_context import DrawContext
 from omview.widgets.sheet import Ink, Sheet
 
 BAR = 12
@@ -31,7 +31,7 @@ class Part(msgspec.Struct, frozen=True):
     rank: int  # what is drawn first where there is little room
 
 
-def draw_answer(sheet: Sheet, x: int, y: int, width: int, height: int, entry: Entry, look: Look) -> None:
+def draw_answer(sheet: Sheet, x: int, y: int, width: int, height: int, entry: Entry, look: DrawContext) -> None:
     """Draw the explanation of a log entry in `height` rows, dropping the least important sections first."""
     end = y + height
     sheet.title(x, y, width, fmt.cut(question(entry, look.view), width - 12), [(fmt.clock(entry.at), "muted")])
@@ -56,7 +56,7 @@ def draw_answer(sheet: Sheet, x: int, y: int, width: int, height: int, entry: En
             y += part.least + more
 
 
-def _parts(sheet: Sheet, x: int, width: int, entry: Entry, look: Look) -> list[Part]:
+def _parts(sheet: Sheet, x: int, width: int, entry: Entry, look: DrawContext) -> list[Part]:
     """Return the sections that have content, from top to bottom."""
     parts = []
     one = entry.decision
@@ -68,7 +68,7 @@ def _parts(sheet: Sheet, x: int, width: int, entry: Entry, look: Look) -> list[P
         most = len(one.weighed) + 2
         parts.append(Part(min(most, 4), most, lambda y, rows: _weighed(sheet, x, y, width, rows, one, look), 1))
     if move is not None and move.total_s is not None:
-        parts.append(Part(4, 4, lambda y, rows: _came(sheet, x, y, width, move), 0))
+        parts.append(Part(4, 4, lambda y, rows: _draw_outcome(sheet, x, y, width, move), 0))
     around = _around(entry, width, look)
     if around:
         rows = CHART_ROWS + 2
@@ -78,7 +78,7 @@ def _parts(sheet: Sheet, x: int, width: int, entry: Entry, look: Look) -> list[P
     return parts
 
 
-def _draw_considered(sheet: Sheet, x: int, y: int, width: int, rows: int, one: DecisionView, look: Look) -> None:
+def _draw_considered(sheet: Sheet, x: int, y: int, width: int, rows: int, one: DecisionView, look: DrawContext) -> None:
     """Draw the nodes that the balancer considered, with their loads then, with and without the job."""
     sheet.title(x, y, width, "Nodes considered", [("values at that time", "muted")])
     load = x + 14 + BAR + 1
@@ -93,7 +93,7 @@ def _draw_considered(sheet: Sheet, x: int, y: int, width: int, rows: int, one: D
         _node(sheet, x, row, width, seen, top, look)
 
 
-def _node(sheet: Sheet, x: int, y: int, width: int, seen: Considered, top: float, look: Look) -> None:
+def _node(sheet: Sheet, x: int, y: int, width: int, seen: Considered, top: float, look: DrawContext) -> None:
     sign, spec, words = verdict(seen)
     then = per_core(look.view, seen.node, seen.load)
     with_it = then if seen.load_with is None else per_core(look.view, seen.node, seen.load_with)
@@ -111,7 +111,7 @@ def _node(sheet: Sheet, x: int, y: int, width: int, seen: Considered, top: float
     sheet.put(load + 23, y, fmt.cut(words, room), spec if sign != fmt.ZERO else "muted")
 
 
-def _weighed(sheet: Sheet, x: int, y: int, width: int, rows: int, one: DecisionView, look: Look) -> None:
+def _weighed(sheet: Sheet, x: int, y: int, width: int, rows: int, one: DecisionView, look: DrawContext) -> None:
     """Draw the jobs that the balancer considered: their load, the expected gain, and the verdict."""
     sheet.title(x, y, width, "Why this job and not another" if one.job else "Why none of the jobs here")
     sheet.put(x + 2, y + 1, "job", "faint")
@@ -125,7 +125,7 @@ def _weighed(sheet: Sheet, x: int, y: int, width: int, rows: int, one: DecisionV
 
 
 def _job(sheet: Sheet, x: int, y: int, width: int, job: Weighed, one: DecisionView, name: str) -> None:
-    sign, spec = stands(job, one)
+    sign, spec = considered_job_sign(job, one)
     chosen = job.job == one.job
     sheet.put(x, y, sign, spec)
     sheet.put(x + 2, y, fmt.cut_middle(name, 14), "text b" if chosen else "text")
@@ -144,7 +144,7 @@ def _fitting(sheet: Sheet, x: int, last: int, count: int, rows: int) -> int:
     return rows - 1
 
 
-def _came(sheet: Sheet, x: int, y: int, width: int, move: MoveView) -> None:
+def _draw_outcome(sheet: Sheet, x: int, y: int, width: int, move: MoveView) -> None:
     """Draw what the move was expected to take and what it took."""
     rows = measured(move)
     pairs = [(said, was) for _, said, was in rows if said is not None and was is not None]
@@ -166,7 +166,7 @@ def _came(sheet: Sheet, x: int, y: int, width: int, move: MoveView) -> None:
     sheet.ink(x + 44, y + 2, size)
 
 
-def _around(entry: Entry, width: int, look: Look) -> list[tuple[int, Columns]]:
+def _around(entry: Entry, width: int, look: DrawContext) -> list[tuple[int, Columns]]:
     """Return the loads of source and target before and after the move; nothing if there was none."""
     one = entry.decision
     if one is None or one.dest is None or failed(one) or width < 60:
@@ -176,7 +176,9 @@ def _around(entry: Entry, width: int, look: Look) -> list[tuple[int, Columns]]:
     return found if any(value is not None for _, columns in found for value in columns.values) else []
 
 
-def _draw_around(sheet: Sheet, x: int, y: int, width: int, around: list[tuple[int, Columns]], look: Look) -> None:
+def _draw_around(
+    sheet: Sheet, x: int, y: int, width: int, around: list[tuple[int, Columns]], look: DrawContext
+) -> None:
     """Draw two charts on one scale, with the moment of the move marked."""
     half = (width - 3) // 2
     top = fit_top(nice_top([value for _, columns in around for value in columns.values], LOAD_TOP), CHART_ROWS)

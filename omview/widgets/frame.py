@@ -9,7 +9,7 @@ from omview import format as fmt
 from omview.commands import Command, Situation, by_id, footer, key_for, key_name, label
 from omview.model.cluster import job_label, node_sign, sums
 from omview.widgets.bars import level, nice_top, plain_bar
-from omview.widgets.draw_context import Carrying, Hint, Look, Toast
+from omview.widgets.draw_context import Carrying, DrawContext, Hint, Toast
 from omview.widgets.sheet import Ink, Sheet
 
 TABS = (
@@ -28,7 +28,7 @@ TOAST_WIDTH = 54
 HINT_ROWS = 6
 
 
-def header(sheet: Sheet, screen: str, look: Look | None, state: Ink, now: float, past: str = "") -> None:
+def header(sheet: Sheet, screen: str, look: DrawContext | None, state: Ink, now: float, past: str = "") -> None:
     """Draw row 0: name, tabs, state and clock, leaving out what does not fit.  `past` replaces the state."""
     width = sheet.width
     sheet.fill(0, 0, width, 1, "surface")
@@ -158,7 +158,7 @@ def draw_hint(sheet: Sheet, hint: Hint) -> None:
         sheet.put(x + 2, row, line, "text")
 
 
-def draw_tiny(sheet: Sheet, look: Look | None, now: float, moving: int) -> None:
+def draw_tiny(sheet: Sheet, look: DrawContext | None, now: float, moving: int) -> None:
     """Draw windows smaller than 60x16: sums, a load bar for each node, and a hint to enlarge the window."""
     width, height = sheet.width, sheet.height
     if width < NAME_ONLY[0] or height < NAME_ONLY[1]:

@@ -10,7 +10,7 @@ from omcore.types import HardwareView, NodeView
 from omview import format as fmt
 from omview.model.cluster import Metric
 from omview.widgets.bars import share_bar, trend
-from omview.widgets.draw_context import Look
+from omview.widgets.draw_context import DrawContext
 from omview.widgets.node_facts import rate_ink
 from omview.widgets.sheet import Ink, Sheet
 
@@ -156,7 +156,7 @@ def every(node: NodeView, view: HardwareView) -> list[Figure]:
 
 
 def trends(
-    sheet: Sheet, x: int, y: int, width: int, rows: int, figures: Sequence[Figure], node: NodeView, look: Look
+    sheet: Sheet, x: int, y: int, width: int, rows: int, figures: Sequence[Figure], node: NodeView, look: DrawContext
 ) -> int:
     """Draw each metric with its history in a line, several beside each other; return the number of rows."""
     if not figures:

@@ -10,7 +10,7 @@ from omcore.types import NodeState, NodeView
 from omview import format as fmt
 from omview.model.node_bars import Display, groups, heat
 from omview.widgets.bars import level, plain_bar, share_bar
-from omview.widgets.draw_context import Look
+from omview.widgets.draw_context import DrawContext
 from omview.widgets.sheet import Ink, Sheet
 
 SIZES = (5, 2, 1)  # columns per node; at size 1, two nodes share a cell, one above the other
@@ -55,7 +55,7 @@ def plan(nodes: Sequence[NodeView], width: int, room: int, smallest: int) -> Pla
     return Plan(SIZES[-1], room, 0)
 
 
-def heatmap(sheet: Sheet, y: int, nodes: Sequence[NodeView], look: Look, display: Display, how: Plan) -> Grid:
+def heatmap(sheet: Sheet, y: int, nodes: Sequence[NodeView], look: DrawContext, display: Display, how: Plan) -> Grid:
     """Draw the heat map, scrolled to the selected node. Return the grid of nodes, for the arrow keys."""
     width = sheet.width - 4 - how.side
     words = {5: "", 2: "in tenths   ", 1: "a node is half a cell   "}[how.size] if display.colour == "load" else ""
@@ -80,7 +80,7 @@ def _warmth(node: NodeView, display: Display) -> int:
     return heat(value if display.colour == "load" else value / display.least)
 
 
-def _cell(sheet: Sheet, x: int, y: int, size: int, node: NodeView, look: Look, display: Display) -> None:
+def _cell(sheet: Sheet, x: int, y: int, size: int, node: NodeView, look: DrawContext, display: Display) -> None:
     value = display.of(node)
     sheet.hit(x, y, size, 1, "node", node.number)
     if value is None:
@@ -105,7 +105,9 @@ def _cell(sheet: Sheet, x: int, y: int, size: int, node: NodeView, look: Look, d
         sheet.put(x, y, "+" if size > 2 else "++", sheet.specs[y][x].partition(" ")[0] + " b")
 
 
-def _halves(sheet: Sheet, y: int, rows: list[tuple[str, Sequence[NodeView]]], look: Look, display: Display) -> None:
+def _halves(
+    sheet: Sheet, y: int, rows: list[tuple[str, Sequence[NodeView]]], look: DrawContext, display: Display
+) -> None:
     """Draw two nodes in a cell: the upper as its character, the lower as its background."""
     for at in range(0, len(rows), 2):
         line = y + at // 2
@@ -121,7 +123,7 @@ def _halves(sheet: Sheet, y: int, rows: list[tuple[str, Sequence[NodeView]]], lo
             sheet.hit(x, line, 1, 1, "node", node.number)
 
 
-def _ground(node: NodeView | None, look: Look, display: Display) -> str:
+def _ground(node: NodeView | None, look: DrawContext, display: Display) -> str:
     if node is None:
         return "bg"
     if node.number == look.node:
@@ -132,7 +134,7 @@ def _ground(node: NodeView | None, look: Look, display: Display) -> str:
 # ---- beside the map
 
 
-def census(sheet: Sheet, x: int, y: int, width: int, height: int, nodes: Sequence[NodeView], look: Look) -> None:
+def census(sheet: Sheet, x: int, y: int, width: int, height: int, nodes: Sequence[NodeView], look: DrawContext) -> None:
     """Draw how the load is spread, the busiest and emptiest nodes, the age of metrics, and who is missing."""
     end = y + height
     known = [node for node in nodes if node.age_s is not None and node.state is not NodeState.LOST]
@@ -176,7 +178,7 @@ def _spread(sheet: Sheet, x: int, y: int, width: int, known: Sequence[NodeView])
     return y + len(steps) + 1
 
 
-def _ages(sheet: Sheet, x: int, y: int, width: int, known: Sequence[NodeView], look: Look) -> int:
+def _ages(sheet: Sheet, x: int, y: int, width: int, known: Sequence[NodeView], look: DrawContext) -> int:
     sheet.title(x, y, width, "Age of the data")
     ages = [look.age(node) or 0.0 for node in known]
     low = 0.0

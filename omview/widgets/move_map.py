@@ -21,7 +21,7 @@ from omview.model.cluster import (
 )
 from omview.model.move_map import Tile, Trail
 from omview.widgets.bars import level, load_bar, nice_top, plain_bar
-from omview.widgets.draw_context import Look
+from omview.widgets.draw_context import DrawContext
 from omview.widgets.moves import running_words
 from omview.widgets.node_facts import job_counts, news
 from omview.widgets.programs import cpu_ink
@@ -39,7 +39,7 @@ class Pointed(msgspec.Struct, frozen=True):
     focused: bool = True
 
 
-def draw_map(sheet: Sheet, placed: list[Tile], trails: list[Trail], look: Look, pointed: Pointed) -> None:
+def draw_map(sheet: Sheet, placed: list[Tile], trails: list[Trail], look: DrawContext, pointed: Pointed) -> None:
     """Draw the map of moves: the lines (most important on top), their labels where they fit, then the tiles."""
     nodes = {node.number: node for node in look.view.nodes}
     scale = nice_top([nodes[tile.node].sample.load for tile in placed], 2.5)
@@ -54,7 +54,7 @@ def draw_map(sheet: Sheet, placed: list[Tile], trails: list[Trail], look: Look, 
 # ---- tiles
 
 
-def _tile(sheet: Sheet, tile: Tile, node: NodeView, look: Look, scale: float, pointed: Pointed) -> None:
+def _tile(sheet: Sheet, tile: Tile, node: NodeView, look: DrawContext, scale: float, pointed: Pointed) -> None:
     x, y, width = tile.x, tile.y, tile.width
     chosen = node.number == (pointed.target if pointed.aiming else look.node)
     why_not = refusal(look.view, pointed.aiming, node.number) if pointed.aiming else ""
@@ -103,7 +103,7 @@ class _Line(msgspec.Struct, frozen=True):
     here: bool = True
 
 
-def _lines(node: NodeView, look: Look) -> list[_Line]:
+def _lines(node: NodeView, look: DrawContext) -> list[_Line]:
     """Return a tile's lines: the node's arriving jobs, those running on it, and those away from it."""
     jobs = {job.id: job for job in look.view.jobs}
     moves = running_moves(look.view)
@@ -124,7 +124,7 @@ def _lines(node: NodeView, look: Look) -> list[_Line]:
 
 
 def _jobs(
-    sheet: Sheet, tile: Tile, node: NodeView, look: Look, pointed: Pointed, *, from_row: int, faint: bool
+    sheet: Sheet, tile: Tile, node: NodeView, look: DrawContext, pointed: Pointed, *, from_row: int, faint: bool
 ) -> None:
     lines, room, top = _lines(node, look), tile.height - from_row, tile.y + from_row
     if look.past or (room < 2 and len(lines) > room):
@@ -157,7 +157,7 @@ def _job(sheet: Sheet, tile: Tile, y: int, line: _Line, *, chosen: bool, faint: 
     sheet.put(x + 4, y, fmt.cut_middle(line.text, end - x - 5), spec)
 
 
-def _signs(sheet: Sheet, tile: Tile, node: NodeView, look: Look, y: int, faint: bool) -> None:
+def _signs(sheet: Sheet, tile: Tile, node: NodeView, look: DrawContext, y: int, faint: bool) -> None:
     """Draw a node's jobs as symbols, for a tile too short to list them."""
     if y >= tile.y + tile.height:
         return
@@ -206,7 +206,7 @@ def _sign(before: tuple[int, int], at: tuple[int, int], after: tuple[int, int], 
     return (strong if heavy else light)[corner]
 
 
-def _words(sheet: Sheet, trail: Trail, placed: list[Tile], look: Look) -> None:
+def _words(sheet: Sheet, trail: Trail, placed: list[Tile], look: DrawContext) -> None:
     """Draw a move's name and progress in the free space next to its line."""
     above, below = _texts(trail, look)
     left = max((tile.x + tile.width for tile in placed if tile.left), default=0) + 1
@@ -238,7 +238,7 @@ def _free(sheet: Sheet, x: int, y: int, width: int, right: int) -> bool:
     return 0 <= y < sheet.height and x + width <= right and not "".join(sheet.chars[y][x : x + width]).strip()
 
 
-def _texts(trail: Trail, look: Look) -> tuple[Ink, Ink]:
+def _texts(trail: Trail, look: DrawContext) -> tuple[Ink, Ink]:
     link = trail.link
     name = fmt.cut_middle(link.name, 16)
     if link.kind == "aim":

@@ -9,13 +9,13 @@ from omview.model.cluster import STEPS, doubtful_jobs, ended_moves, move_share, 
 from omview.model.decisions import Entry, event_text, without_kind
 from omview.model.move_log import asker, is_about_job, outcomes
 from omview.widgets.bars import share_bar
-from omview.widgets.draw_context import Look
+from omview.widgets.draw_context import DrawContext
 from omview.widgets.sheet import Ink, Sheet
 
 _RESULT = {Step.DONE: ("moved", "accent"), Step.BACK: ("taken back", "busy b"), Step.REFUSED: ("refused", "muted")}
 
 
-def route(look: Look, move: MoveView) -> Ink:
+def route(look: DrawContext, move: MoveView) -> Ink:
     """Return "source → target" by name."""
     source, dest = node_name(look.view, move.source), node_name(look.view, move.dest)
     return [(fmt.cut_middle(source, 16), "text"), (" → ", "muted"), (fmt.cut_middle(dest, 16), "text")]
@@ -30,7 +30,7 @@ def running_words(move: MoveView) -> Ink:
     return [("still running", "text b")]
 
 
-def one_line(sheet: Sheet, x: int, y: int, width: int, look: Look, move: MoveView) -> None:
+def one_line(sheet: Sheet, x: int, y: int, width: int, look: DrawContext, move: MoveView) -> None:
     """Draw a running move in one line: job, nodes, step, bar, bytes, running or frozen."""
     end = x + width
     at = sheet.ink(x, y, [("» ", "move b"), (fmt.cut_middle(move.name, 16), "text b")])
@@ -50,7 +50,7 @@ def one_line(sheet: Sheet, x: int, y: int, width: int, look: Look, move: MoveVie
         sheet.ink(at, y, words)
 
 
-def two_lines(sheet: Sheet, x: int, y: int, width: int, look: Look, move: MoveView) -> None:
+def two_lines(sheet: Sheet, x: int, y: int, width: int, look: DrawContext, move: MoveView) -> None:
     """Draw a running move with all its steps, and below them bytes, state and who asked for it."""
     end = x + width
     at = sheet.ink(x, y, [("» ", "move b"), (fmt.cut_middle(move.name, 20), "text b")])
@@ -72,7 +72,7 @@ def two_lines(sheet: Sheet, x: int, y: int, width: int, look: Look, move: MoveVi
         at = sheet.ink(at, y + 1, part) + 3
 
 
-def in_words(look: Look, move: MoveView) -> str:
+def in_words(look: DrawContext, move: MoveView) -> str:
     """Return a move as a line of text: time, job, nodes, result."""
     began = look.moments.of_move(move, look.now)
     text = f"{fmt.day(began)} {fmt.clock(began)}  {move.name} ({move.user})  "
@@ -85,7 +85,7 @@ def in_words(look: Look, move: MoveView) -> str:
     return text + (f": {move.error}" if move.error else "")
 
 
-def doubts_section(sheet: Sheet, x: int, y: int, width: int, look: Look) -> int:
+def doubts_section(sheet: Sheet, x: int, y: int, width: int, look: DrawContext) -> int:
     """Draw up to three jobs that only a person can settle; return the row below, `y` if there is none."""
     doubts = doubtful_jobs(look.view)
     if not doubts:
@@ -130,7 +130,7 @@ def steps_line(sheet: Sheet, x: int, y: int, width: int, move: MoveView) -> None
         at += 2
 
 
-def event_line(sheet: Sheet, x: int, y: int, width: int, look: Look, event: EventView) -> None:
+def event_line(sheet: Sheet, x: int, y: int, width: int, look: DrawContext, event: EventView) -> None:
     """Draw an event: time, kind, name, and the rest in words."""
     specs = {"moved": "text", "lost": "bad", "error": "bad", "taken back": "busy", "refused": "busy"}
     narrow = width < 90
@@ -143,7 +143,7 @@ def event_line(sheet: Sheet, x: int, y: int, width: int, look: Look, event: Even
     sheet.put(at, y, fmt.cut(event_text(event, look.view), x + width - at), "muted")
 
 
-def now_section(sheet: Sheet, y: int, height: int, look: Look) -> None:
+def now_section(sheet: Sheet, y: int, height: int, look: DrawContext) -> None:
     """Draw the section "Events": running moves, then the newest events, in `height` rows with the title."""
     moving = running_moves(look.view)
     margin = 2 if sheet.width >= 100 else 1
@@ -202,7 +202,7 @@ def _history_plan(width: int) -> dict[str, int]:
 
 
 def history_line(
-    sheet: Sheet, y: int, look: Look, move: MoveView, worst_s: float, *, chosen: bool, focused: bool = True
+    sheet: Sheet, y: int, look: DrawContext, move: MoveView, worst_s: float, *, chosen: bool, focused: bool = True
 ) -> None:
     """Draw an ended move; freeze times are bars on one scale, `worst_s` long."""
     width = sheet.width
@@ -233,7 +233,7 @@ def history_line(
         sheet.put(plan["note"], y, fmt.cut(move.error, width - 1 - plan["note"]), "muted")
 
 
-def between_line(sheet: Sheet, y: int, entry: Entry | int, look: Look) -> None:
+def between_line(sheet: Sheet, y: int, entry: Entry | int, look: DrawContext) -> None:
     """Draw what happened between two moves, or how many such lines only screen 6 has."""
     plan = _history_plan(sheet.width)
     sheet.hit(0, y, sheet.width, 1, "key", by_id("go.decisions").keys[0])
@@ -250,18 +250,18 @@ def between_line(sheet: Sheet, y: int, entry: Entry | int, look: Look) -> None:
     sheet.put(x, y, fmt.cut(text, sheet.width - x - 2), entry.spec if entry.loud else "faint")
 
 
-def route_short(look: Look, move: MoveView, width: int) -> Ink:
+def route_short(look: DrawContext, move: MoveView, width: int) -> Ink:
     """Return "source → target" with both names cut to equal width."""
     source, dest = node_name(look.view, move.source), node_name(look.view, move.dest)
     return [(fmt.cut_middle(source, width), "text"), (" → ", "muted"), (fmt.cut_middle(dest, width), "text")]
 
 
-def moves_of(look: Look, job: JobView) -> list[MoveView]:
+def moves_of(look: DrawContext, job: JobView) -> list[MoveView]:
     """Return all known moves of a job, newest first."""
     return [move for move in look.view.moves if move.job == job.id]
 
 
-def now_line(sheet: Sheet, y: int, look: Look) -> None:
+def now_line(sheet: Sheet, y: int, look: DrawContext) -> None:
     """Draw the running move or the newest event in one line, for short windows."""
     moving = running_moves(look.view)
     if moving:

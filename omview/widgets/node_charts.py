@@ -8,7 +8,7 @@ from omview.model.cluster import Metric
 from omview.widgets import hardware as hard
 from omview.widgets.bars import LOAD_TOP, area, fit_top, level, nice_top
 from omview.widgets.cards import labels
-from omview.widgets.draw_context import Look
+from omview.widgets.draw_context import DrawContext
 from omview.widgets.node_facts import memory, rate_ink
 from omview.widgets.sheet import Ink, Sheet
 
@@ -19,7 +19,7 @@ _LEAST_BPS = 1e4  # on a smaller scale an idle network would look busy
 _LEAST = 5  # rows of a small chart with its title
 
 
-def load_chart(sheet: Sheet, x: int, y: int, width: int, height: int, node: NodeView, look: Look) -> None:
+def load_chart(sheet: Sheet, x: int, y: int, width: int, height: int, node: NodeView, look: DrawContext) -> None:
     """Draw title, area chart and time axis in `height` rows."""
     if node.state is NodeState.LOST and look.past:
         head: Ink = [("no data then", "muted")]
@@ -50,7 +50,7 @@ def load_chart(sheet: Sheet, x: int, y: int, width: int, height: int, node: Node
 
 
 def pane(
-    sheet: Sheet, x: int, y: int, width: int, height: int, title: str, head: Ink, metric: Metric, look: Look
+    sheet: Sheet, x: int, y: int, width: int, height: int, title: str, head: Ink, metric: Metric, look: DrawContext
 ) -> None:
     """Draw the heading of a chart that can be chosen and enlarged."""
     chosen = look.pane == metric
@@ -61,7 +61,14 @@ def pane(
 
 
 def charts(
-    sheet: Sheet, x: int, y: int, width: int, bottom: int, node: NodeView, look: Look, hardware: HardwareView | None
+    sheet: Sheet,
+    x: int,
+    y: int,
+    width: int,
+    bottom: int,
+    node: NodeView,
+    look: DrawContext,
+    hardware: HardwareView | None,
 ) -> None:
     """Draw a node's load, its cores, and as many pairs of smaller charts as fit. `hardware` is its latest report."""
     room = bottom - y
@@ -109,7 +116,7 @@ def _rates(
     height: int,
     pair: Rates,
     node: NodeView,
-    look: Look,
+    look: DrawContext,
 ) -> None:
     """Draw two charts of bytes per second on one scale."""
     for index, (name, metric, value) in enumerate(pair):
@@ -137,7 +144,7 @@ def _small(
     height: int,
     what: tuple[str, Ink, Metric, float, str, str],
     node: NodeView,
-    look: Look,
+    look: DrawContext,
 ) -> None:
     title, head, metric, top, label, colour = what
     pane(sheet, x, y, width, height, title, head, metric, look)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from omcore.types import NodeState, NodeView
 from omview import format as fmt
 from omview.model.cluster import jobs_away, jobs_on
-from omview.widgets.draw_context import Look
+from omview.widgets.draw_context import DrawContext
 from omview.widgets.sheet import Ink
 
 
@@ -14,14 +14,14 @@ def age_spec(node: NodeView) -> str:
     return {NodeState.UP: "faint", NodeState.STALE: "busy i", NodeState.LOST: "bad"}[node.state]
 
 
-def news(node: NodeView, look: Look) -> tuple[str, str]:
+def news(node: NodeView, look: DrawContext) -> tuple[str, str]:
     """Return the age of a node's metrics, and its spec."""
     if look.past:
         return ("", "faint") if node.age_s is not None else ("no data then", "muted")
     return (fmt.age(look.age(node)) + " ago" if node.age_s is not None else "never seen"), age_spec(node)
 
 
-def machine(node: NodeView, look: Look) -> list[Ink]:
+def machine(node: NodeView, look: DrawContext) -> list[Ink]:
     """Return age of the metrics, uptime, speed and cores, the most useful first."""
     if look.past:
         return [[news(node, look)]]
@@ -33,7 +33,7 @@ def machine(node: NodeView, look: Look) -> list[Ink]:
     ]
 
 
-def memory(used_bytes: int, total_bytes: int, look: Look) -> Ink:
+def memory(used_bytes: int, total_bytes: int, look: DrawContext) -> Ink:
     """Format memory use, such as `41.2 of 64.0 GiB`. For past moments only the percentage is known."""
     if look.past:
         return [(fmt.percent(100 * used_bytes / total_bytes if total_bytes else None), "text b"), ("%", "faint")]
@@ -48,7 +48,7 @@ def rate_ink(bytes_per_second: float | None, spec: str = "text") -> Ink:
     return [(number, spec), (f" {unit}", "faint")]
 
 
-def job_counts(node: NodeView, look: Look) -> tuple[int, int, int, int]:
+def job_counts(node: NodeView, look: DrawContext) -> tuple[int, int, int, int]:
     """Return the jobs of a node: own ones here, guests, away, locked; for the past only the first two are known."""
     if look.past:
         return node.sample.jobs_here, node.sample.jobs_guest, 0, 0

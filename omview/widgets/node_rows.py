@@ -14,7 +14,7 @@ from omview.model.node_bars import Display
 from omview.model.node_words import state_words
 from omview.widgets.bars import area, fit_top, level, load_bar, plain_bar, share_bar, trend
 from omview.widgets.cards import figures, labels
-from omview.widgets.draw_context import Look
+from omview.widgets.draw_context import DrawContext
 from omview.widgets.gauges import is_tight
 from omview.widgets.node_facts import age_spec, job_counts, machine, news
 from omview.widgets.programs import program_line, programs_on
@@ -96,7 +96,14 @@ def _plan(width: int, nodes: list[NodeView]) -> _Plan:
 
 
 def rows(
-    sheet: Sheet, y: int, height: int, nodes: list[NodeView], look: Look, scale: float, first: int, display: Display
+    sheet: Sheet,
+    y: int,
+    height: int,
+    nodes: list[NodeView],
+    look: DrawContext,
+    scale: float,
+    first: int,
+    display: Display,
 ) -> None:
     """Draw the head and as many nodes as fit, from index `first`; `display` chooses the metric of the bars."""
     plan = _plan(sheet.width, nodes)
@@ -118,7 +125,7 @@ def _heads(sheet: Sheet, y: int, plan: _Plan, display: Display) -> None:
         sheet.right(end, y, [(head, "faint")])
 
 
-def _row(sheet: Sheet, y: int, node: NodeView, look: Look, plan: _Plan, scale: float, display: Display) -> None:
+def _row(sheet: Sheet, y: int, node: NodeView, look: DrawContext, plan: _Plan, scale: float, display: Display) -> None:
     sheet.hit(0, y, sheet.width, 1, "node", node.number)
     if node.number == look.node:
         sheet.fill(0, y, sheet.width, 1, "selrow")
@@ -175,7 +182,7 @@ def _row(sheet: Sheet, y: int, node: NodeView, look: Look, plan: _Plan, scale: f
         sheet.right(end, y, [(text, ("busy" if text.startswith("!") else "muted") + italic)])
 
 
-def _counts(sheet: Sheet, x: int, y: int, node: NodeView, look: Look) -> None:
+def _counts(sheet: Sheet, x: int, y: int, node: NodeView, look: DrawContext) -> None:
     own, guests, away, _ = job_counts(node, look)
     end = sheet.width - 2 - len(fmt.age(look.age(node)))  # the age is shown at the right
     if not own + guests + away:
@@ -185,7 +192,7 @@ def _counts(sheet: Sheet, x: int, y: int, node: NodeView, look: Look) -> None:
             x = sheet.ink(x, y, [(sign, spec), (str(count), "text")]) + 1
 
 
-def detail(sheet: Sheet, y: int, height: int, node: NodeView, look: Look, top: float) -> None:
+def detail(sheet: Sheet, y: int, height: int, node: NodeView, look: DrawContext, top: float) -> None:
     """Draw the chosen node below the rows: a chart, its metrics, and the busiest programs of all nodes."""
     width = sheet.width
     split = width // 2 if width < 120 else width - max(62, width * 2 // 5)
@@ -219,7 +226,7 @@ def detail(sheet: Sheet, y: int, height: int, node: NodeView, look: Look, top: f
     _busiest(sheet, side, line + -(-len(shown) // beside) + bool(shown), width - side - 2, y + height, look)
 
 
-def _busiest(sheet: Sheet, x: int, y: int, width: int, bottom: int, look: Look) -> None:
+def _busiest(sheet: Sheet, x: int, y: int, width: int, bottom: int, look: DrawContext) -> None:
     if y + 1 >= bottom:
         return
     here = look.node if len(look.view.nodes) == 1 else None
@@ -232,7 +239,7 @@ def _busiest(sheet: Sheet, x: int, y: int, width: int, bottom: int, look: Look) 
         program_line(sheet, x, row, width, one, look.view, here)
 
 
-def lost_words(node: NodeView, look: Look) -> str:
+def lost_words(node: NodeView, look: DrawContext) -> str:
     """Return what is known of a lost node."""
     age = look.age(node)
     if age is None:

@@ -30,7 +30,7 @@ class Scale(msgspec.Struct, frozen=True):
     mark: float | None = None  # value at which a horizontal line is drawn
 
 
-class Line(msgspec.Struct, frozen=True):
+class ChartSeries(msgspec.Struct, frozen=True):
     """A chart series: the values of one node or core, with a name and a colour token."""
 
     name: str
@@ -46,7 +46,7 @@ def token_of(index: int) -> str:
 def draw(
     sheet: Sheet,
     area: Region,
-    lines: Sequence[Line],
+    lines: Sequence[ChartSeries],
     chosen: int,
     span_s: float,
     paint: Paint,
@@ -87,7 +87,7 @@ def draw(
     _names(sheet, area.x + width + 1, area.y, area.height - 2, lines, chosen, top)
 
 
-def _copy(sheet: Sheet, x: int, y: int, ansi: str, lines: Sequence[Line], paint: Paint) -> None:
+def _copy(sheet: Sheet, x: int, y: int, ansi: str, lines: Sequence[ChartSeries], paint: Paint) -> None:
     """Copy plotext's coloured text into cells, with colours turned back into tokens."""
     by_rgb = {paint.rgb(line.token): line.token for line in lines}
     for row, text in enumerate(Text.from_ansi(line) for line in ansi.splitlines()):
@@ -102,7 +102,7 @@ def _copy(sheet: Sheet, x: int, y: int, ansi: str, lines: Sequence[Line], paint:
                 sheet.put(x + column, y + row, sign, spec)
 
 
-def _names(sheet: Sheet, x: int, y: int, height: int, lines: Sequence[Line], chosen: int, top: float) -> None:
+def _names(sheet: Sheet, x: int, y: int, height: int, lines: Sequence[ChartSeries], chosen: int, top: float) -> None:
     """Draw each line's name at its end, moved apart if they would meet."""
     wanted = []
     for index, line in enumerate(lines):

@@ -12,12 +12,12 @@ from omview.model import processes as procs
 from omview.model.cluster import live_jobs, movable, node_name, running_moves
 from omview.model.process_list import ProcList
 from omview.widgets import process_table
-from omview.widgets.draw_context import Look
+from omview.widgets.draw_context import DrawContext
 from omview.widgets.program import can_move
 from omview.widgets.sheet import Ink, Sheet
 
 
-def second_line(sheet: Sheet, y: int, shown: ProcList, look: Look) -> None:
+def second_line(sheet: Sheet, y: int, shown: ProcList, look: DrawContext) -> None:
     """Draw which nodes are listed, what is tagged and the order; at the right the counts."""
     count = len(look.view.nodes)
     where = f"All {count} nodes" if shown.only is None else node_name(look.view, shown.only)
@@ -73,7 +73,7 @@ def orders(sheet: Sheet, y: int, chosen: str) -> None:
         x = sheet.put(x, y, f" {order} ", "bg b" if order == chosen else "text")
 
 
-def pointless(shown: ProcList, look: Look) -> set[str]:
+def pointless(shown: ProcList, look: DrawContext) -> set[str]:
     """Return the columns that would say the same in every row."""
     alone, engineless = len(look.view.nodes) < 2, any(node.view_only for node in look.view.nodes)
     same = {
@@ -87,7 +87,9 @@ def pointless(shown: ProcList, look: Look) -> set[str]:
     return {name for name, holds in same.items() if holds}
 
 
-def table(sheet: Sheet, y: int, width: int, bottom: int, shown: ProcList, look: Look, hidden: Collection[str]) -> None:
+def table(
+    sheet: Sheet, y: int, width: int, bottom: int, shown: ProcList, look: DrawContext, hidden: Collection[str]
+) -> None:
     """Draw the process table, with headings at row `y` and processes down to `bottom`."""
     names = {node.number: node.name for node in look.view.nodes}
     longest = max((fmt.cells(name) for name in names.values()), default=4)
@@ -124,7 +126,7 @@ def _marked(seen: Seen, marks: Container[object]) -> bool:
     return (seen.proc.job in marks) if seen.proc.job else (seen.proc.key.node, seen.proc.key.pid) in marks
 
 
-def _empty(shown: ProcList, look: Look) -> str:
+def _empty(shown: ProcList, look: DrawContext) -> str:
     if not shown.book.asked:
         which = node_name(look.view, shown.only) if shown.only is not None else "the nodes"
         return f"Asking {which} for the processes …"

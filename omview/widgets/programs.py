@@ -9,7 +9,7 @@ import msgspec
 from omcore.types import ClusterView, JobView, NodeView
 from omview import format as fmt
 from omview.model.cluster import job_label, job_sign, live_jobs, movable, node_name
-from omview.model.machinery import BUSY_PERCENT, has_our_name
+from omview.model.system_processes import BUSY_PERCENT, has_our_name
 from omview.widgets.sheet import Ink, Sheet
 
 

@@ -11,7 +11,7 @@ from omview import format as fmt
 from omview.commands import key_for
 from omview.model.cluster import job_sign, live_jobs, node_name
 from omview.model.sessions import IDLE_S, Group, Path, Sums, addresses, through
-from omview.widgets.draw_context import Look
+from omview.widgets.draw_context import DrawContext
 from omview.widgets.sheet import Ink, Sheet
 
 STRIPS_S = 12 * 3600.0
@@ -65,7 +65,7 @@ def draw_group(sheet: Sheet, y: int, group: Group) -> None:
     sheet.put(x, y, fmt.cut(group.note, sheet.width - x - 2), "faint")
 
 
-def draw_path(sheet: Sheet, y: int, columns: Plan, path: Path, look: Look, by: str, *, chosen: bool) -> None:
+def draw_path(sheet: Sheet, y: int, columns: Plan, path: Path, look: DrawContext, by: str, *, chosen: bool) -> None:
     """Draw one session of the list."""
     one = path.session
     if chosen:
@@ -153,7 +153,7 @@ def draw_short(sheet: Sheet, x: int, y: int, width: int, every: Sequence[Path]) 
         sheet.put(x + 40, row, fmt.cut_middle(one.front.split(" ")[0].rsplit("/", 1)[-1], width - 40), "muted")
 
 
-def draw_tree(sheet: Sheet, x: int, y: int, width: int, height: int, one: SessionView, look: Look) -> None:
+def draw_tree(sheet: Sheet, x: int, y: int, width: int, height: int, one: SessionView, look: DrawContext) -> None:
     """Draw a session's process tree, with foreground processes highlighted and jobs marked by their symbol."""
     where = node_name(look.view, one.key.node)
     jobs = {(job.node, job.pid): job for job in live_jobs(look.view)}
@@ -175,7 +175,7 @@ def draw_tree(sheet: Sheet, x: int, y: int, width: int, height: int, one: Sessio
         sheet.right(x + width, y + len(rows), [(f"… {one.count - len(rows) + 1} more", "faint")])
 
 
-def draw_way(sheet: Sheet, x: int, y: int, width: int, path: Path, every: Sequence[Path], look: Look) -> None:
+def draw_way(sheet: Sheet, x: int, y: int, width: int, path: Path, every: Sequence[Path], look: DrawContext) -> None:
     """Draw a user's chain of logins, and the sessions that depend on it."""
     user = path.session.user
     hops = len(path.hops) - 1
@@ -208,7 +208,7 @@ def _far_address(path: Path, known: dict[ProcKey, SessionView]) -> str:
     return session.came_by.far_address if session is not None and session.came_by is not None else ""
 
 
-def _outage_effects(path: Path, every: Sequence[Path], look: Look) -> list[str]:
+def _outage_effects(path: Path, every: Sequence[Path], look: DrawContext) -> list[str]:
     """Return lines that say how many sessions would end if each node in the chain went down."""
     lines: list[str] = []
     for hop in path.hops:
@@ -230,7 +230,7 @@ def draw_strips(
     height: int,
     every: Sequence[Path],
     events: Sequence[SessionEvent],
-    look: Look,
+    look: DrawContext,
 ) -> int:
     """Draw when each person was logged in during the last hours; return the number of rows."""
     people = sorted({path.session.user for path in every} | {event.user for event in events}, key=str.casefold)
@@ -259,7 +259,7 @@ def draw_strips(
 
 
 def draw_lately(
-    sheet: Sheet, x: int, y: int, width: int, height: int, events: Sequence[SessionEvent], look: Look
+    sheet: Sheet, x: int, y: int, width: int, height: int, events: Sequence[SessionEvent], look: DrawContext
 ) -> None:
     """Draw the latest logins and logouts, in two columns if there is room."""
     sheet.title(x, y, width, "Events", [("logins and logouts", "muted")])

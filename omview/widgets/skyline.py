@@ -8,7 +8,7 @@ from omcore.types import NodeState, NodeView
 from omview import format as fmt
 from omview.model.node_bars import Display, groups
 from omview.widgets.bars import area, fit_top, nice_top
-from omview.widgets.draw_context import Look
+from omview.widgets.draw_context import DrawContext
 from omview.widgets.sheet import Sheet
 
 LEFT = 8
@@ -21,7 +21,7 @@ def room(width: int) -> int:
     return (width - LEFT - 2) // EACH
 
 
-def skyline(sheet: Sheet, y: int, height: int, nodes: Sequence[NodeView], look: Look, display: Display) -> None:
+def skyline(sheet: Sheet, y: int, height: int, nodes: Sequence[NodeView], look: DrawContext, display: Display) -> None:
     """Draw the bars, and below them numbers, jobs, guests and names, in `height` rows."""
     sheet.title(2, y, sheet.width - 4, display.title, [(fmt.count(len(nodes), "node"), "muted")])
     names = height >= 14
@@ -49,7 +49,7 @@ def _scale(sheet: Sheet, y: int, rows: int, scale: float, display: Display, top:
     sheet.right(LEFT - 1, y + rows - 1, [("0", "faint")])
 
 
-def _foot(sheet: Sheet, x: int, y: int, rows: int, node: NodeView, value: float | None, look: Look) -> None:
+def _foot(sheet: Sheet, x: int, y: int, rows: int, node: NodeView, value: float | None, look: DrawContext) -> None:
     """Draw a node's number and job counts below its bar, and mark the bar if the node is stale or lost."""
     stale, lost = node.state is NodeState.STALE, value is None
     below = y + rows

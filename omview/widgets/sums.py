@@ -7,12 +7,12 @@ from omview import format as fmt
 from omview.commands import by_id, key_for
 from omview.model.cluster import node_name, per_core, sums
 from omview.widgets.bars import load_bar, nice_top, plain_bar, share_bar
-from omview.widgets.draw_context import Look
+from omview.widgets.draw_context import DrawContext
 from omview.widgets.node_facts import memory
 from omview.widgets.sheet import Ink, Sheet
 
 
-def sums_line(sheet: Sheet, y: int, look: Look, *, totals: bool) -> None:
+def sums_line(sheet: Sheet, y: int, look: DrawContext, *, totals: bool) -> None:
     """Draw load, balance, memory, nodes and jobs of the whole cluster, leaving out what does not fit."""
     total = sums(look.view)
     if look.past:  # the history stores only job counts
@@ -75,7 +75,7 @@ def sums_line(sheet: Sheet, y: int, look: Look, *, totals: bool) -> None:
         at += 4 if wide else 2
 
 
-def best_strip(sheet: Sheet, y: int, look: Look, move: ProposedMove | None) -> None:
+def best_strip(sheet: Sheet, y: int, look: DrawContext, move: ProposedMove | None) -> None:
     """Draw the one move that helps most, with the key that shows it, or that there is none."""
     x = 2 if sheet.width >= 100 else 1
     if move is None:
@@ -100,5 +100,5 @@ def best_strip(sheet: Sheet, y: int, look: Look, move: ProposedMove | None) -> N
     sheet.hit(x, y, sheet.width - 2 * x, 1, "key", by_id("app.best").keys[0])
 
 
-def _change(look: Look, node: int, loads: tuple[float, float]) -> str:
+def _change(look: DrawContext, node: int, loads: tuple[float, float]) -> str:
     return " → ".join(fmt.load(per_core(look.view, node, load)) for load in loads)

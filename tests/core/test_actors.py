@@ -7,7 +7,7 @@ import errno
 import pytest
 
 from omcore.errors import Refused, UsageError
-from omcore.host.users.rules import QUESTIONS, Deed, Known, Question, listed, owns, ruling, why_not_actor
+from omcore.host.users.rules import QUESTIONS, Known, ProcessAction, Question, listed, owns, ruling, why_not_actor
 from omcore.types import Actor, replace
 
 ANA = Actor(1001, "ana")
@@ -21,14 +21,14 @@ def why(actor: Actor, known: Known = HERE, listed: bool = True) -> str:
 
 def test_moving_needs_more_than_signalling() -> None:
     assert {deed for deed, question in QUESTIONS.items() if question is Question.READ} == {
-        Deed.MIGRATE,
-        Deed.ADOPT,
-        Deed.EXAMINE,
+        ProcessAction.MIGRATE,
+        ProcessAction.ADOPT,
+        ProcessAction.EXAMINE,
     }
 
 
-@pytest.mark.parametrize("deed", Deed)
-def test_what_the_kernel_says_is_the_ruling(deed: Deed) -> None:
+@pytest.mark.parametrize("deed", ProcessAction)
+def test_what_the_kernel_says_is_the_ruling(deed: ProcessAction) -> None:
     assert ruling(deed, 7, 0) is None
     assert isinstance(ruling(deed, 7, errno.ESRCH), UsageError)
     for number in (errno.EPERM, errno.EACCES, errno.EIO):

@@ -10,9 +10,9 @@ import pytest
 from omcore.adoption.image import relay_state
 from omcore.adoption.rules import Adopter, guard, replaceable
 from omcore.host.linux.sockets import Sock
-from omcore.moves.preflight.file_positions import Turns
+from omcore.moves.preflight.file_positions import SharedPosition
 from omcore.moves.preflight.job_facts import Findings, Held
-from omcore.moves.preflight.surroundings import End, Holder, Standing
+from omcore.moves.preflight.surroundings import End, Holder, Surroundings
 from omcore.pods.shim.outsider import own_session
 from omcore.types import replace
 
@@ -21,7 +21,7 @@ TTY = End("tty", "/dev/pts/3", 6, "8803:1a")
 PIPE, OTHER_PIPE = End("pipe", "pipe:[50]", 50), End("pipe", "pipe:[51]", 51)
 
 
-def standing(**more: Any) -> Standing:
+def standing(**more: Any) -> Surroundings:
     usual: dict[str, Any] = {
         "pid": 4242,
         "alive": True,
@@ -40,10 +40,10 @@ def standing(**more: Any) -> Standing:
         "ends": (TTY, TTY, TTY),
         "group_path": "/user.slice",
     }
-    return Standing(**(usual | more))
+    return Surroundings(**(usual | more))
 
 
-def codes(found: Standing, adopter: Adopter = ENGINE, container: bool = False) -> list[str]:
+def codes(found: Surroundings, adopter: Adopter = ENGINE, container: bool = False) -> list[str]:
     checks = list(guard(found, adopter, container))
     assert all(check.fatal and check.text for check in checks)
     return [check.code for check in checks]
@@ -116,7 +116,7 @@ def test_members_of_containers_only_when_they_are_meant() -> None:
         ("pipe", {"ends": (PIPE, TTY, TTY), "both": (50,)}),
         ("pipe_outside", {"outside": {77: [Holder(9, "cat", True)]}}),
         ("input_shared", {"ends": (PIPE, TTY, TTY), "outside": {50: [Holder(9, "bash", True)]}}),
-        ("output_turns", {"turns": (Turns("/tmp/log", "bash 9", reads=False),)}),
+        ("output_turns", {"turns": (SharedPosition("/tmp/log", "bash 9", reads=False),)}),
     ],
 )
 def test_where_no_deputy_can_stand(code: str, more: dict[str, Any]) -> None:

@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 from omcore.moves.transfer import rounds
 from omcore.moves.transfer.ahead_store import _patch
 from omcore.moves.transfer.frames import PLACE, TransferError
-from omcore.pods.shim.ahead import line
+from omcore.pods.shim.ahead import protocol
 from omcore.pods.shim.carried.memory import spans
 from omcore.scheduling.decisions.config import BalanceConfig
 
@@ -33,7 +33,7 @@ def test_each_address_has_one_place_of_its_own_in_all_rounds(asked: list[set[int
     known: dict[int, int] = {}
     for addresses in asked:
         top = layout.extend(of(addresses), top)
-        batches = line.batches([(1, *place) for place in layout.places(of(addresses))], most)
+        batches = protocol.batches([(1, *place) for place in layout.places(of(addresses))], most)
         now = {at + n: offset + n for batch in batches for _, at, length, offset in batch for n in range(length)}
         assert now.keys() == addresses
         assert all(known.setdefault(address, offset) == offset for address, offset in now.items())

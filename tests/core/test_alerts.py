@@ -7,11 +7,11 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from omcore.errors import UsageError
-from omcore.language.alert_rules import CALM_S, GAP_S, Thing, Watch, parse_rule, past_alerts
+from omcore.language.alert_rules import CALM_S, GAP_S, AlertSubject, Watch, parse_rule, past_alerts
 from omcore.types import LoadSample, NodeId, NodeInfo, NodeState, NodeView, PastAlert, replace
 
-ASH = Thing("", 0, 1, "ash", 1)
-BIRCH = Thing("", 0, 2, "birch", 2)
+ASH = AlertSubject("", 0, 1, "ash", 1)
+BIRCH = AlertSubject("", 0, 2, "birch", 2)
 
 
 def node(number: int, load: float) -> NodeView:
@@ -83,7 +83,7 @@ def test_what_nobody_saw_proves_nothing() -> None:
 
 def test_a_job_stays_itself_when_it_moves() -> None:
     watch = Watch(parse_rule("jobs cpu>50 for 4s -> notify"))
-    here = Thing("aa", 0, 0, "make", 1)  # type: ignore[arg-type]
+    here = AlertSubject("aa", 0, 0, "make", 1)  # type: ignore[arg-type]
     watch.judge([here], 0.0)
     watch.judge([replace(here, node=2)], 2.0)
     assert watch.judge([replace(here, node=2)], 4.0)[0] == (here,)

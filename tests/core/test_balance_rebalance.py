@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from omcore.scheduling.decisions import BalanceConfig, Candidate
-from omcore.scheduling.decisions.rebalance import Whole, evenness, rebalance
+from omcore.scheduling.decisions.rebalance import PlannedNode, evenness, rebalance
 from omcore.types import JobId, Rule, replace
 
 CONFIG = BalanceConfig()
@@ -16,7 +16,7 @@ def jobs(count: int, cpu_s: float = 100.0, **facts: object) -> list[Candidate]:
 
 
 def test_eight_jobs_on_one_of_four_nodes_are_spread_evenly() -> None:
-    nodes = [Whole(1, 8.0), Whole(2, 0.0), Whole(3, 0.0), Whole(4, 0.0)]
+    nodes = [PlannedNode(1, 8.0), PlannedNode(2, 0.0), PlannedNode(3, 0.0), PlannedNode(4, 0.0)]
     steps, after = rebalance(nodes, {1: jobs(8)}, CONFIG, 100)
     assert [node.load for node in after] == [2.0, 2.0, 2.0, 2.0]
     assert len(steps) == 6
@@ -29,27 +29,27 @@ def test_eight_jobs_on_one_of_four_nodes_are_spread_evenly() -> None:
 
 def test_nothing_is_proposed_that_nodes_would_not_do_by_themselves() -> None:
     for nodes, there in (
-        ([Whole(1, 2.0), Whole(2, 1.0)], jobs(2)),  # a difference of one job
-        ([Whole(1, 8.0), Whole(2, 0.0)], jobs(8, cpu_s=0.04)),  # too young to win their move back
-        ([Whole(1, 8.0), Whole(2, 0.0, open=False)], jobs(8)),
-        ([Whole(1, 8.0, leaves=False), Whole(2, 0.0)], jobs(8)),
-        ([Whole(1, 8.0, lstay=True), Whole(2, 0.0)], jobs(8)),
-        ([Whole(1, 8.0), Whole(2, 0.0)], jobs(8, pinned="locked")),
-        ([Whole(1, 8.0), Whole(2, 0.0)], jobs(8, forbidden=frozenset({2}))),
-        ([Whole(1, 8.0)], jobs(8)),
+        ([PlannedNode(1, 2.0), PlannedNode(2, 1.0)], jobs(2)),  # a difference of one job
+        ([PlannedNode(1, 8.0), PlannedNode(2, 0.0)], jobs(8, cpu_s=0.04)),  # too young to win their move back
+        ([PlannedNode(1, 8.0), PlannedNode(2, 0.0, open=False)], jobs(8)),
+        ([PlannedNode(1, 8.0, leaves=False), PlannedNode(2, 0.0)], jobs(8)),
+        ([PlannedNode(1, 8.0, lstay=True), PlannedNode(2, 0.0)], jobs(8)),
+        ([PlannedNode(1, 8.0), PlannedNode(2, 0.0)], jobs(8, pinned="locked")),
+        ([PlannedNode(1, 8.0), PlannedNode(2, 0.0)], jobs(8, forbidden=frozenset({2}))),
+        ([PlannedNode(1, 8.0)], jobs(8)),
     ):
         assert rebalance(nodes, {1: there}, CONFIG, 100)[0] == []
 
 
 def test_a_limit_keeps_the_best_moves_and_memory_comes_first() -> None:
-    full = Whole(3, 0.5, mem_total_bytes=4 * GIB, mem_free_bytes=GIB // 8)
-    roomy = Whole(2, 0.0, mem_total_bytes=8 * GIB, mem_free_bytes=8 * GIB)
+    full = PlannedNode(3, 0.5, mem_total_bytes=4 * GIB, mem_free_bytes=GIB // 8)
+    roomy = PlannedNode(2, 0.0, mem_total_bytes=8 * GIB, mem_free_bytes=8 * GIB)
     big = Candidate(JobId("f" * 32), 0.5, rss_bytes=GIB)
-    crowded = Whole(1, 8.0, mem_total_bytes=4 * GIB, mem_free_bytes=GIB)
+    crowded = PlannedNode(1, 8.0, mem_total_bytes=4 * GIB, mem_free_bytes=GIB)
     (step,), _ = rebalance([crowded, roomy, full], {1: jobs(8), 3: [big]}, CONFIG, 1)
     assert (step.job, step.source, step.dest, step.rule) == (big.id, 3, 2, Rule.USHER)
 
 
 def test_evenness_of_nothing_is_not_known() -> None:
-    assert evenness([Whole(1, 1.0)]) is None
-    assert evenness([Whole(1, 0.0), Whole(2, 0.0)]) is None
+    assert evenness([PlannedNode(1, 1.0)]) is None
+    assert evenness([PlannedNode(1, 0.0), PlannedNode(2, 0.0)]) is None

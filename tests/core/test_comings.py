@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from omcore.host.sensors.session_changes import LOOK_S, SETTLE_S, Comings
+from omcore.host.sensors.session_changes import LOOK_S, SETTLE_S, SessionTracker
 from omcore.types import Connection, ProcKey, SessionView, replace
 
 LINE = Connection("10.0.0.2", 22, "10.0.0.9", 50000)
@@ -14,13 +14,13 @@ def session(pid: int, age_s: float, tty: str = "pts/1") -> SessionView:
 
 
 def test_of_the_first_reading_nothing_is_new() -> None:
-    comings = Comings()
+    comings = SessionTracker()
     assert comings.compare((session(1, 500.0),), 1000.0) == []
     assert comings.compare((session(1, 501.0),), 1001.0) == []
 
 
 def test_who_comes_and_goes_is_told_once_with_how_long_it_lasted() -> None:
-    comings = Comings()
+    comings = SessionTracker()
     comings.compare((), 1000.0)
     (came,) = comings.compare((session(1, 4.0),), 1010.0)
     assert (came.opened, came.at, came.origin) == (True, 1006.0, "10.0.0.9")
@@ -34,14 +34,14 @@ def test_who_comes_and_goes_is_told_once_with_how_long_it_lasted() -> None:
 
 
 def test_a_pid_used_again_is_another_session() -> None:
-    comings = Comings()
+    comings = SessionTracker()
     comings.compare((session(1, 0.0),), 1000.0)
     again = replace(session(1, 1.0), key=ProcKey(2, 1, 999))
     assert sorted(coming.opened for coming in comings.compare((again,), 1010.0)) == [False, True]
 
 
 def test_it_is_looked_soon_after_terminals_change_and_else_seldom() -> None:
-    comings = Comings()
+    comings = SessionTracker()
     assert comings.due(frozenset("0"), 100.0)
     comings.compare((), 100.5)
     assert not comings.due(frozenset("0"), 101.0)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import shlex
 
 from omcore.cluster.protocol import messages
-from omcore.engine.runtime.foreign_words import marked
+from omcore.engine.runtime.peer_text import marked
 from omcore.types import Check, replace
 from tests import demo
 

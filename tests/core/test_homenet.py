@@ -13,7 +13,7 @@ from hypothesis.strategies import binary, sampled_from
 
 from omcore.config import parse_config
 from omcore.errors import ConfigError, RemoteProtocolError, UsageError
-from omcore.jobs.network_options import ties_for
+from omcore.jobs.network_options import network_options_for
 from omcore.language.ports import changed_ports, parse_port, parse_ports
 from omcore.pods.home_network import names, packets
 from omcore.pods.home_network.callers import Callers
@@ -44,9 +44,9 @@ def test_ports_are_added_and_taken_back() -> None:
 
 def test_ports_need_the_network_of_home() -> None:
     spec = RunSpec(("true",), "/", (), ports=("80",))
-    assert ties_for(spec, "home").ports == parse_ports(["80"])
+    assert network_options_for(spec, "home").ports == parse_ports(["80"])
     with pytest.raises(UsageError, match="with --net host"):
-        ties_for(spec)
+        network_options_for(spec)
 
 
 def passes(rules: Rules, host: str, port: int) -> bool:

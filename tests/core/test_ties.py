@@ -15,31 +15,31 @@ from omcore.errors import ConfigError, RemoteProtocolError, UsageError
 from omcore.host.linux import arp
 from omcore.jobs import addresses
 from omcore.jobs.addresses import Addresses, candidates, link_name
-from omcore.jobs.network_options import MoveTerms, Ties, checked, terms_of, ties_of
+from omcore.jobs.network_options import MoveTerms, NetworkOptions, checked, parse_network_options, terms_of
 
 OWN, OTHER = b"\x02\0\0\0\0\1", b"\x02\0\0\0\0\2"
 ASKED = socket.inet_aton("10.0.0.5")
 
 
 def test_words_of_people() -> None:
-    assert ties_of("own=192.168.1.50", "close") == Ties("own", "192.168.1.50", "close")
-    assert ties_of("own", "refuse").address == ""
-    assert not ties_of("host", "refuse").own_net
-    assert ties_of("none", "refuse").own_net
+    assert parse_network_options("own=192.168.1.50", "close") == NetworkOptions("own", "192.168.1.50", "close")
+    assert parse_network_options("own", "refuse").address == ""
+    assert not parse_network_options("host", "refuse").own_net
+    assert parse_network_options("none", "refuse").own_net
     for net in ("", "moon", "none=10.0.0.1", "host=10.0.0.1", "own=10.0.0.256", "own=fd00::1", "own=10.0.0.1/24"):
         with pytest.raises(UsageError):
-            ties_of(net, "refuse")
+            parse_network_options(net, "refuse")
     with pytest.raises(UsageError):
-        ties_of("host", "keep")
+        parse_network_options("host", "keep")
 
 
 @pytest.mark.parametrize(
     "terms",
     [
-        MoveTerms(Ties("own", "")),
-        MoveTerms(Ties("own", "10.0.0.1; reboot")),
-        MoveTerms(Ties("moon")),
-        MoveTerms(Ties(), "keep"),
+        MoveTerms(NetworkOptions("own", "")),
+        MoveTerms(NetworkOptions("own", "10.0.0.1; reboot")),
+        MoveTerms(NetworkOptions("moon")),
+        MoveTerms(NetworkOptions(), "keep"),
     ],
 )
 def test_what_another_node_says_is_checked_too(terms: MoveTerms) -> None:
@@ -48,7 +48,7 @@ def test_what_another_node_says_is_checked_too(terms: MoveTerms) -> None:
     with pytest.raises(RemoteProtocolError):
         terms_of(pack(terms)[:-1])
     assert terms_of(b"") == MoveTerms()
-    assert checked(Ties("own", "10.0.0.1")) == Ties("own", "10.0.0.1")
+    assert checked(NetworkOptions("own", "10.0.0.1")) == NetworkOptions("own", "10.0.0.1")
 
 
 def test_ranges_of_addresses() -> None:

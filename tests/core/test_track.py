@@ -8,17 +8,17 @@ import pytest
 
 from omcore.cluster.protocol.messages import Progressed
 from omcore.errors import Refused
-from omcore.jobs.home.progress import Track
+from omcore.jobs.home.progress import MoveProgress
 from omcore.jobs.start import COMMAND_CHARS, shown_command
 from omcore.types import JobId, NodeId, Step
 
 JOB = JobId("a" * 32)
 
 
-def track() -> Track:
+def track() -> MoveProgress:
     future: asyncio.Future[None] = asyncio.Future(loop=asyncio.new_event_loop())
     future.get_loop().close()
-    return Track("7", JOB, "calc", "ann", NodeId("1" * 64), NodeId("2" * 64), "you", 100.0, done=future)
+    return MoveProgress("7", JOB, "calc", "ann", NodeId("1" * 64), NodeId("2" * 64), "you", 100.0, done=future)
 
 
 def progressed(step: str, done: int = 0, total: int = 0, frozen_s: float = 0.0) -> Progressed:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from omcore.cluster.gossip import codec
-from omcore.cluster.gossip.look_only import modest
+from omcore.cluster.gossip.look_only import filter_read_only
 from omcore.cluster.gossip.messages import Kind, Message, Record, Status, pack, unpack
 from omcore.cluster.keys.guard import BAD_LIMIT, CUT_S, Guard, Verdict
 from omcore.cluster.keys.passes import Role
@@ -137,25 +137,25 @@ def records(*numbers: int, status: Status = Status.DEAD) -> tuple[Record, ...]:
 @pytest.mark.parametrize("kind", [Kind.PING, Kind.ACK, Kind.NACK, Kind.NEWS])
 def test_of_others_a_look_member_says_nothing(kind: Kind) -> None:
     passengers = records(3, 7) + records(7, status=Status.LEFT) + records(4, status=Status.ALIVE)
-    some = modest(pack(Message(kind, 5, 9 if kind is not Kind.NEWS else 0, 0, passengers)), 7)
+    some = filter_read_only(pack(Message(kind, 5, 9 if kind is not Kind.NEWS else 0, 0, passengers)), 7)
     assert some is not None
     assert unpack(some).records == records(7, status=Status.LEFT)
 
 
 def test_a_look_member_may_ask_but_not_answer_for_the_table() -> None:
-    asked = modest(pack(Message(Kind.DIGEST, 5, 1, 99, records(3))), 7)
+    asked = filter_read_only(pack(Message(Kind.DIGEST, 5, 1, 99, records(3))), 7)
     assert asked is not None
     assert unpack(asked) == Message(Kind.DIGEST, 5, 1, 99)
     pull = codec.pack_pull()
-    assert modest(pull, 7) == pull
+    assert filter_read_only(pull, 7) == pull
     for kind in (Kind.PAGE, Kind.ASK):
-        assert modest(pack(Message(kind, 5, 1, 99)), 7) is None
+        assert filter_read_only(pack(Message(kind, 5, 1, 99)), 7) is None
 
 
 def test_of_a_look_members_board_only_its_own_line_counts() -> None:
     numbers = (7, 3, 4)
     figures = [codec.pack_figures(LoadSample(load=float(number))) for number in numbers]
-    some = modest(codec.pack_window([1, 2, 3], numbers, [5, 6, 7], figures, 1, True), 7)
+    some = filter_read_only(codec.pack_window([1, 2, 3], numbers, [5, 6, 7], figures, 1, True), 7)
     assert some is not None
     window = codec.unpack_message(some, 7)
     assert window is not None
@@ -168,4 +168,4 @@ def test_of_a_look_members_board_only_its_own_line_counts() -> None:
 @pytest.mark.parametrize("data", [b"", b"X", b"B", b"M", b"B" + bytes(5), b"M" + bytes(5)])
 def test_rubbish_is_told_apart(data: bytes) -> None:
     with pytest.raises(RemoteProtocolError):
-        modest(data, 7)
+        filter_read_only(data, 7)

@@ -6,13 +6,13 @@ from typing import Any
 
 import pytest
 
-from omcore.adoption.unasked import TALKS, why_not_adopted, why_stays, why_worker_stays
+from omcore.adoption.balancer_rules import TALKS, why_not_adopted, why_stays, why_worker_stays
 from omcore.config import Config
-from omcore.moves.preflight.surroundings import End, Holder, Standing
+from omcore.moves.preflight.surroundings import End, Holder, Surroundings
 from omcore.types import Check, replace
 
 NULL = End("null")
-PLAIN = Standing(7, name="awk", group=7, group_path="/user.slice/user-1000.slice/user@1000.service/tmux.scope")
+PLAIN = Surroundings(7, name="awk", group=7, group_path="/user.slice/user-1000.slice/user@1000.service/tmux.scope")
 
 
 def test_a_busy_program_of_a_person_is_taken() -> None:

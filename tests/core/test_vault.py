@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from omcore.cluster.keys.vault import VAULT_KEY, put_away, take_out, vault_key
+from omcore.cluster.keys.vault import VAULT_KEY, load_images, store_images, vault_key
 from omcore.errors import NotTrusted
 
 CANARY = b"a secret of the job"
@@ -28,11 +28,11 @@ def test_what_is_put_away_comes_back_whole(tmp_path: Path, images: Path) -> None
     key, file, back = vault_key(tmp_path), tmp_path / "parked", tmp_path / "back"
     assert vault_key(tmp_path) == key
     assert (tmp_path / VAULT_KEY).stat().st_mode & 0o777 == 0o600
-    written = put_away(images, file, key, "job 2")
+    written = store_images(images, file, key, "job 2")
     assert (file.stat().st_size, file.stat().st_mode & 0o777) == (written, 0o600)
     assert CANARY not in file.read_bytes()
     back.mkdir()
-    take_out(file, back, key, "job 2")
+    load_images(file, back, key, "job 2")
     assert {path.name for path in back.iterdir()} == {"pages-1.img", "empty.img", "relay.img"}
     for path in back.iterdir():
         assert path.read_bytes() == (images / path.name).read_bytes()
@@ -41,18 +41,18 @@ def test_what_is_put_away_comes_back_whole(tmp_path: Path, images: Path) -> None
 @pytest.mark.parametrize("at", [3, 10, 40, 100, -1])
 def test_an_altered_byte_is_refused(tmp_path: Path, images: Path, at: int) -> None:
     key, file, back = vault_key(tmp_path), tmp_path / "parked", tmp_path / "back"
-    put_away(images, file, key, "job 2")
+    store_images(images, file, key, "job 2")
     data = bytearray(file.read_bytes())
     data[at] ^= 1
     file.write_bytes(data)
     back.mkdir()
     with pytest.raises(NotTrusted):
-        take_out(file, back, key, "job 2")
+        load_images(file, back, key, "job 2")
 
 
 def test_what_is_cut_short_or_anothers_is_refused(tmp_path: Path, images: Path) -> None:
     key, file = vault_key(tmp_path), tmp_path / "parked"
-    put_away(images, file, key, "job 2")
+    store_images(images, file, key, "job 2")
     whole = file.read_bytes()
     short, half = whole[:-21], whole[: 1 << 20]
     tries = [(short, key, "job 2"), (half, key, "job 2"), (whole, key, "job 4"), (whole, bytes(32), "job 2")]
@@ -60,4 +60,4 @@ def test_what_is_cut_short_or_anothers_is_refused(tmp_path: Path, images: Path) 
         (back := tmp_path / f"back{number}").mkdir()
         file.write_bytes(data)
         with pytest.raises(NotTrusted):
-            take_out(file, back, used, whose)
+            load_images(file, back, used, whose)

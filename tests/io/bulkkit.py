@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from omcore.moves.transfer.frames import HELLO, STREAM, TO_DEST, Frames
-from omcore.moves.transfer.stream import BulkReceiver, Ticket
+from omcore.moves.transfer.stream import ImageReceiver, Ticket
 
 ROOM = 64 << 20
 
@@ -38,8 +38,8 @@ FILES = ("empty.img", "core-7.img", "pages-1.img")
 
 
 @contextlib.asynccontextmanager
-async def receiving(dest: Path, ticket: Ticket, max_bytes: int = ROOM) -> AsyncIterator[tuple[BulkReceiver, int]]:
-    receiver = BulkReceiver(dest, ticket, max_bytes)
+async def receiving(dest: Path, ticket: Ticket, max_bytes: int = ROOM) -> AsyncIterator[tuple[ImageReceiver, int]]:
+    receiver = ImageReceiver(dest, ticket, max_bytes)
     async with asyncio.timeout(60):
         try:
             yield receiver, await receiver.start()

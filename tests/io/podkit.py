@@ -16,7 +16,7 @@ from omcore.host.processor.cpuid import this_kind
 from omcore.host.processor.features import BITS
 from omcore.host.processor.history import History
 from omcore.host.processor.kind import Kind
-from omcore.moves.files.home_mount import open_door
+from omcore.moves.files.home_mount import start_file_server
 from omcore.moves.files.placement import Places
 from omcore.pods.control.pod import (
     Continued,
@@ -184,9 +184,9 @@ class Home:
         self.files = Places((str(place),), (("content", str(place / "tool")),))
         return place / "tool"
 
-    async def open_door(self, *hide: str) -> None:
+    async def start_file_server(self, *hide: str) -> None:
         """From now on each pod has this machine's file system, served over the channel, as its root."""
-        self.home = await open_door(self.path / "door", "127.0.0.1", (), list(hide))
+        self.home = await start_file_server(self.path / "door", "127.0.0.1", (), list(hide))
 
     def spec(self) -> PodSpec:
         self.made += 1

@@ -17,7 +17,7 @@ from omcore.host.criu import Criu
 from omcore.host.linux import procfs
 from omcore.host.users import accounts
 from omcore.host.users.permissions import Permissions
-from omcore.host.users.rules import Deed
+from omcore.host.users.rules import ProcessAction
 from omcore.moves.preflight.needs import Needs
 from omcore.moves.preflight.steps import Compare, compare
 from omcore.types import Account, Actor, Machine
@@ -79,7 +79,7 @@ async def test_a_process_is_its_users_and_nobody_elses(acting: Permissions) -> N
     """SECURITY case 20: same errno as kill(2) or open(2)."""
     with sleeper(ANA) as child:
         start = procfs.start_of(child.pid)
-        for deed in Deed:
+        for deed in ProcessAction:
             await acting.may(ANA, deed, child.pid, start)
             with pytest.raises(Refused, match=f"You may not {deed.value} process {child.pid}"):
                 await acting.may(BOB, deed, child.pid, start)
@@ -102,7 +102,7 @@ async def test_a_process_is_its_users_and_nobody_elses(acting: Permissions) -> N
 
 async def test_root_may_do_all(acting: Permissions) -> None:
     with sleeper(ANA) as child:
-        await acting.may(Actor(0, "root"), Deed.ADOPT, child.pid)
+        await acting.may(Actor(0, "root"), ProcessAction.ADOPT, child.pid)
         await acting.signal(Actor(0, "root"), child.pid, 0, signal.SIGTERM)
         assert child.wait() == -signal.SIGTERM
 
@@ -126,9 +126,9 @@ async def test_a_set_uid_program_may_be_killed_but_not_moved(acting: Permissions
         os.chmod(program, 0o4755)
         with process(ANA, "sh", "-c", f"echo up; exec {program} 600") as child:
             wait_for_name(child.pid, "nap")
-            await acting.may(ANA, Deed.SIGNAL, child.pid)
-            await acting.may(ANA, Deed.LOCK, child.pid)
-            for deed in (Deed.MIGRATE, Deed.ADOPT, Deed.EXAMINE):
+            await acting.may(ANA, ProcessAction.SIGNAL, child.pid)
+            await acting.may(ANA, ProcessAction.LOCK, child.pid)
+            for deed in (ProcessAction.MIGRATE, ProcessAction.ADOPT, ProcessAction.EXAMINE):
                 for actor in (ANA, BOB):
                     with pytest.raises(Refused, match="You may not"):
                         await acting.may(actor, deed, child.pid)
@@ -147,21 +147,21 @@ async def test_a_pid_that_was_used_again_is_not_signalled(acting: Permissions) -
         with pytest.raises(UsageError, match="has ended"):
             await acting.signal(ANA, child.pid, procfs.start_of(child.pid) - 1, signal.SIGKILL)
         with pytest.raises(UsageError, match="has ended"):
-            await acting.may(ANA, Deed.MIGRATE, child.pid, procfs.start_of(child.pid) - 1)
+            await acting.may(ANA, ProcessAction.MIGRATE, child.pid, procfs.start_of(child.pid) - 1)
         assert child.poll() is None
     with pytest.raises(UsageError, match="has ended"):
-        await acting.may(ANA, Deed.SIGNAL, child.pid)
+        await acting.may(ANA, ProcessAction.SIGNAL, child.pid)
 
 
 async def test_a_helper_that_died_is_started_again(acting: Permissions) -> None:
     with sleeper(ANA) as child:
-        await acting.may(ANA, Deed.SIGNAL, child.pid)
+        await acting.may(ANA, ProcessAction.SIGNAL, child.pid)
         assert acting.helper is not None
         process = acting.helper._process
         assert process is not None
         process.kill()
         process.wait()
-        await acting.may(ANA, Deed.SIGNAL, child.pid)
+        await acting.may(ANA, ProcessAction.SIGNAL, child.pid)
 
 
 def test_what_a_deed_becomes_it_stays() -> None:
@@ -182,9 +182,9 @@ def test_what_a_deed_becomes_it_stays() -> None:
 
 async def test_an_engine_of_ones_own_asks_as_itself() -> None:
     acting = Permissions(system=False)
-    await acting.may(Actor(os.getuid()), Deed.MIGRATE, os.getpid())
+    await acting.may(Actor(os.getuid()), ProcessAction.MIGRATE, os.getpid())
     with pytest.raises(UsageError, match="has ended"):
-        await acting.may(Actor(os.getuid()), Deed.MIGRATE, 0)
+        await acting.may(Actor(os.getuid()), ProcessAction.MIGRATE, 0)
     assert acting.helper is None
 
 

@@ -83,7 +83,9 @@ async def test_without_one_to_give_apt_is_tried_there(
     monkeypatch.setattr(bring_criu, "pack", lambda: None)
     assert await admit(program=None) == DONE
     told = capsys.readouterr().err
-    assert "cedar: CRIU could not be installed there: apt " in told  # how far it gets depends on whether a mirror is known
+    assert (
+        "cedar: CRIU could not be installed there: apt " in told
+    )  # how far it gets depends on whether a mirror is known
     assert LACKS in told
     assert left(there) == {".criu.lock"}
 

@@ -90,15 +90,15 @@ def _has_criu(there: There) -> None:
 @pytest.fixture
 def leaning(monkeypatch: pytest.MonkeyPatch) -> None:
     """For tests of what happens around an installation: it leans on the packages of this one, and pip is not asked."""
-    answer = talk.Talk.answer
+    answer = talk.InstallerSession.answer
 
-    async def without_pip(self: talk.Talk, most_s: float) -> dict[str, Any]:
+    async def without_pip(self: talk.InstallerSession, most_s: float) -> dict[str, Any]:
         return {**await answer(self, most_s), "pip": False}
 
     data = io.BytesIO()
     with zipfile.ZipFile(data, "w") as wheel:
         wheel.writestr("leaning.pth", f"{sysconfig.get_path('purelib')}\n")
-    monkeypatch.setattr(talk.Talk, "answer", without_pip)
+    monkeypatch.setattr(talk.InstallerSession, "answer", without_pip)
     monkeypatch.setattr(talk, "stands_on", lambda kind: [wheels.Wheel("leaning-1-py3-none-any.whl", data.getvalue())])
 
 
@@ -164,9 +164,9 @@ async def test_a_broken_try_is_cleared_away_and_a_dead_wheel_leaves_nothing(
 async def test_a_line_cut_while_wheels_go_leaves_nothing(
     mine: Engine, there: There, monkeypatch: pytest.MonkeyPatch, request: pytest.FixtureRequest
 ) -> None:
-    write = talk.Talk.write
+    write = talk.InstallerSession.write
 
-    async def cut(talk: talk.Talk, data: bytes) -> None:
+    async def cut(talk: talk.InstallerSession, data: bytes) -> None:
         if len(data) < 1_000_000:
             await write(talk, data)
             return
@@ -175,7 +175,7 @@ async def test_a_line_cut_while_wheels_go_leaves_nothing(
             talk.session.process.kill()
 
     with monkeypatch.context() as patch:
-        patch.setattr(talk.Talk, "write", cut)
+        patch.setattr(talk.InstallerSession, "write", cut)
         with pytest.raises(OmError, match="cedar"):
             await admit(program=None)
     assert there.releases == []

@@ -18,7 +18,7 @@ import pytest
 
 from omcore.client import Elsewhere, SocketClient, connect
 from omcore.engine.agentless import machine
-from omcore.engine.agentless.engine import Onlooker
+from omcore.engine.agentless.engine import AgentlessEngine
 from omcore.engine.agentless.login import THERE
 from omcore.errors import Refused
 from omcore.types import ClusterView, NodeState, ProcView
@@ -48,7 +48,7 @@ def near(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 @asynccontextmanager
 async def looking(monkeypatch: pytest.MonkeyPatch, *hosts: str) -> AsyncIterator[SocketClient]:
     """A face that looks at these machines, as `omview --agentless` makes it."""
-    onlooker = Onlooker(hosts)
+    onlooker = AgentlessEngine(hosts)
     monkeypatch.setattr(Elsewhere, "door", onlooker.door)
     try:
         async with await connect() as client:

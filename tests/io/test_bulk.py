@@ -12,7 +12,7 @@ import pytest
 
 from omcore.errors import TransportError
 from omcore.moves.transfer.frames import READY
-from omcore.moves.transfer.stream import Arrived, BulkReceiver, BulkSender, Sent, Ticket, new_ticket, reserve_bytes
+from omcore.moves.transfer.stream import Arrived, ImageReceiver, ImageSender, Sent, Ticket, new_ticket, reserve_bytes
 from omcore.types import Account
 from tests.io.bulkkit import FILES, ROOM, Peer, dest, names, proc, receiving, source, until
 
@@ -29,8 +29,8 @@ def fill(directory: Path, account: Account) -> None:
 async def deliver(source: Path, dest: Path, extra: bytes) -> tuple[Sent, Arrived]:
     ticket = new_ticket()
     seen: list[tuple[int, int]] = []
-    receiver = BulkReceiver(dest, ticket, ROOM, on_progress=lambda *p: seen.append(p))
-    sender = BulkSender(source, f"127.0.0.1:{await receiver.start()}", ticket)
+    receiver = ImageReceiver(dest, ticket, ROOM, on_progress=lambda *p: seen.append(p))
+    sender = ImageSender(source, f"127.0.0.1:{await receiver.start()}", ticket)
     try:
         async with asyncio.timeout(60):
             await sender.start()
@@ -69,8 +69,8 @@ async def test_worker_works_as_the_owner() -> None:
         fill(source, account)
         os.chown(dest, account.uid, account.gid)
         ticket = new_ticket()
-        receiver = BulkReceiver(dest, ticket, ROOM, account=account)
-        sender = BulkSender(source, f"127.0.0.1:{await receiver.start()}", ticket, account=account)
+        receiver = ImageReceiver(dest, ticket, ROOM, account=account)
+        sender = ImageSender(source, f"127.0.0.1:{await receiver.start()}", ticket, account=account)
         await sender.start()
         os.chown(source / "core-7.img", 0, 0)  # root's own file: the owner's worker cannot read it
         os.chmod(source / "core-7.img", 0o600)
@@ -81,8 +81,8 @@ async def test_worker_works_as_the_owner() -> None:
         await receiver.close()
         info = os.stat(dest / "pages-1.img")
         assert (info.st_uid, info.st_gid) == (account.uid, account.gid)
-        receiver = BulkReceiver(dest, ticket, ROOM, account=account)
-        sender = BulkSender(source, f"127.0.0.1:{await receiver.start()}", ticket, account=account)
+        receiver = ImageReceiver(dest, ticket, ROOM, account=account)
+        sender = ImageSender(source, f"127.0.0.1:{await receiver.start()}", ticket, account=account)
         await sender.start()
         with pytest.raises(TransportError, match="Permission denied"):
             await sender.go(["core-7.img"])
@@ -93,7 +93,7 @@ async def test_worker_works_as_the_owner() -> None:
 async def test_image_may_appear_after_the_connection_is_made(source: Path, dest: Path) -> None:
     ticket = new_ticket()
     async with receiving(dest, ticket) as (receiver, port):
-        sender = BulkSender(source, f"127.0.0.1:{port}", ticket)
+        sender = ImageSender(source, f"127.0.0.1:{port}", ticket)
         await sender.start()
         await receiver.connected()
         (source / "late.img").write_bytes(b"made while frozen")
@@ -107,7 +107,7 @@ async def test_image_may_appear_after_the_connection_is_made(source: Path, dest:
 async def test_without_the_seal_nothing_stays(source: Path, dest: Path) -> None:
     ticket = new_ticket()
     async with receiving(dest, ticket) as (receiver, port):
-        sender = BulkSender(source, f"127.0.0.1:{port}", ticket)
+        sender = ImageSender(source, f"127.0.0.1:{port}", ticket)
         await sender.start()
         await receiver.connected()
         await sender.go(FILES)
@@ -120,7 +120,7 @@ async def test_without_the_seal_nothing_stays(source: Path, dest: Path) -> None:
 async def test_cancelled_destination_deletes_and_the_source_is_told(source: Path, dest: Path) -> None:
     ticket = new_ticket()
     async with receiving(dest, ticket) as (receiver, port):
-        sender = BulkSender(source, f"127.0.0.1:{port}", ticket)
+        sender = ImageSender(source, f"127.0.0.1:{port}", ticket)
         await sender.start()
         await receiver.connected()
         await sender.go(("core-7.img",))
@@ -138,11 +138,11 @@ async def test_source_with_another_key_or_transfer_is_not_heard(source: Path, de
     ticket = new_ticket()
     async with receiving(dest, ticket) as (receiver, port):
         for wrong in (Ticket(ticket.transfer, bytes(32)), Ticket(bytes(16), ticket.key)):
-            sender = BulkSender(source, f"127.0.0.1:{port}", wrong)
+            sender = ImageSender(source, f"127.0.0.1:{port}", wrong)
             with pytest.raises(TransportError):
                 await sender.start()
             await sender.close()
-        right = BulkSender(source, f"127.0.0.1:{port}", ticket)
+        right = ImageSender(source, f"127.0.0.1:{port}", ticket)
         await right.start()
         await receiver.connected()
         await right.close()
@@ -155,7 +155,7 @@ async def test_strangers_at_the_port_do_not_keep_the_source_out(source: Path, de
         with contextlib.ExitStack() as stack:
             for _ in range(12):
                 stack.enter_context(socket.create_connection(("127.0.0.1", port)))
-            sender = BulkSender(source, f"127.0.0.1:{port}", ticket)
+            sender = ImageSender(source, f"127.0.0.1:{port}", ticket)
             await sender.start()
             await receiver.connected()
             await sender.close()
@@ -178,7 +178,7 @@ async def test_a_worker_whose_engine_was_killed_before_it_heard_all_ends(dest: P
 
 
 async def test_nobody_calls(dest: Path) -> None:
-    receiver = BulkReceiver(dest, new_ticket(), ROOM, wait_s=0.2)
+    receiver = ImageReceiver(dest, new_ticket(), ROOM, wait_s=0.2)
     await receiver.start()
     with pytest.raises(TransportError, match="nobody called"):
         await receiver.connected()
@@ -186,7 +186,7 @@ async def test_nobody_calls(dest: Path) -> None:
 
 
 async def test_source_is_told_when_nothing_answers(source: Path) -> None:
-    sender = BulkSender(source, "127.0.0.1:1", new_ticket())
+    sender = ImageSender(source, "127.0.0.1:1", new_ticket())
     with pytest.raises(TransportError, match="does not answer"):
         await sender.start()
     await sender.close()
@@ -199,7 +199,7 @@ async def test_planted_symlink_is_not_followed(source: Path, dest: Path, tmp_pat
     (dest / "pages-1.img").symlink_to(victim)
     ticket = new_ticket()
     async with receiving(dest, ticket) as (receiver, port):
-        sender = BulkSender(source, f"127.0.0.1:{port}", ticket)
+        sender = ImageSender(source, f"127.0.0.1:{port}", ticket)
         await sender.start()
         await receiver.connected()
         going = asyncio.ensure_future(sender.go(FILES))
@@ -213,7 +213,7 @@ async def test_planted_symlink_is_not_followed(source: Path, dest: Path, tmp_pat
 
 async def test_directory_of_others_is_refused(source: Path, dest: Path) -> None:
     os.chmod(dest, 0o755)
-    receiver = BulkReceiver(dest, new_ticket(), ROOM)
+    receiver = ImageReceiver(dest, new_ticket(), ROOM)
     with pytest.raises(TransportError, match="used by others"):
         await receiver.start()
     await receiver.close()
@@ -242,7 +242,7 @@ async def test_the_destination_proves_itself_before_anything_is_sent(source: Pat
         writer.close()
 
     server = await asyncio.start_server(impostor, "127.0.0.1", 0)
-    sender = BulkSender(source, f"127.0.0.1:{server.sockets[0].getsockname()[1]}", new_ticket())
+    sender = ImageSender(source, f"127.0.0.1:{server.sockets[0].getsockname()[1]}", new_ticket())
     with pytest.raises(TransportError, match="altered"):
         await sender.start()
     await sender.close()

@@ -9,7 +9,7 @@ import pytest
 
 from omcore.errors import TransportError
 from omcore.moves.transfer.memory import SMALL
-from omcore.moves.transfer.stream import BulkReceiver, BulkSender, new_ticket
+from omcore.moves.transfer.stream import ImageReceiver, ImageSender, new_ticket
 from omcore.moves.transfer.workers import ForkServer
 from tests.io.bulkkit import FILES, ROOM, append, dest, names, proc, receiving, sizes, source, until
 
@@ -20,8 +20,8 @@ async def test_pages_go_while_they_are_written(source: Path, dest: Path) -> None
     (source / "pages-1.img").unlink()
     one, two = os.urandom(700_000), os.urandom(300_001)
     ticket = new_ticket()
-    receiver = BulkReceiver(dest, ticket, ROOM, room_bytes=1 << 20, ballast_bytes=16 << 20)
-    sender = BulkSender(source, f"127.0.0.1:{await receiver.start()}", ticket, ballast_bytes=16 << 20)
+    receiver = ImageReceiver(dest, ticket, ROOM, room_bytes=1 << 20, ballast_bytes=16 << 20)
+    sender = ImageSender(source, f"127.0.0.1:{await receiver.start()}", ticket, ballast_bytes=16 << 20)
     try:
         async with asyncio.timeout(60):
             await sender.start()
@@ -49,7 +49,7 @@ async def test_pages_go_while_they_are_written(source: Path, dest: Path) -> None
 async def test_file_written_to_after_it_was_sent_ends_the_transfer(source: Path, dest: Path) -> None:
     ticket = new_ticket()
     async with receiving(dest, ticket) as (receiver, port):
-        sender = BulkSender(source, f"127.0.0.1:{port}", ticket)
+        sender = ImageSender(source, f"127.0.0.1:{port}", ticket)
         await sender.start()
         await sender.watch()
         (source / "pages-2.img").write_bytes(b"the first is whole, this says")
@@ -65,8 +65,8 @@ async def test_file_written_to_after_it_was_sent_ends_the_transfer(source: Path,
 
 async def test_images_take_the_room_that_was_made_for_them(source: Path, dest: Path) -> None:
     ticket = new_ticket()
-    receiver = BulkReceiver(dest, ticket, ROOM, room_bytes=SMALL)
-    sender = BulkSender(source, f"127.0.0.1:{await receiver.start()}", ticket)
+    receiver = ImageReceiver(dest, ticket, ROOM, room_bytes=SMALL)
+    sender = ImageSender(source, f"127.0.0.1:{await receiver.start()}", ticket)
     await sender.start()
     assert names(dest) == []  # the room has no name
     await sender.go(FILES)
@@ -85,8 +85,8 @@ async def test_one_fork_server_makes_all_workers_and_ends_when_none_is_left(sour
     fork_server = ForkServer(keep_s=0.0)
     for _ in range(2):
         ticket = new_ticket()
-        receiver = BulkReceiver(dest, ticket, ROOM, fork_server=fork_server)
-        sender = BulkSender(source, f"127.0.0.1:{await receiver.start()}", ticket, fork_server=fork_server)
+        receiver = ImageReceiver(dest, ticket, ROOM, fork_server=fork_server)
+        sender = ImageSender(source, f"127.0.0.1:{await receiver.start()}", ticket, fork_server=fork_server)
         await sender.start()
         parents = {
             proc(worker.pid, "stat").rsplit(b")", 1)[1].split()[1] for worker in (receiver._worker, sender._worker)
@@ -103,8 +103,8 @@ async def test_one_fork_server_makes_all_workers_and_ends_when_none_is_left(sour
 async def moved(fork_server: ForkServer, source: Path, dest: Path) -> tuple[int, int]:
     """Send all of `source`, compare; the PIDs of the two workers."""
     ticket = new_ticket()
-    receiver = BulkReceiver(dest, ticket, ROOM, fork_server=fork_server)
-    sender = BulkSender(source, f"127.0.0.1:{await receiver.start()}", ticket, fork_server=fork_server)
+    receiver = ImageReceiver(dest, ticket, ROOM, fork_server=fork_server)
+    sender = ImageSender(source, f"127.0.0.1:{await receiver.start()}", ticket, fork_server=fork_server)
     await sender.start()
     await sender.go(FILES)
     await sender.seal()
@@ -133,8 +133,8 @@ async def test_workers_that_did_well_do_the_next_transfer_too_and_keep_nothing_o
 async def test_a_worker_that_failed_or_was_cut_short_does_no_other_transfer(source: Path, dest: Path) -> None:
     fork_server = ForkServer()
     ticket = new_ticket()
-    receiver = BulkReceiver(dest, ticket, ROOM, fork_server=fork_server)
-    sender = BulkSender(source, f"127.0.0.1:{await receiver.start()}", ticket, fork_server=fork_server)
+    receiver = ImageReceiver(dest, ticket, ROOM, fork_server=fork_server)
+    sender = ImageSender(source, f"127.0.0.1:{await receiver.start()}", ticket, fork_server=fork_server)
     await sender.start()
     cut = {sender._worker.pid, receiver._worker.pid}
     await sender.close()
@@ -157,8 +157,8 @@ async def test_a_worker_that_died_while_it_waited_is_replaced(source: Path, dest
 
 async def test_worker_dies_with_its_engine_and_leaves_nothing(source: Path, dest: Path) -> None:
     ticket = new_ticket()
-    receiver = BulkReceiver(dest, ticket, ROOM)
-    sender = BulkSender(source, f"127.0.0.1:{await receiver.start()}", ticket)
+    receiver = ImageReceiver(dest, ticket, ROOM)
+    sender = ImageSender(source, f"127.0.0.1:{await receiver.start()}", ticket)
     await sender.start()
     await sender.go(FILES)
     assert receiver._worker._line is not None

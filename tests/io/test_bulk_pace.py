@@ -12,7 +12,7 @@ import zstandard
 
 from omcore.moves.transfer.compression import NAME, Packer, Unpacker
 from omcore.moves.transfer.frames import CHUNK, MAX_DATA, TransferError
-from omcore.moves.transfer.stream import BulkReceiver, BulkSender, new_ticket
+from omcore.moves.transfer.stream import ImageReceiver, ImageSender, new_ticket
 from tests.io.bulkkit import FILES, ROOM, dest, source
 
 __all__ = ["dest", "source"]
@@ -23,7 +23,7 @@ WORDS = random.Random(1).randbytes(1000) * (CHUNK // 1000)
 async def deliver(source: Path, dest: Path, rate: int = 0, compress: str = "off") -> tuple[float, int]:
     """Send all files; return how long that took, and how many bytes crossed the connection."""
     ticket, crossed = new_ticket(), 0
-    receiver = BulkReceiver(dest, ticket, ROOM)
+    receiver = ImageReceiver(dest, ticket, ROOM)
     port = await receiver.start()
 
     async def pass_on(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -39,7 +39,7 @@ async def deliver(source: Path, dest: Path, rate: int = 0, compress: str = "off"
 
     async with await asyncio.start_server(relay, "127.0.0.1", 0) as between:
         address = f"127.0.0.1:{between.sockets[0].getsockname()[1]}"
-        sender = BulkSender(source, address, ticket, rate=rate, compress=compress)
+        sender = ImageSender(source, address, ticket, rate=rate, compress=compress)
         await sender.start()
         began = time.monotonic()
         await sender.go(FILES)

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from omcore.moves.transfer.frames import CLOSE, PAGES, TO_DEST, TO_SOURCE, Frames, Link, TransferError
+from omcore.moves.transfer.frames import CLOSE, PAGES, TO_DEST, TO_SOURCE, Frames, TransferConnection, TransferError
 from omcore.moves.transfer.lazy_pages import CLOSED_S, SILENT_S, SOCKET, carry_pages
 
 SECRET, TRANSFER = bytes(32), bytes(16)
@@ -28,12 +28,14 @@ class Carried:
         with socket.create_server(("127.0.0.1", 0)) as server:
             there = socket.create_connection(server.getsockname())
             here, _ = server.accept()
-        self.other = Link(there, Frames(SECRET, TRANSFER, TO_DEST), Frames(SECRET, TRANSFER, TO_SOURCE), 10)
+        self.other = TransferConnection(
+            there, Frames(SECRET, TRANSFER, TO_DEST), Frames(SECRET, TRANSFER, TO_SOURCE), 10
+        )
         self._kept = there
         self.pod, pods = socket.socketpair()
         for end in (self.pod, self.door):
             end.settimeout(CLOSED_S + 10)
-        link = Link(here, Frames(SECRET, TRANSFER, TO_SOURCE), Frames(SECRET, TRANSFER, TO_DEST), 10)
+        link = TransferConnection(here, Frames(SECRET, TRANSFER, TO_SOURCE), Frames(SECRET, TRANSFER, TO_DEST), 10)
         carry_pages(link, pods, str(directory))
         here.close()
         pods.close()

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from omcore.errors import CheckpointFailed, MigrationError, PodError, TransportError
-from omcore.moves.transfer.stream import BulkReceiver, BulkSender
+from omcore.moves.transfer.stream import ImageReceiver, ImageSender
 from omcore.pods.control.pod import Pod
 from tests.io.enginekit import Engine, ash, attached, birch, pair, root, spec, until
 from tests.io.podkit import CRIU
@@ -45,7 +45,7 @@ def no_pod(patch: pytest.MonkeyPatch) -> None:
 
 
 def no_connection(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(BulkSender, "start", failing(TransportError("no way there"), BulkSender.start))
+    patch.setattr(ImageSender, "start", failing(TransportError("no way there"), ImageSender.start))
 
 
 def after_the_dump(patch: pytest.MonkeyPatch) -> None:
@@ -53,11 +53,11 @@ def after_the_dump(patch: pytest.MonkeyPatch) -> None:
 
 
 def after_shipping(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(BulkSender, "go", failing(TransportError("cut"), BulkSender.go))
+    patch.setattr(ImageSender, "go", failing(TransportError("cut"), ImageSender.go))
 
 
 def at_the_seal(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(BulkReceiver, "sealed", failing(TransportError("it was altered")))
+    patch.setattr(ImageReceiver, "sealed", failing(TransportError("it was altered")))
 
 
 def at_the_restore(patch: pytest.MonkeyPatch) -> None:

@@ -16,7 +16,7 @@ from omcore.errors import MigrationError
 from omcore.jobs.runner.local_copy import LocalCopy
 from omcore.moves.state_machine import messages as handoff
 from omcore.moves.state_machine.records import CopyState
-from omcore.moves.transfer.stream import BulkReceiver
+from omcore.moves.transfer.stream import ImageReceiver
 from omcore.pods.control.pod import Pod
 from omcore.types import JobId
 from tests.io.enginekit import Engine, ash, attached, birch, ended, heard, pair, root, spec, until
@@ -117,12 +117,12 @@ async def test_an_invitation_that_is_taken_back_leaves_no_pod(
         made.append(await create(self, *which))
         return made[-1]
 
-    async def start(self: BulkReceiver) -> int:
+    async def start(self: ImageReceiver) -> int:
         may.set()
         raise OSError(99, "Cannot assign requested address")
 
     monkeypatch.setattr(LocalCopy, "create", slow)
-    monkeypatch.setattr(BulkReceiver, "start", start)
+    monkeypatch.setattr(ImageReceiver, "start", start)
     with pytest.raises(MigrationError):
         await ash.client.migrate(job, "birch")
     monkeypatch.undo()

@@ -9,7 +9,7 @@ from types import SimpleNamespace
 import pytest
 
 from omcore.engine.node.deputy_server import SPARE_CONNECTIONS
-from omcore.moves.parts.doors import UNANSWERED
+from omcore.moves.parts.deputy_listeners import UNANSWERED
 from omcore.moves.parts.tunnel import PAUSE_S, Tunnels
 from omcore.pods.shim.scratch.files import DOOR
 from tests.io.enginekit import ash, attached, birch, pair, root, spec, until

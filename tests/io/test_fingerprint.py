@@ -92,7 +92,7 @@ CHANGES = {
 def stopped(child):
     assert child.stdout.read(1) == b"!"
     os.kill(child.pid, signal.SIGSTOP)
-    assert stops.stands(child.pid)
+    assert stops.wait_until_stopped(child.pid)
     return procfs.stats([child.pid])
 
 

@@ -19,7 +19,7 @@ from omcore.host.sensors.containers import container_in
 from omcore.host.sensors.disks import full_in, local_mounts
 from omcore.host.sensors.gpus import GpuSensor
 from omcore.host.sensors.process_io import TrafficSensor, drm_counters
-from omcore.monitor.history import Figures, Past
+from omcore.monitor.history import Figures, HistoryFile
 from omcore.types import GpuView
 
 AMD = {
@@ -87,7 +87,7 @@ def test_copies_of_a_descriptor_of_a_gpu_count_once() -> None:
 
 
 def test_the_history_keeps_the_use_of_gpus(tmp_path: Path) -> None:
-    past = Past(tmp_path)
+    past = HistoryFile(tmp_path)
     past.write(6060, [Figures(1, 0.5, gpu_percent=71.0), Figures(2, 0.5)], [])
     assert [one.gpu_percent for one in past.read(6120, 120, 2).nodes] == [(None, 71.0), ()]
     past.close()

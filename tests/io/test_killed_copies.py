@@ -17,7 +17,7 @@ from omcore.host.linux.proc import stat
 from omcore.jobs.home.home_job import HomeJob
 from omcore.moves.state_machine import messages
 from omcore.moves.state_machine.records import CopyState, How
-from omcore.moves.transfer.stream import BulkSender
+from omcore.moves.transfer.stream import ImageSender
 from omcore.pods.control.pod import Pod
 from omcore.pods.shim import criu_images
 from omcore.types import JobId, replace
@@ -50,11 +50,11 @@ def stuck_before_shipping(patch: pytest.MonkeyPatch) -> asyncio.Event:
     """No image is sent from now on; tells when one should have been."""
     there = asyncio.Event()
 
-    async def stuck(self: BulkSender, names: list[str]) -> None:
+    async def stuck(self: ImageSender, names: list[str]) -> None:
         there.set()
         await asyncio.Event().wait()
 
-    patch.setattr(BulkSender, "go", stuck)
+    patch.setattr(ImageSender, "go", stuck)
     return there
 
 

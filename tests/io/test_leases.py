@@ -14,7 +14,7 @@ from omcore.checkpoints.recovery.saved_files import Saved, SavedFiles
 from omcore.errors import Refused
 from omcore.moves.files import checksum_worker
 from omcore.moves.preflight.findings import examine
-from omcore.moves.preflight.surroundings import has_ended
+from omcore.moves.preflight.surroundings import stdin_at_eof
 
 HOLDER = """
 import ctypes, fcntl, os, sys
@@ -51,7 +51,7 @@ def test_leased_code_is_refused_without_being_read(tmp_path, through, key):
 
 def test_a_leased_input_is_not_opened(tmp_path):
     with holder(tmp_path / "input") as pid:
-        assert not has_ended(pid)
+        assert not stdin_at_eof(pid)
 
 
 def test_a_leased_file_is_not_shipped(tmp_path):

@@ -10,7 +10,7 @@ from omcore.cluster.protocol import requests
 from omcore.engine.runtime.cpu_shares import CpuShares
 from omcore.errors import MigrationError, Refused
 from omcore.jobs.guests import MOVES_IN
-from omcore.jobs.home.progress import Track
+from omcore.jobs.home.progress import MoveProgress
 from omcore.moves.driver.queue import Queue
 from omcore.types import JobId, NodeId, Pace, Step, replace
 from tests.io.enginekit import Engine, ash, attached, birch, pair, root, spec, until
@@ -21,10 +21,10 @@ __all__ = ["ash", "birch", "root"]
 JOBS = MOVES_IN + 2
 
 
-def track(ticket: int) -> Track:
+def track(ticket: int) -> MoveProgress:
     """A move to one dest that waits."""
     ash, birch = NodeId("a" * 64), NodeId("b" * 64)
-    return Track(str(ticket), JobId("0" * 32), "sleep", "you", ash, birch, "you", 0.0)
+    return MoveProgress(str(ticket), JobId("0" * 32), "sleep", "you", ash, birch, "you", 0.0)
 
 
 @contextlib.asynccontextmanager

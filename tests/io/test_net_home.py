@@ -18,7 +18,7 @@ from omcore.client import SocketClient
 from omcore.cluster.protocol.messages import AskNetwork, CallForDoor, Network, Nothing
 from omcore.common.paths import find_paths
 from omcore.errors import OmError
-from omcore.pods.home_network import line
+from omcore.pods.home_network import connection
 from omcore.pods.home_network.requirements import find_passt, tun_checks
 from omcore.types import HomeDoor, JobId, RunSpec, replace
 from tests.io.enginekit import WAIT_S, Engine, ash, attached, birch, pair, root, spec
@@ -73,7 +73,7 @@ def relay_of(engine: Engine) -> psutil.Process:
 
 async def opens(door: HomeDoor) -> bool:
     try:
-        (await line.dial(door, Mock())).close()
+        (await connection.dial(door, Mock())).close()
     except ConnectionError:
         return False
     return True

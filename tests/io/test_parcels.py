@@ -24,7 +24,7 @@ from omcore.cluster.protocol.messages import (
 )
 from omcore.errors import NotMovable, OmError, Refused, RemoteProtocolError, TransportError, UsageError
 from omcore.moves.driver.file_transfer import COMING_MOST, REMEMBERED
-from omcore.moves.transfer.stream import BulkReceiver, BulkSender, Ticket
+from omcore.moves.transfer.stream import ImageReceiver, ImageSender, Ticket
 from omcore.types import HomeDoor, JobId, ShippedFile, replace
 from tests.io.enginekit import Engine, ash, birch, cedar, meet, pair, root, spec, until
 
@@ -60,7 +60,7 @@ async def send(root: Path, opened: FilesDoor, name: str, content: bytes, key: by
     """What a source does, with this content under that name."""
     (root / "content").write_bytes(content)
     secret = key or opened.key
-    sender = BulkSender(str(root), opened.address, Ticket(secret[:16], secret[16:]))
+    sender = ImageSender(str(root), opened.address, Ticket(secret[:16], secret[16:]))
     try:
         await sender.start()
         await sender.go([(name, "/content")])
@@ -128,7 +128,7 @@ async def test_a_wrong_key_another_name_and_a_sender_that_never_comes(
     with pytest.raises(TransportError):
         await door(ash, birch, TOOL)
     assert kept(birch) == []
-    monkeypatch.setattr("omcore.moves.driver.file_transfer.BulkReceiver", functools.partial(BulkReceiver, wait_s=1.0))
+    monkeypatch.setattr("omcore.moves.driver.file_transfer.ImageReceiver", functools.partial(ImageReceiver, wait_s=1.0))
     await door(ash, birch, TOOL)  # and nobody calls: after that time, as a rule ten seconds, it is shut
     with pytest.raises(TransportError, match="nobody called"):
         await until_shut(ash, birch)

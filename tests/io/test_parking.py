@@ -134,7 +134,7 @@ async def test_a_disk_that_does_not_take_the_images_leaves_the_job_where_it_is(
     def full(*_: object) -> int:
         raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
 
-    monkeypatch.setattr(parking, "put_away", full)
+    monkeypatch.setattr(parking, "store_images", full)
     with pytest.raises(MigrationError, match="could not be parked on ash: .*No space left"):
         await ash.client.migrate(home.id, "birch", park=True)
     assert home.owner == ash.node.me

@@ -11,7 +11,7 @@ from collections.abc import Iterator
 import pytest
 
 from omcore.host.linux import freezer
-from omcore.moves.transfer.stream import BulkReceiver, BulkSender, new_ticket
+from omcore.moves.transfer.stream import ImageReceiver, ImageSender, new_ticket
 from omcore.pods.control.pod import Pod
 from omcore.types import JobId
 from tests.io.podkit import CRIU, PYTHON, Home, Job, home
@@ -62,11 +62,11 @@ async def move(here: Home, job: Job, cable: Cable | None = None) -> Lazily:
     images, there = here.images(), here.images()
     name = JobId(os.urandom(16).hex())
     ticket = new_ticket()
-    receiver = BulkReceiver(there, ticket, 1 << 30, pages=dest.directory)
+    receiver = ImageReceiver(there, ticket, 1 << 30, pages=dest.directory)
     port = await receiver.start()
     if cable:
         port = await cable.open(port)
-    sender = BulkSender(images, f"127.0.0.1:{port}", ticket, pages=source.directory)
+    sender = ImageSender(images, f"127.0.0.1:{port}", ticket, pages=source.directory)
     await sender.start()
     cgroup = await asyncio.to_thread(freezer.freeze, source.shim_pid, source.root_pid, name)
     report = await source.dump(images, 30, freezer=str(cgroup))

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from omcore.host.linux import written_pages
-from omcore.pods.shim.ahead import line
+from omcore.pods.shim.ahead import protocol
 from tests.io.podkit import PYTHON, home
 
 pytestmark = pytest.mark.skipif(not written_pages.available(), reason="this kernel cannot watch writes")
@@ -39,10 +39,10 @@ def some_rounds(images: Path) -> int:
     """Ask as a worker does, until the shim gives up; returns how many rounds began."""
     count = 0
     with socket.socket(socket.AF_UNIX) as door, contextlib.suppress(ConnectionError):
-        door.connect(str(images / line.DOOR))
+        door.connect(str(images / protocol.DOOR))
         for _ in range(10):
-            line.tell(door.fileno(), {"op": "round"})
-            answer, files = line.hear(door.fileno())
+            protocol.tell(door.fileno(), {"op": "round"})
+            answer, files = protocol.hear(door.fileno())
             for fd in files:
                 os.close(fd)
             count += "runs" in answer

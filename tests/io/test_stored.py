@@ -13,7 +13,7 @@ import pytest
 
 from omcore.common import stored
 from omcore.errors import ConfigError, OmError, UsageError
-from omcore.monitor.history import FILE, Figures, Past
+from omcore.monitor.history import FILE, Figures, HistoryFile
 from omcore.types import JobId, JobState, replace
 from omview.saved_layouts import Memory, View
 from tests.io.enginekit import Engine, ash, attached, birch, ended, meet, root, spec, until  # noqa: F401
@@ -75,11 +75,11 @@ async def test_a_batch_does_not_push_other_output_out(ash: Engine, monkeypatch: 
     ],
 )
 def test_history_goes_on_after_another_version(tmp_path: Path, change: str, aside: str) -> None:
-    with closing(Past(tmp_path)) as past:
+    with closing(HistoryFile(tmp_path)) as past:
         past.write(60, [Figures(1, 1.0)], [])
     with closing(sqlite3.connect(tmp_path / FILE)) as db:
         db.executescript(change)
-    with closing(Past(tmp_path)) as past:
+    with closing(HistoryFile(tmp_path)) as past:
         for at in (120, 180):
             past.write(at, [Figures(1, 1.0)], [])
         assert [at for at, _ in past.minutes(0, 999)] == ([180] if aside else [60, 120, 180])

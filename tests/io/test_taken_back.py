@@ -16,7 +16,7 @@ from omcore.host.linux.user_name import user_name
 from omcore.jobs.freeze_slots import TOGETHER_BYTES
 from omcore.jobs.runner.destination import Destination
 from omcore.moves.state_machine.records import CopyState
-from omcore.moves.transfer.stream import BulkSender
+from omcore.moves.transfer.stream import ImageSender
 from omcore.types import JobId, Step
 from tests.io.enginekit import Engine, ash, attached, birch, ended, pair, root, spec, until
 from tests.io.podkit import CRIU
@@ -38,20 +38,20 @@ async def test_a_job_that_is_killed_while_its_image_stream_begins_leaves_no_work
     await pair(ash, birch)
     stream = ash.client.run(spec("sleep", "60"))
     job = await attached(stream)
-    start, close, senders, may = BulkSender.start, BulkSender.close, [], asyncio.Event()
+    start, close, senders, may = ImageSender.start, ImageSender.close, [], asyncio.Event()
     ends: list[bool] = []
 
-    async def slow(self: BulkSender) -> None:
+    async def slow(self: ImageSender) -> None:
         senders.append(self)
         await may.wait()
         await start(self)
 
-    async def end(self: BulkSender) -> None:
+    async def end(self: ImageSender) -> None:
         ends.append(self._worker.pid > 0)
         await close(self)
 
-    monkeypatch.setattr(BulkSender, "start", slow)
-    monkeypatch.setattr(BulkSender, "close", end)
+    monkeypatch.setattr(ImageSender, "start", slow)
+    monkeypatch.setattr(ImageSender, "close", end)
     moving = asyncio.create_task(ash.client.migrate(job, "birch"))
     await until(lambda: senders)
     pod = ash.node.jobs.held[job].pod

@@ -13,7 +13,7 @@ import pytest
 
 from omcore.cluster.protocol.messages import NeedsChecked
 from omcore.common import ssh
-from omcore.engine.runtime.foreign_words import marked
+from omcore.engine.runtime.peer_text import marked
 from omcore.host.linux.memory import available_bytes
 from omcore.types import Check
 from tests.io.test_host import OMVIEW, There, cedar, there  # noqa: F401

@@ -22,7 +22,7 @@ from omcore.common.paths import SHARED_MEMORY
 from omcore.errors import Refused
 from omcore.types import Account
 from omview.theme import THEMES
-from omview.web import ADDRESS, Door, WebView, _free_port, command, make
+from omview.web import ADDRESS, RequestGuard, WebView, _free_port, command, make
 from tests.io.systemkit import as_child
 from tools.browser import Page, chromium, find_chromium
 
@@ -44,7 +44,7 @@ def places(monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
 async def view(places: Path) -> AsyncIterator[WebView]:
     """The server, on an engine with places of its own."""
     port = _free_port()
-    made = WebView(command(control=False), port, Door(port))
+    made = WebView(command(control=False), port, RequestGuard(port))
     runner = web.AppRunner(await made._make_app())
     await runner.setup()
     await web.TCPSite(runner, ADDRESS, port).start()

@@ -144,7 +144,7 @@ async def test_the_comparison_finds_a_changed_register(program, offset, name):
         pid, machine = copy.root_pid, ptrace.MACHINES["x86_64"]
         (images / f"core-{copy.inner_root}.img").rename(images / f"core-{pid}.img")
         directory = os.open(images, os.O_RDONLY)
-        assert stops.stands(pid)
+        assert stops.wait_until_stopped(pid)
         with ThreadHold() as hold:
             hold.take_stopped([pid])
             registers.check_copy(directory, [pid], HERE)

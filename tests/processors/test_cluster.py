@@ -10,7 +10,7 @@ from omcore.host.processor.features import AVX512, BITS
 from omcore.host.processor.history import History
 from omcore.host.processor.kind import Kind
 from omcore.types import BY_PROCESSOR, Step, replace
-from omview.cli.decisions import _ordered
+from omview.cli.decisions import _requested_move_line
 from omview.cli.matrix import matrix_lines
 from omview.ssh_join import other_processor
 from tests.io.enginekit import Engine, attached, ended, pair, root, spec, until
@@ -93,7 +93,7 @@ async def test_a_job_goes_back_for_an_instruction_and_is_not_sent_there_again(cl
     (root / "flag").touch()
     view = await ash.until(lambda view: "needed an instruction that birch lacks" in view.jobs[0].note)
     assert (view.jobs[0].node, view.moves[0].by, view.moves[0].step) == (1, BY_PROCESSOR, Step.DONE)
-    assert "needed an instruction" in _ordered(view, view.moves[0])
+    assert "needed an instruction" in _requested_move_line(view, view.moves[0])
     await until(lambda: (root / "flag").read_text() == "ready\nhandled 4\n")  # ash only claims to have it
     with pytest.raises(OmError, match="needed an instruction that the processor on birch lacks"):
         await ash.client.migrate(job, "birch")

@@ -19,7 +19,7 @@ Steps = Iterator[tuple[str, Any, World]]
 
 
 class PartExplorer(Explorer):
-    """The real machines, around a model of `omcore/moves/parts/leaver.py`: the first pod is a process of another job."""
+    """The real machines, around a model of `moves/parts/leaver.py`: the first pod is a process of another job."""
 
     deletes_images = rebuilds = True
 

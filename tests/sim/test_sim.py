@@ -10,7 +10,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from omcore.cluster.gossip import GossipConfig, Status, formulas
-from omcore.cluster.gossip.member_numbers import Cast, cast_with
+from omcore.cluster.gossip.member_numbers import MemberNumbers, cast_with
 from omcore.cluster.gossip.suspicion import least_s
 from omcore.errors import UsageError
 from omcore.scheduling.sim import Plan, clusters, simulate
@@ -23,7 +23,7 @@ from omcore.scheduling.sim.trials import crash, first_probes, members_of, spread
 @settings(deadline=None)
 @given(st.lists(st.tuples(st.booleans(), st.integers(0, 11)), max_size=60), st.integers(0, 99), st.integers(0, 5))
 def test_all_but_a_few_is_a_set_with_a_fair_draw(steps: list[tuple[bool, int]], seed: int, k: int) -> None:
-    pool, model = AllBut(Cast(range(10)), 3), set(range(10)) - {3}
+    pool, model = AllBut(MemberNumbers(range(10)), 3), set(range(10)) - {3}
     for add, number in steps:
         if number < 10:
             (pool.add if add else pool.discard)(number)
@@ -41,7 +41,7 @@ def test_all_but_a_few_is_a_set_with_a_fair_draw(steps: list[tuple[bool, int]], 
 
 
 def test_a_cast_is_taken_as_it_is_where_it_holds_oneself() -> None:
-    cast = Cast([5, 1, 9, 5])
+    cast = MemberNumbers([5, 1, 9, 5])
     assert cast.numbers == (1, 5, 9)
     assert cast_with(5, cast) is cast
     assert cast_with(7, cast).numbers == cast_with(7, [1, 5, 9]).numbers == (1, 5, 7, 9)

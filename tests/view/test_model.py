@@ -13,7 +13,7 @@ from omcore.types import (
     replace,
 )
 from omview.model import cluster
-from omview.model.cluster import Book, Moments
+from omview.model.cluster import MetricHistory, Moments
 from tests import demo
 
 
@@ -25,7 +25,7 @@ def test_a_column_stands_for_whole_seconds_and_all_hold_the_window() -> None:
 
 
 def test_load_columns_take_the_highest_value_and_others_the_mean() -> None:
-    book = Book()
+    book = MetricHistory()
     now = 6000.0
     for second, load, cpu in ((0, 0.5, 10.0), (1, 2.0, 30.0)):
         node = demo.node(1, sample=replace(demo.sample(1), load=load, cpu_percent=cpu))
@@ -36,7 +36,7 @@ def test_load_columns_take_the_highest_value_and_others_the_mean() -> None:
 
 
 def test_a_column_does_not_change_before_its_span_is_over() -> None:
-    book = Book()
+    book = MetricHistory()
     book.record(demo.view(), 6001.0)
     first = book.columns(1, "load", 60, 6001.0)
     book.record(demo.view(), 6009.0)
@@ -45,7 +45,7 @@ def test_a_column_does_not_change_before_its_span_is_over() -> None:
 
 
 def test_loads_around_a_moment_have_it_in_the_middle_and_end_with_now() -> None:
-    book = Book()
+    book = MetricHistory()
     for second, load in ((5990.0, 0.5), (6005.0, 2.0), (6025.0, 1.0)):
         book.record(demo.view(nodes=(demo.node(1, sample=replace(demo.sample(1), load=load)),)), second)
     around = book.around(1, 6003.0, 60, 6029.0)  # columns of ten seconds, the moment in the 31st
@@ -54,19 +54,19 @@ def test_loads_around_a_moment_have_it_in_the_middle_and_end_with_now() -> None:
 
 
 def test_a_node_that_is_not_up_leaves_a_gap() -> None:
-    book = Book()
+    book = MetricHistory()
     book.record(demo.view(nodes=(demo.node(1, state=NodeState.LOST),)), 5999.0)
     assert set(book.columns(1, "load", 60, 6000.0).values) == {None}
 
 
 def test_the_engine_history_fills_narrow_columns() -> None:
-    book = Book()
+    book = MetricHistory()
     book.seed((Series(1, 5.0, (0.1, None, 0.3)),), 6000.0)
     assert book.columns(1, "load", 600, 6000.0).values[-15:] == (0.1,) * 5 + (None,) * 5 + (0.3,) * 5
 
 
 def test_what_a_node_remembers_fills_what_was_not_seen_and_nothing_else() -> None:
-    book = Book()
+    book = MetricHistory()
     book.record(demo.view(nodes=(demo.node(1),)), 5995.0)  # 99 %
     past = (PastFigures(20.0, 2**30, 5, 0, swap_used_bytes=3, temperature_c=41.0), PastFigures(60.0, 2**31, 7, 0))
     book.look_at(1, HardwareView(past_figures=past, past_step_s=10.0), 6000.0)
@@ -79,7 +79,7 @@ def test_what_a_node_remembers_fills_what_was_not_seen_and_nothing_else() -> Non
 
 
 def test_the_minutes_of_the_history_fill_what_nothing_finer_is_known_of() -> None:
-    book, node = Book(), demo.node(1)
+    book, node = MetricHistory(), demo.node(1)
     book.look_at(1, HardwareView(past_figures=(PastFigures(20.0, 2**30, 5, 0),), past_step_s=10.0), 6005.0)
     series = PastSeries(1, (None, 0.5, 2.0), (None, 40.0, 80.0), (None, 50.0, 25.0))
     book.recall(node, PastView(5825.0, 60.0, (series,), (), (), (), (), None), 6005.0)  # from 5880, 5940 and 6000 on
@@ -93,7 +93,7 @@ def test_the_minutes_of_the_history_fill_what_nothing_finer_is_known_of() -> Non
 
 
 def test_old_samples_are_forgotten() -> None:
-    book = Book()
+    book = MetricHistory()
     for moment in (0.0, 500.0, cluster.KEEP_S + 1.0):
         book.record(demo.view(nodes=(demo.node(1),)), moment)
     assert len(book._figures[1, "load"].between(0, 2000)) == 2
@@ -103,7 +103,7 @@ def test_old_samples_are_forgotten() -> None:
     ("before", "now", "arrow"), [(1.0, 1.3, "↑"), (1.0, 0.7, "↓"), (1.0, 1.05, " "), (0.01, 0.04, " ")]
 )
 def test_the_arrow_says_how_the_load_changed_in_a_minute(before: float, now: float, arrow: str) -> None:
-    book = Book()
+    book = MetricHistory()
     node = demo.node(1, sample=replace(demo.sample(1), load=before))
     book.record(demo.view(nodes=(node,)), 1000.0)
     book.record(demo.view(nodes=(node,)), 1050.0)
@@ -111,7 +111,7 @@ def test_the_arrow_says_how_the_load_changed_in_a_minute(before: float, now: flo
 
 
 def test_without_a_value_of_a_minute_ago_there_is_no_arrow() -> None:
-    book = Book()
+    book = MetricHistory()
     assert book.direction(1, 2.0, 1000.0) == " "
     book.record(demo.view(), 900.0)
     assert book.direction(1, 9.0, 1000.0) == " "

@@ -9,7 +9,7 @@ from omview.app import OmView
 from omview.dialogs.migrate import MigrateDialog
 from omview.model import move_map
 from omview.model.cluster import refusal
-from omview.model.move_map import Link
+from omview.model.move_map import MoveArrow
 from omview.screens.migrations import MigrationScreen
 from omview.widgets.canvas import Canvas
 from tests import demo
@@ -28,7 +28,7 @@ def test_every_way_begins_at_its_source_and_ends_at_its_target_without_a_gap() -
     placed = move_map.tiles([1, 2, 3, 4, 5, 6, 7, 8], 2, 3, 150, 40)
     pairs = [(a, b) for a in range(1, 9) for b in range(1, 9) if a != b]
     for source, dest in pairs:
-        (trail,) = move_map.trails(placed, [Link("past", FFMPEG.id, "x", source, dest)])
+        (trail,) = move_map.trails(placed, [MoveArrow("past", FFMPEG.id, "x", source, dest)])
         for (x0, y0), (x1, y1) in zip(trail.cells, trail.cells[1:], strict=False):
             assert abs(x0 - x1) + abs(y0 - y1) == 1
         for node, (x, y) in ((source, trail.cells[0]), (dest, trail.cells[-1])):
@@ -39,7 +39,7 @@ def test_every_way_begins_at_its_source_and_ends_at_its_target_without_a_gap() -
 
 def test_two_moves_never_share_a_row() -> None:
     placed = move_map.tiles([1, 2, 3, 4], 2, 3, 150, 20)
-    links = [Link("runs", FFMPEG.id, "x", a, b) for a in (1, 2, 3, 4) for b in (1, 2, 3, 4) if a != b]
+    links = [MoveArrow("runs", FFMPEG.id, "x", a, b) for a in (1, 2, 3, 4) for b in (1, 2, 3, 4) if a != b]
     rows = [y for trail in move_map.trails(placed, links) for y in {trail.cells[0][1], trail.cells[-1][1]}]
     assert len(rows) == len(set(rows))
 

@@ -6,8 +6,8 @@ from functools import partial
 
 import pytest
 
-from omcore.adoption import unasked
-from omcore.scheduling.driver import busy_processes, talking_workers
+from omcore.adoption import balancer_rules
+from omcore.scheduling.driver import busy_processes, chatty_workers
 from tests.io.enginekit import meet, until
 from tests.io.test_balancing_parts import balanced
 from tests.workers.kit import MARKS, again_in_a_moment, job
@@ -35,8 +35,8 @@ with multiprocessing.get_context("fork").Pool(3) as pool:
 @pytest.fixture(autouse=True)
 def soon(monkeypatch):
     monkeypatch.setattr(busy_processes, "LEAST_CPU_S", 0.3)
-    monkeypatch.setattr(talking_workers, "COUNT_S", 2.0)
-    monkeypatch.setattr(talking_workers, "LEAST_CALLS", 200)
+    monkeypatch.setattr(chatty_workers, "COUNT_S", 2.0)
+    monkeypatch.setattr(chatty_workers, "LEAST_CALLS", 200)
 
 
 async def test_workers_with_long_tasks_leave(root, ash, birch):
@@ -68,7 +68,7 @@ async def test_workers_that_talk_much_stay(root, ash, birch, words):
         await made.workers()
         await balanced(ash, 6.0)
         known = ash.node.balancer._processes
-        await until(lambda: [one.why_stays for one in known._known.values()].count(unasked.TALKS) >= 2)
+        await until(lambda: [one.why_stays for one in known._known.values()].count(balancer_rules.TALKS) >= 2)
         assert await made.end() == (0, [])
         assert "away" not in made.said
 

@@ -31,7 +31,7 @@ async def ask_long(context: Context, node: NodeId, question: object, answer: typ
 
 
 @contextmanager
-def in_words(context: Context) -> Iterator[None]:
+def refusing_os_errors(context: Context) -> Iterator[None]:
     """Convert OSError to `Refused`, because an OSError would not reach the remote caller."""
     try:
         yield
@@ -53,6 +53,6 @@ class Once:
             task = self._tasks[key] = asyncio.create_task(work())
             task.add_done_callback(lambda _: self._tasks.pop(key).cancelled() or task.exception())
             self._context.tasks.keep(task)
-        with in_words(self._context):
+        with refusing_os_errors(self._context):
             result: T = await asyncio.shield(self._tasks[key])
         return result

@@ -14,7 +14,7 @@ from functools import partial
 from pathlib import Path
 
 from omcore.checkpoints.recovery.archive import ARCHIVE, free_bytes, need_room
-from omcore.checkpoints.recovery.calls import ASK_S, Once, ask_long, in_words
+from omcore.checkpoints.recovery.calls import ASK_S, Once, ask_long, refusing_os_errors
 from omcore.checkpoints.recovery.owners import about_of, aside_bytes, owner_of, trusted
 from omcore.checkpoints.recovery.prospects import Prospects
 from omcore.checkpoints.recovery.store import Entry, Note, Store, files_of
@@ -29,14 +29,14 @@ from omcore.config import move_ports
 from omcore.engine.runtime.handlers import Handlers
 from omcore.engine.runtime.user_shares import room_for
 from omcore.errors import OmError, Refused
-from omcore.host.users.run_as import Owner
+from omcore.host.users.run_as import UserRunner
 from omcore.jobs.guests import refuse_guest
 from omcore.jobs.info import About
 from omcore.jobs.registry import Jobs
 from omcore.jobs.runner.local_copy import LocalCopy
 from omcore.moves.driver.preflight import Preflight
 from omcore.moves.state_machine.records import CopyState, How
-from omcore.moves.transfer.stream import BulkReceiver, BulkSender, Ticket, new_ticket
+from omcore.moves.transfer.stream import ImageReceiver, ImageSender, Ticket, new_ticket
 from omcore.types import JobId, NodeId, replace
 from omcore.types.checkpoints import MOST_KEPT
 
@@ -96,7 +96,7 @@ class Keeper:
         job, user, found = asked.job, asked.user, {}
         wanted = [job] if job else [one for one in self.store.entries if user in ("", self._about(one).user)]
         for one in wanted:
-            with in_words(self._context):
+            with refusing_os_errors(self._context):
                 note = self.known(one) if asked.look else None
             if asked.look and note:
                 look = replace(asked.look, running=asked.look.running and one not in asked.lost)
@@ -123,7 +123,7 @@ class Keeper:
         self, asker: NodeId, wanted: Iterable[JobId], why_not: Mapping[JobId, dict[Serial, str]] = {}
     ) -> Standings:
         found, room = [], MAX_PEER_BYTES * 3 // 4
-        with in_words(self._context):
+        with refusing_os_errors(self._context):
             for one in filter(None, (self._standing(asker, each, why_not.get(each, {})) for each in wanted)):
                 if (room := room - len(pack(one))) > 0:
                     found.append(one)
@@ -214,7 +214,7 @@ class Keeper:
 
     # -- checkpoints
 
-    async def room(self, owner: Owner) -> int:
+    async def room(self, owner: UserRunner) -> int:
         """Return how many more bytes of checkpoints this owner's share of the disk takes."""
         if owner.account is None:
             return sys.maxsize
@@ -277,7 +277,7 @@ class Keeper:
     async def _fetch(self, order: messages.KeepCheckpoint, place: Path, size: int, has_base: bool) -> None:
         context, source = self._context, order.source
         ticket, host = new_ticket(), context.cluster.host_towards(source)
-        receiver = BulkReceiver(
+        receiver = ImageReceiver(
             place,
             ticket,
             size,
@@ -298,7 +298,7 @@ class Keeper:
             faults.point("checkpoint.fetching")
             await receiver.sealed()
 
-    async def _have_sent(self, source: NodeId, order: messages.SendCheckpoint, receiver: BulkReceiver) -> None:
+    async def _have_sent(self, source: NodeId, order: messages.SendCheckpoint, receiver: ImageReceiver) -> None:
         with contextlib.suppress(OmError):  # the stream tells how it went
             try:
                 await ask_long(self._context, source, order, Manifest)
@@ -319,7 +319,7 @@ class Keeper:
             raise Refused(text, "root there can add it to homes or may_host in config.toml.")
         if not order.address:
             return manifest
-        stream = BulkSender(
+        stream = ImageSender(
             self.store.place(order.by.job, order.serial),
             order.address,
             Ticket(order.key[:16], order.key[16:]),

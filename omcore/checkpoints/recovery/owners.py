@@ -16,7 +16,7 @@ from omcore.common.file_server import bounded
 from omcore.common.paths import ASIDE, IMAGES_MODE, RUNTIME_MODE, is_tmpfs, make_public
 from omcore.errors import Refused
 from omcore.host.users.rules import ROOT, listed
-from omcore.host.users.run_as import Owner
+from omcore.host.users.run_as import UserRunner
 from omcore.jobs.info import About, checked_about
 from omcore.jobs.ownership import account_for
 from omcore.jobs.registry import Jobs
@@ -33,7 +33,7 @@ def about_of(told: Manifest | TakeCheckpoint | PrepareRestart) -> About:
     return checked_about(unpack(told.about, About))
 
 
-def owner_of(jobs: Jobs, home: NodeId, manifest: Manifest) -> Owner:
+def owner_of(jobs: Jobs, home: NodeId, manifest: Manifest) -> UserRunner:
     """Return the user that the job would run as here; raises `Refused` if this node rejects it from that home."""
     about = about_of(manifest)
     return jobs.permissions.as_user(account_for(jobs, home, Actor(about.uid, about.user), manifest.job))
@@ -56,23 +56,23 @@ def trusted(jobs: Jobs, node: NodeId, uid: int) -> bool:
     return permissions.may_pull(node, number) or listed(context.config.homes, node, number)
 
 
-def needs_disk(jobs: Jobs, owner: Owner, size: int) -> bool:
+def needs_disk(jobs: Jobs, owner: UserRunner, size: int) -> bool:
     """Return whether images of this size must go to disk because they do not fit into memory."""
     room = min(jobs.room(), shutil.disk_usage(jobs.images).free)
     return size > 0 and size + size // 10 + _SPARE_BYTES > room and _has_disk(jobs, owner)
 
 
-def _has_disk(jobs: Jobs, owner: Owner) -> bool:
+def _has_disk(jobs: Jobs, owner: UserRunner) -> bool:
     """Return whether this owner's images can go to disk.  Users cannot access a system engine's state directory."""
     return owner.account is None and not bounded(is_tmpfs)(jobs.context.paths.state)
 
 
-def stops(jobs: Jobs, check: Check, owner: Owner) -> bool:
+def stops(jobs: Jobs, check: Check, owner: UserRunner) -> bool:
     """Return whether a check is fatal for this owner's checkpoints."""
     return check.fatal and not (check.code in IN_MEMORY and _has_disk(jobs, owner))
 
 
-async def new_images(jobs: Jobs, owner: Owner, size: int = 0) -> Path:
+async def new_images(jobs: Jobs, owner: UserRunner, size: int = 0) -> Path:
     """Create an image directory, in memory unless `needs_disk`; a starting engine deletes it."""
     path = jobs.images / f"checkpoint-{secrets.token_hex(8)}"
     if needs_disk(jobs, owner, size):
@@ -85,7 +85,7 @@ async def new_images(jobs: Jobs, owner: Owner, size: int = 0) -> Path:
     return path
 
 
-def aside_of(jobs: Jobs, owner: Owner) -> Path:
+def aside_of(jobs: Jobs, owner: UserRunner) -> Path:
     """Create the directory for data that restarts remove from a user's files.  Blocking; raises OSError, `OmError`."""
     paths = jobs.context.paths
     if owner.account is None:
@@ -99,7 +99,7 @@ def aside_of(jobs: Jobs, owner: Owner) -> Path:
     return path
 
 
-async def aside_bytes(jobs: Jobs, owner: Owner) -> int:
+async def aside_bytes(jobs: Jobs, owner: UserRunner) -> int:
     """Return how many bytes restarts have set aside for a user of a system engine."""
     path = jobs.context.paths.data / ASIDE / str(owner.account.uid) if owner.account else None
     return await owner.do(bytes_below, str(path)) if path and path.exists() else 0

@@ -7,7 +7,7 @@ import shlex
 import shutil
 
 from omcore.checkpoints.recovery import archive, open_files, rollback
-from omcore.checkpoints.recovery.calls import in_words
+from omcore.checkpoints.recovery.calls import refusing_os_errors
 from omcore.checkpoints.recovery.file_plan import Restart
 from omcore.checkpoints.recovery.owners import about_of, new_images, stops
 from omcore.checkpoints.recovery.saved_files import Saved, SavedFiles, Stamp
@@ -17,7 +17,7 @@ from omcore.cluster.protocol.codec import pack, unpack
 from omcore.cluster.protocol.messages import CheckNeeds, Look, Manifest, Serial
 from omcore.common.text import clean
 from omcore.errors import OmError, Refused
-from omcore.host.users.run_as import Owner
+from omcore.host.users.run_as import UserRunner
 from omcore.jobs.registry import Jobs
 from omcore.moves.driver.preflight import Preflight
 from omcore.moves.preflight.needs import Needs
@@ -43,7 +43,7 @@ class Prospects:
         self._preflight = preflight
         self.failed: dict[tuple[JobId, Serial], str] = {}  # why the last restart failed although all checks passed
 
-    async def ever(self, entry: Entry, home: NodeId, owner: Owner) -> str:
+    async def ever(self, entry: Entry, home: NodeId, owner: UserRunner) -> str:
         """Return why this node could not restore the running job with any options, or ""."""
         look = Look(running=True, as_is=True, put_back=True)
         try:
@@ -53,7 +53,7 @@ class Prospects:
             return no.text.rstrip(".")
         return ""
 
-    async def now(self, entry: Entry, home: NodeId, owner: Owner, look: Look) -> str:
+    async def now(self, entry: Entry, home: NodeId, owner: UserRunner, look: Look) -> str:
         """Return why a restart would be refused at this moment, and what helps; or "", or see `IF_LOST`."""
         try:
             await self.check_node(entry.manifest, home, owner, look)
@@ -66,7 +66,7 @@ class Prospects:
         return failed or (IF_LOST + changed if changed and look.running else "")
 
     async def check_node(
-        self, manifest: Manifest, home: NodeId, owner: Owner, look: Look, unasked: bool = False
+        self, manifest: Manifest, home: NodeId, owner: UserRunner, look: Look, unasked: bool = False
     ) -> None:
         """Raise `Refused` if the job lacks something here that no restart puts back."""
         if manifest.zstd and not compression.known():
@@ -103,14 +103,14 @@ class Prospects:
         restart = Restart(images, self._jobs.masks(), manifest.disk == self._context.me, look.as_is, older=older)
         return replace(restart, put_back=look.put_back, command=_command(manifest), running=look.running, at_ns=at_ns)
 
-    async def _check_files(self, entry: Entry, owner: Owner, look: Look, saved: SavedFiles) -> str:
-        with in_words(self._context):
+    async def _check_files(self, entry: Entry, owner: UserRunner, look: Look, saved: SavedFiles) -> str:
+        with refusing_os_errors(self._context):
             return await owner.do(rollback.foresee, rollback.Foresight(self.files_of(entry, look), saved))
 
-    async def _check_with_images(self, entry: Entry, owner: Owner, look: Look) -> None:
+    async def _check_with_images(self, entry: Entry, owner: UserRunner, look: Look) -> None:
         """Check the files using the images: only the job's memory shows whether a newly written file is its own."""
         manifest = entry.manifest
-        with in_words(self._context):
+        with refusing_os_errors(self._context):
             images = await new_images(self._jobs, owner)
             try:
                 archives = open_archives(self._store.place(manifest.job, manifest.serial), manifest)

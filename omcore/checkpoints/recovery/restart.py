@@ -8,7 +8,7 @@ from collections.abc import Iterable
 from typing import NamedTuple
 
 from omcore.checkpoints.recovery import verdict
-from omcore.checkpoints.recovery.calls import ASK_S, ask_long, in_words
+from omcore.checkpoints.recovery.calls import ASK_S, ask_long, refusing_os_errors
 from omcore.checkpoints.recovery.keeper import DAMAGED, LOOK_S, Keeper
 from omcore.checkpoints.recovery.open_files import writers
 from omcore.checkpoints.recovery.owners import check_whose, trusted
@@ -82,7 +82,7 @@ class Restarter:
             raise Refused(f"{name} is being restored already.", "See: omview jobs")
         job.restarting = True
         try:
-            with in_words(self._context):
+            with refusing_os_errors(self._context):
                 for _ in range(3 * len(job.ledger.counted)):
                     try:
                         return await self._restart(job, request, unasked)

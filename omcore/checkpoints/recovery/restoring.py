@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from omcore.checkpoints.recovery import archive, rollback
-from omcore.checkpoints.recovery.calls import Once, in_words
+from omcore.checkpoints.recovery.calls import Once, refusing_os_errors
 from omcore.checkpoints.recovery.file_plan import Restart
 from omcore.checkpoints.recovery.keeper import Keeper, holds_copy
 from omcore.checkpoints.recovery.owners import ON_DISK, about_of, aside_of, check_whose, new_images, owner_of
@@ -23,10 +23,10 @@ from omcore.common import faults
 from omcore.common.text import clean
 from omcore.engine.runtime.handlers import Handlers
 from omcore.errors import CopyDiffers, ImageRefused, OmError, PodError, Refused, WrongProcessor
-from omcore.host.users.run_as import Owner
+from omcore.host.users.run_as import UserRunner
 from omcore.jobs.guests import refuse_guest
 from omcore.jobs.info import About
-from omcore.jobs.network_options import Ties, checked
+from omcore.jobs.network_options import NetworkOptions, checked
 from omcore.jobs.registry import Jobs
 from omcore.jobs.runner.local_copy import LocalCopy
 from omcore.jobs.runner.pod_options import PodOptions
@@ -49,7 +49,7 @@ class Session(NamedTuple):
     held: LocalCopy
     manifest: Manifest
     about: About
-    owner: Owner
+    owner: UserRunner
     files: Restart
 
     @property
@@ -118,7 +118,7 @@ class Restorer:
         faults.point("restart.prepared")
         return Said(name)
 
-    async def _check(self, home: NodeId, manifest: Manifest, owner: Owner, unasked: bool) -> None:
+    async def _check(self, home: NodeId, manifest: Manifest, owner: UserRunner, unasked: bool) -> None:
         here = self._context.info.name
         if self.closed:
             raise Refused(f"{here} is going down.", "Choose another node with --on.")
@@ -167,7 +167,7 @@ class Restorer:
         outcome, failed = rollback.Outcome(), self._keeper.prospects.failed
         failed.pop((by.job, session.manifest.serial), None)
         try:
-            with in_words(self._context):
+            with refusing_os_errors(self._context):
                 self._keeper.obey(home, by)
                 await self._make_pod(session, record)
                 aside = await asyncio.to_thread(aside_of, self._jobs, session.owner) / f"{by.job[:8]}-{by.generation}"
@@ -211,7 +211,7 @@ class Restorer:
         records.write_files(record.job, PodFiles(apart=apart))
         (records.root / record.job / MARK).touch()
         session.held.starter = session.home
-        await session.held.prepare(record, session.owner.account, checked(unpack(manifest.ties, Ties)))
+        await session.held.prepare(record, session.owner.account, checked(unpack(manifest.ties, NetworkOptions)))
 
 
 def report(outcome: rollback.Outcome, aside: str) -> str:

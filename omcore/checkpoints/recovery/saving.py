@@ -27,7 +27,7 @@ from omcore.engine.runtime.context import Context
 from omcore.engine.runtime.handlers import Handlers
 from omcore.errors import CheckpointFailed, NotMovable, OmError
 from omcore.host.users.rules import ROOT
-from omcore.host.users.run_as import Owner
+from omcore.host.users.run_as import UserRunner
 from omcore.jobs.registry import Jobs
 from omcore.jobs.runner.local_copy import LocalCopy
 from omcore.jobs.runner.source import DUMP_S
@@ -107,7 +107,7 @@ class Saver:
         return manifest
 
     @contextlib.asynccontextmanager
-    async def _images(self, pod: Pod, owner: Owner, size: int) -> AsyncIterator[Images]:
+    async def _images(self, pod: Pod, owner: UserRunner, size: int) -> AsyncIterator[Images]:
         """Provide a directory for one dump: the pod's fast one if possible, or on disk if memory is short."""
         disk_bytes = size if needs_disk(self._jobs, owner, size) else 0
         path, fd = None, -1 if disk_bytes else await _quick_images(pod, owner)
@@ -137,7 +137,7 @@ class Saver:
         return held, pod
 
     async def _save(
-        self, home: NodeId, order: TakeCheckpoint, examined: Examined, images: Images, owner: Owner, since_ns: int
+        self, home: NodeId, order: TakeCheckpoint, examined: Examined, images: Images, owner: UserRunner, since_ns: int
     ) -> tuple[Manifest, float]:
         job, records = order.by.job, self._jobs.records
         seen = records.files(job)
@@ -179,7 +179,9 @@ class Saver:
         )
         return manifest, cut.at
 
-    async def _freeze(self, held: LocalCopy, pod: Pod, tcp: str, saving: Saving, images: Images, owner: Owner) -> Cut:
+    async def _freeze(
+        self, held: LocalCopy, pod: Pod, tcp: str, saving: Saving, images: Images, owner: UserRunner
+    ) -> Cut:
         record, at, began = held.machine.held, time.time(), self._context.now()
         try:
             await pod.dump(images.path, disk_s(self._context, images.disk_bytes), tcp, scratch=Scratch())
@@ -198,7 +200,7 @@ class Saver:
         return Cut(at, self._context.now() - began, taken, (out, err, tty), files)
 
 
-async def _quick_images(pod: Pod, owner: Owner) -> int:
+async def _quick_images(pod: Pod, owner: UserRunner) -> int:
     try:
         fd = await pod.quick_images()
     except (OmError, OSError):

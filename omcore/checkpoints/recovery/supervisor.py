@@ -8,13 +8,13 @@ import logging
 from collections import Counter
 
 from omcore.checkpoints.recovery.calls import ASK_S
-from omcore.checkpoints.recovery.inherit import Heir, ledger_of
 from omcore.checkpoints.recovery.keeper import Keeper
 from omcore.checkpoints.recovery.protected import FIRST_S, QUIET_S, Protected
 from omcore.checkpoints.recovery.restart import Restarter
 from omcore.checkpoints.recovery.restoring import Restorer
 from omcore.checkpoints.recovery.saving import Saver
 from omcore.checkpoints.recovery.store import Note
+from omcore.checkpoints.recovery.takeover import KeeperTakeover, ledger_of
 from omcore.checkpoints.recovery.taking import Taker
 from omcore.cluster.protocol.requests import Restore
 from omcore.common.file_server import Stalled
@@ -48,7 +48,7 @@ class Supervisor:
         self.restorer = Restorer(jobs, keeper)
         self.taker = Taker(jobs, settings, migrator, keeper)
         self.restarter = Restarter(jobs, settings, keeper)
-        self.heir = Heir(jobs, settings, keeper)
+        self.heir = KeeperTakeover(jobs, settings, keeper)
         self._sweep_at = self._context.now() + 60.0
 
     async def start(self) -> None:

@@ -6,7 +6,7 @@ import asyncio
 import contextlib
 import time
 
-from omcore.checkpoints.recovery.calls import ask_long, in_words
+from omcore.checkpoints.recovery.calls import ask_long, refusing_os_errors
 from omcore.checkpoints.recovery.keeper import Keeper
 from omcore.checkpoints.recovery.owners import trusted
 from omcore.checkpoints.recovery.protected import QUIET_S, Counted, Protected
@@ -73,7 +73,7 @@ class Taker:
     async def _take(self, job: Protected) -> str:
         context, home, by = self._context, job.home, job.by
         runner, at = home.owner, time.time()
-        with in_words(context):
+        with refusing_os_errors(context):
             await self._enlist(job, runner)
             job.write(replace(job.ledger, last=job.ledger.last + 1, keepers=job.ledger.keepers | {context.me}))
             take = TakeCheckpoint(by, job.ledger.last, job.about(), compression.known(), changes=True)

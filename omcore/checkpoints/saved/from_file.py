@@ -27,7 +27,7 @@ from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.home.lost_runner import until
 from omcore.jobs.info import About, checked_about
 from omcore.jobs.job_settings import JobSettings
-from omcore.jobs.network_options import Ties, checked
+from omcore.jobs.network_options import NetworkOptions, checked
 from omcore.jobs.registry import Jobs
 from omcore.jobs.store import Meta, new_job_id
 from omcore.moves.driver.takeover import meta_of
@@ -109,7 +109,7 @@ class SavedJobs:
     def _meta(self, job: JobId, unpacked: Unpacked) -> Meta:
         jobs, label = self._jobs, unpacked.saved.label
         about = replace(checked_about(unpack(label.about, About)), noted=label.saved_at)
-        meta = meta_of(job, about, checked(unpack(label.ties, Ties)), self._settings)
+        meta = meta_of(job, about, checked(unpack(label.ties, NetworkOptions)), self._settings)
         files = "ship" if unpacked.libraries else meta.files
         return replace(meta, name=jobs.free_name(meta.name), began=label.output_bytes, files=files)
 

@@ -24,7 +24,7 @@ from omcore.cluster.protocol.messages import CheckNeeds
 from omcore.common.paths import ASIDE, host_tag
 from omcore.common.text import clean, mib
 from omcore.errors import CheckpointFailed, CopyDiffers, Refused, WrongProcessor
-from omcore.jobs.network_options import Ties, checked
+from omcore.jobs.network_options import NetworkOptions, checked
 from omcore.jobs.registry import Jobs
 from omcore.jobs.runner.local_copy import LocalCopy
 from omcore.jobs.store import Meta, PodFiles, new_job_id
@@ -163,7 +163,7 @@ class FileRestorer:
             files = replace(files, names=tuple(file.name for file in job.libraries), places=places)
         jobs.records.write_files(record.job, files)
         (jobs.records.directory(record.job, record.pod).parent / MARK).touch()
-        await held.prepare(record, None, checked(unpack(label.ties, Ties)))
+        await held.prepare(record, None, checked(unpack(label.ties, NetworkOptions)))
         return held
 
     async def _restore(self, job: Unpacked, held: LocalCopy, record: Record, images: Path) -> tuple[str, ...]:

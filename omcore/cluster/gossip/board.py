@@ -25,7 +25,7 @@ from random import Random
 from omcore.cluster.gossip import codec, formulas
 from omcore.cluster.gossip.clock import EPSILON_S, Clock
 from omcore.cluster.gossip.config import GossipConfig
-from omcore.cluster.gossip.member_numbers import Cast, cast_with
+from omcore.cluster.gossip.member_numbers import MemberNumbers, cast_with
 from omcore.cluster.gossip.outputs import Output, Send
 from omcore.cluster.gossip.roster import Roster
 from omcore.errors import LocalProtocolError
@@ -58,7 +58,7 @@ class Board:
         self._roster = Roster() if roster is None else roster
         self._clock = Clock()
         self._next = -inf
-        self._cast = Cast((me,))
+        self._cast = MemberNumbers((me,))
         self._own = 0  # slot
         self._born = array("q", [NEVER, NOBODY])
         self._serials = array("H", [rng.getrandbits(16), 0])
@@ -102,7 +102,7 @@ class Board:
         numbers, own = self._cast.numbers, self._own
         return (self.me, *numbers[:own], *numbers[own + 1 :])
 
-    def set_members(self, numbers: Iterable[int] | Cast) -> None:
+    def set_members(self, numbers: Iterable[int] | MemberNumbers) -> None:
         """Set which nodes the board holds; figures of all others are forgotten."""
         old, born, serials, figures = self._cast.slots, self._born, self._serials, self._figures
         cast = cast_with(self.me, numbers)
@@ -124,7 +124,9 @@ class Board:
                 if number != self.me:
                     self._roster.raise_up(number)
 
-    def fill(self, cast: Cast, born_ms: array[int], serials: array[int], sample: LoadSample, next_s: float) -> None:
+    def fill(
+        self, cast: MemberNumbers, born_ms: array[int], serials: array[int], sample: LoadSample, next_s: float
+    ) -> None:
         """Start with these entries, one column each, in the order of the cast.  Only the simulator uses this.
 
         Call it once, instead of `set_members` and before the clock is read.  The next message goes out at `next_s`.

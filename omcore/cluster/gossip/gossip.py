@@ -15,7 +15,7 @@ from random import Random
 from omcore.cluster.gossip import codec, messages
 from omcore.cluster.gossip.board import Board
 from omcore.cluster.gossip.config import GossipConfig
-from omcore.cluster.gossip.member_numbers import Cast, cast_with
+from omcore.cluster.gossip.member_numbers import MemberNumbers, cast_with
 from omcore.cluster.gossip.members import Members
 from omcore.cluster.gossip.messages import Status
 from omcore.cluster.gossip.outputs import NodeBack, NodeJoined, Output
@@ -50,7 +50,7 @@ class Gossip:
         """When `tick` next has work, in the caller's time."""
         return min(self.board.deadline, self.members.deadline)
 
-    def set_members(self, numbers: Iterable[int] | Cast) -> None:
+    def set_members(self, numbers: Iterable[int] | MemberNumbers) -> None:
         """Set who belongs to the cluster, with or without this node.  Call it again when the roster changes."""
         cast = cast_with(self.me, numbers)
         self.members.set_members(cast)

@@ -13,7 +13,7 @@ _TALKS = (Kind.PING, Kind.ACK, Kind.NACK, Kind.NEWS)
 _ASKS = (Kind.DIGEST, Kind.PULL)
 
 
-def modest(data: bytes, sender: int) -> bytes | None:
+def filter_read_only(data: bytes, sender: int) -> bytes | None:
     """Return the permitted part of a read-only member's message, or None.  Raises RemoteProtocolError if malformed."""
     if data[:1] == bytes((codec.KIND,)):
         return _own_entry(data, sender)

@@ -6,7 +6,7 @@ from bisect import bisect_left
 from collections.abc import Iterable
 
 
-class Cast:
+class MemberNumbers:
     """The numbers of all members including this node, ascending; `slots` maps each to its index.
 
     Never changed once made, so that all who need it share one (in the simulator: ten thousand nodes).
@@ -30,8 +30,8 @@ class Cast:
         return self.numbers[first : first + size]
 
 
-def cast_with(me: int, numbers: Iterable[int] | Cast) -> Cast:
+def cast_with(me: int, numbers: Iterable[int] | MemberNumbers) -> MemberNumbers:
     """Return the cast of these numbers and `me`; an equal one that exists already is reused."""
-    if isinstance(numbers, Cast) and me in numbers:
+    if isinstance(numbers, MemberNumbers) and me in numbers:
         return numbers
-    return Cast((me, *(numbers.numbers if isinstance(numbers, Cast) else numbers)))
+    return MemberNumbers((me, *(numbers.numbers if isinstance(numbers, MemberNumbers) else numbers)))

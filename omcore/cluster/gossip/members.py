@@ -18,7 +18,7 @@ from random import Random
 from omcore.cluster.gossip import messages
 from omcore.cluster.gossip.config import GossipConfig
 from omcore.cluster.gossip.local import Local
-from omcore.cluster.gossip.member_numbers import Cast, cast_with
+from omcore.cluster.gossip.member_numbers import MemberNumbers, cast_with
 from omcore.cluster.gossip.messages import INCARNATION_LIMIT, Kind, Message, Status
 from omcore.cluster.gossip.opinions import Opinions
 from omcore.cluster.gossip.outputs import Output
@@ -93,12 +93,12 @@ class Members:
         member = self._opinions.peek(number)
         return max(0.0, self._local.clock.peek(now) - member.added) if member else 0.0
 
-    def set_members(self, numbers: Iterable[int] | Cast) -> None:
+    def set_members(self, numbers: Iterable[int] | MemberNumbers) -> None:
         """Set the members; new ones count as down until they respond."""
         self._opinions.set_members(cast_with(self._local.me, numbers))
         self._prober.members_changed()
 
-    def fill(self, cast: Cast) -> None:
+    def fill(self, cast: MemberNumbers) -> None:
         """Start with these members, all known to run.  Only the simulator uses this.
 
         Call it once, instead of `set_members`; the given roster must hold the others as alive.

@@ -14,7 +14,7 @@ from math import inf
 
 from omcore.cluster.gossip.clock import EPSILON_S
 from omcore.cluster.gossip.local import Local
-from omcore.cluster.gossip.member_numbers import Cast
+from omcore.cluster.gossip.member_numbers import MemberNumbers
 from omcore.cluster.gossip.messages import INCARNATION_LIMIT, Kind, Message, Record, Status, pack
 from omcore.cluster.gossip.news import News
 from omcore.cluster.gossip.outputs import NodeBack, NodeJoined, NodeLeft, NodeLost, NodeSuspected, Send
@@ -53,7 +53,7 @@ class Opinions:
     """
 
     def __init__(self, local: Local, roster: Roster) -> None:
-        self.cast = Cast((local.me,))
+        self.cast = MemberNumbers((local.me,))
         self.roster = roster
         self._members: dict[int, Member] = {}
         self._initial = Member(0, local.t)
@@ -62,7 +62,7 @@ class Opinions:
         self._gossiping = False
         self.on_met: Callable[[int], None] = lambda number: None  # a node thought down spoke to us itself
 
-    def set_members(self, cast: Cast) -> None:
+    def set_members(self, cast: MemberNumbers) -> None:
         """Add and remove members; added ones count as down until heard of."""
         known = self.cast
         self.cast = cast
@@ -75,7 +75,7 @@ class Opinions:
                 self._members[number] = Member(number, self._local.t)
             self.roster.lower(number)
 
-    def fill(self, cast: Cast) -> None:
+    def fill(self, cast: MemberNumbers) -> None:
         """Start with these members, all alive in incarnation 1.  The roster must already contain them."""
         self.cast = cast
         self._initial.status, self._initial.incarnation = Status.ALIVE, 1

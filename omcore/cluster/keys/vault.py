@@ -101,7 +101,7 @@ def keyed_digest(key: bytes) -> Callable[[memoryview], bytes]:
     return partial(AESGCM(key).encrypt, bytes(12), b"")
 
 
-def put_away(images: Path, to: Path, key: bytes, whose: str) -> int:
+def store_images(images: Path, to: Path, key: bytes, whose: str) -> int:
     """Encrypt a directory's images into the file `to`, atomically and durably; return its size.
 
     Decryption needs the same `whose`.  Blocking; raises OSError.
@@ -150,7 +150,7 @@ def encrypt(file: IO[bytes], sizes: Sizes, chunks: Iterable[bytes], key: bytes, 
     return file.tell()
 
 
-def take_out(file_path: Path, images: Path, key: bytes, whose: str) -> None:
+def load_images(file_path: Path, images: Path, key: bytes, whose: str) -> None:
     """Put the images back into an empty directory.  Blocking; raises OSError, or NotTrusted where anything was altered.
 
     After an error the directory is incomplete, and the caller must delete it.

@@ -19,7 +19,7 @@ MOST = 64
 """Nodes asked for in one question; also the most infos in an answer (about 300 bytes each)."""
 
 
-class Introductions:
+class AddressLookup:
     """Requests and serves the `NodeInfo` of members."""
 
     def __init__(self, context: Context) -> None:

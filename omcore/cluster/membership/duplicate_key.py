@@ -20,7 +20,7 @@ class Twin(Enum):
     EARLIER = "earlier"  # the other one was here before: we stop
 
 
-class Twins:
+class DuplicateDetector:
     """Checks other members' reports about this node for signs of a duplicate engine."""
 
     def __init__(self) -> None:

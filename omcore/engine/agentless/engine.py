@@ -34,7 +34,7 @@ AGAIN_S = 2.0
 KEPT_EVENTS = 100
 
 
-class Onlooker:
+class AgentlessEngine:
     """Watches machines by ssh.  `hosts` are the checked names by which ssh reaches them."""
 
     def __init__(self, hosts: tuple[str, ...]) -> None:

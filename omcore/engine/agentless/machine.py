@@ -18,7 +18,7 @@ from omcore.host.linux.proc import TICKS_PER_S, Stat
 from omcore.host.sensors.host import HostSensor
 from omcore.host.sensors.limits import Limits
 from omcore.host.sensors.processes import differs, row_of
-from omcore.host.sensors.session_changes import Coming, Comings
+from omcore.host.sensors.session_changes import SessionChange, SessionTracker
 from omcore.host.sensors.sessions import SessionSensor, parse_connection
 from omcore.types import (
     VIEW_ONLY,
@@ -61,8 +61,8 @@ class Machine:
         self._sample, self._heard_at = LoadSample(), 0.0
         self._trouble = ""
         self._sessions = SessionSensor()
-        self._comings = Comings()
-        self._past: deque[Coming] = deque(maxlen=KEPT_EVENTS)
+        self._comings = SessionTracker()
+        self._past: deque[SessionChange] = deque(maxlen=KEPT_EVENTS)
         self._ours: set[Connection] = set()  # our logins; that machine may not know yet that one is cut
         self._reading = asyncio.Lock()
 

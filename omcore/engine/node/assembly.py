@@ -11,7 +11,7 @@ from omcore.adoption.process_requests import ProcessRequests
 from omcore.cluster.discovery.finder import Finder
 from omcore.cluster.keys.guard import Guard
 from omcore.cluster.keys.passes import Role
-from omcore.cluster.membership.address_lookup import Introductions
+from omcore.cluster.membership.address_lookup import AddressLookup
 from omcore.cluster.membership.cluster_key import ClusterKeyRotation
 from omcore.cluster.membership.greeting import Greeting
 from omcore.cluster.membership.joining import Joining
@@ -31,7 +31,7 @@ from omcore.config import Config
 from omcore.engine.node.gossip_loop import GossipLoop
 from omcore.engine.node.job_manager import JobManager
 from omcore.engine.runtime.context import Context
-from omcore.engine.runtime.handlers import Answers, Handlers
+from omcore.engine.runtime.handlers import Handlers, HandlerTable
 from omcore.host.criu import Criu
 from omcore.host.sensors.host import HostSensor
 from omcore.host.sensors.processes import ProcessSensor
@@ -39,13 +39,13 @@ from omcore.host.users.permissions import Permissions
 from omcore.jobs.attach import Attach
 from omcore.language.alert_rules import Rule
 from omcore.monitor.alerts import Alerting
-from omcore.monitor.busiest import LookingBack
+from omcore.monitor.busiest import BusiestPrograms
 from omcore.monitor.decisions import Decisions
-from omcore.monitor.diagnostics import Insight
+from omcore.monitor.diagnostics import Diagnostics
 from omcore.monitor.follow import Follow
 from omcore.monitor.gauges import Gauging
 from omcore.monitor.hardware import Hardware
-from omcore.monitor.history import Past, Recorder
+from omcore.monitor.history import HistoryFile, Recorder
 from omcore.monitor.journal import Journal
 from omcore.monitor.local import LocalView
 from omcore.monitor.move_counts import MoveCounts
@@ -59,7 +59,7 @@ from omcore.moves.driver.reachability import Reachability
 from omcore.moves.driver.to_home import ToHome
 from omcore.scheduling.driver.balancer import Balancing
 from omcore.scheduling.driver.drain import Draining
-from omcore.scheduling.driver.matrix import Machines
+from omcore.scheduling.driver.matrix import Matrix
 from omcore.scheduling.driver.node_settings import NodeSettingsStore
 from omcore.scheduling.driver.placement import Placement
 from omcore.scheduling.driver.rebalance import Rebalancing
@@ -70,7 +70,7 @@ from omcore.types import (
 )
 
 
-class Parts(ABC):
+class Components(ABC):
     """Creates and connects the engine's components; the subclass `Node` runs them."""
 
     context: Context
@@ -84,10 +84,10 @@ class Parts(ABC):
         self.kind = kind
         self.criu: Criu | None = None
         self.rng = random.Random(secrets.randbits(64))
-        self.recorder, self.past = Recorder(), Past(places.state)
+        self.recorder, self.past = Recorder(), HistoryFile(places.state)
         self.guard = Guard(lambda node: self.context.role(node), Role.LOOK if config.share == "look" else Role.WORK)
         self.permissions = Permissions(kind == "system", config)
-        self.answers = Answers()
+        self.answers = HandlerTable()
 
     @abstractmethod
     def numbered(self) -> None:
@@ -164,14 +164,14 @@ class Parts(ABC):
         )
         self.ssh_join = SshJoin(context, listening, signers, news, greeting, self.keyholder, self.restart)
         self.pass_renewal = PassRenewal(context, signers, news)
-        self.address_lookup = Introductions(context)
+        self.address_lookup = AddressLookup(context)
         self.node_settings = NodeSettingsStore(context, greeting, self.numbered)
 
     def _make_monitoring(self, rules: tuple[Rule, ...]) -> None:
         context, jobs = self.context, self.jobs
         self.overview = Overview(context, jobs.jobs, jobs.examining, jobs.moving, jobs.heirs)
         self.rebalance = Rebalancing(context, self.overview, jobs.job_settings)
-        self.matrix = Machines(context, jobs.jobs, self.reachability)
+        self.matrix = Matrix(context, jobs.jobs, self.reachability)
         self.drain = Draining(
             context, jobs.jobs, jobs.home_files, jobs.heirs, jobs.at_home, self.overview, self.node_settings
         )
@@ -188,8 +188,8 @@ class Parts(ABC):
             self.sessions.users,
             queue=lambda: (jobs.reservations.reserved(), jobs.queue.waiting()),
         )
-        self.busiest = LookingBack(context, self.permissions, self.past, self.recorder, jobs.jobs, self.journal)
-        self.diagnostics = Insight(
+        self.busiest = BusiestPrograms(context, self.permissions, self.past, self.recorder, jobs.jobs, self.journal)
+        self.diagnostics = Diagnostics(
             context,
             self.transport,
             self.listening,

@@ -8,7 +8,7 @@ from omcore.cluster.protocol import requests
 from omcore.engine.node import stalls
 from omcore.engine.runtime.context import Context
 from omcore.engine.runtime.control_socket import Channel
-from omcore.engine.runtime.handlers import Answers, Caller
+from omcore.engine.runtime.handlers import Caller, HandlerTable
 from omcore.errors import Refused
 from omcore.host.users.permissions import Permissions
 from omcore.host.users.rules import ROOT
@@ -18,7 +18,7 @@ from omcore.types import Actor
 class FrontEnds:
     """Handles all requests that arrive on the control socket."""
 
-    def __init__(self, context: Context, permissions: Permissions, answers: Answers) -> None:
+    def __init__(self, context: Context, permissions: Permissions, answers: HandlerTable) -> None:
         self._context = context
         self._permissions = permissions
         self._answers = answers

@@ -41,7 +41,7 @@ GREET_S = 10.0
 READ = 65536
 
 
-class Deputies:
+class DeputyServer:
     """Listens for deputies as long as the engine lives."""
 
     def __init__(self, jobs: Jobs, deputies: DeputyRegistry, watch: DeputyWatch, attach: Attach) -> None:

@@ -8,7 +8,7 @@ import logging
 from collections.abc import Callable, Iterator
 
 from omcore.cluster.gossip.codec import without_gpus
-from omcore.cluster.gossip.look_only import modest
+from omcore.cluster.gossip.look_only import filter_read_only
 from omcore.cluster.gossip.outputs import NodeBack, NodeJoined, NodeLeft, NodeLost, NodeSuspected, Output, Send
 from omcore.cluster.keys.passes import Role
 from omcore.cluster.protocol.messages import GOSSIP_KIND
@@ -40,7 +40,7 @@ class GossipLoop:
         number = self._context.cluster.number(sender)
         if not number:
             return  # a member whose number another one has: it will get a new one
-        some = modest(data, number) if self._context.role(sender) is Role.LOOK else data
+        some = filter_read_only(data, number) if self._context.role(sender) is Role.LOOK else data
         if some is not None:
             self._context.gossip.unread(self._transport.unread_since)
             self.perform(self._context.gossip.receive(some, number, self._context.now()))

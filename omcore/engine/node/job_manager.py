@@ -52,7 +52,6 @@ from omcore.jobs.runner.local_copy import LocalCopy
 from omcore.jobs.start import JobStarter
 from omcore.jobs.store import JOURNAL, JournalFile, Meta, PodFiles, valid_job_id
 from omcore.moves.driver.at_home import AtHome
-from omcore.moves.driver.door_calls import DoorCalls
 from omcore.moves.driver.file_transfer import FileTransfer
 from omcore.moves.driver.home_files import HomeFiles
 from omcore.moves.driver.migrate import Migrator
@@ -60,6 +59,7 @@ from omcore.moves.driver.parked_images import ParkedImages
 from omcore.moves.driver.preflight import Preflight
 from omcore.moves.driver.reachability import Reachability
 from omcore.moves.driver.resolve import Resolver
+from omcore.moves.driver.reverse_connections import ReverseConnections
 from omcore.moves.driver.scratch_home import ScratchHome
 from omcore.moves.driver.stopped_copies import StoppedCopies
 from omcore.moves.driver.stranded import StrandedJobs
@@ -118,7 +118,7 @@ class JobManager:
         self.evictions = Evictions(jobs, self.reservations)
         self.starting = JobStarter(jobs, self.job_settings, self.networks, self.reservations, place)
         self.home_files = HomeFiles(jobs)
-        self.door_calls = DoorCalls(jobs)
+        self.door_calls = ReverseConnections(jobs)
         self.examining = Preflight(jobs, reachability)
         self.shipping = FileTransfer(jobs, self.examining)
         self.moving = Migrator(jobs, self.job_settings, self.home_files, reachability)

@@ -23,7 +23,7 @@ from omcore.cluster.keys.guard import Verdict
 from omcore.cluster.keys.keys import NODE_KEY
 from omcore.cluster.keys.state import State, open_state
 from omcore.cluster.membership.copied_state import lock_state, refuse_copy, unlock_state
-from omcore.cluster.membership.duplicate_key import Twin, Twins
+from omcore.cluster.membership.duplicate_key import DuplicateDetector, Twin
 from omcore.cluster.protocol import messages, requests
 from omcore.cluster.protocol.codec import PROTO
 from omcore.cluster.protocol.messages import PEER
@@ -35,13 +35,13 @@ from omcore.common.paths import RUNTIME_MODE, Paths, claim_images, make_images, 
 from omcore.common.text import clean
 from omcore.config import Config, open_ports
 from omcore.engine.node import stalls
-from omcore.engine.node.assembly import Parts
+from omcore.engine.node.assembly import Components
 from omcore.engine.node.control_requests import FrontEnds
-from omcore.engine.node.deputy_server import Deputies
+from omcore.engine.node.deputy_server import DeputyServer
 from omcore.engine.node.gossip_loop import logging_errors
 from omcore.engine.node.gossip_settings import gossip_config
 from omcore.engine.node.packets import Packets
-from omcore.engine.runtime.audit_trail import Trail
+from omcore.engine.runtime.audit_trail import AuditTrail
 from omcore.engine.runtime.cluster import MAX_ADDRESSES, Cluster
 from omcore.engine.runtime.context import Context
 from omcore.engine.runtime.control_socket import ControlServer
@@ -89,14 +89,14 @@ IDLE_TASKS, IDLE_PERIOD_S = 0.5, 4
 """A node with many sleeping jobs and fewer runnable tasks than this measures and tends them only this often."""
 
 
-class Node(Parts):
+class Node(Components):
     """One engine.  `start`, then wait for `stopping`, then `close`."""
 
     def __init__(self, places: Paths, config: Config, kind: str) -> None:
         super().__init__(places, config, kind)
         self.stopping = asyncio.Event()
         self.restarting = False
-        self.duplicate_key = Twins()
+        self.duplicate_key = DuplicateDetector()
         self.guard.on_drop = lambda node, why: self.transport.dropped(node, DROPS.get(why, Drop.NOT_ALLOWED))
         self.guard.on_cut = self._cut_off
         self.speed = 1.0  # of a core, as measured
@@ -141,7 +141,7 @@ class Node(Parts):
             self.places.socket, front_ends.handle, self.permissions.system, self.context.audit.hung_up, self.context.cpu
         )
         await self.control.start()
-        self.deputies = Deputies(self.jobs.jobs, self.jobs.deputies, self.jobs.parting.watch, self.attach)
+        self.deputies = DeputyServer(self.jobs.jobs, self.jobs.deputies, self.jobs.parting.watch, self.attach)
         await self.deputies.start()
         self.gossip_loop.perform(self.gossip.arrive(self.now()))  # before any answer: a node that answers is not lost
         for work in (
@@ -173,7 +173,7 @@ class Node(Parts):
         info = own_info(state, config, self.criu, int(time.time()), system=self.permissions.system)
         self.duplicate_key.said(info.serial)
         cluster = Cluster(info, places.state)
-        audit = Trail(state, cluster, Audit(places.state))
+        audit = AuditTrail(state, cluster, Audit(places.state))
         if first:
             audit.note("key made", key=audit.key(state.me))
         await asyncio.to_thread(audit.rights, config)

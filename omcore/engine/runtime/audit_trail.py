@@ -29,7 +29,7 @@ RIGHTS = ("share", "invites", "guests", "homes", "root_peers", "remote_pull", "m
 """The settings that say who may do what."""
 
 
-class Trail:
+class AuditTrail:
     """The audit log of one engine, with readable names for nodes and users."""
 
     def __init__(self, state: State, cluster: Cluster, audit: Audit) -> None:

@@ -18,10 +18,10 @@ from omcore.cluster.protocol.messages import ROWS, Who
 from omcore.common.paths import Paths
 from omcore.common.patience import patience
 from omcore.config import Config
-from omcore.engine.runtime.audit_trail import Trail
+from omcore.engine.runtime.audit_trail import AuditTrail
 from omcore.engine.runtime.cluster import Cluster
 from omcore.engine.runtime.cpu_shares import CpuShares
-from omcore.engine.runtime.foreign_words import marked
+from omcore.engine.runtime.peer_text import marked
 from omcore.engine.runtime.rpc import Answerer, Calls
 from omcore.engine.runtime.tasks import Tasks
 from omcore.engine.runtime.user_shares import Turns, asking
@@ -52,7 +52,7 @@ class Context:
         state: State,
         cluster: Cluster,
         gossip: Gossip,
-        audit: Trail,
+        audit: AuditTrail,
         post: Callable[[NodeId, object], None],
         answer: Answerer,
     ) -> None:

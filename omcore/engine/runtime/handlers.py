@@ -45,7 +45,7 @@ class Part(Protocol):
         ...
 
 
-class Answers:
+class HandlerTable:
     """All handlers of an engine."""
 
     def __init__(self) -> None:

@@ -11,7 +11,7 @@ from typing import Any, TypeVar
 from omcore import errors
 from omcore.cluster.protocol.codec import UPDATE
 from omcore.cluster.protocol.messages import PEER, Answer, Call
-from omcore.engine.runtime.foreign_words import said_by
+from omcore.engine.runtime.peer_text import said_by
 from omcore.errors import OmError, PeerUnreachable, RemoteProtocolError
 from omcore.types import NodeId
 

@@ -171,7 +171,7 @@ def place_below(pid: int, job: JobId, uid: int) -> Path:
     return place / _USERS if uid else place
 
 
-def doors(pids: list[int]) -> tuple[tuple[int, str], ...]:
+def procs_files(pids: list[int]) -> tuple[tuple[int, str], ...]:
     """Return each process's current cgroup.procs path, so that the process can be moved back later."""
     mount, found = _mount(), []
     for pid in pids:

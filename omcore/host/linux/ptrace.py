@@ -247,7 +247,7 @@ def dying(pid: int, status: int) -> bool:
     return status >> 16 == _EVENT_EXIT and message(pid) != 0
 
 
-def bearing(pid: int, status: int) -> int:
+def new_child(pid: int, status: int) -> int:
     """Return the process that a stopped, watched child has just made, 0 if that is not why it stopped."""
     return message(pid) if status >> 16 in _EVENT_BIRTH else 0
 

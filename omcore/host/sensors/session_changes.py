@@ -12,7 +12,7 @@ SETTLE_S = 2.0
 """Delay before reading sessions after the terminals change, because a shell starts after its terminal."""
 
 
-class Coming(msgspec.Struct, frozen=True):
+class SessionChange(msgspec.Struct, frozen=True):
     """A session that opened or closed at `at` (monotonic seconds of this node)."""
 
     view: SessionView
@@ -36,7 +36,7 @@ class Coming(msgspec.Struct, frozen=True):
         return f"{what}, {self.view.tty or 'no terminal'}"
 
 
-class Comings:
+class SessionTracker:
     """Compares the sessions of one host from reading to reading."""
 
     def __init__(self) -> None:
@@ -54,15 +54,15 @@ class Comings:
         self._look_at = now + LOOK_S
         return True
 
-    def compare(self, views: tuple[SessionView, ...], now: float) -> list[Coming]:
+    def compare(self, views: tuple[SessionView, ...], now: float) -> list[SessionChange]:
         """Return the sessions that opened and closed since the last reading; none at the first."""
         present = {view.key: view for view in views}
         if self._known is None:
             self._known = {key: (view, now - view.age_s) for key, view in present.items()}
             return []
-        found = [Coming(view, now - view.age_s, True) for key, view in present.items() if key not in self._known]
+        found = [SessionChange(view, now - view.age_s, True) for key, view in present.items() if key not in self._known]
         for key in self._known.keys() - present.keys():
             view, opened_at = self._known.pop(key)
-            found.append(Coming(view, now, False, now - opened_at))
+            found.append(SessionChange(view, now, False, now - opened_at))
         self._known |= {coming.view.key: (coming.view, coming.at) for coming in found if coming.opened}
         return found

@@ -18,8 +18,8 @@ from omcore.host.linux.user_name import user_name
 from omcore.host.sensors.process_details import look_inside
 from omcore.host.users import accounts, helper
 from omcore.host.users.helper import Helper
-from omcore.host.users.rules import QUESTIONS, ROOT, Deed, Question, listed, ruling, why_not_actor, why_not_run
-from omcore.host.users.run_as import Owner
+from omcore.host.users.rules import QUESTIONS, ROOT, ProcessAction, Question, listed, ruling, why_not_actor, why_not_run
+from omcore.host.users.run_as import UserRunner
 from omcore.host.users.visibility import Sight, proc_hides
 from omcore.types import Account, Actor, NodeId, NodeInfo, ProcKey, ProcSection
 
@@ -51,9 +51,9 @@ class Permissions:
             if one is not None:
                 one.close()
 
-    def as_user(self, account: Account | None) -> Owner:
+    def as_user(self, account: Account | None) -> UserRunner:
         """Return an object that runs steps as this user; None: as the engine itself."""
-        return Owner(self._whole_helper, account)
+        return UserRunner(self._whole_helper, account)
 
     def actor(self, uid: int) -> Actor:
         """Return the identity of a local user, as it is sent to other nodes."""
@@ -135,7 +135,7 @@ class Permissions:
             raise Refused(f"There is no user with the number {actor.uid} here.", "See: getent passwd")
         return found
 
-    async def may(self, actor: Actor, action: Deed, pid: int, start: int = 0) -> None:
+    async def may(self, actor: Actor, action: ProcessAction, pid: int, start: int = 0) -> None:
         """Check that the actor may do this to a process (`start` in ticks since boot; 0: whichever has the PID).
 
         Raises `Refused` with the reason, or `UsageError` if the process has ended.  To guard against PID
@@ -153,9 +153,9 @@ class Permissions:
 
     async def look_inside(self, actor: Actor, key: ProcKey) -> tuple[ProcSection, ...]:
         """Return the details of a process, if the actor may inspect it; raises as `may`."""
-        await self.may(actor, Deed.EXAMINE, key.pid, key.start)
+        await self.may(actor, ProcessAction.EXAMINE, key.pid, key.start)
         found = await asyncio.to_thread(look_inside, key.pid)
-        await self.may(actor, Deed.EXAMINE, key.pid, key.start)  # another one may have got that PID meanwhile
+        await self.may(actor, ProcessAction.EXAMINE, key.pid, key.start)  # another one may have got that PID meanwhile
         if not found or (now := stat(key.pid)) is None or now.start != key.start:
             raise UsageError("That process has ended.")
         return found
@@ -168,7 +168,7 @@ class Permissions:
         if self.system and account is None:
             account = accounts.owner_of(pid)
         error = await asyncio.to_thread(helper.signal, self.helper, account, pid, start, signum)
-        if (refusal := ruling(Deed.SIGNAL, pid, error)) is not None:
+        if (refusal := ruling(ProcessAction.SIGNAL, pid, error)) is not None:
             raise refusal
 
     async def renice(self, actor: Actor, key: ProcKey, nice: int) -> None:
@@ -182,5 +182,5 @@ class Permissions:
             error = await asyncio.to_thread(helper.renice, self.helper, owner, key.pid, key.start, nice)
         if error == errno.EACCES:
             raise Refused("Lowering the niceness needs privileges.", f"On its node: sudo renice {nice} -p {key.pid}")
-        if (refusal := ruling(Deed.RENICE, key.pid, error)) is not None:
+        if (refusal := ruling(ProcessAction.RENICE, key.pid, error)) is not None:
             raise refusal

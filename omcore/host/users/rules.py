@@ -22,7 +22,7 @@ NOBODY = 65534
 _OF_SERVICES = range(61_184, 65_536)  # systemd's dynamic users, and nobody
 
 
-class Deed(Enum):
+class ProcessAction(Enum):
     """An action on a process; the value is the verb used in a refusal."""
 
     SIGNAL = "signal"
@@ -40,13 +40,13 @@ class Question(Enum):
     READ = "read"  # may the user read its memory? (ptrace read access; unlike KILL, denied for a set-uid program)
 
 
-QUESTIONS: dict[Deed, Question] = {
-    Deed.SIGNAL: Question.KILL,
-    Deed.RENICE: Question.KILL,
-    Deed.LOCK: Question.KILL,
-    Deed.MIGRATE: Question.READ,
-    Deed.ADOPT: Question.READ,
-    Deed.EXAMINE: Question.READ,
+QUESTIONS: dict[ProcessAction, Question] = {
+    ProcessAction.SIGNAL: Question.KILL,
+    ProcessAction.RENICE: Question.KILL,
+    ProcessAction.LOCK: Question.KILL,
+    ProcessAction.MIGRATE: Question.READ,
+    ProcessAction.ADOPT: Question.READ,
+    ProcessAction.EXAMINE: Question.READ,
 }
 
 _HINTS = {
@@ -55,7 +55,7 @@ _HINTS = {
 }
 
 
-def ruling(action: Deed, pid: int, error: int) -> OmError | None:
+def ruling(action: ProcessAction, pid: int, error: int) -> OmError | None:
     """Convert the errno of a permission check to an error; None if the action is allowed."""
     if error == 0:
         return None

@@ -87,7 +87,7 @@ STEPS = {
 }
 
 
-class Owner:
+class UserRunner:
     """Runs steps with the rights of `account`; None: with the engine's own."""
 
     def __init__(self, helper: Helper | None, account: Account | None) -> None:

@@ -17,11 +17,11 @@ from omcore.common.file_server import Stalled
 from omcore.errors import MigrationError, Refused
 from omcore.jobs.context import JobContext
 from omcore.jobs.handoff_driver import Driver
-from omcore.jobs.home.book import HomeBook
 from omcore.jobs.home.doubts import AWAITED, doubt_view, waits_view
 from omcore.jobs.home.end_words import ending, farewell
 from omcore.jobs.home.lost_runner import RunnerWatch
-from omcore.jobs.home.progress import BY_ITSELF, Track
+from omcore.jobs.home.progress import BY_ITSELF, MoveProgress
+from omcore.jobs.home.state import HomeJobState
 from omcore.jobs.home.streams import HomeStreams
 from omcore.jobs.info import About, checked_about
 from omcore.jobs.network_options import MoveTerms
@@ -41,7 +41,7 @@ WAIT_S = 15.0
 """Report which node a move waits for after this long without progress, and at least three times its forecast."""
 
 
-class HomeJob(HomeBook):
+class HomeJob(HomeJobState):
     """One job whose home is here."""
 
     def __init__(self, jobs: JobContext, meta: Meta, journal: Journal, new: bool) -> None:
@@ -216,7 +216,7 @@ class HomeJob(HomeBook):
 
     async def move(
         self,
-        track: Track,
+        track: MoveProgress,
         rss_bytes: int,
         forecast_s: float,
         uid: int,
@@ -260,7 +260,7 @@ class HomeJob(HomeBook):
             )
         )
 
-    def cancel_move(self, track: Track) -> bool:
+    def cancel_move(self, track: MoveProgress) -> bool:
         """Roll back the open move.  Return False if it is too late."""
         track.cancelled = True
         if track.ticket not in self._tracks:
@@ -285,7 +285,7 @@ class HomeJob(HomeBook):
             self.feed(inputs.CancelRequested())
         return taken
 
-    def _current(self) -> Track | None:
+    def _current(self) -> MoveProgress | None:
         return next((track for track in self._tracks.values() if track.running), None)
 
     def _progress(self, epoch: Epoch, step: Step) -> None:

@@ -8,8 +8,8 @@ from collections.abc import Callable
 
 from omcore.cluster.protocol import requests
 from omcore.engine.runtime.context import Context
-from omcore.jobs.home.book import HomeBook
 from omcore.jobs.home.doubts import unheard_view
+from omcore.jobs.home.state import HomeJobState
 from omcore.jobs.home.streams import HomeStreams
 from omcore.types import DoubtView, NodeState
 
@@ -21,7 +21,7 @@ LOOK_S = 0.05
 class RunnerWatch:
     """Watches one job's runner.  It decides nothing, because silence proves nothing."""
 
-    def __init__(self, home: HomeBook, streams: HomeStreams) -> None:
+    def __init__(self, home: HomeJobState, streams: HomeStreams) -> None:
         self._home = home
         self._streams = streams
         self._context = home.context

@@ -26,7 +26,7 @@ BY_ITSELF = (*NEED_CORES, BY_SUSPENSION)
 """The initiators of automatic moves, which count against a job's hourly limit."""
 
 
-class Track(msgspec.Struct):
+class MoveProgress(msgspec.Struct):
     """The progress of one move, as recorded by the job's home.
 
     The freeze is what the job itself sees: what it spent stopped at the source until the seal left, plus what it

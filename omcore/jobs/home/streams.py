@@ -22,8 +22,8 @@ from omcore.cluster.protocol.messages import (
 )
 from omcore.common.file_server import Stalled, stalled
 from omcore.common.text import clean
-from omcore.jobs.home.book import HomeBook
 from omcore.jobs.home.descriptors import DescriptorRelay
+from omcore.jobs.home.state import HomeJobState
 from omcore.jobs.home.terminal import Terminal
 from omcore.moves.state_machine import inputs
 from omcore.moves.state_machine.records import End, Epoch
@@ -42,7 +42,7 @@ ASKS_HERE_PER_S = 2
 class HomeStreams:
     """Connects one job's terminal with the job's current runner."""
 
-    def __init__(self, home: HomeBook, terminal: Terminal) -> None:
+    def __init__(self, home: HomeJobState, terminal: Terminal) -> None:
         self._home = home
         self._context = home.context
         self.terminal = terminal

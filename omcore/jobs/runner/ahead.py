@@ -16,7 +16,7 @@ from omcore.jobs.network_options import AheadTerms
 from omcore.jobs.runner.copy_pods import CopyPods
 from omcore.moves.state_machine.records import Epoch
 from omcore.moves.transfer.rounds import LEAST_BYTES, foresee
-from omcore.moves.transfer.stream import BulkSender, reserve_bytes
+from omcore.moves.transfer.stream import ImageSender, reserve_bytes
 from omcore.pods.control.pod import Pod
 from omcore.types import CopiedAhead, Step
 
@@ -109,7 +109,7 @@ class CopyAhead:
         more = max(0, second - first)
         return MemoryUse(whole, max(0, first - more), int(more / (self._context.now() - between)))
 
-    async def copy(self, pod: Pod, sender: BulkSender, move: Epoch, terms: AheadTerms) -> bool:
+    async def copy(self, pod: Pod, sender: ImageSender, move: Epoch, terms: AheadTerms) -> bool:
         """Run the copy-ahead rounds; False means fall back to a plain move.  Raises OmError, also after `stop`."""
 
         def report(copied: CopiedAhead) -> None:

@@ -16,10 +16,10 @@ from omcore.host.criu import code_of
 from omcore.jobs.context import JobContext
 from omcore.jobs.network_options import MoveTerms, terms_of
 from omcore.jobs.runner.copy_pods import CopyPods
-from omcore.jobs.runner.source import holds_what_others_wait_for, words_of
+from omcore.jobs.runner.source import holds_what_others_wait_for, reason_and_hint
 from omcore.jobs.store import PodFiles
 from omcore.moves.state_machine import inputs, outputs
-from omcore.moves.transfer.stream import BulkReceiver, new_ticket, reserve_bytes
+from omcore.moves.transfer.stream import ImageReceiver, new_ticket, reserve_bytes
 from omcore.types import Account, Actor, Step, replace
 
 log = logging.getLogger(__name__)
@@ -36,7 +36,7 @@ class Destination:
         self._held = held
         self._jobs = jobs
         self._context = jobs.context
-        self._receiver: BulkReceiver | None = None
+        self._receiver: ImageReceiver | None = None
         self._sealed_at = 0.0
         self._verify = False
 
@@ -86,7 +86,7 @@ class Destination:
             ticket, host = new_ticket(), self._context.cluster.host_towards(action.source)
             limit = reserve_bytes(prepare.rss_bytes) + GHOST_BYTES
             lazy = terms_of(prepare.spec).lazy
-            receiver = self._receiver = BulkReceiver(
+            receiver = self._receiver = ImageReceiver(
                 directory,
                 ticket,
                 limit,
@@ -105,7 +105,7 @@ class Destination:
                 self._held.create(action.pod, self._jobs.pod_fork_server), receiver.start(), return_exceptions=True
             )
         except (OmError, OSError) as error:
-            self._held.feed(inputs.PodFailed(action.session, *words_of(error)))
+            self._held.feed(inputs.PodFailed(action.session, *reason_and_hint(error)))
             return
         if not self._invited(action.session):
             self._held.kill(action.pod)
@@ -115,7 +115,7 @@ class Destination:
             failed = pod if isinstance(pod, BaseException) else port
             assert isinstance(failed, BaseException)
             log.warning("not prepared job=%s", self._held.id[:8], exc_info=failed)
-            self._held.feed(inputs.PodFailed(action.session, *words_of(failed)))
+            self._held.feed(inputs.PodFailed(action.session, *reason_and_hint(failed)))
             return
         criu = self._jobs.criu.version if self._jobs.criu else ()
         address = join_address(host, port)
@@ -173,7 +173,7 @@ class Destination:
         except (OmError, OSError) as error:
             self._held.kill(action.pod)
             self._jobs.criu_logs.note(self._held.id, self._held.home(), error)
-            reason, hint = words_of(error)
+            reason, hint = reason_and_hint(error)
             if isinstance(error, ImageRefused):
                 record = self._held.record
                 source = self._context.cluster.name(record.peer) if record and record.peer else ""

@@ -17,7 +17,7 @@ from omcore.host.linux import freezer
 from omcore.jobs import processors
 from omcore.jobs.context import JobContext
 from omcore.jobs.handoff_driver import Driver
-from omcore.jobs.network_options import Ties, checked, ties_for
+from omcore.jobs.network_options import NetworkOptions, checked, network_options_for
 from omcore.jobs.runner.copy_pods import CopyPods, Part
 from omcore.jobs.runner.destination import RESTORE_S, Destination
 from omcore.jobs.runner.source import Source
@@ -83,7 +83,7 @@ class LocalCopy(CopyPods):
         """
         record = first_record(self.id, home, token)
         self.starter = home
-        ties = checked(ties_for(spec))
+        ties = checked(network_options_for(spec))
         if ties.address:
             await self._jobs.addresses.claim(ties.address)
         self._jobs.records.write_ties(self.id, ties)
@@ -109,7 +109,7 @@ class LocalCopy(CopyPods):
         self.streams.say_hello()
         return pid
 
-    async def prepare(self, record: Record, account: Account | None, ties: Ties = Ties()) -> None:  # noqa: B008  # frozen
+    async def prepare(self, record: Record, account: Account | None, ties: NetworkOptions = NetworkOptions()) -> None:  # noqa: B008  # frozen
         """Create the pod for a job that starts from an image; raises OmError or OSError."""
         self._jobs.records.write_ties(self.id, ties)
         self._jobs.records.write_owner(self.id, account)

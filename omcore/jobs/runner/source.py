@@ -22,7 +22,7 @@ from omcore.moves.preflight.findings import read_sockets
 from omcore.moves.preflight.preflight import fate_of_connections
 from omcore.moves.state_machine import inputs, outputs
 from omcore.moves.state_machine.records import CopyState, Epoch
-from omcore.moves.transfer.stream import BulkSender, Ticket
+from omcore.moves.transfer.stream import ImageSender, Ticket
 from omcore.pods.control.pod import DumpReport, Pod
 from omcore.types import Step, replace
 
@@ -42,7 +42,7 @@ class Source:
         self._context = jobs.context
         self.dumping: asyncio.Task[None] | None = None
         self._slots = self._jobs.freeze_slots[""]
-        self._sender: BulkSender | None = None
+        self._sender: ImageSender | None = None
         self._sender_ready: asyncio.Task[None] | None = None
         self._frozen_at = 0.0
         self._apart: tuple[str, ...] = ()  # the places whose files travel in the images
@@ -73,7 +73,7 @@ class Source:
         rss = self._jobs.measuring.rss_bytes(self._held.id)
         pace, config = terms_of(action.spec).pace, self._context.config
         pod = self._held.pods.get(action.pod) if terms_of(action.spec).lazy else None
-        self._sender = BulkSender(
+        self._sender = ImageSender(
             directory,
             address,
             ticket,
@@ -93,7 +93,7 @@ class Source:
     async def dump(self, action: outputs.StartDump) -> None:
         """Freeze and dump the job while its pages are sent, and report the result to the state machine."""
         pod = self._held.pods.get(action.pod)
-        sender: BulkSender | None = None
+        sender: ImageSender | None = None
         try:
             await self._held.checkpointed()
             part = self._held.part
@@ -136,7 +136,7 @@ class Source:
                 await self._held.network.leave(pod)
         except (OmError, OSError, AssertionError) as error:
             self._jobs.criu_logs.note(self._held.id, self._held.home(), error)
-            reason, hint = words_of(error)
+            reason, hint = reason_and_hint(error)
             self._held.feed(inputs.DumpFailed(action.epoch, reason, hint))
         else:
             self._held.feed(inputs.DumpDone(action.epoch, terms.lazy))
@@ -199,7 +199,7 @@ class Source:
             if self._held.part:
                 await self._held.part.replace()  # both nodes have the images; from now on neither runs the part
         except (OmError, OSError) as error:
-            self._held.feed(inputs.ShipFailed(action.epoch, *words_of(error)))
+            self._held.feed(inputs.ShipFailed(action.epoch, *reason_and_hint(error)))
         else:
             self._held.feed(inputs.ShipDone(action.epoch))
             record = self._held.record
@@ -257,7 +257,7 @@ def holds_what_others_wait_for(images: Path) -> bool:
     return False
 
 
-def words_of(error: BaseException) -> tuple[str, str]:
+def reason_and_hint(error: BaseException) -> tuple[str, str]:
     """Return the reason and hint to show the user for an error."""
     if isinstance(error, OmError):
         return error.text.rstrip("."), error.hint

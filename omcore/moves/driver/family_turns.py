@@ -7,14 +7,14 @@ import asyncio
 from omcore.cluster.protocol.codec import unpack
 from omcore.cluster.protocol.messages import Examined
 from omcore.jobs.home.home_job import HomeJob
-from omcore.jobs.home.progress import Track
+from omcore.jobs.home.progress import MoveProgress
 from omcore.jobs.registry import Jobs
 from omcore.moves.preflight.needs import Needs
 
 LONGEST_S, LOOK_S = 60.0, 0.05
 
 
-async def wait_for_family(jobs: Jobs, home: HomeJob, examined: Examined, track: Track) -> None:
+async def wait_for_family(jobs: Jobs, home: HomeJob, examined: Examined, track: MoveProgress) -> None:
     """Wait while a worker's job, or a job's worker, moves.  After `LONGEST_S`, proceed and risk a rollback."""
     if not (home.meta.part_of or jobs.parts_of(home.id)):
         return

@@ -20,7 +20,7 @@ from omcore.common.text import mib
 from omcore.engine.runtime.context import Context
 from omcore.errors import NotMovable, Refused
 from omcore.jobs.home.home_job import HomeJob
-from omcore.jobs.home.progress import Track
+from omcore.jobs.home.progress import MoveProgress
 from omcore.moves.files.parcel import parcel_bytes, parcel_digest
 from omcore.moves.preflight.needs import Needs
 from omcore.types import Actor, Check, NodeId, ShippedFile
@@ -57,7 +57,7 @@ class Parcels:
         files = await self._files(paths)
         return _parcel(files, await self._take(dest, self._question(files)))
 
-    async def send(self, dest: NodeId, paths: tuple[str, ...], track: Track) -> Parcel:
+    async def send(self, dest: NodeId, paths: tuple[str, ...], track: MoveProgress) -> Parcel:
         """Have the files sent to `dest`, and wait until it has verified them all.  Raises `OmError`."""
         files = await self._files(paths)
         source = self._home.owner

@@ -33,10 +33,10 @@ from omcore.jobs.registry import Jobs
 from omcore.jobs.store import PodFiles
 from omcore.moves.driver.preflight import Preflight
 from omcore.moves.files import arrivals
-from omcore.moves.files.arrivals import Coming, Parcel, Shelf
+from omcore.moves.files.arrivals import IncomingFiles, Parcel, StoreSpec
 from omcore.moves.files.checksums import sum_files
 from omcore.moves.files.parcel import MAX_BYTES, check_parcel, parcel_bytes, parcel_digest
-from omcore.moves.transfer.stream import BulkReceiver, BulkSender, Ticket, new_ticket
+from omcore.moves.transfer.stream import ImageReceiver, ImageSender, Ticket, new_ticket
 from omcore.types import Account, HomeDoor, JobId, NodeId, ShippedFile, replace
 
 log = logging.getLogger(__name__)
@@ -86,9 +86,11 @@ class FileTransfer:
 
     # -- dest
 
-    def _shelf(self, account: Account | None) -> Shelf:
+    def _shelf(self, account: Account | None) -> StoreSpec:
         config = self._context.config
-        return Shelf(str(self._jobs.store_of(account)), config.keep_files_bytes, config.user_share if account else 1.0)
+        return StoreSpec(
+            str(self._jobs.store_of(account)), config.keep_files_bytes, config.user_share if account else 1.0
+        )
 
     def _open_store(self, account: Account) -> None:
         """Create the user's private file store, and remove a previous engine's unfinished transfers.  Blocks."""
@@ -175,12 +177,12 @@ class FileTransfer:
                 if held.pods
                 for name in self._jobs.records.files(held.id).names
             }
-            files = Coming(self._shelf(account), lacking, keep=tuple(keep))
+            files = IncomingFiles(self._shelf(account), lacking, keep=tuple(keep))
             owner = self._jobs.permissions.as_user(account)
             files = replace(files, directory=await owner.do(arrivals.await_files, files))
             undo.push_async_callback(owner.do, arrivals.discard, files)
             ticket, host = new_ticket(), self._context.cluster.host_towards(source)
-            receiver = BulkReceiver(
+            receiver = ImageReceiver(
                 Path(files.directory),
                 ticket,
                 total,
@@ -196,7 +198,9 @@ class FileTransfer:
         coming.task = self._context.spawn(self._receive(coming, receiver, files, account))
         return join_address(host, port), ticket.transfer + ticket.key
 
-    async def _receive(self, coming: _Transfer, receiver: BulkReceiver, files: Coming, account: Account | None) -> None:
+    async def _receive(
+        self, coming: _Transfer, receiver: ImageReceiver, files: IncomingFiles, account: Account | None
+    ) -> None:
         try:
             await receiver.connected()
             await receiver.sealed()
@@ -249,7 +253,7 @@ class FileTransfer:
             while len(self._going) > REMEMBERED:
                 self._going.popitem(last=False)
             ticket = Ticket(question.key[:16], question.key[16:])
-            stream = BulkSender(
+            stream = ImageSender(
                 root,
                 question.address,
                 ticket,
@@ -268,7 +272,7 @@ class FileTransfer:
             raise going.error
         return FilesSent(going.done, going.total, going.task.done())
 
-    async def _deliver(self, going: _Transfer, stream: BulkSender, files: tuple[ShippedFile, ...]) -> None:
+    async def _deliver(self, going: _Transfer, stream: ImageSender, files: tuple[ShippedFile, ...]) -> None:
         try:
             await stream.start()
             sent = await stream.go([(file.name, file.path) for file in files])

@@ -15,7 +15,7 @@ from omcore.errors import Refused
 from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.ownership import check_policy
 from omcore.jobs.registry import Jobs
-from omcore.moves.files.home_mount import LEASE, close_door, hidden, open_door
+from omcore.moves.files.home_mount import LEASE, hidden, start_file_server, stop_file_server
 from omcore.moves.files.missing import find_lacking
 from omcore.moves.preflight.needs import Needs
 from omcore.types import Files, JobId, NodeId
@@ -58,9 +58,11 @@ class HomeFiles:
         token = secrets.token_bytes(16)
         lease = self._directory(home.id) / f"{LEASE}{token.hex()}"
         ports = move_ports(self._context.config)
-        door = await open_door(lease, self._context.cluster.host_towards(dest), ports, hidden(self._jobs.masks()))
+        door = await start_file_server(
+            lease, self._context.cluster.host_towards(dest), ports, hidden(self._jobs.masks())
+        )
         with contextlib.ExitStack() as unless_taken:
-            unless_taken.callback(close_door, lease)
+            unless_taken.callback(stop_file_server, lease)
             offer = OfferHome(home.id, token, door)
             await self._context.ask(dest, offer, Nothing, ASK_S)
             unless_taken.pop_all()
@@ -71,19 +73,19 @@ class HomeFiles:
         if ok:
             self._close_others(home.id, token)
         elif token and not home.moving and home.owner != dest:  # else it may yet come to run there
-            deferred(close_door)(self._directory(home.id) / f"{LEASE}{token.hex()}")
+            deferred(stop_file_server)(self._directory(home.id) / f"{LEASE}{token.hex()}")
 
     @deferred
     def _close_others(self, job: JobId, token: bytes) -> None:
         for lease in self._leases(job):
             if lease.name != f"{LEASE}{token.hex()}":
-                close_door(lease)
+                stop_file_server(lease)
 
     @deferred
     def ended(self, job: JobId) -> None:
         """Close all file endpoints of a job that has ended."""
         for lease in self._leases(job):
-            close_door(lease)
+            stop_file_server(lease)
 
     def _directory(self, job: JobId) -> Path:
         return self._jobs.homes_store.root / job

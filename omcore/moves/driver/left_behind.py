@@ -6,13 +6,13 @@ from collections.abc import Iterator
 
 from omcore.cluster.protocol.codec import unpack
 from omcore.cluster.protocol.messages import Examined, NeedsChecked
-from omcore.jobs.network_options import Ties
+from omcore.jobs.network_options import NetworkOptions
 from omcore.moves.preflight.needs import Needs, copied_databases
 from omcore.types import Check, Files
 
 
 def left_behind(
-    examined: Examined, answer: NeedsChecked, name: str, parted: bool, ties: Ties, files: Files
+    examined: Examined, answer: NeedsChecked, name: str, parted: bool, ties: NetworkOptions, files: Files
 ) -> Iterator[Check]:
     """Yield checks for what the job cannot take to the node `name`.  `parted`: it is a part, or has parts."""
     needs, update = unpack(examined.needs, Needs), f"Update omview on {name}."

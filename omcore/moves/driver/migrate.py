@@ -14,10 +14,10 @@ from omcore.common.text import mib
 from omcore.engine.runtime.node_views import node_views
 from omcore.errors import NotMovable, OmError, Refused, RemoteProtocolError
 from omcore.jobs.home.home_job import HomeJob
-from omcore.jobs.home.progress import BY_ITSELF, NEED_CORES, Track
+from omcore.jobs.home.progress import BY_ITSELF, NEED_CORES, MoveProgress
 from omcore.jobs.job_settings import JobSettings
 from omcore.jobs.known_settings import AGE_MOST_S
-from omcore.jobs.network_options import MoveTerms, Ties, checked_pace, checked_tcp
+from omcore.jobs.network_options import MoveTerms, NetworkOptions, checked_pace, checked_tcp
 from omcore.jobs.ownership import check_leaves
 from omcore.jobs.registry import Jobs
 from omcore.language.node_settings import how_to_open
@@ -88,7 +88,7 @@ class Migrator:
         self._home_files = home_files
         self._reachability = reachability
         self._context = jobs.context
-        self._tracks: deque[Track] = deque(maxlen=KEEP_TRACKS)
+        self._tracks: deque[MoveProgress] = deque(maxlen=KEEP_TRACKS)
         self._queue = Queue(jobs.context.cpu)
         self._experience = PastTimes()
         self._tickets = 0
@@ -98,7 +98,7 @@ class Migrator:
         number = self._context.cluster.number
         return tuple(t.view(number(t.source), number(t.dest), now) for t in reversed(self._tracks))
 
-    def running(self, job: JobId) -> Track | None:
+    def running(self, job: JobId) -> MoveProgress | None:
         """Return the open move of a job."""
         return next((track for track in self._tracks if track.job == job and track.running), None)
 
@@ -170,9 +170,9 @@ class Migrator:
 
         async def target(view: NodeView) -> Target:
             if whole is None:
-                return await self._target(examined, Ties(), view, source)
+                return await self._target(examined, NetworkOptions(), view, source)
             files, unwished = self._policy(whole, view, None), self._settings.why_not(whole, view.id)
-            return await self._target(examined, Ties(), view, source, None, files, unwished, parted=True)
+            return await self._target(examined, NetworkOptions(), view, source, None, files, unwished, parted=True)
 
         return plan_targets(await asyncio.gather(*map(target, views)))
 
@@ -199,7 +199,7 @@ class Migrator:
     async def _target(
         self,
         examined: Examined,
-        ties: Ties,
+        ties: NetworkOptions,
         view: NodeView,
         source: NodeView | None,
         parcels: Parcels | None = None,
@@ -304,7 +304,7 @@ class Migrator:
         most_s = min(max_freeze_s, MOST_FREEZE_S) or None
         self._tickets += 1
         source, started = home.owner, self._context.now()
-        track = Track(str(self._tickets), job, home.meta.name, home.meta.user, source, dest, by, started)
+        track = MoveProgress(str(self._tickets), job, home.meta.name, home.meta.user, source, dest, by, started)
         self._tracks.append(track)
         self._context.changed()
         parcel, name = NO_PARCEL, self._context.cluster.name
@@ -362,7 +362,7 @@ class Migrator:
         )
 
     async def _closed_home(
-        self, dest: NodeId, files: Files, ties: Ties, parks: NodeId | None = None
+        self, dest: NodeId, files: Files, ties: NetworkOptions, parks: NodeId | None = None
     ) -> tuple[Check, ...]:
         """Check that `dest` can reach home's files or network, and that the source can park images here."""
         closed = await self._reachability.why_no_stream(dest) if files == "home" or ties.at_home else ()
@@ -385,7 +385,7 @@ class Migrator:
         """Count the other active moves, excluding those that wait for a slot (`jobs/freeze_slots.py`)."""
         return min(AT_WORK, sum(track.running and track.step is not Step.CHECK for track in self._tracks))
 
-    def _refuse(self, track: Track, home: HomeJob, error: Exception) -> None:
+    def _refuse(self, track: MoveProgress, home: HomeJob, error: Exception) -> None:
         text = getattr(error, "text", "") or "the move failed"
         track.ended(Step.REFUSED, self._context.now(), Refused(text, getattr(error, "hint", "")))
         self._context.cluster.event("refused", home.meta.name, text)
@@ -420,7 +420,7 @@ class Migrator:
         return any(one == number and state is NodeState.LOST and age for one, state, _, age in rows)
 
     async def _checked(
-        self, home: HomeJob, dest: NodeId, terms: MoveTerms, files: Files, track: Track, allow_unknown: bool
+        self, home: HomeJob, dest: NodeId, terms: MoveTerms, files: Files, track: MoveProgress, allow_unknown: bool
     ) -> tuple[Examined, NeedsChecked, Parcel, Taken]:
         """Run preflight on both nodes, then ship any missing files while the job still runs."""
         name, ties = self._context.cluster.name(dest), terms.ties

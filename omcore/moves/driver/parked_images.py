@@ -16,7 +16,7 @@ import shutil
 from pathlib import Path
 
 from omcore.cluster.keys.tokens import join_address
-from omcore.cluster.keys.vault import put_away, take_out, vault_key
+from omcore.cluster.keys.vault import load_images, store_images, vault_key
 from omcore.cluster.protocol.messages import ParkDoor, ParkImages
 from omcore.common import faults
 from omcore.config import move_ports
@@ -29,7 +29,7 @@ from omcore.jobs.store import new_job_id
 from omcore.moves.state_machine.inputs import NotParked
 from omcore.moves.state_machine.messages import Held
 from omcore.moves.state_machine.records import FIRST, CopyState, Epoch, Phase, first_journal, first_record
-from omcore.moves.transfer.stream import BulkReceiver, BulkSender, Ticket, new_ticket, reserve_bytes
+from omcore.moves.transfer.stream import ImageReceiver, ImageSender, Ticket, new_ticket, reserve_bytes
 from omcore.pods.shim.criu_images import RELAY
 from omcore.types import JobId, NodeId, replace
 
@@ -96,7 +96,7 @@ class ParkedImages:
     async def _send(self, images: Path, names: list[str], home: NodeId, reply: ParkDoor) -> None:
         ticket = Ticket(reply.key[:16], reply.key[16:])
         way = self._jobs.ways.to(home)
-        stream = BulkSender(images, reply.address, ticket, fork_server=self._jobs.fork_server, way=way)
+        stream = ImageSender(images, reply.address, ticket, fork_server=self._jobs.fork_server, way=way)
         try:
             await stream.start()
             await stream.go(names)
@@ -144,7 +144,7 @@ class ParkedImages:
         directory.mkdir(mode=0o700)
         ticket, host = new_ticket(), self._context.cluster.host_towards(source)
         limit, fork_server = reserve_bytes(size), self._jobs.fork_server
-        receiver = BulkReceiver(
+        receiver = ImageReceiver(
             directory, ticket, limit, host, move_ports(self._context.config), fork_server=fork_server
         )
         try:
@@ -156,7 +156,7 @@ class ParkedImages:
         self._taking[home.id, epoch] = self._context.spawn(self._receive(home, epoch, receiver, directory))
         return ParkDoor(address=join_address(host, port), key=ticket.transfer + ticket.key)
 
-    async def _receive(self, home: HomeJob, epoch: Epoch, receiver: BulkReceiver, directory: Path) -> None:
+    async def _receive(self, home: HomeJob, epoch: Epoch, receiver: ImageReceiver, directory: Path) -> None:
         try:
             await receiver.connected()
             await receiver.sealed()
@@ -167,7 +167,7 @@ class ParkedImages:
 
     async def _put_away(self, home: HomeJob, epoch: Epoch, images: Path) -> None:
         key = await asyncio.to_thread(vault_key, self._context.paths.state)
-        size = await asyncio.to_thread(put_away, images, home.parking_place(epoch), key, parked_of(home))
+        size = await asyncio.to_thread(store_images, images, home.parking_place(epoch), key, parked_of(home))
         home.parked = epoch
         log.info("images parked job=%s bytes=%d", home.id[:8], size)
 
@@ -212,7 +212,7 @@ class ParkedImages:
             images = await held.pod_options.images(FIRST)
             undo.callback(shutil.rmtree, images, ignore_errors=True)
             key = vault_key(self._context.paths.state)
-            await asyncio.to_thread(take_out, file, images, key, parked_of(old))
+            await asyncio.to_thread(load_images, file, images, key, parked_of(old))
 
             async def begin() -> None:
                 """Hand the parked images to the new job, which keeps them until it runs."""

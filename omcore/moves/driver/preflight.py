@@ -45,7 +45,7 @@ LOOKS_KEPT = 4
 """A move checks a job several times and ships the files of an earlier check, which may be closed by then."""
 
 
-class Looked(msgspec.Struct):
+class PreflightResult(msgspec.Struct):
     """A recent preflight result for a job."""
 
     at: float
@@ -69,7 +69,7 @@ class Preflight:
         self._jobs = jobs
         self._reachability = reachability
         self._context = jobs.context
-        self._looked: dict[JobId, Looked] = {}
+        self._looked: dict[JobId, PreflightResult] = {}
         self._paths: dict[JobId, list[set[str]]] = {}  # of files that may leave this node, and no others
         self._beside: dict[JobId, tuple[str, ...]] = {}  # scratch files that programs beside a job use
         self._looking: set[JobId] = set()
@@ -126,7 +126,7 @@ class Preflight:
         self._paths.pop(job, None)
         self._beside.pop(job, None)
 
-    async def _look(self, job: JobId, tcp: str = "", glance: bool = False) -> Looked:
+    async def _look(self, job: JobId, tcp: str = "", glance: bool = False) -> PreflightResult:
         held = self._jobs.held.get(job)
         if held is not None:
             await held.checkpointed()  # meanwhile it looks traced
@@ -164,7 +164,7 @@ class Preflight:
         account: Account | None = None,
         glance: bool = False,
         history: str = "",
-    ) -> Looked:
+    ) -> PreflightResult:
         """Check, as this user, whether a local process tree can move and what it needs elsewhere."""
         question = replace(await self.question(pid, system_v, tcp), glance=glance, history=history)
         return self.answered(await self._jobs.permissions.as_user(account).do(look, question))
@@ -177,7 +177,7 @@ class Preflight:
         mixed = len(kinds(self._context)) > 1
         return Look(pid, tcp, system_v, str(jobs.images), version, await jobs.machine(), history=history, mixed=mixed)
 
-    def answered(self, seen: Seen) -> Looked:
+    def answered(self, seen: Seen) -> PreflightResult:
         """Add to a preflight result what this node lacks for the move: CRIU or memory."""
         jobs, here = self._jobs, self._context.info.name
         version = jobs.criu.version if jobs.criu else ()
@@ -195,7 +195,7 @@ class Preflight:
                 *checks,
             )
             movable = Movable.FIX if movable in (Movable.YES, Movable.LOSS) else movable
-        return Looked(self._context.now(), movable, checks, seen.needs, seen.rss_bytes, seen.tasks)
+        return PreflightResult(self._context.now(), movable, checks, seen.needs, seen.rss_bytes, seen.tasks)
 
     async def _system_v(self, held: LocalCopy | None) -> tuple[int, int, int]:
         """Have the pod count its System V objects.  A busy or exiting pod is asked again before the dump."""

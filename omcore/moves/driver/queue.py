@@ -9,7 +9,7 @@ from typing import Any
 
 from omcore.engine.runtime.cpu_shares import CpuShares
 from omcore.jobs.guests import MOVES_IN
-from omcore.jobs.home.progress import Track
+from omcore.jobs.home.progress import MoveProgress
 from omcore.types import NodeId
 
 
@@ -21,7 +21,7 @@ class Queue:
         self._places: dict[tuple[NodeId, str], asyncio.Semaphore] = {}
 
     @contextlib.asynccontextmanager
-    async def turn(self, track: Track, uid: int) -> AsyncIterator[None]:
+    async def turn(self, track: MoveProgress, uid: int) -> AsyncIterator[None]:
         """Wait for a turn, and keep it while the block runs; busier users make way meanwhile.
 
         A move that is ended while it waits leaves the queue with its error.

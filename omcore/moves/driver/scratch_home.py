@@ -24,7 +24,7 @@ from omcore.jobs.store import GONE, valid_job_id
 from omcore.moves.driver.scratch_sender import ASK_S, MOVING, ScratchSender
 from omcore.moves.files import scratch
 from omcore.moves.state_machine.records import Epoch
-from omcore.moves.transfer.stream import BulkReceiver, new_ticket, reserve_bytes
+from omcore.moves.transfer.stream import ImageReceiver, new_ticket, reserve_bytes
 from omcore.types import Account, Actor, JobId, NodeId
 
 WAIT_S = 5.0
@@ -103,7 +103,7 @@ class ScratchHome:
         else:
             await asyncio.to_thread(self._jobs.permissions.directory, account, str(directory))
         ticket, host = new_ticket(), self._context.cluster.host_towards(source)
-        receiver = BulkReceiver(
+        receiver = ImageReceiver(
             directory,
             ticket,
             reserve_bytes(size),
@@ -130,7 +130,7 @@ class ScratchHome:
             del self._taking[key]
 
     async def _take(
-        self, question: BringFiles, receiver: BulkReceiver, directory: Path, account: Account | None
+        self, question: BringFiles, receiver: ImageReceiver, directory: Path, account: Account | None
     ) -> tuple[str, ...]:
         try:
             await receiver.connected()

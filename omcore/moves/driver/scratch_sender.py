@@ -18,7 +18,7 @@ from omcore.jobs.registry import Jobs
 from omcore.jobs.runner.local_copy import LocalCopy
 from omcore.moves.files import scratch
 from omcore.moves.state_machine.records import Epoch
-from omcore.moves.transfer.stream import BulkSender, Ticket
+from omcore.moves.transfer.stream import ImageSender, Ticket
 from omcore.pods.shim.caches import image as network_paths
 from omcore.pods.shim.scratch.image import FILE
 from omcore.pods.shim.scratch.places import UNPLACED
@@ -133,7 +133,7 @@ class ScratchSender:
             if not reply.address:
                 continue
             self._sends += 1
-            stream = BulkSender(
+            stream = ImageSender(
                 images,
                 reply.address,
                 Ticket(reply.key[:16], reply.key[16:]),

@@ -29,7 +29,7 @@ AS_SOURCE = (CopyState.FROZEN, CopyState.SEALED)
 AS_DEST = (CopyState.INVITED, CopyState.HELD, CopyState.RESTORING, CopyState.READY, CopyState.VOID)
 
 
-def spoken(record: Record) -> str:
+def confirmation_code(record: Record) -> str:
     """Return the code that proves to the source which session the destination voided; short enough to dictate."""
     said = f"{record.job} {record.move}".encode() + (record.session or b"")
     return hashlib.sha256(said).hexdigest()[:SHOWN]
@@ -120,11 +120,11 @@ class StoppedCopies:
     def _void(self, held: LocalCopy, record: Record) -> str:
         held.feed(Carried(Carry.VOID))
         source = self._context.cluster.name(record.peer) if record.peer else "the source"
-        text = f"omview resolve {held.id[:8]} voided {spoken(record)}"
+        text = f"omview resolve {held.id[:8]} voided {confirmation_code(record)}"
         return f"The copy on this node will never run. Now on {source}: {text}"
 
     def _voided(self, held: LocalCopy, record: Record, said: str) -> str:
-        if said and said.strip().lower() != spoken(record):
+        if said and said.strip().lower() != confirmation_code(record):
             raise UsageError(
                 "That code does not match this move.", "Get it on the destination: omview resolve JOB void"
             )

@@ -14,7 +14,7 @@ from omcore.errors import PodError, Refused, UsageError
 from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.info import About
 from omcore.jobs.job_settings import JobSettings
-from omcore.jobs.network_options import Ties
+from omcore.jobs.network_options import NetworkOptions
 from omcore.jobs.registry import Jobs
 from omcore.jobs.runner.local_copy import LocalCopy
 from omcore.jobs.store import JOURNAL, JournalFile, Meta
@@ -211,7 +211,7 @@ class Takeovers:
         self._context.changed()
 
 
-def meta_of(job: JobId, about: About, ties: Ties, settings: JobSettings) -> Meta:
+def meta_of(job: JobId, about: About, ties: NetworkOptions, settings: JobSettings) -> Meta:
     """Return the metadata that a new home stores for a job of the engine's own user."""
     try:
         wishes = settings.wishes(about.wishes)

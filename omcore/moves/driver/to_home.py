@@ -7,8 +7,8 @@ from typing import Any, Protocol
 
 from omcore.cluster.protocol import messages, requests
 from omcore.cluster.protocol.requests import CONTROL
-from omcore.engine.runtime.foreign_words import marked
 from omcore.engine.runtime.handlers import Handlers
+from omcore.engine.runtime.peer_text import marked
 from omcore.errors import PeerUnreachable, Refused, RemoteProtocolError, UsageError
 from omcore.jobs.registry import Jobs
 from omcore.moves.driver.at_home import AtHome

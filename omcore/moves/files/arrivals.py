@@ -15,7 +15,7 @@ from omcore.moves.files.store import FileStore, in_place
 from omcore.types import Check, ShippedFile
 
 
-class Shelf(msgspec.Struct, frozen=True):
+class StoreSpec(msgspec.Struct, frozen=True):
     """The location and size limit of one user's file store."""
 
     directory: str
@@ -30,7 +30,7 @@ class Shelf(msgspec.Struct, frozen=True):
 class Parcel(msgspec.Struct, frozen=True):
     """Files that a home has announced, with the job's working directories and the paths hidden from all jobs."""
 
-    shelf: Shelf
+    shelf: StoreSpec
     files: tuple[ShippedFile, ...]
     working: tuple[str, ...]
     hidden: tuple[str, ...]
@@ -48,10 +48,10 @@ class Fitting(msgspec.Struct, frozen=True):
     checks: tuple[Check, ...]
 
 
-class Coming(msgspec.Struct, frozen=True):
+class IncomingFiles(msgspec.Struct, frozen=True):
     """Incoming files and their staging directory; `keep` lists the stored names that are in use."""
 
-    shelf: Shelf
+    shelf: StoreSpec
     files: tuple[ShippedFile, ...]
     directory: str = ""
     keep: tuple[str, ...] = ()
@@ -64,26 +64,26 @@ def fit(parcel: Parcel) -> Fitting:
     return Fitting(needed.files, parcel.shelf.store().lacking(needed.files), checks)
 
 
-def tidy(shelf: Shelf) -> None:
+def tidy(shelf: StoreSpec) -> None:
     """Prepare a file store for an engine's first use: make it private, and delete unfinished transfers."""
     if os.path.isdir(shelf.directory):
         os.chmod(shelf.directory, 0o700)
         shelf.store().sweep()
 
 
-def await_files(coming: Coming) -> str:
+def await_files(coming: IncomingFiles) -> str:
     """Make room for incoming files, and return a new staging directory; raises `Refused`."""
     store = coming.shelf.store()
     store.make_room(coming.files, coming.keep)
     return str(store.coming())
 
 
-def keep_files(coming: Coming) -> None:
+def keep_files(coming: IncomingFiles) -> None:
     """Move received files into the store; raises `TransportError` if they differ from what was announced."""
     coming.shelf.store().take(Path(coming.directory), coming.files)
 
 
-def discard(coming: Coming) -> None:
+def discard(coming: IncomingFiles) -> None:
     """Delete the staging directory, if it still exists."""
     coming.shelf.store().discard(Path(coming.directory))
 

@@ -35,7 +35,7 @@ class Broken(Exception):
     """The connection has failed and must be discarded."""
 
 
-class Line:
+class SealedConnection:
     """One authenticated connection: whole frames in and out, without blocking."""
 
     def __init__(self, sock: socket.socket, key: bytes, nonces: bytes, ours: int) -> None:
@@ -116,19 +116,19 @@ class Session:
         self.received = 0
         self.confirmed = 0
         self.waiting = bytearray()  # received, but not yet written to the local end
-        self.line: Line | None = None
+        self.line: SealedConnection | None = None
         self.greeted = False
         self.over = False
         self.gone = False  # the other end does not know this session
         self._wake_reader, self._wake_writer = socket.socketpair()
-        self._next: list[Line | None] = []
+        self._next: list[SealedConnection | None] = []
 
-    def attach(self, line: Line | None) -> None:
+    def attach(self, line: SealedConnection | None) -> None:
         """Hand the session a new connection from another thread; None ends the session."""
         self._next.append(line)
         self._wake_writer.send(b"!")
 
-    def begin(self, line: Line) -> None:
+    def begin(self, line: SealedConnection) -> None:
         """Resume the session on this connection."""
         self.drop()
         self.line, self.greeted = line, False
@@ -233,7 +233,7 @@ class Session:
         else:
             self.over = True
 
-    def _heard(self, line: Line, kind: int, plain: bytes) -> None:
+    def _heard(self, line: SealedConnection, kind: int, plain: bytes) -> None:
         if kind == HELLO:
             (received,) = OFFSET.unpack(plain)
             self._confirm(received)
@@ -255,7 +255,7 @@ class Session:
         del self.kept[: offset - self.base]
         self.base = offset
 
-    def _tell(self, line: Line) -> None:
+    def _tell(self, line: SealedConnection) -> None:
         now = time.monotonic()
         if now - line.heard > DEAD_S:
             raise Broken

@@ -64,7 +64,7 @@ def hidden(own: tuple[str, ...]) -> list[str]:
     return [*own, *(os.path.join(home, name) for name in _GUEST_HIDE)]
 
 
-async def open_door(lease: Path, host: str, ports: Sequence[int], hide: list[str]) -> HomeDoor:
+async def start_file_server(lease: Path, host: str, ports: Sequence[int], hide: list[str]) -> HomeDoor:
     """Serve home's files on the first free one of these ports, for as long as `lease` exists; raises `Refused`."""
     sftp = sftp_server()
     if not sftp:
@@ -88,15 +88,15 @@ async def open_door(lease: Path, host: str, ports: Sequence[int], hide: list[str
         async with asyncio.timeout(_START_S):
             said = json.loads(await process.stdout.readline() or b'{"failed": "it died"}')
     except (OSError, TimeoutError, ValueError) as error:
-        close_door(lease)
+        stop_file_server(lease)
         raise Refused("Home's files cannot be served: the server does not start.") from error
     if "failed" in said:
-        close_door(lease)
+        stop_file_server(lease)
         raise Refused(f"Home's files cannot be served: {said['failed']}.")
     return HomeDoor(host, int(said["port"]), door, key)
 
 
-def hand_to_door(door: bytes, connection: socket.socket) -> None:
+def pass_to_file_server(door: bytes, connection: socket.socket) -> None:
     """Pass a connection to a home file server, which treats it like any client; raises OSError."""
     with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK) as hatch:
         hatch.connect(_hatch(door))
@@ -108,7 +108,7 @@ def _hatch(door: bytes) -> str:
     return f"\0omview-door-{door.hex()}"
 
 
-def close_door(lease: Path) -> None:
+def stop_file_server(lease: Path) -> None:
     """Remove a file server's lease.  The server exits within two seconds, and pods lose access to home's files."""
     lease.unlink(missing_ok=True)
 

@@ -2,7 +2,7 @@
 
 At home it *serves*: it listens, and for each session that shows the key it runs an `sftp-server` that sees neither the
 engine's directories nor keys. At the destination it *mounts*: it joins the pod's `sshfs` to such a session. Where the
-home cannot be dialled, both ends get their connections from their engines (`moves/driver/door_calls.py`).
+home cannot be dialled, both ends get their connections from their engines (`moves/driver/reverse_connections.py`).
 
 It is started by `standalone.py`, with one JSON line on stdin:
 
@@ -32,7 +32,7 @@ from functools import partial
 from typing import Any
 
 from omcore.host.linux import syscalls
-from omcore.moves.files.home_channel import GONE, HELLO, OFFSET, TO_GUEST, TO_HOME, Broken, Line, Session
+from omcore.moves.files.home_channel import GONE, HELLO, OFFSET, TO_GUEST, TO_HOME, Broken, SealedConnection, Session
 
 SESSIONS, CALLERS = 8, 8
 CALLER_S = 5.0
@@ -117,7 +117,7 @@ class Server:
         name, nonce = first[16:32], secrets.token_bytes(16)
         caller.settimeout(CALLER_S)
         caller.sendall(nonce)
-        line = Line(caller, self._key, first[32:] + nonce, TO_GUEST)
+        line = SealedConnection(caller, self._key, first[32:] + nonce, TO_GUEST)
         hello = self._hello(line, until)
         with self._lock:
             session = self._sessions.get(name)
@@ -130,7 +130,7 @@ class Server:
         line.hello = hello
         session.attach(line)
 
-    def _hello(self, line: Line, until: float) -> int:
+    def _hello(self, line: SealedConnection, until: float) -> int:
         while True:
             with selectors.DefaultSelector() as chosen:
                 chosen.register(line.sock, selectors.EVENT_READ)
@@ -227,7 +227,7 @@ def _request_call_back(engine: str, server_id: bytes) -> socket.socket:
         return _handed_over(sock)
 
 
-def _call(connect: Callable[[], socket.socket], server_id: bytes, name: bytes, key: bytes) -> Line | None:
+def _call(connect: Callable[[], socket.socket], server_id: bytes, name: bytes, key: bytes) -> SealedConnection | None:
     nonce = secrets.token_bytes(16)
     try:
         sock = connect()
@@ -236,7 +236,7 @@ def _call(connect: Callable[[], socket.socket], server_id: bytes, name: bytes, k
     try:
         sock.sendall(server_id + name + nonce)
         theirs = exactly(sock, 16, time.monotonic() + CALLER_S)
-        return Line(sock, key, nonce + theirs, TO_HOME)
+        return SealedConnection(sock, key, nonce + theirs, TO_HOME)
     except (Broken, OSError):
         sock.close()
         return None

@@ -21,7 +21,7 @@ from omcore.config import move_ports
 from omcore.errors import OmError, Refused
 from omcore.jobs.registry import Jobs
 from omcore.jobs.store import valid_job_id
-from omcore.moves.files.home_channel import TO_GUEST, TO_HOME, Line
+from omcore.moves.files.home_channel import TO_GUEST, TO_HOME, SealedConnection
 from omcore.moves.parts.call_relay import CallRelay
 from omcore.moves.transfer.callers import caller_with, read_exactly
 from omcore.moves.transfer.listen import listen_first
@@ -189,7 +189,7 @@ class CallLines:
 
     def _relay(self, question: JoinCalls, node: NodeId, local: socket.socket, far: socket.socket, way: int) -> None:
         here, relays = (question.part, self.workers) if way == TO_HOME else (question.job, self._deputies)
-        account, line = self._jobs.records.owner(here), Line(far, question.secret[_TOKEN:], b"calls", way)
+        account, line = self._jobs.records.owner(here), SealedConnection(far, question.secret[_TOKEN:], b"calls", way)
         share = self._context.cpu.of(account.uid if account else None)
         relays[CallRelay(local, line, share, relays.pop)] = Ends(question.job, question.part, node)
 

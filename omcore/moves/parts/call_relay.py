@@ -11,7 +11,7 @@ import time
 from collections.abc import Callable
 
 from omcore.engine.runtime.cpu_shares import CpuShare
-from omcore.moves.files.home_channel import CHUNK, DATA, DEAD_S, PING, PING_S, Broken, Line
+from omcore.moves.files.home_channel import CHUNK, DATA, DEAD_S, PING, PING_S, Broken, SealedConnection
 
 _MOST_WAITING = 1 << 20
 _ONLY_READING = [True, True, False, False]
@@ -21,7 +21,7 @@ class CallRelay:
     """Relays a worker's calls between two sockets, which it owns.  `share` limits the CPU time spent on the user."""
 
     def __init__(
-        self, local: socket.socket, line: Line, share: CpuShare | None, ended: Callable[[CallRelay], object]
+        self, local: socket.socket, line: SealedConnection, share: CpuShare | None, ended: Callable[[CallRelay], object]
     ) -> None:
         self._local, self._line, self._share, self._ended = local, line, share, ended
         self._loop = asyncio.get_running_loop()

@@ -17,9 +17,9 @@ from pathlib import Path
 import msgspec
 
 from omcore.adoption import image
-from omcore.adoption.deputy_registry import deputy_stands
+from omcore.adoption.deputy_registry import is_deputy_in_place
 from omcore.adoption.part_rules import STOPPED, shares_input
-from omcore.adoption.steps import Stood, stand
+from omcore.adoption.steps import Inspection, stand
 from omcore.cluster.protocol.codec import pack, unpack
 from omcore.cluster.protocol.messages.parts import BeginPart
 from omcore.common import faults
@@ -29,7 +29,7 @@ from omcore.jobs.registry import Jobs
 from omcore.jobs.store import RecordStore
 from omcore.moves.preflight.obstacles import first_obstacle
 from omcore.moves.preflight.steps import Look, Seen
-from omcore.moves.preflight.surroundings import Standing
+from omcore.moves.preflight.surroundings import Surroundings
 from omcore.moves.state_machine.records import FIRST, CopyState, Record
 from omcore.moves.state_machine.source_restart import part_record
 from omcore.pods.control.part import Departure, Streams
@@ -52,7 +52,7 @@ class Origin(msgspec.Struct, frozen=True):
 class Leaver:
     """A process that is leaving its job; `jobs/runner/source.py` has it saved and replaced during its move."""
 
-    def __init__(self, jobs: Jobs, order: BeginPart, question: Look, stood: Stood, line: Departure) -> None:
+    def __init__(self, jobs: Jobs, order: BeginPart, question: Look, stood: Inspection, line: Departure) -> None:
         self._jobs = jobs
         self._job = order.part
         self._allow_unknown = order.allow_unknown
@@ -120,7 +120,7 @@ class Leaver:
                 await self._line.replace(program, words)
             except (CheckpointFailed, PodError):
                 await self._line.close()  # rules out a late execve(), so the kernel's answer is final
-                self.over = not await asyncio.to_thread(deputy_stands, self.pid, standing.start, self._job)
+                self.over = not await asyncio.to_thread(is_deputy_in_place, self.pid, standing.start, self._job)
                 if self.over:
                     raise
             self.gone = self.over = True
@@ -135,7 +135,7 @@ class Leaver:
             self.over = True
 
 
-def _ties(standing: Standing) -> tuple[object, ...]:
+def _ties(standing: Surroundings) -> tuple[object, ...]:
     as_worker = standing.worker, standing.for_files, standing.relayed, bool(standing.regions)
     return standing.start, standing.ends, as_worker, shares_input(standing)
 
@@ -146,7 +146,7 @@ def recovered(records: RecordStore, record: Record) -> Record:
     if record.pod != FIRST or record.move is None or not path.exists():
         return record
     origin = unpack(path.read_bytes(), Origin)
-    if origin.gone or record.state is CopyState.SEALED or deputy_stands(origin.pid, origin.start, record.job):
+    if origin.gone or record.state is CopyState.SEALED or is_deputy_in_place(origin.pid, origin.start, record.job):
         with contextlib.suppress(OSError):
             replace_file(path, pack(replace(origin, gone=True)), sync=False)
         return part_record(record)

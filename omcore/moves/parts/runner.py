@@ -8,7 +8,7 @@ import os
 from weakref import WeakValueDictionary
 
 from omcore.adoption.part_rules import STOPPED
-from omcore.adoption.steps import Stood, stand
+from omcore.adoption.steps import Inspection, stand
 from omcore.cluster.protocol.codec import pack
 from omcore.cluster.protocol.messages import (
     AskDeputies,
@@ -31,7 +31,7 @@ from omcore.jobs.registry import Jobs
 from omcore.jobs.runner.local_copy import LocalCopy
 from omcore.jobs.store import valid_job_id
 from omcore.moves.driver.preflight import Preflight
-from omcore.moves.parts.doors import Doors
+from omcore.moves.parts.deputy_listeners import DeputyListeners
 from omcore.moves.parts.leaver import Leaver
 from omcore.moves.preflight.needs import NO_FUSE
 from omcore.moves.preflight.obstacles import first_obstacle
@@ -57,7 +57,7 @@ class PartRunner:
         self._context = jobs.context
         self._leavers: dict[JobId, Leaver] = {}
         self._turns: WeakValueDictionary[JobId, asyncio.Lock] = WeakValueDictionary()
-        self.doors = Doors(jobs)
+        self.doors = DeputyListeners(jobs)
 
     def handlers(self) -> Handlers:
         return Handlers(
@@ -73,7 +73,7 @@ class PartRunner:
 
     async def look(
         self, job: JobId, pid: int, workers: bool = True, unasked: bool = False, live: bool = False
-    ) -> Stood:
+    ) -> Inspection:
         """Examine a local job's process as a possible part, with all checks; raises UsageError if it has ended.
 
         `workers`: the job's home supports workers.  `unasked`: the balancer is asking.  `live`: see `BeginPart`.

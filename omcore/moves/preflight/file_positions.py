@@ -53,7 +53,7 @@ class Position(msgspec.Struct, frozen=True):
         return (self.path.removesuffix(_DELETED) if self.unlinked else self.path).removeprefix("/")
 
 
-class Turns(msgspec.Struct, frozen=True):
+class SharedPosition(msgspec.Struct, frozen=True):
     """An open file whose offset a process tree shares with a process outside the tree."""
 
     path: str

@@ -11,7 +11,7 @@ import re
 
 from omcore.host.linux import procfs
 from omcore.moves.preflight import script_logs
-from omcore.moves.preflight.surroundings import Standing
+from omcore.moves.preflight.surroundings import Surroundings
 from omcore.pods.shim.forwarding.holdings import is_forwarded
 from omcore.types import Check
 
@@ -20,14 +20,14 @@ _MEETS, _IN_TMP = re.compile(r"\b(flock|mkfifo)\s"), re.compile(r"\bmktemp\b|TMP
 _ASKED = f"{SWITCH}=live is in its environment"
 
 
-def is_turned_off(standing: Standing) -> bool:
+def is_turned_off(standing: Surroundings) -> bool:
     """Return whether the user has asked for a copy of /tmp instead of a live view."""
     with contextlib.suppress(OSError):  # it has ended
         return procfs.environment(standing.pid).get(SWITCH) == "copy"
     return False
 
 
-def reason(standing: Standing) -> str:
+def reason(standing: Surroundings) -> str:
     """Return why a part needs a live view of /tmp rather than a copy, or "" if nothing suggests that."""
     with contextlib.suppress(OSError):  # it has ended
         environment = procfs.environment(standing.pid)

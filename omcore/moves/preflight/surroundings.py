@@ -21,7 +21,7 @@ import msgspec
 from omcore.host.linux import procfs
 from omcore.host.linux.proc import Stat, children, read_bytes, stat, tree, visible_pids
 from omcore.moves.preflight import process_state, script_logs, shared_files
-from omcore.moves.preflight.file_positions import Position, Turns, is_carried, is_shared, position
+from omcore.moves.preflight.file_positions import Position, SharedPosition, is_carried, is_shared, position
 from omcore.pods.shim.carried.memory import first_code
 
 KERNEL_THREAD = 0x00200000  # PF_KTHREAD
@@ -50,7 +50,7 @@ class Holder(msgspec.Struct, frozen=True):
     reads: bool
 
 
-class Standing(msgspec.Struct):
+class Surroundings(msgspec.Struct):
     """A snapshot of a process's surroundings; `alive` is False if it did not exist.  Strings are not sanitized."""
 
     pid: int
@@ -84,7 +84,7 @@ class Standing(msgspec.Struct):
     outside: dict[int, list[Holder]] = {}  # by inode: who else holds that pipe
     places: dict[int, str] = {}  # by inode: which descriptor of whom that pipe is, "Descriptor 3 of cat 4711"
     both: tuple[int, ...] = ()  # pipes of 0, 1, 2 of which the tree itself holds the other end
-    turns: tuple[Turns, ...] = ()  # files in which a process outside has the same position
+    turns: tuple[SharedPosition, ...] = ()  # files in which a process outside has the same position
     foreign: tuple[str, ...] = ()  # kinds of namespaces that are neither the machine's nor the engine's own
     apart: tuple[str, ...] = ()  # kinds that are the machine's, and the engine has others
     group_path: str = ""  # of its control group
@@ -92,8 +92,10 @@ class Standing(msgspec.Struct):
     unreadable: bool = False
     takes_keys: bool = False  # it is in the foreground of its input, a terminal that is not in line mode
     jobserver: int = 0  # inode of the pipe, named or not, with make's tokens, if others hold it too
-    scratch_shared: tuple[Turns, ...] = ()  # files in /tmp and its like that a process outside has open; one writes
-    network_shared: tuple[Turns, ...] = ()  # the same on a network file system
+    scratch_shared: tuple[
+        SharedPosition, ...
+    ] = ()  # files in /tmp and its like that a process outside has open; one writes
+    network_shared: tuple[SharedPosition, ...] = ()  # the same on a network file system
     network_log: str = ""  # a file there that a script of the tree appends to and closes again
     traffic_bytes: int = 0  # read and written so far, in the directions in which it has streams to be carried
     nice: int = 0
@@ -134,13 +136,13 @@ def machine_spaces() -> dict[str, str]:
     return found
 
 
-def look_at(pid: int, machine: Mapping[str, str] | None = None, part: bool = False) -> Standing:
+def look_at(pid: int, machine: Mapping[str, str] | None = None, part: bool = False) -> Surroundings:
     """Return a process's surroundings.  Blocks for a few ms, and does not raise if the process exits meanwhile.
 
     `machine` is `machine_spaces()` from a privileged caller, since a service may have namespaces of its own.  With
     `part`, the process would leave its job, so only that job's processes count as outsiders.
     """
-    found = Standing(pid)
+    found = Surroundings(pid)
     now = stat(pid)
     if now is None:
         return found
@@ -157,7 +159,7 @@ def look_at(pid: int, machine: Mapping[str, str] | None = None, part: bool = Fal
     return found
 
 
-def _read_identity(found: Standing, now: Stat) -> None:
+def _read_identity(found: Surroundings, now: Stat) -> None:
     pid = found.pid
     found.alive = now.state not in "ZX"
     found.name, found.start, found.state = now.comm, now.start, now.state
@@ -180,7 +182,7 @@ def _read_identity(found: Standing, now: Stat) -> None:
     found.groups = tuple(map(int, status.get("Groups", "").split()))
 
 
-def _read_context(found: Standing, machine: Mapping[str, str]) -> None:
+def _read_context(found: Surroundings, machine: Mapping[str, str]) -> None:
     pid = found.pid
     status = procfs.status_or_empty(pid)
     found.seccomp = status.get("Seccomp", "0").strip() != "0"
@@ -220,7 +222,7 @@ def _end(pid: int, fd: int, tty: int) -> End:
     return End("other", path)
 
 
-def has_ended(pid: int) -> bool:
+def stdin_at_eof(pid: int) -> bool:
     """Return whether a process's standard input is an empty pipe whose writers have all closed it."""
     try:
         if not st.S_ISFIFO(os.stat(f"/proc/{pid}/fd/0").st_mode):
@@ -236,7 +238,7 @@ def has_ended(pid: int) -> bool:
         os.close(fd)
 
 
-def _read_behaviour(found: Standing) -> None:
+def _read_behaviour(found: Surroundings) -> None:
     """Collect the facts that decide whether a process may be moved automatically, and find make's jobserver."""
     pid = found.pid
     environment = (read_bytes(f"/proc/{pid}/environ", 1 << 20) or b"").split(b"\0")
@@ -262,7 +264,7 @@ def _read_behaviour(found: Standing) -> None:
                 found.takes_keys = not termios.tcgetattr(terminal)[3] & termios.ICANON
 
 
-def _pipes(found: Standing, part: bool) -> None:
+def _pipes(found: Surroundings, part: bool) -> None:
     """Find what connects a process tree to the outside: pipes, FIFOs, other terminals and shared file offsets."""
     own: dict[int, set[bool]] = {}
     ends: dict[int, str] = {}
@@ -309,7 +311,7 @@ def _pipes(found: Standing, part: bool) -> None:
         found.network_log = script_logs.find(found.pids)
         outputs = {end.path for end in found.ends if end.kind == "output"}
         for path, pid, on_network in shared_files.find(found.pids, set(others) - set(found.pids), outputs):
-            shared = (Turns(path, f"{_name(pid)} {pid}", False),)
+            shared = (SharedPosition(path, f"{_name(pid)} {pid}", False),)
             if on_network:
                 found.network_shared += shared
             else:
@@ -345,7 +347,7 @@ def _in_pod(pid: int, skip: tuple[int, ...] = ()) -> list[int]:
     return [pid, *(one for first in firsts for one in tree(first, skip))]
 
 
-def _outputs(found: Standing, files: list[Position], turns: tuple[Turns, ...], part: bool) -> None:
+def _outputs(found: Surroundings, files: list[Position], turns: tuple[SharedPosition, ...], part: bool) -> None:
     """Separate the outputs that a deputy can write from files in which two copies would overwrite each other."""
     shared = {one.path for one in turns} | {file.path for file in files if part and (file.appends or file.unlinked)}
     mine = (file for file in files if file.pid == found.pid and file.fd in (1, 2) and file.path in shared)
@@ -361,12 +363,12 @@ def _outputs(found: Standing, files: list[Position], turns: tuple[Turns, ...], p
 
 def _holders(
     inodes: Iterable[int], fifos: list[str], files: list[Position], own: tuple[int, ...], others: Iterable[int]
-) -> tuple[dict[int, list[Holder]], tuple[tuple[str, str], ...], tuple[Turns, ...]]:
+) -> tuple[dict[int, list[Holder]], tuple[tuple[str, str], ...], tuple[SharedPosition, ...]]:
     """Return the outside processes that also hold these pipes, FIFOs and open files."""
     wanted, mine, name = set(inodes), {*own, os.getpid()}, cache(_name)
     found: dict[int, list[Holder]] = {}
     named: dict[str, str] = {}
-    turns: dict[tuple[str, bool], Turns] = {}
+    turns: dict[tuple[str, bool], SharedPosition] = {}
     for pid in others:
         if pid in mine:
             continue
@@ -380,15 +382,17 @@ def _holders(
                     named[path] = f"{_name(pid)} {pid}"
                 for file in files:
                     if file.path == path and (path, file.appends) not in turns and is_shared(file, pid, int(fd)):
-                        turns[path, file.appends] = Turns(path, f"{_name(pid)} {pid}", file.reads, file.appends)
+                        turns[path, file.appends] = SharedPosition(
+                            path, f"{_name(pid)} {pid}", file.reads, file.appends
+                        )
         except (OSError, ValueError):
             continue
     return found, tuple(named.items()), tuple(turns.values())
 
 
-def identify(pid: int) -> Standing:
+def identify(pid: int) -> Surroundings:
     """Return only a process's name, uids and executable, which needs no helper; raises OSError."""
-    return Standing(pid, name=_name(pid), uids=_uids(pid), exe=_link(f"/proc/{pid}/exe"))
+    return Surroundings(pid, name=_name(pid), uids=_uids(pid), exe=_link(f"/proc/{pid}/exe"))
 
 
 def _name(pid: int) -> str:

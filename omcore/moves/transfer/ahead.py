@@ -14,10 +14,10 @@ from typing import Any
 
 from omcore.common import faults
 from omcore.moves.transfer import rounds
-from omcore.moves.transfer.frames import CHUNK, PATCH, PLACE, STORED, Link
+from omcore.moves.transfer.frames import CHUNK, PATCH, PLACE, STORED, TransferConnection
 from omcore.moves.transfer.memory import Ballast
 from omcore.moves.transfer.reports import PROGRESS_S, Say
-from omcore.pods.shim.ahead import line
+from omcore.pods.shim.ahead import protocol
 
 _LOOK_S = 0.25
 _LOOK_SHARE = 20  # scanning a large job is slow, and may take only one part in this many of the time
@@ -32,7 +32,12 @@ class Ahead:
     """The copy-ahead rounds of one move.  The job's pages stay write-protected until `pod` is closed."""
 
     def __init__(
-        self, pod: socket.socket, link: Link, send: Callable[[memoryview], None], ballast: Ballast, say: Say
+        self,
+        pod: socket.socket,
+        link: TransferConnection,
+        send: Callable[[memoryview], None],
+        ballast: Ballast,
+        say: Say,
     ) -> None:
         self._pod = pod
         self._link = link
@@ -47,14 +52,14 @@ class Ahead:
     def run(self, directory: int, within_s: float, left_s: float, most_bytes: int) -> int:
         """Copy until what is left takes `left_s` to send; returns the store's size or 0.  Raises TransferError."""
         flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW | os.O_CLOEXEC
-        store, why = os.open(line.STORE, flags, 0o600, dir_fd=directory), ""
+        store, why = os.open(protocol.STORE, flags, 0o600, dir_fd=directory), ""
         try:
             self._rounds(store, self._began + within_s, max(left_s, rounds.LEAST_LEFT_S), most_bytes)
             size = os.fstat(store).st_size
         except _Plain as plain:
             size, self.spared, why = 0, 0, str(plain)
             self._pod.close()
-            os.unlink(line.STORE, dir_fd=directory)
+            os.unlink(protocol.STORE, dir_fd=directory)
         finally:
             os.close(store)
         if self._sent:
@@ -69,7 +74,7 @@ class Ahead:
             began = time.monotonic()
             answer, files = self._ask(op="round")
             try:
-                runs = line.unpack_runs(answer["runs"])
+                runs = protocol.unpack_runs(answer["runs"])
                 if any(offset + length > most_bytes for _, _, length, offset in runs):
                     raise _Plain("its memory grows or moves too fast")
                 size = sum(run[2] for run in runs)
@@ -81,15 +86,15 @@ class Ahead:
             now = time.monotonic()
             speed = speed or size / (now - began)
             self._look(
-                "the network is too slow" if now > until else _TOO_FAST, op="done", unread=line.pack_runs(unread)
+                "the network is too slow" if now > until else _TOO_FAST, op="done", unread=protocol.pack_runs(unread)
             )
             if now > until or rounds.enough(self._round, size, self.left, speed * left_s):
                 return
 
     def _ask(self, **question: Any) -> tuple[dict[str, Any], list[int]]:
         try:
-            line.tell(self._pod.fileno(), question)
-            answer, files = line.hear(self._pod.fileno())
+            protocol.tell(self._pod.fileno(), question)
+            answer, files = protocol.hear(self._pod.fileno())
         except OSError as error:
             raise _Plain("its pod does not answer") from error
         if "no" in answer:
@@ -103,11 +108,11 @@ class Ahead:
         if rounds.hopeless(self.left, answer["all"]):
             raise _Plain(why if answer["all"] else "it has no large private memory")
 
-    def _copy(self, runs: list[line.Run], memories: dict[int, int], store: int, until: float) -> list[line.Run]:
+    def _copy(self, runs: list[protocol.Run], memories: dict[int, int], store: int, until: float) -> list[protocol.Run]:
         """Copy the runs of a round; returns those that were unmapped meanwhile, or for which no time was left."""
-        unread: list[line.Run] = []
+        unread: list[protocol.Run] = []
         look_at = time.monotonic() + _LOOK_S
-        for number, batch in enumerate(line.batches(runs, CHUNK)):
+        for number, batch in enumerate(protocol.batches(runs, CHUNK)):
             now = time.monotonic()
             unread += batch if now > until else self._copy_batch(batch, memories, store)
             if number == 0:
@@ -120,7 +125,7 @@ class Ahead:
                 look_at = asked + max(_LOOK_S, _LOOK_SHARE * (time.monotonic() - asked))
         return unread
 
-    def _copy_batch(self, batch: list[line.Run], memories: dict[int, int], store: int) -> list[line.Run]:
+    def _copy_batch(self, batch: list[protocol.Run], memories: dict[int, int], store: int) -> list[protocol.Run]:
         unread, places, filled = [], [], 0
         self._ballast.give(CHUNK)
         for pid, address, length, offset in batch:

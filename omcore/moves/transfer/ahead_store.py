@@ -6,12 +6,12 @@ import os
 
 from omcore.common import faults
 from omcore.moves.transfer.compression import Unpacker
-from omcore.moves.transfer.frames import DATA, PACKED, PATCH, PLACE, STORED, Link, TransferError
+from omcore.moves.transfer.frames import DATA, PACKED, PATCH, PLACE, STORED, TransferConnection, TransferError
 from omcore.moves.transfer.image_files import Writer
-from omcore.pods.shim.ahead.line import STORE
+from omcore.pods.shim.ahead.protocol import STORE
 
 
-def receive_store(link: Link, writer: Writer, first: bytes, max_bytes: int) -> None:
+def receive_store(link: TransferConnection, writer: Writer, first: bytes, max_bytes: int) -> None:
     """Receive all copy-ahead rounds; `first` is the PATCH frame that has already arrived.  Raises TransferError."""
     store, unpack = writer.open_scattered(STORE), Unpacker()
     faults.point("dest.ahead.first")

@@ -101,7 +101,7 @@ class Frames:
         self.digest.update(sealed[-TAG:])
 
 
-class Link:
+class TransferConnection:
     """The connection of a transfer, after both ends have shown the key."""
 
     def __init__(self, connection: socket.socket, out: Frames, back: Frames, stall_s: float) -> None:

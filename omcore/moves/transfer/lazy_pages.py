@@ -13,7 +13,7 @@ import socket
 import threading
 import time
 
-from omcore.moves.transfer.frames import CHUNK, CLOSE, PAGES, Link, TransferError
+from omcore.moves.transfer.frames import CHUNK, CLOSE, PAGES, TransferConnection, TransferError
 from omcore.moves.transfer.rate import Rate
 
 SOCKET = "pages.sock"
@@ -38,7 +38,7 @@ def call_pod(directory: str, name: str = SOCKET) -> socket.socket | None:
     return connection
 
 
-def carry_pages(link: Link, pod: socket.socket | None, directory: str, bytes_per_s: float = 0) -> None:
+def carry_pages(link: TransferConnection, pod: socket.socket | None, directory: str, bytes_per_s: float = 0) -> None:
     """Start the child process that carries pages, if a pod wants them; it sends `bytes_per_s` at most, 0: no limit."""
     if pod is None or os.fork():
         return
@@ -78,7 +78,7 @@ def _detach(keep: set[int]) -> None:
         file.write("0")
 
 
-def _from_pod(link: Link, pod: socket.socket, rate: Rate) -> None:
+def _from_pod(link: TransferConnection, pod: socket.socket, rate: Rate) -> None:
     try:
         while data := pod.recv(CHUNK):
             if wait := rate.take(len(data), time.monotonic()):
@@ -89,7 +89,7 @@ def _from_pod(link: Link, pod: socket.socket, rate: Rate) -> None:
         link.cut()  # then the other direction sees it too, and says so, here and at the other node
 
 
-def _to_pod(link: Link, pod: socket.socket) -> None:
+def _to_pod(link: TransferConnection, pod: socket.socket) -> None:
     while True:
         kind, plain = link.receive(PAGES, CLOSE)
         if kind == CLOSE:

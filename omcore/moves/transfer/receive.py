@@ -25,7 +25,7 @@ from omcore.moves.transfer.frames import (
     READY,
     TO_SOURCE,
     Frames,
-    Link,
+    TransferConnection,
     TransferError,
 )
 from omcore.moves.transfer.image_files import Writer, check_manifest, open_directory
@@ -44,7 +44,7 @@ def receive(task: dict[str, Any], lines: Lines, say: Say) -> None:
         caller, back = wait_for_caller(listener, transfer, secret, task["wait_s"], lines)
         listener.close()
         with caller:
-            link = Link(caller, Frames(secret, transfer, TO_SOURCE), back, task["idle_s"])
+            link = TransferConnection(caller, Frames(secret, transfer, TO_SOURCE), back, task["idle_s"])
             ready = time.monotonic() + TAKE_S
             ballast = Ballast()
             ballast.take(task["ballast_bytes"], TAKE_S, anyway=task["ahead"])  # rounds use up what is at hand
@@ -68,7 +68,9 @@ def receive(task: dict[str, Any], lines: Lines, say: Say) -> None:
             carry_pages(link, pages, task["pages"])
 
 
-def _receive_files(link: Link, writer: Writer, task: dict[str, Any], say: Say) -> tuple[int, bytes, bytes]:
+def _receive_files(
+    link: TransferConnection, writer: Writer, task: dict[str, Any], say: Say
+) -> tuple[int, bytes, bytes]:
     progress = Progress("dest.recv", task["room_bytes"], say)
     unpack = compression.Unpacker()
     listed = False  # the manifest has come

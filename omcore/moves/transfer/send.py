@@ -31,7 +31,7 @@ from omcore.moves.transfer.frames import (
     TO_DEST,
     TO_SOURCE,
     Frames,
-    Link,
+    TransferConnection,
     TransferError,
 )
 from omcore.moves.transfer.image_files import open_directory
@@ -39,7 +39,7 @@ from omcore.moves.transfer.lazy_pages import call_pod, carry_pages
 from omcore.moves.transfer.memory import TAKE_S, Ballast
 from omcore.moves.transfer.rate import Rate
 from omcore.moves.transfer.reports import Progress, Say
-from omcore.pods.shim.ahead.line import DOOR, STORE
+from omcore.pods.shim.ahead.protocol import DOOR, STORE
 
 _LOOK_S, _LOOK_MOST_S = 0.001, 0.004
 """Polling intervals for a growing image file, chosen to leave the CPU to CRIU."""
@@ -52,7 +52,7 @@ def send(task: dict[str, Any], lines: Lines, say: Say) -> None:
     transfer, secret = bytes.fromhex(task["transfer"]), bytes.fromhex(task["key"])
     with to_destination(task, transfer, secret, say) as connection, contextlib.ExitStack() as kept:
         out = Frames(secret, transfer, TO_DEST)
-        link = Link(connection, out, Frames(secret, transfer, TO_SOURCE), task["stall_s"])
+        link = TransferConnection(connection, out, Frames(secret, transfer, TO_SOURCE), task["stall_s"])
         connection.sendall(transfer + bytes([STREAM]))
         link.send(HELLO)
         ballast = Ballast()
@@ -97,7 +97,7 @@ def send(task: dict[str, Any], lines: Lines, say: Say) -> None:
         carry_pages(link, pages, task["pages"], task["rate"])
 
 
-def _next_line(link: Link, lines: Lines) -> dict[str, Any]:
+def _next_line(link: TransferConnection, lines: Lines) -> dict[str, Any]:
     """Wait for the engine's next message, sending keepalives meanwhile."""
     while True:
         try:
@@ -109,7 +109,7 @@ def _next_line(link: Link, lines: Lines) -> dict[str, Any]:
 class Outgoing:
     """Reads files in chunks and sends them, within the speed limit, compressed if that helps."""
 
-    def __init__(self, link: Link, packer: Packer, rate: Rate, progress: Progress) -> None:
+    def __init__(self, link: TransferConnection, packer: Packer, rate: Rate, progress: Progress) -> None:
         self.link = link
         self.progress = progress
         self.total = 0

@@ -63,7 +63,7 @@ def reserve_bytes(rss_bytes: int) -> int:
     return rss_bytes * 5 // 4 + MANIFEST_ROOM_BYTES
 
 
-class BulkReceiver:
+class ImageReceiver:
     """The destination of one transfer; `directory` is fresh, 0700, and belongs to `account`."""
 
     def __init__(
@@ -138,7 +138,7 @@ class BulkReceiver:
     cancel = close
 
 
-class BulkSender:
+class ImageSender:
     """The source of one transfer.  Sends files in `directory`, or any files below it if it is a str."""
 
     def __init__(

@@ -32,7 +32,7 @@ _MOST_IDLE = 8
 OnProgress = Callable[[int, int], None]
 
 
-class Line:
+class WorkerConnection:
     """The connection to one worker process."""
 
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -92,7 +92,7 @@ class ForkServer:
         self._process: Process | None = None
         self._control_socket: socket.socket | None = None
         self._busy = 0
-        self._idle: list[Line] = []
+        self._idle: list[WorkerConnection] = []
         self._ending: asyncio.TimerHandle | None = None
         self._starting = asyncio.Lock()
 
@@ -113,7 +113,7 @@ class ForkServer:
             self._ending.cancel()
             self._ending = None
 
-    async def line(self, task: dict[str, Any]) -> Line:
+    async def line(self, task: dict[str, Any]) -> WorkerConnection:
         """Start this task on a worker and return its connection; call `done()` afterwards.  Raises TransportError."""
         self._use()
         try:
@@ -121,7 +121,9 @@ class ForkServer:
                 with contextlib.suppress(TransportError):  # it died meanwhile: the next one
                     return await _start_task(idle, task)
             sock = await self._make()
-            return await _start_task(Line(*await asyncio.open_unix_connection(sock=sock, limit=_LINE_BYTES)), task)
+            return await _start_task(
+                WorkerConnection(*await asyncio.open_unix_connection(sock=sock, limit=_LINE_BYTES)), task
+            )
         except OSError as error:
             self.done()
             raise TransportError(f"the transfer worker cannot be started: {error.strerror}") from error
@@ -129,7 +131,7 @@ class ForkServer:
             self.done()
             raise
 
-    def _take(self, account: object) -> Line | None:
+    def _take(self, account: object) -> WorkerConnection | None:
         found = next((line for line in reversed(self._idle) if line.account == account), None)
         if found is not None:
             self._idle.remove(found)
@@ -166,7 +168,7 @@ class ForkServer:
             )
         self._control_socket = ours
 
-    def done(self, idle: Line | None = None) -> None:
+    def done(self, idle: WorkerConnection | None = None) -> None:
         """Record that a worker has finished its task, and keep it for reuse if it is `idle`."""
         if idle is not None and len(self._idle) < _MOST_IDLE:
             self._idle.append(idle)
@@ -192,7 +194,7 @@ class ForkServer:
             await self._process.wait()
 
 
-async def _start_task(line: Line, task: dict[str, Any]) -> Line:
+async def _start_task(line: WorkerConnection, task: dict[str, Any]) -> WorkerConnection:
     """Send the task and wait until the worker has started it.  Raises TransportError."""
     try:
         await line.tell(task)
@@ -217,7 +219,7 @@ class Worker:
         self._fork_server = fork_server or self._own
         self._account = account
         self._on_progress = on_progress
-        self._line: Line | None = None
+        self._line: WorkerConnection | None = None
         self._again = False
         self.pid = 0
 
@@ -248,7 +250,7 @@ class Worker:
             if report["event"] == "progress" and self._on_progress:
                 self._on_progress(report["done"], report["total"])
 
-    def _known(self) -> Line:
+    def _known(self) -> WorkerConnection:
         if self._line is None:
             raise TransportError("this transfer was not started")
         return self._line
@@ -270,7 +272,7 @@ class Worker:
                 await self._own.close()
 
 
-async def _is_idle(line: Line) -> bool:
+async def _is_idle(line: WorkerConnection) -> bool:
     """Wait briefly, and return whether the worker has succeeded and is ready for another task."""
     with contextlib.suppress(TransportError, TimeoutError):
         async with asyncio.timeout(_IDLE_S):

@@ -21,7 +21,18 @@ from collections.abc import Awaitable, Callable, Sequence
 
 from omcore.cluster.protocol.codec import pack
 from omcore.errors import Refused, RemoteProtocolError
-from omcore.pods.home_network.line import BATCH, CALM, DONE, FRAMES, HOLD, JOIN, LEAVE, LINGER_S, Line, Listener
+from omcore.pods.home_network.connection import (
+    BATCH,
+    CALM,
+    DONE,
+    FRAMES,
+    HOLD,
+    JOIN,
+    LEAVE,
+    LINGER_S,
+    GatewayConnection,
+    Listener,
+)
 from omcore.pods.home_network.packets import LENGTH, MOST_FRAME, Flow, split
 from omcore.pods.home_network.stream import buffer
 from omcore.pods.home_network.tcp_table import TcpTable
@@ -34,7 +45,7 @@ _MOST_CLOSING = 16384  # fit one message
 _LAST_BATCHES = 12  # fit a line's buffer
 _BATCH = buffer(BATCH)
 
-Connect = Callable[[Listener], Awaitable[Line]]
+Connect = Callable[[Listener], Awaitable[GatewayConnection]]
 
 
 class Carrier:
@@ -53,7 +64,7 @@ class Carrier:
         self._closing: list[Flow] = []
         self._owed: list[bytes] = []  # frames that a broken line may have lost
         self._patience = 1.0
-        self.line: Line | None = None
+        self.line: GatewayConnection | None = None
         self._life = asyncio.create_task(self._live())
 
     async def connect(self, connect: Connect) -> None:
@@ -97,7 +108,7 @@ class Carrier:
 
     # -- the line
 
-    def heard(self, line: Line, kind: int, data: memoryview) -> None:
+    def heard(self, line: GatewayConnection, kind: int, data: memoryview) -> None:
         if kind == FRAMES:
             for frame in split(data):
                 try:
@@ -118,7 +129,7 @@ class Carrier:
             else:
                 self._loop.remove_reader(self._tap)
 
-    def lost(self, line: Line) -> None:
+    def lost(self, line: GatewayConnection) -> None:
         if line is self.line:
             self.line = None
             self._owed += line.unconfirmed()
@@ -146,7 +157,7 @@ class Carrier:
         if self._connect is not None and not self._closed:
             self.take(await self._connect(self))
 
-    def take(self, line: Line) -> None:
+    def take(self, line: GatewayConnection) -> None:
         """Use this connection to the gateway, unless there is one already."""
         if self.line is None and not self._closed:
             self.line = line

@@ -13,7 +13,7 @@ from omcore.cluster.protocol.codec import unpack
 from omcore.errors import Refused, RemoteProtocolError
 from omcore.pods.home_network import packets
 from omcore.pods.home_network.callers import REPEATED_S, Callers
-from omcore.pods.home_network.line import CALM, DONE, FRAMES, HOLD, JOIN, LEAVE, LINGER_S, Line
+from omcore.pods.home_network.connection import CALM, DONE, FRAMES, HOLD, JOIN, LEAVE, LINGER_S, GatewayConnection
 from omcore.pods.home_network.orders import Open
 from omcore.pods.home_network.packets import TCP, UDP, Flow
 from omcore.pods.home_network.passt import Passt, check_free
@@ -41,13 +41,13 @@ class Gateway:
         self._loop = asyncio.get_running_loop()
         self._passt: Passt | None = None
         self._failed = self._closed = False
-        self._lines: dict[Line, HomeDoor | None] = {}  # with the ticket that each presented
-        self._runner: Line | None = None
+        self._lines: dict[GatewayConnection, HomeDoor | None] = {}  # with the ticket that each presented
+        self._runner: GatewayConnection | None = None
         self._held = False
         self._callers = Callers()
         self._late: asyncio.TimerHandle | None = None
         self._owed: list[bytes] = []  # to the next runner: what a broken line may have lost
-        self._closing: dict[Flow, Line] = {}  # connections that stay with an earlier pod: see `carrier.py`
+        self._closing: dict[Flow, GatewayConnection] = {}  # connections that stay with an earlier pod: see `carrier.py`
         self._timer = self._loop.call_later(_UNUSED_S, self._close_unused)
 
     @property
@@ -70,7 +70,7 @@ class Gateway:
                 await self._passt.change_ports(order.ports)
         self.order = order
 
-    def add(self, line: Line, door: HomeDoor | None) -> None:
+    def add(self, line: GatewayConnection, door: HomeDoor | None) -> None:
         """Register a carrier's connection.  `door` is its ticket, or None for a carrier on this node."""
         if len(self._lines) >= _MOST_LINES:
             oldest = next(one for one in self._lines if one is not self._runner)
@@ -119,7 +119,7 @@ class Gateway:
 
     # -- the lines
 
-    def heard(self, line: Line, kind: int, data: memoryview) -> None:
+    def heard(self, line: GatewayConnection, kind: int, data: memoryview) -> None:
         if kind == FRAMES:
             self._from_job(line, data)
             return
@@ -147,7 +147,7 @@ class Gateway:
         else:
             self._passt.regulate(runs=True, heard=not (self._held or self._runner.full))
 
-    def lost(self, line: Line) -> None:
+    def lost(self, line: GatewayConnection) -> None:
         self._lines.pop(line, None)
         if line is self._runner:
             self._callers.close(-math.inf)
@@ -157,7 +157,7 @@ class Gateway:
         if self.ended and not self._lines:
             self.close()
 
-    def _join(self, line: Line) -> None:
+    def _join(self, line: GatewayConnection) -> None:
         if (before := self._runner) is not None and before is not line:  # it has not left, so its line is broken
             before.close()
             self.lost(before)
@@ -174,20 +174,20 @@ class Gateway:
             for frames in batches:
                 self._runner.send(FRAMES, frames)
 
-    def _release(self, line: Line) -> None:
+    def _release(self, line: GatewayConnection) -> None:
         if line is self._runner:
             self._runner = None
         self._closing = {flow: other for flow, other in self._closing.items() if other is not line}
 
     # -- frames
 
-    def _from_job(self, line: Line, data: memoryview) -> None:
+    def _from_job(self, line: GatewayConnection, data: memoryview) -> None:
         frames = list(packets.split(data))
         passed = [frame for frame in frames if self._lets_out(line, frame)]
         if passed and (passt := self._passt or self._start_quietly()):
             passt.send(data if len(passed) == len(frames) else b"".join(passed))
 
-    def _lets_out(self, line: Line, frame: memoryview) -> bool:
+    def _lets_out(self, line: GatewayConnection, frame: memoryview) -> bool:
         packet = packets.parse(frame)
         if packet is None:
             return False
@@ -216,9 +216,9 @@ class Gateway:
                     line.send(FRAMES, data if len(batches) == 1 else b"".join(frames))
         self.regulate()
 
-    def _sort(self, data: memoryview) -> defaultdict[Line | None, list[memoryview]]:
+    def _sort(self, data: memoryview) -> defaultdict[GatewayConnection | None, list[memoryview]]:
         """Group passt's frames by the carrier connection that receives them."""
-        batches: defaultdict[Line | None, list[memoryview]] = defaultdict(list)
+        batches: defaultdict[GatewayConnection | None, list[memoryview]] = defaultdict(list)
         for frame in packets.split(data):
             line, opened = self._runner, None
             if (packet := packets.parse(frame)) is not None and packet.protocol in (TCP, UDP):

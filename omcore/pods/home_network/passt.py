@@ -19,7 +19,7 @@ from omcore.common.text import clean
 from omcore.errors import Refused
 from omcore.language.ports import clash
 from omcore.pods.home_network import packets
-from omcore.pods.home_network.line import BATCH
+from omcore.pods.home_network.connection import BATCH
 from omcore.pods.home_network.names import stand_ins
 from omcore.pods.home_network.orders import Open, Program
 from omcore.pods.home_network.requirements import BUFFER_BYTES

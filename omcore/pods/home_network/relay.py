@@ -28,7 +28,7 @@ from omcore.language.ports import clash
 from omcore.moves.transfer.callers import Tasks, accept_each
 from omcore.moves.transfer.fork_server import become, warm_up
 from omcore.moves.transfer.listen import listen_first
-from omcore.pods.home_network import line, orders
+from omcore.pods.home_network import connection, orders
 from omcore.pods.home_network.carrier import Carrier
 from omcore.pods.home_network.gateway import Gateway
 from omcore.pods.home_network.orders import Reply
@@ -91,7 +91,7 @@ class Relay:
         if isinstance(order, orders.Knock):
             with _connection(descriptors) as home:
                 if (carrier := self._carriers.get(order.pod)) is not None:
-                    carrier.take(await line.knock(home, order.door, carrier))
+                    carrier.take(await connection.knock(home, order.door, carrier))
         elif descriptors:
             self._carriers[order.pod] = Carrier(descriptors, lambda: self._carriers.pop(order.pod, None))
         carrier = self._carriers.get(order.pod)
@@ -99,7 +99,9 @@ class Relay:
             return Reply(known=False)
         match order:
             case orders.Carry(dials=True):
-                await carrier.connect(partial(line.dial, order.door) if order.door else partial(self._local, order.job))
+                await carrier.connect(
+                    partial(connection.dial, order.door) if order.door else partial(self._local, order.job)
+                )
             case orders.Join():
                 await carrier.join()
             case orders.Cut():
@@ -135,10 +137,10 @@ class Relay:
 
     # -- lines
 
-    async def _local(self, job: JobId, carrier: line.Listener) -> line.Line:
+    async def _local(self, job: JobId, carrier: connection.Listener) -> connection.GatewayConnection:
         if (gateway := self._gateways.get(job)) is None:
             raise ConnectionError("the job has no gateway here")
-        made = line.LocalLine(carrier, gateway)
+        made = connection.LocalConnection(carrier, gateway)
         gateway.add(made.other, None)
         return made
 
@@ -151,9 +153,9 @@ class Relay:
         return self._listeners[host][0]
 
     async def _greet(self, caller: socket.socket) -> None:
-        door, ciphers = await line.greet(caller, lambda name: self._find_ticket(name)[1])
+        door, ciphers = await connection.greet(caller, lambda name: self._find_ticket(name)[1])
         gateway, _ = self._find_ticket(door.door)  # it may have been shut meanwhile
-        gateway.add(line.SealedLine(caller.dup(), ciphers, gateway), door)
+        gateway.add(connection.SealedConnection(caller.dup(), ciphers, gateway), door)
 
     async def _greet_called(self, runner: socket.socket) -> None:
         with runner, contextlib.suppress(OSError):

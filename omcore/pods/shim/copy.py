@@ -482,7 +482,7 @@ class Copy(Dumping, Restoring):
             if self.phase != "restoring":
                 raise
             self._clear()
-            if isinstance(error, listings.Elsewhere):
+            if isinstance(error, listings.ListingMismatch):
                 self._answer(work.call, ok=False, text=str(error), hint="Try again in a moment.", log="")
             elif isinstance(error, socket_names.NameTaken):
                 self._copy_failed(work, str(error), "Free that name, or choose another node.")

@@ -165,10 +165,10 @@ class Dumping(JobCopy):
         if self.tracer.traced:
             self._hold_traced(waits)
             self.tracer.hand_over()
-            stops.stand_still()  # debuggers, which were not traced
+            stops.stop_job()  # debuggers, which were not traced
             stop_reports.make_plain(self.carried.asleep)
         else:
-            stops.stand_still()
+            stops.stop_job()
             waits.confirm()
         if self.reads_clocks:
             vdso.step_out([pid for pid in processes.pids() if pid not in self.carried.asleep])

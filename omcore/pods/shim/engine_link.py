@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from omcore.host.processor.history import History
 
 
-class Link:
+class EngineConnection:
     """One connected engine.  At most one data frame and a few control frames wait for the socket."""
 
     def __init__(self, fd: int) -> None:

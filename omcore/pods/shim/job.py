@@ -108,7 +108,7 @@ class JobCopy:
         self.criu_calls = CriuCalls()
         self.rings = rings.Rings()
         self.borrowed = loopback.Borrowed()
-        self.deaf = both_ends.Deaf()
+        self.deaf = both_ends.SilencedConnections()
         self.scratch = Scratch(hardening.apart)
         self.forwarder = Forwarder()
         self.loans = Loans(hardening.userns)

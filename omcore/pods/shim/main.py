@@ -15,7 +15,7 @@ from omcore.cluster.protocol import frames
 from omcore.host.linux import procfs, syscalls
 from omcore.host.processor.kind import Kind, kind_of
 from omcore.pods.shim.copy import Copy
-from omcore.pods.shim.engine_link import Link
+from omcore.pods.shim.engine_link import EngineConnection
 from omcore.pods.shim.inherited.channels import Channels
 from omcore.pods.shim.input_demand import Demand
 from omcore.pods.shim.job import Refused
@@ -41,7 +41,7 @@ class Pod(Copy):
     ) -> None:
         super().__init__(host, hardening, kdat, pages, lock, kind)
         self.listener = listener
-        self.link: Link | None = None
+        self.link: EngineConnection | None = None
         self.children = syscalls.watch_children()
         self.poll = select.poll()
         self.watched: dict[int, int] = {}
@@ -237,7 +237,7 @@ class Pod(Copy):
             os.close(fd)
             return
         self._drop()
-        self.link = Link(fd)
+        self.link = EngineConnection(fd)
         for stream in self.relay.streams.values() if self.relay else ():
             stream.rewind()
         if not self.criu:

@@ -63,7 +63,7 @@ def has_orphans(found: list[Task], root: int) -> bool:
     return any(task.ppid == root and task.sid not in (task.pid, home) for task in found)
 
 
-def too_mighty(found: list[Task], uid: int) -> list[str]:
+def overprivileged(found: list[Task], uid: int) -> list[str]:
     """Return the names of tasks that are too privileged for a user's job, a sign of a tampered image."""
     wanted = {
         "Uid": [str(uid)] * 4,
@@ -86,7 +86,7 @@ def too_mighty(found: list[Task], uid: int) -> list[str]:
 PAPERS = ("Uid", "Gid", "Groups", "CapPrm", "NoNewPrivs")
 
 
-def papers(found: list[Task]) -> dict[str, list[str]]:
+def credentials(found: list[Task]) -> dict[str, list[str]]:
     """Return the credentials of each thread, by "pid/thread"; an empty list for a zombie."""
     told: dict[str, list[str]] = {}
     for task in found:
@@ -100,7 +100,7 @@ def papers(found: list[Task]) -> dict[str, list[str]]:
 
 
 def own_groups() -> str:
-    """Return the pod's own supplementary groups, as `papers` has them."""
+    """Return the pod's own supplementary groups, as `credentials` has them."""
     return " ".join(procfs.status("self")["Groups"].split())
 
 

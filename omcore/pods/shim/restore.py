@@ -137,7 +137,7 @@ class Restoring(JobCopy):
             return
         if ptrace.dying(pid, status):
             self._kill_all()  # what it leaves half restored would run
-        child = ptrace.bearing(pid, status)
+        child = ptrace.new_child(pid, status)
         if child and child not in work.born:
             os.waitpid(child, 0)
             self._born(work, child)
@@ -281,10 +281,10 @@ class Restoring(JobCopy):
 
     def _tampering(self, saved: dict[str, Any], found: list[processes.Task]) -> str:
         """Describe how the restored tasks differ from those that were saved; "" if they do not."""
-        if self.hardening.userns and (mighty := processes.too_mighty(found, os.getuid())):
+        if self.hardening.userns and (mighty := processes.overprivileged(found, os.getuid())):
             return f"it gives rights to {mighty[0]} that no job has"
         groups = processes.own_groups() if self.hardening.userns else None
-        return processes.difference(saved["papers"], processes.papers(found), groups)
+        return processes.difference(saved["papers"], processes.credentials(found), groups)
 
     def _clear(self) -> None:
         """Empty the pod after a failed restore."""

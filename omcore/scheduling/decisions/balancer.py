@@ -22,7 +22,7 @@ from omcore.scheduling.decisions.load import LoadFilters
 from omcore.scheduling.decisions.offers import Answer, Offer, Refusal
 from omcore.scheduling.decisions.outputs import Ask, Cancel, Decision, Move, Output
 from omcore.scheduling.decisions.reservations import Reservations
-from omcore.scheduling.decisions.rules import Wish
+from omcore.scheduling.decisions.rules import MoveProposal
 from omcore.types import Considered, JobId, Rule, Thought, Weighed, replace
 
 MEASURED_OVER_S = 1.0  # averaging period of a load sample
@@ -37,7 +37,7 @@ SAY_AGAIN_S = 60.0  # interval before repeating the same reason why no job can l
 class _Leaving(msgspec.Struct):
     """A job for which another node was asked, or that is on its way there."""
 
-    wish: Wish
+    wish: MoveProposal
     offer: Offer
     asked_at: float
     left: list[Seen]  # remaining acceptable destinations
@@ -154,7 +154,7 @@ class Balancer:
 
     # Choosing a job
 
-    def _wish(self, here: Here, nodes: list[Seen], jobs: list[Candidate]) -> Wish | None:
+    def _wish(self, here: Here, nodes: list[Seen], jobs: list[Candidate]) -> MoveProposal | None:
         freeing = sum(leaving.offer.rss_bytes for leaving in self._leaving.values())
         if rules.is_short(here, freeing, self.config):
             return rules.by_memory(here, freeing, jobs, nodes, self.config)
@@ -203,7 +203,7 @@ class Balancer:
 
     # Asking
 
-    def _ask(self, here: Here, wish: Wish, weighed: tuple[Weighed, ...], now: float) -> list[Output]:
+    def _ask(self, here: Here, wish: MoveProposal, weighed: tuple[Weighed, ...], now: float) -> list[Output]:
         options = list(wish.options)
         if wish.rule is Rule.BALANCE:
             if self.config.opportunity:
@@ -227,7 +227,7 @@ class Balancer:
         self._leaving[wish.job.id] = _Leaving(wish, offer, now, others, {}, weighed)
         return [Ask(offer)]
 
-    def _drawn(self, here: Here, options: list[Seen], wish: Wish) -> list[Seen]:
+    def _drawn(self, here: Here, options: list[Seen], wish: MoveProposal) -> list[Seen]:
         """Return nodes in random order, because all balancers would choose the least loaded one.
 
         Nodes that stay below the average come first: one filled above it would only have to send a job on.  Then

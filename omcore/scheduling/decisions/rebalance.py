@@ -12,7 +12,7 @@ from omcore.scheduling.decisions.facts import Candidate, Here, Seen
 from omcore.types import JobId, Rule, replace
 
 
-class Whole(msgspec.Struct, frozen=True):
+class PlannedNode(msgspec.Struct, frozen=True):
     """A node that can give and take jobs.  `load` is per core and speed."""
 
     number: int
@@ -44,8 +44,8 @@ class Step(msgspec.Struct, frozen=True):
 
 
 def rebalance(
-    nodes: Sequence[Whole], jobs: dict[int, list[Candidate]], config: BalanceConfig, most: int
-) -> tuple[list[Step], list[Whole]]:
+    nodes: Sequence[PlannedNode], jobs: dict[int, list[Candidate]], config: BalanceConfig, most: int
+) -> tuple[list[Step], list[PlannedNode]]:
     """Return the moves, most urgent first (memory, then gain), and the nodes after them.  No job moves twice.
 
     `jobs` maps a node's number to the jobs that run there.
@@ -77,7 +77,7 @@ def rebalance(
     return steps, [now[node.number] for node in nodes]
 
 
-def evenness(nodes: Sequence[Whole]) -> float | None:
+def evenness(nodes: Sequence[PlannedNode]) -> float | None:
     """Return the mean load divided by the highest, 0 to 1; None with fewer than two nodes or no load."""
     loads = [node.load for node in nodes]
     if len(loads) < 2 or max(loads) < 0.05:
@@ -86,9 +86,9 @@ def evenness(nodes: Sequence[Whole]) -> float | None:
 
 
 def _best(
-    now: dict[int, Whole], left: dict[int, list[Candidate]], config: BalanceConfig
-) -> tuple[Whole, rules.Wish] | None:
-    best: tuple[Whole, rules.Wish] | None = None
+    now: dict[int, PlannedNode], left: dict[int, list[Candidate]], config: BalanceConfig
+) -> tuple[PlannedNode, rules.MoveProposal] | None:
+    best: tuple[PlannedNode, rules.MoveProposal] | None = None
     rank = (False, 0.0)
     seen = {number: _seen(node) for number, node in now.items()}
     for node in now.values():
@@ -105,14 +105,14 @@ def _best(
     return best
 
 
-def _dest(now: dict[int, Whole], wish: rules.Wish) -> int:
+def _dest(now: dict[int, PlannedNode], wish: rules.MoveProposal) -> int:
     """Choose the destination: for memory the rule's first, for load the node that will be least loaded with the job."""
     if wish.rule is Rule.USHER:
         return wish.options[0].number
     return min(wish.options, key=lambda one: (one.load + wish.job.load / now[one.number].capacity, one.number)).number
 
 
-def _with(node: Whole, job: Candidate, sign: int) -> Whole:
+def _with(node: PlannedNode, job: Candidate, sign: int) -> PlannedNode:
     return replace(
         node,
         load=max(0.0, node.load + sign * job.load / node.capacity),
@@ -120,11 +120,11 @@ def _with(node: Whole, job: Candidate, sign: int) -> Whole:
     )
 
 
-def _here(node: Whole) -> Here:
+def _here(node: PlannedNode) -> Here:
     return Here(node.number, node.cores, node.speed, node.mem_total_bytes, node.mem_free_bytes, lstay=node.lstay)
 
 
-def _seen(node: Whole) -> Seen:
+def _seen(node: PlannedNode) -> Seen:
     return Seen(
         node.number, node.load, 0.0, node.cores, node.speed, node.mem_total_bytes, node.mem_free_bytes, node.open
     )

@@ -31,7 +31,7 @@ REST = 3.0  # after a move, a job stays for this multiple of the move's cost
 _OTHER_PROCESSOR = "none from this job's kind of processor"
 
 
-class Wish(msgspec.Struct, frozen=True):
+class MoveProposal(msgspec.Struct, frozen=True):
     """A job that should leave, and the nodes that could take it; best first if the rule has an order."""
 
     rule: Rule
@@ -54,7 +54,7 @@ def is_short(here: Here, coming_free_bytes: int, config: BalanceConfig) -> bool:
 
 def by_memory(
     here: Here, coming_free_bytes: int, jobs: Iterable[Candidate], seen: Sequence[Seen], config: BalanceConfig
-) -> Wish | None:
+) -> MoveProposal | None:
     """Return the smallest job that makes enough room, or the largest that fits anywhere; low priorities first."""
     total, free = here.mem_total_bytes, here.mem_free_bytes + coming_free_bytes
     need = max(config.usher_until * total - free, LEAST_NEED * total)
@@ -69,7 +69,7 @@ def by_memory(
         fitting = fits(job, seen, config)
         if fitting and job.rss_bytes:
             fitting.sort(key=lambda node: node.mem_free_bytes)
-            return Wish(
+            return MoveProposal(
                 Rule.USHER, job, None, tuple(fitting), considered(job, seen, fitting, lambda node: Thought.NO_ROOM)
             )
     return None
@@ -77,13 +77,13 @@ def by_memory(
 
 def by_load(
     here: Here, load: float, jobs: Iterable[Candidate], seen: Sequence[Seen], config: BalanceConfig
-) -> Wish | None:
+) -> MoveProposal | None:
     """Return the job that gains most by leaving, with all nodes that could take it; high priorities first.
 
     `load` is the local figure of this node.
     """
     lower = less_loaded(load, seen, config)
-    best: Wish | None = None
+    best: MoveProposal | None = None
     if not lower:
         return None
     for job in jobs:
@@ -91,11 +91,11 @@ def by_load(
             continue
         options, most = gain(here, load, job, lower, config)
         if options and (best is None or (job.priority, most) > (best.job.priority, best.gain_s or 0.0)):
-            best = Wish(Rule.BALANCE, job, most, tuple(options), ())
+            best = MoveProposal(Rule.BALANCE, job, most, tuple(options), ())
     if best is None:
         return None
     job, options = best.job, list(best.options)
-    return Wish(
+    return MoveProposal(
         best.rule,
         job,
         best.gain_s,

@@ -10,14 +10,14 @@ from collections.abc import Iterable
 
 from omcore.engine.runtime.context import Context
 from omcore.monitor.overview import Overview
-from omcore.scheduling.driver.leaving_job import Going
+from omcore.scheduling.driver.leaving_job import LeavingJob
 from omcore.types import JobState, JobView, Leaving
 
 SEEN_S = 5.0
 LOOK_S = 0.3  # also before the first check: a job that a move kills or stops shows it at once
 
 
-async def look(context: Context, overview: Overview, going: Iterable[Going]) -> None:
+async def look(context: Context, overview: Overview, going: Iterable[LeavingJob]) -> None:
     """Poll the homes for up to `SEEN_S` until all moved jobs run elsewhere; set `unseen` on those that do not."""
     left = [one for one in going if one.state is Leaving.LEFT or (one.state is Leaving.ENDED and one.began)]
     until = context.now() + SEEN_S
@@ -36,7 +36,7 @@ def _over(view: JobView | None) -> bool:
     return view is not None and view.state in (JobState.ENDED, JobState.LOST)
 
 
-def _unseen(context: Context, one: Going, view: JobView | None) -> str:
+def _unseen(context: Context, one: LeavingJob, view: JobView | None) -> str:
     """Describe a job that is not running elsewhere; return "" if it is, or if it ended successfully."""
     if view is None:
         return "its home does not list it"

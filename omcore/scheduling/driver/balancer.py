@@ -48,10 +48,10 @@ from omcore.scheduling.decisions import (
     Refusal,
 )
 from omcore.scheduling.driver.busy_processes import BusyProcesses, Process
+from omcore.scheduling.driver.chatty_workers import TalkingWorkers
 from omcore.scheduling.driver.node_settings import NodeSettingsStore
 from omcore.scheduling.driver.recalled_workers import RecalledWorkers
 from omcore.scheduling.driver.seen_nodes import seen_nodes
-from omcore.scheduling.driver.talking_workers import TalkingWorkers
 from omcore.types import Actor, DecisionView, JobId, NodeId, Step, replace
 
 log = logging.getLogger(__name__)

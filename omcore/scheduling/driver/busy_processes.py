@@ -12,7 +12,7 @@ from collections.abc import Callable
 
 import msgspec
 
-from omcore.adoption import unasked
+from omcore.adoption import balancer_rules
 from omcore.adoption.adopt import Adoptions
 from omcore.common.text import clean
 from omcore.errors import OmError, Refused
@@ -24,7 +24,7 @@ from omcore.host.users.accounts import is_ordinary
 from omcore.jobs.registry import Jobs
 from omcore.jobs.store import new_job_id
 from omcore.moves.parts.runner import PartRunner
-from omcore.moves.preflight.surroundings import Standing, identify
+from omcore.moves.preflight.surroundings import Surroundings, identify
 from omcore.pods.control.part import inner_pid
 from omcore.scheduling.decisions import Candidate
 from omcore.types import JobId, NodeId, replace
@@ -151,22 +151,26 @@ class BusyProcesses:
         if one.job is not None:
             one.name, one.soon = str(inner_pid(pid)), False
             stood = await self._runner.look(one.job, pid, unasked=True)
-            why = unasked.why_stays(stood.standing, stood.checks, one.unit.cpu_s)
+            why = balancer_rules.why_stays(stood.standing, stood.checks, one.unit.cpu_s)
             return why or (self._why_worker_stays(one, stood.standing) if stood.standing.worker else "")
         # Inspections are slow and take turns, so those of excluded programs would delay the ones that can leave.
         if why := await asyncio.to_thread(self._why_excluded, one):
             return why
         look = await self._adoptions.look(pid)
         one.name, one.uid = clean(f"{look.standing.name} {pid}", 60), look.standing.uids[0]
-        why = unasked.why_not_adopted(look.standing, self._context.config, user_name(one.uid), is_ordinary(one.uid))
-        return why or unasked.why_stays(look.standing, look.checks, one.unit.cpu_s)
+        why = balancer_rules.why_not_adopted(
+            look.standing, self._context.config, user_name(one.uid), is_ordinary(one.uid)
+        )
+        return why or balancer_rules.why_stays(look.standing, look.checks, one.unit.cpu_s)
 
-    def _why_worker_stays(self, one: Process, standing: Standing) -> str:
+    def _why_worker_stays(self, one: Process, standing: Surroundings) -> str:
         """Return why a worker stays, or "".  The first count may mislead: a new interpreter reads hundreds of files."""
         (transfers, size), cpu_s, first = standing.io, one.unit.cpu_s, one.counted is None
         before = one.counted or (0, 0, 0.0)
         one.counted = transfers, size, cpu_s
-        why = unasked.why_worker_stays(transfers - before[0], size - before[1], cpu_s - before[2], standing.unrest)
+        why = balancer_rules.why_worker_stays(
+            transfers - before[0], size - before[1], cpu_s - before[2], standing.unrest
+        )
         if why and (first or cpu_s - before[2] < COUNTED_CPU_S):
             one.counted, one.soon = one.counted if first else before, True
             return UNKNOWN if first else why
@@ -181,7 +185,7 @@ class BusyProcesses:
         if not found.uids:
             return ""
         one.name, one.uid = clean(f"{found.name} {found.pid}", 60), found.uids[0]
-        return unasked.why_excluded(found, self._context.config, user_name(one.uid), is_ordinary(one.uid))
+        return balancer_rules.why_excluded(found, self._context.config, user_name(one.uid), is_ordinary(one.uid))
 
     async def adopt(self, one: Process, dest: NodeId) -> None:
         """Make a program a job and move it, if it still passes all guards; raises OmError."""

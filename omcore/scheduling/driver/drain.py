@@ -30,10 +30,10 @@ from omcore.scheduling.decisions.drain import AT_ONCE, TO_ONE, takes_s
 from omcore.scheduling.driver import arrived, job_fates
 from omcore.scheduling.driver.departed_jobs import Departed, Gone, Stayed
 from omcore.scheduling.driver.drain_plan import EMPTIES, MOVED_SINCE, DrainPlan
-from omcore.scheduling.driver.leaving_job import Going
+from omcore.scheduling.driver.leaving_job import LeavingJob
 from omcore.scheduling.driver.node_settings import NodeSettingsStore
 from omcore.scheduling.driver.seen_nodes import seen_nodes
-from omcore.scheduling.driver.shutdown import GoingDown
+from omcore.scheduling.driver.shutdown import Evacuation
 from omcore.types import DrainRow, DrainView, JobId, Leaving, NodeId, NodeSettings, replace
 
 log = logging.getLogger(__name__)
@@ -69,7 +69,7 @@ class Draining:
         self._overview = overview
         self._settings = settings
         self._what = ""
-        self._going: dict[JobId, Going] = {}
+        self._going: dict[JobId, LeavingJob] = {}
         self._began = 0.0
         self._late = False
         self._task: asyncio.Task[None] | None = None
@@ -203,7 +203,7 @@ class Draining:
             return self._view_of("shutdown" if self._departed.stayed else "drain", before, running=False)
         return self._view_of(self._what, self._going.values(), self.running)
 
-    def _view_of(self, what: str, going: Iterable[Going], running: bool) -> DrainView:
+    def _view_of(self, what: str, going: Iterable[LeavingJob], running: bool) -> DrainView:
         number = self._context.cluster.number
         going = list(going)
         rows = [
@@ -279,7 +279,7 @@ class Draining:
             when = limit.when()
             return MOVE_S if when is None else when - self._context.now()
 
-        await GoingDown(
+        await Evacuation(
             self._context,
             self._jobs,
             self._takeovers,
@@ -326,17 +326,17 @@ class Draining:
         farewells = {one.job: job_fates.farewell(name, one.why) for one in self._departed.stayed}
         await end_all(self._jobs, farewells)
 
-    def _join(self, going: list[Going]) -> None:
+    def _join(self, going: list[LeavingJob]) -> None:
         """Add jobs that arrived during the drain, such as a guest whose move had already begun."""
         for one in going:
             self._going.setdefault(one.job, one)
 
-    def _turns(self) -> Callable[[Going, NodeId], Coroutine[Any, Any, None]]:
+    def _turns(self) -> Callable[[LeavingJob, NodeId], Coroutine[Any, Any, None]]:
         """Return a function that moves a job within the overall and per-destination concurrency limits."""
         overall = asyncio.Semaphore(AT_ONCE)
         to_one: dict[NodeId, asyncio.Semaphore] = defaultdict(lambda: asyncio.Semaphore(TO_ONE))
 
-        async def turn(one: Going, dest: NodeId) -> None:
+        async def turn(one: LeavingJob, dest: NodeId) -> None:
             async with to_one[dest], overall:
                 await self._move(one, dest)
 
@@ -350,7 +350,7 @@ class Draining:
                 if one.dest is not None:
                     group.create_task(turn(one, one.dest))
 
-    async def _move(self, one: Going, dest: NodeId) -> None:
+    async def _move(self, one: LeavingJob, dest: NodeId) -> None:
         context = self._context
         one.state, one.began = Leaving.MOVES, True
         context.changed()
@@ -397,7 +397,7 @@ class Draining:
         """Cancel the moves in progress; jobs whose move has committed count as having left."""
         moving = [one for one in self._going.values() if one.state is Leaving.MOVES]
 
-        async def cancel(one: Going) -> None:
+        async def cancel(one: LeavingJob) -> None:
             try:
                 await self._plan.at_home(one, requests.CancelMove(one.job), CANCEL_S)
             except OmError as error:  # too late, or it has ended

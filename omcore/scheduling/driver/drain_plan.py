@@ -19,7 +19,7 @@ from omcore.moves.state_machine.records import CopyState
 from omcore.scheduling.decisions.config import BalanceConfig
 from omcore.scheduling.decisions.drain import Leaver, spread
 from omcore.scheduling.driver.departed_jobs import Departed
-from omcore.scheduling.driver.leaving_job import Going
+from omcore.scheduling.driver.leaving_job import LeavingJob
 from omcore.scheduling.driver.seen_nodes import seen_nodes
 from omcore.types import Actor, JobId, Leaving, MovePlan
 
@@ -55,15 +55,15 @@ class DrainPlan:
 
     # -- selecting jobs
 
-    def leaving(self, what: str) -> list[Going]:
+    def leaving(self, what: str) -> list[LeavingJob]:
         jobs, me = self._jobs, self._context.me
-        going: list[Going] = []
+        going: list[LeavingJob] = []
         if what in (*EMPTIES, "expel", "isolate"):
             for job, held in jobs.held.items():
                 record = held.record
                 if record is None or record.state is CopyState.GONE or (what not in EMPTIES and record.authority == me):
                     continue  # the record of a job that has left does not count
-                one = Going(job, self._name(job), record.authority, user=self._owner(job), stood=held.stopped)
+                one = LeavingJob(job, self._name(job), record.authority, user=self._owner(job), stood=held.stopped)
                 if record.state is CopyState.ENDED:
                     one.state = Leaving.ENDED
                 elif record.state is not CopyState.RUNNING:
@@ -75,18 +75,18 @@ class DrainPlan:
             bound = {job: home for job, home in jobs.homes.items() if home.end is None and self._bound(home)}
             going = [one for one in going if one.job not in bound]
             for job, home in bound.items():
-                one = Going(job, home.meta.name, me)
+                one = LeavingJob(job, home.meta.name, me)
                 one.stays(f"it works on the files of {self._context.info.name} wherever it runs", "End it first.")
                 going.append(one)
         if what in ("bring", "isolate"):
             going += [
-                Going(job, home.meta.name, me, back=True)
+                LeavingJob(job, home.meta.name, me, back=True)
                 for job, home in jobs.homes.items()
                 if home.end is None and home.owner != me
             ]
         if what == "undrain":
             going += [
-                Going(one.job, one.name, one.home, back=True, user=one.user, from_node=one.dest)
+                LeavingJob(one.job, one.name, one.home, back=True, user=one.user, from_node=one.dest)
                 for one in self._departed.jobs.values()
             ]
         return going
@@ -95,14 +95,14 @@ class DrainPlan:
         """Ask the homes about moves whose end this node did not see; a job that arrived counts as sent away."""
         departed, gate = self._departed, asyncio.Semaphore(PLANS_AT_ONCE)
         asked = [
-            Going(one.job, one.name, one.home, user=one.user, from_node=one.dest) for one in departed.sent.values()
+            LeavingJob(one.job, one.name, one.home, user=one.user, from_node=one.dest) for one in departed.sent.values()
         ]
         await asyncio.gather(*(self._ask_home(one, gate) for one in asked))
         for one in asked:
             if not one.silent and (sent := departed.sent.pop(one.job, None)) and one.plan is not None:
                 departed.jobs[one.job] = sent
 
-    def hold_for_files(self, going: Iterable[Going]) -> list[Going]:
+    def hold_for_files(self, going: Iterable[LeavingJob]) -> list[LeavingJob]:
         """Return the jobs that have ended here but whose files or exit status are not home; until then they wait."""
         waiting = []
         for one in going:
@@ -122,7 +122,7 @@ class DrainPlan:
             waiting.append(one)
         return waiting
 
-    async def await_files(self, going: Iterable[Going]) -> None:
+    async def await_files(self, going: Iterable[LeavingJob]) -> None:
         """Wait until no ended job has files that exist only in this node's memory, unless its home is silent."""
         waiting = self.hold_for_files(going)
         until = self._context.now() + CONFIRMS_S
@@ -150,7 +150,7 @@ class DrainPlan:
 
     # -- choosing destinations
 
-    async def find_places(self, going: Iterable[Going]) -> None:
+    async def find_places(self, going: Iterable[LeavingJob]) -> None:
         """Get a move plan from each job's home, then spread the movable jobs over the available nodes."""
         gate = asyncio.Semaphore(PLANS_AT_ONCE)
         waiting = [one for one in going if one.state is Leaving.WAITS]
@@ -182,7 +182,7 @@ class DrainPlan:
             one.dest = self._context.cluster.numbers[dest]
             one.freeze_s, one.total_s = forecast.freeze_s, forecast.total_s
 
-    async def _ask_home(self, one: Going, gate: asyncio.Semaphore) -> None:
+    async def _ask_home(self, one: LeavingJob, gate: asyncio.Semaphore) -> None:
         context = self._context
         async with gate:
             try:
@@ -205,7 +205,7 @@ class DrainPlan:
         else:
             one.total_s = max((target.total_s for target in plan.targets if target.ok), default=0.0)
 
-    async def at_home(self, one: Going, message: object, patience_s: float) -> object:
+    async def at_home(self, one: LeavingJob, message: object, patience_s: float) -> object:
         """Send a request to a job's home on behalf of its owner, and return the answer.  Raises `OmError`."""
         context = self._context
         if one.home == context.me:
@@ -214,18 +214,18 @@ class DrainPlan:
         answer = await context.ask(one.home, question, messages.Forwarded, patience_s)
         return CONTROL.decode(answer.answer) if answer.answer else None
 
-    async def _home_plan(self, one: Going) -> MovePlan:
+    async def _home_plan(self, one: LeavingJob) -> MovePlan:
         plan = await self.at_home(one, requests.AskPlan(one.job, one.choice), PLAN_S)
         if not isinstance(plan, MovePlan) or plan.job != one.job:
             raise RemoteProtocolError("a plan of something else")
         return plan
 
     @staticmethod
-    def _goals(one: Going) -> frozenset[int]:
+    def _goals(one: LeavingJob) -> frozenset[int]:
         assert one.plan is not None
         return frozenset(target.node for target in one.plan.targets if target.ok) - one.refused
 
-    def _why_nowhere(self, one: Going) -> tuple[str, str]:
+    def _why_nowhere(self, one: LeavingJob) -> tuple[str, str]:
         """Return the reason and a hint for a job that no node accepts."""
         assert one.plan is not None
         if one.why and one.refused:

@@ -6,7 +6,7 @@ import logging
 
 from omcore.engine.runtime.context import Context
 from omcore.scheduling.driver.departed_jobs import Departed
-from omcore.scheduling.driver.leaving_job import Going
+from omcore.scheduling.driver.leaving_job import LeavingJob
 from omcore.types import DrainView, Leaving
 
 log = logging.getLogger(__name__)
@@ -14,14 +14,15 @@ log = logging.getLogger(__name__)
 MOST = 20  # jobs reported individually; the rest are only counted
 
 
-def fates(departed: Departed) -> list[Going]:
+def fates(departed: Departed) -> list[LeavingJob]:
     """Return the jobs that left this node, followed by those that ended with it."""
     left = [
-        Going(one.job, one.name, one.home, dest=one.dest, state=Leaving.LEFT, user=one.user)
+        LeavingJob(one.job, one.name, one.home, dest=one.dest, state=Leaving.LEFT, user=one.user)
         for one in departed.jobs.values()
     ]
     ended = [
-        Going(one.job, one.name, one.home, state=Leaving.ENDED, why=one.why, hint=one.hint) for one in departed.stayed
+        LeavingJob(one.job, one.name, one.home, state=Leaving.ENDED, why=one.why, hint=one.hint)
+        for one in departed.stayed
     ]
     return left + ended
 

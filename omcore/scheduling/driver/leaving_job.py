@@ -7,7 +7,7 @@ import msgspec
 from omcore.types import NO_CHOICE, Actor, JobId, Leaving, MoveChoice, MovePlan, NodeId
 
 
-class Going(msgspec.Struct):
+class LeavingJob(msgspec.Struct):
     """A job that a drain moves away from this node, or, with `back`, returns to it."""
 
     job: JobId

@@ -21,7 +21,7 @@ MOST_CPUS = 64
 """Maximum number of CPU types in one request; each costs the answering node one run of CRIU."""
 
 
-class Machines:
+class Matrix:
     """Collects the machine descriptions of other nodes, and serves this node's."""
 
     def __init__(self, context: Context, jobs: Jobs, reachability: Reachability) -> None:

@@ -14,7 +14,7 @@ from omcore.language.job_settings import numbers
 from omcore.monitor.overview import Overview
 from omcore.moves.preflight.obstacles import STAYS
 from omcore.scheduling.decisions import BalanceConfig, Candidate
-from omcore.scheduling.decisions.rebalance import Step, Whole, evenness, rebalance
+from omcore.scheduling.decisions.rebalance import PlannedNode, Step, evenness, rebalance
 from omcore.types import JobId, JobState, JobView, NodeState, NodeView, ProposedMove, RebalanceView
 
 MOST_MOVES = 200
@@ -65,7 +65,7 @@ class Rebalancing:
 
     def _moves(
         self, nodes: Sequence[NodeView], jobs: Sequence[JobView], there: dict[int, list[Candidate]], most: int
-    ) -> tuple[list[ProposedMove], list[Whole], list[Whole]]:
+    ) -> tuple[list[ProposedMove], list[PlannedNode], list[PlannedNode]]:
         before = [_whole(node) for node in nodes if node.state is NodeState.UP and node.age_s is not None]
         steps, after = rebalance(before, there, self._config, most)
         names = {job.id: job.name for job in jobs}
@@ -98,9 +98,9 @@ class Rebalancing:
         return found
 
 
-def _whole(node: NodeView) -> Whole:
+def _whole(node: NodeView) -> PlannedNode:
     sample, settings = node.sample, node.info.settings
-    return Whole(
+    return PlannedNode(
         node.number,
         sample.load / sample.speed,
         sample.cores,

@@ -17,7 +17,7 @@ from omcore.moves.driver.takeover import Takeovers
 from omcore.moves.state_machine.records import CopyState
 from omcore.moves.state_machine.takeover import may_take
 from omcore.scheduling.decisions.before_shutdown import may_change, most_freeze_s, ways
-from omcore.scheduling.driver.leaving_job import Going
+from omcore.scheduling.driver.leaving_job import LeavingJob
 from omcore.types import JobId, Leaving, NodeId, NodeState
 
 log = logging.getLogger(__name__)
@@ -29,7 +29,7 @@ LONG_LOST_S = 600.0
 """A node that has not responded for this long is taken to be off rather than rebooting, and is not waited for."""
 
 
-class GoingDown:
+class Evacuation:
     """Evacuates the jobs in `going` before a shutdown, on behalf of `Draining`.
 
     `plan` finds destinations, `move` moves one job, and `join` adds newly arrived jobs to `going`.
@@ -40,9 +40,9 @@ class GoingDown:
         context: Context,
         jobs: Jobs,
         takeovers: Takeovers,
-        going: dict[JobId, Going],
-        plan: Callable[[Iterable[Going]], Awaitable[None]],
-        move: Callable[[Going, NodeId], Awaitable[None]],
+        going: dict[JobId, LeavingJob],
+        plan: Callable[[Iterable[LeavingJob]], Awaitable[None]],
+        move: Callable[[LeavingJob, NodeId], Awaitable[None]],
         join: Callable[[], None],
         left_s: Callable[[], float],
     ) -> None:
@@ -68,7 +68,7 @@ class GoingDown:
                     return
                 await asyncio.wait(at_work.values(), timeout=LOOK_S, return_when=asyncio.ALL_COMPLETED)
 
-    async def _retry_move(self, one: Going) -> None:
+    async def _retry_move(self, one: LeavingJob) -> None:
         tries = 0
         while await self._may_go(one, tries):
             if one.dest is None:  # it may have somewhere to go soon
@@ -83,7 +83,7 @@ class GoingDown:
             await asyncio.sleep(PAUSE_S)
             one.dest = None
 
-    async def _may_go(self, one: Going, tries: int) -> bool:
+    async def _may_go(self, one: LeavingJob, tries: int) -> bool:
         """Choose a job's next destination.  Return False if it has left, has ended or can never leave."""
         if one.dest is not None and one.state is Leaving.WAITS:
             return True  # it was planned with all others
@@ -113,7 +113,7 @@ class GoingDown:
             one.plan is not None and may_change(one.plan, self._context.info.number, self._long_lost())
         )
 
-    async def _record_departure(self, one: Going) -> None:
+    async def _record_departure(self, one: LeavingJob) -> None:
         """Find out whether a job that is no longer here has moved or ended."""
         one.state, one.plan = Leaving.WAITS, None
         await self._plan([one])
@@ -122,7 +122,7 @@ class GoingDown:
         else:
             one.state, one.dest = Leaving.LEFT, self._context.cluster.numbers.get(one.plan.source)
 
-    async def _move_while_home_is_up(self, one: Going, dest: NodeId) -> None:
+    async def _move_while_home_is_up(self, one: LeavingJob, dest: NodeId) -> None:
         """Move a job, but stop waiting if its home, which alone can move it, is lost."""
         moving = asyncio.ensure_future(self._move(one, dest))
         try:
@@ -135,7 +135,7 @@ class GoingDown:
             moving.cancel()
             await asyncio.gather(moving, return_exceptions=True)
 
-    async def _take_over(self, one: Going) -> None:
+    async def _take_over(self, one: LeavingJob) -> None:
         """Become the home of a job whose home is lost; otherwise nobody could move it and it would end here."""
         try:
             await self._takeovers.take_over(one.job, anyway=True)
@@ -146,7 +146,7 @@ class GoingDown:
         if home is not None and home.end is None:
             one.home, one.silent = self._context.me, False
 
-    def _home_lost(self, one: Going) -> bool:
+    def _home_lost(self, one: LeavingJob) -> bool:
         return one.home != self._context.me and self._context.cluster.number(one.home) in {
             number for number, state, _, _ in self._seen() if state is NodeState.LOST
         }

@@ -74,7 +74,7 @@ class Waiter(ABC):
         """Take the next job out of `ready` at once.  The coroutine starts it, or raises `OmError` and puts it back."""
 
 
-class Line:
+class WaitingLine:
     """The waiters that share one demand, and the nodes' answers to that demand."""
 
     def __init__(self, demand: Demand, ticket: int, since: float) -> None:
@@ -92,7 +92,7 @@ class Dispatcher:
 
     def __init__(self, jobs: Jobs, settings: JobSettings, waiters: Callable[[], Iterable[Waiter]]) -> None:
         self._jobs, self._context, self._settings, self._waiters = jobs, jobs.context, settings, waiters
-        self._lines: dict[Demand, Line] = {}
+        self._lines: dict[Demand, WaitingLine] = {}
         self._life = 1 + secrets.randbits(40)
         self._tickets = itertools.count(self._life)
         self._paces: dict[NodeId, Bucket] = defaultdict(lambda: Bucket(*STARTS))
@@ -183,7 +183,7 @@ class Dispatcher:
             lines[demand.actor] += 1
             if lines[demand.actor] <= MOST_LINES:
                 if demand not in self._lines:
-                    self._lines[demand] = Line(demand, next(self._tickets), groups[demand][0].since)
+                    self._lines[demand] = WaitingLine(demand, next(self._tickets), groups[demand][0].since)
                     self._context.spawn(self._serve(self._lines[demand]))
                 self._lines[demand].waiters = groups[demand]
 
@@ -195,7 +195,7 @@ class Dispatcher:
         else:
             self._context.post(node, Unreserve(ticket=ticket))
 
-    async def _serve(self, line: Line) -> None:
+    async def _serve(self, line: WaitingLine) -> None:
         try:
             while ready := [one for one in line.waiters if one.ready]:
                 line.woken.clear()
@@ -212,7 +212,7 @@ class Dispatcher:
             for node in line.answers:
                 self._context.post(node, Unreserve(ticket=line.ticket))
 
-    async def _try(self, line: Line, ready: list[Waiter], node: NodeId) -> None:
+    async def _try(self, line: WaitingLine, ready: list[Waiter], node: NodeId) -> None:
         now, demand, waiter = self._context.now(), line.demand, min(ready, key=lambda one: one.since)
         again_s = min(MOST_LASTS_S / 3, max(AGAIN_S, len(self._open) * len(self._lines) / QUESTIONS_PER_S))
         job, line.due[node] = waiter.next_id(), now + again_s
@@ -232,7 +232,7 @@ class Dispatcher:
         if not waiter.ready:
             self.changed()
 
-    def _hold(self, line: Line) -> bool:
+    def _hold(self, line: WaitingLine) -> bool:
         """Choose one more node that keeps room for this line, if that is due."""
         lacks = {node: one.lack for node, one in line.answers.items() if one.lack is not None and node in self._open}
         line.holders &= lacks.keys()
@@ -270,7 +270,7 @@ class Dispatcher:
 
     # -- explanations
 
-    def _reasons(self, line: Line) -> list[str]:
+    def _reasons(self, line: WaitingLine) -> list[str]:
         answers = (one for node, one in line.answers.items() if node in self._open and one.why)
         reasons = [one.why for one in sorted(answers, key=lambda one: one.lack or 0.0)]
         reasons += [f"{node.name} {why_closed(node)}" for node in self.allowed(line.demand, self._closed)]

@@ -12,7 +12,7 @@ from operator import sub
 from random import Random
 
 from omcore.cluster.gossip import Board, Gossip, GossipConfig, Members, formulas
-from omcore.cluster.gossip.member_numbers import Cast
+from omcore.cluster.gossip.member_numbers import MemberNumbers
 from omcore.cluster.gossip.roster import Pool, Roster
 from omcore.scheduling.sim.net import SAMPLE, SimNet
 from omcore.scheduling.sim.steady_ages import AgeLaw
@@ -23,11 +23,11 @@ DECK = 1_000_000  # ages drawn in advance; each node takes a stretch of them
 
 
 class AllBut(Pool):
-    """A set of node numbers, stored as those missing from a `Cast`.  Efficient while few are missing."""
+    """A set of node numbers, stored as those missing from a `MemberNumbers`.  Efficient while few are missing."""
 
     __slots__ = ("_cast", "_missing")
 
-    def __init__(self, cast: Cast, missing: int) -> None:
+    def __init__(self, cast: MemberNumbers, missing: int) -> None:
         super().__init__()
         self._cast = cast
         self._missing = {missing}
@@ -75,7 +75,7 @@ class Start:
     """The initial state of a steady-state cluster of `n` nodes: members, phases and board entries."""
 
     def __init__(self, n: int, window: int, rng: Random, loss: float = 0.0) -> None:
-        self.cast = Cast(range(n))
+        self.cast = MemberNumbers(range(n))
         self.phases = [rng.random() for _ in range(n)]
         law = AgeLaw(n, window, loss)
         size = max(2 * n, min(DECK, 200 * n))
@@ -132,7 +132,7 @@ def members(
     n: int, *, seed: int = 1, loss: float = 0.0, config: GossipConfig | None = None, filled: bool = False
 ) -> SimNet:
     """Build a cluster of failure detectors only, on a LAN with 1 to 5 ms delay."""
-    settings, cast = config or GossipConfig(), Cast(range(n))
+    settings, cast = config or GossipConfig(), MemberNumbers(range(n))
 
     def make(number: int, rng: Random) -> Members:
         if filled:

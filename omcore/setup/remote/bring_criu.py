@@ -25,7 +25,7 @@ from omcore.errors import OmError
 from omcore.host.criu import find_criu
 from omcore.host.get_criu import MINIMUM, NoCriu, get_criu, prefix_version, settle, workshop
 from omcore.setup.remote import installer
-from omcore.setup.remote.install import INSTALL_S, Say, Talk
+from omcore.setup.remote.install import INSTALL_S, InstallerSession, Say
 
 MAX_BYTES = 200 * 1024 * 1024
 
@@ -72,7 +72,7 @@ async def _fetch(say: Say) -> None:
 async def equip(session: Session, supply: Supply, say: Say) -> None:
     """Answer `omview seat --equip`.  A failure is reported, but does not keep the machine out of the cluster."""
     await supply.stock(say)
-    talk = Talk(session, say)
+    talk = InstallerSession(session, say)
     machine = (await talk.answer(LOGIN_S)).get("lacks")
     if not machine:
         return

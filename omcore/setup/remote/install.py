@@ -50,7 +50,7 @@ async def bring(session: Session, words: tuple[str, ...], say: Say) -> None:
 
     Raises OmError with what is missing and what to do.
     """
-    talk = Talk(session, say)
+    talk = InstallerSession(session, say)
     text, mark = await asyncio.to_thread(lambda: (Path(installer.__file__).read_bytes(), wheels.imprint()))
     await talk.write(b"%d\n" % len(text) + text)
     await talk.order(imprint=mark)
@@ -62,7 +62,7 @@ async def bring(session: Session, words: tuple[str, ...], say: Say) -> None:
     await talk.order(do="become", words=words)
 
 
-async def _install(talk: Talk, facts: dict[str, Any]) -> None:
+async def _install(talk: InstallerSession, facts: dict[str, Any]) -> None:
     host = talk.session.host
     free = facts.get("free")
     if not isinstance(free, int) or free < installer.NEEDS_BYTES:
@@ -139,7 +139,7 @@ def _failed(host: str, fault: dict[str, Any]) -> OmError:
     return OmError(f"omview could not be installed on {host}: {text}", clean(str(fault.get("hint", "")), 200))
 
 
-class Talk:
+class InstallerSession:
     """Sends requests to the remote installer and reads its answers, skipping what the login prints."""
 
     def __init__(self, session: Session, say: Say) -> None:

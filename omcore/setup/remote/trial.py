@@ -12,7 +12,7 @@ from omcore.errors import OmError
 from omcore.host.criu import find_criu
 from omcore.setup.local.doctor_trial import why_no_move
 from omcore.setup.remote import installer
-from omcore.setup.remote.install import INSTALL_S, Say, Talk
+from omcore.setup.remote.install import INSTALL_S, InstallerSession, Say
 
 
 def make_trial() -> None:
@@ -28,7 +28,7 @@ def make_trial() -> None:
 
 async def result_of_trial(session: Session, say: Say) -> str:
     """Return why no job can move on that machine, with the next step; "" if nothing failed."""
-    answer = await Talk(session, say).answer(INSTALL_S)
+    answer = await InstallerSession(session, say).answer(INSTALL_S)
     if not (failure := clean(str(answer.get("failure", "")), 300).rstrip(".")):
         return ""
     remedy = clean(str(answer.get("remedy", "")), 1000)

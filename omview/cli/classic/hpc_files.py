@@ -10,10 +10,10 @@ from omcore.cluster.protocol.requests import Local
 from omcore.common.text import clean
 from omcore.errors import Refused
 from omcore.host.linux.proc import tree
+from omview.cli.classic.arguments import node_of, number
 from omview.cli.classic.figures import FIGURES, FLAGS, figure, is_locked, jobs_by_pid, where
 from omview.cli.classic.jobs import destination, meant, plan_of
 from omview.cli.classic.mosctl import speed_words
-from omview.cli.classic.words import node_of, number
 
 EMPTYING = {"bring": "lstay", "expel": "block"}
 """The admin files that move jobs, each with the setting that it turns on."""

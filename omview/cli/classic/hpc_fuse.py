@@ -18,7 +18,7 @@ from omcore.client import Client, connect
 from omcore.cluster.protocol.requests import Local
 from omcore.errors import MigrationError, OmError, UsageError
 from omview.cli.classic import hpc_files as files
-from omview.cli.classic.words import Misuse, is_number
+from omview.cli.classic.arguments import Misuse, is_number
 
 T = TypeVar("T")
 

@@ -10,8 +10,8 @@ from omcore.cluster.protocol.requests import Local
 from omcore.errors import Refused
 from omcore.host.linux.user_name import user_name
 from omcore.types import JobView, MovePlan
+from omview.cli.classic.arguments import Misuse, is_number, local, node_of, number, omview, options
 from omview.cli.classic.figures import ENDED, jobs_by_pid
-from omview.cli.classic.words import Misuse, is_number, local, node_of, number, omview, options
 from omview.cli.connect import with_client
 from omview.cli.find import SHORT_ID, find_job
 

@@ -11,7 +11,7 @@ from omcore.engine.launch import connect_or_start
 from omcore.errors import EngineUnreachable, OmError
 from omcore.setup.local import node_map
 from omcore.types import ClusterView
-from omview.cli.classic.words import Misuse, hosts, local, node_of, note, number, omview, options
+from omview.cli.classic.arguments import Misuse, hosts, local, node_of, note, number, omview, options
 from omview.cli.connect import with_client
 
 

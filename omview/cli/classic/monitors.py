@@ -6,7 +6,7 @@ import itertools
 import re
 import time
 
-from omview.cli.classic.words import Misuse, note, number, omview, options
+from omview.cli.classic.arguments import Misuse, note, number, omview, options
 from omview.cli.open_app import open_app
 from omview.saved_layouts import State, View
 

@@ -6,8 +6,8 @@ from omcore.common.text import clean
 from omcore.errors import OmError
 from omcore.language.node_settings import SPEED_LEAST, SPEED_MOST
 from omcore.types import NodeView
+from omview.cli.classic.arguments import Misuse, hosts, is_number, local, node_of, number, omview
 from omview.cli.classic.figures import FLAGS, YARDSTICK, figure, is_up
-from omview.cli.classic.words import Misuse, hosts, is_number, local, node_of, number, omview
 
 GETS = {"getload": "load", "getspeed": "speed", "getmem": "mem", "getfree": "rmem", "getutil": "util"}
 QUESTIONS = (*GETS, "status", "rstatus", "localstatus", "isup", "whois")

@@ -13,8 +13,8 @@ import msgspec
 from omcore.errors import CommandNotExecutable, CommandNotFound, EngineUnreachable, Refused
 from omcore.host.linux.proc import inside_job
 from omcore.types import ClusterView, NodeView
+from omview.cli.classic.arguments import Misuse, local, node_of, note, number, omview
 from omview.cli.classic.figures import figure, is_up
-from omview.cli.classic.words import Misuse, local, node_of, note, number, omview
 
 NO_DECAY = "decay has no meaning any more: the balancer weighs the CPU time so far. Instead: omview run --hint cpu|io"
 LOCKS = {"l": False, "L": True, "k": False}  # -k: a shell has no lock that could be inherited

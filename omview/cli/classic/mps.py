@@ -14,8 +14,8 @@ from omcore.common import remedies
 from omcore.common.text import clean
 from omcore.errors import OmError
 from omcore.types import JobView
+from omview.cli.classic.arguments import Misuse, is_number, local, note
 from omview.cli.classic.figures import ENDED, is_locked, jobs_by_pid, where
-from omview.cli.classic.words import Misuse, is_number, local, note
 
 INFO = ("--ominfo", "--ominfol")
 _WORD = re.compile(r" *\S+")

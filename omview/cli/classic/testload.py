@@ -11,7 +11,7 @@ import zlib
 from collections.abc import Callable
 
 from omcore.errors import OmError
-from omview.cli.classic.words import number, options
+from omview.cli.classic.arguments import number, options
 
 
 def mostestload(words: list[str]) -> None:

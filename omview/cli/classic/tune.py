@@ -14,8 +14,8 @@ from omcore.client import SocketClient, connect
 from omcore.cluster.protocol import requests
 from omcore.errors import MigrationError, OmError, PeerUnreachable, Refused
 from omcore.types import JobId, MoveResult, RunSpec
+from omview.cli.classic.arguments import node_of, number
 from omview.cli.classic.figures import is_up
-from omview.cli.classic.words import node_of, number
 from omview.cli.errors import complain
 
 Way = tuple[int, int]

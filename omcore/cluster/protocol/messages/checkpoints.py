@@ -51,7 +51,7 @@ class Manifest(msgspec.Struct, frozen=True):
     image_bytes: _Count
     freeze_s: _Seconds
     about: bytes  # packed `omcore.jobs.info.About`
-    ties: bytes  # packed `omcore.jobs.network_options.Ties`
+    ties: bytes  # packed `omcore.jobs.network_options.NetworkOptions`
     needs: bytes  # packed `omcore.moves.preflight.needs.Needs`
     disk: NodeId  # whose files the job saw
     volumes: dict[str, str]  # directories of the files that it writes: see `omcore.moves.files.volumes`

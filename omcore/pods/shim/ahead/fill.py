@@ -12,7 +12,7 @@ import struct
 from omcore.common.libc import libc
 from omcore.host.linux import ptrace, written_pages
 from omcore.host.linux.file_maps import FileMap
-from omcore.pods.shim.ahead import line, memory, threads
+from omcore.pods.shim.ahead import memory, protocol, threads
 from omcore.pods.shim.ahead.watch import userfaultfd_of
 from omcore.pods.shim.carried import stops
 from omcore.pods.shim.carried.holding import while_held
@@ -44,8 +44,8 @@ class Store:
 
     def fill(self, images: int, packed_runs: bytes, mapped: Mapped) -> None:
         """Write all runs into these processes; raises OSError or ValueError, and then the job must not run."""
-        runs = line.unpack_runs(packed_runs)
-        fd = os.open(line.STORE, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC, dir_fd=images)
+        runs = protocol.unpack_runs(packed_runs)
+        fd = os.open(protocol.STORE, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC, dir_fd=images)
         try:
             store = self._map = FileMap(fd, os.fstat(fd).st_size)
         finally:
@@ -54,7 +54,7 @@ class Store:
         if foreign or sum(run[2] for run in runs) > store.size:
             raise ValueError("the pages that were copied ahead do not fit the job")
         _share(lambda start: store.populate(start, _SHARE), range(0, store.size, _SHARE))
-        _share(lambda batch: _write(store, batch), list(line.batches(_place(store, runs, mapped), _SHARE)))
+        _share(lambda batch: _write(store, batch), list(protocol.batches(_place(store, runs, mapped), _SHARE)))
 
 
 def _share(work: Callable[..., None], shares: Collection[object]) -> None:
@@ -76,12 +76,12 @@ def _share(work: Callable[..., None], shares: Collection[object]) -> None:
             work(share)
 
 
-def _place(store: FileMap, runs: list[line.Run], mapped: Mapped) -> list[line.Run]:
+def _place(store: FileMap, runs: list[protocol.Run], mapped: Mapped) -> list[protocol.Run]:
     """Make small pages by userfaultfd; returns the runs that are still to be written."""
-    left: list[line.Run] = []
+    left: list[protocol.Run] = []
     faults: dict[int, int] = {}
 
-    def place(batch: list[line.Run]) -> None:
+    def place(batch: list[protocol.Run]) -> None:
         for pid, address, length, offset in batch:
             if not written_pages.place(faults[pid], address, store.at + offset, length):
                 left.append((pid, address, length, offset))
@@ -89,7 +89,7 @@ def _place(store: FileMap, runs: list[line.Run], mapped: Mapped) -> list[line.Ru
     try:
         for pid in {run[0] for run in runs}:
             faults[pid] = _expect_pages(pid, mapped[pid])
-        _share(place, list(line.batches(runs, _SHARE)))
+        _share(place, list(protocol.batches(runs, _SHARE)))
     finally:
         for fd in faults.values():
             if fd >= 0:
@@ -102,18 +102,18 @@ def _expect_pages(pid: int, mappings: list[Mapping]) -> int:
     faults = -1
     try:
         # CRIU's SIGSTOP may still be on its way, and a tracer could swallow it.
-        if (small := memory.of_small_pages(mappings)) and stops.stands(pid):
+        if (small := memory.of_small_pages(mappings)) and stops.wait_until_stopped(pid):
             try:
                 faults = while_held(pid, userfaultfd_of)
             finally:
-                stops.stands(pid)
+                stops.wait_until_stopped(pid)
             written_pages.expect(faults, small)
     except (ptrace.SeizeError, OSError):
         return faults  # plain writes do as well
     return faults
 
 
-def _write(store: FileMap, batch: list[line.Run]) -> None:
+def _write(store: FileMap, batch: list[protocol.Run]) -> None:
     for pid, address, length, offset in batch:
         ours, theirs = _VECTOR.pack(store.at + offset, length), _VECTOR.pack(address, length)
         if libc.process_vm_writev(pid, ours, 1, theirs, 1, 0) != length:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from omcore.host.linux import procfs
 from omcore.pods.shim import processes
-from omcore.pods.shim.ahead.line import MOST_PROCESSES
+from omcore.pods.shim.ahead.protocol import MOST_PROCESSES
 from omcore.pods.shim.carried.memory import spans
 
 _LEAST_PROCESS = 8 << 20

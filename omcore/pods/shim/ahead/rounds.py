@@ -1,4 +1,4 @@
-"""The shim's side of the rounds: tells a transfer worker which pages to copy (`line.py`).
+"""The shim's side of the rounds: tells a transfer worker which pages to copy (`protocol.py`).
 
 Each round begins with all threads held for a moment.  A system call that has pinned a page, such as a direct read,
 could otherwise write to it after it was protected and copied.
@@ -13,7 +13,7 @@ from omcore.host.linux import syscalls
 from omcore.host.linux.ptrace import SeizeError
 from omcore.host.linux.thread_hold import ThreadHold
 from omcore.pods.shim import processes
-from omcore.pods.shim.ahead import line, memory
+from omcore.pods.shim.ahead import memory, protocol
 from omcore.pods.shim.ahead.watch import Protected, Watch
 from omcore.pods.shim.carried import stops
 from omcore.pods.shim.carried.clocks import Clock
@@ -40,7 +40,7 @@ class Rounds:
     def begin(self, images: int) -> None:
         """Listen for a worker; raises OSError."""
         self.end()
-        self.fd = syscalls.listen_at(f"/proc/self/fd/{images}/{line.DOOR}")
+        self.fd = syscalls.listen_at(f"/proc/self/fd/{images}/{protocol.DOOR}")
         self._listens, self.waits = True, Waits()
 
     def end(self) -> None:
@@ -57,16 +57,16 @@ class Rounds:
             if self._listens:
                 listener, self.fd, self._listens = self.fd, syscalls.accept(self.fd), False
                 os.close(listener)
-            question, _ = line.hear(self.fd)
+            question, _ = protocol.hear(self.fd)
             try:
                 if question["op"] == "round":
                     answer = self._round(Clock(own_time, root))
                 else:
                     answer = self._left(question.get("unread"))
             except (SeizeError, OSError) as error:
-                line.tell(self.fd, {"no": str(error)})
+                protocol.tell(self.fd, {"no": str(error)})
                 raise
-            line.tell(self.fd, answer, [self.watches[pid].memory for pid in answer.get("pids", ())])
+            protocol.tell(self.fd, answer, [self.watches[pid].memory for pid in answer.get("pids", ())])
         except BlockingIOError:
             return
         except (SeizeError, OSError, ValueError, LookupError, TypeError):  # the job would die with us
@@ -89,12 +89,12 @@ class Rounds:
                 stops.all_wait_on(hold.threads, self.waits)
             finally:
                 hold.release()
-        runs: list[line.Run] = []
+        runs: list[protocol.Run] = []
         for pid, one in protected.items():
             needed, layout = self.watches[pid].begin_round(one), self.watches[pid].layout
             self._top = layout.extend(needed, self._top)
             runs += ((pid, *place) for place in layout.places(needed))
-        return {"runs": line.pack_runs(runs), "pids": list(protected)}
+        return {"runs": protocol.pack_runs(runs), "pids": list(protected)}
 
     def _protect(self, wanted: list[int], held: set[int]) -> dict[int, Protected]:
         """Protect the memory of the held job."""
@@ -116,7 +116,7 @@ class Rounds:
         return protected
 
     def _left(self, unread: bytes | None) -> dict[str, Any]:
-        runs = line.unpack_runs(unread or b"")
+        runs = protocol.unpack_runs(unread or b"")
         left = whole = 0
         for pid, watch in self.watches.items():
             if unread is not None:

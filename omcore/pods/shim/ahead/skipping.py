@@ -12,7 +12,7 @@ import sys
 
 from omcore.host.linux import written_pages
 from omcore.pods.shim import criu_images
-from omcore.pods.shim.ahead import line
+from omcore.pods.shim.ahead import protocol
 from omcore.pods.shim.carried.memory import spans
 
 TYPE_CHECKING = False
@@ -54,11 +54,11 @@ class Skipping:
 
     def runs(self, images: int) -> bytes:
         """Return the pages that the dump skipped and only the store has.  Raises OSError or ValueError."""
-        runs: list[line.Run] = []
+        runs: list[protocol.Run] = []
         for watch, skipped in self._skipped.items():
             lacking = spans.without(skipped, _saved(images, watch.pid))
             runs += ((watch.pid, *place) for place in watch.layout.places(lacking))
-        return line.pack_runs(runs)
+        return protocol.pack_runs(runs)
 
 
 def _saved(images: int, pid: int) -> spans.Spans:

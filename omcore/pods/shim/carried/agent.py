@@ -30,7 +30,7 @@ _CONTROL = struct.Struct("Nii")
 _MOST_AT_ONCE = 250  # descriptors that the kernel passes with one message
 
 
-class Door:
+class DescriptorPasser:
     """A socket in the pod's /run over which held processes receive descriptors from the shim."""
 
     def __init__(self) -> None:
@@ -127,7 +127,7 @@ class Agent:
         self._write(0, data)
         return self._room
 
-    def take(self, passer: Door, files: list[int]) -> list[int]:
+    def take(self, passer: DescriptorPasser, files: list[int]) -> list[int]:
         """Pass descriptors to the process and return their numbers there; `leave` closes them."""
         address = struct.pack("H", _UNIX) + passer.path.encode() + b"\0"
         control = _PAGE - _CONTROL.size - 4 * _MOST_AT_ONCE

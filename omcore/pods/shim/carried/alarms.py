@@ -93,7 +93,7 @@ class _Process:
         except ptrace.SeizeError as error:
             raise ValueError(f"its pending signals cannot be read: {error}") from error
         finally:
-            stops.stands(self._pid)
+            stops.wait_until_stopped(self._pid)
 
 
 def _senders(infos: list[bytes]) -> set[int]:

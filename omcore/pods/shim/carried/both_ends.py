@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 _RECEIVED = struct.Struct("128xQ")  # tcpi_bytes_received of struct tcp_info
 
 
-class Deaf:
+class SilencedConnections:
     """Silences a stopped job's internal TCP connections during one dump.  Sockets are identified by inode."""
 
     def __init__(self) -> None:

@@ -50,10 +50,10 @@ def unblock(masks: list[Mask]) -> None:
     try:
         with ThreadHold() as hold:
             # A tracer could swallow a SIGSTOP that is still on its way.
-            hold.take_stopped([pid for pid in pids if stops.stands(pid)])
+            hold.take_stopped([pid for pid in pids if stops.wait_until_stopped(pid)])
             for _, thread, mask in masks:
                 ptrace.mask(thread, mask)
     except ptrace.SeizeError as error:
         raise ValueError(f"its signals cannot be unblocked: {error}") from error
     for pid in pids:
-        stops.stands(pid)
+        stops.wait_until_stopped(pid)

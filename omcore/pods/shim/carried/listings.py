@@ -26,7 +26,7 @@ _NAMES = 32
 _PROC = "/proc"  # its positions are PIDs, which hold everywhere
 
 
-class Elsewhere(ValueError):
+class ListingMismatch(ValueError):
     """A directory listing cannot continue in this node's copy of the directory."""
 
 
@@ -42,14 +42,14 @@ def under_way(pid: int, fd: int) -> bool:
 
 
 def go_on(listings: list[Listing]) -> None:
-    """Fit the listings of a restored job to the directories here; raises `Elsewhere` or OSError."""
+    """Fit the listings of a restored job to the directories here; raises `ListingMismatch` or OSError."""
     for pid, fd, directory, names in listings:
         here = _sums(pid, fd)
         if here is None or here[0] == directory or here[1] == names:
             continue
         if names:
             path = os.readlink(f"/proc/{pid}/fd/{fd}")
-            raise Elsewhere(f"it is in the middle of listing {path}, whose names come in another order here")
+            raise ListingMismatch(f"it is in the middle of listing {path}, whose names come in another order here")
         theirs = processes.borrow(pid, fd)
         syscalls.skip_names(theirs)
         os.close(theirs)

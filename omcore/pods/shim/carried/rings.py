@@ -126,7 +126,7 @@ def _inside(rings: list[Ring], work: Callable[[Agent, list[Ring]], None]) -> Non
                 agent.leave()
         finally:
             ptrace.let_go(pid)
-        stops.stands(pid)
+        stops.wait_until_stopped(pid)
 
 
 def _end_workers(pid: int) -> None:
@@ -148,7 +148,7 @@ def _end_workers(pid: int) -> None:
     finally:
         for worker in left:
             _stop_again(worker)
-    stops.stands(pid)
+    stops.wait_until_stopped(pid)
 
 
 def _ends(worker: int) -> bool:

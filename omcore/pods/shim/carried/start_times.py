@@ -17,7 +17,7 @@ import time
 from omcore.host.linux import procfs, syscalls
 from omcore.host.linux.ptrace import SeizeError
 from omcore.pods.shim import criu_images
-from omcore.pods.shim.carried import aside, clocks
+from omcore.pods.shim.carried import clocks, in_child
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -60,7 +60,7 @@ def look(root: int, pids: list[int]) -> dict[str, Any]:
         return read()
 
     same = not os.path.exists("/proc/self/ns/time") or os.path.samefile("/proc/self/ns/time", f"/proc/{root}/ns/time")
-    return read() if same else dict(aside.run(read_inside))
+    return read() if same else dict(in_child.run(read_inside))
 
 
 def prepare(images: int, saved: Any) -> None:

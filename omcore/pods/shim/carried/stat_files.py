@@ -20,7 +20,7 @@ import time
 from omcore.host.linux import procfs, syscalls
 from omcore.pods.shim import processes
 from omcore.pods.shim.carried import holding
-from omcore.pods.shim.carried.agent import Agent, Door
+from omcore.pods.shim.carried.agent import Agent, DescriptorPasser
 
 PLACE = "/run/omview/stat"
 _REAL = f"{PLACE}/proc"
@@ -95,7 +95,7 @@ def take_over_open_files() -> None:
 
 
 def _replace(holder: int, fd: int, flags: int, pid: int) -> None:
-    file, passer = os.open(f"/proc/{pid}/stat", os.O_RDONLY | os.O_CLOEXEC), Door()
+    file, passer = os.open(f"/proc/{pid}/stat", os.O_RDONLY | os.O_CLOEXEC), DescriptorPasser()
 
     def work(thread: int) -> int:
         agent = Agent(thread, thread)

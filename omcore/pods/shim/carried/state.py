@@ -157,7 +157,7 @@ class CarriedState:
             "version": 1,
             "root": self.root,
             "pids": processes.numbers(found),
-            "papers": processes.papers(found),
+            "papers": processes.credentials(found),
             "outsider": True,
             "stopped": 0,
             "orphans": True,  # it takes in daemons from now on, as the roots of other jobs do

@@ -78,7 +78,7 @@ class StopReports:
         try:
             for pid, number, told in self._stopped:
                 parent = procfs.stat(pid).ppid
-                if not (stops.stands(pid) and stops.stands(parent)):
+                if not (stops.wait_until_stopped(pid) and stops.wait_until_stopped(parent)):
                     raise SeizeError(f"process {pid} does not stop")
                 if number in _FROM_TERMINAL:
                     _stop_again(pid, number)
@@ -143,7 +143,7 @@ def _stop_again(pid: int, number: int) -> None:
         stops.continue_held(pid)
         if not _take_stop(pid, number):  # the kernel ignores it in a process group that has become an orphan
             _take_stop(pid, SIGSTOP)
-    stops.stands(pid)
+    stops.wait_until_stopped(pid)
 
 
 def _take_stop(pid: int, number: int) -> bool:
@@ -175,10 +175,10 @@ def make_plain(asleep: list[int]) -> None:
                 number = os.WSTOPSIG(stops.arrive(pid))
             finally:
                 ptrace.let_go(pid)
-            if number in _FROM_TERMINAL[1:] and stops.stands(pid):
+            if number in _FROM_TERMINAL[1:] and stops.wait_until_stopped(pid):
                 with ThreadHold() as hold:
                     hold.take_stopped([pid])
                     _take_stop(pid, SIGSTOP)
-            stops.stands(pid)
+            stops.wait_until_stopped(pid)
         except (SeizeError, OSError):
             continue  # it was killed, or CRIU will say why it cannot be traced

@@ -85,7 +85,7 @@ def parent_listens(found: list[processes.Task]) -> bool:
     return any(processes.notices(pid, SIGCHLD) for pid in {task.ppid for task in found} - {0, 1})
 
 
-def stand_still() -> None:
+def stop_job() -> None:
     """Stop all of the job before CRIU does, parents before their children: so none sees that a child was stopped.
 
     CRIU leaves a stopped job stopped even if the dump fails, so the traces can be removed in that case too.
@@ -116,7 +116,7 @@ def stop_and_wait(pids: list[int], until: float = 0.0) -> None:
             time.sleep(0.0002)
         if thread != pid and "T" not in (procfs.state(thread), procfs.state(pid)):
             processes.stop([pid])  # the signal has ended with its thread
-        stands(pid, until)
+        wait_until_stopped(pid, until)
 
 
 def _ask_to_stop(pid: int) -> int:
@@ -145,7 +145,7 @@ def forget(
     the job instead of a signal.
     """
     until = time.monotonic() + _STANDS_S
-    standing = [task.pid for task in found if frozen or task.state == "T" or stands(task.pid, until)]
+    standing = [task.pid for task in found if frozen or task.state == "T" or wait_until_stopped(task.pid, until)]
     for pid in standing:  # all are stopped now, so no further SIGCHLD can arrive
         told = processes.pending(pid, SIGCHLD)
         for thread in {*waits.of(pid), *([pid] if told else [])}:
@@ -172,7 +172,7 @@ def forget_held(thread: int, pid: int, asleep: list[int], waits: interrupted_cal
             drop_signal(pid, SIGCONT)
 
 
-def stands(pid: int, until: float = 0.0) -> bool:
+def wait_until_stopped(pid: int, until: float = 0.0) -> bool:
     """Wait until all threads of a process have stopped; False if it ends or the time runs out.
 
     The main thread may stop while others still compute, and CRIU saves no process that is stopped in part.

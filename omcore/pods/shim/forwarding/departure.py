@@ -9,7 +9,7 @@ import select
 from omcore.host.linux import procfs
 from omcore.host.linux.ptrace import SeizeError
 from omcore.pods.shim import processes
-from omcore.pods.shim.carried.agent import Door
+from omcore.pods.shim.carried.agent import DescriptorPasser
 from omcore.pods.shim.carried.memory import nameless
 from omcore.pods.shim.carried.memory.calls import Inside
 from omcore.pods.shim.forwarding import holdings, images, nodes, semaphores, sockets
@@ -111,7 +111,7 @@ class Shared:
 
     def give(self, root: int) -> str:
         """Give the held original these descriptors for its execve(), and return their numbers for the deputy."""
-        passer = Door()
+        passer = DescriptorPasser()
         try:
             with Inside(root) as agent:
                 for fd in agent.take(passer, self._kept):

@@ -12,7 +12,7 @@ import os
 import struct
 
 from omcore.pods.shim.forwarding import fuse
-from omcore.pods.shim.forwarding.line import OUT, RESULT, Call
+from omcore.pods.shim.forwarding.call_connection import OUT, RESULT, Call
 from omcore.pods.shim.forwarding.names import HERE
 from omcore.pods.shim.forwarding.nodes import NO_HANDLE, STAT, Handle, Node, Tree
 

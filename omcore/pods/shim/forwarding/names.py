@@ -8,7 +8,7 @@ import stat
 import struct
 
 from omcore.pods.shim.forwarding import fuse
-from omcore.pods.shim.forwarding.line import OUT, RESULT, Call
+from omcore.pods.shim.forwarding.call_connection import OUT, RESULT, Call
 from omcore.pods.shim.forwarding.nodes import STAT, Node, Tree
 
 TYPE_CHECKING = False

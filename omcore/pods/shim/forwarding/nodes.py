@@ -14,7 +14,7 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Generator
 
-    from omcore.pods.shim.forwarding.line import Call
+    from omcore.pods.shim.forwarding.call_connection import Call
 
     Steps = Generator[Call, tuple[int, bytes], bytes]
     """How a request is answered: yields calls, gets their results, and returns the reply or raises OSError."""

@@ -9,8 +9,8 @@ import struct
 
 from omcore.host.linux import procfs, syscalls
 from omcore.pods.shim.forwarding import fuse
+from omcore.pods.shim.forwarding.call_connection import OUT, RESULT, Call, CallConnection
 from omcore.pods.shim.forwarding.files import follow_flags
-from omcore.pods.shim.forwarding.line import OUT, RESULT, Call, Line
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -26,7 +26,9 @@ _OVER = select.POLLHUP | select.POLLERR
 class Pipes:
     """Handles reads, writes and polls on pipes.  `interrupted` tells whether a request's caller was signalled."""
 
-    def __init__(self, tree: Tree, line: Line, device: fuse.Device, interrupted: Callable[[int], bool]) -> None:
+    def __init__(
+        self, tree: Tree, line: CallConnection, device: fuse.Device, interrupted: Callable[[int], bool]
+    ) -> None:
         self._tree, self._line, self._device, self._interrupted = tree, line, device, interrupted
         self.watching = True
 

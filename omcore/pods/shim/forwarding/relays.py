@@ -16,7 +16,7 @@ import struct
 from omcore.host.linux.tcp_queues import unacknowledged
 from omcore.pods.shim import processes
 from omcore.pods.shim.forwarding import sockets
-from omcore.pods.shim.forwarding.line import OUT, RESULT, Call, Line
+from omcore.pods.shim.forwarding.call_connection import OUT, RESULT, Call, CallConnection
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -31,7 +31,7 @@ _OPEN, _ENDS, _OVER = range(3)  # of one direction: its source has ended, and th
 class Relay:
     """A relayed connection.  `kept`: the deputy's descriptor; `inode`: the worker's socket; `fd`: its other end."""
 
-    def __init__(self, line: Line, kept: int, inode: int, fd: int, incoming: bytes, outgoing: bytes) -> None:
+    def __init__(self, line: CallConnection, kept: int, inode: int, fd: int, incoming: bytes, outgoing: bytes) -> None:
         self._line, self.kept, self._inode = line, kept, inode
         self.sock = _socket.socket(fileno=fd)
         self.sock.setblocking(False)
@@ -158,7 +158,7 @@ class Relay:
 class Relays:
     """A worker's socket relays.  `saved` has, for each: PID, descriptor, the deputy's descriptor, data in transit."""
 
-    def __init__(self, line: Line, saved: list[list[Any]]) -> None:
+    def __init__(self, line: CallConnection, saved: list[list[Any]]) -> None:
         self._line, self._coming = line, list(saved)
         self._all: list[Relay] = []
         self.running = False  # there are relays, and the server is not pausing

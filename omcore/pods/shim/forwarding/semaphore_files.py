@@ -13,7 +13,7 @@ from omcore.host.linux import procfs
 from omcore.host.linux.thread_hold import ThreadHold
 from omcore.pods.shim import processes
 from omcore.pods.shim.carried import stops
-from omcore.pods.shim.carried.agent import Agent, Door
+from omcore.pods.shim.carried.agent import Agent, DescriptorPasser
 from omcore.pods.shim.carried.interrupted_calls import Waits
 from omcore.pods.shim.carried.memory import nameless
 from omcore.pods.shim.forwarding.holdings import is_semaphore
@@ -88,7 +88,7 @@ class SemaphoreFiles:
     def _move_to_memfds(self, users: dict[int, list[procfs.Mapping]]) -> None:
         """Move semaphores into memfds.  Every step that can fail comes before the first mapping is replaced."""
         made: dict[nameless.Key, int] = {}
-        agents, moves, sock = [], [], Door()
+        agents, moves, sock = [], [], DescriptorPasser()
         try:
             for pid, mappings in users.items():
                 for one in (one for one in mappings if nameless.key(one) not in made):

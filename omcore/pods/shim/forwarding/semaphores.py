@@ -15,8 +15,8 @@ from omcore.pods.shim import elf, processes
 from omcore.pods.shim.carried.agent import PRIVATE_ANONYMOUS
 from omcore.pods.shim.carried.memory.calls import Inside
 from omcore.pods.shim.forwarding import fuse
+from omcore.pods.shim.forwarding.call_connection import Call
 from omcore.pods.shim.forwarding.holdings import MACHINE, is_semaphore
-from omcore.pods.shim.forwarding.line import Call
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

@@ -18,10 +18,10 @@ from omcore.cluster.protocol import frames
 from omcore.host.linux import procfs, syscalls
 from omcore.pods.shim import processes
 from omcore.pods.shim.forwarding import fuse, holdings, restarts, semaphores
+from omcore.pods.shim.forwarding.call_connection import Call, CallConnection
 from omcore.pods.shim.forwarding.files import Files, open_reply
-from omcore.pods.shim.forwarding.line import Call, Line
 from omcore.pods.shim.forwarding.memory import direct_reads
-from omcore.pods.shim.forwarding.memory.guest import Guest
+from omcore.pods.shim.forwarding.memory.guest import WorkerPager
 from omcore.pods.shim.forwarding.names import Names, attributes_reply
 from omcore.pods.shim.forwarding.nodes import NO_HANDLE, Handle, Node, Tree
 from omcore.pods.shim.forwarding.pipes import Pipes
@@ -68,9 +68,9 @@ class Server:
 
     def __init__(self, saved: dict[str, Any], root: int, device: int, orders: int, *paging: int) -> None:
         self._device, self._orders, self._root = fuse.Device(device), orders, root
-        self._line, self._tree, self._restarts = Line(), Tree(), restarts.Restarts()
+        self._line, self._tree, self._restarts = CallConnection(), Tree(), restarts.Restarts()
         self._recall, self._relays, self._finishing = Recall(), Relays(self._line, saved.get("sockets", [])), False
-        self._memory = Guest(self._line, self._restarts, saved["memory"], *paging) if paging else None
+        self._memory = WorkerPager(self._line, self._restarts, saved["memory"], *paging) if paging else None
         self._files = Files(self._tree, self._recall)
         self._pipes = Pipes(self._tree, self._line, self._device, lambda unique: self._works[unique].interrupted)
         self._handlers = Names(self._tree, self._recall).handlers() | self._files.handlers()
@@ -145,7 +145,7 @@ class Server:
         if self._settle_by:
             self._settle()
 
-    def _serve_memory(self, memory: Guest, ready: dict[int, int]) -> None:
+    def _serve_memory(self, memory: WorkerPager, ready: dict[int, int]) -> None:
         memory.pager.serve(ready)
         if memory.reads.fd in ready:
             request, into_shared, interrupted = memory.reads.answer()

@@ -54,14 +54,14 @@ class Arrival:
                 return
             if self._history.lacking(self._dest) and (why := debuggers.why_untraceable(task.pid)):
                 raise Unfit(f"{why}, so it cannot be traced for instructions that the other processor lacks")
-            if not stops.stands(task.pid):
+            if not stops.wait_until_stopped(task.pid):
                 raise ptrace.SeizeError("it does not stop")
             with ThreadHold() as hold:
                 hold.take_stopped([task.pid])
                 registers.check_copy(images, list(hold.threads), self._source)
                 if self._source.layout != self._dest.layout:
                     self._change_layout(task.pid, list(hold.threads))
-            stops.stands(task.pid)
+            stops.wait_until_stopped(task.pid)
         except Unfit as error:
             raise Unfit(f"{who} {error.text}", error.hint) from error
         except ptrace.SeizeError as error:

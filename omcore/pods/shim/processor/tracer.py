@@ -130,7 +130,7 @@ class Tracer:
                 time.sleep(_PAUSE_S)
             for thread in others:
                 ptrace.let_go(thread)
-            stops.stands(task.pid)
+            stops.wait_until_stopped(task.pid)
         self._forget_all()
 
     def pause(self) -> None:

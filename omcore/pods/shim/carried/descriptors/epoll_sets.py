@@ -20,7 +20,7 @@ import termios
 from omcore.host.linux import epoll, procfs, syscalls
 from omcore.host.linux.epoll import Entry
 from omcore.pods.shim import criu_images, processes
-from omcore.pods.shim.carried import aside
+from omcore.pods.shim.carried import in_child
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -102,7 +102,7 @@ def _quiet(pid: int, fd: int, found: list[Entry], running: Callable[[], Iterable
         borrowed.queue_again(entry for entry in found if entry.data in taken)
         return list(taken)
 
-    taken = set(aside.run(waiting, {entry.number for entry in found}))
+    taken = set(in_child.run(waiting, {entry.number for entry in found}))
     return {data: level for data, level in levels.items() if data not in taken}
 
 
@@ -154,7 +154,7 @@ def give(rows: list[Row]) -> None:
             for one, wanted in borrowed:
                 step(one, wanted)
 
-    aside.run(work, numbers)
+    in_child.run(work, numbers)
 
 
 def _renumber(borrowed: _Set, rows: list[Row]) -> None:
@@ -195,14 +195,14 @@ def _make_ready(pid: int, number: int, numbers: set[int]) -> Callable[[], object
     """
     if not _link(pid, number).startswith("pipe:"):
         return lambda: None
-    end = aside.clear_of(processes.borrow(pid, number), numbers)
+    end = in_child.clear_of(processes.borrow(pid, number), numbers)
     watcher = select.poll()
     watcher.register(end, _ANY)
     try:
         if watcher.poll(0):
             return lambda: None
         if fcntl.fcntl(end, fcntl.F_GETFL) & os.O_ACCMODE == os.O_RDONLY:
-            both = aside.clear_of(os.open(f"/proc/self/fd/{end}", os.O_RDWR | os.O_NONBLOCK), numbers)
+            both = in_child.clear_of(os.open(f"/proc/self/fd/{end}", os.O_RDWR | os.O_NONBLOCK), numbers)
             os.write(both, b"\0")
             return lambda: os.read(both, 1)
         size = fcntl.fcntl(end, fcntl.F_GETPIPE_SZ)
@@ -230,7 +230,7 @@ class _Set:
 
     def __init__(self, pid: int, fd: int, numbers: set[int]) -> None:
         self.pid, self._theirs, self.numbers = pid, fd, numbers
-        self.fd = aside.clear_of(processes.borrow(pid, fd), numbers)
+        self.fd = in_child.clear_of(processes.borrow(pid, fd), numbers)
         # A signalfd's readiness depends on the caller's signals, and epoll forgets an event that is not ready for us.
         # So make all signals pending, except SIGCONT: it would discard the stop signals, and the job gets it again.
         wanted = _signal.valid_signals() - {_signal.SIGKILL, _signal.SIGSTOP, _signal.SIGCONT}

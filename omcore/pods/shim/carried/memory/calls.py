@@ -20,7 +20,7 @@ class Inside:
     def __enter__(self) -> Agent:
         try:
             if int(procfs.status(self._thread)["TracerPid"]) != os.getpid():
-                stops.stands(self._thread)
+                stops.wait_until_stopped(self._thread)
                 ptrace.hold(self._thread)
                 self._taken = True
                 stops.arrive(self._thread)
@@ -39,7 +39,7 @@ class Inside:
     def _let_go(self) -> None:
         if self._taken:
             ptrace.let_go(self._thread)
-            stops.stands(self._thread)  # it runs in the kernel for a moment
+            stops.wait_until_stopped(self._thread)  # it runs in the kernel for a moment
 
 
 class Helpers:

@@ -63,7 +63,7 @@ def step_out(pids: list[int]) -> None:
         except (ptrace.SeizeError, OSError):
             continue  # it has ended
         finally:
-            stops.stands(pid)
+            stops.wait_until_stopped(pid)
 
 
 def _step_process(vdso: Vdso) -> None:

@@ -8,7 +8,7 @@ import os
 import time
 
 from omcore.common.libc import libc
-from omcore.pods.shim.forwarding.line import OUT, RESULT, Call, Line
+from omcore.pods.shim.forwarding.call_connection import OUT, RESULT, Call, CallConnection
 from omcore.pods.shim.forwarding.memory import directory
 from omcore.pods.shim.forwarding.memory.blocks import Blocks
 from omcore.pods.shim.forwarding.memory.direct_reads import DirectReads
@@ -25,11 +25,11 @@ if TYPE_CHECKING:
 _PUNCH_HOLE = 3
 
 
-class Guest:
+class WorkerPager:
     """A worker's pager.  `saved`: the deputy's descriptor of the keeper's socket, and the size of each region."""
 
     def __init__(
-        self, line: Line, restarts: Restarts, saved: dict[str, Any], device: int, helper: int, reads: int
+        self, line: CallConnection, restarts: Restarts, saved: dict[str, Any], device: int, helper: int, reads: int
     ) -> None:
         self._line, self._socket = line, saved["socket"]
         self.pager = Pager(device, Blocks(helper, self._say), restarts)

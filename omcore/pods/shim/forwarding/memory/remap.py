@@ -7,7 +7,7 @@ import os
 from omcore.host.linux import procfs, syscalls
 from omcore.host.linux.ptrace import SeizeError
 from omcore.pods.shim import processes
-from omcore.pods.shim.carried.agent import Agent, Door
+from omcore.pods.shim.carried.agent import Agent, DescriptorPasser
 from omcore.pods.shim.carried.memory.calls import Helpers
 from omcore.pods.shim.carried.memory.contents import View
 from omcore.pods.shim.forwarding.memory import regions
@@ -45,7 +45,7 @@ class _Change:
     """A staged remap: new mappings and descriptors are first created beside the old ones, because that can fail."""
 
     def __init__(self, helpers: Helpers) -> None:
-        self._helpers, self._passer = helpers, Door()
+        self._helpers, self._passer = helpers, DescriptorPasser()
         self._mappings: list[tuple[Agent, int, procfs.Mapping]] = []
         self._descriptors: list[tuple[Agent, int, int, int]] = []
         self._opened: list[tuple[int, int, int]] = []  # PID and descriptor of an old open file, and ours of the new

@@ -6,7 +6,7 @@ import logging
 
 import msgspec
 
-from omcore.adoption.unasked import CALL_S, RETURNS_ABOVE
+from omcore.adoption.balancer_rules import CALL_S, RETURNS_ABOVE
 from omcore.cluster.protocol import messages
 from omcore.errors import OmError
 from omcore.jobs.registry import Jobs

@@ -56,7 +56,7 @@ class Call:
             raise OSError(errno.ENAMETOOLONG, "too long")
 
 
-class Line:
+class CallConnection:
     """The server's connection to the deputy, with the calls that are not answered yet."""
 
     def __init__(self) -> None:

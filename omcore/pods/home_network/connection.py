@@ -53,17 +53,17 @@ _PLAIN = buffer(BATCH)
 class Listener(Protocol):
     """The callbacks of a carrier or gateway for its connection."""
 
-    def heard(self, line: Line, kind: int, data: memoryview) -> None:
+    def heard(self, line: GatewayConnection, kind: int, data: memoryview) -> None:
         """Handle a message, which is valid only during this call.  `RemoteProtocolError` closes the connection."""
 
     def regulate(self) -> None:
         """Adjust flow control, because `full` of the connection may have changed."""
 
-    def lost(self, line: Line) -> None:
+    def lost(self, line: GatewayConnection) -> None:
         """Forget a connection that has closed."""
 
 
-class Line(ABC):
+class GatewayConnection(ABC):
     """An ordered, two-way message channel between a carrier and a gateway."""
 
     @property
@@ -84,13 +84,13 @@ class Line(ABC):
         """Close the connection; both ends are notified soon."""
 
 
-class LocalLine(Line):
+class LocalConnection(GatewayConnection):
     """The in-process connection of a job that runs at home.  `other` is the opposite end."""
 
-    def __init__(self, ours: Listener, theirs: Listener, other: LocalLine | None = None) -> None:
+    def __init__(self, ours: Listener, theirs: Listener, other: LocalConnection | None = None) -> None:
         self._ours, self._theirs = ours, theirs
         self._closed = False
-        self.other: LocalLine = other or LocalLine(theirs, ours, self)
+        self.other: LocalConnection = other or LocalConnection(theirs, ours, self)
 
     def send(self, kind: int, data: bytes | memoryview = b"") -> None:
         if not self._closed:
@@ -103,7 +103,7 @@ class LocalLine(Line):
             self.other.close()
 
 
-class SealedLine(Line):
+class SealedConnection(GatewayConnection):
     """The encrypted connection of a guest, on a socket whose ends have both proved the key."""
 
     def __init__(self, sock: socket.socket, ciphers: tuple[Frames, Frames], listener: Listener) -> None:
@@ -178,7 +178,7 @@ class SealedLine(Line):
         self._got = self._got_bytes = 0
 
 
-async def dial(door: HomeDoor, listener: Listener) -> Line:
+async def dial(door: HomeDoor, listener: Listener) -> GatewayConnection:
     """Connect to a gateway on another node; raises OSError."""
     with socket.socket(socket.AF_INET6 if ":" in door.host else socket.AF_INET) as sock:
         sock.setblocking(False)
@@ -187,13 +187,13 @@ async def dial(door: HomeDoor, listener: Listener) -> Line:
         return await knock(sock, door, listener)
 
 
-async def knock(sock: socket.socket, door: HomeDoor, listener: Listener) -> Line:
+async def knock(sock: socket.socket, door: HomeDoor, listener: Listener) -> GatewayConnection:
     """Authenticate a socket to the job's home and wrap it; raises OSError.  The caller closes `sock`."""
     nonce = secrets.token_bytes(_NONCE)
     async with asyncio.timeout(GREET_S):
         await asyncio.get_running_loop().sock_sendall(sock, door.door + nonce)
         ciphers = await _show_key(sock, door, nonce + await read_exactly(sock, _NONCE), _TO_HOME)
-    return SealedLine(sock.dup(), ciphers, listener)
+    return SealedConnection(sock.dup(), ciphers, listener)
 
 
 async def greet(sock: socket.socket, find: Callable[[bytes], HomeDoor]) -> tuple[HomeDoor, tuple[Frames, Frames]]:

@@ -12,7 +12,7 @@ from typing import Protocol
 from omcore.cluster.keys.vault import NEW
 from omcore.common.file_server import bounded, deferred
 from omcore.jobs.context import JobContext
-from omcore.jobs.home.progress import Track
+from omcore.jobs.home.progress import MoveProgress
 from omcore.jobs.home.terminal import Terminal
 from omcore.jobs.store import JOURNAL, JournalFile, Meta
 from omcore.moves.state_machine import outputs
@@ -46,7 +46,7 @@ class Checkpoints(Protocol):
         """Return how well the checkpoints protect the job."""
 
     def ended(self) -> None:
-        """Set `HomeBook.ended` if the end in the journal is also final for attached terminals."""
+        """Set `HomeJobState.ended` if the end in the journal is also final for attached terminals."""
 
     def took_input(self, taken: int, again: bool) -> None:
         """Give a restarted job the input that it had taken before; `again`: its runner is new."""
@@ -55,7 +55,7 @@ class Checkpoints(Protocol):
         """Give a lost job its final end."""
 
 
-class HomeBook(ABC):
+class HomeJobState(ABC):
     """The state of one job at its home; `HomeJob` acts on it."""
 
     def __init__(self, jobs: JobContext, meta: Meta, journal: Journal) -> None:
@@ -84,7 +84,7 @@ class HomeBook(ABC):
         self.doubt: outputs.Doubt | None = None
         self.parked = self._find_parked()  # the move whose images are on this disk
         self.checkpoints: Checkpoints | None = None
-        self._tracks: dict[str, Track] = {}
+        self._tracks: dict[str, MoveProgress] = {}
         self.machine = Home(meta.id, self.context.me)
 
     @abstractmethod

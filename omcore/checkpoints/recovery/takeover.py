@@ -20,7 +20,7 @@ from omcore.errors import PeerUnreachable, Refused, UsageError
 from omcore.jobs.checkpoint_options import check_checkpoints
 from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.job_settings import JobSettings
-from omcore.jobs.network_options import Ties, checked
+from omcore.jobs.network_options import NetworkOptions, checked
 from omcore.jobs.registry import Jobs
 from omcore.jobs.store import Meta
 from omcore.moves.driver.takeover import meta_of
@@ -34,7 +34,7 @@ The new home adds its node number, so that one wins if two nodes take over witho
 """
 
 
-class Heir:
+class KeeperTakeover:
     """Takes over jobs of which this node keeps a checkpoint."""
 
     def __init__(self, jobs: Jobs, settings: JobSettings, keeper: Keeper) -> None:
@@ -96,7 +96,7 @@ class Heir:
         return found.silent
 
     def _meta(self, entry: Entry) -> Meta:
-        about, ties = about_of(entry.manifest), checked(unpack(entry.manifest.ties, Ties))
+        about, ties = about_of(entry.manifest), checked(unpack(entry.manifest.ties, NetworkOptions))
         if about.checkpoints is None:
             raise Refused("That checkpoint's job does not have checkpoints enabled.")
         check_checkpoints(self._jobs, about.checkpoints, ties)

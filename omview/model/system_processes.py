@@ -37,7 +37,7 @@ def is_hidden(proc: ProcView) -> bool:
     return proc.cpu_percent < BUSY_PERCENT and (is_kernel(proc) or is_ours(proc))
 
 
-def holds(proc: ProcView, every: Iterable[ProcView] = (), view: ClusterView | None = None) -> str:
+def kill_consequences(proc: ProcView, every: Iterable[ProcView] = (), view: ClusterView | None = None) -> str:
     """Return a warning about the effects of killing one of omview's processes, or "" for any other process."""
     if not is_ours(proc):
         return ""

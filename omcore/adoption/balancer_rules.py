@@ -11,7 +11,7 @@ from collections.abc import Iterable
 from omcore.adoption.part_rules import shares_input
 from omcore.config import Config
 from omcore.moves.preflight.obstacles import first_obstacle
-from omcore.moves.preflight.surroundings import Standing
+from omcore.moves.preflight.surroundings import Surroundings
 from omcore.types import Check
 
 MOST_BYTES_A_SECOND = 4 << 20
@@ -27,7 +27,7 @@ NO_POOL = "it shares pipes, sockets or semaphores with its job, and is not a wor
 _BATCH = ("slurm", "condor", "pbs", "torque", "lsf", "sge")
 
 
-def why_stays(standing: Standing, checks: Iterable[Check], cpu_s: float) -> str:
+def why_stays(standing: Surroundings, checks: Iterable[Check], cpu_s: float) -> str:
     """Return why the balancer must not move a process, inside or outside a job; "" if it may."""
     if (against := first_obstacle(checks, unasked=True)) is not None:
         return against.text
@@ -50,7 +50,7 @@ def why_worker_stays(transfers: int, size: int, cpu_s: float, unrest: float) -> 
     return "it reads and writes more than it computes" if size > MOST_BYTES_A_SECOND * max(1.0, cpu_s) else ""
 
 
-def why_excluded(standing: Standing, config: Config, user: str, ordinary: bool) -> str:
+def why_excluded(standing: Surroundings, config: Config, user: str, ordinary: bool) -> str:
     """Return the setting that excludes a program by its user or name; `ordinary`: `user` is a person, and not root."""
     if not (user in config.adopt_users if config.adopt_users else ordinary):
         return f"programs of {user} are not adopted (adopt_users)"
@@ -59,7 +59,7 @@ def why_excluded(standing: Standing, config: Config, user: str, ordinary: bool) 
     return ""
 
 
-def why_not_adopted(standing: Standing, config: Config, user: str, ordinary: bool) -> str:
+def why_not_adopted(standing: Surroundings, config: Config, user: str, ordinary: bool) -> str:
     """Return why a program outside any job must stay, in addition to `why_stays`; "" if it may move."""
     if why := why_excluded(standing, config, user, ordinary):
         return why

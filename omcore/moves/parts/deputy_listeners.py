@@ -27,7 +27,7 @@ UNANSWERED, FULL_S = 16, 0.05
 """Stop accepting while this many connections await the home's reply; only the home knows a job's number of parts."""
 
 
-class Doors:
+class DeputyListeners:
     """The listeners for deputies in this node's pods.  Each connection is tunnelled to the job's home."""
 
     def __init__(self, jobs: Jobs) -> None:

@@ -15,13 +15,13 @@ from omcore.engine.runtime.handlers import Handlers
 from omcore.errors import OmError, Refused
 from omcore.jobs.home_networks import check_takes_part
 from omcore.jobs.registry import Jobs
-from omcore.moves.files.home_mount import CALLS, hand_to_door
+from omcore.moves.files.home_mount import CALLS, pass_to_file_server
 from omcore.pods.control.spawn import short_name
 from omcore.pods.home_network import orders
 from omcore.types import NodeId
 
 
-class DoorCalls:
+class ReverseConnections:
     """Calls runners back as a home; as a runner, requests such calls for the mounts of homes' files."""
 
     def __init__(self, jobs: Jobs) -> None:
@@ -38,7 +38,7 @@ class DoorCalls:
         try:
             with await self._jobs.ways.to(sender).call(question.address, question.token) as connection:
                 if question.files:
-                    hand_to_door(question.files, connection)
+                    pass_to_file_server(question.files, connection)
                 else:
                     await self._jobs.relays.tell(home.meta.uid, orders.Greet(), [connection.fileno()])
         except OSError as error:
