@@ -131,3 +131,18 @@ async def test_only_its_runner_can_displace_a_job_and_nothing_starts_without_its
     launch = messages.Launch("1" * 32, bytes(16), replace(spec("true"), queue=Resources(1)))
     with pytest.raises(Refused, match="expired"):
         await ask(ash.node.me, launch, messages.Launched, 30)
+
+
+async def test_gpus_of_another_node_are_handed_out(ash, birch, work):
+    birch.config = replace(birch.config, queue_gpus=(2,))
+    await birch.again()
+    await pair(ash, birch)
+    job = await queue(ash, "far", "sh", "-c", "exit $CUDA_VISIBLE_DEVICES", gpus=1)
+    assert (await wait(ash, job)).status == 2
+    sent = birch.node.context.info
+    assert (
+        replace(
+            ash.node.context.cluster.infos[sent.id], version=sent.version, addresses=sent.addresses, serial=sent.serial
+        )
+        == sent
+    )

@@ -77,6 +77,7 @@ def checked(info: NodeInfo) -> NodeInfo:
         knows=info.knows,
         live_tmp=info.live_tmp,
         processor=str(kind_of(info.processor) or ""),
+        queue_gpus=max(0, min(info.queue_gpus, 64)),
     )
 
 
