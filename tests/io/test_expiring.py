@@ -12,9 +12,9 @@ from omcore.cluster.membership import pass_renewal
 from omcore.cluster.protocol.messages import TakeEntries
 from omcore.common.paths import SHARED_MEMORY
 from omcore.errors import OmError
-from tests.io.enginekit import Engine, ash, birch, meet, root, seen
+from tests.io.enginekit import Engine, ash, birch, cedar, meet, root, seen
 
-__all__ = ["ash", "birch", "root"]  # fixtures
+__all__ = ["ash", "birch", "cedar", "root"]  # fixtures
 
 pytestmark = [
     pytest.mark.slow,
@@ -104,3 +104,18 @@ async def test_a_keyholder_renews_its_own_pass_even_when_it_ran_out(ash: Engine)
     assert pass_expiry.expired(roster, ash.node.me, time.time())
     roster.life_s = LIFE_S
     await seen(ash, lambda: roster.is_member(ash.node.me, time.time()))
+
+
+async def test_an_expired_node_is_invited_again_by_a_member_without_the_cluster_key(ash, birch, cedar, monkeypatch):
+    await meet(ash, birch, cedar)
+    monkeypatch.setattr(pass_renewal, "due", lambda *of: [])
+    roster = ash.node.state.roster
+    roster.life_s = 1
+    short = roster.renew(ash.node.state.cluster_key(), cedar.node.me, time.time()).raw
+    roster.life_s = 0
+    for engine in (birch, cedar):
+        await engine.node.roster_news.take(TakeEntries(short, b""))
+    await ash.node.roster_news.changed()
+    await birch.names("ash", "birch")
+    assert "node 3" in await cedar.client.join(await birch.client.invite())
+    await ash.names("ash", "birch", "cedar")

@@ -325,7 +325,7 @@ class ClusterSigner:
         roster = context.state.roster
         key = self._signers.my_key()
         entry = roster.entry(_checked(question.node))
-        if entry is None or entry.gone:
+        if entry is None or not roster.is_member(question.node, time.time()):
             self._allow(sender)
             entry = roster.admit(key, question.node, sender, time.time(), _role(question.role))
             self._asked[question.node] = self._asked[sender]  # share the quota, or each invited node would add five
