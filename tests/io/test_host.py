@@ -5,6 +5,7 @@ That a real sshd carries it is tested in `test_add.py`, which goes the same way.
 
 from __future__ import annotations
 
+import asyncio
 import json
 import os
 import shutil
@@ -14,12 +15,14 @@ import tempfile
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
 from omcore.cluster.protocol.requests import Failed, Hello
 from omcore.common.paths import SHARED_MEMORY
 from omcore.engine.runtime.control_socket import frame
+from omcore.setup.remote import stdio
 
 OMVIEW = str(Path(sys.executable).parent / "omview")
 SSH = """#!/bin/sh
@@ -179,3 +182,15 @@ def test_who_may_only_look_changes_nothing(cedar: There) -> None:
     assert "read-only" in complaint(cedar.omview("invite"))
     assert "read-only" in complaint(cedar.omview("leave", "--yes"))
     assert [node["name"] for node in json.loads(cedar.omview("nodes", "--json").stdout)] == ["cedar"]
+
+
+async def test_a_read_only_login_passes_on_whole_frames_so_that_a_refusal_fits_between():
+    engine, written, whole = asyncio.StreamReader(), [], frame(1, Failed("Refused", "x" * 100, ""))
+    front_end = SimpleNamespace(write=written.append, drain=lambda: asyncio.sleep(0))
+    passing = asyncio.create_task(stdio._whole_frames(engine, front_end))
+    for byte in whole * 2:
+        engine.feed_data(bytes([byte]))
+        await asyncio.sleep(0)
+    engine.feed_eof()
+    await passing
+    assert written == [whole, whole]

@@ -33,7 +33,8 @@ async def carry(read_only: bool) -> None:
             await writer.drain()
         return
     onward = _chosen(reader, to_engine, writer) if read_only else _all(reader, to_engine)
-    ways = {asyncio.create_task(onward), asyncio.create_task(_all(engine, writer))}
+    back = _whole_frames(engine, writer) if read_only else _all(engine, writer)
+    ways = {asyncio.create_task(onward), asyncio.create_task(back)}
     _, open_ways = await asyncio.wait(ways, return_when=asyncio.FIRST_COMPLETED)
     for way in open_ways:
         way.cancel()
@@ -46,6 +47,14 @@ async def _all(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> No
         while data := await reader.read(CHUNK):
             writer.write(data)
             await writer.drain()
+
+
+async def _whole_frames(engine: asyncio.StreamReader, front_end: asyncio.StreamWriter) -> None:
+    """Pass the engine's replies on frame by frame, so that a refusal is never written into the middle of one."""
+    with contextlib.suppress(ConnectionError, asyncio.IncompleteReadError):
+        while head := await engine.readexactly(HEAD.size):
+            front_end.write(head + await engine.readexactly(HEAD.unpack(head)[0]))
+            await front_end.drain()
 
 
 async def _chosen(reader: asyncio.StreamReader, engine: asyncio.StreamWriter, front_end: asyncio.StreamWriter) -> None:
