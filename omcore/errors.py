@@ -65,6 +65,7 @@ class EngineUnreachable(TransportError):
 
 OTHER_FILES, AFTER_ROUNDS = "other_files", "after_rounds"
 """Codes of failed moves: a file was missing or differed at the restore; the freeze after copying ahead was undone."""
+STREAM_CUT = "the stream was cut before its end"
 IN_A_MOMENT = "Try again in a moment."
 """The hint for a transient obstacle in a busy program.  A move retries such failures automatically a few times."""
 

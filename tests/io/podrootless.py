@@ -374,7 +374,7 @@ async def homes_files() -> None:
             for hop in range(4):
                 (place / "note").write_text(f"note {hop}\n")
                 if hop == 1:
-                    await here.open_door(str(place / "hidden"))
+                    await here.start_file_server(str(place / "hidden"))
                 if hop == 3:
                     here.home = None  # and home again
                 await job.hop()

@@ -11,10 +11,11 @@ import pytest
 
 from omcore.cluster.protocol import requests
 from omcore.common.paths import SHARED_MEMORY
-from omcore.errors import MigrationError
+from omcore.errors import IN_A_MOMENT, CheckpointFailed, MigrationError
 from omcore.host.linux.user_name import user_name
 from omcore.jobs.freeze_slots import TOGETHER_BYTES
 from omcore.jobs.runner.destination import Destination
+from omcore.jobs.runner.source import Source
 from omcore.moves.state_machine.records import CopyState
 from omcore.moves.transfer.stream import ImageSender
 from omcore.types import JobId, Step
@@ -116,5 +117,28 @@ async def test_a_move_that_is_taken_back_while_it_waits_for_its_turn_never_stopp
     assert job not in standing._now
     standing.leave(other)
     assert (await ash.client.migrate(job, "birch")).ok
+    stream.send(requests.Input(0, b"6\n"))
+    assert await ended(stream) == 6
+
+
+async def test_the_reason_of_the_source_is_reported_also_if_the_cut_stream_is_noticed_first(ash, birch, monkeypatch):
+    await pair(ash, birch)
+    stream = ash.client.run(spec("sh", "-c", "read x; exit $x"))
+    job = await attached(stream)
+    undo = Source.undo
+
+    async def refuse(*_):
+        raise CheckpointFailed("it has just opened a device", IN_A_MOMENT)
+
+    async def overtaken(self, action):
+        self.drop()
+        await until(lambda: ash.node.jobs.homes[job].machine.reason)
+        await undo(self, action)
+
+    monkeypatch.setattr(Source, "_look_again", refuse)
+    monkeypatch.setattr(Source, "undo", overtaken)
+    with pytest.raises(MigrationError, match="opened a device") as failed:
+        await ash.client.migrate(job, "birch")
+    assert IN_A_MOMENT in failed.value.hint
     stream.send(requests.Input(0, b"6\n"))
     assert await ended(stream) == 6

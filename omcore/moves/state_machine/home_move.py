@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+from omcore.errors import STREAM_CUT
 from omcore.moves.state_machine import home_doubt, home_end
 from omcore.moves.state_machine.home_core import HomeCore
 from omcore.moves.state_machine.home_state import HomeState, Sync
 from omcore.moves.state_machine.inputs import CancelRequested, MoveRequested  # fmt: skip
 from omcore.moves.state_machine.machine import Timer
 from omcore.moves.state_machine.messages import (
+    ABORTED,
     Abort,
     Adopt,
     Discarded,
@@ -325,6 +327,8 @@ def ready_late(h: HomeCore) -> None:
 
 def undone(h: HomeCore, sender: NodeId, message: Undone) -> None:
     """Finish a rollback: the source runs the job under m + 1."""
+    if h.reason == STREAM_CUT and message.reason not in ("", ABORTED):
+        h.reason = ""  # the source cut it, and the destination's report has overtaken the cause
     h.fail(message.reason or "taken back", message.hint, message.code)
     _back(h)
 

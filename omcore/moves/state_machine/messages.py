@@ -85,6 +85,10 @@ class Abort(Envelope, frozen=True, kw_only=True):
     dest: NodeId
 
 
+ABORTED = "rolled back by home"
+"""The reason in `Undone` of a source that has none of its own."""
+
+
 class Undone(Envelope, frozen=True, kw_only=True):
     """source -> home and dest (home relays): the source runs as epoch + 1; the dest must delete."""
 

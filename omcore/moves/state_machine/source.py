@@ -21,6 +21,7 @@ from omcore.moves.state_machine.inputs import (
 )  # fmt: skip
 from omcore.moves.state_machine.machine import Timer
 from omcore.moves.state_machine.messages import (
+    ABORTED,
     Abort,
     Drop,
     Dropped,
@@ -197,7 +198,7 @@ def undo_frozen(p: ParticipantCore, sender: NodeId, message: Abort | Voided) -> 
     elif isinstance(message, Abort) and r.killed:
         p.aborted = True  # the dest may hold a pod by now: it must be dead before this one is restored
     elif isinstance(message, Abort):
-        undo(p, "rolled back by home")
+        undo(p, ABORTED)
     elif message.session == r.session and sender == r.peer:
         undo(p, message.reason or "the destination gave it back", message.hint, message.code)
     else:
@@ -226,7 +227,7 @@ def dest_gone(p: ParticipantCore, sender: NodeId, message: NoCopy) -> None:
     """SEALED, killed and aborted by home: the dest holds nothing, so this copy is restored."""
     r = p.held
     if p.aborted and r.killed and message.epoch == r.move and message.session == r.session:
-        undo(p, "rolled back by home")
+        undo(p, ABORTED)
 
 
 def undo_late(p: ParticipantCore) -> None:
@@ -293,7 +294,7 @@ def abort_running(p: ParticipantCore, sender: NodeId, message: Abort) -> None:
         stone = Tombstone(message.epoch, Fate.UNDONE, message.dest, message.session)
         marked = replace(r, peer=stone.peer, session=stone.session).bury(Fate.UNDONE, message.epoch)
         p.write(replace(marked, epoch=message.epoch.undone, peer=None, session=None))
-        said = Undone(job=p.job, epoch=message.epoch, session=message.session, reason="rolled back by home")
+        said = Undone(job=p.job, epoch=message.epoch, session=message.session, reason=ABORTED)
         p.send(r.authority, said)
         p.send(message.dest, said)
     else:

@@ -26,6 +26,8 @@ import struct
 from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
+from omcore.errors import STREAM_CUT
+
 HELLO, READY, MANIFEST, DATA, END, DONE, GROWING, GROWN, PACKED, PAGES, CLOSE, PATCH, STORED = range(1, 14)
 TO_DEST, TO_SOURCE = 0, 1
 STREAM = 0
@@ -135,7 +137,7 @@ class TransferConnection:
         except BlockingIOError:
             raise TransferError("the other end has stopped reading") from None
         except ConnectionError:
-            raise TransferError("the stream was cut before its end") from None
+            raise TransferError(STREAM_CUT) from None
 
     def receive(self, *kinds: int) -> tuple[int, memoryview]:
         """Return the next frame, which must be one of `kinds`; the content is valid until the next call."""
@@ -158,9 +160,9 @@ class TransferConnection:
             except BlockingIOError:
                 raise TransferError("the transfer has stalled") from None
             except ConnectionError:
-                raise TransferError("the stream was cut before its end") from None
+                raise TransferError(STREAM_CUT) from None
             if count == 0:
-                raise TransferError("the stream was cut before its end")
+                raise TransferError(STREAM_CUT)
             view = view[count:]
 
 
