@@ -12,12 +12,33 @@ from omcore.host.linux import procfs, ptrace
 from omcore.host.linux.thread_hold import ThreadHold
 from omcore.pods.shim import criu_images, processes
 from omcore.pods.shim.carried import stops
+from omcore.pods.shim.carried.kind import Kind, Tree
 
 SAVED = 3
 Mask = list[int]
 """A process, one of its threads, and the signals that this thread blocks."""
 _HELD = ptrace.ALL_SIGNALS & ~(1 << processes.SIGCONT - 1)  # CRIU cannot restore a blocked SIGCONT that is pending
 _MASKS = {3: 5, 5: 6}  # the field blk_sigset in the parts tc and thread_core of core_entry, in CRIU's images/core.proto
+
+
+class SignalMasks(Kind):
+    """The signal masks of the threads that are restored with their signals blocked."""
+
+    def __init__(self) -> None:
+        self._masks: list[Mask] = []
+
+    def save(self, tree: Tree) -> None:
+        """Save the true masks."""
+        tree.saved["masks"] = look(tree.tasks)
+
+    def before_restore(self, tree: Tree) -> None:
+        """Block the signals in the images."""
+        self._masks = tree.rows("masks", SAVED)
+        block(tree.images, self._masks)
+
+    def give(self, tree: Tree) -> None:
+        """Put the true masks back."""
+        unblock(self._masks)
 
 
 def look(found: list[processes.Task]) -> list[Mask]:

@@ -10,6 +10,7 @@ import os
 
 from omcore.host.linux import procfs
 from omcore.pods.shim import criu_images
+from omcore.pods.shim.carried.kind import Tree
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -20,6 +21,12 @@ if TYPE_CHECKING:
 _MOST_ENTRIES = 30_000  # looked at for names: some 30 ms, while the job runs
 _CACHE = "irmap-cache"
 _MAGIC = (0x55105940).to_bytes(4, "little") + (0x57004059).to_bytes(4, "little")
+
+
+def prepare_images(tree: Tree) -> None:
+    """Give an ordinary user's CRIU the paths of the files that a tree watches."""
+    if tree.rootless and (wanted := watched(tree.pids)):
+        write(tree.images, names(wanted, tree.pids))
 
 
 def watched(pids: Iterable[int]) -> set[Key]:

@@ -17,6 +17,7 @@ import struct
 from omcore.host.linux import procfs
 from omcore.pods.shim import criu_images, processes
 from omcore.pods.shim.carried import short_calls
+from omcore.pods.shim.carried.kind import Kind, Tree
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -61,6 +62,26 @@ Call = tuple[int, list[int]]
 """A system call's number and its first four arguments."""
 Seen = tuple[tuple[int, ...], ...]
 """Rows of a thread, the number of its call, and those arguments."""
+
+
+class InterruptedCalls(Kind):
+    """The calls that are repaired when a tree is resumed."""
+
+    def __init__(self) -> None:
+        self.waits = Waits()
+        self._threads: list[int] = []
+
+    def fix_images(self, tree: Tree) -> None:
+        """Find the interrupted threads by their saved registers."""
+        self._threads = note(tree.images, self.waits)
+
+    def save(self, tree: Tree) -> None:
+        """Save the call and the deadline of each interrupted thread."""
+        tree.saved["waits"] = self.waits.save(self._threads)
+
+    def load(self, tree: Tree) -> None:
+        """Read the saved calls."""
+        self.waits = Waits.load(tree.rows("waits", SAVED), tree.clock)
 
 
 def before_freeze(pids: Iterable[int]) -> Seen:

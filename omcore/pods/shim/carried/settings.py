@@ -24,6 +24,7 @@ from omcore.host.linux.thread_settings import (
 )
 from omcore.pods.shim import criu_images
 from omcore.pods.shim.carried.holding import have_it_call
+from omcore.pods.shim.carried.kind import Kind, Tree
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -33,6 +34,26 @@ if TYPE_CHECKING:
 __all__ = ["CPUS", "IO", "OOM", "SCHEDULER", "Missing", "Settings", "give", "load", "look", "of_tree", "usual"]
 
 _THREAD, _SCHEDULING = 5, (3, 4, 5)  # of core_entry in CRIU's images/core.proto; nice, policy and priority in it
+
+
+class ThreadSettings(Kind):
+    """The settings of a tree's threads.  `CarriedState` reads them before all other state, and applies them last."""
+
+    def __init__(self) -> None:
+        self.wanted: dict[int, Settings] = {}
+
+    def fix_images(self, tree: Tree) -> None:
+        """Keep an ordinary user's CRIU from setting priorities too early."""
+        if tree.rootless:
+            hold_back_priorities(tree.images, self.wanted, tree.tasks)
+
+    def save(self, tree: Tree) -> None:
+        """Save the settings by thread."""
+        tree.saved["settings"] = {str(thread): values for thread, values in self.wanted.items()}
+
+    def load(self, tree: Tree) -> None:
+        """Read the saved settings."""
+        self.wanted = load(tree.saved.get("settings", {}))
 
 
 def of_tree(pids: Iterable[int], usual: Settings) -> dict[int, Settings]:

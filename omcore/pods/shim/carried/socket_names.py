@@ -20,6 +20,7 @@ import sys
 
 from omcore.host.linux import procfs
 from omcore.pods.shim import criu_images
+from omcore.pods.shim.carried.kind import Kind, Tree
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -33,6 +34,45 @@ Names = dict[str, int]
 
 class NameTaken(ValueError):
     """The copy needs a name that another program uses."""
+
+
+class SocketNames(Kind):
+    """The files of a tree's unix sockets."""
+
+    def __init__(self) -> None:
+        self._names: Names = {}
+        self._namesakes: dict[str, int] = {}
+        self._forbidden: list[str] = []
+
+    def save(self, tree: Tree) -> None:
+        """Save what identifies each file."""
+        tree.saved["socket_names"] = self._names = look(tree.images, tree.pids)
+        tree.saved["socket_times"] = change_times(self._names)
+
+    def before_restore(self, tree: Tree) -> None:
+        """Set aside the files that CRIU would delete."""
+        self._names = load(tree.saved.get("socket_names", {}))
+        if not tree.last_copy:
+            check_numbers(self._names, load(tree.saved.get("socket_times", {})))
+        files = in_the_way(tree.images, self._names)
+        in_use = used_by_others(self._names) | files
+        self._names, self._forbidden = self._names | in_use, [] if tree.last_copy else list(in_use)
+        self._namesakes = keep(self._names, files)
+
+    def give(self, tree: Tree) -> None:
+        """Refuse a copy that has taken another program's name, and put back the files that it has not replaced."""
+        check_unbound(self._forbidden, self._names)
+        make_again(self._names, self._namesakes)
+
+    def before_resume(self, tree: Tree) -> None:
+        """Delete the files that the copy has replaced."""
+        forget(self._names)
+
+    def roll_back(self, tree: Tree) -> None:
+        """Put back the files that were set aside."""
+        put_back(self._names)
+
+    drop_copy = roll_back
 
 
 def look(images: int, pids: list[int]) -> Names:

@@ -18,6 +18,7 @@ from omcore.host.linux import procfs, syscalls
 from omcore.host.linux.ptrace import SeizeError
 from omcore.pods.shim import criu_images
 from omcore.pods.shim.carried import clocks, in_child
+from omcore.pods.shim.carried.kind import Kind, Tree
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -27,6 +28,29 @@ SWITCH = b"OMVIEW_START_TIMES"
 """In the environment of a process: 1 keeps the start times of its job, 0 does not."""
 _READERS = (b"/libjava.so", b"/_psutil_linux", b"/libcoreclr.so")
 _SECOND = 1_000_000_000
+
+
+class StartTimes(Kind):
+    """The start times of a tree's processes."""
+
+    def __init__(self) -> None:
+        self._saved: Any = {}
+
+    def save(self, tree: Tree) -> None:
+        """Save the times, if the job keeps them."""
+        tree.saved["starts"] = look(tree.root, tree.pids)
+
+    def load(self, tree: Tree) -> None:
+        """Read the saved times."""
+        self._saved = tree.saved.get("starts")
+
+    def give(self, tree: Tree) -> None:
+        """Show the old times in files that are opened from now on."""
+        give(self._saved)
+
+    def before_resume(self, tree: Tree) -> None:
+        """Show the old times in files that are already open."""
+        before_resume(self._saved)
 
 
 def kept(pids: list[int]) -> bool:

@@ -1,6 +1,6 @@
 """What omview carries beside CRIU's images, in the same way for a whole job, a part and an adopted process.
 
-The steps, in their order:
+`CarriedState` lists the kinds of state, and takes each through the steps of `kind.Kind`:
 
     at the source       `collect` and `prepare_images` before CRIU runs; `fix_images` and `save` after it
     at the destination  `load` and `give` on the restored, stopped copy; `before_resume` when it may run
@@ -21,7 +21,6 @@ from omcore.pods.shim.carried import (
     labels,
     listings,
     loopback,
-    reuse,
     settings,
     socket_names,
     start_times,
@@ -40,16 +39,19 @@ from omcore.pods.shim.carried.descriptors import (
     nfs_links,
     proc_files,
     proc_reads,
+    reuse,
     terminal_files,
     unix_connections,
     unread_pipes,
 )
 from omcore.pods.shim.carried.interrupted_calls import Waits
+from omcore.pods.shim.carried.kind import Entry, Kind, Pids, Step, Tree, UndoneEntry
 from omcore.pods.shim.carried.memory.state import Memory
 from omcore.pods.shim.proof.check import Original
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
+    from collections.abc import Callable
     from typing import Any
 
     from omcore.pods.shim.carried.clocks import Clock
@@ -74,52 +76,73 @@ class CarriedState:
         self.frozen = frozen  # a cgroup holds the original, so that it cannot make calls for us
         self.memory = Memory(rootless)
         self._original = Original(rootless, verify)
-        self.asleep: list[int] = []  # processes that the user had stopped
-        self.owed: list[int] = []  # processes that had a SIGCONT pending
-        self.trapless: list[int] = []  # processes that ignore SIGTRAP
         self.reports = stop_reports.StopReports()
-        self.waits = Waits()
-        self.settings: dict[int, settings.Settings] = {}
-        self._limits: list[list[int]] = []
-        self._timer_fds: list[tuple[int, int]] = []
-        self._timers: list[timers.Timer] = []
-        self._listings: list[listings.Listing] = []
-        self._epolls: list[epoll_sets.Row] = []
-        self._leases: list[leases.Lease] = []
-        self._attributes: deleted_files.Attributes = {}
-        self._masks: list[early_signals.Mask] = []
-        self._reuse: list[reuse.Row] = []
-        self._options: list[list[Any]] = []
-        self._socket_names: socket_names.Names = {}
-        self._namesakes: dict[str, int] = {}
-        self._forbidden_names: list[str] = []
-        self._readers: list[named_pipes.Reader] = []
-        self._unread_pipes: list[list[Any]] = []
-        self._datagrams: list[list[Any]] = []
-        self._links: list[bytes] = []
-        self._positions: proc_reads.Positions = set()
-        self._starts: Any = {}
-        self._restarted: list[int] = []  # threads whose call is repaired when the job is resumed
+        self._asleep = stop_reports.UserStops()
+        self._owed = Pids("owed", lambda tree: waking.owed(tree.tasks))
+        self._trapless = Pids("trapless", lambda tree: ignored_traps.find(tree.pids))
+        self._calls = interrupted_calls.InterruptedCalls()
+        self._settings = settings.ThreadSettings()
+        self._kinds = self._list_kinds()
+
+    def _list_kinds(self) -> list[Kind]:
+        """Return all kinds of state.  Every step takes them in this order."""
+        memory, original = self.memory, self._original  # a closure over `self` would be a reference cycle
+
+        def save_memory(tree: Tree) -> None:
+            tree.saved |= memory.save(tree.images, original.mappings(tree.tasks), tree.frozen)
+
+        return [
+            Step(Kind.fix_images, lambda tree: memory.correct_names(tree.images, tree.pids)),
+            Step(Kind.before_restore, lambda tree: memory.exits.disarm_images(tree.images, tree.saved)),
+            Step(Kind.save, lambda tree: proc_files.correct_names(tree.images, tree.pids)),
+            Step(Kind.save, _save_identities),
+            early_signals.SignalMasks(),
+            Entry("limits", lambda tree: limits.look(tree.living), limits.give, limits.SAVED),
+            Entry("listings", lambda tree: listings.look(tree.pids), listings.go_on, listings.SAVED),
+            socket_names.SocketNames(),
+            nfs_links.NfsLinks(),  # after the socket names, which may refuse a restore; before rollbacks that may fail
+            UndoneEntry("reuse", lambda tree: reuse.look(tree.pids), reuse.give, reuse.SAVED),
+            timers.Timers(),
+            self._asleep,
+            self._owed,
+            self.reports,
+            self._trapless,
+            self._calls,
+            Step(Kind.prepare_images, inotify.prepare_images),
+            Step(Kind.fix_images, lambda tree: stops.drop_continue(tree.images)),
+            Step(Kind.fix_images, lambda tree: alarms.keep(tree.images, tree.living, tree.frozen)),
+            Step(Kind.fix_images, lambda tree: unix_connections.fix_images(tree.images)),
+            self._settings,
+            Step(Kind.fix_images, lambda tree: labels.drop(tree.images, labels.own())),
+            Entry("attributes", lambda tree: deleted_files.look(tree.pids), deleted_files.give),
+            Entry("leases", lambda tree: leases.take_out(tree.images), leases.break_again, leases.SAVED),
+            named_pipes.PipeEnds(),
+            Entry("unread_pipes", lambda tree: unread_pipes.look(tree.pids), unread_pipes.give),
+            Entry("datagrams", lambda tree: datagrams.look(tree.pids), datagrams.give),
+            # After the datagrams, which UDP_SEGMENT would cut.  Undone, as a peek at unread bytes advances SO_PEEK_OFF.
+            UndoneEntry("socket_options", lambda tree: socket_options.look(tree.pids), socket_options.give),
+            Entry("epolls", _epoll_sets, epoll_sets.give, epoll_sets.SAVED),
+            start_times.StartTimes(),
+            Step(Kind.save, save_memory),
+            proc_reads.ProcReads(),  # last: it may refuse, and the kinds above repair what CRIU did to the original
+        ]
+
+    def _run(self, step: Callable[[Kind, Tree], None], **known: Any) -> None:
+        tree = Tree(self.root, self.rootless, self.frozen, **known)
+        for kind in self._kinds:
+            getattr(kind, step.__name__)(tree)
 
     # -- at the source
 
     def collect(self, found: list[processes.Task], waits: Waits, usual: settings.Settings) -> None:
         """Record the process state that a stop would hide or change; the tree may still be running."""
-        pids = [task.pid for task in found]
-        self.waits = waits
-        self.settings = settings.of_tree(pids, usual)
-        self._timer_fds = timers.find(pids)
-        self.asleep, self.owed = processes.stopped_by_user(found), waking.owed(found)
-        self.reports.collect(found)
-        self._positions = proc_reads.at_rest(found)
-        self.trapless = ignored_traps.find(pids)
+        self._calls.waits = waits
+        self._settings.wanted = settings.of_tree([task.pid for task in found], usual)
+        self._run(Kind.collect, tasks=found)
 
     def prepare_images(self, images: int, found: list[processes.Task]) -> None:
         """Write what CRIU must find among the images when it starts."""
-        pids = [task.pid for task in found]
-        stop_reports.make_plain([] if self.frozen else self.asleep)
-        if self.rootless and (watched := inotify.watched(pids)):
-            inotify.write(images, inotify.names(watched, pids))
+        self._run(Kind.prepare_images, tasks=found, images=images)
 
     def look_at_original(self, found: list[processes.Task], early: bool = False) -> None:
         """Take the fingerprint of the stopped tree.  Only the first call counts, and `save` makes one.
@@ -128,67 +151,30 @@ class CarriedState:
         """
         if not self._original.seen:
             self._original.look(found, early)
-            pids = [task.pid for task in found]
-            self._reuse, self._options = reuse.look(pids), socket_options.look(pids)
+            self._run(Kind.look_at_original, tasks=found)
 
     def fix_images(self, images: int, found: list[processes.Task]) -> None:
         """Correct the images that CRIU has written."""
-        self.memory.correct_names(images, [task.pid for task in found])
-        self._links = nfs_links.make_unique(images)
-        self._restarted = interrupted_calls.note(images, self.waits)
-        stops.drop_continue(images)
-        alarms.keep(images, [task.pid for task in found if not task.ended], self.frozen)
-        unix_connections.fix_images(images)
-        if self.rootless:
-            settings.hold_back_priorities(images, self.settings, found)
-        labels.drop(images, labels.own())
+        self._run(Kind.fix_images, tasks=found, images=images)
 
     def save(self, images: int, found: list[processes.Task], clock: Clock, own: dict[str, Any]) -> int:
         """Write the fingerprint and relay.img for the stopped tree, and return the size of all images.
 
         `own` has the caller's entries: at least "relay" and "last".  The defaults are those of a tree without a pod.
         """
-        pids = [task.pid for task in found]
         self.look_at_original(found)
         self._original.write(images, found)
-        proc_files.correct_names(images, pids)
-        self._socket_names = socket_names.look(images, pids)
         state: dict[str, Any] = {
             "version": 1,
             "root": self.root,
-            "pids": processes.numbers(found),
-            "papers": processes.credentials(found),
             "outsider": True,
             "stopped": 0,
             "orphans": True,  # it takes in daemons from now on, as the roots of other jobs do
             "tcp": "",
             "lazy": False,
             "connections": [],
-            "asleep": self.asleep,
-            "owed": [[pid] for pid in self.owed],
-            "trapless": [[pid] for pid in self.trapless],
-            "waits": self.waits.save(self._restarted),
-            "settings": {str(thread): values for thread, values in self.settings.items()},
-            "limits": limits.look([task.pid for task in found if not task.ended]),
-            "timers": timers.look(self._timer_fds, clock),
-            "listings": listings.look(pids),
-            "leases": leases.take_out(images),
-            "attributes": deleted_files.look(pids),
-            "masks": early_signals.look(found),
-            "reuse": self._reuse,
-            "socket_options": self._options,
-            "socket_names": self._socket_names,
-            "socket_times": socket_names.change_times(self._socket_names),
-            "readers": named_pipes.look(images, pids),
-            "writers": named_pipes.without_reader(pids),
-            "unread_pipes": unread_pipes.look(pids),
-            "datagrams": datagrams.look(pids),
-            "reports": self.reports.save(),
-            "epolls": epoll_sets.look(pids, images, lambda: _beside(self.root)),
-            "starts": start_times.look(self.root, pids),
-            **self.memory.save(images, self._original.mappings(found), self.frozen),
         }
-        proc_reads.check(found, self._positions)  # last: the steps above also repair what CRIU did to the original
+        self._run(Kind.save, tasks=found, images=images, clock=clock, saved=state)
         state |= own
         state |= _finished_connections(found, state)
         if state["unreadable"] or any(data for *_, data in state["unread_pipes"]):
@@ -198,10 +184,7 @@ class CarriedState:
 
     def roll_back(self) -> None:
         """Undo what the dump, or the restore of a copy, has changed for the original."""
-        nfs_links.remove(self._links)
-        reuse.give(self._reuse)
-        socket_options.give(self._options)  # a peek at unread bytes advances SO_PEEK_OFF
-        socket_names.put_back(self._socket_names)
+        self._run(Kind.roll_back)
 
     # -- at the destination
 
@@ -210,69 +193,60 @@ class CarriedState:
 
         `last_copy`: to refuse the restore would lose the job.
         """
-        self.memory.exits.disarm_images(images, saved)
-        self._masks = criu_images.rows(saved.get("masks", []), early_signals.SAVED)
-        early_signals.block(images, self._masks)
-        self._socket_names = socket_names.load(saved.get("socket_names", {}))
-        if not last_copy:
-            socket_names.check_numbers(self._socket_names, socket_names.load(saved.get("socket_times", {})))
-        files = socket_names.in_the_way(images, self._socket_names)
-        in_use = socket_names.used_by_others(self._socket_names) | files
-        self._socket_names, self._forbidden_names = self._socket_names | in_use, [] if last_copy else list(in_use)
-        self._namesakes = socket_names.keep(self._socket_names, files)
-        self._links = nfs_links.prepare(images)
+        self._run(Kind.before_restore, images=images, saved=saved, last_copy=last_copy)
 
     def drop_copy(self) -> None:
         """Remove NFS links and put socket files back, after a restored copy has been killed."""
-        nfs_links.remove(self._links)
-        socket_names.put_back(self._socket_names)
+        self._run(Kind.drop_copy)
 
     def load(self, saved: dict[str, Any], clock: Clock) -> None:
         """Load the carried state from relay.img; an older engine writes fewer entries."""
-        self.asleep = saved["asleep"]
-        self.owed = [pid for (pid,) in criu_images.rows(saved.get("owed", []), 1)]
-        self.trapless = [pid for (pid,) in criu_images.rows(saved.get("trapless", []), 1)]
-        self.waits = Waits.load(criu_images.rows(saved.get("waits", []), interrupted_calls.SAVED), clock)
-        self.settings = settings.load(saved.get("settings", {}))
-        self._limits = criu_images.rows(saved.get("limits", []), limits.SAVED)
-        self._timers = criu_images.rows(saved.get("timers", []), timers.SAVED)
-        self._listings = criu_images.rows(saved.get("listings", []), listings.SAVED)
-        self._reuse = criu_images.rows(saved.get("reuse", []), reuse.SAVED)
-        self._options = saved.get("socket_options", [])
-        self.reports.load(saved.get("reports", {}))
-        self._epolls = criu_images.rows(saved.get("epolls", []), epoll_sets.SAVED)
-        self._leases = criu_images.rows(saved.get("leases", []), leases.SAVED)
-        self._attributes = saved.get("attributes", {})
-        self._readers = criu_images.rows(saved.get("readers", []) + saved.get("writers", []), named_pipes.SAVED)
-        self._unread_pipes = saved.get("unread_pipes", [])
-        self._datagrams = saved.get("datagrams", [])
-        self._starts = saved.get("starts")
+        self._run(Kind.load, saved=saved, clock=clock)
 
     def give(self, missing: settings.Missing) -> None:
         """Give the restored copy what CRIU has left out; `missing` remembers what this node cannot give."""
-        early_signals.unblock(self._masks)
-        limits.give(self._limits)
-        listings.go_on(self._listings)
-        reuse.give(self._reuse)
-        socket_names.check_unbound(self._forbidden_names, self._socket_names)
-        socket_names.make_again(self._socket_names, self._namesakes)
-        self.reports.give()
-        deleted_files.give(self._attributes)
-        leases.break_again(self._leases)
-        named_pipes.give(self._readers)
-        unread_pipes.give(self._unread_pipes)
-        datagrams.give(self._datagrams)
-        socket_options.give(self._options)  # afterwards: UDP_SEGMENT would cut those datagrams
-        epoll_sets.give(self._epolls)
-        start_times.give(self._starts)
+        self._run(Kind.give)
         for thread, wanted in self.settings.items():
             missing.note(thread, settings.give(thread, wanted))
 
     def before_resume(self, clock: Clock) -> None:
         """Finish socket files, timers and start times at the last moment before the copy resumes."""
-        socket_names.forget(self._socket_names)
-        timers.set_again(self._timers, clock)
-        start_times.before_resume(self._starts)
+        self._run(Kind.before_resume, clock=clock)
+
+    # -- for the code that stops and resumes the tree
+
+    @property
+    def asleep(self) -> list[int]:
+        """The processes that the user had stopped."""
+        return self._asleep.pids
+
+    @property
+    def owed(self) -> list[int]:
+        """The processes that had a SIGCONT pending."""
+        return self._owed.pids
+
+    @property
+    def trapless(self) -> list[int]:
+        """The processes that ignore SIGTRAP."""
+        return self._trapless.pids
+
+    @property
+    def waits(self) -> Waits:
+        """The blocking call of each thread."""
+        return self._calls.waits
+
+    @property
+    def settings(self) -> dict[int, settings.Settings]:
+        """The settings of each thread that differ from the shim's."""
+        return self._settings.wanted
+
+
+def _save_identities(tree: Tree) -> None:
+    tree.saved.update(pids=processes.numbers(tree.tasks), papers=processes.credentials(tree.tasks))
+
+
+def _epoll_sets(tree: Tree) -> list[epoll_sets.Row]:
+    return epoll_sets.look(tree.pids, tree.images, lambda: _beside(tree.root))
 
 
 def _finished_connections(found: list[processes.Task], state: dict[str, Any]) -> dict[str, Any]:

@@ -16,11 +16,8 @@ from omcore.host.linux.ptrace import SeizeError
 from omcore.host.linux.thread_hold import ThreadHold
 from omcore.pods.shim import criu_images, processes
 from omcore.pods.shim.carried import holding, stops
+from omcore.pods.shim.carried.kind import Kind, Tree
 from omcore.pods.shim.processes import SIGCHLD, SIGSTOP
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from typing import Any
 
 _FROM_TERMINAL = (20, 21, 22)  # SIGTSTP, SIGTTIN, SIGTTOU
 _EXIT_CODE = 52  # field of /proc/PID/stat: the stop signal, until the parent has collected it
@@ -28,7 +25,7 @@ _SHOWN_SINCE = (5, 17)
 _WALL = 0x40000000
 
 
-class StopReports:
+class StopReports(Kind):
     """The pending wait() reports of a process tree.  None is kept for its root, whose parent will be the next shim."""
 
     def __init__(self) -> None:
@@ -38,9 +35,9 @@ class StopReports:
         self._stopped: list[list[int]] = []  # PID; the signal to report, 0 if collected; whether SIGCHLD was pending
         self._told: dict[int, bool] = {}
 
-    def collect(self, found: list[procfs.Stat]) -> None:
+    def collect(self, tree: Tree) -> None:
         """Record a tree's pending wait() reports and blocked stop signals, before it is stopped."""
-        pids = {task.pid for task in found}
+        found, pids = tree.tasks, set(tree.pids)
         children = [task for task in found if task.ppid in pids and not task.ended]
         self._told = {task.pid: processes.pending(task.ppid, SIGCHLD) for task in children if task.state == "T"}
         self.continued = _continued([task.pid for task in found if task.ppid > 1 and task.state not in "TZX"])
@@ -49,8 +46,8 @@ class StopReports:
             [task.pid, number] for task in found for number in processes.held_back(task.pid, _FROM_TERMINAL)
         ]
 
-    def save(self) -> dict[str, list[list[int]]]:
-        """Return the wait() reports for relay.img; a dump does not change the report of a stopped child."""
+    def save(self, tree: Tree) -> None:
+        """Save the wait() reports; a dump does not change the report of a stopped child."""
         shown = tuple(int(part) for part in os.uname().release.partition("-")[0].split(".")[:2]) >= _SHOWN_SINCE
         stopped = [
             [task.pid, task.field(_EXIT_CODE) if shown else SIGSTOP, int(self._told[task.pid])]
@@ -58,11 +55,11 @@ class StopReports:
         ]
         listed = {"continued": self.continued, "heard": self.news.heard, "unread": self.news.unread}
         rows = {name: [[pid] for pid in pids] for name, pids in listed.items()}
-        return {"stopped": stopped, "pending": self.pending, **rows}
+        tree.saved["reports"] = {"stopped": stopped, "pending": self.pending, **rows}
 
-    def load(self, saved: Any) -> None:
+    def load(self, tree: Tree) -> None:
         """Load the wait() reports from relay.img; raises ValueError."""
-        if not isinstance(saved, dict):
+        if not isinstance(saved := tree.saved.get("reports", {}), dict):
             raise ValueError("the stop reports are damaged")
         self._stopped = criu_images.rows(saved.get("stopped", []), 3)
         self.continued, self.news.heard, self.news.unread = (
@@ -72,7 +69,7 @@ class StopReports:
         if any(not 1 < pid < 1 << 31 or number not in _FROM_TERMINAL for pid, number in self.pending):
             raise ValueError("the stop reports are damaged")
 
-    def give(self) -> None:
+    def give(self, tree: Tree) -> None:
         """Correct the wait() reports of a restored, stopped tree; raises OSError or ValueError."""
         untold = set()
         try:
@@ -93,6 +90,29 @@ class StopReports:
                         stops.drop_child_signal(parent, self.news)
         except SeizeError as error:
             raise ValueError(f"a stopped child cannot be restored: {error}") from error
+
+
+class UserStops(Kind):
+    """The processes that the user had stopped, and that stay stopped after the move."""
+
+    def __init__(self) -> None:
+        self.pids: list[int] = []
+
+    def collect(self, tree: Tree) -> None:
+        """Find the stopped processes."""
+        self.pids = processes.stopped_by_user(tree.tasks)
+
+    def prepare_images(self, tree: Tree) -> None:
+        """Prepare the stopped processes for CRIU, unless a cgroup holds them."""
+        make_plain([] if tree.frozen else self.pids)
+
+    def save(self, tree: Tree) -> None:
+        """Save the PIDs."""
+        tree.saved["asleep"] = self.pids
+
+    def load(self, tree: Tree) -> None:
+        """Read the PIDs."""
+        self.pids = tree.saved["asleep"]
 
 
 def _continued(pids: list[int]) -> list[int]:

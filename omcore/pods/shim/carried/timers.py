@@ -12,6 +12,7 @@ import time
 
 from omcore.host.linux import procfs, syscalls
 from omcore.pods.shim import processes
+from omcore.pods.shim.carried.kind import Kind, Tree
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -26,6 +27,30 @@ _CANCELLED_WHEN_SET = 2  # TFD_TIMER_CANCEL_ON_SET: it ends, too, when somebody 
 SAVED = 7
 Timer = list[int]
 """PID, descriptor, clock, flags, next expiry on that clock (0: never), interval, and unread expirations."""
+
+
+class Timers(Kind):
+    """The timerfd timers of a tree."""
+
+    def __init__(self) -> None:
+        self._fds: list[tuple[int, int]] = []
+        self._timers: list[Timer] = []
+
+    def collect(self, tree: Tree) -> None:
+        """Find the descriptors."""
+        self._fds = find(tree.pids)
+
+    def save(self, tree: Tree) -> None:
+        """Save when each timer expires."""
+        tree.saved["timers"] = look(self._fds, tree.clock)
+
+    def load(self, tree: Tree) -> None:
+        """Read the saved timers."""
+        self._timers = tree.rows("timers", SAVED)
+
+    def before_resume(self, tree: Tree) -> None:
+        """Rearm the timers."""
+        set_again(self._timers, tree.clock)
 
 
 def find(pids: Iterable[int]) -> list[tuple[int, int]]:

@@ -13,6 +13,7 @@ import stat
 
 from omcore.host.linux import procfs
 from omcore.pods.shim import criu_images, processes
+from omcore.pods.shim.carried.kind import Kind, Tree
 
 SAVED = 4
 Reader = list[int]
@@ -24,6 +25,25 @@ _KIND, _ID, _AS_REGULAR, _AS_FIFO = 1, 2, 3, 17  # fields of file_entry
 _PATH_ID = 3  # of fifo_entry
 _FLAGS, _POSITION, _NO_POSITION = 2, 3, 2**64 - 1  # of reg_file_entry
 _FD_ID, _FD_KIND, _FD_NUMBER = 1, 3, 4  # of fdinfo_entry
+
+
+class PipeEnds(Kind):
+    """The readers that still wait for a writer, and the writers that have no reader left."""
+
+    def __init__(self) -> None:
+        self._ends: list[Reader] = []
+
+    def save(self, tree: Tree) -> None:
+        """Save the readers and the writers."""
+        tree.saved.update(readers=look(tree.images, tree.pids), writers=without_reader(tree.pids))
+
+    def load(self, tree: Tree) -> None:
+        """Read both into one list."""
+        self._ends = tree.rows("readers", SAVED) + tree.rows("writers", SAVED)
+
+    def give(self, tree: Tree) -> None:
+        """Restore blocking modes and pipe sizes."""
+        give(self._ends)
 
 
 def look(images: int, pids: list[int]) -> list[Reader]:

@@ -9,10 +9,32 @@ from __future__ import annotations
 import os
 
 from omcore.pods.shim import criu_images
+from omcore.pods.shim.carried.kind import Kind, Tree
 
 _FILES, _REMAPS = "files.img", "remap-fpath.img"
 _ORIGINAL, _REMAP, _KIND, _LINKED = 1, 2, 3, 0  # in CRIU's images/remap-file-path.proto
 _AS_REGULAR, _ID, _NAME = 3, 1, 6  # a field of file_entry, and those of the reg_file_entry in it
+
+
+class NfsLinks(Kind):
+    """The links that one dump or restore has made."""
+
+    def __init__(self) -> None:
+        self._links: list[bytes] = []
+
+    def fix_images(self, tree: Tree) -> None:
+        """Rename CRIU's links."""
+        self._links = make_unique(tree.images)
+
+    def before_restore(self, tree: Tree) -> None:
+        """Recreate the links that are missing."""
+        self._links = prepare(tree.images)
+
+    def roll_back(self, tree: Tree) -> None:
+        """Delete the links."""
+        remove(self._links)
+
+    drop_copy = roll_back
 
 
 def make_unique(images: int) -> list[bytes]:

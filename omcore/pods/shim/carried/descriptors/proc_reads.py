@@ -7,6 +7,7 @@ open and rewind them for each read, so a position counts only if it has changed 
 from __future__ import annotations
 
 from omcore.host.linux import procfs
+from omcore.pods.shim.carried.kind import Kind, Tree
 
 Positions = set[tuple[int, int, str, str]]
 _LONG = ("/maps", "/smaps")  # on a busy node a reader may get no further between our two looks
@@ -14,6 +15,21 @@ _LONG = ("/maps", "/smaps")  # on a busy node a reader may get no further betwee
 
 class HalfRead(ValueError):
     """The tree cannot move right now, because a process is partway through reading a /proc file."""
+
+
+class ProcReads(Kind):
+    """The positions of a tree's open /proc files."""
+
+    def __init__(self) -> None:
+        self._before: Positions = set()
+
+    def collect(self, tree: Tree) -> None:
+        """Record the positions before the freeze."""
+        self._before = at_rest(tree.tasks)
+
+    def save(self, tree: Tree) -> None:
+        """Refuse the dump if a position has changed."""
+        check(tree.tasks, self._before)
 
 
 def at_rest(found: list[procfs.Stat]) -> Positions:
