@@ -11,7 +11,6 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Protocol
 
-from omcore.common.paths import is_tmpfs
 from omcore.engine.runtime.context import Context
 from omcore.host.criu import Criu
 from omcore.host.sensors.host import HostSensor
@@ -22,7 +21,7 @@ from omcore.jobs.freeze_slots import FreezeSlots
 from omcore.jobs.grants import Grants
 from omcore.jobs.image_cleanup import ImageCleanup
 from omcore.jobs.known_settings import KnownSettings
-from omcore.jobs.store import HomeStore, PodFiles, RecordStore, incarnation
+from omcore.jobs.store import HomeStore, PodFiles, RecordStore, incarnation, volatile_directory
 from omcore.jobs.usage import UsageMeter
 from omcore.moves.preflight.compatibility import this_machine
 from omcore.moves.state_machine.messages import Message, Prepare
@@ -154,12 +153,11 @@ class JobContext:
         self.events = events
         paths = context.paths
         self.homes_store = HomeStore(paths.state)
-        # A record describes a pod, so it must not survive a reboot, as it would on a disk.
-        mortal = paths.runtime if is_tmpfs(paths.runtime) else images
-        self.records = RecordStore(mortal, images)
+        volatile = volatile_directory(paths.runtime, images)
+        self.records = RecordStore(volatile, images)
         self.grants = Grants(paths.state)
-        self.incarnation = incarnation(mortal).encode()
-        self.addresses = Addresses(mortal / "addresses")
+        self.incarnation = incarnation(volatile).encode()
+        self.addresses = Addresses(volatile / "addresses")
         self.relays = Relays(paths.runtime / "net")
         self.settings = KnownSettings()
         self.measuring = UsageMeter(host, self.settings)

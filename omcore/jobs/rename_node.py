@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from omcore.cluster.protocol.codec import pack, unpack
 from omcore.common.paths import Paths
-from omcore.jobs.store import JOURNAL, HomeStore, JournalFile, RecordStore
+from omcore.jobs.store import JOURNAL, HomeStore, JournalFile, RecordStore, volatile_directory
 from omcore.moves.state_machine.records import Journal, Record
 from omcore.types import NodeId
 
@@ -23,7 +23,7 @@ def rename_node(places: Paths, old: NodeId, new: NodeId) -> None:
                 file.sync()
         finally:
             file.close()
-    records = RecordStore(places.runtime, places.images)
+    records = RecordStore(volatile_directory(places.runtime, places.images), places.images)
     for record in tuple(records.load()):
         records.write(unpack(_renamed(pack(record), old, new), Record))
 

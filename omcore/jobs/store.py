@@ -21,6 +21,7 @@ from omcore.cluster.keys.private_files import sync_path
 from omcore.cluster.protocol.codec import pack, unpack
 from omcore.common import stored
 from omcore.common.file_server import bounded, deferred
+from omcore.common.paths import is_tmpfs
 from omcore.common.stored import replace_file
 from omcore.errors import RemoteProtocolError
 from omcore.jobs.held_file import HeldFile
@@ -389,6 +390,11 @@ class RecordStore:
     def drop(self, job: JobId) -> None:
         """Forget a job that has left for good."""
         shutil.rmtree(self.root / job, ignore_errors=True)
+
+
+def volatile_directory(runtime: Path, images: Path) -> Path:
+    """Return where records are kept.  They describe pods, so they must not survive a reboot on a disk."""
+    return runtime if is_tmpfs(runtime) else images
 
 
 def incarnation(runtime: Path) -> str:

@@ -15,8 +15,8 @@ from omcore.cluster.keys.state import open_state
 from omcore.common.paths import Paths
 from omcore.errors import NotTrusted, UsageError
 from omcore.jobs.rename_node import rename_node
-from omcore.jobs.store import JOURNAL, HomeStore, JournalFile, Meta, new_job_id
-from omcore.moves.state_machine.records import first_journal
+from omcore.jobs.store import JOURNAL, HomeStore, JournalFile, Meta, RecordStore, new_job_id
+from omcore.moves.state_machine.records import first_journal, first_record
 
 NOW = 1_800_000_000.0
 WORDS = "correct horse"
@@ -170,3 +170,16 @@ def test_the_papers_of_jobs_name_the_new_key(tmp_path: Path) -> None:
         owners.append(file.journal.owner)
         file.close()
     assert owners == [new, other]
+
+
+@pytest.mark.parametrize("kind", ["tmpfs", "ext4"])
+def test_records_are_renamed_wherever_they_are_kept(tmp_path: Path, kind: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("omcore.common.paths.filesystem", lambda *_: kind)
+    old, new = (generate_node_key().id for _ in range(2))
+    places = Paths(*(tmp_path / name for name in "srcdi"))
+    for path in (places.state, places.runtime, places.images):
+        path.mkdir()
+    records = RecordStore(places.runtime if kind == "tmpfs" else places.images, places.images)
+    records.write(first_record(new_job_id(), old, bytes(16)))
+    rename_node(places, old, new)
+    assert [record.authority for record in records.load()] == [new]

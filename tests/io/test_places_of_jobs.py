@@ -9,7 +9,6 @@ import pytest
 
 from omcore.cluster.protocol import requests
 from omcore.common.paths import SHARED_MEMORY
-from omcore.jobs import context
 from tests.io.enginekit import Engine, ash, attached, ended, root, spec
 
 __all__ = ["ash", "root"]
@@ -23,7 +22,7 @@ pytestmark = [
 async def test_records_lie_where_the_images_do_if_the_runtime_directory_is_on_a_disk(
     root: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(context, "is_tmpfs", lambda path: path.name != "run")
+    monkeypatch.setattr("omcore.jobs.store.is_tmpfs", lambda path: path.name != "run")
     engine = await Engine.start(root, "ash", "127.0.0.1")
     try:
         stream = engine.client.run(spec("sh", "-c", "read x; exit 3"))

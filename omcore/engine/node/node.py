@@ -215,6 +215,7 @@ class Node(Components):
         for pending, finish in ((own_key.pending, own_key.finish), (own_key.renamed, own_key.drop_name)):
             names = pending(state)
             if names is not None:
+                make_images(self.places, self.permissions.system)  # it may hold the records, so check it first
                 rename_node(self.places, *names)
                 finish(state)
 
