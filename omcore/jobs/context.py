@@ -27,6 +27,7 @@ from omcore.moves.preflight.compatibility import this_machine
 from omcore.moves.state_machine.messages import Message, Prepare
 from omcore.moves.state_machine.outputs import ClaimFailed
 from omcore.moves.state_machine.records import Epoch, Journal, Record
+from omcore.moves.transfer.transfers import Transfers
 from omcore.moves.transfer.ways import Ways
 from omcore.moves.transfer.workers import ForkServer
 from omcore.pods.control.pod import Scratch
@@ -165,6 +166,7 @@ class JobContext:
         self.criu_logs = CriuLogs()
         self.fork_server = ForkServer()
         self.ways = Ways(context, self.fork_server)
+        self.transfers = Transfers(context, self.fork_server, self.ways)
         self.pod_fork_server = PodForkServer()
         self.image_cleanup = ImageCleanup(busy)
         self.remembered: dict[int | str, int] = {}  # records of moved jobs: by uid at home, by a guest's user name

@@ -19,6 +19,7 @@ from omcore.moves.driver import parked_images as parking
 from omcore.moves.driver.parked_images import ParkedImages
 from omcore.moves.state_machine import messages
 from omcore.moves.state_machine.records import CopyState, How
+from omcore.moves.transfer.workers import Worker
 from omcore.types import JobId
 from tests.io.enginekit import Engine, ash, attached, birch, cedar, meet, pair, root, spec, until
 from tests.io.test_doubts import Reader, deaf_to, state_at
@@ -157,3 +158,35 @@ async def test_parking_is_for_plain_moves(ash: Engine, birch: Engine, root: Path
     home, _ = await locking(ash, root / "stop")
     with pytest.raises(Refused, match="cannot be parked"):
         await ash.client.migrate(home.id, "birch", lazy=True, park=True)
+
+
+@pytest.mark.long
+async def test_slow_nodes_get_more_time_to_park_images(
+    ash: Engine, birch: Engine, cedar: Engine, root: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    await meet(ash, birch, cedar)
+    home, _ = await locking(ash, root / "stop", on="birch")
+    start, limits = Worker.start, []
+
+    async def spy(worker: Worker, task: dict[str, object]) -> None:
+        if task["role"] in ("send", "recv"):
+            limits.append(task["stall_s"])
+        await start(worker, task)
+
+    monkeypatch.setattr(Worker, "start", spy)
+    monkeypatch.setattr("omcore.engine.runtime.context.Context.patience", lambda *_: 3.0)
+    assert (await ash.client.migrate(home.id, "cedar", park=True)).ok
+    assert limits == [45.0] * 4  # both ends of the move's transfer, and of the one to home
+
+
+async def test_home_forgets_a_transfer_that_its_source_has_abandoned(
+    ash: Engine, birch: Engine, root: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    await pair(ash, birch)
+    home, _ = await locking(ash, root / "stop")
+    monkeypatch.setattr("omcore.moves.driver.polled_tasks.FORGET_S", 0.0)
+    monkeypatch.setattr(ParkedImages, "_receive", lambda _self, _home, _epoch, receiver, _directory: receiver.close())
+    parked, key = ash.node.jobs.parking, (home.id, home.epoch)
+    await parked._open(home, home.epoch, birch.node.me, 10)
+    assert key in parked._taking
+    await until(lambda: key not in parked._taking)

@@ -19,13 +19,11 @@ from omcore.checkpoints.recovery.owners import about_of, aside_bytes, owner_of, 
 from omcore.checkpoints.recovery.prospects import Prospects
 from omcore.checkpoints.recovery.store import Entry, Note, Store, files_of
 from omcore.cluster.keys.passes import Role
-from omcore.cluster.keys.tokens import join_address
 from omcore.cluster.protocol import messages
 from omcore.cluster.protocol.codec import MAX_PEER_BYTES, pack
 from omcore.cluster.protocol.messages import Authority, Kept, Manifest, Serial, Standing, Standings
 from omcore.common import faults
 from omcore.common.file_server import bounded
-from omcore.config import move_ports
 from omcore.engine.runtime.handlers import Handlers
 from omcore.engine.runtime.user_shares import room_for
 from omcore.errors import OmError, Refused
@@ -36,7 +34,7 @@ from omcore.jobs.registry import Jobs
 from omcore.jobs.runner.local_copy import LocalCopy
 from omcore.moves.driver.preflight import Preflight
 from omcore.moves.state_machine.records import CopyState, How
-from omcore.moves.transfer.stream import ImageReceiver, ImageSender, Ticket, new_ticket
+from omcore.moves.transfer.stream import ImageReceiver
 from omcore.types import JobId, NodeId, replace
 from omcore.types.checkpoints import MOST_KEPT
 
@@ -276,22 +274,11 @@ class Keeper:
 
     async def _fetch(self, order: messages.KeepCheckpoint, place: Path, size: int, has_base: bool) -> None:
         context, source = self._context, order.source
-        ticket, host = new_ticket(), context.cluster.host_towards(source)
-        receiver = ImageReceiver(
-            place,
-            ticket,
-            size,
-            host,
-            move_ports(context.config),
-            fork_server=self._jobs.fork_server,
-            patience=context.patience(source),
-        )
+        receiver = self._jobs.transfers.receiver(source, place, size)
         async with contextlib.AsyncExitStack() as stack:
             stack.push_async_callback(receiver.close)
-            address = join_address(host, await receiver.start())
-            send = messages.SendCheckpoint(
-                order.by, order.manifest.serial, address, ticket.transfer + ticket.key, has_base
-            )
+            address = await receiver.listen()
+            send = messages.SendCheckpoint(order.by, order.manifest.serial, address, receiver.secret, has_base)
             sending = context.spawn(self._have_sent(source, send, receiver))
             stack.callback(sending.cancel)
             await receiver.connected()
@@ -319,22 +306,9 @@ class Keeper:
             raise Refused(text, "root there can add it to homes or may_host in config.toml.")
         if not order.address:
             return manifest
-        stream = ImageSender(
-            self.store.place(order.by.job, order.serial),
-            order.address,
-            Ticket(order.key[:16], order.key[16:]),
-            rate=self._context.config.move_rate,
-            fork_server=self._jobs.fork_server,
-            way=self._jobs.ways.to(sender),
-            patience=self._context.patience(sender),
-        )
-        try:
-            await stream.start()
-            await stream.go([ARCHIVE] if order.has_base else files_of(manifest))
-            await stream.seal()
-            await stream.delivered()
-        finally:
-            await stream.close()
+        place, rate = self.store.place(order.by.job, order.serial), self._context.config.move_rate
+        stream = self._jobs.transfers.sender(sender, place, order.address, order.key, rate=rate)
+        await stream.send_all([ARCHIVE] if order.has_base else files_of(manifest))
         return manifest
 
 

@@ -9,8 +9,6 @@ import asyncio
 import logging
 import time
 
-from omcore.cluster.keys.tokens import join_address
-from omcore.config import move_ports
 from omcore.errors import CheckpointFailed, ImageRefused, OmError, PodError, Refused
 from omcore.host.criu import code_of
 from omcore.jobs.context import JobContext
@@ -19,7 +17,7 @@ from omcore.jobs.runner.copy_pods import CopyPods
 from omcore.jobs.runner.source import holds_what_others_wait_for, reason_and_hint
 from omcore.jobs.store import PodFiles
 from omcore.moves.state_machine import inputs, outputs
-from omcore.moves.transfer.stream import ImageReceiver, new_ticket, reserve_bytes
+from omcore.moves.transfer.stream import ImageReceiver, reserve_bytes
 from omcore.types import Account, Actor, Step, replace
 
 log = logging.getLogger(__name__)
@@ -83,26 +81,21 @@ class Destination:
             )
             if not self._invited(action.session):
                 return
-            ticket, host = new_ticket(), self._context.cluster.host_towards(action.source)
             limit = reserve_bytes(prepare.rss_bytes) + GHOST_BYTES
-            lazy = terms_of(prepare.spec).lazy
-            receiver = self._receiver = ImageReceiver(
+            lazy = terms.lazy
+            receiver = self._receiver = self._jobs.transfers.receiver(
+                action.source,
                 directory,
-                ticket,
                 limit,
-                host,
-                move_ports(self._context.config),
                 room_bytes=0 if lazy else prepare.rss_bytes,
                 ballast_bytes=0 if lazy else prepare.rss_bytes,
-                fork_server=self._jobs.fork_server,
                 account=account,
                 pages=self._jobs.records.directory(self._held.id, action.pod) if lazy else None,
                 ahead=terms.ahead is not None,
-                patience=self._context.patience(action.source),
             )
             # Let both finish even if one fails: only what has been created can be cleaned up.
-            pod, port = await asyncio.gather(
-                self._held.create(action.pod, self._jobs.pod_fork_server), receiver.start(), return_exceptions=True
+            pod, address = await asyncio.gather(
+                self._held.create(action.pod, self._jobs.pod_fork_server), receiver.listen(), return_exceptions=True
             )
         except (OmError, OSError) as error:
             self._held.feed(inputs.PodFailed(action.session, *reason_and_hint(error)))
@@ -111,15 +104,14 @@ class Destination:
             self._held.kill(action.pod)
             self._context.spawn(receiver.close())
             return
-        if isinstance(pod, BaseException) or isinstance(port, BaseException):
-            failed = pod if isinstance(pod, BaseException) else port
+        if isinstance(pod, BaseException) or isinstance(address, BaseException):
+            failed = pod if isinstance(pod, BaseException) else address
             assert isinstance(failed, BaseException)
             log.warning("not prepared job=%s", self._held.id[:8], exc_info=failed)
             self._held.feed(inputs.PodFailed(action.session, *reason_and_hint(failed)))
             return
         criu = self._jobs.criu.version if self._jobs.criu else ()
-        address = join_address(host, port)
-        self._held.feed(inputs.PodPrepared(action.session, address, ticket.transfer + ticket.key, criu, promised))
+        self._held.feed(inputs.PodPrepared(action.session, address, receiver.secret, criu, promised))
         try:
             await receiver.connected()
             self._held.feed(inputs.StreamStarted(action.session))

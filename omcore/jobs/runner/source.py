@@ -22,7 +22,7 @@ from omcore.moves.preflight.findings import read_sockets
 from omcore.moves.preflight.preflight import fate_of_connections
 from omcore.moves.state_machine import inputs, outputs
 from omcore.moves.state_machine.records import CopyState, Epoch
-from omcore.moves.transfer.stream import ImageSender, Ticket
+from omcore.moves.transfer.stream import ImageSender
 from omcore.pods.control.pod import DumpReport, Pod
 from omcore.types import Step, replace
 
@@ -62,30 +62,28 @@ class Source:
             self._context.spawn(self._sender.close())
             self._sender = None
 
-    async def _open_stream(self, action: outputs.StartDump) -> None:
+    async def _open_stream(self, action: outputs.StartDump, terms: MoveTerms) -> None:
         """Connect to the destination while the job still runs, to keep the worker's start out of the freeze."""
         door = self._held.machine.door
         if door is None:
             return
         address, secret = door
         directory = await self._held.pod_options.images(action.epoch)
-        ticket = Ticket(secret[:16], secret[16:])
         rss = self._jobs.measuring.rss_bytes(self._held.id)
-        pace, config = terms_of(action.spec).pace, self._context.config
-        pod = self._held.pods.get(action.pod) if terms_of(action.spec).lazy else None
-        self._sender = ImageSender(
+        pace, config = terms.pace, self._context.config
+        pod = self._held.pods.get(action.pod) if terms.lazy else None
+        self._sender = self._jobs.transfers.sender(
+            self._held.record.peer if self._held.record else None,
             directory,
             address,
-            ticket,
+            secret,
             expect_bytes=0 if pod else rss,
             ballast_bytes=rss if pod is None and 3 * rss < self._jobs.room() else 0,
             rate=min((rate for rate in (pace.rate, config.move_rate) if rate), default=0),
             compress=pace.compress or config.compress,
-            fork_server=self._jobs.fork_server,
             account=self._jobs.records.owner(self._held.id),
             on_progress=self._held.shipped_bytes,
             pages=pod.directory if pod else None,
-            way=self._jobs.ways.to(record.peer) if (record := self._held.record) and record.peer else None,
             patience=self._held.machine.patience,
         )
         self._sender_ready = asyncio.create_task(self._sender.start())
@@ -108,7 +106,7 @@ class Source:
                 self._context.cpu.make_way(user, self)
             if not self._freezes(action.epoch):
                 return
-            await self._open_stream(action)
+            await self._open_stream(action, terms)
             sender = self._sender
             assert self._sender_ready is not None
             async with asyncio.timeout(CONNECT_S * self._held.machine.patience):

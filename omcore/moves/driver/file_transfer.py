@@ -14,7 +14,6 @@ from pathlib import Path
 
 import msgspec
 
-from omcore.cluster.keys.tokens import join_address
 from omcore.cluster.protocol.messages import (
     FilesDoor,
     FilesSent,
@@ -25,7 +24,6 @@ from omcore.cluster.protocol.messages import (
     TakeFiles,
 )
 from omcore.common.paths import IMAGES_MODE, RUNTIME_MODE, make_public
-from omcore.config import move_ports
 from omcore.engine.runtime.handlers import Handlers
 from omcore.errors import NotMovable, OmError, Refused, RemoteProtocolError, UsageError
 from omcore.jobs.ownership import account_for, check_policy
@@ -36,7 +34,7 @@ from omcore.moves.files import arrivals
 from omcore.moves.files.arrivals import IncomingFiles, Parcel, StoreSpec
 from omcore.moves.files.checksums import sum_files
 from omcore.moves.files.parcel import MAX_BYTES, check_parcel, parcel_bytes, parcel_digest
-from omcore.moves.transfer.stream import ImageReceiver, ImageSender, Ticket, new_ticket
+from omcore.moves.transfer.stream import ImageReceiver, ImageSender
 from omcore.types import Account, HomeDoor, JobId, NodeId, ShippedFile, replace
 
 log = logging.getLogger(__name__)
@@ -181,22 +179,12 @@ class FileTransfer:
             owner = self._jobs.permissions.as_user(account)
             files = replace(files, directory=await owner.do(arrivals.await_files, files))
             undo.push_async_callback(owner.do, arrivals.discard, files)
-            ticket, host = new_ticket(), self._context.cluster.host_towards(source)
-            receiver = ImageReceiver(
-                Path(files.directory),
-                ticket,
-                total,
-                host,
-                move_ports(self._context.config),
-                fork_server=self._jobs.fork_server,
-                account=account,
-                patience=self._context.patience(source),
-            )
+            receiver = self._jobs.transfers.receiver(source, Path(files.directory), total, account=account)
             undo.push_async_callback(receiver.close)
-            port = await receiver.start()
+            address = await receiver.listen()
             undo.pop_all()
         coming.task = self._context.spawn(self._receive(coming, receiver, files, account))
-        return join_address(host, port), ticket.transfer + ticket.key
+        return address, receiver.secret
 
     async def _receive(
         self, coming: _Transfer, receiver: ImageReceiver, files: IncomingFiles, account: Account | None
@@ -252,17 +240,13 @@ class FileTransfer:
             going = self._going[question.key] = _Transfer(parcel_bytes(files))
             while len(self._going) > REMEMBERED:
                 self._going.popitem(last=False)
-            ticket = Ticket(question.key[:16], question.key[16:])
-            stream = ImageSender(
+            stream = self._jobs.transfers.sender(
+                question.dest if question.dest in self._context.cluster.infos else None,
                 root,
                 question.address,
-                ticket,
-                fork_server=self._jobs.fork_server,
+                question.key,
                 account=self._jobs.records.owner(question.job),
                 on_progress=going.progress,
-                way=self._jobs.ways.to(question.dest)
-                if question.dest and question.dest in self._context.cluster.infos
-                else None,
                 patience=self._context.patience(sender),
             )
             going.task = self._context.spawn(self._deliver(going, stream, files))
@@ -274,17 +258,12 @@ class FileTransfer:
 
     async def _deliver(self, going: _Transfer, stream: ImageSender, files: tuple[ShippedFile, ...]) -> None:
         try:
-            await stream.start()
-            sent = await stream.go([(file.name, file.path) for file in files])
-            await stream.seal()
-            await stream.delivered()
+            sent = await stream.send_all([(file.name, file.path) for file in files])
             going.progress(sent.size_bytes, sent.size_bytes)
         except OmError as error:
             going.error = error
         except TimeoutError:
             going.error = Refused("The destination does not take the files.", "Is the network slow? Try again.")
-        finally:
-            await stream.close()
 
 
 def _uid(account: Account | None) -> int:

@@ -15,29 +15,26 @@ import secrets
 import shutil
 from pathlib import Path
 
-from omcore.cluster.keys.tokens import join_address
 from omcore.cluster.keys.vault import load_images, store_images, vault_key
 from omcore.cluster.protocol.messages import ParkDoor, ParkImages
 from omcore.common import faults
-from omcore.config import move_ports
 from omcore.engine.runtime.handlers import Handlers
 from omcore.errors import NotMovable, OmError, Refused
 from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.registry import Jobs
 from omcore.jobs.runner.local_copy import LocalCopy
 from omcore.jobs.store import new_job_id
+from omcore.moves.driver.polled_tasks import PolledTasks
 from omcore.moves.state_machine.inputs import NotParked
 from omcore.moves.state_machine.messages import Held
 from omcore.moves.state_machine.records import FIRST, CopyState, Epoch, Phase, first_journal, first_record
-from omcore.moves.transfer.stream import ImageReceiver, ImageSender, Ticket, new_ticket, reserve_bytes
+from omcore.moves.transfer.stream import ImageReceiver, reserve_bytes
 from omcore.pods.shim.criu_images import RELAY
 from omcore.types import JobId, NodeId, replace
 
 log = logging.getLogger(__name__)
 
 ASK_S = 20.0
-WAIT_S = 5.0
-"""How long home's answer waits for its disk before it says "not yet"."""
 PATIENCE_S = 120.0
 """Roll the move back if home has not parked the images in this time.  The job is frozen meanwhile."""
 
@@ -48,7 +45,7 @@ class ParkedImages:
     def __init__(self, jobs: Jobs) -> None:
         self._jobs = jobs
         self._context = jobs.context
-        self._taking: dict[tuple[JobId, Epoch], asyncio.Task[None]] = {}
+        self._taking: PolledTasks[None] = PolledTasks()
         self._asking: dict[JobId, asyncio.Task[None]] = {}
         self._done: set[tuple[JobId, Epoch]] = set()
         self._beginning: dict[JobId, asyncio.Task[HomeJob]] = {}  # by the lost job that begins again
@@ -85,25 +82,14 @@ class ParkedImages:
                     if reply.done:
                         break
                     if reply.address:
-                        await self._send(images, sorted(sizes), home, reply)
+                        stream = self._jobs.transfers.sender(home, images, reply.address, reply.key)
+                        await stream.send_all(sorted(sizes))
         except (OmError, OSError, TimeoutError) as error:
             text = error.text.rstrip(".") if isinstance(error, OmError) else "it took too long"
             held.feed(NotParked(epoch, f"its images could not be parked on {name}: {text}"))
         else:
             faults.point("source.park.done")
             self._done = {one for one in self._done if one[0] != held.id} | {(held.id, epoch)}
-
-    async def _send(self, images: Path, names: list[str], home: NodeId, reply: ParkDoor) -> None:
-        ticket = Ticket(reply.key[:16], reply.key[16:])
-        way = self._jobs.ways.to(home)
-        stream = ImageSender(images, reply.address, ticket, fork_server=self._jobs.fork_server, way=way)
-        try:
-            await stream.start()
-            await stream.go(names)
-            await stream.seal()
-            await stream.delivered()
-        finally:
-            await stream.close()
 
     # -- home
 
@@ -121,14 +107,11 @@ class ParkedImages:
                 return ParkDoor(done=True)
             here = self._jobs.records.images(question.job, epoch)
             if (here / RELAY).exists():  # this node is an end of the move itself
-                self._taking[key] = self._context.spawn(self._put_away(home, epoch, here))
+                self._taking.add(key, self._context.spawn(self._put_away(home, epoch, here)))
             else:
                 return await self._open(home, epoch, sender, question.size)
-        task = self._taking[key]
-        await asyncio.wait({task}, timeout=WAIT_S)
-        if not task.done():
+        if (task := await self._taking.collect(key)) is None:
             return ParkDoor()
-        del self._taking[key]
         if (error := task.exception()) is not None:
             if isinstance(error, OSError):
                 raise Refused(f"they cannot be written to its disk: {error.strerror}") from error
@@ -142,19 +125,15 @@ class ParkedImages:
         directory = self._jobs.records.images(home.id, epoch).with_name(f"{home.id}-parking")
         shutil.rmtree(directory, ignore_errors=True)
         directory.mkdir(mode=0o700)
-        ticket, host = new_ticket(), self._context.cluster.host_towards(source)
-        limit, fork_server = reserve_bytes(size), self._jobs.fork_server
-        receiver = ImageReceiver(
-            directory, ticket, limit, host, move_ports(self._context.config), fork_server=fork_server
-        )
+        receiver = self._jobs.transfers.receiver(source, directory, reserve_bytes(size))
         try:
-            port = await receiver.start()
+            address = await receiver.listen()
         except BaseException:
             await receiver.close()
             shutil.rmtree(directory, ignore_errors=True)
             raise
-        self._taking[home.id, epoch] = self._context.spawn(self._receive(home, epoch, receiver, directory))
-        return ParkDoor(address=join_address(host, port), key=ticket.transfer + ticket.key)
+        self._taking.add((home.id, epoch), self._context.spawn(self._receive(home, epoch, receiver, directory)))
+        return ParkDoor(address=address, key=receiver.secret)
 
     async def _receive(self, home: HomeJob, epoch: Epoch, receiver: ImageReceiver, directory: Path) -> None:
         try:

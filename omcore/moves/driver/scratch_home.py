@@ -10,29 +10,24 @@ import asyncio
 import contextlib
 from pathlib import Path
 
-from omcore.cluster.keys.tokens import join_address
 from omcore.cluster.protocol import requests
 from omcore.cluster.protocol.messages import BringFiles, ParkDoor
 from omcore.common.text import clean
-from omcore.config import move_ports
 from omcore.engine.runtime.handlers import Handlers
 from omcore.errors import CheckpointFailed, NotMovable, OmError, Refused
 from omcore.jobs.ownership import account_for
 from omcore.jobs.registry import Jobs
 from omcore.jobs.runner.local_copy import LocalCopy
 from omcore.jobs.store import GONE, valid_job_id
+from omcore.moves.driver.polled_tasks import PolledTasks
 from omcore.moves.driver.scratch_sender import ASK_S, MOVING, ScratchSender
 from omcore.moves.files import scratch
 from omcore.moves.state_machine.records import Epoch
-from omcore.moves.transfer.stream import ImageReceiver, new_ticket, reserve_bytes
+from omcore.moves.transfer.stream import ImageReceiver, reserve_bytes
 from omcore.types import Account, Actor, JobId, NodeId
 
-WAIT_S = 5.0
-"""How long home's answer waits for its disk before it says "not yet"."""
 MOST_TOLD = 40
 MOVING_S = 0.2
-FORGET_S = 300.0
-"""How long an outcome waits for its sender, which may have given up."""
 
 
 class ScratchHome:
@@ -41,7 +36,7 @@ class ScratchHome:
     def __init__(self, jobs: Jobs) -> None:
         self._jobs = jobs
         self._context = jobs.context
-        self._taking: dict[tuple[JobId, JobId], asyncio.Task[tuple[str, ...]]] = {}
+        self._taking: PolledTasks[tuple[str, ...]] = PolledTasks()
 
     def handlers(self) -> Handlers:
         return Handlers(nodes={BringFiles: self._answer})
@@ -80,16 +75,13 @@ class ScratchHome:
 
     async def _receive(self, question: BringFiles, source: NodeId, account: Account | None) -> ParkDoor:
         key = question.job, question.into
-        task = self._taking.get(key)
-        if task is None:
+        if key not in self._taking:
             try:
                 return await self._open(question, source, account)
             except OSError as error:
                 raise Refused(f"{self._context.info.name} cannot receive them: {error.strerror}.") from error
-        await asyncio.wait({task}, timeout=WAIT_S)
-        if not task.done():
+        if (task := await self._taking.collect(key)) is None:
             return ParkDoor()
-        self._taking.pop(key, None)
         return ParkDoor(done=True, told=_few(task.result()))
 
     async def _open(self, question: BringFiles, source: NodeId, account: Account | None) -> ParkDoor:
@@ -102,32 +94,16 @@ class ScratchHome:
             directory.mkdir(mode=0o700)
         else:
             await asyncio.to_thread(self._jobs.permissions.directory, account, str(directory))
-        ticket, host = new_ticket(), self._context.cluster.host_towards(source)
-        receiver = ImageReceiver(
-            directory,
-            ticket,
-            reserve_bytes(size),
-            host,
-            move_ports(self._context.config),
-            fork_server=self._jobs.fork_server,
-            account=account,
-            patience=self._context.patience(source),
-        )
+        receiver = self._jobs.transfers.receiver(source, directory, reserve_bytes(size), account=account)
         try:
-            port = await receiver.start()
+            address = await receiver.listen()
         except BaseException:
             await receiver.close()
             raise
         taking = asyncio.create_task(self._take(question, receiver, directory, account))
-        self._taking[question.job, question.into] = taking
+        self._taking.add((question.job, question.into), taking)
         self._context.tasks.keep(taking)
-        later = asyncio.get_running_loop().call_later
-        taking.add_done_callback(lambda _: later(FORGET_S, self._forget, (question.job, question.into), taking))
-        return ParkDoor(address=join_address(host, port), key=ticket.transfer + ticket.key)
-
-    def _forget(self, key: tuple[JobId, JobId], taking: asyncio.Task[tuple[str, ...]]) -> None:
-        if self._taking.get(key) is taking:
-            del self._taking[key]
+        return ParkDoor(address=address, key=receiver.secret)
 
     async def _take(
         self, question: BringFiles, receiver: ImageReceiver, directory: Path, account: Account | None

@@ -18,7 +18,6 @@ from omcore.jobs.registry import Jobs
 from omcore.jobs.runner.local_copy import LocalCopy
 from omcore.moves.files import scratch
 from omcore.moves.state_machine.records import Epoch
-from omcore.moves.transfer.stream import ImageSender, Ticket
 from omcore.pods.shim.caches import image as network_paths
 from omcore.pods.shim.scratch.image import FILE
 from omcore.pods.shim.scratch.places import UNPLACED
@@ -128,27 +127,12 @@ class ScratchSender:
             told = await jobs.permissions.as_user(jobs.records.owner(job)).do(scratch.settle, str(images))
             jobs.events.kept_both(job, told[:10])
             return told
-        patience = self._context.patience(home)
         while not (reply := await self._context.ask(home, BringFiles(self._held.id, size), ParkDoor, ASK_S)).done:
             if not reply.address:
                 continue
             self._sends += 1
-            stream = ImageSender(
-                images,
-                reply.address,
-                Ticket(reply.key[:16], reply.key[16:]),
-                fork_server=self._jobs.fork_server,
-                account=self._jobs.records.owner(self._held.id),
-                way=self._jobs.ways.to(home),
-                patience=patience,
-            )
-            try:
-                await stream.start()
-                await stream.go([FILE, *[network_paths.FILE] * (images / network_paths.FILE).exists()])
-                await stream.seal()
-                await stream.delivered()
-            finally:
-                await stream.close()
+            stream = jobs.transfers.sender(home, images, reply.address, reply.key, account=jobs.records.owner(job))
+            await stream.send_all([FILE, *[network_paths.FILE] * (images / network_paths.FILE).exists()])
         return reply.told
 
     async def _keep(self) -> bool:

@@ -2,7 +2,7 @@
 
 Source: `start()` (connects and proves the key, before the freeze), `watch()` as CRIU begins, `go(files)` when it has
 ended, write the record, `seal(extra)`.
-Destination: `start()` gives the port for Accept, `connected()`, `sealed()`. Everything raises TransportError with a
+Destination: `listen()` gives the address, `connected()`, `sealed()`. Everything raises TransportError with a
 sentence when it fails; `cancel()` always ends the transfer, and the destination then deletes what it had written.
 """
 
@@ -16,7 +16,7 @@ from pathlib import Path
 
 import msgspec
 
-from omcore.cluster.keys.tokens import split_address
+from omcore.cluster.keys.tokens import join_address, split_address
 from omcore.errors import OmError, PeerUnreachable
 from omcore.moves.transfer.ways import Way
 from omcore.moves.transfer.workers import ForkServer, OnProgress, Worker
@@ -94,7 +94,8 @@ class ImageReceiver:
         `patience`: `wait_s` for the connection, `idle_s` from then to the first image, and `stall_s` between bytes.
         """
         self._worker = Worker(fork_server, account, on_progress)
-        self._transfer = ticket.transfer
+        self.secret = ticket.transfer + ticket.key  # the ticket as the sender gets it
+        self._host, self._transfer = host, ticket.transfer
         self._waiting = fork_server.waiting if fork_server else {}
         self._task = {
             "role": "recv",
@@ -114,11 +115,15 @@ class ImageReceiver:
         }
 
     async def start(self) -> int:
-        """Listen; returns the port for the Accept message."""
+        """Start the worker, and return the port on which it listens."""
         async with asyncio.timeout(_START_S):
             await self._worker.start(self._task)
             self._waiting[self._transfer] = self._worker
             return int((await self._worker.expect("port"))["port"])
+
+    async def listen(self) -> str:
+        """Start the worker, and return the address for the sender."""
+        return join_address(self._host, await self.start())
 
     async def connected(self) -> None:
         """Wait until the source has called and shown the key (at most `wait_s`)."""
@@ -253,6 +258,17 @@ class ImageSender:
     async def delivered(self) -> None:
         """Wait until the destination confirms that the transfer is complete."""
         await self._worker.expect("delivered")
+
+    async def send_all(self, files: Sequence[str | tuple[str, str]]) -> Sent:
+        """Run a whole transfer of finished files, from `start` to `close`."""
+        try:
+            await self.start()
+            sent = await self.go(files)
+            await self.seal()
+            await self.delivered()
+        finally:
+            await self.close()
+        return sent
 
     async def close(self) -> None:
         """End the worker; without a seal the destination then deletes what it got."""
