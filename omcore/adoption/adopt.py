@@ -35,6 +35,7 @@ from omcore.adoption.steps import Inspection, Save, Saved, save, stand
 from omcore.cluster.protocol.codec import pack as pack_wire
 from omcore.cluster.protocol.frames import pack, unpack
 from omcore.cluster.protocol.messages import CheckNeeds, Examined, NeedsChecked
+from omcore.cluster.protocol.requests import Migrate
 from omcore.common import faults
 from omcore.common.text import clean
 from omcore.errors import CheckpointFailed, NotMovable, OmError, PodError, Refused, UsageError
@@ -201,9 +202,8 @@ class Adoptions:
         if dest == self._context.me:
             return result
         try:
-            moved = await self._migrator.migrate(
-                home.id, to, "balancer" if unasked else "you", files=files, allow_unknown=allow_unknown
-            )
+            request = Migrate(home.id, to, files=files, allow_unknown=allow_unknown)
+            moved = await self._migrator.migrate(request, "balancer" if unasked else "you")
         except OmError as error:
             text = f"{home.meta.name} is a job now and keeps running here, but did not move: {error.text}"
             raise type(error)(text, error.hint) from error

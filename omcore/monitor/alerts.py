@@ -225,7 +225,7 @@ class Alerting:
         self._moved.append(now)
         self._move_running = True
         try:
-            await self._moving.migrate(move.job, self._context.cluster.numbers[move.dest], by="alert")
+            await self._moving.migrate(requests.Migrate(move.job, self._context.cluster.numbers[move.dest]), by="alert")
             self._tell(rule, things, f"moved {what}")
         except OmError as error:
             self._tell(rule, things, f"did not move {what}: {error.text}")

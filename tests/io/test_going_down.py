@@ -11,6 +11,7 @@ from typing import Any
 
 import pytest
 
+from omcore.cluster.protocol.requests import Migrate
 from omcore.errors import PeerUnreachable
 from omcore.jobs import end_all
 from omcore.moves.driver.migrate import Migrator
@@ -37,11 +38,11 @@ async def test_a_job_whose_moves_fail_is_sent_again_and_again_and_in_other_ways(
     real = Migrator.migrate
     tries: list[tuple[Any, Any, Any]] = []
 
-    async def unsteady(self: Migrator, *args: object, **more: object) -> MoveResult:
-        tries.append((more["lazy"], more["tcp"], more["max_freeze_s"]))
+    async def unsteady(self: Migrator, request: Migrate, *args: object, **more: object) -> MoveResult:
+        tries.append((request.lazy, request.tcp, more["max_freeze_s"]))
         if len(tries) < 6:
             raise PeerUnreachable("ash did not answer.")
-        return await real(self, *args, **more)  # type: ignore[arg-type]
+        return await real(self, request, *args, **more)  # type: ignore[arg-type]
 
     monkeypatch.setattr(Migrator, "migrate", unsteady)
     views = await drained(birch, "birch", "shutdown", 60.0)

@@ -81,7 +81,10 @@ async def test_one_users_slow_moves_hold_up_no_other_user(ash: Engine, birch: En
         await anext(item async for item in stream if isinstance(item, requests.Output))
         home = ash.node.jobs.homes[slow[-1]]
         home.write_down(replace(home.meta, user="bob"))
-    moves = [asyncio.create_task(ash.node.jobs.moving.migrate(job, "birch", pace=Pace(rate=65536))) for job in slow]
+    moves = [
+        asyncio.create_task(ash.node.jobs.moving.migrate(requests.Migrate(job, "birch", pace=Pace(rate=65536)), "you"))
+        for job in slow
+    ]
     await until(lambda: len(birch.node.jobs.jobs.reserved) == MOVES_IN)
     mine = await attached(ash.client.run(spec("sleep", "1000", detach=True)))
     assert (await ash.client.migrate(mine, "birch")).ok

@@ -4,6 +4,7 @@ from pathlib import Path
 
 import pytest
 
+from omcore.cluster.protocol.requests import Migrate
 from omcore.errors import OTHER_FILES, MigrationError
 from omcore.pods.control.pod import Pod
 from omcore.types import Files
@@ -35,9 +36,9 @@ async def test_a_file_that_is_missing_at_the_restore(
     monkeypatch.setattr(Pod, "restore", without_it)
     moving = ash.node.jobs.moving
     if files == "ship":
-        assert (await moving.migrate(job, "birch", by="drain", files=files)).ok
+        assert (await moving.migrate(Migrate(job, "birch", files=files), "drain")).ok
     else:
         with pytest.raises(MigrationError) as failed:
-            await moving.migrate(job, "birch", by="drain", files=files)
+            await moving.migrate(Migrate(job, "birch", files=files), "drain")
         assert failed.value.code == OTHER_FILES
     assert len(moving.moves(0.0)) == (2 if files == "ship" else 1)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from omcore.cluster.protocol.requests import Migrate
 from omcore.errors import Refused, UsageError
 from omcore.types import JobWishes, RunSpec, replace
 from tests.io.enginekit import Engine, ash, attached, birch, cedar, meet, pair, root, seen, spec, until
@@ -74,7 +75,7 @@ async def test_moves_by_itself_are_counted_and_what_it_used_goes_along(ash: Engi
     assert used > 1.0
     assert birch.node.jobs.jobs.measuring.cpu_time_s(job) >= used
     with pytest.raises(Refused, match="moved 1 times"):
-        await ash.node.jobs.moving.migrate(job, "ash", by="balancer")
+        await ash.node.jobs.moving.migrate(Migrate(job, "ash"), by="balancer")
     ash.node.context.config = type(ash.config)(name="ash")  # by hand it may, and nothing sends it away again
     assert (await ash.client.migrate(job, "home")).ok
     await seen(ash, lambda: ash.node.jobs.jobs.measuring.cpu_time_s(job) >= used)

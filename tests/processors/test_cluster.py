@@ -2,6 +2,7 @@
 
 import pytest
 
+from omcore.cluster.protocol.requests import Migrate
 from omcore.engine.node import node
 from omcore.errors import NotMovable, OmError
 from omcore.host.linux import procfs
@@ -120,7 +121,7 @@ async def test_the_balancer_uses_fewer_instructions_only_with_consent(cluster):
     view = await ash.until(lambda view: any(one.id == goes and one.node == 2 for one in view.jobs))
     assert [move.job for move in view.moves] == [goes]
     with pytest.raises(OmError, match="lacks 3DNow") as refused:
-        await ash.node.jobs.moving.migrate(stays, "birch", by="balancer")
+        await ash.node.jobs.moving.migrate(Migrate(stays, "birch"), by="balancer")
     assert "--processor any" in refused.value.hint
 
 

@@ -15,6 +15,7 @@ from omcore.checkpoints.recovery import archive
 from omcore.checkpoints.recovery.keeper import Keeper
 from omcore.checkpoints.recovery.open_files import OpenFiles
 from omcore.cluster.protocol import messages, requests
+from omcore.cluster.protocol.requests import MovePart
 from omcore.errors import CheckpointFailed, OmError, Refused, UsageError
 from omcore.pods.control.pod import Pod
 from omcore.types import CheckpointPolicy, CheckpointView, JobId, NodeId, replace
@@ -202,6 +203,6 @@ async def test_what_cannot_take_part_is_refused_with_a_reason(ash: Engine, birch
     assert not (ash.places.state / "checkpoints").exists()
     job = await Job.start(ash, work)
     with pytest.raises(Refused, match="on one node only"):
-        await ash.node.jobs.parting.part(job.id, 5, "birch")
+        await ash.node.jobs.parting.part(MovePart(job.id, 5, "birch"))
     with pytest.raises(Refused, match="in place of parked images"):
         await ash.client.migrate(job.id, "birch", park=True)

@@ -7,6 +7,7 @@ import contextlib
 from collections.abc import AsyncIterator
 
 from omcore.checkpoints.saved.order import Order
+from omcore.cluster.protocol.requests import Migrate
 from omcore.errors import MigrationError, NotMovable, Refused
 from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.home.lost_runner import until
@@ -85,9 +86,8 @@ class Gathering:
         await self._await_rest(one)
         if one.owner != self._context.me and one.end is None:
             try:
-                await self._migrator.migrate(
-                    one.id, "home", by, "" if order.wish.keep_running else order.wish.tcp, pace=pace
-                )
+                tcp = "" if order.wish.keep_running else order.wish.tcp
+                await self._migrator.migrate(Migrate(one.id, "home", tcp, pace=pace), by)
             except MigrationError as error:
                 if not (one.meta.part_of and await until(self._context, lambda: one.end is not None, 1.0)):
                     text = f"{order.failure}, because it must come home first. {error.text}"

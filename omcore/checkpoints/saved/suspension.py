@@ -21,7 +21,7 @@ from omcore.checkpoints.saved.gathering import SETTLE_S
 from omcore.checkpoints.saved.order import Order
 from omcore.checkpoints.saved.restoring import Choices, FileRestorer
 from omcore.checkpoints.saved.saving import FileSaver, check_own_engine
-from omcore.cluster.protocol.requests import Notice, Resume, Save, Suspend
+from omcore.cluster.protocol.requests import Migrate, Notice, Resume, Save, Suspend
 from omcore.common.paths import ASIDE
 from omcore.common.text import mib
 from omcore.errors import OmError, Refused, UsageError
@@ -167,7 +167,7 @@ class Suspensions:
         if node == self._context.me:
             return ""
         try:
-            await self._migrator.migrate(home.id, node, by="you" if asked else "balancer")
+            await self._migrator.migrate(Migrate(home.id, node), by="you" if asked else "balancer")
         except OmError as error:
             return error.text if asked else ""
         return ""

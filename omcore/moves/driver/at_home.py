@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import signal
 from collections.abc import Awaitable, Callable
-from functools import partial
 from typing import Any, Protocol
 
 from omcore.cluster.protocol import requests
@@ -19,7 +18,7 @@ from omcore.language import ports
 from omcore.moves.driver.migrate import Migrator
 from omcore.moves.driver.resolve import Resolver
 from omcore.moves.driver.takeover import ANYWAY, Takeovers
-from omcore.types import Actor, Files, JobId, MovePlan, MoveResult
+from omcore.types import Actor, JobId, MovePlan, MoveResult
 
 
 class Parts(Protocol):
@@ -28,10 +27,10 @@ class Parts(Protocol):
     async def plan(self, job: JobId, pid: int) -> MovePlan:
         """Forecast the move of one process out of its job."""
 
-    async def part(self, job: JobId, pid: int, to: str, files: Files | None, *, allow_unknown: bool) -> MoveResult:
+    async def part(self, request: requests.MovePart) -> MoveResult:
         """Move one process out of its job."""
 
-    async def gather(self, job: JobId, move: Callable[[JobId], Awaitable[MoveResult]]) -> MoveResult:
+    async def gather(self, request: requests.Migrate, by: str) -> MoveResult:
         """Move a job and its parts home."""
 
 
@@ -93,23 +92,11 @@ class AtHome:
             case requests.AskPlan():
                 return await self._migrator.plan(message.job, message.choice)
             case requests.Migrate():
-                move = partial(
-                    self._migrator.migrate,
-                    to=message.to,
-                    by="undrain" if message.undrain else "you",
-                    tcp=message.tcp,
-                    files=message.files,
-                    pace=message.pace,
-                    lazy=message.lazy,
-                    park=message.park,
-                    allow_unknown=message.allow_unknown,
-                )
+                by = "undrain" if message.undrain else "you"
                 gathers = message.to == "home" and len(self._jobs.family(message.job)) > 1
-                return await (self._parts.gather(message.job, move) if gathers else move(message.job))
+                return await (self._parts.gather(message, by) if gathers else self._migrator.migrate(message, by))
             case requests.MovePart():
-                return await self._parts.part(
-                    message.job, message.pid, message.to, message.files, allow_unknown=message.allow_unknown
-                )
+                return await self._parts.part(message)
             case requests.AskPart():
                 return await self._parts.plan(message.job, message.pid)
             case requests.CancelMove():

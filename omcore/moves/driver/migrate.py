@@ -10,6 +10,7 @@ from typing import NamedTuple
 
 from omcore.cluster.protocol.codec import pack, unpack
 from omcore.cluster.protocol.messages import CheckNeeds, Examine, Examined, NeedsChecked
+from omcore.cluster.protocol.requests import Migrate
 from omcore.common.text import mib
 from omcore.engine.runtime.node_views import node_views
 from omcore.errors import NotMovable, OmError, Refused, RemoteProtocolError
@@ -41,7 +42,6 @@ from omcore.pods.control.pod import Scratch
 from omcore.pods.shim.scratch.files import PLACES
 from omcore.types import (
     NO_CHOICE,
-    PACE,
     Check,
     Files,
     Forecast,
@@ -54,7 +54,6 @@ from omcore.types import (
     NodeSettings,
     NodeState,
     NodeView,
-    Pace,
     Step,
     replace,
 )
@@ -77,6 +76,16 @@ class Taken(NamedTuple):
     how: Scratch | None = None
     size: int = 0
     files: int = 0
+
+
+class Route(NamedTuple):
+    """The two nodes of a move, and how the job finds its files at the destination."""
+
+    source: NodeId | None
+    dest: NodeId
+    dest_name: str
+    files: Files
+    places: dict[str, str]  # scratch directories for the destination to compare with its own
 
 
 class Migrator:
@@ -120,25 +129,13 @@ class Migrator:
             examined = replace(examined, scratch_bytes=counted.scratch_bytes, scratch_files=counted.scratch_files)
         views = node_views(self._context)
         source = next((view for view in views if view.id == home.owner), None)
+        terms = MoveTerms(ties, lazy=lazy)
         before: Needs | None = None
         for _ in range(LOOKS):
             examined, before = _steady(examined, before)
-            parcels = Parcels(self._context, home, examined)
+            parcels, parted = Parcels(self._context, home, examined), self._parted(home)
             targets = await asyncio.gather(
-                *(
-                    self._target(
-                        examined,
-                        ties,
-                        view,
-                        source,
-                        parcels,
-                        self._policy(home, view, choice.files),
-                        self._settings.why_not(home, view.id),
-                        lazy,
-                        self._parted(home),
-                    )
-                    for view in views
-                )
+                *(self._target(examined, terms, view, source, home, parted, choice.files, parcels) for view in views)
             )
             if not any(check.code in PASSING for target in targets for check in target.forecast.checks):
                 break
@@ -167,14 +164,8 @@ class Migrator:
         views = node_views(self._context)
         source = next((view for view in views if view.id == (whole.owner if whole else self._context.me)), None)
         examined, _ = _steady(examined, None)
-
-        async def target(view: NodeView) -> Target:
-            if whole is None:
-                return await self._target(examined, NetworkOptions(), view, source)
-            files, unwished = self._policy(whole, view, None), self._settings.why_not(whole, view.id)
-            return await self._target(examined, NetworkOptions(), view, source, None, files, unwished, parted=True)
-
-        return plan_targets(await asyncio.gather(*map(target, views)))
+        targets = (self._target(examined, MoveTerms(), view, source, whole, parted=whole is not None) for view in views)
+        return plan_targets(await asyncio.gather(*targets))
 
     def _parted(self, home: HomeJob) -> bool:
         """Test if a job is a part, or has some."""
@@ -199,15 +190,17 @@ class Migrator:
     async def _target(
         self,
         examined: Examined,
-        ties: NetworkOptions,
+        terms: MoveTerms,
         view: NodeView,
         source: NodeView | None,
+        home: HomeJob | None,
+        parted: bool,
+        wanted: Files | None = None,
         parcels: Parcels | None = None,
-        files: Files = "check",
-        unwished: str = "",
-        lazy: bool = False,
-        parted: bool = False,
     ) -> Target:
+        """Forecast a move to the node `view`.  `home` is the job whose settings apply, if there is one."""
+        files: Files = self._policy(home, view, wanted) if home else "check"
+        lazy, unwished = terms.lazy, self._settings.why_not(home, view.id) if home else ""
         here, at_home = view is source, view.id == self._context.me
         checks: tuple[Check, ...] = ()
         reason, hint, code = "", "", "no_answer"
@@ -226,14 +219,8 @@ class Migrator:
             # Ask even a stale node, but with a shorter timeout, because the user is waiting.
             patience = ASK_S if view.state is NodeState.UP else ASK_STALE_S
             try:
-                places = await self._places(examined)
-                sender = source.id if source else None
-                question = CheckNeeds(examined.needs, ties.address, files, lazy, sender, places, ties.at_home)
-                answer, closed = await asyncio.gather(
-                    self._context.ask(view.id, question, NeedsChecked, patience),
-                    self._closed_home(view.id, files, ties),
-                )
-                checks = (*closed, *answer.checks, *left_behind(examined, answer, view.name, parted, ties, files))
+                route = Route(source.id if source else None, view.id, view.name, files, await self._places(examined))
+                answer, checks = await self._check_destination(examined, terms, route, parted, patience)
                 ahead = outlook(examined, answer, view.name, learned)
                 if not (answer.apart or examined.apart):
                     examined = replace(examined, scratch_bytes=0, scratch_files=0)
@@ -253,48 +240,33 @@ class Migrator:
         return forecast(view, source, examined, here, at_home, reason, hint, checks, size, learned, others, lazy, ahead)
 
     async def migrate(
-        self,
-        job: JobId,
-        to: str,
-        by: str = "you",
-        tcp: str = "",
-        files: Files | None = None,
-        pace: Pace = PACE,
-        lazy: bool | None = None,
-        park: bool = False,
-        max_freeze_s: float = 0.0,
-        allow_unknown: bool = False,
-        tries: int = MOST_TRIES,
+        self, request: Migrate, by: str, max_freeze_s: float = 0.0, tries: int = MOST_TRIES
     ) -> MoveResult:
         """Move a job; raises `MigrationError` or `UsageError` on failure.
 
-        `tcp`, `files` and `lazy` override the options that the job was started with, unless "" or None.  For `park`,
-        see `parked_images.py`.  `max_freeze_s` limits the freeze; 0 means the forecast plus a margin.  With
-        `allow_unknown`, the user accepts the risk of state that preflight does not recognize.
+        `by` says who wants the move.  `max_freeze_s` limits the freeze; 0 means the forecast plus a margin.
         """
-        home = self._jobs.home_of(job)
+        home = self._jobs.home_of(request.job)
         ties = home.meta.ties
-        lazy = ties.lazy if lazy is None else lazy
-        user = home.meta.user
-        terms = MoveTerms(ties, checked_tcp(tcp or ties.tcp), pace=checked_pace(pace), lazy=lazy, user=user, park=park)
-        terms = replace(terms, may_crowd=by not in NEED_CORES)
-        dest = self._context.me if to == "home" else self._context.cluster.find(to)
+        terms = MoveTerms(
+            ties,
+            checked_tcp(request.tcp or ties.tcp),
+            pace=checked_pace(request.pace),
+            lazy=ties.lazy if request.lazy is None else request.lazy,
+            park=request.park,
+            user=home.meta.user,
+            may_crowd=by not in NEED_CORES,
+        )
+        dest = self._context.me if request.to == "home" else self._context.cluster.find(request.to)
         return await with_retries(
-            lambda pace: self._move(home, dest, by, replace(terms, pace=pace), files, max_freeze_s, allow_unknown),
-            files or home.meta.files,
+            lambda pace: self._move(request, home, dest, by, replace(terms, pace=pace), max_freeze_s),
+            request.files or home.meta.files,
             terms.pace,
             tries,
         )
 
     async def _move(
-        self,
-        home: HomeJob,
-        dest: NodeId,
-        by: str,
-        terms: MoveTerms,
-        files: Files | None,
-        max_freeze_s: float,
-        allow_unknown: bool,
+        self, request: Migrate, home: HomeJob, dest: NodeId, by: str, terms: MoveTerms, max_freeze_s: float
     ) -> MoveResult:
         """Make one attempt to move the job."""
         job, lazy, park = home.id, terms.lazy, terms.park
@@ -311,10 +283,10 @@ class Migrator:
         try:
             async with self._queue.turn(track, home.meta.uid):
                 began = self._context.now()
-                policy = self._home_files.policy(home, dest, files)
+                policy = self._home_files.policy(home, dest, request.files)
                 if lazy and policy == "home":
                     raise Refused(f"{home.meta.name}: {LAZY_AT_HOME[0]}.", LAZY_AT_HOME[1])
-                examined, answer, parcel, taken = await self._checked(home, dest, terms, policy, track, allow_unknown)
+                examined, answer, parcel, taken = await self._checked(request, home, dest, terms, policy, track)
                 await wait_for_family(self._jobs, home, examined, track)
                 self._check_request(home, dest, by)  # again: meanwhile another move may have begun or ended
                 if not track.running:  # cancelled
@@ -361,8 +333,20 @@ class Migrator:
             losses=tuple(check.text for check in (*examined.checks, *answer.checks) if check.loss),
         )
 
+    async def _check_destination(
+        self, examined: Examined, terms: MoveTerms, route: Route, parted: bool, within_s: float
+    ) -> tuple[NeedsChecked, tuple[Check, ...]]:
+        """Ask a destination whether it can run the job.  Return its answer, and its checks together with home's."""
+        ties, files = terms.ties, route.files
+        question = CheckNeeds(examined.needs, ties.address, files, terms.lazy, route.source, route.places, ties.at_home)
+        answer, closed = await asyncio.gather(
+            self._context.ask(route.dest, question, NeedsChecked, within_s),
+            self._closed_home(route.dest, files, ties, route.source if terms.park else None),
+        )
+        return answer, (*closed, *answer.checks, *left_behind(examined, answer, route.dest_name, parted, ties, files))
+
     async def _closed_home(
-        self, dest: NodeId, files: Files, ties: NetworkOptions, parks: NodeId | None = None
+        self, dest: NodeId, files: Files, ties: NetworkOptions, parks: NodeId | None
     ) -> tuple[Check, ...]:
         """Check that `dest` can reach home's files or network, and that the source can park images here."""
         closed = await self._reachability.why_no_stream(dest) if files == "home" or ties.at_home else ()
@@ -420,26 +404,21 @@ class Migrator:
         return any(one == number and state is NodeState.LOST and age for one, state, _, age in rows)
 
     async def _checked(
-        self, home: HomeJob, dest: NodeId, terms: MoveTerms, files: Files, track: MoveProgress, allow_unknown: bool
+        self, request: Migrate, home: HomeJob, dest: NodeId, terms: MoveTerms, files: Files, track: MoveProgress
     ) -> tuple[Examined, NeedsChecked, Parcel, Taken]:
         """Run preflight on both nodes, then ship any missing files while the job still runs."""
-        name, ties = self._context.cluster.name(dest), terms.ties
-        unasked = track.by in BY_ITSELF
+        name, unasked = self._context.cluster.name(dest), track.by in BY_ITSELF
         before: Needs | None = None
         for _ in range(LOOKS):
             examined, before = _steady(await self._examine(home, terms.tcp, terms.lazy), before)
-            fatal = first_obstacle(examined.checks, allow_unknown, unasked)
+            fatal = first_obstacle(examined.checks, request.allow_unknown, unasked)
             if fatal is not None:
                 raise NotMovable(f"{home.meta.name} cannot move: {fatal.text}.", fatal.hint)
             places = await self._places(examined)
             if home.meta.part_of:  # its files stay its own until they return to its job, wherever that is by then
                 places |= dict.fromkeys(examined.apart or (), "")
-            question = CheckNeeds(examined.needs, ties.address, files, terms.lazy, home.owner, places, ties.at_home)
-            answer, closed = await asyncio.gather(
-                self._context.ask(dest, question, NeedsChecked, ASK_S),
-                self._closed_home(dest, files, ties, home.owner if terms.park else None),
-            )
-            checks = (*closed, *answer.checks, *left_behind(examined, answer, name, self._parted(home), ties, files))
+            route = Route(home.owner, dest, name, files, places)
+            answer, checks = await self._check_destination(examined, terms, route, self._parted(home), ASK_S)
             fatal = first_obstacle(checks, unasked=unasked)
             if fatal is None or fatal.code not in PASSING:
                 break  # else the file may have been renamed or deleted between the checks

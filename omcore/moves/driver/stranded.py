@@ -61,7 +61,7 @@ class StrandedJobs:
         try:
             for node in self._able(history, wait)[:_TRIED]:
                 try:
-                    result = await self._migrator.migrate(home.id, node, by=BY_PROCESSOR, lazy=False)
+                    result = await self._migrator.migrate(requests.Migrate(home.id, node, lazy=False), BY_PROCESSOR)
                 except OmError as error:
                     if home.owner != source or home.end is not None:
                         return

@@ -9,10 +9,10 @@ from __future__ import annotations
 import asyncio
 import secrets
 import time
-from collections.abc import Awaitable, Callable
 
 from omcore.cluster.protocol.codec import unpack
 from omcore.cluster.protocol.messages import MOST_PARTS, BeginPart, ExaminePart, PartBegun, PartExamined
+from omcore.cluster.protocol.requests import Migrate, MovePart
 from omcore.common.text import clean
 from omcore.errors import NotMovable, OmError, PeerUnreachable, PodError, Refused, UsageError
 from omcore.jobs.guests import refuse_job
@@ -39,14 +39,15 @@ class Parts:
         self._context = jobs.context
         self.watch = DeputyWatch(jobs)
 
-    async def gather(self, job: JobId, move: Callable[[JobId], Awaitable[MoveResult]]) -> MoveResult:
+    async def gather(self, request: Migrate, by: str) -> MoveResult:
         """Bring a job and all its parts home.  If one stays away, its error is raised when the others are here."""
-        began, here = self._context.now(), self._context.info.name
+        job, began, here = request.job, self._context.now(), self._context.info.name
         away = [one for one in self._jobs.family(job) if one.owner != self._context.me]
         if not away:
             raise Refused(f"{self._jobs.home_of(job).meta.name} and its parts already run on {here}.")
         source = self._context.cluster.name(away[0].owner)
-        results = await asyncio.gather(*(move(one.id) for one in away), return_exceptions=True)
+        moves = (self._migrator.migrate(replace(request, job=one.id), by) for one in away)
+        results = await asyncio.gather(*moves, return_exceptions=True)
         for one, result in zip(away, results, strict=True):
             if isinstance(result, BaseException) and one.end is None:
                 raise result
@@ -106,29 +107,17 @@ class Parts:
             JobId(""), number, told.examined.rss_bytes, targets, checks, name, told.pid, files=files, part_of=job
         )
 
-    async def part(
-        self,
-        job: JobId,
-        pid: int,
-        to: str,
-        files: Files | None = None,
-        by: str = "you",
-        name: JobId | None = None,
-        allow_unknown: bool = False,
-    ) -> MoveResult:
+    async def part(self, request: MovePart, by: str = "you", name: JobId | None = None) -> MoveResult:
         """Move a job's process with its descendants; on OmError the process keeps running where it was.
 
-        `pid` is its PID in the job or on its node.  `name` is the job ID that it gets, or None for a new one.  A
-        failure uses up an ID, so the move is retried only if `name` is None.
+        `name` is the job ID that the process gets, or None for a new one.  A failure uses up an ID, so the move is
+        retried only if `name` is None.
         """
         tries = 1 if name else MOST_TRIES
-        return await with_retries(
-            lambda _: self._try(job, pid, to, files, by, name or new_job_id(), allow_unknown), "check", Pace(), tries
-        )
+        return await with_retries(lambda _: self._try(request, by, name or new_job_id()), "check", Pace(), tries)
 
-    async def _try(
-        self, job: JobId, pid: int, to: str, files: Files | None, by: str, name: JobId, allow_unknown: bool
-    ) -> MoveResult:
+    async def _try(self, request: MovePart, by: str, name: JobId) -> MoveResult:
+        job, pid, to = request.job, request.pid, request.to
         whole = self._whole(job, pid)
         if (self._context.me if to == "home" else self._context.cluster.find(to)) == whole.owner:
             raise Refused(f"Process {pid} already runs on {self._context.cluster.name(whole.owner)}.")
@@ -138,9 +127,11 @@ class Parts:
             raise Refused(f"{whole.meta.name} stays together.", f"omview job {whole.meta.name} together off")
         if not valid_job_id(name) or self._jobs.is_stored(name):
             raise UsageError("That part cannot be started twice.")
-        part, token = self._write_down(whole, name, files)
+        part, token = self._write_down(whole, name, request.files)
         # The caller may disconnect at any time, which must not leave a half-created part.
-        order = BeginPart(job, pid, name, token, allow_unknown, workers=True, live_tmp=self._live_everywhere(part))
+        order = BeginPart(
+            job, pid, name, token, request.allow_unknown, workers=True, live_tmp=self._live_everywhere(part)
+        )
         work = asyncio.create_task(self._part(whole, part, order, to, by))
         self._context.tasks.keep(work)
         return await asyncio.shield(work)
@@ -178,7 +169,7 @@ class Parts:
     async def _part(self, whole: HomeJob, part: HomeJob, order: BeginPart, to: str, by: str) -> MoveResult:
         try:
             await self._begin(whole, part, order)
-            result = await self._migrator.migrate(part.id, to, by=by, allow_unknown=order.allow_unknown, tries=1)
+            result = await self._migrator.migrate(Migrate(part.id, to, allow_unknown=order.allow_unknown), by, tries=1)
         except OmError:
             self.watch.leaving.discard(part.id)
             await self.watch.ask(whole.id)  # so that it can be tried again at once

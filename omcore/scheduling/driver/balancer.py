@@ -20,6 +20,7 @@ import msgspec
 
 from omcore.adoption.adopt import Adoptions
 from omcore.cluster.protocol import messages
+from omcore.cluster.protocol.requests import Migrate, MovePart
 from omcore.engine.runtime.context import Context
 from omcore.engine.runtime.handlers import Handlers
 from omcore.errors import OmError, Refused
@@ -183,18 +184,11 @@ class Balancing:
         by = question.why if question.why in DRAIN_REASONS else "balancer"
         if question.part is not None:
             name, pid = question.part
-            await self._parts.part(question.job, pid, question.dest, by=by, name=name)
+            await self._parts.part(MovePart(question.job, pid, question.dest), by=by, name=name)
             return
         choice = question.choice
-        await self._moving.migrate(
-            question.job,
-            question.dest,
-            by=by,
-            tcp=choice.tcp,
-            files=choice.files,
-            lazy=choice.lazy,
-            max_freeze_s=question.max_freeze_s,
-        )
+        request = Migrate(question.job, question.dest, choice.tcp, choice.files, lazy=choice.lazy)
+        await self._moving.migrate(request, by, max_freeze_s=question.max_freeze_s)
         if by in DRAIN_REASONS:
             home.write_down(replace(home.meta, lent=(sender, home.meta.moves)))
 

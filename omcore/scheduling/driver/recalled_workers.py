@@ -117,7 +117,7 @@ class RecalledWorkers:
             if worker.moving or job.moving or job.owner == sender:
                 return Recalled(waits=True)
             try:
-                await self._moving.migrate(worker.id, job.owner, by=BY_SHARING, lazy=False)
+                await self._moving.migrate(requests.Migrate(worker.id, job.owner, lazy=False), BY_SHARING)
             except OmError as error:
                 # An obstacle that the worker itself holds will not go away while it waits.
                 passing = isinstance(error, Refused | PeerUnreachable) and not error.hint.endswith(IN_A_MOMENT)

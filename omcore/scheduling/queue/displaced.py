@@ -9,7 +9,7 @@ from typing import Any
 
 from omcore.checkpoints.saved.suspension import Suspensions
 from omcore.cluster.protocol.messages import MakeWay, Reserve, Reserved, Unreserve
-from omcore.cluster.protocol.requests import Resume, Suspend
+from omcore.cluster.protocol.requests import Migrate, Resume, Suspend
 from omcore.engine.runtime.handlers import Handlers
 from omcore.errors import OmError, Refused
 from omcore.jobs.home.home_job import HomeJob
@@ -51,14 +51,14 @@ class Displaced:
             if (dest := await self._dispatcher.reserve(home.id, _demand(home)._replace(avoided=tried))) is None:
                 break
             try:
-                await self._moving.migrate(home.id, dest, by, pace=pace)
+                await self._moving.migrate(Migrate(home.id, dest, pace=pace), by)
                 return
             except OmError as error:
                 tried, failure = tried | {dest}, error
             finally:
                 self._context.post(dest, Unreserve(home.id))
         if not request.cores and asked.for_owner:
-            await self._moving.migrate(home.id, "home", by, pace=pace)
+            await self._moving.migrate(Migrate(home.id, "home", pace=pace), by)
         elif request.cores and asked.may_suspend and home.owner == node:
             await self._suspensions.suspend(Suspend(home.id, reason=FOR_ROOM))
         else:
@@ -107,7 +107,7 @@ class Suspended(Waiter):
                 await self._suspensions.resume(Resume(job, "home"))
             try:
                 if node != self._home.owner:
-                    await self._moving.migrate(job, node, BY_QUEUE)
+                    await self._moving.migrate(Migrate(job, node), BY_QUEUE)
             except OmError:
                 await self._suspensions.suspend(Suspend(job, reason=FOR_ROOM))  # its home has no room for it
                 raise
