@@ -21,6 +21,7 @@ from omcore.jobs.freeze_slots import FreezeSlots
 from omcore.jobs.grants import Grants
 from omcore.jobs.image_cleanup import ImageCleanup
 from omcore.jobs.known_settings import KnownSettings
+from omcore.jobs.network_options import MoveTerms
 from omcore.jobs.store import HomeStore, PodFiles, RecordStore, incarnation, volatile_directory
 from omcore.jobs.usage import UsageMeter
 from omcore.moves.preflight.compatibility import this_machine
@@ -33,7 +34,7 @@ from omcore.moves.transfer.workers import ForkServer
 from omcore.pods.control.pod import Scratch
 from omcore.pods.control.spawn import PodForkServer
 from omcore.pods.home_network.relays import Relays
-from omcore.types import Account, Actor, HomeDoor, JobId, Machine, NodeId
+from omcore.types import Account, HomeDoor, JobId, Machine, NodeId
 
 
 class JobEvents(Protocol):
@@ -55,16 +56,8 @@ class JobEvents(Protocol):
 
     # of a copy on this node
 
-    def account_for(self, home: NodeId, actor: Actor | None, job: JobId) -> Account | None:
-        """Return the local account for the job, or None for the engine's own.  Raises `Refused`."""
-        ...
-
-    def first_number(self) -> int:
-        """Choose a new job's first PID, far from the PIDs of other jobs on this and other nodes."""
-        ...
-
-    def reserve(self, prepare: Prepare) -> None:
-        """Reserve memory for an incoming guest; raises `Refused`."""
+    def arriving(self, home: NodeId, prepare: Prepare, terms: MoveTerms) -> Account | None:
+        """Admit a job that moves here, and return its account (None: the engine's).  Raises `Refused`."""
         ...
 
     def home_door(self, job: JobId, token: bytes) -> HomeDoor:

@@ -8,11 +8,11 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
-from collections.abc import Callable
 from signal import SIGCONT, SIGTERM
 
 from omcore.jobs.registry import Jobs
 from omcore.jobs.runner.local_copy import LocalCopy
+from omcore.jobs.waiting import until
 from omcore.moves.state_machine.records import CopyState
 from omcore.types import JobId
 
@@ -20,7 +20,6 @@ log = logging.getLogger(__name__)
 
 TERM_S = 5.0  # from SIGTERM to SIGKILL
 HEARD_S = 3.0  # time for homes to learn that their jobs have ended
-LOOK_S = 0.1
 
 
 async def end_all(jobs: Jobs, farewells: dict[JobId, str]) -> None:
@@ -37,12 +36,16 @@ async def end_all(jobs: Jobs, farewells: dict[JobId, str]) -> None:
             taken = held.pod.counters.signals_taken
             held.pod.signal(taken + 1, SIGTERM)
             held.pod.signal(taken + 2, SIGCONT)  # a stopped job must handle SIGTERM too
-    await _until(lambda: not any(_runs(held) for held in running), TERM_S)
+    await until(jobs.context, lambda: not any(_runs(held) for held in running), TERM_S)
     for held in running:
         if _runs(held) and held.record is not None:
             log.info("killed, the machine goes down job=%s", held.id[:8])
             held.kill(held.record.pod)
-    await _until(lambda: all(held.record is None or held.record.state is CopyState.GONE for held in running), HEARD_S)
+    await until(
+        jobs.context,
+        lambda: all(held.record is None or held.record.state is CopyState.GONE for held in running),
+        HEARD_S,
+    )
     pods = [pod for held in jobs.held.values() for pod in held.pods.values()]
     with contextlib.suppress(TimeoutError):
         async with asyncio.timeout(HEARD_S):
@@ -52,10 +55,3 @@ async def end_all(jobs: Jobs, farewells: dict[JobId, str]) -> None:
 def _runs(held: LocalCopy) -> bool:
     record = held.record
     return record is not None and record.state is CopyState.RUNNING and held.pod is not None
-
-
-async def _until(true: Callable[[], bool], seconds: float) -> None:
-    for _ in range(round(seconds / LOOK_S)):
-        if true():
-            return
-        await asyncio.sleep(LOOK_S)

@@ -8,7 +8,6 @@ from omcore.engine.runtime.context import Context
 from omcore.engine.runtime.user_shares import room_for
 from omcore.errors import Refused
 from omcore.host.users.rules import ROOT
-from omcore.jobs.network_options import terms_of
 from omcore.jobs.registry import Jobs
 from omcore.language.node_settings import how_to_open
 from omcore.moves.state_machine.messages import Prepare
@@ -71,14 +70,13 @@ def _check_share(context: Context, own: int, free: int, what: str) -> None:
         raise Refused(text, "Wait until one has ended; or ask root there to raise user_share in config.toml.")
 
 
-def reserve(jobs: Jobs, prepare: Prepare) -> None:
+def reserve(jobs: Jobs, prepare: Prepare, user: str) -> None:
     """Reserve memory for an incoming guest; raises `Refused`."""
     name, reserved = jobs.context.info.name, jobs.reserved
     if jobs.criu is None:
         raise Refused(f"{name} has no CRIU.", "Run there: omview doctor --fix")
     for job in reserved.keys() - set(jobs.coming()):
         del reserved[job]
-    user = terms_of(prepare.spec).user
     users = [whose for job, (whose, _) in reserved.items() if job != prepare.job]
     if users.count(user) >= MOVES_IN or len(users) >= MOVES_IN_ALL:
         raise Refused(f"{name} is receiving {len(users)} jobs already.", "Try again in a moment.")

@@ -23,12 +23,11 @@ from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.home.unreadable import unreadable_jobs
 from omcore.jobs.names import name_of
 from omcore.jobs.runner.local_copy import LocalCopy
-from omcore.moves.state_machine.records import CopyState
+from omcore.moves.state_machine.records import AS_DEST, CopyState
 from omcore.pods.control.pod import Pod
 from omcore.types import JobId, JobView, replace
 
 MAX_VIEWS_BYTES = MAX_PEER_BYTES * 3 // 4
-COMING = (CopyState.INVITED, CopyState.HELD, CopyState.RESTORING, CopyState.READY, CopyState.VOID)
 
 
 MOST_FORGOTTEN = 10_000
@@ -204,7 +203,7 @@ class Jobs(JobContext):
 
     def coming(self) -> Iterator[JobId]:
         """Return the guests that are on their way here."""
-        return (job for job, held in self.held.items() if held.machine.state in COMING)
+        return (job for job, held in self.held.items() if held.machine.state in AS_DEST)
 
     def roots(self) -> dict[int, JobId]:
         """Map the root PIDs of the jobs on this node to their ids."""

@@ -14,13 +14,14 @@ from omcore.engine.runtime.handlers import Handlers
 from omcore.errors import Refused, RemoteProtocolError
 from omcore.host.sensors.gpus import cuda_devices
 from omcore.host.sensors.reserved_memory import UnreservedMemory
-from omcore.jobs.guests import refuse_guest
+from omcore.jobs.guests import refuse_guest, reserve
 from omcore.jobs.network_options import MoveTerms
 from omcore.jobs.ownership import account_for
 from omcore.jobs.registry import Jobs
 from omcore.jobs.store import valid_job_id
+from omcore.moves.state_machine.messages import Prepare
 from omcore.scheduling.decisions.admission import Admission, Claim, Grant, Usage, Want, capacity_of
-from omcore.types import JobId, NodeId, Resources, RunSpec, replace
+from omcore.types import Account, Actor, JobId, NodeId, Resources, RunSpec, replace
 
 GRANT_S, CALL_S, MEASURE_S = 30.0, 4.0, 0.5
 MOST_OF_A_HOME = 512  # waiting requests, and grants
@@ -160,7 +161,13 @@ class Reservations:
         others = (one for one in spec.env if one.partition("=")[0] not in ours)
         return replace(spec, env=(*others, *map("=".join, ours.items())))
 
-    def admit_move(self, job: JobId, home: NodeId, terms: MoveTerms, rss_bytes: int) -> None:
+    def admit_move(self, home: NodeId, prepare: Prepare, terms: MoveTerms) -> Account | None:
+        """Admit a job that moves here, and return its account (None: the engine's).  Raises `Refused`."""
+        reserve(self._jobs, prepare, terms.user)
+        self._grant_move(prepare.job, home, terms, prepare.rss_bytes)
+        return account_for(self._jobs, home, Actor(prepare.uid, terms.user), prepare.job)
+
+    def _grant_move(self, job: JobId, home: NodeId, terms: MoveTerms, rss_bytes: int) -> None:
         """Reserve for a job that moves here; raises `Refused`.  No job gets memory that others have reserved."""
         request = terms.about.request
         self.release(home, Unreserve(job))

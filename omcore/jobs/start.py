@@ -22,7 +22,6 @@ from omcore.jobs.addresses import candidates
 from omcore.jobs.checkpoint_options import check_checkpoints
 from omcore.jobs.guests import refuse_guest, refuse_job
 from omcore.jobs.home.home_job import HomeJob
-from omcore.jobs.home.lost_runner import until
 from omcore.jobs.home_networks import HomeNetworks
 from omcore.jobs.info import About, checked_about
 from omcore.jobs.job_settings import JobSettings
@@ -34,6 +33,7 @@ from omcore.jobs.registry import Jobs
 from omcore.jobs.reservations import Reservations
 from omcore.jobs.runner.local_copy import LocalCopy
 from omcore.jobs.store import Meta, PodFiles, new_job_id, valid_job_id
+from omcore.jobs.waiting import until
 from omcore.moves.files import scratch
 from omcore.moves.state_machine.records import first_journal
 from omcore.pods.shim.caches.network_mounts import refresh
@@ -275,7 +275,8 @@ class JobStarter:
         try:
             if spec.own_tmp and home == self._context.me:
                 self._jobs.records.write_files(job, PodFiles(apart=("/tmp",)))
-            pid = await held.start(self._reservations.admit(job, home, spec), home, token, account)
+            spec = self._reservations.admit(job, home, spec)
+            pid = await held.start(spec, home, token, account, self._jobs.first_number)
         except (OmError, OSError) as error:
             self._jobs.events.dropped(held.id)
             if isinstance(error, OSError):

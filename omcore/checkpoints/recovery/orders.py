@@ -19,10 +19,10 @@ from omcore.engine.runtime.handlers import Caller, Handlers
 from omcore.errors import PeerUnreachable, Refused, RemoteProtocolError, UsageError
 from omcore.host.linux.user_name import user_name
 from omcore.host.users.rules import ROOT, owns
-from omcore.jobs.home.lost_runner import until
 from omcore.jobs.ownership import check_owner
 from omcore.jobs.registry import Jobs
 from omcore.jobs.store import valid_job_id
+from omcore.jobs.waiting import until
 from omcore.moves.state_machine.records import How
 from omcore.types import Actor, CheckpointView, JobId, NodeId, RestorePlan, replace
 

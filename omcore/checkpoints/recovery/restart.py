@@ -22,10 +22,10 @@ from omcore.common.text import clean
 from omcore.engine.runtime.context import Context
 from omcore.errors import ImageRefused, OmError, PeerUnreachable, Refused, UsageError
 from omcore.jobs.home.doubts import TWICE, lasting
-from omcore.jobs.home.lost_runner import until
 from omcore.jobs.home.streams import ASK_OWNER_S
 from omcore.jobs.job_settings import JobSettings
 from omcore.jobs.registry import Jobs
+from omcore.jobs.waiting import until
 from omcore.moves.state_machine import inputs
 from omcore.moves.state_machine.records import Duty, End, Epoch, How, Journal
 from omcore.types import NodeId, RestorePlan, replace

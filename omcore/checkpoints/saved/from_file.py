@@ -24,12 +24,12 @@ from omcore.cluster.protocol.requests import InspectSaved, ResumeFile, Save
 from omcore.engine.runtime.handlers import Caller, Handlers
 from omcore.errors import MigrationError, Refused, UsageError
 from omcore.jobs.home.home_job import HomeJob
-from omcore.jobs.home.lost_runner import until
 from omcore.jobs.info import About, checked_about
 from omcore.jobs.job_settings import JobSettings
 from omcore.jobs.network_options import NetworkOptions, checked
 from omcore.jobs.registry import Jobs
 from omcore.jobs.store import Meta, new_job_id
+from omcore.jobs.waiting import until
 from omcore.moves.driver.takeover import meta_of
 from omcore.moves.state_machine.records import first_journal, first_record
 from omcore.types import JobId, SavedView, replace

@@ -10,9 +10,9 @@ from omcore.checkpoints.saved.order import Order
 from omcore.cluster.protocol.requests import Migrate
 from omcore.errors import MigrationError, NotMovable, Refused
 from omcore.jobs.home.home_job import HomeJob
-from omcore.jobs.home.lost_runner import until
 from omcore.jobs.home.progress import BY_SUSPENSION
 from omcore.jobs.registry import Jobs
+from omcore.jobs.waiting import until
 from omcore.moves.driver.migrate import Migrator
 from omcore.moves.driver.options import HAS_GPUS
 from omcore.types import PACE, replace

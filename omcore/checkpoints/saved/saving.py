@@ -29,11 +29,11 @@ from omcore.common.paths import host_tag, is_tmpfs
 from omcore.common.text import clean, mib
 from omcore.errors import IN_A_MOMENT, CheckpointFailed, NotMovable, OmError, Refused
 from omcore.jobs.home.home_job import HomeJob
-from omcore.jobs.home.lost_runner import until
 from omcore.jobs.registry import Jobs
 from omcore.jobs.runner.local_copy import LocalCopy
 from omcore.jobs.runner.rehearsal import rehearse
 from omcore.jobs.runner.source import holds_what_others_wait_for
+from omcore.jobs.waiting import until
 from omcore.moves.driver.migrate import Migrator
 from omcore.moves.driver.preflight import Preflight
 from omcore.moves.driver.retry import with_looks, with_retries

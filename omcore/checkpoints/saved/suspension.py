@@ -26,8 +26,8 @@ from omcore.common.paths import ASIDE
 from omcore.common.text import mib
 from omcore.errors import OmError, Refused, UsageError
 from omcore.jobs.home.home_job import HomeJob
-from omcore.jobs.home.lost_runner import until
 from omcore.jobs.registry import Jobs
+from omcore.jobs.waiting import until
 from omcore.moves.driver.migrate import Migrator
 from omcore.moves.state_machine.records import CopyState, Duty, End, Epoch, How, Record
 from omcore.types import SUSPENDED, JobId, JobWishes, NodeId, replace

@@ -40,12 +40,11 @@ from omcore.host.criu import Criu
 from omcore.host.sensors.host import HostSensor
 from omcore.host.sensors.job_trees import FEW_JOBS
 from omcore.host.users.permissions import Permissions
-from omcore.jobs.guests import reserve
 from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.home_networks import HomeNetworks
 from omcore.jobs.job_settings import JobSettings
-from omcore.jobs.network_options import terms_of
-from omcore.jobs.ownership import account_for, keep_cgroups
+from omcore.jobs.network_options import MoveTerms
+from omcore.jobs.ownership import keep_cgroups
 from omcore.jobs.registry import Jobs
 from omcore.jobs.reservations import Reservations
 from omcore.jobs.runner.local_copy import LocalCopy
@@ -76,7 +75,7 @@ from omcore.pods.control import limits
 from omcore.pods.control.pod import Scratch
 from omcore.scheduling.queue.eviction import Evictions
 from omcore.scheduling.queue.queue import Queue
-from omcore.types import Account, Actor, HomeDoor, JobId, JobWishes, NodeId
+from omcore.types import Account, HomeDoor, JobId, JobWishes, NodeId
 
 log = logging.getLogger(__name__)
 
@@ -380,16 +379,8 @@ class JobManager:
         if job in self.homes:
             self.networks.ended(self.homes[job])
 
-    def account_for(self, home: NodeId, actor: Actor | None, job: JobId) -> Account | None:
-        return account_for(self.jobs, home, actor, job)
-
-    def first_number(self) -> int:
-        return self.jobs.first_number()
-
-    def reserve(self, prepare: handoff.Prepare) -> None:
-        reserve(self.jobs, prepare)
-        home = self.held[prepare.job].home() or self._context.me
-        self.reservations.admit_move(prepare.job, home, terms_of(prepare.spec), prepare.rss_bytes)
+    def arriving(self, home: NodeId, prepare: handoff.Prepare, terms: MoveTerms) -> Account | None:
+        return self.reservations.admit_move(home, prepare, terms)
 
     def home_door(self, job: JobId, token: bytes) -> HomeDoor:
         self.door_calls.listen()

@@ -2,20 +2,15 @@
 
 from __future__ import annotations
 
-import asyncio
-import contextlib
-from collections.abc import Callable
-
 from omcore.cluster.protocol import requests
-from omcore.engine.runtime.context import Context
 from omcore.jobs.home.doubts import unheard_view
 from omcore.jobs.home.state import HomeJobState
 from omcore.jobs.home.streams import HomeStreams
+from omcore.jobs.waiting import until
 from omcore.types import DoubtView, NodeState
 
 TAKES_S = 2.0
 """A node that has not acknowledged a signal in this time may be down, even if it is not yet marked lost."""
-LOOK_S = 0.05
 
 
 class RunnerWatch:
@@ -112,14 +107,3 @@ class RunnerWatch:
         view = self.view()
         since = f": {view.text}" if view is not None else ""
         return f"{said} waits for {name}{since}. It arrives if {where} comes back with the job."
-
-
-async def until(context: Context, condition: Callable[[], bool], seconds: float) -> bool:
-    """Wait up to `seconds` for a condition on the engine's state, and return whether it holds."""
-    with contextlib.suppress(TimeoutError):
-        async with asyncio.timeout(seconds):
-            while not condition():
-                with contextlib.suppress(TimeoutError):
-                    async with asyncio.timeout(LOOK_S):
-                        await context.news.wait()
-    return condition()

@@ -17,8 +17,9 @@ from omcore.jobs.runner.copy_pods import CopyPods
 from omcore.jobs.runner.source import holds_what_others_wait_for, reason_and_hint
 from omcore.jobs.store import PodFiles
 from omcore.moves.state_machine import inputs, outputs
+from omcore.moves.state_machine.messages import Prepare
 from omcore.moves.transfer.stream import ImageReceiver, reserve_bytes
-from omcore.types import Account, Actor, Step, replace
+from omcore.types import Account, Step, replace
 
 log = logging.getLogger(__name__)
 
@@ -63,10 +64,9 @@ class Destination:
             return  # rolled back before it began, so create nothing
         self._held.drop_stream()
         try:
-            self._jobs.events.reserve(prepare)
             terms = terms_of(prepare.spec)
             self._verify = terms.pace.verify
-            account = self._owner(prepare.uid, terms)
+            account = self._admit(prepare, terms)
             self._context.cpu.make_way(account.uid if account else None, self)
             self._jobs.records.write_ties(self._held.id, terms.ties)
             self._jobs.records.write_owner(self._held.id, account)
@@ -125,12 +125,12 @@ class Destination:
             locks = holds_what_others_wait_for(self._jobs.records.images(self._held.id, action.pod))
             self._held.feed(inputs.StreamSealed(action.session, locks, lazy))
 
-    def _owner(self, uid: int, terms: MoveTerms) -> Account | None:
-        """Return the account under which a guest will run; raises `Refused`."""
+    def _admit(self, prepare: Prepare, terms: MoveTerms) -> Account | None:
+        """Reserve room for the job, and return the account under which it will run; raises `Refused`."""
         home = self._held.home()
         if home is None:
             raise PodError("the job has no home")
-        account = self._jobs.events.account_for(home, Actor(uid, terms.user), self._held.id)
+        account = self._jobs.events.arriving(home, prepare, terms)
         if account is not None and (terms.home or terms.lazy):
             raise Refused(f"{self._context.info.name} serves all users, and accepts neither --files home nor --lazy.")
         return account

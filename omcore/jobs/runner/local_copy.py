@@ -76,7 +76,9 @@ class LocalCopy(CopyPods):
         record = self.machine.record
         return self._context.patience(record.authority, record.peer) if record else 1.0
 
-    async def start(self, spec: RunSpec, home: NodeId, token: bytes, account: Account | None) -> int:
+    async def start(
+        self, spec: RunSpec, home: NodeId, token: bytes, account: Account | None, first_pid: Callable[[], int]
+    ) -> int:
         """Start a job here under this account (None: the engine's), and return its root PID.
 
         Raises `PodError` when the program cannot be started.
@@ -100,7 +102,7 @@ class LocalCopy(CopyPods):
         self.feed(inputs.EngineRestarted(record, inputs.Facts(pod=record.pod)))
         try:
             spec, history = processors.prepared(self._context, spec)
-            pid = await pod.start(spec, self._jobs.events.first_number(), history)
+            pid = await pod.start(spec, first_pid(), history)
         except PodError:
             await self.forget_pod(record.pod)
             self.machine.record = None

@@ -10,8 +10,8 @@ from typing import NoReturn
 from omcore.errors import MigrationError, Refused, UsageError
 from omcore.jobs.home.doubts import TWICE
 from omcore.jobs.home.home_job import HomeJob
-from omcore.jobs.home.lost_runner import until
 from omcore.jobs.registry import Jobs
+from omcore.jobs.waiting import until
 from omcore.moves.driver.migrate import Migrator
 from omcore.moves.driver.parked_images import ParkedImages
 from omcore.moves.state_machine import inputs

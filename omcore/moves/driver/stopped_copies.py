@@ -16,7 +16,7 @@ from omcore.jobs.ownership import check_holder
 from omcore.jobs.registry import Jobs
 from omcore.jobs.runner.local_copy import LocalCopy
 from omcore.moves.state_machine.inputs import Carried, Carry
-from omcore.moves.state_machine.records import CopyState, Record
+from omcore.moves.state_machine.records import AS_DEST, CopyState, Record
 from omcore.types import JobId, NodeId, StoppedCopy, StoppedView
 
 ANSWER_S = 3.0
@@ -26,7 +26,6 @@ SHOWN = 12
 """Length of the confirmation code that a destination prints when it withdraws its vote."""
 PARKED = "parked"
 AS_SOURCE = (CopyState.FROZEN, CopyState.SEALED)
-AS_DEST = (CopyState.INVITED, CopyState.HELD, CopyState.RESTORING, CopyState.READY, CopyState.VOID)
 
 
 def confirmation_code(record: Record) -> str:

@@ -25,11 +25,8 @@ from omcore.moves.state_machine.messages import (
     Voided,
 )  # fmt: skip
 from omcore.moves.state_machine.participant_core import ParticipantCore
-from omcore.moves.state_machine.records import CopyState, Epoch, Fate, Record
+from omcore.moves.state_machine.records import AS_DEST, CopyState, Epoch, Fate, Record
 from omcore.types import NodeId
-
-STOPPED_AS_DEST = (CopyState.INVITED, CopyState.HELD, CopyState.RESTORING, CopyState.READY, CopyState.VOID)
-
 
 DEST_ASKED = (Go, Reclaim, Probe, Adopt)
 SOURCE_ASKED = (Freeze, Abort, Probe, Ask, Voided, Drop, Held)
@@ -49,7 +46,7 @@ def answer(p: ParticipantCore, sender: NodeId, message: Message) -> None:
     if _owner_asked(p, r, sender, message):
         return
     stone = r.fate(message.epoch)
-    if r.move == message.epoch and (p.state not in STOPPED_AS_DEST or r.session == message.session):
+    if r.move == message.epoch and (p.state not in AS_DEST or r.session == message.session):
         _answer_open(p, r, sender, message)
     elif stone is not None:
         _answer_stone(p, sender, message, stone.fate, stone.session == message.session)
@@ -83,7 +80,7 @@ def _has_copy(p: ParticipantCore, r: Record, message: Message) -> bool:
     """Return whether this node has a copy that the answer to this question must not deny."""
     if p.state in (CopyState.ENDED, CopyState.RUNNING) and isinstance(message, (Probe, Freeze, Abort)):
         return True
-    same = p.state in STOPPED_AS_DEST and r.session == message.session
+    same = p.state in AS_DEST and r.session == message.session
     return same and isinstance(message, (Adopt, Probe))
 
 

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from omcore.errors import LocalProtocolError
 from omcore.moves.state_machine import dest, source, table, takeover
-from omcore.moves.state_machine.answers import STOPPED_AS_DEST, answer, answer_later
+from omcore.moves.state_machine.answers import answer, answer_later
 from omcore.moves.state_machine.inputs import EngineRestarted, Facts, Input, Received
 from omcore.moves.state_machine.machine import Timer
 from omcore.moves.state_machine.messages import Message
 from omcore.moves.state_machine.outputs import ForgetRecord, Output
 from omcore.moves.state_machine.participant_core import ParticipantCore
-from omcore.moves.state_machine.records import NEVER, Epoch, Record, plausible
+from omcore.moves.state_machine.records import AS_DEST, NEVER, Epoch, Record, plausible
 from omcore.types import NodeId
 
 
@@ -89,6 +89,6 @@ class Participant(ParticipantCore):
         """Return the messages to repeat: a sealed source's status, a destination's vote, or the job's end."""
         if self.record is None:
             return []
-        if self.state in STOPPED_AS_DEST:
+        if self.state in AS_DEST:
             return dest.voice(self, self.record)
         return source.voice(self, self.record)

@@ -99,6 +99,10 @@ class CopyState(StrEnum):
     VOID = "void"
 
 
+AS_DEST = (CopyState.INVITED, CopyState.HELD, CopyState.RESTORING, CopyState.READY, CopyState.VOID)
+"""The states of a move's destination, whose copy has not run yet."""
+
+
 class Fate(StrEnum):
     """How an epoch ended on this node."""
 
