@@ -48,14 +48,13 @@ from omcore.jobs.guests import refuse_job
 from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.ownership import check_policy
 from omcore.jobs.registry import Jobs
-from omcore.jobs.runner.local_copy import LocalCopy
 from omcore.jobs.start import shown_command
 from omcore.jobs.store import Meta, new_job_id
 from omcore.moves.driver.migrate import Migrator
 from omcore.moves.driver.preflight import Preflight, PreflightResult
 from omcore.moves.preflight.obstacles import first_obstacle
 from omcore.moves.preflight.surroundings import Surroundings, machine_spaces
-from omcore.moves.state_machine.records import FIRST, first_journal, first_record
+from omcore.moves.state_machine.records import FIRST, first_record
 from omcore.pods.control.spawn import STANDALONE
 from omcore.pods.shim.carried import interrupted_calls
 from omcore.types import Account, Check, Files, JobId, JobWishes, MovePlan, MoveResult, NodeId, replace
@@ -240,12 +239,9 @@ class Adoptions:
             self._deputies.write(job, adopted)  # first, or a crash would leave orphaned files
             jobs.homes_store.save(meta)
             worker = await self._worker(undo)
-            home = HomeJob(jobs, meta, first_journal(job, self._context.me, token), new=True)
-            jobs.homes[job] = home
+            home = jobs.new_home(meta, self._context.me, token)
             undo.callback(jobs.forget_home, home)
-            held = jobs.held[job] = LocalCopy(jobs, job)
-            held.beginning = True
-            undo.callback(jobs.events.dropped, job)
+            held = jobs.new_copy(job, undo)
             await held.prepare(record, account)
             undo.push_async_callback(held.give_up, record)
             undo.callback(shutil.rmtree, images, ignore_errors=True)
@@ -273,8 +269,7 @@ class Adoptions:
         frozen_s = self._context.now() - frozen_at
         freezer.remove(place)
         await asyncio.to_thread(shutil.rmtree, images, True)
-        home.launching = False
-        home.streams.started = True
+        home.launched()
         jobs.events.runs(job)
         name = self._context.info.name
         self._context.cluster.event("adopted", home.meta.name, f"process {standing.pid} is its deputy now")

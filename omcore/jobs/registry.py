@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import defaultdict, deque
 from collections.abc import Iterator, Mapping
+from contextlib import AsyncExitStack
 from itertools import count
 from pathlib import Path
 from random import Random
@@ -23,9 +24,10 @@ from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.home.unreadable import unreadable_jobs
 from omcore.jobs.names import name_of
 from omcore.jobs.runner.local_copy import LocalCopy
-from omcore.moves.state_machine.records import AS_DEST, CopyState
+from omcore.jobs.store import Meta
+from omcore.moves.state_machine.records import AS_DEST, CopyState, first_journal
 from omcore.pods.control.pod import Pod
-from omcore.types import JobId, JobView, replace
+from omcore.types import JobId, JobView, NodeId, replace
 
 MAX_VIEWS_BYTES = MAX_PEER_BYTES * 3 // 4
 
@@ -92,6 +94,11 @@ class Jobs(JobContext):
     def is_stored(self, job: JobId) -> bool:
         """Return whether this home stores anything for a job, even if it is unreadable."""
         return job in self.homes or bounded((self.homes_store.root / job).exists)()
+
+    def new_home(self, meta: Meta, runner: NodeId, token: bytes) -> HomeJob:
+        """Register a new job of this home, which is `launching` until it runs.  Raises OSError."""
+        home = self.homes[meta.id] = HomeJob(self, meta, first_journal(meta.id, runner, token), new=True)
+        return home
 
     def forget_home(self, home: HomeJob) -> None:
         """Remove a job from its home, with its kept output."""
@@ -180,6 +187,17 @@ class Jobs(JobContext):
         self.context.changed()
 
     # -- here
+
+    def new_copy(self, job: JobId, undo: AsyncExitStack | None = None) -> LocalCopy:
+        """Register a job that is about to start here, so that no node is told that there is no copy.
+
+        `undo` drops the copy again, unless the caller commits with `pop_all()`.
+        """
+        held = self.held[job] = LocalCopy(self, job)
+        held.beginning = True
+        if undo is not None:
+            undo.callback(self.events.dropped, job)
+        return held
 
     def first_number(self) -> int:
         """Choose a new job's first PID, far from the PIDs of other jobs on this and other nodes."""

@@ -35,7 +35,6 @@ from omcore.jobs.runner.local_copy import LocalCopy
 from omcore.jobs.store import Meta, PodFiles, new_job_id, valid_job_id
 from omcore.jobs.waiting import until
 from omcore.moves.files import scratch
-from omcore.moves.state_machine.records import first_journal
 from omcore.pods.shim.caches.network_mounts import refresh
 from omcore.types import (
     KNOWS_QUEUE,
@@ -190,7 +189,7 @@ class JobStarter:
             with share.timed(LIFE_COST) if share else contextlib.nullcontext():
                 self._jobs.homes_store.save(meta)
                 keep_cgroups(self._jobs, job, account)
-                home = self._jobs.homes[job] = HomeJob(self._jobs, meta, first_journal(job, runner, token), new=True)
+                home = self._jobs.new_home(meta, runner, token)
         except OSError as error:
             self._jobs.homes_store.forget(job)
             text = f"The job cannot be recorded in {self._context.paths.state}: {error.strerror}."
@@ -230,8 +229,7 @@ class JobStarter:
             self._jobs.homes.pop(home.id, None)
             self._jobs.homes_store.forget(home.id)
             raise
-        home.launching = False
-        home.streams.started = True
+        home.launched()
         self._context.audit.started(actor, home.id, home.meta.name, runner)
         if not home.meta.task_of:
             self._context.cluster.event("started", home.meta.name, f"on {self._context.cluster.name(runner)}")
@@ -301,24 +299,20 @@ class JobStarter:
             raise UsageError("That job cannot be started twice.")
         if sender != self._context.me:
             refuse_guest(self._jobs, launch.job, launch.actor.name if launch.actor else "")
-        held = self._jobs.held[launch.job] = LocalCopy(self._jobs, launch.job)  # early, so no query is told "no"
-        held.beginning = True
-        try:
+        name = self._context.info.name
+        async with contextlib.AsyncExitStack() as undo:
+            self._jobs.new_copy(launch.job, undo)
             account = account_for(self._jobs, sender, launch.actor)
-        except Refused:
-            self._jobs.events.dropped(held.id)
-            raise
-        # On a system engine the shim checks this as the user, so that hidden directories are not revealed.
-        if not self._jobs.permissions.system and not await asyncio.to_thread(_is_directory, launch.spec.cwd):
-            self._jobs.events.dropped(held.id)
-            raise UsageError(f"{self._context.info.name} has no directory {clean(launch.spec.cwd, 200)}.")
-        about = checked_about(unpack(launch.about, About)) if launch.about else About()
-        try:
-            self._jobs.records.write_about(launch.job, replace(about, noted=time.time()))
-            self._jobs.records.write_files(launch.job, PodFiles(apart=_apart(launch)))
-        except OSError as error:
-            self._jobs.events.dropped(held.id)
-            raise PodError(f"The job cannot be recorded on {self._context.info.name}: {error.strerror}.") from error
+            # On a system engine the shim checks this as the user, so that hidden directories are not revealed.
+            if not self._jobs.permissions.system and not await asyncio.to_thread(_is_directory, launch.spec.cwd):
+                raise UsageError(f"{name} has no directory {clean(launch.spec.cwd, 200)}.")
+            about = checked_about(unpack(launch.about, About)) if launch.about else About()
+            try:
+                self._jobs.records.write_about(launch.job, replace(about, noted=time.time()))
+                self._jobs.records.write_files(launch.job, PodFiles(apart=_apart(launch)))
+            except OSError as error:
+                raise PodError(f"The job cannot be recorded on {name}: {error.strerror}.") from error
+            undo.pop_all()
         pid = await self._start_here(launch.job, launch.spec, sender, launch.token, account)
         return Launched(pid, descriptors=True)
 

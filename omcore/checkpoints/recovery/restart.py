@@ -233,20 +233,18 @@ class Restarter:
 
     async def _go(self, job: Protected, node: NodeId, session: str) -> str:
         context, home = self._context, job.home
-        home.launching = True
-        try:
-            if not await until(context, lambda: home.durable, DISK_S):
-                raise Refused(f"{context.info.name} could not record the restart.", "Is its disk full?")
-            faults.point("restart.committed")
-            order = messages.RestartNow(job.by, session, home.machine.book.before, bool(job.ledger.suspects))
-            said = await ask_long(context, node, order, Said)
-        except OmError:
-            # It may run all the same.  Only its node's "no copy" makes it lost again.
-            home.feed(inputs.CheckOwner(random.getrandbits(31)))
-            await until(context, lambda: home.end is not None, ASK_S)
-            raise
-        finally:
-            home.launching = False
+        with home.relaunching():
+            try:
+                if not await until(context, lambda: home.durable, DISK_S):
+                    raise Refused(f"{context.info.name} could not record the restart.", "Is its disk full?")
+                faults.point("restart.committed")
+                order = messages.RestartNow(job.by, session, home.machine.book.before, bool(job.ledger.suspects))
+                said = await ask_long(context, node, order, Said)
+            except OmError:
+                # It may run all the same.  Only its node's "no copy" makes it lost again.
+                home.feed(inputs.CheckOwner(random.getrandbits(31)))
+                await until(context, lambda: home.end is not None, ASK_S)
+                raise
         job.trouble, job.due = "", context.now() + job.policy.every_s
         changed = [clean(path, 4096) for path in said.files[:MOST_NAMED]]
         busy = await asyncio.to_thread(writers, changed)  # such as the file that `omview run` cuts back

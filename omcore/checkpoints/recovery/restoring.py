@@ -102,9 +102,8 @@ class Restorer:
             shutil.rmtree(images, ignore_errors=True)
             raise Refused(f"{self._context.info.name} holds a copy of it.", "See: omview ps --stopped")
         files = self._keeper.prospects.files_of(entry, Look(as_is=order.as_is, put_back=order.put_back), str(images))
-        session = Session(home, LocalCopy(jobs, job), manifest, about, owner, files)
         jobs.events.dropped(job)
-        session.held.beginning, jobs.held[job] = True, session.held
+        session = Session(home, jobs.new_copy(job), manifest, about, owner, files)
         async with contextlib.AsyncExitStack() as undo:
             undo.push_async_callback(self._end, session)
             if before is not None:

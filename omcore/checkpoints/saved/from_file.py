@@ -31,7 +31,7 @@ from omcore.jobs.registry import Jobs
 from omcore.jobs.store import Meta, new_job_id
 from omcore.jobs.waiting import until
 from omcore.moves.driver.takeover import meta_of
-from omcore.moves.state_machine.records import first_journal, first_record
+from omcore.moves.state_machine.records import first_record
 from omcore.types import JobId, SavedView, replace
 
 READER_S = 60.0
@@ -99,7 +99,7 @@ class SavedJobs:
                 )
                 undo.pop_all()
             home = self._jobs.homes[job]
-            home.launching, home.streams.started = False, True
+            home.launched()
         self._context.spawn(self._await_reader(home))
         self._context.audit.note("resumed", job=job, program=home.meta.name)
         self._context.cluster.event("started", home.meta.name, "resumed from a file")
@@ -114,10 +114,10 @@ class SavedJobs:
         return replace(meta, name=jobs.free_name(meta.name), began=label.output_bytes, files=files)
 
     async def _write_down(self, meta: Meta, token: bytes, unpacked: Unpacked, detach: bool) -> None:
-        jobs, job, label = self._jobs, meta.id, unpacked.saved.label
+        jobs, label = self._jobs, unpacked.saved.label
         meta = replace(meta, name=jobs.free_name(meta.name))  # another job may have taken it meanwhile
         jobs.homes_store.save(meta)
-        home = jobs.homes[job] = HomeJob(jobs, meta, first_journal(job, self._context.me, token), new=True)
+        home = jobs.new_home(meta, self._context.me, token)
         home.terminal.typed = home.terminal.taken = label.input_bytes
         if label.input_ended or (detach and not meta.tty):
             home.terminal.eof_at = label.input_bytes

@@ -22,7 +22,7 @@ from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.info import About, checked_about
 from omcore.jobs.registry import Jobs
 from omcore.jobs.store import Meta
-from omcore.moves.state_machine.records import Record, first_journal
+from omcore.moves.state_machine.records import Record
 from omcore.pods.shim import criu_images
 from omcore.pods.shim.scratch.files import RUN, place_of
 from omcore.types import replace
@@ -81,7 +81,7 @@ def write_down(jobs: Jobs, saved: SavedPart, record: Record, of: Meta, images: P
     meta = replace(meta, locked=about.locked, ties=replace(of.ties, lazy=False), files=of.files, wishes=of.wishes)
     meta = replace(meta, part_of=of.id, deputy=saved.deputy, known_as=saved.known_as, began=saved.output_starts)
     jobs.homes_store.save(meta, True)
-    home = jobs.homes[meta.id] = HomeJob(jobs, meta, first_journal(meta.id, jobs.context.me, record.token), new=True)
+    home = jobs.new_home(meta, jobs.context.me, record.token)
     home.deputy_signals = saved.deputy_signals
     for stream in STREAMS:
         home.terminal.logs[stream].append((images / _OUTPUT.format(stream)).read_bytes())

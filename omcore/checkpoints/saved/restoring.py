@@ -150,9 +150,8 @@ class FileRestorer:
         self, job: Unpacked, record: Record, apart: tuple[str, ...], undo: contextlib.AsyncExitStack
     ) -> LocalCopy:
         jobs, label = self._jobs, job.saved.label
-        held = jobs.held[record.job] = LocalCopy(jobs, record.job)
-        held.beginning, held.starter = True, self._context.me
-        undo.callback(jobs.events.dropped, record.job)
+        held = jobs.new_copy(record.job, undo)
+        held.starter = self._context.me
         undo.push_async_callback(held.give_up, record)
         files = PodFiles(apart=tuple(one for one in PLACES if one in apart))
         if job.libraries:

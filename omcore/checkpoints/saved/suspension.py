@@ -101,22 +101,19 @@ class Suspensions:
     async def _resume(self, request: Resume) -> str:
         home = self._suspended(request.job)
         name, path = home.meta.name, self.file_of(home.id)
-        home.launching = True
-        try:
-            with (
-                workspace.failing_as(f"{name} stays suspended", path),
-                contextlib.closing(await asyncio.to_thread(lambda: SavedFile(path.resolve()))) as saved,
-            ):
-                choices = Choices(f"omview resume {name}", request.as_is, request.put_back)
-                async with self._restorer.unpacked(saved, choices) as unpacked:
-                    if request.dry:
-                        return f"{name} can resume. Nothing was changed."
-                    node = self._choose(home, request.on, view_of(saved.label, 0).memory_bytes)
-                    record = await self._next_record(home)
-                    meta = replace(home.meta, files="ship") if unpacked.libraries else home.meta
-                    note = await self._restorer.restore(unpacked, meta, record, lambda: self._reopen(home, record))
-        finally:
-            home.launching = False
+        with (
+            home.relaunching(),
+            workspace.failing_as(f"{name} stays suspended", path),
+            contextlib.closing(await asyncio.to_thread(lambda: SavedFile(path.resolve()))) as saved,
+        ):
+            choices = Choices(f"omview resume {name}", request.as_is, request.put_back)
+            async with self._restorer.unpacked(saved, choices) as unpacked:
+                if request.dry:
+                    return f"{name} can resume. Nothing was changed."
+                node = self._choose(home, request.on, view_of(saved.label, 0).memory_bytes)
+                record = await self._next_record(home)
+                meta = replace(home.meta, files="ship") if unpacked.libraries else home.meta
+                note = await self._restorer.restore(unpacked, meta, record, lambda: self._reopen(home, record))
         with contextlib.suppress(OSError):  # then it goes with the job
             await asyncio.to_thread(path.unlink)
         if unpacked.libraries:

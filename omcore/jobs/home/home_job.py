@@ -56,6 +56,10 @@ class HomeJob(HomeJobState):
         self.feed(inputs.Opened(journal, new))
         self.release_files()
 
+    def launched(self) -> None:
+        """Note that the job has started on its runner."""
+        self.launching, self.streams.started = False, True
+
     def _patience(self) -> float:
         """Return the factor by which time limits grow for the nodes of the job's move."""
         journal = self.machine.journal

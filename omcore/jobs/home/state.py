@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
 import time
 from abc import ABC, abstractmethod
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Protocol
 
@@ -90,6 +92,15 @@ class HomeJobState(ABC):
     @abstractmethod
     def feed(self, item: Input) -> None:
         """Feed an input to the state machine and execute its outputs in order."""
+
+    @contextlib.contextmanager
+    def relaunching(self) -> Iterator[None]:
+        """Mark the job as `launching` while it is started again from an image."""
+        self.launching = True
+        try:
+            yield
+        finally:
+            self.launching = False
 
     def release_files(self) -> None:
         """Close the journal and the logs of an ended job that nobody reads; they open again when they are needed."""

@@ -183,9 +183,7 @@ class ParkedImages:
             name = jobs.free_name(old.meta.name)
             meta = replace(old.meta, id=job, name=name, ended=0.0, cut=0.0, vault=parked_of(old))
             jobs.homes_store.save(meta, sync=True)
-            held = jobs.held[job] = LocalCopy(jobs, job)
-            held.beginning = True
-            undo.callback(jobs.events.dropped, job)
+            held = jobs.new_copy(job, undo)
             await held.prepare(record, None, meta.ties)
             undo.push_async_callback(held.give_up, record)
             images = await held.pod_options.images(FIRST)
@@ -210,8 +208,7 @@ class ParkedImages:
             await held.adopt(images, record, begin)
         await asyncio.to_thread(shutil.rmtree, images, True)
         home = jobs.homes[job]
-        home.launching = False
-        home.streams.started = True
+        home.launched()
         if held.pod is not None and held.pod.phase in ("running", "ended"):
             home.unpark()
         self._context.cluster.event("back", home.meta.name, "has resumed from its parked images")

@@ -24,7 +24,6 @@ from omcore.jobs.store import Meta, new_job_id, valid_job_id
 from omcore.moves.driver.migrate import Migrator
 from omcore.moves.driver.retry import MOST_TRIES, with_retries
 from omcore.moves.parts.deputy_watch import DeputyWatch
-from omcore.moves.state_machine.records import first_journal
 from omcore.types import Check, Files, JobId, MovePlan, MoveResult, Pace, replace
 
 ASK_S = 20.0
@@ -142,12 +141,12 @@ class Parts:
         meta = replace(meta, ties=replace(of.ties, lazy=False), files=files or of.files, wishes=of.wishes)
         try:
             self._jobs.homes_store.save(meta)
-            self._jobs.homes[job] = HomeJob(self._jobs, meta, first_journal(job, whole.owner, token), new=True)
+            part = self._jobs.new_home(meta, whole.owner, token)
         except OSError as error:
             self._jobs.homes_store.forget(job)
             raise _not_written(error) from error
         self.watch.leaving.add(job)
-        return self._jobs.homes[job], token
+        return part, token
 
     async def _begin(self, whole: HomeJob, part: HomeJob, order: BeginPart) -> None:
         try:
