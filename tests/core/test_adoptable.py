@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import os
 import struct
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -13,7 +15,7 @@ from omcore.host.linux.sockets import Sock
 from omcore.moves.preflight.file_positions import SharedPosition
 from omcore.moves.preflight.job_facts import Findings, Held
 from omcore.moves.preflight.surroundings import End, Holder, Surroundings
-from omcore.pods.shim.outsider import own_session
+from omcore.pods.shim.outsider import join_pod
 from omcore.types import replace
 
 ENGINE = Adopter(pid=700, uid=0, arch="x86_64", has_criu=True)
@@ -177,12 +179,21 @@ def varint(value: int) -> bytes:
     return bytes((*out, value))
 
 
-def test_an_image_gets_the_session_of_a_pod() -> None:
+def test_an_image_gets_the_session_of_a_pod(tmp_path: Path) -> None:
+    def own_session(tree: bytes, root: int, session: int, group: int) -> bytes:
+        (tmp_path / "pstree.img").write_bytes(tree)
+        images = os.open(tmp_path, os.O_RDONLY)
+        try:
+            join_pod(images, root, session, group)
+        finally:
+            os.close(images)
+        return (tmp_path / "pstree.img").read_bytes()
+
     head = b"8 bytes!"
     tree = head + entry(4242, 4100, 4000) + entry(4243, 4100, 4000) + entry(4300, 4300, 4300)
     wanted = head + entry(4242, 4242, 1) + entry(4243, 4242, 1) + entry(4300, 4300, 4300)
     assert own_session(tree, 4242, 4000, 4100) == wanted
     led = head + entry(4242, 4242, 4242)
     assert own_session(led, 4242, 4242, 4242) == led  # its own session stays
-    with pytest.raises((ValueError, struct.error, IndexError)):
+    with pytest.raises(ValueError, match="cut off"):
         own_session(tree[:-3], 4242, 4000, 4100)

@@ -16,6 +16,7 @@ import time
 
 from omcore.cluster.protocol.frames import PAGES_FD, STATUS_FD
 from omcore.host.linux import procfs, syscalls
+from omcore.pods.shim import processes
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -53,7 +54,7 @@ class Pages:
         pid = os.fork()
         if pid == 0:
             try:
-                _keep_only({stream, say, hear, images, self.listener})
+                processes.keep_only(stream, say, hear, images, self.listener)
                 os._exit(_guard(start, stream, self.listener, say, hear))
             finally:
                 os._exit(1)
@@ -119,16 +120,6 @@ class Pages:
             if fd >= 0:
                 os.close(fd)
         self.status = self._answers = self._words = -1
-
-
-def _keep_only(wanted: set[int]) -> None:
-    """Close the descriptors inherited from PID 1, above all the job's pipes, except `wanted`."""
-    for name in os.listdir("/proc/self/fd"):
-        if int(name) > 2 and int(name) not in wanted:
-            try:
-                os.close(int(name))
-            except OSError:
-                continue  # the descriptor of the listing itself
 
 
 def _guard(start: Start, stream: int, listener: int, say: int, hear: int) -> int:

@@ -15,7 +15,6 @@ from omcore.pods.shim import criu_images
 from omcore.pods.shim.terminal import pack_terminal
 
 _TREE = "pstree.img"
-_HEADER = 8  # two magic numbers
 _GROUP, _SESSION = 3, 4  # fields of pstree_entry in CRIU's images/pstree.proto
 _SHIM_SESSION = 1
 
@@ -24,33 +23,16 @@ def join_pod(images: int, root: int, session: int, group: int) -> None:
     """Give the processes of an image the session of a pod's shim, and their root a group of its own.
 
     `session`, `group`: those of the root when it was saved.  Raises OSError, or ValueError for what is no image.
+    Sessions and groups that the tree created are kept.
     """
-    criu_images.write(images, _TREE, own_session(criu_images.read(images, _TREE), root, session, group))
-    criu_images.free_terminal(images)
-
-
-def own_session(tree: bytes, root: int, session: int, group: int) -> bytes:
-    """Return pstree.img with the shim's session, and with a new group for a root that leads none.
-
-    Sessions and groups that the tree created are kept.  Raises ValueError for an invalid image.
-    """
-    out = bytearray(tree[:_HEADER])
-    at = _HEADER
 
     def own(field: int, value: int | bytes) -> int | bytes:
         if field == _SESSION and value == session and session != root:
             return _SHIM_SESSION
         return root if field == _GROUP and value == group else value
 
-    while at < len(tree):
-        (length,) = struct.unpack_from("<I", tree, at)
-        entry = tree[at + 4 : at + 4 + length]
-        if len(entry) != length:
-            raise ValueError(f"{_TREE} is cut off")
-        changed = criu_images.message((field, own(field, value)) for field, value in criu_images.fields(entry))
-        out += struct.pack("<I", len(changed)) + changed
-        at += 4 + length
-    return bytes(out)
+    criu_images.rewrite(images, _TREE, own)
+    criu_images.free_terminal(images)
 
 
 def streams_at_rest(tty: list[int], names: list[int | str], pty: list[object] | None) -> dict[str, object]:
