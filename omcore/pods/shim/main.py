@@ -13,213 +13,196 @@ import time
 
 from omcore.cluster.protocol import frames
 from omcore.host.linux import procfs, syscalls
-from omcore.host.processor.kind import Kind, kind_of
-from omcore.pods.shim.copy import Copy
-from omcore.pods.shim.engine_link import EngineConnection
+from omcore.host.processor.kind import kind_of
 from omcore.pods.shim.inherited.channels import Channels
 from omcore.pods.shim.input_demand import Demand
-from omcore.pods.shim.job import Refused
-from omcore.pods.shim.namespaces import Hardening, Host, enter, lock
+from omcore.pods.shim.lifecycle.engine import Refused
+from omcore.pods.shim.lifecycle.job import KILL
+from omcore.pods.shim.lifecycle.pod import Pod
+from omcore.pods.shim.namespaces import enter, lock
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any
 
-_TERM, _KILL, _OVERFLOW_UID = 15, 9, 65534
-_MAX_WAITING_SIGNALS = 256
+_TERM, _OVERFLOW_UID = 15, 65534
 _ALONE_MS = 30_000  # an empty pod that no engine looks after is of no use to anybody
-_STANDS_MS = 1_000  # a restored copy that waits longer than this to be resumed is held
+# A restored copy that waits longer than this to be resumed is held.  Holding it at once would add to the freeze.
+_STANDS_MS = 1_000
 _ENDS_S = 5.0  # how long a job may take to exit at shutdown if no engine is connected
-_WHILE_PAUSED = ("pause", "system_v", "memory", "deputies")
 
 
-class Pod(Copy):
+class Loop:
     """The shim's main loop: serves the job's copy and the connected engine."""
 
-    def __init__(
-        self, host: Host, hardening: Hardening, listener: int, pages: int, kdat: str, lock: int, kind: Kind | None
-    ) -> None:
-        super().__init__(host, hardening, kdat, pages, lock, kind)
-        self.listener = listener
-        self.link: EngineConnection | None = None
-        self.children = syscalls.watch_children()
-        self.poll = select.poll()
-        self.watched: dict[int, int] = {}
-        self.demand = Demand()
-        self.blocked = False
-        self.shutting_down = False
-        self.last = 0.0  # 0: it was not asked to end yet
-        self.after_pause: list[tuple[int, bytes]] = []  # frames for which the job must run
+    def __init__(self, pod: Pod, listener: int, userns: bool) -> None:
+        self._pod, self._job, self._engine, self._pause = pod, pod.job, pod.engine, pod.pause
+        self._userns = userns
+        self._listener = listener
+        self._children = syscalls.watch_children()
+        self._poll = select.poll()
+        self._watched: dict[int, int] = {}
+        self._demand = Demand()
+        self._blocked = False
+        self._shutting_down = False
+        self._ends_at = 0.0  # 0: it was not asked to end yet
 
     # -- the loop
 
     def run(self) -> None:
         """Serve until killed; returns only from an empty pod that nobody wants."""
+        pod, job = self._pod, self._job
         while True:
-            if self.pause_until:
+            if self._pause.until:
                 self._stay_paused()
-            look_ms = self.demand.look(self.relay) if self.relay and self.phase == "running" else None
+            look_ms = self._demand.look(job.relay) if job.relay and job.phase == "running" else None
             channels_ms = self._look_at_channels()
-            tracer_ms = self.tracer.tick() if self.phase == "running" else None
-            memory_ms = self.tend_memory() if self.phase == "running" else None
+            tracer_ms = job.tracer.tick() if job.phase == "running" else None
+            memory_ms = pod.parts.tend_memory() if job.phase == "running" else None
             self._push()
-            if self.phase == "running":
-                self.store.close()
-                self.watch.work()
+            if job.phase == "running":
+                pod.restorer.store.close()
+                pod.files.watch.work()
             self._watch()
-            alone = self.link is None and self.phase == "empty"
-            stands = self.phase == "restored" and not self.hold.threads
+            alone = self._engine.link is None and job.phase == "empty"
+            stands = job.phase == "restored" and not pod.freezer.holds
             timeout = _ALONE_MS if alone else _STANDS_MS if stands else look_ms
             timeout = min(
                 (one for one in (timeout, channels_ms, tracer_ms, memory_ms) if one is not None), default=None
             )
-            if self.phase == "running" and self.watch.busy:
+            if job.phase == "running" and pod.files.watch.busy:
                 timeout = 0
-            if self.criu:
-                timeout = max(0, int((self.criu.deadline - time.monotonic()) * 1000)) + 1
-            if self.shutting_down and self.link is None:
+            if pod.criu.run:
+                timeout = max(0, int((pod.criu.run.deadline - time.monotonic()) * 1000)) + 1
+            if self._shutting_down and self._engine.link is None:
                 timeout = self._ends_alone_ms()
                 if not timeout:
                     return
-            if self.unreaped:
-                self.reap()
+            if pod.reaper.unreaped:
+                pod.reaper.reap()
                 timeout, alone, stands = 0, False, False
-            ready = self.poll.poll(timeout)
+            ready = self._poll.poll(timeout)
             if alone and not ready:
                 return
             if stands and not ready:
-                self.stand()
+                pod.freezer.hold()
             for fd, _ in ready:
                 self._ready(fd)
-            if self.criu and time.monotonic() >= self.criu.deadline and not self.criu.expired:
-                self.criu.expired = True
-                os.kill(self.criu.pid, _KILL)  # the kernel drops ptrace: a dumped job resumes
+            pod.criu.kill_if_late()
 
     def _serving(self) -> Channels | None:
         """Return the pipes for descriptors above 2, if there are any and this copy is the active one."""
-        relay = self.relay
-        return relay.channels if relay and relay.channels.open and self.phase in ("running", "ended") else None
+        relay = self._job.relay
+        return relay.channels if relay and relay.channels.open and self._job.phase in ("running", "ended") else None
 
     def _look_at_channels(self) -> int | None:
         """Queue the pieces that are due; return the milliseconds until there is more to do, None for no limit."""
         if (channels := self._serving()) is None:
             return None
-        send = self.link.queue_piece if self.link and self.link.ready else None
-        return channels.look(self.phase == "ended", self.killed, send)
+        send = self._engine.link.queue_piece if self._engine.link and self._engine.link.ready else None
+        return channels.look(self._job.phase == "ended", self._job.killed, send)
 
     def _ends_alone_ms(self) -> int:
         """Terminate the job at shutdown when no engine can move it; return the milliseconds that it has left."""
         now = time.monotonic()
-        if not self.last:
-            self.last = now + _ENDS_S
-            if self.phase == "running":
+        if not self._ends_at:
+            self._ends_at = now + _ENDS_S
+            if self._job.phase == "running":
                 os.kill(-1, _TERM)
-        return max(0, int((self.last - now) * 1000)) if self.phase == "running" else 0
+        return max(0, int((self._ends_at - now) * 1000)) if self._job.phase == "running" else 0
 
     def _ready(self, fd: int) -> None:
-        if fd == self.children:
-            self.shutting_down |= syscalls.heard(fd)
-            self.reap()
-        elif fd == self.listener:
+        pod, job = self._pod, self._job
+        if fd == self._children:
+            self._shutting_down |= syscalls.heard(fd)
+            pod.reaper.reap()
+        elif fd == self._listener:
             self._accept()
-        elif fd == self.pages.status:
-            self.pages_ready()
-        elif fd == self.rounds.fd and self.phase == "running":
-            self.rounds.serve(self.own_time, self.root)
-        elif fd == self.watch.fd:
-            self.watch.hear()
-        elif fd == self.criu_calls.fd:
-            self.criu_calls.serve()
-        elif self.link and fd == self.link.fd:
+        elif fd == job.pages.status:
+            pod.reaper.pages_ready()
+        elif fd == pod.dumper.rounds.fd and job.phase == "running":
+            pod.dumper.rounds.serve(job.own_time, job.root)
+        elif fd == pod.files.watch.fd:
+            pod.files.watch.hear()
+        elif fd == pod.dumper.criu_calls.fd:
+            pod.dumper.criu_calls.serve()
+        elif self._engine.link and fd == self._engine.link.fd:
             self._hear()
-        elif self.relay:
+        elif job.relay:
             if channels := self._serving():
                 channels.serve(fd)
-            for stream in self.relay.streams.values():
+            for stream in job.relay.streams.values():
                 if stream.fd == fd and not stream.full:
                     stream.read()
-            if fd == self.relay.input.fd and self.phase == "running" and self.relay.input.queue:
-                self.relay.input.write()
+            if fd == job.relay.input.fd and job.phase == "running" and job.relay.input.queue:
+                job.relay.input.write()
 
     def _watch(self) -> None:
         """Poll only the descriptors that can be served now, or poll() would spin on hang-ups."""
-        wanted = {self.children: select.POLLIN, self.listener: select.POLLIN}
-        if self.pages.status >= 0:
-            wanted[self.pages.status] = select.POLLIN
-        if self.rounds.fd >= 0 and self.phase == "running":  # lifting the protection would lengthen the freeze
-            wanted[self.rounds.fd] = select.POLLIN
-        if self.watch.fd >= 0:
-            wanted[self.watch.fd] = select.POLLIN
-        if self.criu_calls.fd >= 0:
-            wanted[self.criu_calls.fd] = select.POLLIN
-        if self.link:
-            wanted[self.link.fd] = select.POLLIN | (select.POLLOUT if self.blocked else 0)
-        if relay := self.relay:
+        pod, job = self._pod, self._job
+        wanted = {self._children: select.POLLIN, self._listener: select.POLLIN}
+        if job.pages.status >= 0:
+            wanted[job.pages.status] = select.POLLIN
+        if pod.dumper.rounds.fd >= 0 and job.phase == "running":  # lifting the protection would lengthen the freeze
+            wanted[pod.dumper.rounds.fd] = select.POLLIN
+        if pod.files.watch.fd >= 0:
+            wanted[pod.files.watch.fd] = select.POLLIN
+        if pod.dumper.criu_calls.fd >= 0:
+            wanted[pod.dumper.criu_calls.fd] = select.POLLIN
+        if self._engine.link:
+            wanted[self._engine.link.fd] = select.POLLIN | (select.POLLOUT if self._blocked else 0)
+        if relay := job.relay:
             for stream in relay.streams.values():
-                if stream.fd >= 0 and not stream.full and self.phase in ("running", "dumping", "ended"):
+                if stream.fd >= 0 and not stream.full and job.phase in ("running", "dumping", "ended"):
                     wanted[stream.fd] = select.POLLIN
             entry = relay.input
-            if entry.queue and entry.fd >= 0 and self.phase == "running":
+            if entry.queue and entry.fd >= 0 and job.phase == "running":
                 wanted[entry.fd] = wanted.get(entry.fd, 0) | select.POLLOUT
         if channels := self._serving():
             wanted |= channels.watched()
-        if wanted != self.watched:
-            for fd in self.watched.keys() - wanted.keys():
-                self.poll.unregister(fd)
+        if wanted != self._watched:
+            for fd in self._watched.keys() - wanted.keys():
+                self._poll.unregister(fd)
             for fd, mask in wanted.items():
-                if self.watched.get(fd) != mask:
-                    self.poll.register(fd, mask)
-            self.watched = wanted
+                if self._watched.get(fd) != mask:
+                    self._poll.register(fd, mask)
+            self._watched = wanted
 
     def _push(self) -> None:
-        self.blocked = False
-        if self.link:
+        job = self._job
+        self._blocked = False
+        if self._engine.link:
             try:
-                self.link.tell_history(self.tracer.history)
-                quiet = self.phase in ("restored", "restoring")
-                self.blocked = self.link.send(self.relay, self.stopped, self.status, quiet, self.pages.lost)
+                self._engine.link.tell_history(job.tracer.history)
+                quiet = job.phase in ("restored", "restoring")
+                self._blocked = self._engine.link.send(job.relay, job.stopped, job.status, quiet, job.pages.lost)
             except OSError:
-                self._drop()
-
-    def _drop(self) -> None:
-        if self.link:
-            self.link.close()
-            self.link = None
+                self._engine.drop()
 
     # -- frozen for the machine's owner
-
-    def _pause(self, call: dict[str, Any]) -> None:
-        busy = self.senders or self.pages.fetching or self.rounds.fd >= 0 or self.last_status is not None
-        if busy or self.shared_memory.paged or self.forwarder.pages:
-            raise Refused("others wait for it")
-        self.pause_until = time.monotonic() + call["seconds"]
-        self._answer(call, ok=True)
 
     def _stay_paused(self) -> None:
         """Keep the job paused.  This blocks the main loop, so no other code has to know about the pause."""
         try:
-            if self.phase == "running" and self._pause_ms() and self.forwarder.pid:
-                self._change_worker(lambda _: self._wait_paused())
-            elif self.phase == "running" and self._pause_ms():
-                self._while_stopped(self._wait_paused)
+            if self._job.phase == "running" and self._pause.left_ms() and self._job.forwarder.pid:
+                self._pod.freezer.change_worker(lambda _: self._wait_paused())
+            elif self._job.phase == "running" and self._pause.left_ms():
+                self._pod.freezer.while_stopped(self._wait_paused)
         except (Refused, OSError):  # the engine asks again
             pass
-        waiting, self.after_pause, self.pause_until, self.paused = self.after_pause, [], 0.0, False
-        self.reap()
+        waiting = self._pause.end()
+        self._pod.reaper.reap()
         for kind, payload in waiting:
             self._handle_frame(kind, payload)
 
-    def _pause_ms(self) -> int:
-        return 0 if self.after_pause else max(0, int((self.pause_until - time.monotonic()) * 1000))
-
     def _wait_paused(self) -> None:
-        self.paused = True
+        self._pause.in_effect = True
         self._push()
-        while self.link and (left_ms := self._pause_ms()):
+        while self._engine.link and (left_ms := self._pause.left_ms()):
             poll = select.poll()
-            poll.register(self.listener, select.POLLIN)
-            poll.register(self.link.fd, select.POLLIN | (select.POLLOUT if self.blocked else 0))
-            if self.listener in dict(poll.poll(left_ms)) or procfs.state(self.root) in "ZX":
+            poll.register(self._listener, select.POLLIN)
+            poll.register(self._engine.link.fd, select.POLLIN | (select.POLLOUT if self._blocked else 0))
+            if self._listener in dict(poll.poll(left_ms)) or procfs.state(self._job.root) in "ZX":
                 return
             self._hear()
             self._push()
@@ -228,45 +211,42 @@ class Pod(Copy):
 
     def _accept(self) -> None:
         try:
-            fd = syscalls.accept(self.listener)
+            fd = syscalls.accept(self._listener)
         except OSError:
             return
         # Inside a user namespace root shows as "not mapped"; the directory is 0700, so only root and the owner come
-        allowed = (os.getuid(), _OVERFLOW_UID if self.hardening.userns else 0)
+        allowed = (os.getuid(), _OVERFLOW_UID if self._userns else 0)
         if syscalls.peer_uid(fd) not in allowed:
             os.close(fd)
             return
-        self._drop()
-        self.link = EngineConnection(fd)
-        for stream in self.relay.streams.values() if self.relay else ():
+        link = self._engine.connect(fd)
+        for stream in self._job.relay.streams.values() if self._job.relay else ():
             stream.rewind()
-        if not self.criu:
-            self.link.greet(self.state())
+        if not self._pod.criu.run:
+            link.greet(self._pod.state())
 
     def _hear(self) -> None:
-        link = self.link
+        link = self._engine.link
         if link is None:
             return
         try:
             data = link.read()
             if not data:
-                self._drop()
+                self._engine.drop()
                 return
             for kind, payload in link.splitter.feed(data):
-                if self.after_pause or (self.pause_until and _needs_the_job(kind, payload)):
-                    self.after_pause.append((kind, payload))
-                else:
+                if not self._pause.defer(kind, payload):
                     self._handle_frame(kind, payload)
         except BlockingIOError:
             return
         except (struct.error, KeyError, TypeError, ValueError) as error:
             print(f"bad frame: {error}", file=sys.stderr, flush=True)
-            self._drop()
+            self._engine.drop()
 
     def _handle_frame(self, kind: int, payload: bytes) -> None:
-        relay = self.relay
+        relay = self._job.relay
         if kind == frames.K_CALL:
-            self.call(frames.unpack(payload))
+            self._pod.call(frames.unpack(payload))
         elif relay is None:
             return
         elif kind == frames.K_ACK:
@@ -275,10 +255,10 @@ class Pod(Copy):
                 stream.acknowledge(offset)
         elif kind == frames.K_PIECE:
             if channels := self._serving():
-                channels.answered(payload, self.phase == "ended")
-        elif kind == frames.K_SIGNAL and self.phase == "ended":
-            self.killed |= frames.SIGNAL.unpack(payload)[1] == _KILL  # its end may be waiting for a channel
-        elif self.phase in ("restored", "restoring", "ended"):
+                channels.answered(payload, self._job.phase == "ended")
+        elif kind == frames.K_SIGNAL and self._job.phase == "ended":
+            self._job.killed |= frames.SIGNAL.unpack(payload)[1] == KILL  # its end may be waiting for a channel
+        elif self._job.phase in ("restored", "restoring", "ended"):
             return
         elif kind == frames.K_CLOSE:
             stream = relay.streams.get(frames.STREAMS[frames.OUT.unpack(payload)[0]])
@@ -287,33 +267,14 @@ class Pod(Copy):
         elif kind == frames.K_IN:
             (offset,) = frames.IN.unpack_from(payload)
             relay.input.accept(offset, payload[frames.IN.size :])
-            if self.phase == "running" and relay.input.queue:
+            if self._job.phase == "running" and relay.input.queue:
                 relay.input.write()
         elif kind == frames.K_IN_EOF:
             relay.input.end(*frames.IN.unpack(payload))
         elif kind == frames.K_SIGNAL:
-            if len(self.signals) < _MAX_WAITING_SIGNALS:
-                self.signals.append(frames.SIGNAL.unpack(payload))
-            self.apply_signals()
-        elif kind == frames.K_RESIZE and relay.pty and self.phase not in ("frozen", "ended"):
+            self._job.queue_signal(payload)
+        elif kind == frames.K_RESIZE and relay.pty and self._job.phase not in ("frozen", "ended"):
             relay.pty.resize(*frames.SIZE.unpack(payload))
-
-    def _tell_whole(self) -> None:
-        if self.link and self.link.ready:
-            self.link.tell_whole()
-
-    def _answer(self, call: dict[str, Any], ok: bool, **more: Any) -> None:
-        if self.link:
-            if not self.link.ready:
-                self.link.greet(self.state())  # it came while criu ran, and knows nothing of this call
-            else:
-                self.link.reply({"id": call["id"], "ok": ok, "state": self.state(), **more})
-
-
-def _needs_the_job(kind: int, payload: bytes) -> bool:
-    if kind == frames.K_CALL:
-        return frames.unpack(payload)["op"] not in _WHILE_PAUSED
-    return kind in (frames.K_SIGNAL, frames.K_RESIZE)
 
 
 def main(given: tuple[int, int] | None = None) -> None:
@@ -333,7 +294,8 @@ def serve(config: dict[str, Any], listener: int, pages: int) -> None:
     try:
         held = lock(config["directory"], config["lock"])
         host, hardening = enter(config)
-        pod = Pod(host, hardening, listener, pages, config["kdat"], held, kind_of(config.get("processor", "")))
+        pod = Pod(host, hardening, config["kdat"], pages, held, kind_of(config.get("processor", "")))
+        loop = Loop(pod, listener, hardening.userns)
         syscalls.listen(listener)
         syscalls.listen(pages)
         null = os.open("/dev/null", os.O_RDWR)
@@ -344,5 +306,5 @@ def serve(config: dict[str, Any], listener: int, pages: int) -> None:
         os._exit(1)
     os.write(1, b"ok")
     os.dup2(0, 1)
-    pod.run()
+    loop.run()
     os.close(held)

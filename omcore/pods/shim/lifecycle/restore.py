@@ -4,23 +4,23 @@ from __future__ import annotations
 
 import os
 import sys
-import time
 
 from omcore.cluster.protocol.frames import GATE_FD
 from omcore.common import faults
 from omcore.host.linux import ptrace
-from omcore.host.processor.kind import kind_of
+from omcore.host.processor.kind import Kind, kind_of
 from omcore.host.processor.rules import TRACED_WORKER, Unfit
 from omcore.pods.shim import criu_images, exec, network, processes
-from omcore.pods.shim.caches import image as network_paths
-from omcore.pods.shim.caches.network_mounts import NetworkMounts
-from omcore.pods.shim.caches.watch import SKEW_S
-from omcore.pods.shim.carried import both_ends, clocks, inner_terminals, loopback, round_trips, start_times, tcp
+from omcore.pods.shim.ahead.fill import Store
+from omcore.pods.shim.carried import both_ends, clocks, listings, round_trips, socket_names, start_times, tcp
 from omcore.pods.shim.carried.descriptors import deleted_files, named_pipes, proc_files, unnamed_files
 from omcore.pods.shim.carried.memory import vdso
-from omcore.pods.shim.carried.state import CarriedState
-from omcore.pods.shim.job import KILL, CriuRun, JobCopy, Refused, micro
-from omcore.pods.shim.namespaces import HELD, mark, note_mounts
+from omcore.pods.shim.lifecycle.criu import Criu, CriuRun
+from omcore.pods.shim.lifecycle.engine import Engine, Refused, micro
+from omcore.pods.shim.lifecycle.files import Files
+from omcore.pods.shim.lifecycle.freezer import Freezer
+from omcore.pods.shim.lifecycle.job import KILL, Job, kill_all
+from omcore.pods.shim.namespaces import Hardening, note_mounts
 from omcore.pods.shim.processor.arrival import Arrival
 from omcore.pods.shim.proof import fingerprint, rehearsal
 from omcore.pods.shim.proof.check import Comparison
@@ -33,16 +33,31 @@ if TYPE_CHECKING:
 _CHLD = 17
 
 
-class Restoring(JobCopy):
+class Restorer:
     """Runs CRIU's restore, and checks the restored processes before any of them runs."""
 
-    told: list[str]  # notices for the user from placing the job's files
-    deleted_parents: list[bytes]  # which exist only while CRIU restores
-    stand_ins = proc_files.StandIns()
-    resets = -1  # the descriptor that holds TCP resets back while CRIU restores
+    def __init__(
+        self,
+        job: Job,
+        engine: Engine,
+        criu: Criu,
+        freezer: Freezer,
+        files: Files,
+        hardening: Hardening,
+        kind: Kind | None,
+    ) -> None:
+        self._job, self._engine, self._criu, self._freezer, self._files = job, engine, criu, freezer, files
+        self._hardening = hardening
+        self._kind = kind  # of this node's processor
+        self.store = Store()
+        self._told: list[str] = []  # notices for the user from placing the job's files
+        self._deleted_parents: list[bytes] = []  # which exist only while CRIU restores
+        self._stand_ins = proc_files.StandIns()
+        self._resets = -1  # the descriptor that holds TCP resets back while CRIU restores
 
-    def _restore(self, call: dict[str, Any]) -> None:
-        images = self.host.open(call["images"], os.O_RDONLY | os.O_DIRECTORY)
+    def begin(self, call: dict[str, Any]) -> None:
+        """Prepare the pod and start criu; `finish` answers the call."""
+        images = self._files.open_images(call)
         try:
             if call.get("rehearsal"):
                 real, images = images, rehearsal.lay_out(images)
@@ -50,61 +65,63 @@ class Restoring(JobCopy):
             saved = criu_images.read_relay(images)
             if arrival := self._arrival(call, saved):
                 arrival.check_images(images)
-            changed, self.named = network_paths.load(images, same_files=not call.get("last_copy"))
-            # Those of a part are dated before its pod: its parent knows them, and need not be told at its end.
-            self.watch.note(changed, self.made_at - 2 * SKEW_S if saved.get("outsider") else time.time())
-            self._fetch_kdat()
-            self.stand_ins.end()  # of a restore that did not begin
-            self.stand_ins.begin(images, saved["pids"])
+            self._files.load_network_paths(images, not call.get("last_copy"), bool(saved.get("outsider")))
+            self._criu.fetch_kdat()
+            self._stand_ins.end()  # of a restore that did not begin
+            self._stand_ins.begin(images, saved["pids"])
             processes.keep_clear_of(saved["pids"])
-            self.told = self.scratch.load(images)
+            self._told = self._files.scratch.load(images)
             if "worker" in saved:
                 self._serve_worker(saved)
-            self.hardening.old_libraries.lay_out(images)
+            self._hardening.old_libraries.lay_out(images)
             named_pipes.prepare(images, criu_images.rows(saved.get("readers", []), named_pipes.SAVED))
-            self.deleted_parents = deleted_files.prepare(images)
-            unnamed_files.prepare(images, self.stand_ins.hold)
+            self._deleted_parents = deleted_files.prepare(images)
+            unnamed_files.prepare(images, self._stand_ins.hold)
             start_times.prepare(images, saved.get("starts"))
-            self.carried = CarriedState(saved["root"], self.hardening.userns)
-            if self.hardening.userns:
+            self._freezer.begin_restore(saved["root"])
+            if self._hardening.userns:
                 clocks.go_on(images)
-            if self.hardening.tap >= 0:
+            if self._hardening.tap >= 0:
                 round_trips.teach(saved.get("peers", []))
             busy = criu_images.rows(saved.get("busy_ports", []), 2)
             relay = Relay.load(saved["relay"])
-            self.carried.before_restore(images, saved, call.get("last_copy", False))
+            self._freezer.carried.before_restore(images, saved, call.get("last_copy", False))
         except (ValueError, LookupError, TypeError) as error:
             os.close(images)
             raise Refused(f"the relay state is damaged: {error}") from error
         except (OSError, Unfit):
             os.close(images)
             raise
-        if self.hardening.own_net:
+        if self._hardening.own_net:
             network.narrow(True)
         self._let_resets_pass()
-        self.resets = both_ends.hold_back_resets(busy)
+        self._resets = both_ends.hold_back_resets(busy)
         if call["fetch"]:  # the daemon first; the restore begins when it is ready
-            pid = self.pages.fetch(lambda more: exec.start_criu(call["fetch"], images, None, more=more), images)
+            pid = self._job.pages.fetch(lambda more: exec.start_criu(call["fetch"], images, None, more=more), images)
         else:
             pid = self._start_restore(call, saved, images, relay)
-        self.criu = CriuRun(call, pid, images)
-        self.criu.saved = saved
-        self.relay = relay
-        self.phase = "restoring"
+        work = self._criu.begin(call, pid, images)
+        work.saved = saved
+        self._job.relay = relay
+        self._job.phase = "restoring"
         faults.point("dest.restore.start")
         try:
-            self.criu.original = fingerprint.read(images)
+            work.original = fingerprint.read(images)
         except (OSError, ValueError):
-            return  # `_restored` meets it again, and can then empty the pod
+            return  # `finish` meets it again, and can then empty the pod
+
+    def pages_ready(self, work: CriuRun) -> None:
+        """Start the restore of a lazy move, now that the page daemon is ready."""
+        work.pid = self._start_restore(work.call, work.saved, work.images, self._job.relay)
 
     def _serve_worker(self, saved: dict[str, Any]) -> None:
-        self.forwarder.end()  # of a restore that did not begin
-        self.forwarder.begin(saved["worker"], saved["root"])
-        if not self.hardening.userns:
+        self._job.forwarder.end()  # of a restore that did not begin
+        self._job.forwarder.begin(saved["worker"], saved["root"])
+        if not self._hardening.userns:
             note_mounts()
 
     def _arrival(self, call: dict[str, Any], saved: dict[str, Any]) -> Arrival | None:
-        kind = kind_of(call.get("destination", "")) or self.kind
+        kind = kind_of(call.get("destination", "")) or self._kind
         if kind is None and saved["version"] == 5:
             raise Unfit("it must be traced, and the other node cannot tell which processor it has")
         return Arrival(saved, kind) if kind else None
@@ -115,7 +132,7 @@ class Restoring(JobCopy):
         On a busy machine criu could make the job's processes before it is traced.  So it first reads an empty
         configuration from a pipe, whose end comes only then.
         """
-        argv = [*self._argv(call), "--config", f"/proc/self/fd/{GATE_FD}"]
+        argv = [*self._criu.argv(call), "--config", f"/proc/self/fd/{GATE_FD}"]
         read, gate = os.pipe()
         try:
             pid = exec.start_criu(argv, images, relay, more={GATE_FD: read})
@@ -128,7 +145,7 @@ class Restoring(JobCopy):
             os.close(gate)
         return pid
 
-    def _held_up(self, work: CriuRun, pid: int, status: int) -> None:
+    def handle_stop(self, work: CriuRun, pid: int, status: int) -> None:
         """Handle a ptrace stop of the restoring criu or of a process that it created."""
         if pid != work.pid:
             if ptrace.newborn(status):
@@ -136,7 +153,7 @@ class Restoring(JobCopy):
                 self._born(work, pid)
             return
         if ptrace.dying(pid, status):
-            self._kill_all()  # what it leaves half restored would run
+            kill_all()  # what it leaves half restored would run
         child = ptrace.new_child(pid, status)
         if child and child not in work.born:
             os.waitpid(child, 0)
@@ -164,17 +181,19 @@ class Restoring(JobCopy):
             if pid == work.saved["root"]:
                 ptrace.make_subreaper(pid)
         except ptrace.SeizeError as error:
-            print(f"the root is not a subreaper: {error}", file=sys.stderr, flush=True)  # `_restored` will see it
+            print(f"the root is not a subreaper: {error}", file=sys.stderr, flush=True)  # `finish` will see it
         ptrace.let_go(pid)
 
-    def _restored(self, work: CriuRun, failed: bool, took: float) -> None:
-        relay, saved = self.relay, work.saved
-        self.stand_ins.end()
-        deleted_files.remove_parents(self.deleted_parents)
+    def finish(self, work: CriuRun, failed: bool, took: float) -> None:
+        """Complete and check the copy after criu has exited, and answer the call.  If this raises, call `abandon`."""
+        job = self._job
+        relay, saved = job.relay, work.saved
+        self._stand_ins.end()
+        deleted_files.remove_parents(self._deleted_parents)
         self._let_resets_pass()
-        if self.hardening.own_net:
+        if self._hardening.own_net:
             network.narrow(False)
-        found = [] if failed else self._tasks()
+        found = [] if failed else job.tasks()
         doctored = "" if failed else self._tampering(saved, found)
         faults.point("dest.restore.failed" if failed else "dest.restore.done")
         lost = 0 if failed else tcp.broken(saved.get("connections", []))
@@ -183,15 +202,15 @@ class Restoring(JobCopy):
             self._clear()
             if doctored:
                 text = f"the image was tampered with: {doctored}"
-                self._answer(work.call, ok=False, text=text, hint="", log="", doctored=True)
+                self._engine.fail(work.call, text, doctored=True)
             elif lost:
                 text = f"{lost} of its TCP connections did not survive the restore"
-                self._answer(work.call, ok=False, text=text, hint="Try again when they are idle.", log="")
+                self._engine.fail(work.call, text, "Try again when they are idle.")
             elif beside:
                 text = f"its daemon {beside[0].name} came back outside of the job's tree"
                 self._copy_failed(work, text, "End that process, or keep the job here.")
             else:
-                self._criu_failed(work, "restore.log", "criu could not restore the job")
+                work.fail(self._engine, "restore.log", "criu could not restore the job")
             return
         rehearsed = work.call.get("rehearsal", False)
         streams = [*relay.job_fds.values(), *([relay.pty.slave] if relay.pty else [])]
@@ -202,45 +221,53 @@ class Restoring(JobCopy):
             mapped = comparison.read_mappings(found)
             faults.point("dest.ahead.fill")
             self.store.fill(work.images, saved["ahead"], mapped)
-        self.forwarder.connect(worker := saved.get("worker", {}))
+        job.forwarder.connect(worker := saved.get("worker", {}))
         comparison.note_relayed((pid, fd) for pid, fd, *_ in worker.get("sockets", []))
-        self._reconnect(saved, found)
+        self._freezer.reconnect(saved, found)
         relay.close_job_ends()
-        self.root, self.stopped = saved["root"], saved["stopped"]
+        job.root, job.stopped = saved["root"], saved["stopped"]
         processes.count_from(saved.get("last") or max(saved["pids"]))  # for CRIU it was told to count elsewhere
         if relay.pty and saved["relay"]["pty"]:
             relay.pty.apply(saved["relay"]["pty"][1])
             relay.pty.set_foreground(saved["relay"]["pty"][4])
-        if work.call["fetch"] and not self.pages.begin():
+        if work.call["fetch"] and not job.pages.begin():
             self._clear()
-            self._answer(work.call, ok=False, text="its memory stopped coming", hint="Try again.", log="")
+            self._engine.fail(work.call, "its memory stopped coming", "Try again.")
             return
-        self.carried.memory.give(work.images, saved, [task.pid for task in found])
-        self.carried.load(saved, self._clock())
-        self.carried.give(self.missing)
-        self.unread = inner_terminals.load(saved.get("terminals", []))
-        inner_terminals.hang_up(self.unread)
+        self._freezer.load(work.images, saved, found)
         if not self._proven(work, comparison, found):
             return
         vdso.give(criu_images.rows(saved.get("vdso", []), vdso.SAVED), work.call.get("last_copy", False))
         if arrival := self._arrival(work.call, saved):
-            self.tracer.begin(arrival.fit(work.images, found, work.call.get("verify", False)))
-        if self.forwarder.pid and self.tracer.wanted:
+            job.tracer.begin(arrival.fit(work.images, found, work.call.get("verify", False)))
+        if job.forwarder.pid and job.tracer.wanted:
             raise Unfit(*TRACED_WORKER)
-        self.forwarder.wrap(worker, [task.pid for task in found])
+        job.forwarder.wrap(worker, [task.pid for task in found])
         if rehearsed:
             self._clear()
-            self._answer(work.call, ok=True, criu_s=micro(took), told=[])
+            self._engine.succeed(work.call, criu_s=micro(took), told=[])
             return
-        self.phase = "restored"
+        job.phase = "restored"
         if not work.call["fetch"]:  # what came of its memory since cannot come again
-            mark(self.lock, HELD)
-        self._answer(work.call, ok=True, criu_s=micro(took), told=self.told)
+            self._freezer.mark_held()
+        self._engine.succeed(work.call, criu_s=micro(took), told=self._told)
+
+    def abandon(self, work: CriuRun, error: Exception) -> None:
+        """Empty the pod and answer the call with an error that `finish` has raised."""
+        self._clear()
+        if isinstance(error, Unfit):
+            self._engine.fail(work.call, error.text, error.hint, unfit=True)
+        elif isinstance(error, listings.ListingMismatch):
+            self._engine.fail(work.call, str(error), "Try again in a moment.")
+        elif isinstance(error, socket_names.NameTaken):
+            self._copy_failed(work, str(error), "Free that name, or choose another node.")
+        else:
+            self._copy_failed(work, f"after criu: {error}", "")
 
     def _copy_failed(self, work: CriuRun, text: str, hint: str) -> None:
         """Answer that CRIU has made a copy which cannot be used.  After a rehearsal that rolls the move back."""
         rehearsed = work.call.get("rehearsal", False)
-        self._answer(work.call, ok=False, text=text, hint=hint, log="", differs=rehearsed, momentary=False)
+        self._engine.fail(work.call, text, hint, differs=rehearsed, momentary=False)
 
     def _proven(self, work: CriuRun, comparison: Comparison, found: list[processes.Task]) -> bool:
         """Compare the copy with the original.  If they differ, empty the pod, answer the call and return False."""
@@ -249,63 +276,43 @@ class Restoring(JobCopy):
         except (OSError, ValueError, LookupError) as error:
             differs = f"it cannot be compared with the original ({error})"
         if differs and work.call.get("last_copy"):  # refusing would lose all of the job instead of a detail
-            self.told.append(f"the job was resumed from its images and has changed; check its results: {differs}")
+            self._told.append(f"the job was resumed from its images and has changed; check its results: {differs}")
         elif differs:
             self._clear()
-            self._answer(
-                work.call, ok=False, text=differs, hint="", log="", differs=True, momentary=comparison.momentary
-            )
+            self._engine.fail(work.call, differs, differs=True, momentary=comparison.momentary)
             return False
         elif work.call.get("verify") and not comparison.has_all_memory:
             self._clear()
             text = "its memory cannot be verified, because an older omview started it"
-            self._answer(work.call, ok=False, text=text, hint="Move it once without --verify.", log="")
+            self._engine.fail(work.call, text, "Move it once without --verify.")
             return False
         return True
 
     def _let_resets_pass(self) -> None:
-        resets, self.resets = self.resets, -1
+        resets, self._resets = self._resets, -1
         if resets >= 0:
             os.close(resets)
 
-    def _reconnect(self, saved: dict[str, Any], found: list[processes.Task]) -> None:
-        """Give the job what CRIU has left out; raises OSError, ValueError or TypeError."""
-        if saved.get("tcp") == "inner" and "loopback" not in saved:
-            raise ValueError("it was started by an older omview, which cannot save the connections inside it")
-        if saved.get("tcp") in ("inner", "close"):
-            loopback.restore(found, saved.get("loopback", []))
-        try:
-            self.rings.restore(saved.get("rings", []))
-        except ptrace.SeizeError as error:
-            raise ValueError(f"io_uring: {error}") from error
-
     def _tampering(self, saved: dict[str, Any], found: list[processes.Task]) -> str:
         """Describe how the restored tasks differ from those that were saved; "" if they do not."""
-        if self.hardening.userns and (mighty := processes.overprivileged(found, os.getuid())):
+        if self._hardening.userns and (mighty := processes.overprivileged(found, os.getuid())):
             return f"it gives rights to {mighty[0]} that no job has"
-        groups = processes.own_groups() if self.hardening.userns else None
+        groups = processes.own_groups() if self._hardening.userns else None
         return processes.difference(saved["papers"], processes.credentials(found), groups)
 
     def _clear(self) -> None:
         """Empty the pod after a failed restore."""
-        self._kill_all()
-        self.forwarder.end()
-        self.carried.drop_copy()
-        self.pages.over()
+        kill_all()
+        self._job.forwarder.end()
+        self._freezer.carried.drop_copy()
+        self._job.pages.over()
         self.store.close()
-        if self.relay:
-            self.relay.close()
-        self.relay, self.root, self.phase = None, 0, "empty"
+        self._job.forget()
 
-    def _resume(self, call: dict[str, Any]) -> None:
-        self.carried.before_resume(self._clock())
-        self._go_on(call)
-        if self.named and self.scratch.apart:
-            self.watch.add(self.named, NetworkMounts())
-
-    def stand(self) -> None:
-        """Hold a restored copy by ptrace when the request to resume is slow to come.
-
-        Not at once: as a rule the request comes within milliseconds, and this would add to the freeze.
-        """
-        self.hold.take(self._tasks())
+    def resume(self, call: dict[str, Any]) -> None:
+        """Let the restored copy run."""
+        self._freezer.carried.before_resume(self._job.clock())
+        self._freezer.resume()
+        self._engine.succeed(call)
+        self._job.apply_signals()
+        self._files.after_resume()

@@ -1,0 +1,95 @@
+"""Tracks the criu process of a pod, and shares CRIU's cache of kernel features between pods."""
+
+from __future__ import annotations
+
+import os
+import time
+
+from omcore.pods.shim import criu_images, exec
+from omcore.pods.shim.ahead.skipping import Skipping
+from omcore.pods.shim.lifecycle.engine import Engine
+from omcore.pods.shim.lifecycle.job import KILL
+from omcore.pods.shim.namespaces import Hardening, Host
+from omcore.pods.shim.proof.fingerprint import Fingerprint
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from typing import Any
+
+_KDAT = "/run/criu.kdat"
+
+
+class CriuRun:
+    """A running criu: the call that it serves, its deadline and its images."""
+
+    def __init__(self, call: dict[str, Any], pid: int, images: int) -> None:
+        self.call = call
+        self.pid = pid
+        self.images = images
+        self.started = time.monotonic()
+        self.deadline = self.started + call["timeout"]
+        self.expired = False
+        self.skipping: Skipping | None = None  # of a dump after memory was copied ahead
+        self.saved: dict[str, Any] = {}
+        self.original: Fingerprint | None = None  # of a restore, if it could be read while criu worked
+        self.born: set[int] = set()  # children of criu that stopped before their fork was reported
+
+    def fail(self, engine: Engine, log: str, text: str) -> None:
+        """Answer that criu has failed or timed out, with the end of the log file named `log`."""
+        if self.expired:
+            text = f"criu took longer than {self.call['timeout']:g} s"
+        engine.fail(self.call, text, log=criu_images.log_of(self.images, log))
+
+
+class Criu:
+    """The pod's use of CRIU: at most one run at a time.  `kdat` is the host's path of the cache."""
+
+    def __init__(self, host: Host, hardening: Hardening, kdat: str) -> None:
+        self.run: CriuRun | None = None
+        self._host, self._hardening, self._kdat = host, hardening, kdat
+
+    def argv(self, call: dict[str, Any]) -> list[str]:
+        """Return the command line of a call, as it must be inside this pod."""
+        home = self._hardening.home
+        argv: list[str] = call["argv"]
+        return home.inside(argv) if home else argv
+
+    def begin(self, call: dict[str, Any], pid: int, images: int) -> CriuRun:
+        """Record that criu has been started for a call."""
+        self.run = CriuRun(call, pid, images)
+        return self.run
+
+    def end(self) -> None:
+        """Forget the current run.  The caller closes its images."""
+        self.run = None
+
+    def kill_if_late(self) -> None:
+        """Kill criu if it has passed its deadline."""
+        if self.run and time.monotonic() >= self.run.deadline and not self.run.expired:
+            self.run.expired = True
+            os.kill(self.run.pid, KILL)  # the kernel drops ptrace: a dumped job resumes
+
+    def probe(self, call: dict[str, Any]) -> bool:
+        """Start criu so that it fills its cache; returns False instead if the cache exists."""
+        self.fetch_kdat()
+        if os.path.exists(_KDAT):
+            return False
+        place = os.open("/run", os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+        self.begin(call, exec.start_criu(self.argv(call), place, None), place)
+        return True
+
+    def fetch_kdat(self) -> None:
+        """Copy CRIU's cache of kernel features into this pod's /run, unless it is there."""
+        if self._kdat and not os.path.exists(_KDAT) and (data := self._host.read(self._kdat)):
+            with open(_KDAT, "wb") as file:
+                file.write(data)
+
+    def share_kdat(self) -> None:
+        """Store CRIU's cache of kernel features for later pods; it saves 55 ms in each run of criu."""
+        if self._kdat and not self._host.read(self._kdat):
+            try:
+                with open(_KDAT, "rb") as file:
+                    self._host.replace(self._kdat, file.read())
+            except OSError:
+                return  # criu made none
+        self._kdat = ""

@@ -1,0 +1,89 @@
+"""The files that follow a job: its temporary files, and its changes on network file systems."""
+
+from __future__ import annotations
+
+import os
+import time
+
+from omcore.pods.shim import processes
+from omcore.pods.shim.caches import image as network_paths
+from omcore.pods.shim.caches import used
+from omcore.pods.shim.caches.network_mounts import NetworkMounts, refresh
+from omcore.pods.shim.caches.watch import SKEW_S, Watch
+from omcore.pods.shim.lifecycle.engine import Engine, Refused
+from omcore.pods.shim.namespaces import Hardening, Host
+from omcore.pods.shim.scratch import places as scratch
+from omcore.pods.shim.scratch.files import Wanted
+from omcore.pods.shim.scratch.places import Scratch
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from typing import Any
+
+
+class Files:
+    """Tracks which files the job has used here, saves them among its images, and puts those that arrive in place."""
+
+    def __init__(self, engine: Engine, host: Host, hardening: Hardening) -> None:
+        self._engine, self._host = engine, host
+        self.scratch = Scratch(hardening.apart)
+        self.watch = Watch()
+        self._named: list[str] = []  # paths on network file systems that the job is known to have used here
+        self._made_at = time.time()
+
+    def open_images(self, call: dict[str, Any]) -> int:
+        """Open the host's directory of images that a call names."""
+        return self._host.open(call["images"], os.O_RDONLY | os.O_DIRECTORY)
+
+    def before_start(self, run: dict[str, Any]) -> None:
+        """Look up again the network paths in a command that was typed on another node."""
+        if self.scratch.apart:
+            self._named = used.by_command(run["cwd"], run["command"], NetworkMounts())
+            refresh(self._named)
+
+    def watch_directories(self) -> None:
+        """Begin to learn what changes around the job on network file systems."""
+        mounts = NetworkMounts()
+        self.watch.add(used.by_processes(processes.pids(), mounts), mounts)
+
+    def save(self, images: int, found: list[processes.Task], selection: dict[str, Any] | None, moves: bool) -> None:
+        """Save the selected temporary files and the network paths of a stopped job.  `moves`: it is no checkpoint."""
+        if selection:
+            wanted = Wanted(**selection)
+            wanted.look((task.pid for task in found), locks=lambda: self._host.read("/proc/locks"))
+            self.scratch.save(images, wanted)
+        if self.watch.mounts or not moves:
+            living = [task.pid for task in found if not task.ended]
+            network_paths.save(images, living, self.watch.changed() if moves else [], same_files=moves)
+
+    def load_network_paths(self, images: int, same_files: bool, outsider: bool) -> None:
+        """Look up again the network paths that an arriving job has used or changed."""
+        changed, self._named = network_paths.load(images, same_files=same_files)
+        # Those of a part are dated before its pod: its parent knows them, and need not be told at its end.
+        self.watch.note(changed, self._made_at - 2 * SKEW_S if outsider else time.time())
+
+    def after_resume(self) -> None:
+        """Watch the network paths that a job from another node has used."""
+        if self._named and self.scratch.apart:
+            self.watch.add(self._named, NetworkMounts())
+
+    def bring(self, call: dict[str, Any]) -> None:
+        """Save the scratch files of a job that ended away from home, so that they can be sent home."""
+        images = self.open_images(call)
+        try:
+            listed = network_paths.save(images, [], [*self._named, *self.watch.changed(self._made_at)])
+            size = listed + self.scratch.save(images, Wanted(), ended=True)
+            self._engine.succeed(call, bytes=size, empty=not listed and self.scratch.is_empty)
+        finally:
+            os.close(images)
+
+    def merge(self, call: dict[str, Any]) -> None:
+        """Put the scratch files of a part that has ended where this job sees them."""
+        images = self.open_images(call)
+        try:
+            self.watch.note(network_paths.load(images)[0], time.time())
+            self._engine.succeed(call, told=scratch.bring(images))
+        except (ValueError, KeyError, TypeError) as error:
+            raise Refused(f"its files came damaged: {error}") from error
+        finally:
+            os.close(images)

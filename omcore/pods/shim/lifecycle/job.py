@@ -1,0 +1,140 @@
+"""The job in a pod: its phase, root process, streams, signals and exit status."""
+
+from __future__ import annotations
+
+import os
+
+from omcore.cluster.protocol import frames
+from omcore.pods.shim import processes
+from omcore.pods.shim.carried import clocks
+from omcore.pods.shim.forwarding.forwarder import Forwarder
+from omcore.pods.shim.lazy_pages import Pages
+from omcore.pods.shim.processor.tracer import Tracer
+from omcore.pods.shim.stdio import Relay
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from typing import Any
+
+KILL = 9
+_MAX_WAITING_SIGNALS = 256
+
+
+class Job:
+    """A job's processes, and the three services that they may need in order to run: tracer, pages and forwarder."""
+
+    def __init__(self, tracer: Tracer, pages: Pages) -> None:
+        self.tracer, self.pages, self.forwarder = tracer, pages, Forwarder()
+        self.phase = "empty"
+        self.root = 0
+        self.stopped = 0  # signal that stopped the root; 0: it runs
+        self.status: int | None = None
+        self.last_status: int | None = None  # of a worker whose server still delivers, or of a job that has lost memory
+        self.killed = False  # by its user
+        self.relay: Relay | None = None
+        self.own_time = clocks.offset()
+        self._began: dict[str, int] = {}  # what each output stream had made when this copy began to run
+        self._signals: list[tuple[int, int]] = []  # numbered signals that wait for the end of a dump
+
+    def history(self) -> str:
+        """Return the job's processor history as text."""
+        return str(self.tracer.history or "")
+
+    def state(self) -> dict[str, Any]:
+        """Return the job's share of the state that is sent to an engine."""
+        relay = self.relay
+        counters = relay.counters() if relay else {"tty": [], "streams": {}, "taken": 0, "received": 0, "signals": 0}
+        key = relay.pty.key if relay and relay.pty and relay.pty.slave >= 0 else ""
+        return {
+            "phase": self.phase,
+            "root": self.root,
+            "stopped": self.stopped,
+            "status": self.status,
+            "key": key,
+            "began": self._began,
+            "fetching": self.pages.fetching,
+            "lost": self.pages.lost,
+            "processor": self.history(),
+            "is_worker": bool(self.forwarder.pid),
+            "lender": self.forwarder.places.lender,
+            **counters,
+        }
+
+    def tasks(self) -> list[processes.Task]:
+        """Return the job's processes: all in the pod except PID 1 and the page helpers of a lazy move."""
+        other = self.pages.pid or -1
+        return [task for task in processes.tasks() if other not in (task.pid, task.ppid)]
+
+    def clock(self) -> clocks.Clock:
+        """Return the clock of the job's time namespace."""
+        return clocks.Clock(self.own_time, self.root)
+
+    def tell_user(self, text: str) -> None:
+        """Add a message from omview to the job's standard error."""
+        if self.relay:
+            self.relay.add_error(f"omview: {text}")
+
+    def queue_signal(self, payload: bytes) -> None:
+        """Accept the payload of a signal frame, and send the signal as soon as the job runs."""
+        if len(self._signals) < _MAX_WAITING_SIGNALS:
+            self._signals.append(frames.SIGNAL.unpack(payload))
+        self.apply_signals()
+
+    def apply_signals(self) -> None:
+        """Send the waiting signals, each once and in order; none unless the job runs."""
+        if self.phase != "running" or self.relay is None:
+            return
+        waiting, self._signals = self._signals, []
+        for seq, number in waiting:
+            if seq == self.relay.signals_taken + 1:
+                self.relay.signals_taken = seq
+                self._signal(number)
+
+    def _signal(self, number: int) -> None:
+        try:
+            if number == KILL:
+                self.killed = True
+                kill_all()
+            elif number & frames.ALONE:
+                os.kill(self.root, number & ~frames.ALONE)
+            else:
+                os.killpg(os.getpgid(self.root), number)
+        except (ProcessLookupError, PermissionError):
+            return  # it ended
+
+    def resume_streams(self) -> None:
+        """Give unread input back to the job, and note the offsets at which this copy's output begins."""
+        if self.relay:
+            self.relay.input.push_back(self.relay.pty)
+            self._began = {stream.name: stream.made for stream in self.relay.streams.values()}
+
+    def abort(self, reason: str) -> None:
+        """Kill the job and tell its user why, unless the user has killed it already."""
+        kill_all()
+        if not self.killed:
+            self.last_status = -KILL
+            self.tell_user(reason)
+
+    def end(self, status: int) -> None:
+        """Kill the rest of the pod after the root has exited.  The remaining output is still read."""
+        self.status, self.stopped = status, 0
+        if self.phase == "running":
+            self.phase = "ended"
+        self.pages.lost = self.pages.lost or (self.pages.fetching and self.pages.failed())
+        kill_all()
+        self.forwarder.places.drop()
+        self.pages.over()
+
+    def forget(self) -> None:
+        """Close the streams of a copy that never ran, and return to the phase "empty"."""
+        if self.relay:
+            self.relay.close()
+        self.relay, self.root, self.phase = None, 0, "empty"
+
+
+def kill_all() -> None:
+    """Kill everything in the pod but PID 1."""
+    try:
+        os.kill(-1, KILL)
+    except ProcessLookupError:
+        return

@@ -1,0 +1,163 @@
+"""Sends processes of a job to other nodes, and manages what the job still shares with them."""
+
+from __future__ import annotations
+
+import os
+
+from omcore.host.linux import procfs, ptrace
+from omcore.host.processor.rules import TRACED_JOB, TRACED_WORKER
+from omcore.pods.shim import part, processes
+from omcore.pods.shim.carried import stops
+from omcore.pods.shim.carried.interrupted_calls import Waits
+from omcore.pods.shim.forwarding.departure import Shared
+from omcore.pods.shim.forwarding.memory import worker_memory
+from omcore.pods.shim.forwarding.memory.job_memory import JobMemory, MemoryLost
+from omcore.pods.shim.forwarding.places import Loans
+from omcore.pods.shim.forwarding.semaphore_files import SemaphoreFiles
+from omcore.pods.shim.lifecycle.criu import Criu
+from omcore.pods.shim.lifecycle.engine import Engine, Refused
+from omcore.pods.shim.lifecycle.files import Files
+from omcore.pods.shim.lifecycle.freezer import Freezer
+from omcore.pods.shim.lifecycle.job import Job
+from omcore.pods.shim.namespaces import Hardening, Host
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from typing import Any
+
+_TEND_MS = 100
+
+
+class Parts:
+    """The senders of departing parts, and the directories, semaphores and memory that workers share with the job."""
+
+    def __init__(
+        self, job: Job, engine: Engine, criu: Criu, freezer: Freezer, files: Files, host: Host, hardening: Hardening
+    ) -> None:
+        self._job, self._engine, self._criu, self._freezer, self._files = job, engine, criu, freezer, files
+        self._host, self._hardening = host, hardening
+        self.senders: frozenset[int] = frozenset()  # the forks that send parts off
+        self._loans = Loans(hardening.userns)
+        self._memory = JobMemory(self._loans.outstanding, self._loans.sharers)
+        self._semaphores = SemaphoreFiles()
+
+    @property
+    def busy(self) -> bool:
+        """Whether a part is leaving, or workers depend on this pod for their memory."""
+        return bool(self.senders) or self._memory.paged
+
+    def refuse_if_sharing(self) -> None:
+        """Raise Refused if the job cannot be dumped because of what it shares with its workers."""
+        if self._memory.paged:
+            raise Refused("it shares memory with workers that have left it", "Try again when those have ended.")
+        if self._loans.outstanding():
+            text = "one of its workers uses memory, or a file in /tmp or /dev/shm, together with it"
+            raise Refused(text, "Try again when that worker has closed the file, or has ended.")
+
+    def send_off(self, call: dict[str, Any]) -> None:
+        """Begin to send a process of the job off alone, with all below it: see `part.py`."""
+        if self._job.pages.fetching:
+            raise Refused("its memory is still arriving here", "Try again in a moment.")
+        if self._hardening.home:
+            raise Refused("it works on its home's files", "Move all of the job.")
+        if self._job.tracer.catches:
+            raise Refused(*TRACED_JOB)
+        if self._job.forwarder.pid:
+            raise Refused("it belongs to a worker that has left its own job", "Move all of that worker.")
+        if call.get("worker") and self._job.tracer.wanted:
+            raise Refused(*TRACED_WORKER)
+        if self._memory.leases.files and not call.get("worker"):
+            raise Refused("it would get a copy of /dev/shm, which workers share", "Start it with OMVIEW_TMP=live.")
+        self._criu.fetch_kdat()
+        self._files.watch_directories()
+        line = self._job.pages.stream()
+        try:
+            shared = self._shared_by(call["root"], call.get("memory", False)) if call.get("worker") else None
+            self._pause_tracer()
+        except Refused:
+            os.close(line)
+            raise
+        watch, history = self._files.watch.copy(), self._job.history()
+        sender = part.send_off(
+            call["root"], line, self._host, self._hardening, self._freezer.usual, watch, history, shared
+        )
+        if shared and shared.keeper >= 0:
+            os.close(shared.keeper)
+        self.senders |= {sender}
+        self._semaphores.close_named()
+        self._engine.succeed(call)
+
+    def _shared_by(self, root: int, memory: bool) -> Shared:
+        tree = [root]
+        for pid in tree:  # grows
+            tree += procfs.children(pid)
+        what = "semaphores"
+        try:
+            self._semaphores.find(tree, self._job.clock())
+            what = "memory"
+            return Shared(self._semaphores.open, self._memory.admit(tree, self._job.clock()) if memory else -1)
+        except (OSError, ValueError, ptrace.SeizeError) as error:
+            raise Refused(f"its {what} cannot be shared: {error}", "Try again in a moment.") from error
+        except MemoryLost as lost:
+            self._lose_memory(lost)
+            raise Refused(str(lost)) from lost
+
+    def _pause_tracer(self) -> None:
+        """Pause the tracer so that the sender of a part can trace it; `sender_ended` ends the pause."""
+        if self._job.tracer.traced:
+            self._freezer.hold_traced(waits := Waits(processes.pids(), self._job.clock()))
+            stops.all_wait_on(self._job.tracer.threads, waits)
+            try:
+                self._job.tracer.pause()
+            except ptrace.SeizeError as error:
+                self._job.tracer.release()
+                raise Refused(str(error), "Move all of the job.") from error
+
+    def sender_ended(self, pid: int) -> None:
+        """Forget a sender that has exited; after the last one, trace the job again."""
+        self.senders -= {pid}
+        if self._job.tracer.wanted and self._job.phase == "running" and not self.senders:
+            self._job.tracer.take_rest()
+
+    def lend(self, call: dict[str, Any]) -> None:
+        """Hand out the job's temporary directories for a worker on this node."""
+        with open(self._job.pages.stream(), "wb") as stream:
+            self._loans.lend(stream.fileno())
+        self._engine.succeed(call)
+
+    def tend_memory(self) -> int | None:
+        """End the paging of shared memory when that is due; return the milliseconds until the next look."""
+        link = self._job.forwarder.places.link if self._job.forwarder.pages and self._job.last_status is None else -1
+        if link < 0 and not self._memory.paged:
+            return None
+        try:
+            if link >= 0 and worker_memory.is_called(link):
+                self._freezer.change_worker(self._job.forwarder.join_memory)
+            elif link < 0 and self._memory.watch() and not self.senders:
+                self._memory.reunite(self._freezer.while_stopped)
+        except (Refused, OSError):  # the job tries again
+            worker_memory.say(link, worker_memory.BUSY)
+        except MemoryLost as lost:
+            self._lose_memory(lost)
+        return _TEND_MS
+
+    def root_ended(self) -> None:
+        """End memory paging after the root's exit, which losing the keeper may have caused.  /dev/shm outlives it."""
+        if not self._memory.paged:
+            return
+        try:
+            away = self._memory.ask()["workers"]
+            if named := not away and self._memory.leases.names():
+                processes.kill_job()
+            self._end_paging(whole=bool(named) and self._memory.collect())
+        except MemoryLost as lost:
+            self._lose_memory(lost)
+
+    def _lose_memory(self, lost: MemoryLost) -> None:
+        self._job.abort(f"the job was ended, because {lost}. Start it again; with --together it needs no other node.")
+        self._end_paging(whole=False)
+
+    def _end_paging(self, whole: bool) -> None:
+        for name in () if whole else self._memory.leases.names():
+            self._job.tell_user(f"{name} may lack the last changes that the job has made to it.")
+        self._memory.end()

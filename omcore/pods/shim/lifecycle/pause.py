@@ -1,0 +1,43 @@
+"""A pause of the job for the sake of the machine's owner."""
+
+from __future__ import annotations
+
+import time
+
+from omcore.cluster.protocol import frames
+
+_WHILE_PAUSED = ("pause", "system_v", "memory", "deputies")
+
+
+class Pause:
+    """The deadline of a pause, and the frames that wait for its end.  The first such frame ends it early."""
+
+    def __init__(self) -> None:
+        self.until = 0.0  # 0: no pause is requested
+        self.in_effect = False  # the job has been stopped for it
+        self._deferred: list[tuple[int, bytes]] = []
+
+    def request(self, seconds: float) -> None:
+        """Ask for a pause, or set a new deadline for the current one."""
+        self.until = time.monotonic() + seconds
+
+    def left_ms(self) -> int:
+        """Return the milliseconds for which the job must stay paused."""
+        return 0 if self._deferred else max(0, int((self.until - time.monotonic()) * 1000))
+
+    def defer(self, kind: int, payload: bytes) -> bool:
+        """Keep a frame that needs a running job, or follows one that does; returns False for any other."""
+        if self._deferred or (self.until and _needs_the_job(kind, payload)):
+            self._deferred.append((kind, payload))
+        return bool(self._deferred)
+
+    def end(self) -> list[tuple[int, bytes]]:
+        """End the pause, and return the deferred frames."""
+        deferred, self._deferred, self.until, self.in_effect = self._deferred, [], 0.0, False
+        return deferred
+
+
+def _needs_the_job(kind: int, payload: bytes) -> bool:
+    if kind == frames.K_CALL:
+        return frames.unpack(payload)["op"] not in _WHILE_PAUSED
+    return kind in (frames.K_SIGNAL, frames.K_RESIZE)

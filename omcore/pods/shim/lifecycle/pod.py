@@ -1,0 +1,160 @@
+"""Creates the objects of a pod, and dispatches an engine's calls to them."""
+
+from __future__ import annotations
+
+import os
+import termios
+import time
+
+from omcore.host.linux import procfs
+from omcore.host.processor.history import History, history_of
+from omcore.host.processor.kind import Kind
+from omcore.host.processor.rules import Unfit
+from omcore.pods.shim import exec, network, part, processes, tap
+from omcore.pods.shim.lazy_pages import Pages
+from omcore.pods.shim.lifecycle.criu import Criu
+from omcore.pods.shim.lifecycle.dump import Dumper
+from omcore.pods.shim.lifecycle.engine import Engine, Refused
+from omcore.pods.shim.lifecycle.files import Files
+from omcore.pods.shim.lifecycle.freezer import Freezer
+from omcore.pods.shim.lifecycle.job import Job
+from omcore.pods.shim.lifecycle.parts import Parts
+from omcore.pods.shim.lifecycle.pause import Pause
+from omcore.pods.shim.lifecycle.reaper import Reaper
+from omcore.pods.shim.lifecycle.restore import Restorer
+from omcore.pods.shim.lifecycle.worker import WorkerCalls
+from omcore.pods.shim.namespaces import Hardening, Host
+from omcore.pods.shim.processor.tracer import Tracer
+from omcore.pods.shim.scratch.files import DEPUTY
+from omcore.pods.shim.stdio import Relay
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Callable
+    from typing import Any
+
+
+class Pod:
+    """All objects of one pod.  Only the main loop gets the whole; each object gets the others that it needs."""
+
+    def __init__(self, host: Host, hardening: Hardening, kdat: str, pages: int, lock: int, kind: Kind | None) -> None:
+        self._hardening = hardening
+        self._kind = kind  # of this node's processor
+        self.pause = Pause()
+        self.engine = engine = Engine(self.state)
+        self.job = job = Job(Tracer(lambda: self.reaper.reap()), Pages(pages))
+        self.criu = criu = Criu(host, hardening, kdat)
+        self.files = files = Files(engine, host, hardening)
+        self.freezer = freezer = Freezer(job, hardening.userns, lock)
+        self.parts = Parts(job, engine, criu, freezer, files, host, hardening)
+        self.dumper = Dumper(job, engine, criu, freezer, files, self.parts, hardening)
+        self.restorer = Restorer(job, engine, criu, freezer, files, hardening, kind)
+        self.reaper: Reaper = Reaper(job, engine, criu, freezer, self.parts, self.dumper, self.restorer)
+        worker = WorkerCalls(job, engine, freezer, hardening.userns)
+        # For each call: the phase in which it is allowed (None: in any), and its handler.
+        self._calls: dict[str, tuple[str | None, Callable[[dict[str, Any]], None]]] = {
+            "tap": (None, self._tap),
+            "start": ("empty", self._start),
+            "address": ("empty", self._address),
+            "probe": ("empty", self._probe),
+            "restore": ("empty", self.restorer.begin),
+            "system_v": ("running", self._system_v),
+            "pause": ("running", self._pause),
+            "memory": ("running", self.dumper.measure_memory),
+            "ahead": ("running", self.dumper.copy_ahead),
+            "quick_images": ("running", self.dumper.quick_images),
+            "before_freeze": ("running", self.dumper.before_freeze),
+            "dump": ("running", self.dumper.begin),
+            "part": ("running", self.parts.send_off),
+            "deputies": ("running", self._deputies),
+            "calls": ("running", worker.connect),
+            "need": ("running", worker.need),
+            "waive": ("running", worker.waive),
+            "lend": ("running", self.parts.lend),
+            "borrow": ("running", worker.borrow),
+            "give_back": ("running", worker.give_back),
+            "merge": ("running", files.merge),
+            "undo": ("frozen", self.dumper.undo),
+            "resume": ("restored", self.restorer.resume),
+            "bring": ("ended", files.bring),
+        }
+
+    def call(self, call: dict[str, Any]) -> None:
+        """Execute or refuse an engine's call.  A dump or restore is answered when criu has ended."""
+        try:
+            operation = call["op"]
+            phase, handler = self._calls.get(operation, (None, None))
+            if handler is None or phase not in (None, self.job.phase):
+                raise Refused(f"cannot {operation}: the pod is {self.job.phase}")
+            handler(call)
+        except Refused as refusal:
+            self.engine.fail(call, refusal.text, refusal.hint)
+        except Unfit as unfit:
+            self.engine.fail(call, unfit.text, unfit.hint, unfit=True)
+        except OSError as error:
+            subject = f" {error.filename}" if error.filename else ""
+            self.engine.fail(call, f"{error.strerror}{subject}")
+        except termios.error as error:
+            self.engine.fail(call, f"terminal: {error}")
+
+    def state(self) -> dict[str, Any]:
+        """Return the state that an engine needs to take control of this pod."""
+        knows = {"ahead": True, "workers": True, "paging": True}
+        return {
+            **self.job.state(),
+            "userns": self._hardening.userns,
+            "deputies": os.path.exists(DEPUTY),
+            "paused": self.pause.until > time.monotonic(),
+            **knows,
+        }
+
+    def _start(self, call: dict[str, Any]) -> None:
+        run = call["run"]
+        self.files.before_start(run)
+        relay = Relay(run["tty"])
+        if relay.pty:
+            relay.pty.resize(run["rows"], run["cols"])
+            relay.pty.apply(run["term"])
+        if run["first"]:
+            processes.count_from(run["first"] - 1)
+        if self._kind:
+            self.job.tracer.begin(history_of(run.get("processor", "")) or History(self._kind))
+        pid, number, step, subject = exec.start_job(run, relay, self._hardening, stopped=self.job.tracer.wanted)
+        relay.close_job_ends()
+        if not pid:
+            relay.close()
+            self.engine.fail(call, "", errno=number, step=step, subject=subject)
+            return
+        self.job.relay, self.job.root, self.job.phase = relay, pid, "running"
+        if self.job.tracer.wanted:
+            self.freezer.wake(self.job.tasks())
+        self.engine.succeed(call)
+
+    def _address(self, call: dict[str, Any]) -> None:
+        network.configure(call["address"], call["gateway"])
+        self.engine.succeed(call)
+
+    def _tap(self, call: dict[str, Any]) -> None:
+        tap.hand_over(self._hardening.tap, self.job.pages.stream())
+        self.engine.succeed(call)
+
+    def _probe(self, call: dict[str, Any]) -> None:
+        if not self.criu.probe(call):
+            self.engine.succeed(call)
+
+    def _system_v(self, call: dict[str, Any]) -> None:
+        self.engine.succeed(call, counts=list(processes.system_v(self.job.root)))
+
+    def _pause(self, call: dict[str, Any]) -> None:
+        paging = self.job.pages.fetching or self.job.forwarder.pages or self.dumper.rounds.fd >= 0
+        if paging or self.parts.busy or self.job.last_status is not None:
+            raise Refused("others wait for it")
+        self.pause.request(call["seconds"])
+        self.engine.succeed(call)
+
+    def _deputies(self, call: dict[str, Any]) -> None:
+        def state(pid: int) -> str:
+            found = part.deputy_state(self.job.tracer.as_untraced(procfs.stats([pid])))
+            return "S" if found == "T" and self.pause.in_effect and pid not in self.freezer.carried.asleep else found
+
+        self.engine.succeed(call, states="".join(map(state, call["pids"])))

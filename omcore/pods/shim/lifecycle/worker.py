@@ -1,0 +1,64 @@
+"""The calls that an engine makes to the pod of a worker: a part whose system calls are forwarded to its job."""
+
+from __future__ import annotations
+
+import os
+
+from omcore.host.linux import syscalls
+from omcore.pods.shim.forwarding import places, server
+from omcore.pods.shim.forwarding.memory import worker_memory
+from omcore.pods.shim.lifecycle.engine import Engine, Refused
+from omcore.pods.shim.lifecycle.freezer import Freezer
+from omcore.pods.shim.lifecycle.job import Job
+from omcore.pods.shim.namespaces import note_mounts
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from typing import Any
+
+
+class WorkerCalls:
+    """Passes an engine's calls on to the worker's forwarder, and stops the worker where that is needed."""
+
+    def __init__(self, job: Job, engine: Engine, freezer: Freezer, userns: bool) -> None:
+        self._forwarder, self._pages = job.forwarder, job.pages
+        self._engine, self._freezer, self._userns = engine, freezer, userns
+
+    def connect(self, call: dict[str, Any]) -> None:
+        """Give the engine the socket on which this worker's calls come from now on."""
+        if not self._forwarder.pid:
+            raise Refused("it is not a worker")
+        with open(self._pages.stream(), "wb") as stream, open(self._forwarder.new_line(), "wb") as line:
+            syscalls.send_fds(stream.fileno(), [line.fileno()])
+        self._engine.succeed(call)
+
+    def need(self, call: dict[str, Any]) -> None:
+        """Report whether a held-back call needs the worker to be on its job's node."""
+        self._engine.succeed(call, **self._forwarder.ask(server.NEED))
+
+    def waive(self, call: dict[str, Any]) -> None:
+        """Tell the forwarding server to stop holding calls back for a move to the job's node."""
+        self._forwarder.ask(server.WAIVE_ALL if call["vital"] else server.WAIVE)
+        self._engine.succeed(call)
+
+    def borrow(self, call: dict[str, Any]) -> None:
+        """Mount the temporary directories that the worker's job has lent."""
+        with open(self._pages.stream(), "wb") as stream:
+            os.set_blocking(stream.fileno(), False)
+            handed = syscalls.receive_fds(stream.fileno(), places.MOST_DESCRIPTORS)
+        try:
+            if not self._forwarder.places.lender:
+                self._freezer.change_worker(lambda pids: self._forwarder.places.take(call["lender"], handed, pids))
+                if self._forwarder.pages:
+                    worker_memory.say(self._forwarder.places.link, worker_memory.HERE)
+        finally:
+            for fd in handed:
+                os.close(fd)
+        if not self._userns:
+            note_mounts()
+        self._engine.succeed(call)
+
+    def give_back(self, call: dict[str, Any]) -> None:
+        """Unmount the borrowed directories."""
+        self._freezer.change_worker(self._forwarder.places.give_back)
+        self._engine.succeed(call)
