@@ -389,11 +389,11 @@ def note(images: int, waits: Waits) -> list[int]:
 
 
 def _note(core: bytes, thread: int, waits: Waits) -> bool:
-    part = _fields(core, _HEADER, len(core)).get(_THREAD)
-    place = _fields(core, *part).get(_REGISTERS) if part else None
-    if place is None:
+    part = dict(criu_images.fields(core[_HEADER:])).get(_THREAD, b"")
+    registers = dict(criu_images.fields(part)).get(_REGISTERS)
+    if registers is None:
         return False
-    values = {number: criu_images.varint(core, at)[0] for number, (at, _) in _fields(core, *place).items()}
+    values = {number: int(value) for number, value in criu_images.fields(registers)}
     asked, result, pc, rcx = (values.get(number, 0) for number in (_ASKED, _AX, _IP, _CX))
     arguments = [values.get(number, 0) for number in _ARGUMENTS]
     call: Call | None = asked, arguments
@@ -421,18 +421,3 @@ def restart_code(number: int, arguments: list[int]) -> int:
     if number == _FUTEX:
         return _RESTARTS_IF_ASKED if arguments[1] & _FUTEX_COMMAND in _FUTEX_WAITS else 0
     return _RESTARTS_IF_ASKED if number in _RESTARTABLE else 0
-
-
-def _fields(data: bytes, at: int, end: int) -> dict[int, tuple[int, int]]:
-    """Return the start and end of each field's value in a protobuf message; raises ValueError for unknown types."""
-    found = {}
-    while at < end:
-        tag, at = criu_images.varint(data, at)
-        start = at
-        value, at = criu_images.varint(data, at)
-        if tag & 7 == 2:
-            start, at = at, at + value
-        elif tag & 7:
-            raise ValueError("core: unexpected field")
-        found[tag >> 3] = start, at
-    return found
