@@ -17,7 +17,7 @@ import time
 from omcore.host.linux import procfs, syscalls
 from omcore.host.linux.ptrace import SeizeError
 from omcore.pods.shim import criu_images
-from omcore.pods.shim.carried import clocks, in_child
+from omcore.pods.shim.carried import clocks, in_child, stat_files
 from omcore.pods.shim.carried.kind import Kind, Tree
 
 TYPE_CHECKING = False
@@ -95,8 +95,6 @@ def prepare(images: int, saved: Any) -> None:
     """
     if not saved:
         return
-    from omcore.pods.shim.carried import stat_files
-
     ((boot,),) = criu_images.rows([[saved["boot"]]], 1)
     clocks.advance_boot_clock(images, time.time_ns() - boot * _SECOND - _SECOND // 10)
     stat_files.start()
@@ -106,8 +104,6 @@ def give(saved: Any) -> None:
     """Show the restored, stopped job its old start times; raises ValueError, KeyError or TypeError."""
     if not saved:
         return
-    from omcore.pods.shim.carried import stat_files
-
     starts = dict(map(tuple, criu_images.rows(saved["starts"], 2)))  # type: ignore[arg-type,var-annotated]
     try:
         stat_files.cover(starts)
@@ -119,8 +115,6 @@ def before_resume(saved: Any) -> None:
     """Take over the job's open /proc/PID/stat files: a reader may have been frozen between open() and read()."""
     if not saved:
         return
-    from omcore.pods.shim.carried import stat_files
-
     try:
         stat_files.take_over_open_files()
     except (OSError, SeizeError) as error:
