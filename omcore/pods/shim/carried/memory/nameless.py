@@ -68,6 +68,24 @@ def any_in(pids: list[int]) -> bool:
     return any(about.st_nlink for _, _, _, about in _open_files(pids, only_deleted=True))
 
 
+def any_linked_in(pids: list[int]) -> bool:
+    """Return whether a process has open, or shares a mapping of, an unlinked file with other links; needs root."""
+    for pid in pids:
+        try:
+            deleted = procfs.DELETED.encode() in procfs.read(pid, "maps")
+            mappings = procfs.maps(pid) if deleted else []
+        except OSError:
+            continue  # it has ended
+        for one in mappings:
+            if one.shared and is_nameless(one) and not one.path.startswith(_NO_OTHER_NAME):
+                try:
+                    if os.stat(f"/proc/{pid}/map_files/{one.start:x}-{one.end:x}").st_nlink:
+                        return True
+                except OSError:
+                    continue  # unmapped meanwhile
+    return any(about.st_nlink for _, _, _, about in _open_files(pids, only_deleted=True))
+
+
 def find(mappings: dict[int, list[procfs.Mapping]]) -> dict[Key, NamelessFile]:
     """Return the nameless files among the mappings of stopped processes."""
     found: dict[Key, NamelessFile] = {}

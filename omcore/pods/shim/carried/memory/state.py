@@ -44,9 +44,15 @@ class Memory:
         """
         pids = [task.pid for task in found]
         needed = self._rootless and (thorough or nameless.any_in(pids))
-        if needed or ((unreadable.any_in(pids, thorough) or first_code.any_in(pids)) and not filtered(found)):
+        if needed or (self._trap_helps(pids, thorough) and not filtered(found)):
             self._lookups = Lookups(root, self._rootless, thorough)
         return self._lookups.serve if self._lookups else None
+
+    def _trap_helps(self, pids: list[int], thorough: bool) -> bool:
+        if unreadable.any_in(pids, thorough) or first_code.any_in(pids):
+            return True
+        # CRIU would link such a file as link_remap.N, and fail if another dump in that directory has the same N.
+        return not self._rootless and nameless.any_linked_in(pids)
 
     def correct_names(self, images: int, pids: list[int]) -> None:
         """Correct the names of deleted files.  Call before /tmp is copied, as this removes CRIU's links there."""
