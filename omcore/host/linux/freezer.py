@@ -14,7 +14,7 @@ from pathlib import Path
 
 from omcore.common.libc import libc
 from omcore.errors import CheckpointFailed
-from omcore.host.linux import procfs
+from omcore.host.linux import cgroups, procfs
 from omcore.host.linux.proc import tree
 from omcore.types import JobId
 
@@ -30,7 +30,7 @@ def why_not_send() -> tuple[str, str]:
     capabilities = _capabilities()
     if os.geteuid() != 0 or not capabilities >> _CAP_SYS_ADMIN & 1:
         return "only an engine run by root can keep a job frozen while its memory is sent", "Move it without --lazy."
-    if _mount() is None:
+    if not _is_mounted():
         return "cgroup v2 is not mounted on this system", "Move it without --lazy."
     largest = int(Path("/proc/sys/fs/pipe-max-size").read_text())
     if largest < PIPE_BYTES and not capabilities >> _CAP_SYS_RESOURCE & 1:
@@ -128,18 +128,14 @@ def forget(job: JobId) -> None:
 
 
 def _place(shim: int, job: JobId) -> Path | None:
-    mount = _mount()
     try:
-        lines = Path(f"/proc/{shim}/cgroup").read_text().splitlines()
-    except OSError:
+        return Path(cgroups.group_of(shim).directory, f"omview-{job[:16]}")
+    except (OSError, LookupError):
         return None
-    own = next((line.removeprefix("0::") for line in lines if line.startswith("0::")), None)
-    return None if mount is None or own is None else Path(f"{mount}{own.rstrip('/')}/omview-{job[:16]}")
 
 
-def _mount() -> str | None:
-    with open("/proc/self/mounts", encoding="utf-8", errors="surrogateescape") as file:
-        return next((fields[1] for line in file if (fields := line.split())[2] == "cgroup2"), None)
+def _is_mounted() -> bool:
+    return any(mount.kind == "cgroup2" for mount in cgroups.mounts())
 
 
 def _capabilities() -> int:
@@ -150,7 +146,7 @@ def why_not_hold() -> str:
     """Return why this engine cannot freeze a process tree on the host, or "" if it can."""
     if os.geteuid() != 0:
         return "only root can freeze a control group"
-    return "" if _mount() is not None else "cgroup v2 is not mounted on this system"
+    return "" if _is_mounted() else "cgroup v2 is not mounted on this system"
 
 
 def lacking_capabilities(of_root: bool) -> tuple[str, ...]:
@@ -173,12 +169,10 @@ def place_below(pid: int, job: JobId, uid: int) -> Path:
 
 def procs_files(pids: list[int]) -> tuple[tuple[int, str], ...]:
     """Return each process's current cgroup.procs path, so that the process can be moved back later."""
-    mount, found = _mount(), []
+    mounted, found = cgroups.mounts(), []
     for pid in pids:
-        with contextlib.suppress(OSError, StopIteration):  # no such line until cgroup v2 has been mounted
-            lines = Path(f"/proc/{pid}/cgroup").read_text().splitlines()
-            own = next(line.removeprefix("0::") for line in lines if line.startswith("0::"))
-            found.append((pid, f"{mount}{own.rstrip('/')}/cgroup.procs"))
+        with contextlib.suppress(OSError, LookupError):
+            found.append((pid, f"{cgroups.group_of(pid, mounted=mounted).directory}/cgroup.procs"))
     return tuple(found)
 
 

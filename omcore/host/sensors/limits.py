@@ -10,7 +10,7 @@ from typing import Literal
 
 import msgspec
 
-from omcore.host.linux import procfs
+from omcore.host.linux import cgroups
 from omcore.host.linux.proc import PAGE_BYTES
 
 _FIRST_PID_NAMESPACE = "pid:[4026531836]"  # PROC_PID_INIT_INO, a constant of the kernel's interface
@@ -34,21 +34,6 @@ class Limits(msgspec.Struct, frozen=True):
     pressure_path: str = MACHINE_PRESSURE
     memory_pressure_path: str = MEMORY_PRESSURE
     words: str = "the whole machine"  # description shown to users
-
-
-class _Group(msgspec.Struct, frozen=True):
-    """The control group of this process in one hierarchy."""
-
-    version: int
-    mount: str
-    own: str  # directory of our own group, at or below `mount`
-
-    def upwards(self) -> list[str]:
-        """Return the directory of our group, then those of its parents as far as they are mounted."""
-        found = [self.own]
-        while found[-1] != self.mount and found[-1].startswith(self.mount + "/"):
-            found.append(os.path.dirname(found[-1]))
-        return found
 
 
 def detect(whole_machine: bool = False) -> Limits:
@@ -122,37 +107,16 @@ def _own_pid_namespace() -> bool:
         return False
 
 
-def _groups() -> dict[str, _Group]:
+def _groups() -> dict[str, cgroups.Group]:
     """Return the control groups by controller: "cpu", "memory", "cpuacct" for version 1, "" for version 2."""
     try:
-        with open("/proc/self/cgroup", encoding="utf-8", errors="surrogateescape") as file:
-            memberships = [line.rstrip("\n").split(":", 2) for line in file]
-        mounts = procfs.mounts()
+        found = cgroups.locate(cgroups.memberships(), cgroups.mounts())
     except OSError:
         return {}
-    paths = {name: path for _, names, path in memberships for name in names.split(",")}
-    groups: dict[str, _Group] = {}
-    for one in mounts:
-        root, mount, kind, options = one.root, one.point, one.kind, one.super_options
-        if kind == "cgroup2":
-            groups[""] = _Group(2, mount, _own_dir(mount, root, paths.get("", "/")))
-        elif kind == "cgroup":
-            for name in ("cpu", "cpuacct", "memory"):
-                if name in options:
-                    groups[name] = _Group(1, mount, _own_dir(mount, root, paths.get(name, "/")))
-    return groups
+    return {name: group for group in found for name in group.controllers & {"", "cpu", "cpuacct", "memory"}}
 
 
-def _own_dir(mount: str, root: str, path: str) -> str:
-    """Return the directory of our group.  In a container the mount may show only a part of the hierarchy (`root`)."""
-    if root != "/" and (path == root or path.startswith(root + "/")):
-        path = path[len(root) :]
-    own = os.path.normpath(mount + "/" + path)
-    inside = own == mount or own.startswith(mount + "/")
-    return own if inside and os.path.isdir(own) else mount
-
-
-def _cpu_limit(groups: dict[str, _Group]) -> tuple[float, str, int] | None:
+def _cpu_limit(groups: dict[str, cgroups.Group]) -> tuple[float, str, int] | None:
     """Return the tightest CPU limit as (cores, directory, version)."""
     found = []
     for name in ("", "cpu"):
@@ -177,7 +141,7 @@ def _quota_v1(directory: str) -> float | None:
     return int(quota) / int(period) if period and int(quota or -1) > 0 else None
 
 
-def _memory_limit(groups: dict[str, _Group], total: int) -> tuple[int, str] | None:
+def _memory_limit(groups: dict[str, cgroups.Group], total: int) -> tuple[int, str] | None:
     """Return the tightest memory limit below the machine's own memory, as (bytes, directory)."""
     found = []
     for name, file in (("", "memory.max"), ("memory", "memory.limit_in_bytes")):
@@ -190,7 +154,7 @@ def _memory_limit(groups: dict[str, _Group], total: int) -> tuple[int, str] | No
     return min(found, default=None)
 
 
-def _usage_path(groups: dict[str, _Group], directory: str, version: int) -> str:
+def _usage_path(groups: dict[str, cgroups.Group], directory: str, version: int) -> str:
     """Return the file with the CPU time of the limited group; "" if version 1 counts it elsewhere."""
     if version == 2:
         return os.path.join(directory, "cpu.stat")

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import os
 
-from omcore.host.linux import procfs
+from omcore.host.linux import cgroups
 
 LEAF = "omview-jobs"
 _UNLIMITED = 1 << 62  # version 1 writes a huge number
@@ -27,13 +27,14 @@ _LIMITS = (
 
 def of_process(pid: int) -> tuple[str, ...]:
     """Return the directories of a process's groups, except those that this process is in as well."""
-    return _directories(pid, _read("/proc/self/cgroup").split("\n"))
+    ours = _memberships("self")
+    return _directories({names: path for names, path in _memberships(pid).items() if ours.get(names) != path})
 
 
 def memory_room() -> int | None:
     """Return how many more bytes the limits of this process let it keep in memory; None if it has no limit."""
     rooms = []
-    for group in _directories(os.getpid(), []):
+    for group in _directories(_memberships(os.getpid())):
         while os.path.exists(f"{group}/cgroup.procs"):
             limit = (_read(f"{group}/memory.max") or _read(f"{group}/memory.limit_in_bytes")).strip()
             if limit.isdigit() and int(limit) < _UNLIMITED:
@@ -44,19 +45,19 @@ def memory_room() -> int | None:
     return min(rooms, default=None)
 
 
-def _directories(pid: int, ours: list[str]) -> tuple[str, ...]:
-    mounts = [mount for mount in procfs.mounts() if mount.kind in ("cgroup", "cgroup2")]
-    found = []
-    for line in _read(f"/proc/{pid}/cgroup").split("\n"):
-        if not line or line in ours:
-            continue
-        _, names, path = line.split(":", 2)
-        controllers = _CONTROLLERS.intersection(names.split(","))
-        for mount in mounts:
-            fits = controllers.intersection(mount.super_options) if names else mount.kind == "cgroup2"
-            if fits and f"{path}/".startswith(f"{mount.root.rstrip('/')}/") and ".." not in path.split("/"):
-                found.append(os.path.normpath(f"{mount.point}/{path.removeprefix(mount.root)}"))
-                break
+def _memberships(of: int | str) -> dict[str, str]:
+    try:
+        return cgroups.memberships(of)
+    except (FileNotFoundError, ProcessLookupError):
+        return {}
+
+
+def _directories(paths: dict[str, str]) -> tuple[str, ...]:
+    """Return one directory for each of these groups that is visible and can hold limits."""
+    mounted, found = cgroups.mounts(), []
+    for names, path in paths.items():
+        if not names or _CONTROLLERS.intersection(names.split(",")):
+            found += [group.directory for group in cgroups.locate({names: path}, mounted) if group.visible][:1]
     return tuple(found)
 
 

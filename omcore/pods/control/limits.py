@@ -13,6 +13,7 @@ import errno
 from pathlib import Path
 
 from omcore.errors import PodError
+from omcore.host.linux import cgroups
 from omcore.moves.state_machine.records import Epoch
 from omcore.types import JobId
 
@@ -147,20 +148,5 @@ def _own(controller: str) -> tuple[Path, int]:
 
 def group_of(controller: str) -> tuple[Path, int]:
     """Return the cgroup of this process that has a controller, and its version; raises LookupError."""
-    with open("/proc/self/mounts", encoding="utf-8", errors="surrogateescape") as file:
-        mounts = [line.split() for line in file]
-    with open("/proc/self/cgroup", encoding="utf-8", errors="surrogateescape") as file:
-        groups = [line.rstrip("\n").split(":", 2) for line in file]
-    for _, names, path in groups:
-        if controller in names.split(","):
-            found = [m[1] for m in mounts if m[2] == "cgroup" and controller in m[3].split(",")]
-            return _below(found[0], path), 1
-    path = next((path for number, _, path in groups if number == "0"), "/")
-    place = next((m[1] for m in mounts if m[2] == "cgroup2"), "")
-    if not place:
-        raise LookupError(controller)
-    return _below(place, path), 2
-
-
-def _below(mount: str, path: str) -> Path:
-    return Path(mount) / path.lstrip("/")
+    group = cgroups.group_of("self", controller)
+    return Path(group.directory), group.version

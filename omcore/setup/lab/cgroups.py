@@ -15,7 +15,7 @@ from contextlib import suppress
 
 import msgspec
 
-from omcore.host.linux import procfs
+from omcore.host.linux import cgroups
 
 PERIOD_US = 20_000  # short, so that a host that used up its share waits 20 ms at most, not 100
 Limits = dict[str, float | int | None]
@@ -40,19 +40,10 @@ class Groups(msgspec.Struct, frozen=True):
 
 def hierarchies() -> tuple[Hierarchy, ...]:
     """Return all mounted hierarchies with our place in each, v2 first."""
-    memberships: dict[str, str] = {}
-    with open("/proc/self/cgroup", encoding="utf-8", errors="surrogateescape") as file:
-        for line in file:
-            _, names, path = line.rstrip("\n").split(":", 2)
-            for name in names.split(","):
-                memberships[name] = path
-    found: list[Hierarchy] = []
-    for mount in procfs.mounts():
-        if mount.kind == "cgroup2" and "" in memberships:
-            place = _upwards(mount.point, mount.root, memberships[""])
-            found.append(Hierarchy(2, _controllers_v2(place[-1]), place))
-        elif mount.kind == "cgroup" and (controllers := frozenset(mount.super_options) & set(memberships)):
-            found.append(Hierarchy(1, controllers, _upwards(mount.point, mount.root, memberships[min(controllers)])))
+    found = []
+    for group in cgroups.locate(cgroups.memberships(), cgroups.mounts()):
+        controllers = _controllers_v2(group.mount) if group.version == 2 else group.controllers
+        found.append(Hierarchy(group.version, controllers, tuple(group.upwards())))
     return tuple(sorted(found, key=lambda one: -one.version))
 
 
@@ -173,13 +164,6 @@ def _limit(group: str, version: int, limits: Limits) -> None:
             _write(group, "cpu.cfs_quota_us", str(quota))
     if memory is not None:
         _write(group, "memory.max" if version == 2 else "memory.limit_in_bytes", str(int(memory)))
-
-
-def _upwards(mount_point: str, root: str, path: str) -> tuple[str, ...]:
-    """Return our directory below a mount of `root`, then its parents up to the mount."""
-    inside = os.path.relpath(path, root)
-    parts = [] if inside == "." or inside.startswith("..") else inside.split("/")
-    return tuple(os.path.join(mount_point, *parts[:depth]) for depth in range(len(parts), -1, -1))
 
 
 def _controllers_v2(root: str) -> frozenset[str]:

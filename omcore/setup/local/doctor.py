@@ -25,6 +25,7 @@ from omcore.common.text import clean
 from omcore.errors import OmError
 from omcore.host.criu import check, find_criu
 from omcore.host.get_criu import MINIMUM, get_criu, get_passt
+from omcore.host.linux import cgroups
 from omcore.moves.files.home_mount import prefix_of
 from omcore.pods.shim.forwarding import fuse
 from omcore.setup.local.doctor_network import network_lines, wants_passt
@@ -175,7 +176,7 @@ def cgroup_lines(proc: Path = PROC, mount: Path = Path("/sys/fs/cgroup"), run: P
     unified = (mount / "cgroup.controllers").exists()
     hybrid = (mount / "unified/cgroup.controllers").exists()
     kind = "v2" if unified else "v1 and v2" if hybrid else "v1" if mount.is_dir() else "none"
-    own = next((line[3:] for line in _read(proc / "self/cgroup").splitlines() if line.startswith("0::")), "/")
+    own = cgroups.parse_memberships(_read(proc / "self/cgroup")).get("", "/")
     home = (mount if unified else mount / "unified") / own.lstrip("/")
     if os.access(home, os.W_OK) and home.is_dir():
         yield _ok("cgroup", f"{kind}, delegated to you")
