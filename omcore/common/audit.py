@@ -22,6 +22,7 @@ from pathlib import Path
 
 from omcore.common.file_server import deferred
 from omcore.common.text import clean
+from omcore.common.writing import write_all
 
 AUDIT = "audit.log"
 MAX_BYTES = 10 * 1024 * 1024
@@ -115,7 +116,7 @@ class Audit:
             what = os.fstat(fd)
             if stat.S_IMODE(what.st_mode) & 0o077:
                 os.fchmod(fd, 0o600)
-            os.write(fd, data)
+            write_all(fd, data)
         finally:
             os.close(fd)
         if what.st_size + len(data) >= max_bytes:

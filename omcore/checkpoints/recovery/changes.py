@@ -8,7 +8,6 @@ The blocks of all images are numbered end to end, and the new ones are numbered 
 
 from __future__ import annotations
 
-import os
 import secrets
 from bisect import bisect_right
 from collections.abc import Iterable, Iterator
@@ -18,6 +17,7 @@ from pathlib import Path
 import msgspec
 
 from omcore.cluster.keys.vault import Sizes, keyed_digest, new_image
+from omcore.common.writing import write_all
 from omcore.errors import NotTrusted
 
 BLOCK = 4096
@@ -79,7 +79,7 @@ def assemble(plan: Plan, chunks: Iterable[bytes], images: Path, most_bytes: int)
         with open(images / name, "r+b", buffering=0) as image:
             for place, block in placed:
                 offset = (place - starts[index]) * BLOCK
-                os.pwrite(image.fileno(), block[: size - offset], offset)
+                write_all(image.fileno(), block[: size - offset], offset)
 
 
 def _placed(plan: Plan, chunks: Iterable[bytes]) -> Iterator[tuple[int, memoryview]]:

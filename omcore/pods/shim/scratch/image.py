@@ -13,6 +13,7 @@ import stat
 import struct
 
 from omcore.cluster.protocol import frames
+from omcore.common.writing import write_all
 from omcore.pods.shim import processes
 from omcore.pods.shim.scratch.files import Entry, check, reach
 from omcore.pods.shim.scratch.state import Checksum, State, attributes_of, checksum, extents_of, open_quietly, pieces
@@ -76,7 +77,7 @@ def _add_content(entry: Entry, handle: int, out: int, lease: tuple[int, int] | N
             copied = 0
             for at, data in pieces(fd, start, length):
                 total.add(at, data)
-                _write(out, data)
+                write_all(out, data)
                 copied += len(data)
             entry.extents.append([start, copied])
         entry.checksum = total.result()
@@ -93,12 +94,6 @@ def _borrow(path: str, pid: int, number: int) -> int:
             return fd
         os.close(fd)
     raise OSError(errno.EBUSY, "a copy would break its lease on", path)
-
-
-def _write(fd: int, data: bytes) -> None:
-    view = memoryview(data)
-    while view:
-        view = view[os.write(fd, view) :]
 
 
 def fill(image: int, entry: Entry, fd: int) -> None:
@@ -126,7 +121,7 @@ def write_list(fd: int, entries: list[Entry], history: History) -> int:
         }
     )
     os.lseek(fd, 0, os.SEEK_END)
-    _write(fd, names + _LENGTH.pack(len(names)))
+    write_all(fd, names + _LENGTH.pack(len(names)))
     return os.fstat(fd).st_size
 
 

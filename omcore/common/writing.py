@@ -1,0 +1,13 @@
+"""Complete writes to a file descriptor.  Standard library only."""
+
+import os
+
+
+def write_all(fd: int, data: bytes | memoryview, offset: int | None = None) -> None:
+    """Write all of `data` to a regular file, at `offset` or else at the file's position; raises OSError.
+
+    On a disk that fills up, write(2) stores what fits and succeeds.  Only the next call reports the error.
+    """
+    view, done = memoryview(data), 0
+    while rest := view[done:]:
+        done += os.write(fd, rest) if offset is None else os.pwrite(fd, rest, offset + done)
