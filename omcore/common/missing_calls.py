@@ -2,32 +2,25 @@
 
 from __future__ import annotations
 
-import ctypes
 import fcntl
 import os
 import signal
 
-from omcore.common.libc import libc
+from omcore.common.libc import checked, libc
 
 _PIDFD_SEND_SIGNAL, _PIDFD_OPEN = 424, 434  # the same numbers on every architecture
 
 
-def _checked(result: int) -> int:
-    if result < 0:
-        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
-    return result
-
-
 def _pidfd_open(pid: int, flags: int = 0) -> int:
-    return _checked(libc.syscall(_PIDFD_OPEN, pid, flags))
+    return checked(libc.syscall(_PIDFD_OPEN, pid, flags))
 
 
 def _pidfd_send_signal(pidfd: int, number: int) -> None:
-    _checked(libc.syscall(_PIDFD_SEND_SIGNAL, pidfd, number, None, 0))
+    checked(libc.syscall(_PIDFD_SEND_SIGNAL, pidfd, number, None, 0))
 
 
 def _memfd_create(name: str, flags: int = 1) -> int:
-    return _checked(libc.memfd_create(os.fsencode(name), flags))
+    return checked(libc.memfd_create(os.fsencode(name), flags))
 
 
 def add() -> None:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import ctypes
 import os
 import stat
 from collections.abc import Container, Iterable, Iterator
@@ -28,7 +27,7 @@ from omcore.checkpoints.recovery.saved_files import (
 )
 from omcore.checkpoints.recovery.spares import SYSTEM, Spares, is_installed, with_digest
 from omcore.cluster.protocol.codec import pack
-from omcore.common.libc import libc
+from omcore.common.libc import checked, libc
 from omcore.common.text import clean, mib
 from omcore.errors import CheckpointFailed
 from omcore.host.linux import proc, procfs
@@ -130,8 +129,8 @@ def finish(found: Found, images: int) -> bytes:
         # The job may have removed the directory by now.
         fd = os.open(next(one for one in (path, *path.parents) if os.access(one, os.R_OK)), os.O_DIRECTORY)
         try:
-            if (device := os.fstat(fd).st_dev) not in synced and libc.syncfs(fd):
-                raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
+            if (device := os.fstat(fd).st_dev) not in synced:
+                checked(libc.syncfs(fd))
             synced.add(device)
         finally:
             os.close(fd)
@@ -290,7 +289,7 @@ def writers(paths: Iterable[str], beside: Iterable[int] = ()) -> dict[str, int]:
     for pid in beside if wanted else ():
         with contextlib.suppress(FileNotFoundError, PermissionError):  # it has ended, and writes nothing any more
             pods.add(os.readlink(f"/proc/{pid}/ns/pid"))
-    for pid in proc.visible_pids() if wanted else ():
+    for pid in procfs.pids() if wanted else ():
         with contextlib.suppress(OSError):  # it has ended, or is another user's
             if os.readlink(f"/proc/{pid}/ns/pid") not in pods:
                 found.update({path: pid for path, use in _descriptors(pid, wanted) if use != "reads"})

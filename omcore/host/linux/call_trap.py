@@ -9,7 +9,7 @@ import os
 import select
 import struct
 
-from omcore.common.libc import libc
+from omcore.common.libc import checked, libc
 
 _NUMBERS = {
     "x86_64": {"seccomp": 317, "ioctl": 16, "openat": 257, "linkat": 265},
@@ -49,10 +49,7 @@ def install(request: int, lookups: bool) -> int:
     steps.append(allow)
     code = ctypes.create_string_buffer(b"".join(struct.pack("HBBI", *step) for step in steps))
     program = struct.pack("HP", len(steps), ctypes.addressof(code))
-    fd: int = libc.syscall(_NUMBERS["seccomp"], _SET_FILTER, _LISTENER | _KEEP_SPECULATION, program)
-    if fd < 0:
-        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()), "seccomp")
-    return fd
+    return checked(libc.syscall(_NUMBERS["seccomp"], _SET_FILTER, _LISTENER | _KEEP_SPECULATION, program), "seccomp")
 
 
 class Call:

@@ -7,7 +7,7 @@ import os
 import struct
 
 from omcore.common.libc import libc
-from omcore.host.linux import procfs
+from omcore.host.linux import kcmp, procfs
 
 LINK = "anon_inode:[eventpoll]"
 ADD, DELETE, MODIFY = 1, 2, 3
@@ -15,7 +15,6 @@ ERROR, EXCLUSIVE, ONE_SHOT, EDGE = 0x8, 1 << 28, 1 << 30, 1 << 31
 
 _MACHINE = os.uname().machine
 _EVENT = struct.Struct("=IQ" if _MACHINE == "x86_64" else "IQ")  # packed only there
-_KCMP, _KCMP_EPOLL_TFD = {"x86_64": 312, "aarch64": 272}.get(_MACHINE, -1), 7
 
 
 class Entry:
@@ -56,8 +55,7 @@ def entries(pid: int, epoll: int) -> list[Entry]:
 
 
 def _watches(pid: int, epoll: int, entry: Entry, fd: int) -> bool:
-    slot = struct.pack("3I", epoll, entry.number, entry.twin)
-    return bool(libc.syscall(_KCMP, pid, pid, _KCMP_EPOLL_TFD, ctypes.c_ulong(fd), slot) == 0)
+    return kcmp.is_watched(pid, fd, epoll, entry.number, entry.twin)
 
 
 def control(epoll: int, operation: int, fd: int, events: int, data: int) -> None:

@@ -1,4 +1,4 @@
-"""Namespaces and mounts, for the hosts of a lab."""
+"""User namespaces, uptimes and process names for the hosts of a lab."""
 
 from __future__ import annotations
 
@@ -6,10 +6,7 @@ import ctypes
 import os
 
 from omcore.common import remedies
-from omcore.common.libc import libc
-from omcore.host.linux import procfs
-from omcore.host.linux.syscalls import mount as mount
-from omcore.host.linux.syscalls import unshare as unshare
+from omcore.host.linux import procfs, syscalls
 
 CLONE_NEWTIME = 0x00000080
 CLONE_NEWNS = 0x00020000
@@ -19,42 +16,28 @@ CLONE_NEWUSER = 0x10000000
 CLONE_NEWPID = 0x20000000
 CLONE_NEWNET = 0x40000000
 
-MS_NOSUID = 0x2
-MS_NODEV = 0x4
-MS_NOEXEC = 0x8
-MS_BIND = 0x1000
-MS_REC = 0x4000
-MS_SLAVE = 0x80000
-MNT_DETACH = 0x2
-
-_PR_SET_NAME = 15
 _CAP_NET_ADMIN = 12
 _CAP_SYS_ADMIN = 21
 
 
 def setns(fd: int, flags: int) -> None:
     """Join the namespace behind `fd`, which must be of the kind `flags`. Raises OSError."""
-    _check(libc.setns(fd, flags), "setns")
+    syscalls.enter_namespace(fd, flags)
 
 
 def shift_uptime(seconds: int) -> bool:
     """Add to the uptime that the children of this process see; False if the kernel does not allow it."""
     try:
-        unshare(CLONE_NEWTIME)
+        syscalls.unshare(syscalls.CLONE_NEWTIME)
         _write("/proc/self/timens_offsets", f"monotonic {seconds} 0\nboottime {seconds} 0\n")
     except OSError:  # no time namespaces, or a container whose root may not make them
         return False
     return True
 
 
-def unmount(target: str) -> None:
-    """Detach a mount immediately, even if files in it are still open. Raises OSError."""
-    _check(libc.umount2(os.fsencode(target), MNT_DETACH), target)
-
-
 def name_process(name: str, arguments: str = "") -> None:
     """Set the name that top shows for this process (15 bytes at most) and the command line that ps shows."""
-    libc.prctl(_PR_SET_NAME, name.encode()[:15], 0, 0, 0)
+    syscalls.set_name(name.encode()[:15])
     own = procfs.stat("self")
     start, end = own.field(48), own.field(49)  # the address range of argv
     room = end - start
@@ -75,7 +58,7 @@ def enter_user_namespace(inside_uid: int, inside_gid: int) -> None:
     Raises OSError (EPERM, ENOSPC) where the machine forbids it.
     """
     uid, gid = os.geteuid(), os.getegid()
-    unshare(CLONE_NEWUSER)
+    syscalls.unshare(syscalls.CLONE_NEWUSER)
     _write("/proc/self/setgroups", "deny")  # or the kernel refuses the group map of an ordinary user
     _write("/proc/self/uid_map", f"{inside_uid} {uid} 1")
     _write("/proc/self/gid_map", f"{inside_gid} {gid} 1")
@@ -94,9 +77,3 @@ def _write(path: str, text: str) -> None:
         os.write(fd, text.encode())
     finally:
         os.close(fd)
-
-
-def _check(result: int, what: str) -> None:
-    if result != 0:
-        number = ctypes.get_errno()
-        raise OSError(number, os.strerror(number), what)

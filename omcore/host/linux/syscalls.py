@@ -10,10 +10,11 @@ import ctypes
 import os
 import struct
 
-from omcore.common.libc import libc
+from omcore.common.libc import checked, libc
 
 CLONE_NEWTIME = 0x00000080
 CLONE_NEWNS = 0x00020000
+CLONE_NEWUTS = 0x04000000
 CLONE_NEWIPC = 0x08000000
 CLONE_NEWUSER = 0x10000000
 CLONE_NEWPID = 0x20000000
@@ -63,47 +64,40 @@ _HERE, _COPY_ALL, _FROM_DESCRIPTOR = -100, 0x8001, 4
 _PUNCH_HOLE = 3
 
 
-def _check(result: int, what: str = "") -> int:
-    if result < 0:
-        error = ctypes.get_errno()
-        raise OSError(error, os.strerror(error), what or None)
-    return result
-
-
 def signal_thread(pid: int, thread: int, number: int) -> None:
     """Send a signal that only this thread of a process can take."""
-    _check(libc.syscall(_TGKILL.get(os.uname().machine, -1), pid, thread, number))
+    checked(libc.syscall(_TGKILL.get(os.uname().machine, -1), pid, thread, number))
 
 
 def unshare(flags: int) -> None:
     """Leave the namespaces named by `flags` for new ones (for PIDs and time: the children do)."""
-    _check(libc.unshare(flags), "unshare")
+    checked(libc.unshare(flags), "unshare")
 
 
-def enter_namespace(fd: int) -> None:
-    """Join the namespace that this descriptor stands for."""
-    _check(libc.setns(fd, 0), "setns")
+def enter_namespace(fd: int, kind: int = 0) -> None:
+    """Join the namespace that this descriptor stands for; with a CLONE_NEW* `kind`, only one of that kind."""
+    checked(libc.setns(fd, kind), "setns")
 
 
 def mount(source: str, target: str, kind: str = "", flags: int = 0, data: str = "") -> None:
     """Call mount(2); an empty string stands for NULL."""
     args = [os.fsencode(text) if text else None for text in (source, target, kind, data)]
-    _check(libc.mount(args[0], args[1], args[2], ctypes.c_ulong(flags), args[3]), target)
+    checked(libc.mount(args[0], args[1], args[2], ctypes.c_ulong(flags), args[3]), target)
 
 
 def unmount(place: str) -> None:
     """Detach a mount; the kernel frees it once it is no longer in use."""
-    _check(libc.umount2(os.fsencode(place), _MNT_DETACH | _NOFOLLOW), "umount")
+    checked(libc.umount2(os.fsencode(place), _MNT_DETACH | _NOFOLLOW), "umount")
 
 
 def copy_mounts(place: str) -> int:
     """Copy a directory's mount and those below it, for `attach_mounts` in any mount namespace."""
-    return _check(libc.syscall(_OPEN_TREE, _HERE, os.fsencode(place), _COPY_ALL | os.O_CLOEXEC), place)
+    return checked(libc.syscall(_OPEN_TREE, _HERE, os.fsencode(place), _COPY_ALL | os.O_CLOEXEC), place)
 
 
 def attach_mounts(copy: int, place: str) -> None:
     """Attach a mount tree from `copy_mounts` at `place`."""
-    _check(libc.syscall(_MOVE_MOUNT, copy, b"", _HERE, os.fsencode(place), _FROM_DESCRIPTOR), place)
+    checked(libc.syscall(_MOVE_MOUNT, copy, b"", _HERE, os.fsencode(place), _FROM_DESCRIPTOR), place)
 
 
 def loose_tmpfs(below: str, options: str) -> int:
@@ -128,18 +122,18 @@ def loose_tmpfs(below: str, options: str) -> int:
 
 def pivot_root() -> None:
     """Make the current directory, a mount point, the root of this namespace, and detach the old root."""
-    _check(libc.pivot_root(b".", b"."), "pivot_root")
-    _check(libc.umount2(b".", _MNT_DETACH), "umount")
+    checked(libc.pivot_root(b".", b"."), "pivot_root")
+    checked(libc.umount2(b".", _MNT_DETACH), "umount")
 
 
 def punch(fd: int, start: int, size: int) -> None:
     """Free a range of a file, which reads as zeros afterwards."""
-    _check(libc.fallocate(fd, _PUNCH_HOLE, ctypes.c_long(start), ctypes.c_long(size)), "fallocate")
+    checked(libc.fallocate(fd, _PUNCH_HOLE, ctypes.c_long(start), ctypes.c_long(size)), "fallocate")
 
 
 def syncfs(fd: int) -> None:
     """Flush the file system that contains `fd`."""
-    _check(libc.syncfs(fd), "syncfs")
+    checked(libc.syncfs(fd), "syncfs")
 
 
 def revalidate(path: str) -> None:
@@ -151,18 +145,18 @@ def revalidate(path: str) -> None:
 
 def inotify() -> int:
     """Create a non-blocking inotify instance."""
-    return _check(libc.inotify_init1(os.O_NONBLOCK | os.O_CLOEXEC), "inotify")
+    return checked(libc.inotify_init1(os.O_NONBLOCK | os.O_CLOEXEC), "inotify")
 
 
 def inotify_watch(fd: int, path: str, events: int) -> int:
     """Add an inotify watch and return its watch descriptor."""
-    return _check(libc.inotify_add_watch(fd, os.fsencode(path), events), path)
+    return checked(libc.inotify_add_watch(fd, os.fsencode(path), events), path)
 
 
 def socketpair(packets: bool = False) -> tuple[int, int]:
     """Create a close-on-exec unix socket pair: SOCK_SEQPACKET with `packets`, otherwise SOCK_STREAM."""
     pair = (ctypes.c_int * 2)()
-    _check(libc.socketpair(1, (5 if packets else 1) | _SOCK_CLOEXEC, 0, pair), "socketpair")
+    checked(libc.socketpair(1, (5 if packets else 1) | _SOCK_CLOEXEC, 0, pair), "socketpair")
     return pair[0], pair[1]
 
 
@@ -177,24 +171,24 @@ def set_name(name: bytes) -> None:
 
 def set_undumpable() -> None:
     """Prevent this process from being traced, having its memory read, or dumping core."""
-    _check(_prctl(_PR_SET_DUMPABLE, 0))
+    checked(_prctl(_PR_SET_DUMPABLE, 0))
 
 
 def set_dumpable() -> None:
     """Make this process dumpable again, so that its files in /proc belong to its user."""
-    _check(_prctl(_PR_SET_DUMPABLE, 1))
+    checked(_prctl(_PR_SET_DUMPABLE, 1))
 
 
 def keep_capabilities() -> None:
     """Keep the permitted capabilities across the next UID change."""
-    _check(_prctl(_PR_SET_KEEPCAPS, 1))
+    checked(_prctl(_PR_SET_KEEPCAPS, 1))
 
 
 def hold_identity_capabilities() -> None:
     """Make CAP_SETUID and CAP_SETGID effective, and drop all other capabilities."""
     two = 1 << _CAP_SETUID | 1 << _CAP_SETGID
     header = struct.pack("Ii", _CAPABILITY_VERSION_3, 0)
-    _check(libc.capset(header, struct.pack("6I", two, two, 0, 0, 0, 0)), "capset")
+    checked(libc.capset(header, struct.pack("6I", two, two, 0, 0, 0, 0)), "capset")
 
 
 def pass_on(*capabilities: int) -> None:
@@ -202,9 +196,9 @@ def pass_on(*capabilities: int) -> None:
     bits = sum(1 << cap for cap in capabilities)
     low, high = bits & 0xFFFFFFFF, bits >> 32
     header = struct.pack("Ii", _CAPABILITY_VERSION_3, 0)
-    _check(libc.capset(header, struct.pack("6I", low, low, low, high, high, high)), "capset")
+    checked(libc.capset(header, struct.pack("6I", low, low, low, high, high, high)), "capset")
     for cap in capabilities:
-        _check(_prctl(_PR_CAP_AMBIENT, _PR_CAP_AMBIENT_RAISE, cap), "ambient capability")
+        checked(_prctl(_PR_CAP_AMBIENT, _PR_CAP_AMBIENT_RAISE, cap), "ambient capability")
 
 
 def files_as(uid: int, gid: int) -> None:
@@ -215,7 +209,7 @@ def files_as(uid: int, gid: int) -> None:
 
 def become_subreaper() -> None:
     """Make orphaned descendants become children of this process instead of PID 1."""
-    _check(_prctl(_PR_SET_CHILD_SUBREAPER, 1))
+    checked(_prctl(_PR_SET_CHILD_SUBREAPER, 1))
 
 
 def _last_capability() -> int:
@@ -226,10 +220,10 @@ def _last_capability() -> int:
 def _set_inheritable(all_permitted: bool) -> None:
     header = struct.pack("Ii", _CAPABILITY_VERSION_3, 0)
     sets = ctypes.create_string_buffer(24)
-    _check(libc.capget(header, sets), "capget")
+    checked(libc.capget(header, sets), "capget")
     words = list(struct.unpack("6I", sets.raw))
     words[2], words[5] = (words[1], words[4]) if all_permitted else (0, 0)
-    _check(libc.capset(header, struct.pack("6I", *words)), "capset")
+    checked(libc.capset(header, struct.pack("6I", *words)), "capset")
 
 
 def raise_ambient() -> None:
@@ -242,11 +236,11 @@ def raise_ambient() -> None:
 
 def give_up_privileges() -> None:
     """Permanently drop all capabilities and disable set-uid, before executing a job in a user namespace."""
-    _check(_prctl(_PR_CAP_AMBIENT, _PR_CAP_AMBIENT_CLEAR_ALL))
+    checked(_prctl(_PR_CAP_AMBIENT, _PR_CAP_AMBIENT_CLEAR_ALL))
     for cap in range(_last_capability() + 1):
-        _check(_prctl(_PR_CAPBSET_DROP, cap))
+        checked(_prctl(_PR_CAPBSET_DROP, cap))
     _set_inheritable(False)
-    _check(_prctl(_PR_SET_NO_NEW_PRIVS, 1))
+    checked(_prctl(_PR_SET_NO_NEW_PRIVS, 1))
 
 
 def watch_children() -> int:
@@ -254,12 +248,12 @@ def watch_children() -> int:
     libc.signal(SIGCHLD, None)  # if it was inherited as ignored, the kernel would discard every exit status
     mask = ctypes.create_string_buffer(128)
     libc.sigfillset(mask)
-    _check(libc.sigprocmask(_SIG_SETMASK, mask, None))
+    checked(libc.sigprocmask(_SIG_SETMASK, mask, None))
     only = ctypes.create_string_buffer(128)
     libc.sigemptyset(only)
     libc.sigaddset(only, SIGCHLD)
     libc.sigaddset(only, _SIGURG)
-    return _check(libc.signalfd(-1, only, _SFD_CLOEXEC_NONBLOCK), "signalfd")
+    return checked(libc.signalfd(-1, only, _SFD_CLOEXEC_NONBLOCK), "signalfd")
 
 
 def heard(fd: int) -> bool:
@@ -283,24 +277,24 @@ def reset_signals(ignored: tuple[int, ...] = (), blocked: tuple[int, ...] = ()) 
     for number in SIGNALS_OF_LIBC:
         action = struct.pack("4Q", number in ignored, 0, 0, 0)
         libc.syscall(_SIGACTION.get(os.uname().machine, -1), number, action, None, ctypes.c_size_t(8))
-    _check(libc.sigprocmask(_SIG_SETMASK, mask, None))
+    checked(libc.sigprocmask(_SIG_SETMASK, mask, None))
 
 
 def listen(fd: int) -> None:
     """Call listen(), possibly again, so that clients see this process as their peer."""
-    _check(libc.listen(fd, 4), "listen")
+    checked(libc.listen(fd, 4), "listen")
 
 
 def accept(fd: int) -> int:
     """Accept a connection as a non-blocking, close-on-exec descriptor; raises BlockingIOError if none is pending."""
-    return _check(libc.accept4(fd, None, None, _SOCK_CLOEXEC_NONBLOCK), "accept")
+    return checked(libc.accept4(fd, None, None, _SOCK_CLOEXEC_NONBLOCK), "accept")
 
 
 def peer_uid(fd: int) -> int:
     """Return the UID of a socket's peer in this user namespace; 65534 if it is not mapped."""
     cred = ctypes.create_string_buffer(12)
     size = ctypes.c_uint32(12)
-    _check(libc.getsockopt(fd, _SOL_SOCKET, _SO_PEERCRED, cred, ctypes.byref(size)), "SO_PEERCRED")
+    checked(libc.getsockopt(fd, _SOL_SOCKET, _SO_PEERCRED, cred, ctypes.byref(size)), "SO_PEERCRED")
     return int(struct.unpack("iII", cred.raw)[1])
 
 
@@ -312,7 +306,7 @@ def receive_fds(sock: int, most: int) -> list[int]:
     control = ctypes.create_string_buffer(head + (4 * most + 7) // 8 * 8)
     places = (0, 0, ctypes.addressof(vector), 1, ctypes.addressof(control), len(control), 0)
     message = ctypes.create_string_buffer(MESSAGE.pack(*places))
-    if _check(libc.recvmsg(sock, message, _MSG_CMSG_CLOEXEC), "recvmsg") == 0:
+    if checked(libc.recvmsg(sock, message, _MSG_CMSG_CLOEXEC), "recvmsg") == 0:
         return []
     if MESSAGE.unpack_from(message)[5] < head:
         return []
@@ -330,7 +324,7 @@ def send_fds(sock: int, files: list[int]) -> None:
     control = struct.pack(f"Nii{len(files)}i", length, _SOL_SOCKET, _SCM_RIGHTS, *files)
     places = ctypes.create_string_buffer(control, (length + 7) // 8 * 8)
     message = MESSAGE.pack(0, 0, ctypes.addressof(vector), 1, ctypes.addressof(places), len(places), 0)
-    _check(libc.sendmsg(sock, message, 0), "sendmsg")
+    checked(libc.sendmsg(sock, message, 0), "sendmsg")
 
 
 def listen_at(path: str) -> int:
@@ -338,7 +332,7 @@ def listen_at(path: str) -> int:
     fd = open_socket(_AF_UNIX, _SOCK_STREAM | _SOCK_CLOEXEC_NONBLOCK)
     address = struct.pack("H", _AF_UNIX) + os.fsencode(path) + b"\0"
     try:
-        _check(libc.bind(fd, address, len(address)), path)
+        checked(libc.bind(fd, address, len(address)), path)
         listen(fd)
     except OSError:
         os.close(fd)
@@ -348,7 +342,7 @@ def listen_at(path: str) -> int:
 
 def disconnect(fd: int) -> None:
     """Reset a TCP socket to the unconnected state."""
-    _check(libc.connect(fd, bytes(16), 16), "connect")
+    checked(libc.connect(fd, bytes(16), 16), "connect")
 
 
 def same_file(one: int, fd: int, other: int, its: int) -> bool:
@@ -361,24 +355,14 @@ def has_mseal() -> bool:
     return bool(libc.syscall(462, *[ctypes.c_long(0)] * 3) == 0)  # the same number on all processors
 
 
-def order_of_files(one: int, fd: int, other: int, its: int) -> int:
-    """Compare the open files behind two descriptors: 0 for the same, else -1 or 1 by the kernel's own order."""
-    return {0: 0, 1: -1}.get(libc.syscall(_KCMP[os.uname().machine], one, other, 0, fd, its), 1)
-
-
-def same_memory(one: int, other: int) -> bool:
-    """Return whether two processes have one address space, as after vfork()."""
-    return bool(libc.syscall(_KCMP[os.uname().machine], one, other, 1, 0, 0) == 0)
-
-
 def open_socket(family: int, kind: int) -> int:
     """Create a socket and return its descriptor."""
-    return _check(libc.socket(family, kind, 0), "socket")
+    return checked(libc.socket(family, kind, 0), "socket")
 
 
 def ioctl(fd: int, request: int, argument: bytes, what: str) -> None:
     """Call ioctl(2) with a structure that the kernel only reads."""
-    _check(libc.ioctl(fd, ctypes.c_ulong(request), argument), what)
+    checked(libc.ioctl(fd, ctypes.c_ulong(request), argument), what)
 
 
 def raise_loopback() -> None:
@@ -392,18 +376,18 @@ def raise_loopback() -> None:
 
 def tee(source: int, target: int, most: int) -> int:
     """Copy bytes from one pipe to another without taking them; 0 at the end.  Raises BlockingIOError for none yet."""
-    return _check(libc.tee(source, target, ctypes.c_size_t(most), os.SPLICE_F_NONBLOCK), "tee")
+    return checked(libc.tee(source, target, ctypes.c_size_t(most), os.SPLICE_F_NONBLOCK), "tee")
 
 
 def pidfd_getfd(pidfd: int, fd: int) -> int:
     """Return a duplicate of another process's descriptor, close-on-exec."""
-    return _check(libc.syscall(_PIDFD_GETFD, pidfd, fd, 0), "pidfd_getfd")
+    return checked(libc.syscall(_PIDFD_GETFD, pidfd, fd, 0), "pidfd_getfd")
 
 
 def timer(fd: int) -> tuple[int, int]:
     """Return a timerfd's remaining time (0 if disarmed) and its interval, in nanoseconds."""
     now = ctypes.create_string_buffer(_ITIMERSPEC.size)
-    _check(libc.timerfd_gettime(fd, now), "timerfd_gettime")
+    checked(libc.timerfd_gettime(fd, now), "timerfd_gettime")
     every, rest, left, more = _ITIMERSPEC.unpack(now.raw)
     return left * _SECOND + more, every * _SECOND + rest
 
@@ -411,7 +395,7 @@ def timer(fd: int) -> tuple[int, int]:
 def set_timer(fd: int, flags: int, first: int, every: int) -> None:
     """Arm a timerfd, with times in nanoseconds; this resets its expiration count."""
     wanted = _ITIMERSPEC.pack(*divmod(every, _SECOND), *divmod(first, _SECOND))
-    _check(libc.timerfd_settime(fd, flags, wanted, None), "timerfd_settime")
+    checked(libc.timerfd_settime(fd, flags, wanted, None), "timerfd_settime")
 
 
 def set_ticks(fd: int, ticks: int) -> None:
@@ -421,31 +405,31 @@ def set_ticks(fd: int, ticks: int) -> None:
 
 def io_priority(thread: int) -> int:
     """Return the class and level of a thread's I/O priority."""
-    return _check(libc.syscall(_IOPRIO[os.uname().machine][1], 1, thread), "ioprio_get")
+    return checked(libc.syscall(_IOPRIO[os.uname().machine][1], 1, thread), "ioprio_get")
 
 
 def set_io_priority(thread: int, value: int) -> None:
     """Set the class and level of a thread's I/O priority."""
-    _check(libc.syscall(_IOPRIO[os.uname().machine][0], 1, thread, value), "ioprio_set")
+    checked(libc.syscall(_IOPRIO[os.uname().machine][0], 1, thread, value), "ioprio_set")
 
 
 def personality(new: int = 0xFFFFFFFF) -> int:
     """Return this process's personality(2), and set a new one if given; 0 is plain Linux."""
-    return _check(libc.personality(ctypes.c_ulong(new)), "personality")
+    return checked(libc.personality(ctypes.c_ulong(new)), "personality")
 
 
 def get_option(fd: int, level: int, option: int) -> int:
     """Return the first four bytes of a socket option as a number."""
     value = ctypes.c_int32(0)
     size = ctypes.c_uint32(4)
-    _check(libc.getsockopt(fd, level, option, ctypes.byref(value), ctypes.byref(size)), "getsockopt")
+    checked(libc.getsockopt(fd, level, option, ctypes.byref(value), ctypes.byref(size)), "getsockopt")
     return value.value
 
 
 def unix_path(fd: int) -> str:
     """Return the path to which a unix socket is bound, as it was given; "" for none or an abstract name."""
     address, size = ctypes.create_string_buffer(128), ctypes.c_uint32(128)
-    _check(libc.getsockname(fd, address, ctypes.byref(size)), "getsockname")
+    checked(libc.getsockname(fd, address, ctypes.byref(size)), "getsockname")
     return os.fsdecode(address.raw[2:].partition(b"\0")[0])
 
 
@@ -458,11 +442,11 @@ def answers_option(fd: int, level: int, option: int, question: bytes) -> bool:
 def set_option(fd: int, level: int, option: int, number: int) -> None:
     """Set a socket option that is a number."""
     value = ctypes.c_int32(number)
-    _check(libc.setsockopt(fd, level, option, ctypes.byref(value), 4), "setsockopt")
+    checked(libc.setsockopt(fd, level, option, ctypes.byref(value), 4), "setsockopt")
 
 
 def skip_names(directory: int) -> None:
     """Read an open directory to its end.  Python's own listings rewind it afterwards."""
     room = ctypes.create_string_buffer(1 << 16)
-    while _check(libc.syscall(_GETDENTS.get(os.uname().machine, -1), directory, room, len(room)), "getdents"):
+    while checked(libc.syscall(_GETDENTS.get(os.uname().machine, -1), directory, room, len(room)), "getdents"):
         pass

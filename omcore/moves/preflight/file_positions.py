@@ -7,17 +7,13 @@ goes to the end of a file is carried by the deputy, which keeps the open file; s
 
 from __future__ import annotations
 
-import ctypes
-import errno
 import os
 import stat as st
 
 import msgspec
 
-from omcore.common.libc import libc
-from omcore.host.linux import procfs
+from omcore.host.linux import kcmp, procfs
 
-_KCMP = {"x86_64": 312, "aarch64": 272}  # numbers of the system call
 _DELETED = " (deleted)"
 
 
@@ -84,9 +80,5 @@ def is_carried(end: Position, others: list[Position]) -> bool:
 
 def is_shared(position: Position, pid: int, fd: int) -> bool:
     """Return whether another process's descriptor is the same open file, not just a file of the same name."""
-    number = _KCMP.get(os.uname().machine)
-    if number is None:
-        return True
-    result = libc.syscall(number, position.pid, pid, 0, ctypes.c_ulong(position.fd), ctypes.c_ulong(fd))
     # If the kernel cannot tell, go by the name: refusing a move unnecessarily is the safer mistake.
-    return result == 0 or (result < 0 and ctypes.get_errno() in (errno.ENOSYS, errno.EPERM))
+    return kcmp.same_file(position.pid, position.fd, pid, fd, if_unavailable=True)

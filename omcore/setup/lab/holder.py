@@ -16,6 +16,7 @@ from typing import NoReturn
 
 from omcore.errors import LabError, OmError
 from omcore.host.linux import namespaces as ns
+from omcore.host.linux import syscalls
 from omcore.setup.lab import cgroups, host, record
 from omcore.setup.lab.cluster import Plan, host_name, host_uptime_s, provision_states
 from omcore.setup.lab.plumbing import ended_children, leave, receive, report, run_ip
@@ -43,9 +44,9 @@ def hold(plan: Plan, status: LabStatus, channel: socket.socket) -> NoReturn:
 
 def _build(plan: Plan, status: LabStatus, channel: socket.socket) -> dict[int, int]:
     """Create, connect and start all hosts; return their numbers by the PID of their init in our namespace."""
-    ns.unshare(ns.CLONE_NEWNS | ns.CLONE_NEWNET | ns.CLONE_NEWUTS | ns.CLONE_NEWIPC)
-    ns.mount("none", "/", "none", ns.MS_REC | ns.MS_SLAVE)
-    ns.mount("proc", "/proc", "proc", ns.MS_NOSUID | ns.MS_NODEV | ns.MS_NOEXEC)
+    syscalls.unshare(syscalls.CLONE_NEWNS | syscalls.CLONE_NEWNET | syscalls.CLONE_NEWUTS | syscalls.CLONE_NEWIPC)
+    syscalls.mount("none", "/", "none", syscalls.MS_REC | syscalls.MS_SLAVE)
+    syscalls.mount("proc", "/proc", "proc", syscalls.MS_NOSUID | syscalls.MS_NODEV | syscalls.MS_NOEXEC)
     stage = _prepare_states(plan)
     sockets = {number: _spawn(plan, status, number, channel) for number in plan.numbers}
     inits = {_init_pid(sock): number for number, sock in sockets.items()}
@@ -56,7 +57,7 @@ def _build(plan: Plan, status: LabStatus, channel: socket.socket) -> dict[int, i
         sock.recv(1)  # comes when that host has taken its state from the stage, or is gone
         sock.close()
     if stage:
-        ns.unmount(stage)
+        syscalls.unmount(stage)
     return inits
 
 
@@ -66,7 +67,7 @@ def _prepare_states(plan: Plan) -> str:
         return ""
     stage = os.path.join(plan.directory, _STAGE)
     os.mkdir(stage, 0o700)
-    ns.mount("tmpfs", stage, "tmpfs", ns.MS_NOSUID | ns.MS_NODEV, "mode=0700")
+    syscalls.mount("tmpfs", stage, "tmpfs", syscalls.MS_NOSUID | syscalls.MS_NODEV, "mode=0700")
     child = os.fork()
     if child == 0:  # in a child, which takes the memory of the crypto library with it
         code = 1
@@ -92,8 +93,14 @@ def _spawn(plan: Plan, status: LabStatus, number: int, channel: socket.socket) -
     code = 1
     try:
         cgroups.join(cgroups.open_groups(groups))
-        flags = ns.CLONE_NEWNS | ns.CLONE_NEWNET | ns.CLONE_NEWUTS | ns.CLONE_NEWIPC | ns.CLONE_NEWPID
-        ns.unshare(flags)
+        flags = (
+            syscalls.CLONE_NEWNS
+            | syscalls.CLONE_NEWNET
+            | syscalls.CLONE_NEWUTS
+            | syscalls.CLONE_NEWIPC
+            | syscalls.CLONE_NEWPID
+        )
+        syscalls.unshare(flags)
         ns.shift_uptime(host_uptime_s(number))
         if os.fork() == 0:
             host.live(plan, number, channel, theirs)

@@ -13,6 +13,7 @@ from typing import NoReturn
 from omcore.common.paths import find_paths
 from omcore.errors import OmError
 from omcore.host.linux import namespaces as ns
+from omcore.host.linux import syscalls
 from omcore.setup.lab import cached_view
 from omcore.setup.lab.cluster import (
     COVERED,
@@ -61,7 +62,7 @@ def _set_up(plan: Plan, number: int) -> None:
     if not plan.engine_command:
         stage = os.path.join(plan.directory, "stage")
         state = os.open(os.path.join(stage, name), os.O_PATH | os.O_DIRECTORY)
-        ns.unmount(stage)  # no host may see another's keys
+        syscalls.unmount(stage)  # no host may see another's keys
     _mount(kept_directories(plan))
     if plan.cached:
         cached_view.mount(plan.cached)
@@ -88,15 +89,17 @@ def _set_up(plan: Plan, number: int) -> None:
 
 def _mount(kept: tuple[str, ...]) -> None:
     """Mount a private /proc, /tmp, /run and /dev/shm, leaving the `kept` directories below them visible."""
-    ns.mount("proc", "/proc", "proc", ns.MS_NOSUID | ns.MS_NODEV | ns.MS_NOEXEC)
+    syscalls.mount("proc", "/proc", "proc", syscalls.MS_NOSUID | syscalls.MS_NODEV | syscalls.MS_NOEXEC)
     kept_fds = {path: os.open(path, os.O_PATH | os.O_DIRECTORY) for path in kept}
     for place in COVERED:
         if os.path.isdir(place):
-            ns.mount("tmpfs", os.path.realpath(place), "tmpfs", ns.MS_NOSUID | ns.MS_NODEV, _MODES[place])
+            syscalls.mount(
+                "tmpfs", os.path.realpath(place), "tmpfs", syscalls.MS_NOSUID | syscalls.MS_NODEV, _MODES[place]
+            )
     for path, fd in kept_fds.items():
         if not os.path.isdir(path) or not os.path.samestat(os.stat(path), os.fstat(fd)):
             os.makedirs(path, exist_ok=True)
-            ns.mount(f"/proc/self/fd/{fd}", path, "none", ns.MS_BIND | ns.MS_REC)
+            syscalls.mount(f"/proc/self/fd/{fd}", path, "none", syscalls.MS_BIND | syscalls.MS_REC)
         os.close(fd)
 
 

@@ -25,6 +25,7 @@ from typing import Any
 import msgspec
 
 from omcore.host.linux import namespaces as ns
+from omcore.host.linux import syscalls
 from omcore.host.linux.procfs import start_of
 from omcore.setup.lab import cgroups, record
 from omcore.setup.lab.cluster import Plan, host_address, host_name
@@ -87,7 +88,7 @@ class Keeper:
         ours.setsockopt(socket.SOL_SOCKET, socket.SO_PASSCRED, 1)  # the kernel tells pids in our own numbers
         if plan.rootless:
             ns.enter_user_namespace(0, 0)
-        ns.unshare(ns.CLONE_NEWPID)
+        syscalls.unshare(syscalls.CLONE_NEWPID)
         self._pid_of_holder = os.fork()
         if self._pid_of_holder == 0:
             ours.close()

@@ -20,7 +20,7 @@ from omcore.client import connect
 from omcore.common import paths, remedies
 from omcore.engine.launch import START_MOST_S, START_S, places_of
 from omcore.errors import EngineUnreachable, OmError, UsageError
-from omcore.host.linux import namespaces
+from omcore.host.linux import syscalls
 from omcore.host.linux.proc import stat
 from omview.cli.classic.hpc_fuse import HpcFileSystem
 
@@ -118,7 +118,7 @@ def _unmount(point: Path) -> None:
             program = shutil.which("fusermount3") or "fusermount"
             subprocess.run([program, "-uz", point], check=True, capture_output=True)
         else:
-            namespaces.unmount(str(point))
+            syscalls.unmount(str(point))
     except (OSError, subprocess.CalledProcessError) as error:
         raise OmError(f"{point} cannot be unmounted.", f"as root: umount -l {point}") from error
 

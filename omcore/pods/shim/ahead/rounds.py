@@ -9,7 +9,7 @@ from __future__ import annotations
 import os
 
 from omcore.common import faults
-from omcore.host.linux import syscalls
+from omcore.host.linux import kcmp, syscalls
 from omcore.host.linux.ptrace import SeizeError
 from omcore.host.linux.thread_hold import ThreadHold
 from omcore.pods.shim import processes
@@ -108,7 +108,7 @@ class Rounds:
             if memory.written_unseen(pid, mappings):
                 raise SeizeError("it has begun asynchronous I/O")
             # Each of two watches on it would hide writes from the other.
-            if any(syscalls.same_memory(pid, other) for other in held - {pid}):
+            if any(kcmp.shared(pid, other, kcmp.VM) for other in held - {pid}):
                 raise SeizeError("two of its processes have one address space")
             if pid not in self.watches:
                 self.watches[pid] = Watch(pid)

@@ -10,7 +10,7 @@ import stat
 import struct
 import termios
 
-from omcore.host.linux import io_uring, procfs, syscalls
+from omcore.host.linux import io_uring, kcmp, procfs, syscalls
 from omcore.pods.shim import pipe_ends, processes, socket_options, terminal
 from omcore.pods.shim.proof import databases, messages
 from omcore.pods.shim.scratch.files import PAGED
@@ -78,7 +78,7 @@ def _first_holder(holders: list[tuple[int, int, Facts]], pid: int, fd: int, fact
     low, high = 0, len(holders)
     while low < high:
         middle = (low + high) // 2
-        order = syscalls.order_of_files(pid, fd, *holders[middle][:2])
+        order = kcmp.order_of_files(pid, fd, *holders[middle][:2])
         if order == 0:
             return holders[middle]
         low, high = (low, middle) if order < 0 else (middle + 1, high)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 
-from omcore.host.linux import procfs, syscalls
+from omcore.host.linux import kcmp, procfs
 from omcore.host.linux.ptrace import SeizeError
 from omcore.pods.shim import processes
 from omcore.pods.shim.carried.agent import Agent, DescriptorPasser
@@ -71,7 +71,7 @@ class _Change:
     def add_descriptor(self, pid: int, fd: int, path: str) -> None:
         info = procfs.fdinfo(pid, fd)
         flags = int(info["flags"], 8)
-        ours = next((new for one, its, new in self._opened if not syscalls.order_of_files(pid, fd, one, its)), -1)
+        ours = next((new for one, its, new in self._opened if not kcmp.order_of_files(pid, fd, one, its)), -1)
         if ours < 0:  # with O_DIRECT a write() reaches the pager before it has changed a page
             ours = os.open(path, flags & _KEPT_FLAGS | os.O_DIRECT * regions.is_paged(path) | os.O_CLOEXEC)
             self._opened.append((pid, fd, ours))
