@@ -24,7 +24,7 @@ class Machine:
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
         self.now: dict[int, Stat] = {}
-        monkeypatch.setattr(busiest, "visible_pids", lambda: list(self.now))
+        monkeypatch.setattr(busiest.procfs, "pids", lambda: list(self.now))
         monkeypatch.setattr(busiest, "stat", lambda pid: self.now.get(pid))
         monkeypatch.setattr(busiest, "owner", lambda pid: "ana" if pid < 100 else "ben")
         monkeypatch.setattr("omcore.host.sensors.busiest.os.cpu_count", lambda: 4)

@@ -101,7 +101,7 @@ def test_only_a_disk_that_fills_steadily_has_a_forecast() -> None:
 
 
 def test_each_local_file_system_is_listed_once() -> None:
-    mounts = r"""1 0 8:1 / / rw - ext4 /dev/sda1 rw
+    mounts = rb"""1 0 8:1 / / rw - ext4 /dev/sda1 rw
 2 1 8:1 /var /bound rw - ext4 /dev/sda1 rw
 3 1 0:9 / /net rw - nfs4 ash:/srv rw
 4 1 7:0 / /snap ro - squashfs /dev/loop0 ro

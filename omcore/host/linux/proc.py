@@ -1,6 +1,7 @@
 """The /proc readers that all sensors share, written to make as few system calls as possible.
 
 A process may vanish between any two calls: then readers return None or an empty list, never an error.
+`procfs.py` is the general parser.  The readers here are the fast paths for scanning all processes every second.
 """
 
 from __future__ import annotations
@@ -150,6 +151,13 @@ def tree(root: int, skip: Iterable[int] = ()) -> list[int]:
         if len(order) >= _MOST_TASKS_OF_A_TREE:
             break
     return order
+
+
+def cpu_ticks(line: str) -> tuple[int, int]:
+    """Return busy and total ticks from a "cpu" line of /proc/stat.  Time stolen by the hypervisor is not busy."""
+    user, nice, system, idle, iowait, irq, softirq, steal = map(int, line.split(None, 9)[1:9])
+    busy = user + nice + system + irq + softirq
+    return busy, busy + idle + iowait + steal
 
 
 def cpu_ns(pid: int) -> int:

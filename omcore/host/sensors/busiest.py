@@ -8,7 +8,8 @@ from collections.abc import Mapping
 import msgspec
 
 from omcore.common.text import PROGRAM_LIMIT, clean
-from omcore.host.linux.proc import PAGE_BYTES, TICKS_PER_S, Stat, owner, stat, visible_pids
+from omcore.host.linux import procfs
+from omcore.host.linux.proc import PAGE_BYTES, TICKS_PER_S, Stat, owner, stat
 from omcore.types import JobId, PastProgram
 
 LEAST_PERCENT = 1.0  # of one core; programs that use less are left out of the history
@@ -39,7 +40,7 @@ class BusySensor:
 
         `now` is monotonic seconds, `roots` are the PIDs of jobs.
         """
-        found = {pid: one for pid in visible_pids() if (one := stat(pid)) is not None}
+        found = {pid: one for pid in procfs.pids() if (one := stat(pid)) is not None}
         last, span_s = self._last, now - self._read_at
         self._last = {pid: _Seen(one.start, _ticks(pid, one), one.ppid) for pid, one in found.items()}
         self._read_at = now

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import os
-import re
 from collections import deque
 from collections.abc import Iterator, Sequence
 
 from omcore.common.paths import MOUNTS
 from omcore.common.text import clean
+from omcore.host.linux import procfs
 from omcore.types import DiskView
 
 MOST = 16
@@ -26,7 +26,7 @@ class SpaceSensor:
     def read(self, now: float) -> tuple[DiskView, ...]:
         """Return the file systems by path; `now` is monotonic seconds."""
         found, before, self._free = [], self._free, {}
-        for path in sorted(local_mounts(os.fsdecode(MOUNTS.read_bytes()))):
+        for path in sorted(local_mounts(MOUNTS.read_bytes())):
             try:
                 told = os.statvfs(os.path.join(path, "."))  # fails for a file that is mounted
             except OSError:
@@ -41,19 +41,16 @@ class SpaceSensor:
         return tuple(found[:MOST])
 
 
-def local_mounts(mountinfo: str) -> Iterator[str]:
+def local_mounts(mountinfo: bytes) -> Iterator[str]:
     """Yield one path of each writable local file system.  Asking one on the network could hang for good."""
     devices = set()
-    for line in mountinfo.split("\n"):
-        before, _, after = line.partition(" - ")
-        fields, more = before.split(" "), after.split(" ")
-        if len(fields) < 6 or len(more) < 3 or fields[2] in devices or not more[2].startswith("rw"):
+    for mount in procfs.parse_mounts(mountinfo):
+        if mount.device in devices or mount.super_options[0] != "rw":
             continue
-        kind, source, path = more[0], more[1], fields[4]
-        on_disk = source.startswith("/dev/") and not kind.startswith("fuse")
-        if on_disk or kind == "zfs" or (kind, path) == ("overlay", "/"):
-            devices.add(fields[2])
-            yield re.sub(r"\\([0-7]{3})", lambda code: chr(int(code[1], 8)), path)
+        on_disk = mount.source.startswith("/dev/") and not mount.kind.startswith("fuse")
+        if on_disk or mount.kind == "zfs" or (mount.kind, mount.point) == ("overlay", "/"):
+            devices.add(mount.device)
+            yield mount.point
 
 
 def full_in(past: Sequence[tuple[float, int]]) -> float | None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from glob import glob
 from pathlib import Path
 
+from omcore.host.linux.proc import cpu_ticks
 from omcore.host.sensors.limits import Limits
 from omcore.types import HardwareView
 
@@ -30,7 +31,7 @@ class CoreSensor:
         except OSError:  # missing in this kernel, or not readable
             return ()
         last = self._ticks
-        self._ticks = [_busy_and_all(line) for line in lines if line[:3] == "cpu" and line[3] != " "]
+        self._ticks = [cpu_ticks(line) for line in lines if line[:3] == "cpu" and line[3] != " "]
         if len(last) != len(self._ticks):
             return ()
         return tuple(
@@ -110,13 +111,6 @@ def _text(path: Path) -> str:
         return path.read_text("ascii", "replace")
     except OSError:  # missing in this kernel, or not readable
         return ""
-
-
-def _busy_and_all(line: str) -> tuple[int, int]:
-    """Return busy and total ticks of one core; time stolen by other virtual machines counts as neither."""
-    user, nice, system, idle, iowait, irq, softirq, steal = map(int, line.split()[1:9])
-    busy = user + nice + system + irq + softirq
-    return busy, busy + idle + iowait + steal
 
 
 def _thermometers(root: str) -> tuple[str, ...]:

@@ -9,8 +9,9 @@ from __future__ import annotations
 import os
 from collections.abc import Callable, Collection
 
+from omcore.host.linux import procfs
 from omcore.host.linux.memory import ARCSTATS, available_bytes
-from omcore.host.linux.proc import tree, visible_pids
+from omcore.host.linux.proc import cpu_ticks, tree
 from omcore.host.sensors.busy_processes import Unit, units
 from omcore.host.sensors.job_trees import JobTrees
 from omcore.host.sensors.limits import Limits, detect
@@ -122,7 +123,7 @@ class HostSensor:
             return own + guest  # only for the split: the machine counts its tasks itself
         if self.limits.cpu_procs_dir:
             return _processes_of(self.limits.cpu_procs_dir)
-        return visible_pids()
+        return procfs.pids()
 
     def units(self, root: int) -> tuple[Unit, ...]:
         """Return the processes of a job that are busy in parallel."""
@@ -162,7 +163,7 @@ class HostSensor:
     def _busy_cores(self, span: float, used_s: float) -> float:
         limits = self.limits
         if limits.cpu == "machine":
-            busy, total = self._machine_ticks()
+            busy, total = cpu_ticks(self._read("/proc/stat"))
             last, self._last_cpu = self._last_cpu, (busy, total)
             if last is None or total <= last[1]:
                 return 0.0
@@ -172,12 +173,6 @@ class HostSensor:
             last, self._last_cpu = self._last_cpu, (used, 0.0)
             used_s = used - last[0] if last is not None else 0.0
         return min(max(0.0, used_s) / span, limits.cores) if span > 0 else 0.0
-
-    def _machine_ticks(self) -> tuple[float, float]:
-        """Return busy and total ticks of all cores; time stolen by other virtual machines is neither."""
-        user, nice, system, idle, iowait, irq, softirq, steal = map(int, self._read("/proc/stat").split(None, 9)[1:9])
-        busy = user + nice + system + irq + softirq
-        return busy, busy + idle + iowait + steal
 
     def _group_cpu_s(self) -> float:
         text = self._read(self.limits.cpu_usage_path)

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Collection
 
-from omcore.host.linux.proc import stat, tree, visible_pids
+from omcore.host.linux import procfs
+from omcore.host.linux.proc import stat, tree
 from omcore.host.sensors.busy_processes import BUSY, Unit, unit
 from omcore.host.sensors.task_meter import TaskMeter
 from omcore.types import replace
@@ -23,7 +24,7 @@ class LongRunners:
     def look(self, jobs: Collection[int], now: float) -> list[Unit]:
         """Return busy processes outside of jobs that have no busy child; `jobs` are root PIDs.  Blocking."""
         ours = {pid for root in jobs for pid in tree(root)}
-        used = {pid: one.utime + one.stime for pid in visible_pids() if pid not in ours and (one := stat(pid))}
+        used = {pid: one.utime + one.stime for pid in procfs.pids() if pid not in ours and (one := stat(pid))}
         ran = {pid: more for pid, ticks in used.items() if (more := ticks - self._used.get(pid, ticks)) > 0}
         self._used = used
         self._meter.measure(sorted(ran, key=ran.__getitem__)[-MOST:], now)

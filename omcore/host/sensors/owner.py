@@ -10,7 +10,8 @@ import subprocess
 import time
 from pathlib import Path
 
-from omcore.host.linux.proc import Stat, cpu_ns, stat, visible_pids
+from omcore.host.linux import procfs
+from omcore.host.linux.proc import Stat, cpu_ns, stat
 from omcore.host.sensors.processes import KERNEL_THREAD
 
 SEAT = Path("/run/systemd/seats/seat0")
@@ -48,7 +49,7 @@ class OwnerSensor:
 
     def _cpu_of_others(self) -> float:
         before, self._processes, used_ns = self._processes, {}, {}
-        for pid in visible_pids():
+        for pid in procfs.pids():
             old, clock = before.get(pid), cpu_ns(pid)
             if old and old[0] == clock:
                 self._processes[pid] = old

@@ -19,7 +19,8 @@ from typing import Literal, Protocol
 import msgspec
 
 from omcore.common.text import USER_LIMIT, clean
-from omcore.host.linux.proc import PAGE_BYTES, TICKS_PER_S, Stat, read_bytes, stat, tty_name, visible_pids
+from omcore.host.linux import procfs
+from omcore.host.linux.proc import PAGE_BYTES, TICKS_PER_S, Stat, read_bytes, stat, tty_name
 from omcore.host.linux.user_name import user_name
 from omcore.host.sensors.logins import remote_hosts
 from omcore.types import Connection, ProcKey, SessionProc, SessionView
@@ -90,7 +91,7 @@ class ThisHost:
 
     def processes(self) -> dict[int, Stat]:
         """See `Host.processes`."""
-        return {pid: one for pid in visible_pids() if (one := _stat(pid)) is not None}
+        return {pid: one for pid in procfs.pids() if (one := _stat(pid)) is not None}
 
     def uid(self, pid: int) -> int | None:
         """See `Host.uid`."""
