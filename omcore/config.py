@@ -20,7 +20,7 @@ from msgspec import Meta
 from omcore.common.text import NotText, decode
 from omcore.errors import ConfigError
 
-DEFAULT_PORT = 4632
+DEFAULT_PORT = 4632  # unassigned at IANA (4622-4645 are); the next 13 are tried when it is taken
 ENGINE_PORTS = 14
 """The number of ports from `port` upward, so that this many engines can share a machine."""
 MOVE_PORTS = 19

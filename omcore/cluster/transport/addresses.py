@@ -9,9 +9,9 @@ import struct
 from typing import NamedTuple
 
 from omcore.cluster.keys.tokens import join_address, split_address
+from omcore.config import DEFAULT_PORT
 from omcore.host.linux import netlink
 
-DEFAULT_PORT = 4632  # unassigned at IANA (4622-4645 are); the next 13 are tried when it is taken
 _RTM_NEWADDR, _RTM_GETADDR, _NLMSG_ERROR, _NLMSG_DONE = 20, 22, 2, 3
 _IFA_ADDRESS, _IFA_LOCAL = 1, 2
 _SIOCGIFFLAGS = 0x8913

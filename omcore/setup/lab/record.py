@@ -19,6 +19,7 @@ from pathlib import Path
 
 import msgspec
 
+from omcore.common.stored import replace_file
 from omcore.errors import LabError
 from omcore.setup.lab import cgroups
 
@@ -150,9 +151,8 @@ def read(directory: Path) -> LabStatus | None:
 
 def write(directory: Path, status: LabStatus) -> None:
     """Replace the lab's status file atomically."""
-    new = directory / (_RECORD + ".new")
-    new.write_text(json.dumps(msgspec.to_builtins(status), indent=1))
-    new.replace(directory / _RECORD)
+    text = json.dumps(msgspec.to_builtins(status), indent=1)
+    replace_file(directory / _RECORD, text.encode(), sync=False, mode=0o666)
 
 
 def sweep(directory: Path) -> None:
