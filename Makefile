@@ -11,7 +11,7 @@ STAMP := .venv/.installed
 # Three at a time, also on two cores: many tests wait.
 PYTEST := $(BIN)/python -m pytest -n 3 --dist loadgroup --durations=8
 SLURM := slurmctld slurmd sbatch=slurm-client munged=munge
-FAST_TESTS := $(addprefix tests/,core cli view snapshots contract sim test_rules.py test_attack_cases.py)
+FAST_TESTS := $(addprefix tests/,core cli view snapshots contract sim test_rules.py test_mechanisms.py test_attack_cases.py)
 
 .PHONY: help venv apt criu demo test-fast test test-all compile-tests check docs test-install format bench bench-migrate bench-balance bench-spread bench-checkpoint bench-queue bench-caches bench-gossip bench-net bench-net-home test-net-home bench-loss bench-keys fuzz monkey test-guards test-suites test-generated test-kinds test-arm test-machines test-processors test-slurm chaos deputy screenshots build clean
 
