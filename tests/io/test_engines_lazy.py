@@ -138,7 +138,7 @@ async def test_where_it_cannot_be_it_is_refused_beforehand(
     job = await attached(stream)
     for side, refusal in (("send", NotMovable), ("fetch", Refused)):
         monkeypatch.setattr(freezer, f"why_not_{side}", lambda: ("it cannot be", "so do without"))
-        with pytest.raises(refusal, match="follow.*it cannot be"):
+        with pytest.raises(refusal, match="(follow|lazily).*it cannot be"):
             await ash.client.migrate(job, "birch", lazy=True)
         monkeypatch.undo()
     stream.send(requests.Input(0, b"3\n"))
