@@ -10,7 +10,6 @@ import pytest
 
 from omcore.engine.node.deputy_server import SPARE_OF_USER
 from omcore.host.sensors.job_trees import FEW_JOBS
-from omcore.host.users.helper import WORKER
 from omcore.monitor.metrics import CONNECTIONS_PER_S
 from omcore.pods.control import limits
 from tests.shared_lab import shared_lab
@@ -134,7 +133,7 @@ def test_the_engine_does_not_wait_for_its_helper_to_kill_a_pod(lab, helper_dies)
     command = ["sleep", f"600.{os.getpid()}"]
     lab.type("bob", f"omview run -d --name buried -- {' '.join(command)}")
     (program,) = (one for one in psutil.process_iter(["cmdline"]) if one.info["cmdline"] == command)
-    (helper,) = (one for one in lab.engine().children() if one.cmdline()[-1:] == [str(WORKER)])
+    (helper,) = (one for one in lab.engine().children() if one.cmdline()[-1:] == ["users.helper"])
     pod = program.parent()
     helper.suspend()
     try:

@@ -157,7 +157,7 @@ async def test_a_helper_that_died_is_started_again(acting: Permissions) -> None:
     with sleeper(ANA) as child:
         await acting.may(ANA, ProcessAction.SIGNAL, child.pid)
         assert acting.helper is not None
-        process = acting.helper._process
+        process = acting.helper._client.process
         assert process is not None
         process.kill()
         process.wait()

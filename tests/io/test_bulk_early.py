@@ -94,9 +94,8 @@ async def test_one_fork_server_makes_all_workers_and_ends_when_none_is_left(sour
         assert len(parents) == 1
         await sender.close()
         await receiver.close()
-    assert fork_server._process is not None
-    async with asyncio.timeout(20):
-        await fork_server._process.wait()
+    assert fork_server._client.process is not None
+    await asyncio.to_thread(fork_server._client.process.wait, 20)
     await fork_server.close()
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import socket
 import time
 from collections.abc import AsyncIterator
 from pathlib import Path
@@ -48,7 +49,7 @@ async def test_pods_of_a_fork_server_share_its_program_and_nothing_else_and_outl
     async with home() as here:
         sinks = [Sink() for _ in range(3)]
         here.pods += await asyncio.gather(*(Pod.create(here.spec(), sink, fork_server) for sink in sinks))
-        process = fork_server._process
+        process = fork_server._client.process
         assert process is not None
         assert {pod.phase for pod in here.pods} == {"empty"}
         spaces = {os.readlink(f"/proc/{pod.shim_pid}/ns/{name}") for pod in here.pods for name in ("pid", "mnt", "ipc")}
@@ -72,22 +73,24 @@ async def test_a_fork_server_leaves_no_dead_children_and_is_started_again_when_i
 ) -> None:
     async with home() as here:
         here.pods.append(await Pod.create(here.spec(), Sink(), fork_server))
-        first = fork_server._process
+        first = fork_server._client.process
         assert first is not None
         await asyncio.to_thread(childless, first.pid)
         first.kill()
         await asyncio.to_thread(first.wait)
         assert parent(here.pods[0].shim_pid) > 0  # it lives
         here.pods.append(await Pod.create(here.spec(), Sink(), fork_server))
-        assert fork_server._process is not None
-        assert fork_server._process.pid != first.pid
+        assert fork_server._client.process is not None
+        assert fork_server._client.process.pid != first.pid
 
 
 async def test_a_pod_is_made_without_a_fork_server_that_ends_just_then(
     fork_server: PodForkServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with home() as here:
-        monkeypatch.setattr(PodForkServer, "_ask", lambda self, descriptors: True)  # nobody takes them
+        ours, theirs = socket.socketpair()
+        theirs.close()  # nobody takes the request
+        monkeypatch.setattr(fork_server._client, "fork", lambda *descriptors: ours)
         here.pods.append(await Pod.create(here.spec(), Sink(), fork_server))
         assert here.pods[0].phase == "empty"
 

@@ -101,7 +101,7 @@ def build_in(root, monkeypatch, name, right, wrong):
         shutil.copytree(Path(omcore.__file__).parent, source)
     assert right in (text := (source / name).read_text())
     (source / name).write_text(text.replace(right, wrong))
-    monkeypatch.setattr("omcore.pods.control.spawn.STANDALONE", source / "standalone.py")
+    monkeypatch.setattr("omcore.host.forking.client.STANDALONE", source / "standalone.py")
     monkeypatch.setattr("omcore.pods.control.spawn.SHIM", ("-I", "-S", str(source / "standalone.py"), "shim.main"))
 
 

@@ -5,22 +5,18 @@ So the kernel decides what is allowed.  Only root's engine for all users needs a
 
 from __future__ import annotations
 
+import contextlib
 import socket
 import struct
-import subprocess
-import sys
-import threading
 from collections.abc import Sequence
-from pathlib import Path
 from typing import Any
 
 from omcore.cluster.protocol import frames
-from omcore.common import faults
 from omcore.errors import OmError
+from omcore.host.forking.client import ForkClient
 from omcore.host.users import actions
 from omcore.types import Account
 
-WORKER = Path(__file__).with_name("helper_start.py")
 ACTION_S = 60.0
 """Default timeout of an action; most take 2 ms."""
 _LENGTH = struct.Struct(">I")
@@ -31,30 +27,7 @@ class Helper:
 
     def __init__(self, whole: bool = False) -> None:
         """With `whole`, the helper can also run the steps of `run_as.py`.  It starts on first use."""
-        self._words = ["-I", str(WORKER), "whole"] if whole else ["-I", "-S", str(WORKER)]
-        self._process: subprocess.Popen[bytes] | None = None
-        self._socket: socket.socket | None = None
-        self._starting = threading.Lock()
-
-    def _send(self, theirs: socket.socket) -> None:
-        with self._starting:
-            if self._process is None or self._socket is None or self._process.poll() is not None:
-                self._start()
-            assert self._socket is not None
-            socket.send_fds(self._socket, [b"d"], [theirs.fileno()])
-
-    def _start(self) -> None:
-        self._close()
-        ours, theirs = socket.socketpair()
-        with theirs:
-            self._process = subprocess.Popen(
-                [sys.executable, *self._words],
-                stdin=theirs.fileno(),
-                stdout=subprocess.DEVNULL,
-                env=faults.environment(),
-                cwd="/",
-            )
-        self._socket = ours
+        self._client = ForkClient("users.whole_helper" if whole else "users.helper", site_packages=whole)
 
     def begin(
         self, account: Account | None, action: str, descriptors: Sequence[int] = (), **words: Any
@@ -65,15 +38,14 @@ class Helper:
         """
         who = [account.uid, account.gid, list(account.groups)] if account else None
         body = frames.pack({"as": who, "cgroups": list(account.cgroups) if account else [], "deed": action, **words})
-        ours, theirs = socket.socketpair()
         try:
-            with theirs:
-                self._send(theirs)
-            ours.settimeout(ACTION_S)
-            socket.send_fds(ours, [_LENGTH.pack(len(body))], list(descriptors))
-            ours.sendall(body)
+            with contextlib.ExitStack() as on_failure:
+                ours = on_failure.enter_context(self._client.fork())
+                ours.settimeout(ACTION_S)
+                socket.send_fds(ours, [_LENGTH.pack(len(body))], list(descriptors))
+                ours.sendall(body)
+                on_failure.pop_all()
         except OSError as error:
-            ours.close()
             raise OmError("The engine cannot act as its users: its helper does not answer.", "See its log.") from error
         return ours
 
@@ -102,17 +74,9 @@ class Helper:
         answer: dict[str, Any] = frames.unpack(said)
         return answer
 
-    def _close(self) -> None:
-        if self._socket is not None:
-            self._socket.close()
-            self._socket = None
-
     def close(self) -> None:
         """End the helper; running children continue."""
-        self._close()
-        if self._process is not None:
-            self._process.wait()
-            self._process = None
+        self._client.close()
 
 
 def signal(helper: Helper | None, account: Account | None, pid: int, start: int, signum: int) -> int:

@@ -1,4 +1,11 @@
-"""The loop of the helper and its actions (see `helper_start.py`).  Standard library only."""
+"""The helper of root's engine for all users: a fork server with a child for each action.  Standard library only.
+
+The child permanently takes on the groups, gid and uid of one user, and only then acts.  So the kernel decides whether
+the action is allowed.  Only to kill a pod, which no user asks for, it takes just the effective uid.
+
+The engine sends the child a length (4 bytes, big endian) with descriptors, and then a packed
+`{"as": [uid, gid, groups] or None, "deed", ...}`.  The child answers with a packed dictionary.
+"""
 
 from __future__ import annotations
 
@@ -12,9 +19,11 @@ import struct
 import sys
 
 from omcore.cluster.protocol import frames
+from omcore.common.credentials import EffectiveUser, become
+from omcore.host.forking.loop import serve
 from omcore.host.linux import procfs, syscalls
 from omcore.host.users import actions, cgroups
-from omcore.pods.shim import main
+from omcore.pods.shim import main as shim
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -27,35 +36,24 @@ _MOST_DESCRIPTORS = 8
 _MOST_GROUPS = 340  # lines of a map that the kernel takes
 
 
-def serve() -> NoReturn:
+def main() -> NoReturn:
     """Fork a child for each action until the engine closes descriptor 0."""
-    signal.signal(signal.SIGCHLD, signal.SIG_IGN)
-    with socket.socket(fileno=0) as control_socket:
-        while True:
-            _, found, _, _ = socket.recv_fds(control_socket, 1, 1, socket.MSG_CMSG_CLOEXEC)
-            if not found:
-                os._exit(0)
-            if os.fork() == 0:
-                os.dup2(os.open(os.devnull, os.O_RDWR | os.O_CLOEXEC), 0)  # the user must not get the socket
-                _work(socket.socket(fileno=found[0]))
-            os.close(found[0])
+    serve(_work)
 
 
-def _work(engine: socket.socket) -> NoReturn:
-    status = 1
+def _work(descriptor: int) -> int:
+    engine = socket.socket(fileno=descriptor)
     try:
-        signal.signal(
-            signal.SIGCHLD, signal.SIG_DFL
-        )  # a child may have children of its own, and must hear how they end
         task, descriptors = _hear(engine)
         answer = ACTIONS[task["deed"]](task, [*descriptors, engine.fileno()] if task["deed"] == "pod" else descriptors)
         if answer:
             engine.sendall(frames.pack(answer))
-        status = 0
     except BaseException as error:
         print(f"helper: {type(error).__name__}: {error}", file=sys.stderr, flush=True)
+        return 1
     finally:
-        os._exit(status)
+        engine.detach()  # only the exit closes it: by then, all that the action held is being released too
+    return 0
 
 
 def _hear(engine: socket.socket) -> tuple[dict[str, Any], list[int]]:
@@ -74,38 +72,33 @@ def _hear(engine: socket.socket) -> tuple[dict[str, Any], list[int]]:
     return frames.unpack(body), list(descriptors)
 
 
-def become(who: list[Any] | None) -> None:
-    """Turn this process into the user for good: no saved ids, no capabilities."""
-    if who is not None:
-        uid, gid, groups = who
-        os.setgroups(groups)
-        os.setresgid(gid, gid, gid)
-        os.setresuid(uid, uid, uid)
+def _switch_user(task: dict[str, Any]) -> None:
+    if task["as"] is not None:
+        become(*task["as"])
 
 
 def _signal(task: dict[str, Any], _: list[int]) -> dict[str, Any]:
-    return {"errno": actions.signal(task["pid"], task["start"], task["signum"], lambda: become(task["as"]))}
+    return {"errno": actions.signal(task["pid"], task["start"], task["signum"], lambda: _switch_user(task))}
 
 
 def _kill(task: dict[str, Any], descriptors: list[int]) -> dict[str, Any]:
     """Kill a pod.  The real uid stays root's, or the pod's owner could stop this child first."""
-    os.seteuid(task["as"][0])
-    with contextlib.suppress(ProcessLookupError):
+    with EffectiveUser(task["as"][0]), contextlib.suppress(ProcessLookupError):
         signal.pidfd_send_signal(descriptors[0], signal.SIGKILL)
     return {}
 
 
 def _renice(task: dict[str, Any], _: list[int]) -> dict[str, Any]:
-    return {"errno": actions.renice(task["pid"], task["start"], task["nice"], lambda: become(task["as"]))}
+    return {"errno": actions.renice(task["pid"], task["start"], task["nice"], lambda: _switch_user(task))}
 
 
 def _read(task: dict[str, Any], _: list[int]) -> dict[str, Any]:
-    return {"errno": actions.read(task["pid"], task["start"], lambda: become(task["as"]))}
+    return {"errno": actions.read(task["pid"], task["start"], lambda: _switch_user(task))}
 
 
 def _who(task: dict[str, Any], _: list[int]) -> dict[str, Any]:
     """Return what the kernel says of a child that has become a user, for the doctor and the tests."""
-    become(task["as"])
+    _switch_user(task)
     return {"status": os.fsdecode(procfs.read("self", "status"))}
 
 
@@ -123,10 +116,10 @@ def _pod(task: dict[str, Any], descriptors: list[int]) -> dict[str, Any]:
             for fd in (engine, log, we_say, we_hear):
                 os.close(fd)
             _limit(task)
-            become(task["as"])
+            _switch_user(task)
             syscalls.set_dumpable()
             maps = [shim_says, shim_hears]
-            main.serve({**config, "lock": held, "maps": maps}, listener, pages)
+            shim.serve({**config, "lock": held, "maps": maps}, listener, pages)
         finally:
             os._exit(1)
     os.close(shim_says)
@@ -153,7 +146,7 @@ def _map(pid: int, who: list[Any]) -> None:
     """
     uid, gid, groups = who
     syscalls.keep_capabilities()
-    become(who)
+    become(uid, gid, groups)
     syscalls.hold_identity_capabilities()
     for name, text in (
         ("setgroups", "deny"),
@@ -170,7 +163,7 @@ def _directory(task: dict[str, Any], _: list[int]) -> dict[str, Any]:
     The directory above it belongs to root, with access for root's group; the user joins that group for this one call.
     """
     uid, _gid, _groups = task["as"]
-    become([uid, 0, []])
+    become(uid, 0, [])
     os.umask(0)
     try:
         os.mkdir(task["path"], 0o770)

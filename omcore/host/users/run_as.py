@@ -19,6 +19,7 @@ import msgspec
 
 from omcore import errors
 from omcore.cluster.protocol.codec import pack, unpack
+from omcore.common.credentials import become
 from omcore.common.libc import libc
 from omcore.errors import OmError, Refused
 from omcore.host.linux import syscalls
@@ -118,12 +119,12 @@ class UserRunner:
         return answer
 
 
-def handlers(become: Callable[[Any], None]) -> dict[str, Callable[[dict[str, Any], list[int]], dict[str, Any]]]:
+def handlers() -> dict[str, Callable[[dict[str, Any], list[int]], dict[str, Any]]]:
     """Load all steps into the helper, and return what its children run for each."""
 
     def handle(step: Callable[..., object], kind: Any, task: dict[str, Any], descriptors: list[int]) -> dict[str, Any]:
         try:
-            _enter(STEPS[_name(step)], task, become)
+            _enter(STEPS[_name(step)], task)
             return {"answer": pack(step(unpack(task["question"], kind), *descriptors))}
         except OmError as error:
             return {"error": type(error).__name__, "text": [error.text, error.hint]}
@@ -133,7 +134,7 @@ def handlers(become: Callable[[Any], None]) -> dict[str, Callable[[dict[str, Any
     return {_name(step): partial(handle, step, _types(step)[0]) for step in map(_load, STEPS)}
 
 
-def _enter(terms: Terms, task: dict[str, Any], become: Callable[[Any], None]) -> None:
+def _enter(terms: Terms, task: dict[str, Any]) -> None:
     """Turn this child of the helper into the user."""
     if terms.prepare:
         _load(terms.prepare)()
@@ -145,7 +146,7 @@ def _enter(terms: Terms, task: dict[str, Any], become: Callable[[Any], None]) ->
             raise Refused(f"The job's control group cannot be joined: {error.strerror}.", "Try again.") from error
     if terms.capable:
         syscalls.keep_capabilities()
-    become(task["as"])
+    become(*task["as"])
     if terms.capable:
         syscalls.pass_on(*_criu_needs())
     if terms.recovery:

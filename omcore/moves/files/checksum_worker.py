@@ -1,6 +1,6 @@
 """Checksums a job's files in a separate process that runs as the job's owner; started by `checksums.py`.
 
-Run by file path with `python -I -S`; imports nothing of omview. One JSON line in: {"root", "paths", "account",
+It runs through `standalone.py`, with the standard library only. One JSON line in: {"root", "paths", "account",
 "max_bytes"}; one out: {"files": [[path, size, mode, digest]...]} or {"failed": [path, text]}.
 
 `root` is /proc/PID/root: a job in a pod sees mounts that nobody else sees. No component of a path may be a symbolic
@@ -15,6 +15,8 @@ import json
 import os
 import stat
 import sys
+
+from omcore.common.credentials import become
 
 DIGEST_BYTES, PERSON = 28, b"omview-file"
 _CHUNK = 1 << 20
@@ -85,10 +87,7 @@ def main() -> None:
     """Read a checksum task from stdin, and print the result."""
     task = json.loads(sys.stdin.readline())
     if task["account"]:
-        uid, gid, groups = task["account"]
-        os.setgroups(groups)
-        os.setresgid(gid, gid, gid)
-        os.setresuid(uid, uid, uid)
+        become(*task["account"])
     room, files = task["max_bytes"], []
     try:
         for path in task["paths"]:
@@ -98,7 +97,3 @@ def main() -> None:
         print(json.dumps({"failed": [unfit.path, unfit.text]}))
     else:
         print(json.dumps({"files": files}))
-
-
-if __name__ == "__main__":
-    main()

@@ -6,14 +6,14 @@ import asyncio
 import json
 import sys
 from collections.abc import Collection
-from pathlib import Path
 
 from omcore.common.text import clean
 from omcore.errors import Refused
+from omcore.host.forking.client import STANDALONE
 from omcore.moves.files.parcel import MAX_BYTES, MAX_FILES
 from omcore.types import Account, ShippedFile
 
-_WORKER = Path(__file__).with_name("checksum_worker.py")
+_WORKER = (sys.executable, "-I", "-S", str(STANDALONE), "files.checksum_worker")
 _SUM_S = 60.0
 
 
@@ -27,7 +27,7 @@ async def sum_files(root: str, paths: Collection[str], account: Account | None =
     identity = [account.uid, account.gid, list(account.groups)] if account else None
     task = {"root": root, "paths": list(paths), "account": identity, "max_bytes": MAX_BYTES}
     process = await asyncio.create_subprocess_exec(
-        sys.executable, "-I", "-S", str(_WORKER), stdin=asyncio.subprocess.PIPE, stdout=asyncio.subprocess.PIPE, env={}
+        *_WORKER, stdin=asyncio.subprocess.PIPE, stdout=asyncio.subprocess.PIPE, env={}
     )
     try:
         async with asyncio.timeout(_SUM_S):

@@ -23,9 +23,10 @@ from pathlib import Path
 from omcore.common import remedies
 from omcore.errors import PodError, Refused
 from omcore.host.criu import Criu
+from omcore.host.forking.client import STANDALONE
 from omcore.types import Check, HomeDoor
 
-WORKER = (sys.executable, "-I", str(Path(__file__).parents[2] / "standalone.py"), "files.home_worker")
+WORKER = (sys.executable, "-I", str(STANDALONE), "files.home_worker")
 HIDDEN = Path(__file__).with_name("sftp_jail.py")
 LEASE = "door-"
 """The name prefix of lease files, which are stored beside the journal."""

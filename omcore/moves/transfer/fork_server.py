@@ -5,7 +5,7 @@ and the memory of a Python with `cryptography`, a worker made here 5 ms and what
 are cheap, and an engine that moves nothing pays nothing. It holds no secret: a transfer's key goes to its worker.
 A worker that succeeds is reused for the next task where that is allowed.
 
-On descriptor 0 each message is one byte with a descriptor: a socket to the engine, for one worker. There JSON lines
+Each request (see `host/forking`) has one descriptor: a socket to the engine, for one worker. There JSON lines
 follow, first the task (with "account": null or [uid, gid, groups], and "again": whether to say "idle" after a success
 and take another of the same account), answered by {"event": "began", "pid"}:
 
@@ -32,12 +32,12 @@ import queue
 import resource
 import signal
 import socket
-import sys
 import threading
 import time
-import traceback
 from typing import Any, NoReturn
 
+from omcore.common.credentials import become
+from omcore.host.forking.loop import serve
 from omcore.moves.transfer.compression import known
 from omcore.moves.transfer.connect import Lines
 from omcore.moves.transfer.frames import HEADER, READY, TO_DEST, Frames, TransferError, Unanswered
@@ -55,20 +55,10 @@ def main() -> NoReturn:
     resource.setrlimit(resource.RLIMIT_CORE, (0, 0))  # workers hold a job's memory
     with open("/proc/self/oom_score_adj", "w") as file:
         file.write("1000")  # when memory runs out, kill a move rather than a job
-    signal.signal(signal.SIGCHLD, signal.SIG_IGN)  # nobody waits for them: their sockets say how they ended
     warm_up()
     gc.disable()
     gc.freeze()  # what is loaded stays shared with the workers
-    with socket.socket(fileno=0) as control_socket:
-        while True:
-            _, descriptors, _, _ = socket.recv_fds(control_socket, 1, 1)
-            if not descriptors:
-                os._exit(0)
-            engine = socket.socket(fileno=descriptors[0])
-            if os.fork() == 0:
-                control_socket.close()
-                work(engine)
-            engine.close()
+    serve(work)
 
 
 def warm_up() -> None:
@@ -80,19 +70,16 @@ def warm_up() -> None:
     json.loads(json.dumps({"event": ""}))
 
 
-def work(engine: socket.socket) -> NoReturn:
-    """Run the engine's transfer tasks in a forked worker, then exit."""
+def work(engine: int) -> int:
+    """Run the engine's transfer tasks in a forked worker; return its exit code."""
     signal.signal(signal.SIGTERM, _cancelled)
     status = 1
     try:
-        status = _work(engine)
+        status = _work(socket.socket(fileno=engine))
         signal.signal(signal.SIGTERM, signal.SIG_IGN)
     except TransferError:
         pass  # cancelled in its last moment
-    except BaseException:
-        traceback.print_exc()
-    finally:
-        os._exit(status)
+    return status
 
 
 def _work(engine: socket.socket) -> int:
@@ -160,18 +147,3 @@ def _listen(reader: Any, lines: Lines) -> None:
 def _cancelled(*_: object) -> None:
     signal.signal(signal.SIGTERM, signal.SIG_IGN)  # once: a second one would cut the cleaning up short
     raise TransferError("the transfer was cancelled")
-
-
-def become(uid: int, gid: int, groups: list[int]) -> None:
-    """Switch to the job owner's credentials.  Call after all imports, and before opening anything.
-
-    Not done before exec, because the owner need not be able to read the interpreter; and a process that changed its
-    uid cannot be traced by others of that uid.
-    """
-    os.setgroups(groups)
-    os.setresgid(gid, gid, gid)
-    os.setresuid(uid, uid, uid)
-
-
-if __name__ == "__main__":
-    sys.exit("this is started by standalone.py")

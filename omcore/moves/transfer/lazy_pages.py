@@ -68,7 +68,7 @@ def _detach(keep: set[int]) -> None:
     for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
         signal.signal(number, signal.SIG_IGN)
     null = os.open("/dev/null", os.O_RDWR)
-    for fd in {0, 1, 2} - keep:  # a worker of the fork server may have its connections there
+    for fd in {0, 1, 2} - keep:
         os.dup2(null, fd)
     for name in os.listdir("/proc/self/fd"):
         if int(name) > 2 and int(name) not in keep:

@@ -13,17 +13,15 @@ import math
 import os
 import signal
 import socket
-import sys
-from asyncio.subprocess import DEVNULL, Process
+import threading
 from collections.abc import Callable
-from pathlib import Path
 from typing import Any
 
-from omcore.common import faults, file_server
+from omcore.common import file_server
 from omcore.errors import PeerUnreachable, TransportError
+from omcore.host.forking.client import ForkClient
 from omcore.types import Account
 
-WORKER = Path(__file__).parents[2] / "standalone.py"
 _LINE_BYTES = 4 * 1024 * 1024  # one line carries the relay state, 1 MiB, in base64
 _END_S = 2.0
 _IDLE_S = 0.5  # how long a worker may take to report that it is idle, after the last byte
@@ -89,8 +87,7 @@ class ForkServer:
     def __init__(self, keep_s: float = 60.0) -> None:
         self.waiting: dict[bytes, Worker] = {}  # those that wait for their source, by transfer
         self._keep_s = keep_s
-        self._process: Process | None = None
-        self._control_socket: socket.socket | None = None
+        self._client = ForkClient("transfer.fork_server", site_packages=True)
         self._busy = 0
         self._idle: list[WorkerConnection] = []
         self._ending: asyncio.TimerHandle | None = None
@@ -98,7 +95,7 @@ class ForkServer:
 
     async def warm_up(self) -> None:
         """Start the fork server now, because a transfer is likely to follow."""
-        if self._control_socket is not None:
+        if self._client.is_running():
             return
         self._use()
         try:
@@ -139,34 +136,11 @@ class ForkServer:
 
     async def _make(self) -> socket.socket:
         async with self._starting:
-            if self._control_socket is None or self._process is None or self._process.returncode is not None:
-                await self._start()
-            assert self._control_socket is not None
-            ours, theirs = socket.socketpair()
-            with theirs:
-                try:
-                    socket.send_fds(self._control_socket, [b"w"], [theirs.fileno()])
-                except OSError:
-                    ours.close()
-                    raise
-            return ours
-
-    async def _start(self) -> None:
-        await file_server.answers(math.inf)  # a new process closes our files, and the loop would wait for that
-        self._close()
-        ours, theirs = socket.socketpair()
-        with theirs:
-            self._process = await asyncio.create_subprocess_exec(
-                sys.executable,
-                "-I",
-                str(WORKER),
-                "transfer.fork_server",
-                stdin=theirs.fileno(),
-                stdout=DEVNULL,
-                env=faults.environment(),
-                cwd="/",
-            )
-        self._control_socket = ours
+            if not self._client.is_running():
+                await file_server.answers(math.inf)  # a new process closes our files, and the loop would wait for that
+                self._close()
+                threading.Thread(target=self._client.start().wait, daemon=True).start()  # reaps it whenever it exits
+            return self._client.fork()
 
     def done(self, idle: WorkerConnection | None = None) -> None:
         """Record that a worker has finished its task, and keep it for reuse if it is `idle`."""
@@ -181,17 +155,15 @@ class ForkServer:
     def _close(self) -> None:
         while self._idle:
             self._idle.pop().drop()
-        if self._control_socket is not None:
-            self._control_socket.close()
-            self._control_socket = None
+        self._client.hang_up()
 
     async def close(self) -> None:
         """Stop the fork server; busy workers exit when their own sockets close."""
         if self._ending:
             self._ending.cancel()
         self._close()
-        if self._process is not None:
-            await self._process.wait()
+        if self._client.process is not None:
+            await asyncio.to_thread(self._client.process.wait)
 
 
 async def _start_task(line: WorkerConnection, task: dict[str, Any]) -> WorkerConnection:

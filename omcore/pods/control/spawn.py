@@ -8,18 +8,18 @@ import os
 import socket
 import subprocess
 import sys
-import threading
 from collections.abc import Iterator
 from pathlib import Path
 from typing import IO, Any
 
 import msgspec
 
-import omcore
 from omcore.cluster.protocol import frames
 from omcore.common import remedies
 from omcore.errors import OmError, PodError
 from omcore.host.criu import Criu
+from omcore.host.forking.client import STANDALONE as STANDALONE
+from omcore.host.forking.client import ForkClient
 from omcore.host.linux import procfs
 from omcore.host.users.helper import Helper
 from omcore.moves.files.home_mount import prefix_of, root_of
@@ -29,7 +29,6 @@ from omcore.types import Account, HomeDoor, JobId
 
 SOCKET, PAGES, LOCK, LOG = "shim.sock", "pages.sock", "pod.lock", "shim.log"
 CREATE_S = 60.0  # a pod takes 40 ms, on an emulated machine seconds; one that fails says so at once
-STANDALONE = Path(omcore.__file__).with_name("standalone.py")
 SHIM = ("-I", "-S", str(STANDALONE), "shim.main")
 _MADE = b"ok"
 
@@ -101,17 +100,15 @@ class PodForkServer:
     """The engine's client of `shim/fork_server.py`, which forks the pods of guests.  Its calls block."""
 
     def __init__(self) -> None:
-        self._lock = threading.Lock()
-        self._process: subprocess.Popen[bytes] | None = None
-        self._control_socket: socket.socket | None = None
+        self._client = ForkClient("shim.fork_server", inherit=True)
 
     def make(self, config: bytes, log: int, listener: int, pages: int) -> bytes:
         """Fork a pod and return its shim's reply, or b"" if none was made.  Raises OSError on timeout."""
-        ours, theirs = socket.socketpair()
+        try:
+            ours = self._client.fork(log, listener, pages)
+        except OSError:
+            return b""
         with ours:
-            with theirs:
-                if not self._ask([theirs.fileno(), log, listener, pages]):
-                    return b""
             ours.settimeout(CREATE_S)
             said = b""
             try:
@@ -123,45 +120,13 @@ class PodForkServer:
                 return b""  # it was just ending
             return said
 
-    def _ask(self, descriptors: list[int]) -> bool:
-        with self._lock:
-            if self._control_socket is None or self._process is None or self._process.poll() is not None:
-                self._start()
-            assert self._control_socket is not None
-            try:
-                socket.send_fds(self._control_socket, [b"p"], descriptors)
-            except OSError:
-                return False
-            return True
-
-    def _start(self) -> None:
-        self._close()
-        ours, theirs = socket.socketpair()
-        with theirs:
-            self._process = subprocess.Popen(
-                [sys.executable, "-I", "-S", str(STANDALONE), "shim.fork_server"],
-                stdin=theirs.fileno(),
-                stdout=subprocess.DEVNULL,
-            )
-        self._control_socket = ours
-
-    def _close(self) -> None:
-        if self._control_socket is not None:
-            self._control_socket.close()
-            self._control_socket = None
-        if self._process is not None:
-            self._process.wait()
-            self._process = None
-
     def reap(self) -> None:
         """Reap the fork server if it has exited.  Called once a second; does not block."""
-        if self._process is not None:
-            self._process.poll()
+        self._client.is_running()
 
     def close(self) -> None:
         """Stop the fork server.  Its pods keep running."""
-        with self._lock:
-            self._close()
+        self._client.close()
 
 
 def spawn(spec: PodSpec, fork_server: PodForkServer | None = None) -> socket.socket:

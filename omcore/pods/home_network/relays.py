@@ -15,7 +15,8 @@ from pathlib import Path
 import msgspec
 
 from omcore.errors import PodError, Refused
-from omcore.pods.control.spawn import STANDALONE, short_name
+from omcore.host.forking.client import STANDALONE
+from omcore.pods.control.spawn import short_name
 from omcore.pods.home_network.orders import MOST_BYTES, Order, Reply
 from omcore.types import Account
 

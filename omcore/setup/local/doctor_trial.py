@@ -9,6 +9,7 @@ import sys
 import tempfile
 from pathlib import Path
 
+from omcore.common.credentials import become
 from omcore.common.paths import SHARED_MEMORY
 from omcore.errors import OmError
 from omcore.host.criu import Criu
@@ -49,8 +50,7 @@ async def _move(criu: Criu, place: Path) -> None:
 def _enter_as_user() -> None:
     """Make the namespaces of a pod as an ordinary user, and by our Python: policies spare root, and go by program."""
     if os.geteuid() == 0:
-        os.setgid(NOBODY)
-        os.setuid(NOBODY)
+        become(NOBODY, NOBODY, groups=None)
     syscalls.unshare(syscalls.CLONE_NEWUSER)
     syscalls.unshare(syscalls.CLONE_NEWNS | syscalls.CLONE_NEWPID | syscalls.CLONE_NEWIPC)
     if os.fork():

@@ -1,0 +1,6 @@
+"""Fork servers: processes that load their code once, and fork a child for each request of the engine.
+
+There is one for pods, one for transfers, and the helper that acts as users.  Descriptor 0 of a server is a socket to
+the engine.  Each request on it is one byte with descriptors, of which the first connects the child with the engine.
+The server exits when the engine closes that socket; its children keep running.
+"""
