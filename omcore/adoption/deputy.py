@@ -18,6 +18,8 @@ import time
 from omcore.adoption import deputy_frames as wire
 from omcore.adoption.deputy_output import CHUNK, Screen, Sink
 from omcore.cluster.protocol import frames
+from omcore.cluster.protocol.input_window import InputWindow
+from omcore.common.exit_status import end_like
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -27,7 +29,6 @@ _AF_UNIX, _SOCK_STREAM, _SOCK_NONBLOCK = 1, 1, 0o4000
 _INT, _KILL, _CHLD, _CONT, _STOP, _TSTP, _WINCH = 2, 9, 17, 18, 19, 20, 28
 _FAULTS = (4, 5, 6, 7, 8, 11, 13, 21, 22, 31)  # ILL TRAP ABRT BUS FPE SEGV PIPE TTIN TTOU SYS: never forwarded
 FORWARDED = tuple(n for n in range(1, 65) if n not in (_KILL, _STOP, _CHLD, _CONT, _WINCH, 32, 33, *_FAULTS))
-WINDOW = 256 * 1024
 _LOOK_S, _PATIENCE_S = 0.2, 3.0
 _FIRST_PAUSE_S, _MOST_PAUSE_S = 0.05, 2.0
 _OUT = {"out": 1, "err": 2}
@@ -49,10 +50,7 @@ class Deputy:
         self.unsent = bytearray()
         self.attached = False
         self.ever = False
-        self.kept = bytearray()  # input that the job has not acknowledged yet
-        self.kept_at = 0
-        self.sent_to = 0
-        self.numbered = False  # whether the offset of our first input byte is known
+        self.input = InputWindow()
         self.at_end = self.source < 0
         self.signals: list[int] = []  # received while no engine was connected
         self.size = b""
@@ -112,7 +110,7 @@ class Deputy:
         return min(waits, default=None)
 
     def _wants_input(self) -> bool:
-        return self.ever and self.ended is None and not self.at_end and len(self.kept) < WINDOW
+        return self.ever and self.ended is None and not self.at_end and not self.input.full
 
     def _ready(self, fd: int, events: int) -> None:
         if fd == self.wake:
@@ -211,7 +209,8 @@ class Deputy:
                 sink.received = min(sink.received, offset)
                 sink.queue.clear()
         elif kind == wire.K_INPUT:
-            self._input(*wire.INPUT.unpack(payload))
+            if self.input.acknowledge(*wire.INPUT.unpack(payload)):
+                self._push()
         elif kind == wire.K_JOB_STOPPED:
             self._stop(payload[0])
         elif kind == wire.K_NOTICE:
@@ -222,10 +221,10 @@ class Deputy:
 
     def _attached(self, typed: int) -> None:
         self.attached = True
-        if not self.numbered:
-            self._number(typed)
-        else:
-            self.sent_to = min(max(typed, self.kept_at), self.kept_at + len(self.kept))
+        first = not self.input.numbered
+        self.input.connected(typed)
+        if first:
+            self._push()
         self.ever = True
         for name, sink in self.sinks.items():
             if sink.broken:
@@ -258,38 +257,16 @@ class Deputy:
         self._tell_size()  # the signal may come behind what was typed into the new window
         if not data:
             self.at_end = True
-        self.kept += data
+        self.input.add(data)
         self._push()
 
-    def _number(self, typed: int) -> None:
-        if typed >= 0:
-            self.numbered = True
-            self.kept_at = self.sent_to = typed
-            self._push()
-
     def _push(self) -> None:
-        if not self.attached or not self.numbered:
+        if not self.attached or not self.input.numbered:
             return
-        for at in range(self.sent_to - self.kept_at, len(self.kept), CHUNK):
-            self._send(wire.K_TYPED, frames.IN.pack(self.kept_at + at), bytes(self.kept[at : at + CHUNK]))
-        self.sent_to = self.kept_at + len(self.kept)
+        for offset, data in self.input.take_unsent():
+            self._send(wire.K_TYPED, frames.IN.pack(offset), data)
         if self.at_end:
-            self._send(wire.K_TYPED_EOF, frames.IN.pack(self.sent_to))
-
-    def _input(self, taken: int, typed: int, again: int) -> None:
-        if not self.numbered:
-            self._number(typed)
-            return
-        done = min(taken - self.kept_at, len(self.kept))
-        if done > 0:
-            del self.kept[:done]
-            self.kept_at += done
-        if typed > self.kept_at + len(self.kept):  # another terminal typed too
-            self.kept_at = self.sent_to = typed
-            self.kept.clear()
-        if again and typed >= self.kept_at:
-            self.sent_to = typed
-            self._push()
+            self._send(wire.K_TYPED_EOF, frames.IN.pack(self.input.end))
 
     # -- signals
 
@@ -386,20 +363,6 @@ def _release_inherited() -> None:
         return
 
 
-def _end_like(status: int) -> None:
-    """End with the job's exit code, or by its signal, so that our parent sees the same."""
-    if status < 0:
-        import resource
-
-        resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
-        number = -status
-        if number not in (_KILL, _STOP):
-            _signal.signal(number, _signal.SIG_DFL)
-        os.kill(os.getpid(), number)
-        os._exit(128 + number)
-    os._exit(status)
-
-
 def main(words: list[str]) -> None:
     """Run the deputy.  The arguments are the engine's socket, the job, the descriptors of its terminal and of its
     pipes (as in "012"), and "front" if one of the adopted processes was in the foreground.
@@ -418,7 +381,7 @@ def main(words: list[str]) -> None:
     except Exception as error:  # a bug here must not kill the deputy, which would kill the job
         _say(f"omview: the deputy restarts: {type(error).__name__}: {error}\n")
         _restart()
-    _end_like(status)
+    os._exit(end_like(status))
 
 
 def _restart() -> NoReturn:

@@ -21,11 +21,13 @@ from omcore.host.users.run_as import UserRunner
 DEPUTY = Path(__file__).with_name("deputystart.py")
 _FILES = (
     "adoption/deputystart.py",
-    "adoption/deputy.py",
     "adoption/deputy_frames.py",
     "adoption/deputy_output.py",
     "host/linux/raw_terminal.py",
     "cluster/protocol/frames.py",
+    "cluster/protocol/input_window.py",
+    "common/exit_status.py",
+    "adoption/deputy.py",  # after what it imports: a running deputy may restart during an update
 )
 _SYSTEMS = "/usr/bin/python3"
 

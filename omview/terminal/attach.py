@@ -16,6 +16,7 @@ from collections.abc import Awaitable, Callable, Iterable
 
 from omcore.client import SocketClient, Stream
 from omcore.cluster.protocol import requests
+from omcore.cluster.protocol.input_window import CHUNK, InputWindow
 from omcore.errors import EngineUnreachable, OmError
 from omcore.host.linux.raw_terminal import RawTerminal, foreground
 from omcore.types import JobId, RunSpec
@@ -24,8 +25,6 @@ from omview.terminal.courier import Courier, DescriptorSession
 from omview.terminal.delivery import DIFFERS, Deliveries
 from omview.terminal.writer import Writer
 
-CHUNK = 64 * 1024
-WINDOW = 256 * 1024
 FORWARDED = (
     signal.SIGINT,
     signal.SIGTERM,
@@ -96,10 +95,7 @@ class Attachment:
         self._written = dict.fromkeys(ORDER, 0)
         self._broken: set[str] = set()
         self._lost_output = False  # a program that wrote it itself would have failed
-        self._kept = bytearray()  # typed, not yet taken for good
-        self._kept_at = 0  # meaningless until the engine reports the job's input offset
-        self._numbered = False
-        self._sent_to = 0
+        self._input = InputWindow()
         self._eof = False
         self._reading = False
         self._look: asyncio.TimerHandle | None = None
@@ -231,16 +227,13 @@ class Attachment:
         for number in self._early:
             self._stream_signal(number)
         self._early.clear()
-        if not self._numbered:
-            self._number(item.typed)
+        self._input.connected(item.typed)
+        self._push()
         if first:
             self._errand = self._begin_errand(item)
             if 0 in self._caller.tty and 0 in self._tty:
                 self._raw = RawTerminal(keep_output=1 not in self._caller.tty)
                 self._raw.enter()
-        else:
-            self._sent_to = min(max(item.typed, self._kept_at), self._kept_at + len(self._kept))
-            self._push()
         self._start_reading()
 
     # -- output
@@ -330,12 +323,9 @@ class Attachment:
             with contextlib.suppress(ValueError, OSError):
                 asyncio.get_running_loop().remove_reader(0)
 
-    def _full(self) -> bool:
-        return len(self._kept) >= WINDOW
-
     async def _read_file(self) -> None:
         while self._reading and not self._eof:
-            while self._full():
+            while self._input.full:
                 self._room.clear()
                 await self._room.wait()
             try:
@@ -354,7 +344,7 @@ class Attachment:
             data = b""
         self._tell_size()  # SIGWINCH may arrive after input typed into the resized window
         self._take(data)
-        if self._full():
+        if self._input.full:
             self._stop_reading()
 
     def _take(self, data: bytes) -> None:
@@ -368,7 +358,7 @@ class Attachment:
             if leave:
                 self._say("detached; the job keeps running")
                 self._leave(0)
-        self._kept += data
+        self._input.add(data)
         self._push()
 
     def _typed_eof(self) -> None:
@@ -376,39 +366,22 @@ class Attachment:
         self._stop_reading()
         self._push()
 
-    def _number(self, typed: int) -> None:
-        """Set the offset at which typed bytes begin; -1 if it is not known yet."""
-        if typed >= 0:
-            self._numbered = True
-            self._kept_at = self._sent_to = typed
-            self._push()
-
     def _push(self) -> None:
-        if self._stream is None or not self._numbered:
+        if self._stream is None or not self._input.numbered:
             return
-        start = self._sent_to - self._kept_at
-        for at in range(start, len(self._kept), CHUNK):
-            self._stream.send(requests.Input(self._kept_at + at, bytes(self._kept[at : at + CHUNK])))
-        self._sent_to = self._kept_at + len(self._kept)
+        for offset, data in self._input.take_unsent():
+            self._stream.send(requests.Input(offset, data))
         if self._eof:
-            self._stream.send(requests.Input(self._sent_to, b"", True))
+            self._stream.send(requests.Input(self._input.end, b"", True))
 
     def _input_state(self, item: requests.InputState) -> None:
-        if not self._numbered:
-            self._number(item.typed)
-            return
-        done = min(item.taken - self._kept_at, len(self._kept))
-        if done > 0:
-            del self._kept[:done]
-            self._kept_at += done
-        if item.typed > self._kept_at + len(self._kept):  # another terminal typed too
-            self._kept_at = self._sent_to = item.typed
-            self._kept.clear()
-        if item.again and item.typed >= self._kept_at:
-            self._sent_to = item.typed
+        numbered = self._input.numbered
+        if self._input.acknowledge(item.taken, item.typed, item.again):
             self._push()
+        if not numbered:
+            return
         self._room.set()
-        if not self._full():
+        if not self._input.full:
             self._start_reading()
 
     # -- signals
