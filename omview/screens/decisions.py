@@ -19,6 +19,7 @@ from omview.screens.polling import LogScreen
 from omview.widgets import decisions as drawing
 from omview.widgets.draw_context import DrawContext
 from omview.widgets.explanation import draw_answer
+from omview.widgets.node_charts import spare_loads
 from omview.widgets.process_table import scroll_bar
 from omview.widgets.sheet import Hit, Sheet
 
@@ -118,6 +119,7 @@ class DecisionScreen(FilteredScreen, LogScreen):
             text = "No decisions or events yet." if self.shown == "all" else "No entries of this kind yet."
             sheet.put(2, y, text, "muted")
             sheet.put(2, y + 1, f"Press {key_for('node.balance')} to turn on automatic balancing.", "faint")
+            spare_loads(sheet, 2, y + 3, sheet.width - 4, sheet.height - 1, look.view.nodes, look)
             return
         beside = sheet.width >= 130
         bottom = sheet.height - 1
@@ -127,6 +129,7 @@ class DecisionScreen(FilteredScreen, LogScreen):
         self._list(sheet, y + 1, bottom - low, width)
         entry, look = self._entries[self._at], self.with_kept_moves(look)
         if beside:
+            spare_loads(sheet, 2, y + len(self._entries) + 2, width - 4, bottom, look.view.nodes, look)
             x = width + 3
             draw_answer(sheet, x, y, sheet.width - x - 2, bottom - y, entry, look)
         elif low:

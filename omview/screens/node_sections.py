@@ -16,6 +16,7 @@ from omview.model.sessions import paths
 from omview.widgets.draw_context import DrawContext
 from omview.widgets.gauges import disk_line, gpu_line, is_tight
 from omview.widgets.hardware import Figure
+from omview.widgets.node_charts import spare_loads
 from omview.widgets.node_facts import job_counts
 from omview.widgets.programs import of_job, program_line, programs_on
 from omview.widgets.sessions import draw_short
@@ -63,6 +64,7 @@ def draw_sections(
         for row, line in enumerate(section.lines[first : first + rows], y + 1):
             line(sheet, x, row, width)
         y += 1 + rows + gap
+    spare_loads(sheet, x, y, width, bottom + 1, [one for one in look.view.nodes if one.number != node.number], look)
 
 
 def _share(wanted: Sequence[int], room: int, frame: int) -> list[int]:

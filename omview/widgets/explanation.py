@@ -72,7 +72,7 @@ def _parts(sheet: Sheet, x: int, width: int, entry: Entry, look: DrawContext) ->
     around = _around(entry, width, look)
     if around:
         rows = CHART_ROWS + 2
-        parts.append(Part(rows, rows, lambda y, rows: _draw_around(sheet, x, y, width, around, look), 4))
+        parts.append(Part(rows, 3 * rows, lambda y, rows: _draw_around(sheet, x, y, width, rows - 2, around, look), 4))
     if one is not None and one.job is not None:
         parts.append(Part(3, 3, lambda y, rows: _draw_overrides(sheet, x, y, width, one), 3))
     return parts
@@ -177,19 +177,19 @@ def _around(entry: Entry, width: int, look: DrawContext) -> list[tuple[int, Colu
 
 
 def _draw_around(
-    sheet: Sheet, x: int, y: int, width: int, around: list[tuple[int, Columns]], look: DrawContext
+    sheet: Sheet, x: int, y: int, width: int, rows: int, around: list[tuple[int, Columns]], look: DrawContext
 ) -> None:
     """Draw two charts on one scale, with the moment of the move marked."""
     half = (width - 3) // 2
-    top = fit_top(nice_top([value for _, columns in around for value in columns.values], LOAD_TOP), CHART_ROWS)
+    top = fit_top(nice_top([value for _, columns in around for value in columns.values], LOAD_TOP), rows)
     for node, columns in around:
         sheet.title(x, y, half, node_name(look.view, node), [("load, 5 min before and after", "muted")])
-        area(sheet, x + 5, y + 1, CHART_ROWS, columns.values, top)
-        labels(sheet, x + 4, y + 1, CHART_ROWS, top)
+        area(sheet, x + 5, y + 1, rows, columns.values, top)
+        labels(sheet, x + 4, y + 1, rows, top)
         middle = x + 5 + (half - 5) // 2
-        for row in range(CHART_ROWS):
+        for row in range(rows):
             sheet.put(middle, y + 1 + row, "│", "move b")
-        sheet.put(middle - 2, y + 1 + CHART_ROWS, "move", "move b")
+        sheet.put(middle - 2, y + 1 + rows, "move", "move b")
         x += half + 3
 
 

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 from omcore.types import HardwareView, NodeState, NodeView
 from omview import format as fmt
 from omview.model.cluster import Metric
@@ -47,6 +49,24 @@ def load_chart(sheet: Sheet, x: int, y: int, width: int, height: int, node: Node
     start = look.now - columns.span_s * len(columns.values)
     sheet.put(x + 5, y + 1 + rows, fmt.clock(start, False), "faint")
     sheet.right(x + width, y + 1 + rows, [(f"{look.when} {fmt.clock(look.now, False)}", "faint")])
+
+
+def spare_loads(
+    sheet: Sheet, x: int, y: int, width: int, bottom: int, nodes: Sequence[NodeView], look: DrawContext
+) -> None:
+    """Fill the spare rows of a very wide window with the load of as many nodes as fit, on one scale."""
+    nodes = nodes[: max(0, bottom - y) // (_LEAST + 1)]
+    if sheet.width < 180 or not nodes:
+        return
+    rows = (bottom - y) // len(nodes) - 2
+    loads = [look.columns(node, "load", width - 5).values for node in nodes]
+    top = fit_top(nice_top([value for values in loads for value in values], LOAD_TOP), rows)
+    for node, values in zip(nodes, loads, strict=True):
+        load = fmt.load(None if node.state is NodeState.LOST else node.sample.load)
+        sheet.title(x, y, width, fmt.cut_middle(node.name, 30), [("load per core ", "muted"), (load, "text b")])
+        area(sheet, x + 5, y + 1, rows, values, top)
+        labels(sheet, x + 4, y + 1, rows, top)
+        y += rows + 2
 
 
 def pane(
