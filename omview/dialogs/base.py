@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import ClassVar, Generic, Protocol, TypeVar, cast
 
 from textual import events, on
@@ -240,6 +241,49 @@ class ListQuestion(Question[Answer], Generic[Answer, Item]):
             sheet.right(sheet.width - 3, 1, [(f"{self.at + 1} to {min(total, self.at + room)}", "faint")])
         sheet.ink(3, sheet.height - 4, [(f"{len(self.able)} of {total} can", "muted"), *foot])
         buttons(sheet, sheet.height - 3, "Cancel", yes if self.ready else "Nothing to do", on_no=self.on_no)
+
+
+class SettingsQuestion(Question[tuple[str, ...]]):
+    """Edits one setting per row. The answer holds the name and the value of each changed setting."""
+
+    on_no: bool | None = None
+    WIDTH = 76
+    BINDINGS: ClassVar[list[BindingType]] = [
+        Binding("space,right,l", "change(1)", show=False),
+        Binding("left,h", "change(-1)", show=False),
+    ]
+    KEYS = "space, ← → change; up and down choose"
+
+    def __init__(self, rows: Sequence[int]) -> None:
+        """`rows` holds the indexes of the settings that the cursor can reach."""
+        super().__init__()
+        self.rows, self.at = rows, 0
+
+    def action_choose(self, step: int) -> None:
+        self.at = self.rows[max(0, min(len(self.rows) - 1, self.rows.index(self.at) + step))]
+        self.redraw()
+
+    def action_change(self, step: int) -> None:
+        """Advance the selected setting by `step` choices, without sending it yet."""
+        raise NotImplementedError
+
+    def clicked(self, hit: Hit) -> None:
+        if hit[0] == "setting" and isinstance(hit[1], int):
+            self.at = hit[1]
+            self.action_change(1)
+
+    def draw_row(self, sheet: Sheet, y: int, index: int, name: str) -> None:
+        """Draw a clickable row with the name of its setting."""
+        if index == self.at:
+            sheet.fill(2, y, sheet.width - 4, 1, "sel")
+        sheet.hit(2, y, sheet.width - 4, 1, "setting", index)
+        sheet.put(4, y, fmt.cut_middle(name, 20), "text b" if index == self.at else "muted")
+
+    def draw_buttons(self, sheet: Sheet, verb: str) -> None:
+        """Draw Cancel and a Yes button that counts the changes."""
+        count = len(self.answer()) // 2
+        yes = f"Yes, {verb} {fmt.count(count, 'setting')}" if count else "Save"
+        buttons(sheet, sheet.height - 3, "Cancel", yes, on_no=self.on_no)
 
 
 def buttons(sheet: Sheet, y: int, no: str, yes: str, *, on_no: bool | None) -> None:

@@ -3,10 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import ClassVar
 
 import msgspec
-from textual.binding import Binding, BindingType
 
 from omcore.language import job_settings as policy
 from omcore.language.hostlist import fold
@@ -14,9 +12,9 @@ from omcore.types import ClusterView, JobView, JobWishes, replace
 from omview import format as fmt
 from omview.commands import key_for
 from omview.context import AppContext
-from omview.dialogs.base import Question, buttons, next_choice
+from omview.dialogs.base import SettingsQuestion, next_choice
 from omview.model.cluster import job_label, node_name
-from omview.widgets.sheet import Hit, Sheet
+from omview.widgets.sheet import Sheet
 
 MOVES = (-1, 0, 1, 2, 4, 6, 12, 30, 60)
 HINTS = {
@@ -37,25 +35,18 @@ class JobSettings(msgspec.Struct, frozen=True):
     nodes: tuple[str, ...]  # MAY, ONLY or NOT, in node order
 
 
-class JobSettingsDialog(Question[tuple[str, ...]]):
+class JobSettingsDialog(SettingsQuestion):
     """Edits a job's settings. The result is the changes as `omview job` arguments, or None if cancelled."""
 
-    on_no: bool | None = None
     BAR = "accent"
-    WIDTH = 76
-    BINDINGS: ClassVar[list[BindingType]] = [
-        Binding("space,right,l", "change(1)", show=False),
-        Binding("left,h", "change(-1)", show=False),
-    ]
 
     def __init__(self, job: JobView, view: ClusterView) -> None:
-        super().__init__()
+        self.first = range(1 if job.queue else len(FIRST))  # of these, the queue takes only the priority
+        super().__init__([*self.first, *range(len(FIRST), len(FIRST) + len(view.nodes))])
         self.job = job
         self.names = [node_name(view, node.number) for node in view.nodes]
         self.before = JobSettings(job.wishes, states(job.wishes, view))
         self.chosen = self.before
-        self.at = 0
-        self.first = range(1 if job.queue else len(FIRST))  # of these, the queue takes only the priority
 
     def wanted(self) -> tuple[int, int]:
         return self.WIDTH, 13 + min(MOST_NODES, len(self.names))
@@ -63,21 +54,10 @@ class JobSettingsDialog(Question[tuple[str, ...]]):
     def answer(self) -> tuple[str, ...]:
         return words(self.before, self.chosen, self.names)
 
-    def action_choose(self, step: int) -> None:
-        """Go to the line above or below."""
-        shown = [*self.first, *range(len(FIRST), len(FIRST) + len(self.names))]
-        self.at = shown[max(0, min(len(shown) - 1, shown.index(self.at) + step))]
-        self.redraw()
-
     def action_change(self, step: int) -> None:
         """Change the chosen line, without sending it yet."""
         self.chosen = changed(self.chosen, self.at, step)
         self.redraw()
-
-    def clicked(self, hit: Hit) -> None:
-        if hit[0] == "setting" and isinstance(hit[1], int):
-            self.at = hit[1]
-            self.action_change(1)
 
     def draw(self, sheet: Sheet) -> None:
         sheet.put(3, 1, fmt.cut(f"Settings of {job_label(self.job)}.", sheet.width - 7), "text b")
@@ -89,19 +69,14 @@ class JobSettingsDialog(Question[tuple[str, ...]]):
         for y, index in enumerate(range(len(FIRST) + first, min(len(new), len(FIRST) + first + room))):
             self._line(sheet, 4 + len(self.first) + y, index, new[index], old[index])
         below = sheet.height - 5
-        sheet.put(3, below, "space, ← → change; up and down choose", "faint")
+        sheet.put(3, below, self.KEYS, "faint")
         if len(self.names) > room:
             sheet.right(sheet.width - 3, below, [(f"{first + 1}-{first + room} of {len(self.names)} nodes", "faint")])
-        count = len(words(self.before, self.chosen, self.names)) // 2
-        yes = f"Yes, change {fmt.count(count, 'setting')}" if count else "Save"
-        buttons(sheet, sheet.height - 3, "Cancel", yes, on_no=self.on_no)
+        self.draw_buttons(sheet, "change")
 
     def _line(self, sheet: Sheet, y: int, index: int, line: tuple[str, str, str], old: tuple[str, str, str]) -> None:
         name, value, meaning = line
-        if index == self.at:
-            sheet.fill(2, y, sheet.width - 4, 1, "sel")
-        sheet.hit(2, y, sheet.width - 4, 1, "setting", index)
-        sheet.put(4, y, fmt.cut_middle(name, 20), "text b" if index == self.at else "muted")
+        self.draw_row(sheet, y, index, name)
         sheet.put(26, y, value, "move b" if value != old[1] else "text")
         sheet.put(32, y, fmt.cut(meaning, sheet.width - 35), "faint")
 

@@ -3,16 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Container, Sequence
-from typing import ClassVar
 
 import msgspec
-from textual.binding import Binding, BindingType
 
 from omcore.types import NodeSettings, NodeView, replace
 from omview import format as fmt
-from omview.dialogs.base import Question, buttons, next_choice
+from omview.dialogs.base import SettingsQuestion, next_choice
 from omview.model.node_words import settings_sentence
-from omview.widgets.sheet import Hit, Sheet
+from omview.widgets.sheet import Sheet
 
 FLAGS = {
     "balance": ("jobs leave only manually", "jobs leave automatically when it is loaded"),
@@ -39,23 +37,17 @@ class SettingRow(msgspec.Struct, frozen=True):
     meaning: str
 
 
-class SettingsDialog(Question[tuple[str, ...]]):
+class SettingsDialog(SettingsQuestion):
     """Edits node settings. The result is the changes as `omview node` arguments, or None if cancelled."""
 
-    on_no: bool | None = None
     BAR = "busy"
-    WIDTH, HEIGHT = 76, 20
-    BINDINGS: ClassVar[list[BindingType]] = [
-        Binding("space,right,l", "change(1)", show=False),
-        Binding("left,h", "change(-1)", show=False),
-    ]
+    HEIGHT = 20
 
     def __init__(self, nodes: Sequence[NodeView]) -> None:
         """Edit one or more nodes. A setting that differs between them is left alone unless the user changes it."""
-        super().__init__()
+        super().__init__(range(len(NAMES)))
         self.nodes, self.node = nodes, nodes[0]
         self.chosen = self.node.info.settings
-        self.at = 0
         told = [lines(node.info.settings, [node]) for node in nodes]
         self.mixed = {
             line.name for line, *others in zip(*told, strict=True) if {each.value for each in others} - {line.value}
@@ -64,11 +56,6 @@ class SettingsDialog(Question[tuple[str, ...]]):
 
     def answer(self) -> tuple[str, ...]:
         return words(self.node.info.settings, self.chosen, self.evened)
-
-    def action_choose(self, step: int) -> None:
-        """Go to the setting above or below."""
-        self.at = max(0, min(len(NAMES) - 1, self.at + step))
-        self.redraw()
 
     def action_change(self, step: int) -> None:
         """Change the selected setting without sending it. A mixed setting first takes the first node's value."""
@@ -84,11 +71,6 @@ class SettingsDialog(Question[tuple[str, ...]]):
             self.chosen = changed(self.chosen, name, step)
         self.redraw()
 
-    def clicked(self, hit: Hit) -> None:
-        if hit[0] == "setting" and isinstance(hit[1], int):
-            self.at = hit[1]
-            self.action_change(1)
-
     def draw(self, sheet: Sheet) -> None:
         names = fmt.some([node.name for node in self.nodes])
         title = f"Settings of {names}."
@@ -100,19 +82,14 @@ class SettingsDialog(Question[tuple[str, ...]]):
         before = {line.name: line.value for line in lines(settings, self.nodes)}
         for index, line in enumerate(lines(self.chosen, self.nodes)):
             y = 4 + index
-            if index == self.at:
-                sheet.fill(2, y, sheet.width - 4, 1, "sel")
-            sheet.hit(2, y, sheet.width - 4, 1, "setting", index)
+            self.draw_row(sheet, y, index, line.name)
             new = line.value != before[line.name] or line.name in self.evened
             value = "-" if line.name in self.mixed - self.evened else line.value
-            sheet.put(4, y, line.name, "text b" if index == self.at else "muted")
             sheet.put(16, y, value, "move b" if new else "text b" if value != "off" else "text")
             sheet.put(28, y, fmt.cut(line.meaning, sheet.width - 30), "faint")
-        keys = "space, ← → change; up and down choose" + ("; - mixed, left unchanged" if self.mixed else "")
+        keys = self.KEYS + ("; - mixed, left unchanged" if self.mixed else "")
         sheet.put(3, 4 + len(NAMES) + 1, keys, "faint")
-        count = len(self.answer()) // 2
-        yes = f"Yes, set {fmt.count(count, 'setting')}" if count else "Save"
-        buttons(sheet, sheet.height - 3, "Cancel", yes, on_no=self.on_no)
+        self.draw_buttons(sheet, "set")
 
 
 def lines(settings: NodeSettings, nodes: Sequence[NodeView]) -> list[SettingRow]:
