@@ -6,11 +6,13 @@ import click
 
 from omcore.client import Client
 from omcore.common.text import clean
+from omcore.errors import OmError
+from omcore.language.hostlist import expand
 from omcore.types import ClusterView, DrainRow, DrainView, Leaving, replace
 from omview import format as fmt
 from omview.cli.connect import close_stream, first_view, with_client
 from omview.cli.drain_to_disk import DrainToDisk
-from omview.cli.find import find_node, node_name
+from omview.cli.find import find_node, find_nodes, node_name
 from omview.cli.listing import as_json
 from omview.cli.output import Cell, Column, print_json, print_table
 from omview.cli.sizes import seconds
@@ -46,9 +48,21 @@ def undrain(node: str, as_json: bool) -> int:
     return _carry_out(node, "undrain", 0.0, as_json)
 
 
-def carry_out(node: str, what: str) -> int:
-    """Run what `omview node NODE expel|bring|isolate|rejoin` begins, and print the progress."""
-    return _carry_out(node, what, 0.0, False)
+def carry_out(where: str, what: str, as_json: bool) -> int:
+    """Run expel, bring, isolate or rejoin on a node, or on each node of a list in turn. Return 1 if any failed."""
+    view = with_client(first_view)
+    if any(node.name == where for node in view.nodes) or (where != "all" and list(expand(where)) == [where]):
+        return _carry_out(where, what, 0.0, as_json)
+    results: list[tuple[int, Json]] = []
+    for node in find_nodes(view, where):
+        try:
+            results.append(_follow(str(node.number), what, 0.0, as_json))
+        except OmError as error:
+            results.append((1, None))
+            click.echo(f"omview: {node.name}: {error.text}", err=True)
+    if as_json:
+        print_json([report for _, report in results if report])
+    return max((status for status, _ in results), default=1)
 
 
 def drain_here(deadline_s: float) -> int:
@@ -57,6 +71,14 @@ def drain_here(deadline_s: float) -> int:
 
 
 def _carry_out(word: str, what: str, deadline_s: float, as_json: bool, suspend: bool = False) -> int:
+    status, report = _follow(word, what, deadline_s, as_json, suspend)
+    if as_json and report:
+        print_json(report)
+    return status
+
+
+def _follow(word: str, what: str, deadline_s: float, as_json: bool, suspend: bool = False) -> tuple[int, Json]:
+    """Run an action on one node to its end. Return the exit status and the report for --json, if there is one."""
     disk = DrainToDisk(quiet=as_json)
 
     async def session(client: Client) -> tuple[ClusterView, DrainView | None]:
@@ -81,10 +103,9 @@ def _carry_out(word: str, what: str, deadline_s: float, as_json: bool, suspend: 
 
     view, last = with_client(session)
     if last is None:
-        return 1
-    if as_json:
-        print_json({**drain_fields(view, last), "suspended": [*disk.suspended], "resumed": [*disk.resumed]})
-    return 1 if last.staying or last.late or last.unseen or disk.failed else 0
+        return 1, None
+    status = 1 if last.staying or last.late or last.unseen or disk.failed else 0
+    return status, {**drain_fields(view, last), "suspended": [*disk.suspended], "resumed": [*disk.resumed]}
 
 
 class _DrainPrinter:

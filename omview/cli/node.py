@@ -65,7 +65,7 @@ def node(node: str, words: tuple[str, ...], as_json: bool) -> int:
                 f"{' and '.join(words)[:80]} cannot be used together.",
                 f"Use each of {', '.join(ALONE)} in a command of its own.",
             )
-        return carry_out(node, words[0])
+        return carry_out(node, words[0], as_json)
 
     if words:
         return with_client(partial(_change, node, words))

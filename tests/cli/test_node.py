@@ -82,3 +82,28 @@ def test_json_has_the_promised_fields(stubborn: FakeClient, omview: Omview) -> N
     }
     assert found == {"name": "birch", "number": 2, "settings": wished}
     assert [one["settings"]["stay"] for one in json.loads(omview("nodes", "--json").out)] == [False, True, False]
+
+
+@pytest.mark.parametrize("what", ["expel", "bring", "isolate", "rejoin"])
+def test_actions_take_lists_and_print_json(client: FakeClient, omview: Omview, what: str) -> None:
+    client.drained = [DrainView(2, "birch", what)]
+    assert omview("node", "birch,nosuch", what).code == 1
+    assert omview("node", "birch,ash", what).code == 0
+    assert client.told == [("drain", "2", what, 0.0), ("drain", "1", what, 0.0)]
+    one = json.loads(omview("node", "birch", what, "--json").out)
+    assert (one["node"], one["what"]) == ("birch", what)
+    assert json.loads(omview("node", "all", what, "--json").out) == [one] * 3
+
+
+def test_a_node_that_refuses_an_action_stops_no_other(
+    client: FakeClient, omview: Omview, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def refuse_birch(node: str, what: str, deadline_s: float):
+        if node == "2":
+            raise Refused("Only root may do that.")
+        yield DrainView(int(node), node, what)
+
+    monkeypatch.setattr(client, "drain_node", refuse_birch)
+    said = omview("node", "all", "expel", "--json")
+    assert (said.code, said.err) == (1, "omview: birch: Only root may do that.\n")
+    assert [one["node"] for one in json.loads(said.out)] == ["1", "3"]
