@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import shlex
-import sys
 from collections.abc import Mapping, Sequence
 
 import click
@@ -13,6 +12,7 @@ from omcore.setup.lab import DEFAULT_NAME, HostStatus, LabStatus, all_labs
 from omcore.setup.lab import down as end_lab
 from omcore.setup.lab import status as lab_status
 from omcore.setup.lab import up as make_lab
+from omview.cli import progress
 from omview.cli.output import Cell, Column, print_json, print_table
 from omview.json_text import Json
 
@@ -78,23 +78,23 @@ def up(
         cpu=share,
         engine_command=shlex.split(engine_command) or None,
         memory_bytes=None if memory is None else memory * MIB,
-        say=_progress,
+        say=progress.step,
         settings=settings,
         cached=cached,
     )
-    _progress("")
+    progress.show()
     started: Mapping[str, Sequence[str]] | None = None
     if jobs:
         from omcore.setup.lab.demo import start_jobs
 
-        _progress("starting the jobs")
+        progress.step("starting the jobs")
         try:
             started = start_jobs(made)
         except BaseException:
-            _progress("")
+            progress.show()
             end_lab(name)
             raise
-        _progress("")
+        progress.show()
     _show(made, started)
     option = "" if name == DEFAULT_NAME else f"--name {name} "
     click.echo(f"\nTry: omview lab exec {option}{made.hosts[0].name} -- omview")
@@ -207,9 +207,3 @@ def _engine(found: LabStatus, host: HostStatus) -> Cell:
 def _fair_share(hosts: int) -> float:
     """Return the cores for each host, so that several on one machine behave like several machines: at most one."""
     return max(0.1, min(1.0, round((os.cpu_count() or 1) / max(1, hosts), 2)))
-
-
-def _progress(line: str) -> None:
-    """Show a transient status line on standard error, if that is a terminal."""
-    if sys.stderr.isatty():
-        click.echo(f"\r\x1b[K{line}{' ...' if line else ''}", nl=False, err=True)

@@ -1,4 +1,4 @@
-"""The terminal progress bar for a list of commands."""
+"""The status line that slow commands show on a terminal."""
 
 from __future__ import annotations
 
@@ -22,5 +22,10 @@ def show(line: str = "") -> None:
     """Overwrite the status line on standard error, if that is a terminal. Long lines are cut, so they never wrap."""
     if sys.stderr.isatty() and os.environ.get("TERM", "dumb") != "dumb":
         width = os.get_terminal_size(2).columns or 80
-        sys.stderr.write(CLEAR + (line if len(line) < width else line[BAR + 1 : BAR + width]))
+        sys.stderr.write(CLEAR + (line if len(line) < width else line.lstrip("━─ ")[: width - 1]))
         sys.stderr.flush()
+
+
+def step(what: str, share: float | None = None) -> None:
+    """Show the current step in the status line, with the share that is done, from 0 to 1, if it is known."""
+    show(what and (f"{what} ..." if share is None else f"{what} {100 * share:.0f} %"))

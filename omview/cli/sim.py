@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import sys
 from math import inf
 
 import click
@@ -27,6 +26,7 @@ from omcore.scheduling.sim import (
     simulate,
     simulate_balance,
 )
+from omview.cli import progress
 from omview.cli.input_files import read_at_most
 from omview.cli.output import Column, print_json, print_table
 from omview.json_text import Json
@@ -63,9 +63,9 @@ def gossip(
     except UsageError as error:
         raise click.UsageError(error.text) from error
     try:
-        report = simulate(plan, _progress)
+        report = simulate(plan, progress.step)
     finally:
-        _progress("", 0.0)
+        progress.show()
     if as_json:
         print_json(report_fields(report))
     else:
@@ -148,9 +148,9 @@ def balance(
     except OmError as error:
         raise click.UsageError(f"{error.text} {error.hint}".strip()) from error
     try:
-        report = simulate_balance(plan, _progress)
+        report = simulate_balance(plan, progress.step)
     finally:
-        _progress("", 0.0)
+        progress.show()
     if as_json:
         print_json(balance_fields(report))
     else:
@@ -194,9 +194,9 @@ def replay_file(file: str, policy: str, margin: float, seed: int, as_json: bool)
     except (RemoteProtocolError, NotText) as error:
         raise UsageError(f"{file} is not a recording.", "omview record makes one.") from error
     try:
-        report = replay(recording, Policy(policy), margin, seed, _progress)
+        report = replay(recording, Policy(policy), margin, seed, progress.step)
     finally:
-        _progress("", 0.0)
+        progress.show()
     if as_json:
         print_json(replay_fields(recording, report))
         return
@@ -408,9 +408,3 @@ def _figure(value: float | None) -> str:
     if value is None or value == inf:
         return ""
     return f"{value:.2f}" if value % 1 and value < 1000 else f"{value:.0f}"
-
-
-def _progress(what: str, part: float) -> None:
-    """Show a transient progress line on standard error, if that is a terminal."""
-    if sys.stderr.isatty():
-        click.echo(f"\r\x1b[K{what}{f' {100 * part:.0f} %' if what else ''}", nl=False, err=True)
