@@ -16,6 +16,7 @@ from typing import Literal, cast
 import msgspec
 
 from omcore.errors import UsageError
+from omcore.language import units
 from omcore.language.fields import NODES, PROCESSES, Seen
 from omcore.language.query import Test, parse
 from omcore.types import JobId, NodeView, PastAlert
@@ -30,8 +31,7 @@ MOVE_EVERY_S = 60.0
 MOST_THINGS = 1000
 MOST_CHARS = 400
 EXAMPLE = "For example: load>4 for 60s -> notify"
-_SIZES = {"s": 1, "m": 60, "min": 60, "h": 3600}
-_FOR = re.compile(r"(?:^|(.*)\s)for\s+(\d{1,6})\s*([a-z]*)\s*", re.DOTALL)
+_FOR = re.compile(r"(?:^|(.*)\s)for\s+(\d[\d.]*\s*[a-zA-Z]*)", re.DOTALL)
 
 
 class Rule(msgspec.Struct, frozen=True):
@@ -79,10 +79,11 @@ def _split_duration(condition: str) -> tuple[str, float]:
     match = _FOR.fullmatch(condition.strip())
     if match is None:
         return condition.strip(), 0.0
-    size = _SIZES.get(match[3] or "s")
-    if size is None:
-        raise UsageError(f"for {match[2]}{match[3]}: a time is expected, such as 60s, 5m or 1h.", EXAMPLE)
-    return (match[1] or "").strip(), float(match[2]) * size
+    if (seconds := units.parse(match[2], units.SECONDS)) is not None:
+        return (match[1] or "").strip(), seconds
+    if re.fullmatch(r"\d{1,6}\s*[a-z]*", match[2]):
+        raise UsageError(f"for {match[2]}: a time is expected, such as 60s, 5m or 1h.", EXAMPLE)
+    return condition.strip(), 0.0  # text to search for, such as "for 10.0.0.1"
 
 
 class AlertSubject(msgspec.Struct, frozen=True, eq=False):

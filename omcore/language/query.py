@@ -18,6 +18,7 @@ from typing import Generic, TypeVar
 import msgspec
 
 from omcore.errors import UsageError
+from omcore.language import units
 from omcore.language.hostlist import MOST
 from omcore.language.name_pattern import NamePattern
 
@@ -34,16 +35,8 @@ _SIGNS: dict[str, Callable[[float, float], bool]] = {
     "=": operator.eq,
 }
 _FIELD = re.compile(r"([a-z]+)(>=|<=|!=|==|>|<|=)(.*)", re.IGNORECASE | re.DOTALL)
-_NUMBER = re.compile(r"(\d{1,15}(?:\.\d{1,9})?)([a-z%]*)")
 _REMEMBERED = 1024  # thousands of rows have the same few names
-_UNITS: dict[str, dict[str, float]] = {
-    "": {"": 1},
-    "%": {"": 1, "%": 1},
-    "bytes": {
-        f"{letter}{tail}".strip(): 1024**power for power, letter in enumerate(" kmgt") for tail in ("", "b", "ib")
-    },
-    "seconds": {"": 1, "s": 1, "m": 60, "min": 60, "h": 3600, "d": 86400},
-}
+_UNITS = {"": {"": 1}, "%": {"": 1, "%": 1}, "bytes": units.BYTES, "seconds": units.SECONDS}
 _EXPECTED = {"": "5", "%": "50", "bytes": "2G", "seconds": "90s or 2h"}
 
 
@@ -137,12 +130,11 @@ def _test(word: Word, words: Vocabulary[T]) -> Test[T]:
 
 
 def _compared(word: str, field: Number[T], sign: str, value: str) -> Test[T]:
-    match = _NUMBER.fullmatch(value.lower())
-    size = _UNITS[field.unit].get(match[2]) if match else None
-    if match is None or size is None:
+    limit = units.parse(value, _UNITS[field.unit])
+    if limit is None:
         example = _EXPECTED[field.unit]
         raise UsageError(f"{word}: a number is expected after {sign}, such as {example}")
-    limit, compare, get = float(match[1]) * size, _SIGNS[sign], field.get
+    compare, get = _SIGNS[sign], field.get
 
     def test(thing: T) -> bool:
         figure = get(thing)

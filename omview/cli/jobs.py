@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import itertools
-import signal
 from collections.abc import Awaitable, Callable
 
 import click
 
 from omcore.client import Client
 from omcore.common.text import clean
+from omcore.language.signals import parse_signal, signal_name
 from omcore.types import JobView
 from omview.cli.connect import view_with, with_client
 from omview.cli.find import SHORT_ID, find_job
@@ -18,12 +18,8 @@ from omview.cli.output import print_json
 
 
 def signal_number(ctx: click.Context, param: click.Parameter, value: str) -> int:
-    """Return the number of a signal written as TERM, SIGTERM, term or 15."""
-    word = value.upper()
-    if word.isdecimal() and len(word) < 20 and 0 < int(word) < signal.NSIG:
-        return int(word)
-    known = {found.name: found.value for found in signal.Signals}
-    number = known.get(word if word.startswith("SIG") else f"SIG{word}")
+    """Return the number of a signal written as TERM, SIGTERM, term, RTMIN+3 or 15."""
+    number = parse_signal(value)
     if number is None:
         raise click.BadParameter(f"there is no signal {ascii(value)}; kill -l lists them", ctx, param)
     return number
@@ -34,7 +30,7 @@ class _Kill(click.Command):
         """Accept -9 and -TERM, as kill(1) does."""
         for at, word in enumerate(itertools.takewhile(lambda word: word not in ("--", "-s", "--signal"), args)):
             name = word[1:].upper().removeprefix("SIG")
-            if word[:1] == "-" and (name.isdecimal() or word.isupper() or f"SIG{name}" in signal.Signals.__members__):
+            if word[:1] == "-" and (name.isdecimal() or word.isupper() or parse_signal(word[1:])):
                 return super().parse_args(ctx, [*args[:at], "--signal", word[1:], *args[at + 1 :]])
         return super().parse_args(ctx, args)
 
@@ -78,11 +74,7 @@ def kill(number: int, job: tuple[str, ...]) -> int:
     not wait for a lost node or a move in doubt: it abandons the job. TERM, KILL, INT, HUP and QUIT also cancel a queued
     job, and the queued tasks of a list.
     """
-    try:
-        said = signal.Signals(number).name
-    except ValueError:
-        said = f"signal {number}"
-    return _each(job, lambda client, found: client.send_signal(found.id, number), f"sent {said} to")
+    return _each(job, lambda client, found: client.send_signal(found.id, number), f"sent {signal_name(number)} to")
 
 
 @click.command("job", context_settings={"ignore_unknown_options": True})

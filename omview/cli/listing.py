@@ -6,7 +6,6 @@ import asyncio
 import re
 import shlex
 import shutil
-import signal
 import sys
 from collections.abc import Sequence
 from typing import get_args
@@ -17,6 +16,7 @@ import msgspec
 from omcore.client import Client
 from omcore.language.fields import NODES, PROCESSES, Seen, root_of
 from omcore.language.query import parse
+from omcore.language.signals import ending
 from omcore.types import (
     ClusterView,
     JobState,
@@ -311,16 +311,6 @@ def proc_fields(view: ClusterView, row: ProcView) -> Json:
         "job": row.job,
         **{name: value for name in WHERE_USED if (value := getattr(row, name))},
     }
-
-
-def ending(status: int) -> str:
-    """Describe how a job ended: its exit code, or the signal that killed it."""
-    if status >= 0:
-        return str(status)
-    try:
-        return f"by {signal.Signals(-status).name}"
-    except ValueError:
-        return f"by signal {-status}"
 
 
 def _print_nodes(nodes: Sequence[NodeView], warnings: Sequence[str]) -> None:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import re
 import sys
 from collections.abc import Callable
 
@@ -14,6 +13,7 @@ from omcore.client import Client
 from omcore.cluster.protocol import requests
 from omcore.common.text import clean
 from omcore.errors import OmError, UsageError
+from omcore.language import units
 from omcore.types import COPY_AHEAD, FILES, ClusterView, Files, JobId, MoveChoice, MoveResult, MoveView, Pace, Step
 from omview import format as fmt
 from omview.cli.connect import close_stream, view_with, with_client
@@ -242,10 +242,10 @@ def _rate(text: str | None) -> int:
     """Parse a rate such as "50M" into bytes per second; None gives 0. Raises `click.UsageError`."""
     if text is None:
         return 0
-    found = re.fullmatch(r"(\d{1,12})([KMG]?)(?:i?B)?(?:/s)?", text.strip(), re.IGNORECASE)
-    if found is None:
+    rate = units.parse(text.strip().lower().removesuffix("/s"), units.BYTES)
+    if rate is None or 0 < rate < 1:  # rounded down to 0, it would mean no limit
         raise click.UsageError(f"--limit {text[:40]!r} is not a rate. Use a value such as 50M or 800K.")
-    return int(found[1]) << {"": 0, "K": 10, "M": 20, "G": 30}[found[2].upper()]
+    return int(rate)
 
 
 async def _move(client: Client, order: requests.Migrate, say: Say | None, old_note: str) -> MoveResult:

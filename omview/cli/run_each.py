@@ -8,7 +8,9 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import os
 import signal
+import stat
 import sys
 import time
 from collections.abc import Awaitable, Callable, Sequence
@@ -25,6 +27,7 @@ from omcore.common.text import NotText, clean, decode
 from omcore.errors import EngineUnreachable, OmError, UsageError
 from omcore.host.users.own_files import write_file
 from omcore.language.shell_commands import Unfinished, commands_of
+from omcore.language.signals import ending
 from omcore.types import Descriptor, NodeState, RunSpec, replace
 from omview import format as fmt
 from omview.cli import progress
@@ -91,10 +94,34 @@ def run_each(
         except OSError as error:
             where = ""
             click.echo(f"omview: {for_failed} cannot be written: {error.strerror}", err=True)
+    elif not work.stopping and path != "-" and os.path.isfile(path):  # a pipe may be fed from that very file
+        with contextlib.suppress(OSError):
+            _remove_old_failures(for_failed, path, lines)
     click.echo(tally.summary(where), err=True)
     if lost is not None:
         raise lost
     return INTERRUPTED if work.stopping else 1 if tally.bad else 0
+
+
+def _remove_old_failures(old: Path, source: str, succeeded: Sequence[str]) -> None:
+    """Delete an earlier run's list of failures, if all its commands have now succeeded. Raises OSError.
+
+    The input file `source` stays, as do links, other users' files, and any file that a run of it cannot have written.
+    """
+    info = old.lstat()
+    if not stat.S_ISREG(info.st_mode) or info.st_uid != os.geteuid() or info.st_nlink > 1 or old.samefile(source):
+        return
+    with open(os.open(old, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK), "rb") as file:
+        matched = 0
+        for line in succeeded:
+            written = f"{line}\n".encode()
+            file.seek(matched)
+            if file.read(len(written)) == written:
+                matched += len(written)
+    if matched < info.st_size:
+        click.echo(f"omview: {old} is not from this run; it was kept because it has other lines", err=True)
+    elif matched:
+        old.unlink()
 
 
 def read_commands(path: str) -> list[str]:
@@ -302,11 +329,4 @@ async def _cores(client: SocketClient) -> int:
 def _ending(end: requests.JobEnded) -> str:
     if end.status is None:
         return end.text or "it is lost"
-    if end.status == 0:
-        return ""
-    if end.status > 0:
-        return f"exit status {end.status}"
-    try:
-        return f"ended by {signal.Signals(-end.status).name}"
-    except ValueError:
-        return f"ended by signal {-end.status}"
+    return ending(end.status, "exit status ", "ended by ") if end.status else ""

@@ -8,11 +8,12 @@ import click
 
 from omcore.client import Client
 from omcore.common.text import clean
+from omcore.language.signals import ending
 from omcore.types import JobView, TaskView
 from omview import format as fmt
 from omview.cli.connect import view_with, with_client
 from omview.cli.find import find_job
-from omview.cli.listing import as_json, ending
+from omview.cli.listing import as_json
 from omview.cli.output import Cell, Column, print_json, print_table
 from omview.json_text import Json
 

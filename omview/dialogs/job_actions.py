@@ -7,6 +7,7 @@ from collections.abc import Coroutine
 from typing import Any
 
 from omcore.errors import OmError
+from omcore.language.signals import signal_name
 from omcore.types import (
     COPY_AHEAD,
     NO_CHOICE,
@@ -254,7 +255,7 @@ def ask_signal(om: AppContext, job: JobView | None, proc: ProcView | None, warni
     def chosen(number: int | None) -> None:
         if number is None:
             return
-        name = typed.signal_name(number)
+        name = signal_name(number)
         if job is not None:
             om.ask(_signal_job(om, job, number, f"Sent {name} to {job_label(job)}."), "signal")
         elif proc is not None:

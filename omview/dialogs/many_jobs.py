@@ -8,6 +8,7 @@ from collections.abc import Sequence
 
 from omcore.errors import OmError
 from omcore.language.fields import Seen
+from omcore.language.signals import signal_name
 from omcore.types import NO_CHOICE, JobView, NodeView
 from omview import format as fmt
 from omview.commands import key_for
@@ -152,6 +153,6 @@ async def _do(om: AppContext, verb: Verb, able: list[Item], number: int) -> None
         except OmError as error:
             wrong = wrong or f" {item.name}: {error.text}"
     word = {"lock": "Locked", "unlock": "Unlocked", "stop": "Stopped", "continue": "Continued"}.get(
-        verb, f"Sent {signal.Signals(number).name} to"
+        verb, f"Sent {signal_name(number)} to"
     )
     om.sentence(f"{verb} many", f"{word} {done} of {len(able)}.{wrong}", spec="busy" if wrong else "accent")

@@ -20,7 +20,7 @@ from omview.dialogs.base import Confirm, buttons
 from omview.dialogs.prompt import Prompt
 from omview.dialogs.text_input import ChosenDialog, draw_keys
 from omview.model import typed
-from omview.model.output import Printed, ending
+from omview.model.output import Printed
 from omview.widgets.sheet import Hit, Sheet
 
 AT_ONCE_S = 2.0  # a job that ends within this time is reported with its last line of output
@@ -212,7 +212,7 @@ async def _tell_early_end(om: AppContext, job: JobId, name: str) -> None:
         async with asyncio.timeout(AT_ONCE_S):
             await om.feed.output(job, printed, 4096, 0.2)
         last = fmt.cut(printed.last_line().rstrip("."), 130)
-        text = f"{name} ended at once{ending(printed.status)}" + (f": {last}. {_to_output(om)}" if last else ".")
+        text = f"{name} ended at once{printed.how_ended()}" + (f": {last}. {_to_output(om)}" if last else ".")
         om.sentence(f"run {job}", text, spec="bad" if printed.status else "accent")
 
 

@@ -8,12 +8,13 @@ from typing import ClassVar
 from textual import events
 from textual.binding import Binding, BindingType
 
+from omcore.language.signals import signal_name
 from omcore.types import ClusterView, JobView, ProcView
 from omview import format as fmt
 from omview.dialogs.base import Question, buttons
 from omview.dialogs.prompt import Prompt
 from omview.model.cluster import job_label, node_name
-from omview.model.typed import signal_name, signal_number
+from omview.model.typed import signal_number
 from omview.widgets.sheet import Hit, Ink, Sheet
 
 SIGNALS = (

@@ -6,6 +6,7 @@ from collections import Counter
 
 from omcore.language.fields import PROCESSES, Seen, root_of
 from omcore.language.query import Number, Vocabulary
+from omcore.language.signals import ending
 from omcore.types import ClusterView, JobId, JobState, JobView, QueueView
 from omview import format as fmt
 
@@ -80,8 +81,8 @@ def counts(view: ClusterView) -> list[tuple[str, int]]:
 
 
 def status_words(status: int | None) -> str:
-    """Return "status 2" or "signal 9"."""
-    return "no status" if status is None else f"status {status}" if status >= 0 else f"signal {-status}"
+    """Return "status 2" or "SIGKILL"."""
+    return "no status" if status is None else ending(status, "status ", "")
 
 
 def time_left(queue: QueueView) -> str:

@@ -8,6 +8,7 @@ from __future__ import annotations
 import re
 
 from omcore.common.text import clean
+from omcore.language.signals import ending
 from omcore.types import JobOutput
 
 MOST_LINES = 20_000
@@ -48,6 +49,10 @@ class Printed:
         """Return all lines, unfinished ones last."""
         return self._whole + [part for line in self._partial if line for part in _plain(line)]
 
+    def how_ended(self) -> str:
+        """Return the job's failure, to follow the word "ended"; "" if there was none."""
+        return f" {ending(self.status, 'with status ')}" if self.status else ""
+
     def last_line(self) -> str:
         """Return the last informative line of output, skipping blank lines and hints such as "Try --help"."""
         return next((line for line in reversed(self.lines()) if line.strip() and not line.startswith("Try ")), "")
@@ -56,8 +61,3 @@ class Printed:
 def _plain(line: bytes) -> list[str]:
     text = _CONTROL.sub("", line.decode(errors="replace")).rstrip("\r").rpartition("\r")[2].expandtabs()
     return [clean(text[at : at + LONGEST], 4 * LONGEST) for at in range(0, len(text) or 1, LONGEST)]
-
-
-def ending(status: int | None) -> str:
-    """Return how a job ended, to follow the word "ended"."""
-    return "" if not status else f" with status {status}" if status > 0 else f" by signal {-status}"

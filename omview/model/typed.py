@@ -4,13 +4,15 @@ from __future__ import annotations
 
 import re
 import shlex
-import signal
 from datetime import datetime, timedelta
 
 from omcore.errors import UsageError
+from omcore.language import units
+from omcore.language.signals import parse_signal
 
 TIMES = "For example 03:00, 3am, yesterday 22:15, 2026-11-20 14:00, or 90m, 2h, 3d ago."
-_AGO_S = {"m": 60, "min": 60, "h": 3600, "d": 86400}
+_AGO_UNITS = {unit: size for unit, size in units.SECONDS.items() if unit}  # a bare number is a time of day
+_MOST_AGO_S = 10_000 * units.SECONDS["d"]
 _TIME = re.compile(r"(?:(yesterday|\d{4}-\d\d-\d\d) +)?(\d\d?)(?:[:.]?(\d\d))? *(?:([ap])\.?m\.?)?")
 _QUOTED = re.compile(r"""\\.|'[^']*'|"((?:\\.|[^"\\])*)\"""")
 _FOR_A_SHELL = re.compile(r"[|&;<>()$`*?\[{]|(?:^|\s)[~#]|^\s*(?:\w+=|(?:!|\.|cd|time|exec|source|exit|ulimit)\s)")
@@ -19,8 +21,9 @@ _FOR_A_SHELL = re.compile(r"[|&;<>()$`*?\[{]|(?:^|\s)[~#]|^\s*(?:\w+=|(?:!|\.|cd
 def moment(text: str, now: float) -> float:
     """Parse a past time into Unix seconds. A time of day means its most recent occurrence."""
     text = text.lower()
-    if ago := re.fullmatch(r"-?(\d{1,4}) *(m|min|h|d)(?: ago)?", text):
-        return now - int(ago[1]) * _AGO_S[ago[2]]
+    ago_s = units.parse(text.removeprefix("-").removesuffix(" ago"), _AGO_UNITS)
+    if ago_s is not None and ago_s < _MOST_AGO_S:
+        return now - ago_s
     found = _TIME.fullmatch(text)
     if found is None or (found[4] and int(found[2]) > 12):
         raise UsageError("That is not a time.", TIMES)
@@ -46,18 +49,10 @@ def niceness(text: str) -> int:
     return int(text)
 
 
-def signal_name(number: int) -> str:
-    """Return the name of any signal, such as SIGTERM or SIGRTMIN+3."""
-    if signal.SIGRTMIN < number < signal.SIGRTMAX:
-        return f"SIGRTMIN+{number - signal.SIGRTMIN}"
-    return signal.Signals(number).name
-
-
 def signal_number(text: str) -> int:
     """Return the signal written as winch, SIGWINCH, RTMIN+3 or 28."""
-    for number in map(int, signal.valid_signals()):
-        if text == str(number) or f"SIG{text.upper().removeprefix('SIG')}" == signal_name(number):
-            return number
+    if number := parse_signal(text):
+        return number
     raise UsageError("There is no such signal.", "kill -l lists them.")
 
 

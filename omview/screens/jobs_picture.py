@@ -105,7 +105,7 @@ def draw_details(sheet: Sheet, job: JobView, view: ClusterView, failed: Sequence
 def _task_line(task: TaskView, digits: int, width: int) -> Ink:
     ink = [
         (f"task {task.number:<{digits}}  ", "text"),
-        (f"{status_words(task.status):<11}", "bad"),
+        (f"{status_words(task.status):<10} ", "bad"),
         (f"{fmt.pad(fmt.cut_middle(task.node, 8), 8)} {fmt.age(task.took_s):>8}  ", "muted"),
     ]
     return [*ink, (fmt.cut_middle(task.note or task.command, width - sum(fmt.cells(text) for text, _ in ink)), "muted")]

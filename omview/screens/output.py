@@ -17,7 +17,7 @@ from omview import format as fmt
 from omview.dialogs.base import Dialog
 from omview.dialogs.text_input import END, draw_keys
 from omview.model.cluster import live_jobs, node_name
-from omview.model.output import Printed, ending
+from omview.model.output import Printed
 from omview.model.processes import next_hit
 from omview.widgets.canvas import Canvas
 from omview.widgets.sheet import Sheet
@@ -182,7 +182,7 @@ class OutputDialog(Dialog[JobView | None]):
     def _draw_frame(self, sheet: Sheet, place: str) -> None:
         job, state = self._live_job(), ""
         if self._printed.ended:
-            state = "ended" + ending(self._printed.status)
+            state = "ended" + self._printed.how_ended()
         elif job is not None and self.om.view is not None:
             state = f"{job.state_word} on {node_name(self.om.view, job.node)}"
         spec = "bad" if self._printed.status else "muted"

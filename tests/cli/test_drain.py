@@ -89,7 +89,7 @@ def test_what_became_of_the_jobs_when_the_machine_went_down(client: FakeClient, 
     assert omview("drain", "birch", "--last", "--dry-run").code == 2
 
 
-@pytest.mark.parametrize("word", ["soon", "-5", "0", "9d", "5 m", "nan"])
+@pytest.mark.parametrize("word", ["soon", "-5", "0", "9d", "5 x", "nan"])
 def test_a_deadline_that_is_none_is_refused(client: FakeClient, omview: Omview, word: str) -> None:
     said = omview("drain", "birch", f"--deadline={word}")
     assert (said.code, client.told) == (2, [])

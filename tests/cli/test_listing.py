@@ -8,9 +8,10 @@ from collections.abc import AsyncIterator
 
 import pytest
 
+from omcore.language.signals import ending
 from omcore.types import AlertView, Gauges, GpuView, JobId, PastAlert, ProcDelta, RuleView, replace
 from omview.cli import listing, output
-from omview.cli.listing import ending, gather_processes
+from omview.cli.listing import gather_processes
 from tests.cli.fake import OVER, WORKER, FakeClient, Omview, proc
 
 NODE_FIELDS = "name number state load cpu_percent mem_used_bytes mem_total_bytes cores age_s speed settings"

@@ -270,3 +270,8 @@ def test_a_move_does_not_print_why_the_one_before_ended(
     monkeypatch.setattr(client, "migrate", watched)
     said = omview("migrate", "worker", "home")
     assert (said.code, said.err) == (0, "")
+
+
+def test_kill_takes_real_time_signals_by_name(client: FakeClient, omview: Omview) -> None:
+    for words in (("-s", "RTMIN+3"), ("-rtmin+3",)):
+        assert omview("kill", *words, "worker").out == "sent SIGRTMIN+3 to worker\n"

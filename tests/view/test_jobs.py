@@ -79,7 +79,7 @@ def test_moves_of_the_queue_are_explained(by, words):
 @pytest.mark.parametrize("size", [(80, 24), (200, 55)])
 async def test_a_list_shows_its_progress_and_failed_tasks(size):
     async with running(demo.DemoClient(VIEW), "8", size=size) as (app, pilot):
-        await shows(app, pilot, "task 14  signal 9   birch")
+        await shows(app, pilot, "task 14  SIGKILL    birch")
         for words in ("1 Cluster", "8 Jobs", "212/500 done", "25 min left", "atlas lacks 1 core", "2 cores and 4 GiB"):
             assert words in text(app)
 
