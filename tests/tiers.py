@@ -1,4 +1,4 @@
-"""Chooses which cases of a test run in `make test`; see "Test tiers" in docs/architecture.md."""
+"""Chooses which cases of a test run in `make test`; see "Test tiers" in docs/testing.md."""
 
 import pytest
 

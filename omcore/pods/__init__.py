@@ -1,1 +1,5 @@
-"""The container around each job: the shim runs inside it, and the engine controls it from outside."""
+"""The container around each job: the shim runs inside it, and the engine controls it from outside.
+
+A pod has private PID and mount namespaces, and a user namespace unless its owner is root.  Its first process, the shim,
+holds the job's pipes or terminal and collects the exit status.  It outlives the engine, which finds it by its socket.
+"""
