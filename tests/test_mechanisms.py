@@ -61,14 +61,13 @@ def test_control_groups_are_located_in_one_module() -> None:
 
 
 def test_kcmp_is_called_in_one_module() -> None:
-    assert_only_in(r'KCMP|"x86_64": 312', "omcore/host/linux/kcmp.py", "omcore/host/linux/syscalls.py")
+    assert_only_in(r'KCMP|"x86_64": 312', "omcore/host/linux/kcmp.py")
 
 
 def test_the_count_of_a_write_at_an_offset_is_not_ignored() -> None:
     """A full disk cuts a write short without an error; `omcore.common.writing.write_all` handles that."""
     assert_only_in(
         r"\n +os\.(pwritev?|sendfile|copy_file_range)\(",
-        "omcore/jobs/store.py",  # preallocates
         "omcore/pods/shim/namespaces.py",  # a single byte
         "omcore/pods/shim/processes.py",  # a process's memory
         "omcore/pods/shim/ahead/skipping.py",  # a process's memory

@@ -41,7 +41,7 @@ FRONT_END_MAY = tuple(
     for name in """__version__ client config errors language requests setup types cluster.protocol scheduling.sim
     common.audit common.paths common.remedies common.ssh common.startup common.stored common.text
     engine.agentless engine.allocation_engine engine.launch engine.replace_engine
-    host.linux host.processor host.users""".split()
+    common.exit_status host.linux host.processor host.users""".split()
 )
 BANNED_MODULES = {"pickle", "marshal", "shelve", "dill", "cloudpickle"}
 BANNED_CALLS = {"eval", "exec", "recv_pyobj", "send_pyobj", "system", "popen", "getoutput", "getstatusoutput"}
@@ -158,6 +158,17 @@ def test_the_files_of_proc_have_one_parser() -> None:
     }
     reads = re.compile(r'(?:open|Path)\(f?"/proc/[^"]+/(?:stat|status|maps|smaps|mountinfo|fdinfo/[^"]+)"')
     assert [path for path in TREES if path not in may and reads.search((ROOT / path).read_text())] == []
+
+
+def test_user_and_group_ids_are_changed_in_one_place() -> None:
+    changes = re.compile(r"set(?:e|re|res|fs)?[ug]id|(?:set|init)groups")
+    names = {
+        (path, node.attr if isinstance(node, ast.Attribute) else node.name)
+        for path, tree in TREES.items()
+        for node in ast.walk(tree)
+        if isinstance(node, (ast.Attribute, ast.alias))
+    }
+    assert {path for path, name in names if changes.fullmatch(name)} == {"omcore/common/credentials.py"}
 
 
 def test_possessive_groups_are_atomic() -> None:

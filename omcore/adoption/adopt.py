@@ -39,6 +39,7 @@ from omcore.cluster.protocol.requests import Migrate
 from omcore.common import faults
 from omcore.common.text import clean
 from omcore.errors import CheckpointFailed, NotMovable, OmError, PodError, Refused, UsageError
+from omcore.host.forking.client import STANDALONE
 from omcore.host.linux import freezer
 from omcore.host.linux.proc import TICKS_PER_S
 from omcore.host.linux.user_name import user_name
@@ -55,7 +56,6 @@ from omcore.moves.driver.preflight import Preflight, PreflightResult
 from omcore.moves.preflight.obstacles import first_obstacle
 from omcore.moves.preflight.surroundings import Surroundings, machine_spaces
 from omcore.moves.state_machine.records import FIRST, first_record
-from omcore.pods.control.spawn import STANDALONE
 from omcore.pods.shim.carried import interrupted_calls
 from omcore.types import Account, Check, Files, JobId, JobWishes, MovePlan, MoveResult, NodeId, replace
 

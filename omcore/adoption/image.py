@@ -12,7 +12,6 @@ from random import Random
 
 from omcore.host.criu import COMMON, Criu
 from omcore.host.linux import procfs
-from omcore.host.linux.proc import visible_pids
 from omcore.host.linux.process_numbers import LOWEST, choose_first, limit
 from omcore.moves.preflight.surroundings import End, Surroundings
 from omcore.pods.shim import criu_images, outsider, processes
@@ -64,7 +63,7 @@ def finish(
         carried = CarriedState(standing.pid, frozen=True)
         carried.collect(found, waits, settings.usual())
         carried.fix_images(directory, found)
-        last = choose_first(visible_pids(), (LOWEST, limit()), Random())  # the next ones here are for others
+        last = choose_first(procfs.pids(), (LOWEST, limit()), Random())  # the next ones here are for others
         own = {"last": last, "papers": credentials, "relay": relay_state(standing), "processor": history}
         return carried.save(directory, found, clock, own)
     finally:

@@ -15,7 +15,7 @@ from omcore.common.file_server import bounded
 from omcore.engine.runtime.context import Context
 from omcore.errors import OmError, UsageError
 from omcore.host.criu import Criu
-from omcore.host.linux.proc import visible_pids
+from omcore.host.linux import procfs
 from omcore.host.linux.process_numbers import choose_first, limit, share
 from omcore.host.sensors.host import HostSensor
 from omcore.host.users.permissions import Permissions
@@ -205,7 +205,7 @@ class Jobs(JobContext):
         numbers = sorted(cluster.numbers)
         ours = share(numbers.index(cluster.me.number), len(numbers), limit())
         roots = [pod.inner_root for held in self.held.values() for pod in held.pods.values()]
-        taken = (*visible_pids(), *roots, *self._recent_first_pids)
+        taken = (*procfs.pids(), *roots, *self._recent_first_pids)
         self._recent_first_pids.append(choose_first(taken, ours, Random()))
         return self._recent_first_pids[-1]
 

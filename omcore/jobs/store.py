@@ -23,6 +23,7 @@ from omcore.common import stored
 from omcore.common.file_server import bounded, deferred
 from omcore.common.paths import is_tmpfs
 from omcore.common.stored import replace_file
+from omcore.common.writing import write_all
 from omcore.errors import RemoteProtocolError
 from omcore.jobs.held_file import HeldFile
 from omcore.jobs.info import About
@@ -116,7 +117,7 @@ class JournalFile:
         fresh = not path.exists()
         self.file = HeldFile(path)
         if fresh:
-            os.pwrite(self.file.fd, bytes(FILE_BYTES), 0)
+            write_all(self.file.fd, bytes(FILE_BYTES), 0)
             os.fsync(self.file.fd)
             sync_path(path.parent)
         self.journal: Journal | None = None

@@ -8,6 +8,7 @@ from pathlib import Path
 
 import click
 
+from omcore.common.exit_status import end_like
 from omcore.engine.allocation_engine import check_machine
 from omcore.errors import Refused, UsageError
 from omcore.types import CheckpointPolicy, RunSpec, replace
@@ -18,7 +19,6 @@ from omview.batch.temporary import Temporary, choose_tmpdir
 from omview.cli.saved import as_is_option, libraries_option, put_back_option
 from omview.cli.sizes import seconds
 from omview.terminal import descriptors
-from omview.terminal.attach import end_like
 from omview.terminal.caller import fill_standard_fds, make_spec
 
 ACTIVE = ("PENDING", "RUNNING", "SUSPENDED", "COMPLETING", "CONFIGURING", "REQUEUED")

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import os
 import shlex
+import sys
 from collections.abc import Mapping, Sequence
 
 import click
 
+from omcore.common.exit_status import end_like
 from omcore.setup.lab import DEFAULT_NAME, HostStatus, LabStatus, all_labs
 from omcore.setup.lab import down as end_lab
 from omcore.setup.lab import status as lab_status
@@ -110,12 +112,14 @@ def exec_(name: str, node: str, command: tuple[str, ...]) -> None:
     Signals, exit status and death by a signal are the command's own. The host's CPU share limits its engine and
     its jobs only: to load a host, start a job there (omview run).
     """
-    from omcore.setup.lab.enter import end_like, enter
+    from omcore.setup.lab.enter import enter
 
     words = command[1:] if command[0] == "--" else command
     if not words:
         raise click.UsageError("There is no command after --.")
-    end_like(enter(name, node, words))
+    code = enter(name, node, words)
+    sys.stdout.flush()
+    os._exit(end_like(code))
 
 
 @lab.command()

@@ -13,6 +13,7 @@ import click
 
 from omcore.client import SocketClient, connect
 from omcore.cluster.protocol import requests
+from omcore.common.exit_status import end_like
 from omcore.common.text import clean, lines_of
 from omcore.engine.launch import connect_or_start
 from omcore.errors import CommandNotFound, EngineUnreachable, ProtocolError, Refused, UsageError
@@ -26,7 +27,7 @@ from omview.cli.run_each import MOST_AT_ONCE, read_commands, run_each
 from omview.cli.run_queue import connect_to_queue, submit, without_pipes
 from omview.cli.sizes import seconds, size
 from omview.terminal import courier, descriptors
-from omview.terminal.attach import Attachment, end_like
+from omview.terminal.attach import Attachment
 from omview.terminal.caller import Caller, fill_standard_fds, held_back_by, make_spec, window_size
 from omview.terminal.delivery import DIFFERS, Deliveries
 

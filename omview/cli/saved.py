@@ -12,13 +12,14 @@ import click
 
 from omcore.client import Client, SocketClient, connect
 from omcore.cluster.protocol.requests import Resume, ResumeFile, Save, Suspend
+from omcore.common.exit_status import end_like
 from omcore.common.text import clean, mib
 from omcore.engine.launch import connect_or_start
 from omcore.errors import Refused, UsageError
 from omcore.types import ClusterView, JobView, SavedView
 from omview.cli.connect import view_with, with_client
 from omview.cli.find import find_job, node_name
-from omview.terminal.attach import Attachment, end_like
+from omview.terminal.attach import Attachment
 from omview.terminal.caller import fill_standard_fds
 from omview.terminal.resumed import attach_request, input_missing, skip_input
 

@@ -17,7 +17,6 @@ GROUPS: tuple[GroupBy, ...] = ("person", "node", "origin")
 IDLE_S = 3600.0
 """A session counts as idle after this many seconds."""
 MOST_HOPS = 16
-CONSOLE = "console"
 UNKNOWN = "?"
 
 

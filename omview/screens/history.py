@@ -40,7 +40,6 @@ BESIDE = 120  # minimum width for showing programs and events side by side
 Form = Callable[[float | None], str]
 LEFT = 15
 RIGHT = 20
-FEW = 8  # nodes that get strips of several rows
 
 
 def _hottest(known: list[PastSeries], room: int) -> list[PastSeries]:

@@ -444,20 +444,3 @@ class Attachment:
     def _say(self, text: str, routine: bool = False) -> None:
         ending = "\r\n" if self._raw is not None else "\n"
         self._deliveries.say(f"omview: {text}{ending}".encode(errors="replace"), routine)
-
-
-def end_like(status: int) -> int:
-    """End like the job: return its exit code, or die of its signal, because shells tell the two apart."""
-    if status >= 0:
-        return status
-    import resource
-
-    with contextlib.suppress(ValueError, OSError):
-        resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
-    number = -status
-    with contextlib.suppress(OSError, ValueError):
-        if number not in (signal.SIGKILL, signal.SIGSTOP):
-            signal.signal(number, signal.SIG_DFL)
-            signal.pthread_sigmask(signal.SIG_UNBLOCK, {number})
-        os.kill(os.getpid(), number)
-    return 128 + number

@@ -20,7 +20,7 @@ import msgspec
 from omcore.cluster.protocol.pieces import MOST_DESCRIPTORS
 from omcore.common.text import clean
 from omcore.errors import UsageError
-from omcore.host.linux import procfs, syscalls
+from omcore.host.linux import kcmp, procfs
 from omcore.types import Descriptor, RunSpec, replace
 from omview.terminal.caller import is_shell
 
@@ -205,7 +205,7 @@ def _same(fd: int, other: int) -> bool:
     if not os.path.samestat(found, os.fstat(other)):
         return False
     if stat.S_ISREG(found.st_mode):
-        return syscalls.same_file(os.getpid(), fd, os.getpid(), other)
+        return kcmp.same_file(os.getpid(), fd, os.getpid(), other)
     if stat.S_ISCHR(found.st_mode) and not os.isatty(fd):
         return False
     access, its = (fcntl.fcntl(one, fcntl.F_GETFL) & os.O_ACCMODE for one in (fd, other))

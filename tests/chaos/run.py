@@ -434,7 +434,7 @@ class Run:
     async def _kill_criu(self, host: Host) -> None:
         self._may_lose_pages(host)
         if host is self.host("source"):
-            self.legal.add("status -5")  # it was just putting its code into the job: `shim/dump.py`
+            self.legal.add("status -5")  # it was just putting its code into the job: `shim/lifecycle/freezer.py`
         deadline = time.monotonic() + 2
         watch = self.lab.watch()
         while time.monotonic() < deadline:

@@ -7,10 +7,10 @@ from pathlib import Path
 
 import pytest
 
+from omcore.common.listen import listen_first
 from omcore.config import Config, move_ports, open_ports, parse_config
 from omcore.errors import ConfigError
 from omcore.host.linux.firewall import PORTS, firewall_here, numbers, opening
-from omcore.moves.transfer.listen import listen_first
 
 
 @pytest.mark.parametrize(

@@ -7,6 +7,7 @@ import pytest
 
 from omcore.checkpoints.recovery import changes
 from omcore.common.writing import write_all
+from omcore.jobs.store import JournalFile
 
 
 @pytest.mark.parametrize(("offset", "content"), [(None, b"abcdefg"), (2, b"\0\0abcdefg")])
@@ -35,3 +36,8 @@ def nearly_full_disk(monkeypatch):
 def test_a_checkpoint_image_that_does_not_fit_is_an_error(tmp_path, nearly_full_disk):
     with pytest.raises(OSError, match="No space"):
         changes.assemble(changes.Plan([("0.img", 20)], 0, 1, [0]), [bytes(20)], tmp_path, 20)
+
+
+def test_a_journal_that_cannot_be_preallocated_is_an_error(tmp_path, nearly_full_disk):
+    with pytest.raises(OSError, match="No space"):
+        JournalFile(tmp_path / "journal")

@@ -14,9 +14,10 @@ from pathlib import Path
 import omview.cli.run  # noqa: F401  loaded once, for all forks
 from omcore.client import connect
 from omcore.common import faults
+from omcore.common.exit_status import end_like
 from omcore.setup import lab
 from omcore.setup.lab.cluster import ENGINE_LOG, engine_socket, host_environment
-from omcore.setup.lab.enter import _join, end_like
+from omcore.setup.lab.enter import _join
 from omcore.setup.lab.power import power_off
 from omcore.types import NodeState
 from omview.cli.root import run_cli
@@ -34,7 +35,9 @@ def fork(function):
         return pid
     try:
         signal.signal(signal.SIGTERM, signal.SIG_DFL)
-        end_like(function() or 0)
+        status = function() or 0
+        sys.stdout.flush()
+        os._exit(end_like(status))
     except SystemExit as end:
         os._exit(end.code or 0)
     except BaseException:

@@ -23,7 +23,8 @@ import pytest
 
 import omcore
 from omcore.errors import LabError
-from omcore.host.linux.proc import TICKS_PER_S, stat, visible_pids
+from omcore.host.linux import procfs
+from omcore.host.linux.proc import TICKS_PER_S, stat
 from omcore.setup import lab
 from omcore.setup.lab import LabStatus, cgroups, record
 
@@ -120,7 +121,7 @@ class Traces:
 def all_namespaces(born_until: float) -> set[str]:
     """Those of processes that began until then (seconds since boot): numbers that are free are soon used again."""
     found = set()
-    for pid in visible_pids():
+    for pid in procfs.pids():
         one = stat(pid)
         if one is not None and one.start / TICKS_PER_S <= born_until:
             with suppress(OSError):

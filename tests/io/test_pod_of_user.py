@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from omcore.host.linux import namespaces as ns
+from omcore.setup.lab import namespaces as ns
 from omcore.types import Account
 from tests.io.podkit import CRIU
 from tests.io.userkit import HomeOfUser

@@ -9,10 +9,9 @@ from __future__ import annotations
 import contextlib
 import os
 import time
-from collections.abc import Iterator
 from pathlib import Path
 
-from omcore.common.libc import libc
+from omcore.common.credentials import FileUser
 from omcore.errors import CheckpointFailed
 from omcore.host.linux import cgroups, procfs
 from omcore.host.linux.proc import tree
@@ -196,7 +195,7 @@ def _give(place: Path, uid: int) -> None:
     outer = _outer(place)
     with _as_owner(outer):
         outer.chmod(0o775)
-    with _as(uid):
+    with FileUser(uid):
         place.mkdir(exist_ok=True)
         place.chmod(0o775)
         for name in ("cgroup.procs", "cgroup.freeze"):
@@ -212,19 +211,9 @@ def _outside(place: Path) -> Path:
     return _outer(place).parent
 
 
-@contextlib.contextmanager
-def _as(uid: int) -> Iterator[None]:
-    """Access files as another user with root's group, in this thread only: cgroups check file ownership."""
-    libc.setfsuid(uid)
-    try:
-        yield
-    finally:
-        libc.setfsuid(os.geteuid())
-
-
 def _as_owner(path: Path) -> contextlib.AbstractContextManager[None]:
     """Act as the owner of a cgroup: where systemd has delegated one to a user, only that user may change it."""
-    return _as(path.stat().st_uid)
+    return FileUser(path.stat().st_uid)
 
 
 def scatter(place: Path, back: tuple[tuple[int, str], ...]) -> None:

@@ -91,11 +91,6 @@ def stat(pid: int) -> Stat | None:
     return parse_stat(data) if data else None
 
 
-def visible_pids() -> list[int]:
-    """Return the PIDs of all processes visible in /proc."""
-    return [int(name) for name in os.listdir("/proc") if name.isdigit()]
-
-
 def owner(pid: int) -> str:
     """Return the name of a process's owner, or the UID if it has no name; "" if the process is gone."""
     try:

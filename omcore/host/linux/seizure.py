@@ -10,7 +10,7 @@ import os
 import struct
 import time
 
-from omcore.common.libc import libc
+from omcore.common.credentials import EffectiveUser, FileUser
 from omcore.host.linux import procfs
 from omcore.host.linux.ptrace import (
     ALL_SIGNALS,
@@ -218,11 +218,8 @@ class Seizure:
 
 def open_as(uid: int, path: str, flags: int) -> int:
     """Open a file as `uid` while keeping the ptrace capability: a restricted service may deny root access."""
-    libc.setfsuid(uid)
-    try:
+    with FileUser(uid):
         return os.open(path, flags | os.O_CLOEXEC)
-    finally:
-        libc.setfsuid(os.geteuid())
 
 
 def _has_ended(pid: int) -> bool:
@@ -233,11 +230,8 @@ def _has_ended(pid: int) -> bool:
 
 def _kill(pid: int, number: int, uid: int) -> None:
     """Send a signal as the process's owner: a restricted service may not allow root to send it."""
-    ours = os.geteuid()
     try:
-        os.seteuid(uid)
-        os.kill(pid, number)
+        with EffectiveUser(uid):
+            os.kill(pid, number)
     except ProcessLookupError:
         return
-    finally:
-        os.seteuid(ours)

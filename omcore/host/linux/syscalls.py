@@ -51,7 +51,6 @@ _AF_INET, _SOCK_DGRAM_CLOEXEC = 2, 2 | 0o2000000
 _SIOCSIFFLAGS, _IFF_UP = 0x8914, 1
 _ITIMERSPEC, _SECOND, _TFD_IOC_SET_TICKS = struct.Struct("4q"), 10**9, 0x40085400
 _AF_UNIX, _SOCK_STREAM = 1, 1
-_KCMP = {"x86_64": 312, "aarch64": 272}
 _IOPRIO = {"x86_64": (251, 252), "aarch64": (30, 31)}  # ioprio_set, ioprio_get
 SIGNALS_OF_LIBC = (32, 33)
 """The C library refuses to read or set these, but its posix_spawn() leaves them ignored."""
@@ -201,12 +200,6 @@ def pass_on(*capabilities: int) -> None:
         checked(_prctl(_PR_CAP_AMBIENT, _PR_CAP_AMBIENT_RAISE, cap), "ambient capability")
 
 
-def files_as(uid: int, gid: int) -> None:
-    """Set the UID and GID with which this thread creates and opens files."""
-    libc.setfsgid(gid)
-    libc.setfsuid(uid)
-
-
 def become_subreaper() -> None:
     """Make orphaned descendants become children of this process instead of PID 1."""
     checked(_prctl(_PR_SET_CHILD_SUBREAPER, 1))
@@ -343,11 +336,6 @@ def listen_at(path: str) -> int:
 def disconnect(fd: int) -> None:
     """Reset a TCP socket to the unconnected state."""
     checked(libc.connect(fd, bytes(16), 16), "connect")
-
-
-def same_file(one: int, fd: int, other: int, its: int) -> bool:
-    """Return whether two descriptors share one open file description; False if kcmp() fails."""
-    return bool(libc.syscall(_KCMP[os.uname().machine], one, other, 0, fd, its) == 0)
 
 
 def has_mseal() -> bool:

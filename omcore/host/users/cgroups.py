@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import os
 
+from omcore.common.credentials import EffectiveUser
 from omcore.host.linux import cgroups
 
 LEAF = "omview-jobs"
@@ -88,16 +89,15 @@ def enter(groups: list[str], uid: int) -> None:
             continue
         procs_file = f"{place}/cgroup.procs"
         # The service's root may not write what is a user's, as a delegated group is.  Its owner lets root's group in.
-        os.seteuid(os.stat(procs_file if os.path.isdir(place) else os.path.dirname(place)).st_uid)
-        mask = os.umask(0o022)
-        try:
-            os.makedirs(place, exist_ok=True)
-            if os.geteuid():
-                os.chown(procs_file, -1, os.getegid())
-                os.chmod(procs_file, 0o664)
-        finally:
-            os.umask(mask)
-            os.seteuid(0)
+        with EffectiveUser(os.stat(procs_file if os.path.isdir(place) else os.path.dirname(place)).st_uid):
+            mask = os.umask(0o022)
+            try:
+                os.makedirs(place, exist_ok=True)
+                if os.geteuid():
+                    os.chown(procs_file, -1, os.getegid())
+                    os.chmod(procs_file, 0o664)
+            finally:
+                os.umask(mask)
         with open(procs_file, "w", encoding="ascii") as file:
             file.write("0")
 

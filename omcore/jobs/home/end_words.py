@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-import signal
-
+from omcore.language.signals import signal_name
 from omcore.moves.state_machine.home_end import ITS_NODE
 from omcore.moves.state_machine.records import End, How
 from omcore.types import SAVED_STATUS
@@ -26,11 +25,3 @@ def ending(end: End) -> str:
     if end.status < 0:
         return f"ended by {signal_name(-end.status)}"
     return f"ended with status {end.status}" if end.status else "ended well"
-
-
-def signal_name(signum: int) -> str:
-    """Return the name of a signal."""
-    try:
-        return signal.Signals(signum).name
-    except ValueError:
-        return f"signal {signum}"

@@ -8,13 +8,13 @@ from typing import Any, Protocol
 
 from omcore.cluster.protocol import requests
 from omcore.errors import Refused, RemoteProtocolError, UsageError
-from omcore.jobs.home.end_words import signal_name
 from omcore.jobs.home.stream_files import MOST_SIGNALS
 from omcore.jobs.home_networks import HomeNetworks
 from omcore.jobs.job_settings import JobSettings
 from omcore.jobs.ownership import check_holder, check_owner
 from omcore.jobs.registry import Jobs
 from omcore.language import ports
+from omcore.language.signals import signal_name
 from omcore.moves.driver.migrate import Migrator
 from omcore.moves.driver.resolve import Resolver
 from omcore.moves.driver.takeover import ANYWAY, Takeovers

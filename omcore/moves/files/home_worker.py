@@ -31,6 +31,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
+from omcore.common.listen import listen_first
 from omcore.host.linux import syscalls
 from omcore.moves.files.home_channel import GONE, HELLO, OFFSET, TO_GUEST, TO_HOME, Broken, SealedConnection, Session
 
@@ -173,16 +174,10 @@ class Server:
 
 def serve(task: dict[str, Any]) -> None:
     """Listen, print the port, and serve home's files."""
-    host, any_port = task["listen"]
-    family = socket.AF_INET6 if ":" in host else socket.AF_INET
-    for port in (*task.get("ports", ()), any_port):  # like `transfer/listen.py`, which is unavailable here
-        try:
-            listener = socket.create_server((host, port), family=family, backlog=CALLERS)
-            break
-        except OSError as error:
-            failure = error.strerror or str(error)
-    else:
-        print(json.dumps({"failed": failure}), flush=True)
+    try:
+        listener = listen_first(task["listen"][0], task.get("ports", ()), CALLERS)
+    except OSError as error:
+        print(json.dumps({"failed": error.strerror or str(error)}), flush=True)
         return
     hatch = socket.create_server(task["hatch"], family=socket.AF_UNIX)
     print(json.dumps({"port": listener.getsockname()[1]}), flush=True)

@@ -15,7 +15,7 @@ import msgspec
 
 from omcore.errors import Refused
 from omcore.host.linux import procfs
-from omcore.host.linux.proc import tree, visible_pids
+from omcore.host.linux.proc import tree
 from omcore.host.users import cgroups
 from omcore.moves.preflight.needs import Needs
 from omcore.pods.shim.caches import image as network_paths
@@ -95,7 +95,7 @@ def measure(question: Question) -> Measured:
 def files_of(question: Question) -> tuple[tuple[str, ...], Iterable[Entry]]:
     """Return the scratch paths that other programs use, and the entries that would move with the job.  Blocking."""
     pids = tree(question.pid)
-    beside = set(visible_pids()).difference(pids, *map(tree, question.parts))
+    beside = set(procfs.pids()).difference(pids, *map(tree, question.parts))
     root = f"/proc/{question.pid}/root"
     closed = [path for place in PLACES if place not in question.apart for path in closed_to_us(root, place)]
     others = (*sorted(used_by(beside) | tmpdirs_of(beside)), *closed[:MOST_CLOSED])[:MOST_OTHERS]

@@ -13,7 +13,7 @@ import secrets
 import socket
 
 from omcore.cluster.protocol.messages import MOST_PARTS
-from omcore.host.linux import syscalls
+from omcore.common.credentials import FileUser
 from omcore.jobs.registry import Jobs
 from omcore.moves.parts.call_lines import CallLines
 from omcore.moves.parts.tunnel import Tunnels
@@ -126,8 +126,7 @@ def _listen(pid: int, account: Account | None, name: str) -> socket.socket:
         place = os.open(f"/proc/{pid}/root{os.path.dirname(name)}", os.O_PATH | os.O_DIRECTORY | os.O_NOFOLLOW)
         stack.callback(os.close, place)
         if account is not None:
-            syscalls.files_as(account.uid, account.gid)
-            stack.callback(syscalls.files_as, os.geteuid(), os.getegid())
+            stack.enter_context(FileUser(account.uid, account.gid))
         path = f"/proc/self/fd/{place}/{os.path.basename(name)}"
         with contextlib.suppress(FileNotFoundError):
             os.unlink(path)

@@ -10,7 +10,7 @@ import re
 from collections.abc import Collection, Iterable, Iterator, Mapping
 
 from omcore.host.linux import procfs
-from omcore.host.linux.proc import lock_rows, visible_pids
+from omcore.host.linux.proc import lock_rows
 from omcore.moves.preflight.job_facts import Held
 
 _KINDS = ("FLOCK", "OFDLCK", "LEASE")
@@ -33,7 +33,7 @@ def _without_descriptor(mapped: Collection[str], pids: Collection[int]) -> Itera
     for lock in sorted(locks.keys() - _by_descriptors(pids if locks else ())):
         # The kernel names the process that took the lock, which may have exited; for an OFDLCK it names none.
         taker = locks[lock]
-        if taker in pids or not (taker in (everybody := visible_pids()) or lock in _by_descriptors(everybody)):
+        if taker in pids or not (taker in (everybody := procfs.pids()) or lock in _by_descriptors(everybody)):
             yield lock[1]
 
 

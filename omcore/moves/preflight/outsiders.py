@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator, Mapping
 from typing import NamedTuple
 
 from omcore.host.linux import procfs
-from omcore.host.linux.proc import lock_rows, tree, visible_pids
+from omcore.host.linux.proc import lock_rows, tree
 from omcore.pods.shim import pipe_ends
 from omcore.pods.shim.processes import borrow
 
@@ -81,7 +81,7 @@ def _lacks_other_end(holders: list[_Holder]) -> bool:
 
 
 def _holders(wanted: Callable[[str], bool], root: int) -> Iterator[_Holder]:
-    for pid, fd, link in procfs.descriptors(visible_pids()):
+    for pid, fd, link in procfs.descriptors(procfs.pids()):
         if wanted(link):
             with contextlib.suppress(OSError, KeyError):  # it was closed
                 in_pod = os.readlink(f"/proc/{pid}/ns/pid") == os.readlink(f"/proc/{root}/ns/pid")

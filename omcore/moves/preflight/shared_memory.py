@@ -10,7 +10,7 @@ import os
 from collections.abc import Container, Iterator, Mapping
 from typing import NamedTuple
 
-from omcore.host.linux.proc import visible_pids
+from omcore.host.linux import procfs
 
 _SYSV = b"/SYSV"
 Key = tuple[str, str]
@@ -36,7 +36,7 @@ def find_sharers(shared: Mapping[Key, Shared], own: Container[int]) -> Iterator[
     only if they were given access.
     """
     wanted = {f" {device_inode} ".encode(): None for _, device_inode in shared}
-    for pid in visible_pids():
+    for pid in procfs.pids():
         if pid in own:
             continue
         try:

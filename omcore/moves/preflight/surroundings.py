@@ -19,7 +19,7 @@ from functools import cache
 import msgspec
 
 from omcore.host.linux import procfs
-from omcore.host.linux.proc import Stat, children, read_bytes, stat, tree, visible_pids
+from omcore.host.linux.proc import Stat, children, read_bytes, stat, tree
 from omcore.moves.preflight import process_state, script_logs, shared_files
 from omcore.moves.preflight.file_positions import Position, SharedPosition, is_carried, is_shared, position
 from omcore.pods.shim.carried.memory import first_code
@@ -334,7 +334,7 @@ def _has_other_end(path: str, reads: bool) -> bool:
 
 def neighbours(pid: int, part: bool) -> list[int]:
     """Return the processes that `pid` may share resources with: its job's for a `part`, otherwise all but ours."""
-    return _in_pod(pid) if part else [one for one in visible_pids() if one != os.getpid()]
+    return _in_pod(pid) if part else [one for one in procfs.pids() if one != os.getpid()]
 
 
 def _in_pod(pid: int, skip: tuple[int, ...] = ()) -> list[int]:

@@ -15,8 +15,8 @@ import socket
 import time
 from typing import Any
 
+from omcore.common.listen import listen_first
 from omcore.moves.transfer.frames import HEADER, HELLO, STREAM, TAG, TO_DEST, Frames, TransferError, Unanswered
-from omcore.moves.transfer.listen import listen_first
 from omcore.moves.transfer.reports import Say
 
 Lines = queue.SimpleQueue[dict[str, Any]]

@@ -8,12 +8,12 @@ import socket
 
 from omcore.cluster.keys.tokens import join_address, split_address
 from omcore.cluster.protocol.messages import CallBack, CallForDoor, Nothing
+from omcore.common.listen import listen_first
 from omcore.config import move_ports
 from omcore.engine.runtime.context import Context
 from omcore.engine.runtime.handlers import Handlers
 from omcore.errors import PeerUnreachable, Refused
 from omcore.moves.transfer.callers import caller_with
-from omcore.moves.transfer.listen import listen_first
 from omcore.moves.transfer.workers import ForkServer
 from omcore.types import JobId, NodeId
 

@@ -18,8 +18,7 @@ from omcore.cluster.protocol import frames
 from omcore.common import remedies
 from omcore.errors import OmError, PodError
 from omcore.host.criu import Criu
-from omcore.host.forking.client import STANDALONE as STANDALONE
-from omcore.host.forking.client import ForkClient
+from omcore.host.forking.client import STANDALONE, ForkClient
 from omcore.host.linux import procfs
 from omcore.host.users.helper import Helper
 from omcore.moves.files.home_mount import prefix_of, root_of

@@ -22,13 +22,13 @@ from functools import partial
 import msgspec
 
 from omcore.common.credentials import become
+from omcore.common.listen import listen_first
 from omcore.errors import Refused
 from omcore.host.linux import syscalls
 from omcore.host.users import cgroups
 from omcore.language.ports import clash
 from omcore.moves.transfer.callers import Tasks, accept_each
 from omcore.moves.transfer.fork_server import warm_up
-from omcore.moves.transfer.listen import listen_first
 from omcore.pods.home_network import connection, orders
 from omcore.pods.home_network.carrier import Carrier
 from omcore.pods.home_network.gateway import Gateway

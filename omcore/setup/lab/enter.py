@@ -10,14 +10,13 @@ who looks at a host, or types into a job there, is not slowed down with it.
 from __future__ import annotations
 
 import os
-import resource
 import signal
 import sys
 from collections.abc import Sequence
 from contextlib import suppress
 
 from omcore.errors import LabError
-from omcore.host.linux import namespaces as ns
+from omcore.host.linux import syscalls
 from omcore.host.linux.procfs import start_of
 from omcore.setup.lab.cluster import host_environment
 from omcore.setup.lab.host import go_to
@@ -26,12 +25,12 @@ from omcore.setup.lab.plumbing import leave
 from omcore.setup.lab.record import HostStatus, LabStatus
 
 _KINDS = (
-    ("net", ns.CLONE_NEWNET),
-    ("uts", ns.CLONE_NEWUTS),
-    ("ipc", ns.CLONE_NEWIPC),
-    ("pid", ns.CLONE_NEWPID),
-    ("time", ns.CLONE_NEWTIME),
-    ("mnt", ns.CLONE_NEWNS),
+    ("net", syscalls.CLONE_NEWNET),
+    ("uts", syscalls.CLONE_NEWUTS),
+    ("ipc", syscalls.CLONE_NEWIPC),
+    ("pid", syscalls.CLONE_NEWPID),
+    ("time", syscalls.CLONE_NEWTIME),
+    ("mnt", syscalls.CLONE_NEWNS),
 )
 _PASSED_ON = {
     signal.SIGINT,
@@ -85,34 +84,20 @@ def enter(name: str, node: str, command: Sequence[str]) -> int:
         signal.pthread_sigmask(signal.SIG_SETMASK, mask)
 
 
-def end_like(code: int) -> None:
-    """End this process as the command ended: with its exit code, or by its signal. Does not return."""
-    sys.stdout.flush()
-    if code < 0:
-        with suppress(OSError, ValueError):
-            resource.setrlimit(resource.RLIMIT_CORE, (0, 0))  # the core, if any, is the command's
-        if -code not in (signal.SIGKILL, signal.SIGSTOP):
-            signal.signal(-code, signal.SIG_DFL)
-            signal.pthread_sigmask(signal.SIG_UNBLOCK, {-code})
-        os.kill(os.getpid(), -code)
-        code = 128 - code  # not reached, since the signal kills us
-    os._exit(code)
-
-
 def _join(lab: LabStatus, host: HostStatus) -> None:
     """Enter all namespaces of a host; the PID namespace counts for our children."""
     ns_fds: list[tuple[int, int]] = []
     try:
         if lab.rootless:
-            ns_fds.append((os.open(f"/proc/{lab.holder}/ns/user", os.O_RDONLY), ns.CLONE_NEWUSER))
+            ns_fds.append((os.open(f"/proc/{lab.holder}/ns/user", os.O_RDONLY), syscalls.CLONE_NEWUSER))
         for kind, flag in _KINDS:
             ns_fds.append((os.open(f"/proc/{host.pid}/ns/{kind}", os.O_RDONLY), flag))
         if lab.rootless:
-            ns_fds.append((os.open(f"/proc/{host.pid}/ns/user", os.O_RDONLY), ns.CLONE_NEWUSER))
+            ns_fds.append((os.open(f"/proc/{host.pid}/ns/user", os.O_RDONLY), syscalls.CLONE_NEWUSER))
         if not host.pid or start_of(host.pid) != host.started:
             raise LabError(f"{host.name} is gone", f"omview lab down --name {lab.name}, and up again")
         for fd, flag in ns_fds:
-            ns.setns(fd, flag)
+            syscalls.enter_namespace(fd, flag)
     except OSError as error:
         raise LabError(
             f"{host.name} cannot be entered: {error.strerror}", "run this as the user who started the lab"

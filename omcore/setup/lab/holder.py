@@ -15,9 +15,9 @@ from pathlib import Path
 from typing import NoReturn
 
 from omcore.errors import LabError, OmError
-from omcore.host.linux import namespaces as ns
 from omcore.host.linux import syscalls
 from omcore.setup.lab import cgroups, host, record
+from omcore.setup.lab import namespaces as ns
 from omcore.setup.lab.cluster import Plan, host_name, host_uptime_s, provision_states
 from omcore.setup.lab.plumbing import ended_children, leave, receive, report, run_ip
 from omcore.setup.lab.record import LabStatus

@@ -12,9 +12,9 @@ from typing import NoReturn
 
 from omcore.common.paths import find_paths
 from omcore.errors import OmError
-from omcore.host.linux import namespaces as ns
 from omcore.host.linux import syscalls
 from omcore.setup.lab import cached_view
+from omcore.setup.lab import namespaces as ns
 from omcore.setup.lab.cluster import (
     COVERED,
     ENGINE_LOG,

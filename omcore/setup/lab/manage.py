@@ -21,7 +21,7 @@ import msgspec
 import omcore
 from omcore.common import remedies
 from omcore.errors import LabError
-from omcore.host.linux import namespaces as ns
+from omcore.setup.lab import namespaces as ns
 from omcore.setup.lab import record
 from omcore.setup.lab.cluster import (
     COVERED,

@@ -17,7 +17,7 @@ import select
 import stat
 import termios
 
-from omcore.host.linux import epoll, procfs, syscalls
+from omcore.host.linux import epoll, kcmp, procfs, syscalls
 from omcore.host.linux.epoll import Entry
 from omcore.pods.shim import criu_images, processes
 from omcore.pods.shim.carried import in_child
@@ -41,7 +41,7 @@ def find(pids: Iterable[int]) -> list[tuple[int, int]]:
     """Return the PID and descriptor of each epoll set that these processes hold, each set once."""
     found: list[tuple[int, int]] = []
     for pid, fd, target in procfs.descriptors(pids):
-        if target == epoll.LINK and not any(syscalls.same_file(pid, fd, *other) for other in found):
+        if target == epoll.LINK and not any(kcmp.same_file(pid, fd, *other) for other in found):
             found.append((pid, fd))
     return found
 
@@ -60,7 +60,7 @@ def look(pids: list[int], images: int, running: Callable[[], Iterable[int]]) -> 
         moved = [entry.fd for entry in found if entry.fd != entry.number]
         for entry in found:
             kinds = _QUIET * (entry.data in quiet)
-            if any(syscalls.same_file(pid, entry.fd, pid, other) for other in moved):
+            if any(kcmp.same_file(pid, entry.fd, pid, other) for other in moved):
                 kinds |= _RENUMBERED * (_link(pid, entry.fd) != _SIGNALS)  # it would report the adder's signals
             if kinds or entry.spent:
                 rows.append(
@@ -93,7 +93,7 @@ def _quiet(pid: int, fd: int, found: list[Entry], running: Callable[[], Iterable
         return {}
     if any(entry.events & epoll.EXCLUSIVE and _link(pid, entry.fd) == _SIGNALS for entry in found):
         return {}
-    if any(syscalls.same_file(pid, fd, *other) for other in find(running())):
+    if any(kcmp.same_file(pid, fd, *other) for other in find(running())):
         return {}
 
     def waiting() -> list[int]:
@@ -161,7 +161,7 @@ def _renumber(borrowed: _Set, rows: list[Row]) -> None:
     pid = borrowed.pid
     wanted = [Entry(row[2], row[4], row[5], fd=row[3]) for row in rows if row[6] & _RENUMBERED]
     for entry in borrowed.entries() if wanted else ():
-        if any(syscalls.same_file(pid, entry.fd, pid, one.fd) for one in wanted):
+        if any(kcmp.same_file(pid, entry.fd, pid, one.fd) for one in wanted):
             borrowed.control(epoll.DELETE, entry)
     for entry in wanted:
         borrowed.control(epoll.ADD, entry)

@@ -8,21 +8,8 @@ import os
 from omcore.common import remedies
 from omcore.host.linux import procfs, syscalls
 
-CLONE_NEWTIME = 0x00000080
-CLONE_NEWNS = 0x00020000
-CLONE_NEWUTS = 0x04000000
-CLONE_NEWIPC = 0x08000000
-CLONE_NEWUSER = 0x10000000
-CLONE_NEWPID = 0x20000000
-CLONE_NEWNET = 0x40000000
-
 _CAP_NET_ADMIN = 12
 _CAP_SYS_ADMIN = 21
-
-
-def setns(fd: int, flags: int) -> None:
-    """Join the namespace behind `fd`, which must be of the kind `flags`. Raises OSError."""
-    syscalls.enter_namespace(fd, flags)
 
 
 def shift_uptime(seconds: int) -> bool:
