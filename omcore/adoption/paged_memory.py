@@ -34,7 +34,7 @@ def obstacles(standing: Surroundings) -> Iterator[Check]:
     with contextlib.suppress(OSError):  # the shim looks again
         job = workers.job_of(standing.pid) if fresh else []
         for pid, text in regions.obstacles(fresh, job):
-            yield Check(False, True, "shared_memory", clean(f"{procfs.stat(pid).name} {pid} {text}", 300), _WHOLE)
+            yield Check.refusal("shared_memory", clean(f"{procfs.stat(pid).name} {pid} {text}", 300), _WHOLE)
             return
         mapped = (one for which, _, one in regions.mappings(job) if which in fresh)
         shared = {("", f"{one.device} {one.inode}"): Shared(one.path, read_only=False) for one in mapped}

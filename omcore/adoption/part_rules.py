@@ -29,43 +29,49 @@ def may_leave(standing: Surroundings, findings: Findings, arch: str) -> Iterator
     """Yield the reasons why this process or a descendant must stay with its job."""
     who = clean(f"{standing.name} {standing.pid}", 60)
     if arch not in MACHINES:
-        yield _no("arch", f"On {clean(arch, 20)} no deputy can be put in a program's place", "Move all of the job.")
+        yield Check.refusal(
+            "arch", f"On {clean(arch, 20)} no deputy can be put in a program's place", "Move all of the job."
+        )
     if standing.state in "Tt":
-        yield _no(STOPPED, f"{who} is stopped", "Resume it first: fg, or kill -CONT")
+        yield Check.refusal(STOPPED, f"{who} is stopped", "Resume it first: fg, or kill -CONT")
     if standing.bits32:
-        yield _no("bits32", f"{who} is a program of 32 bits, which a deputy cannot replace", "Move all of the job.")
+        yield Check.refusal(
+            "bits32", f"{who} is a program of 32 bits, which a deputy cannot replace", "Move all of the job."
+        )
     if standing.split_session:
         text = f"{who} has begun a session of its own, and has a child that is still in the job's"
-        yield _no("split_session", text, "Try again when that child has ended.")
+        yield Check.refusal("split_session", text, "Try again when that child has ended.")
     if standing.seccomp:
         text = f"{who} filters its system calls (seccomp), which may forbid what is needed"
-        yield _no("seccomp", text, "Move all of the job.")
+        yield Check.refusal("seccomp", text, "Move all of the job.")
     if any(task.name == DEPUTY for task in findings.tasks):
         text = f"{who} has processes below it that run elsewhere"
-        yield _no("parts_away", text, "Move all of the job, or wait until they have ended.")
+        yield Check.refusal("parts_away", text, "Move all of the job, or wait until they have ended.")
     for held in findings.sharers[:1]:
         text = f"{who} shares memory with {clean(held.owner, 40)}: {clean(held.thing, 80)}"
-        yield _no("shared_memory", text, "Move all of the job." if standing.may_share_memory else SHARE_OR_STAY)
+        yield Check.refusal(
+            "shared_memory", text, "Move all of the job." if standing.may_share_memory else SHARE_OR_STAY
+        )
     for held in findings.locks[:1]:
         text = f"{clean(held.owner, 40)} holds a lock on {clean(held.thing, 120)}"
-        yield _no("lock", text, "Try again when it has released it.")
+        yield Check.refusal("lock", text, "Try again when it has released it.")
     for sock in [one for one in findings.sockets if one.sort == "unix/dgram" and one.local][:1]:
         text = f"{clean(sock.owner, 40)} receives messages at {clean(sock.local, 120)}, which its job could not reach"
-        yield _no("socket_named", text, "Move all of the job.")
+        yield Check.refusal("socket_named", text, "Move all of the job.")
     if standing.jobserver and not standing.worker and _may_hold_tokens(findings):
         text = f"{who} may hold tokens of make's jobserver, which the rest of its job would miss"
-        yield _no("jobserver", text, "Move the programs that it runs instead; balancing does.")
+        yield Check.refusal("jobserver", text, "Move the programs that it runs instead; balancing does.")
     for file in [one for one in standing.scratch_shared if not (standing.worker and is_forwarded(one.path))][:1]:
         text = f"{who} and {clean(file.owner, 60)} both have {clean(file.path, 120)} open, of which it would get a copy"
-        yield _no("scratch_shared", text, _OWN_FILE)
+        yield Check.refusal("scratch_shared", text, _OWN_FILE)
     for file in standing.network_shared[:1]:
         both = f"{who} and {clean(file.owner, 60)} both have {clean(file.path, 120)} open"
-        yield _no(
+        yield Check.refusal(
             "network_shared", f"{both}, and over the network one could miss or overwrite the other's data", _OWN_FILE
         )
     if standing.network_log:
         text = f"{who} may append to {clean(standing.network_log, 120)}, and over the network that loses others' lines"
-        yield _no(UNKNOWN, text, _OWN_LOG)
+        yield Check.refusal(UNKNOWN, text, _OWN_LOG)
     yield from _terminal(standing, who)
     yield from _descriptors(standing, who)
 
@@ -90,11 +96,13 @@ def shares_input(standing: Surroundings) -> bool:
 def _terminal(standing: Surroundings, who: str) -> Iterator[Check]:
     """Yield terminal obstacles: a deputy forwards lines, but cannot change the mode or the foreground group."""
     if standing.makes_terminal:
-        yield _no("terminal", f"{who} has made a terminal of its own", "Move all of the job.")
+        yield Check.refusal("terminal", f"{who} has made a terminal of its own", "Move all of the job.")
     elif standing.takes_keys:
-        yield _no("keys", f"{who} reads single keys from its job's terminal", _OWN_INPUT)
+        yield Check.refusal("keys", f"{who} reads single keys from its job's terminal", _OWN_INPUT)
     elif standing.tty_group != standing.group and standing.tty_group in standing.pids:
-        yield _no("terminal", f"{who} has given its terminal to a process below it", "Move that process instead.")
+        yield Check.refusal(
+            "terminal", f"{who} has given its terminal to a process below it", "Move that process instead."
+        )
 
 
 def _may_hold_tokens(findings: Findings) -> bool:
@@ -108,31 +116,27 @@ def _descriptors(standing: Surroundings, who: str) -> Iterator[Check]:
     for fd, end in enumerate(standing.ends):
         if end.kind == "other":
             text = f"Descriptor {fd} of {who} is {clean(end.path, 80)}, which a deputy cannot forward"
-            yield _no("stdio", text, "Use its own terminal, a pipe, a file or /dev/null.")
+            yield Check.refusal("stdio", text, "Use its own terminal, a pipe, a file or /dev/null.")
     for turns in standing.turns:
         what = "read" if turns.reads else "write into"
         text = f"{who} and {clean(turns.owner, 60)} {what} {clean(turns.path, 120)} in turns, from one position"
-        yield _no("file_turns", text, _OWN_INPUT if turns.reads else _OWN_FILE)
+        yield Check.refusal("file_turns", text, _OWN_INPUT if turns.reads else _OWN_FILE)
     for path in standing.terminals[:1]:
         text = f"{who} has a terminal open that is not its own: {clean(path, 60)}"
-        yield _no("terminal", text, _TOGETHER)
+        yield Check.refusal("terminal", text, _TOGETHER)
     for path, other in standing.fifos[:1]:
         text = f"{who} is connected with {clean(other, 60)} by the named pipe {clean(path, 120)}"
-        yield _no("fifo", text, _TOGETHER)
+        yield Check.refusal("fifo", text, _TOGETHER)
     if standing.named_pipe and not standing.fifos:
         text = f"{who} has the named pipe {clean(standing.named_pipe, 120)} open, by which its job could not reach it"
-        yield _no("fifo", text, "Move all of the job.")
+        yield Check.refusal("fifo", text, "Move all of the job.")
     if standing.worker and not standing.for_files:
         return
     for inode in standing.both:
-        yield _no("pipe", f"{who} holds both ends of the pipe at its standard streams ({inode})", _TOGETHER)
+        yield Check.refusal("pipe", f"{who} holds both ends of the pipe at its standard streams ({inode})", _TOGETHER)
     for inode in _outside_pipes(standing)[:1]:
         holders = standing.outside[inode]
         far = next((held for held in holders if held.reads), holders[0])  # whoever reads is the one in the way
         other = clean(f"{far.name} {far.pid}", 60)
         place = clean(standing.places.get(inode, who), 80)
-        yield _no("pipe_outside", f"{place} is a pipe to {other}", _TOGETHER)
-
-
-def _no(code: str, text: str, hint: str) -> Check:
-    return Check(False, True, code, text, hint)
+        yield Check.refusal("pipe_outside", f"{place} is a pipe to {other}", _TOGETHER)

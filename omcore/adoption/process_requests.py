@@ -46,7 +46,7 @@ class ProcessRequests:
             await self._permissions.may(caller.actor, ProcessAction.ADOPT, key.pid, key.start)
             checks = look.checks
         except (Refused, UsageError) as error:
-            checks = (Check(False, True, "unreadable", error.text.rstrip("."), error.hint),)
+            checks = (Check.refusal("unreadable", error.text.rstrip("."), error.hint),)
         return MovePlan(JobId(""), key.node, 0, (), checks, pid=key.pid)
 
     async def _adopt(self, caller: Caller, request: requests.Adopt) -> object:

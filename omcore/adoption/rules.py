@@ -47,37 +47,39 @@ def guard(standing: Surroundings, adopter: Adopter, container: bool = False) -> 
     """Yield the reasons why a process must not be touched.  `container` allows members of a container."""
     pid = standing.pid
     who = clean(f"{standing.name} {pid}", 60)
-    yield from (Check(False, True, code, text, hint) for code, text, hint in _engine_obstacles(adopter))
+    yield from (Check.refusal(code, text, hint) for code, text, hint in _engine_obstacles(adopter))
     if pid == 1:
-        yield _no(
+        yield Check.refusal(
             "init", "Process 1 is the machine's own first process: it never moves", "Name a program that runs on it."
         )
         return
     if standing.kernel:
-        yield _no("kernel", f"{who} is a thread of the kernel", "Name an ordinary process.")
+        yield Check.refusal("kernel", f"{who} is a thread of the kernel", "Name an ordinary process.")
         return
     if not standing.alive:
-        yield _no("gone", f"There is no process {pid}", "PIDs are those of this machine.")
+        yield Check.refusal("gone", f"There is no process {pid}", "PIDs are those of this machine.")
         return
     if standing.session == pid and standing.tty:
         text = f"{who} leads the session of its terminal, as a login shell does: the whole login would move with it"
-        yield _no("session_leader", text, "Name a program that was started in it.")
+        yield Check.refusal("session_leader", text, "Name a program that was started in it.")
     yield from _infrastructure(standing, adopter, who)
     if standing.session == 0:
-        yield _no("session", f"{who} belongs to a session that this engine cannot see", _AS_JOB)
+        yield Check.refusal("session", f"{who} belongs to a session that this engine cannot see", _AS_JOB)
     if standing.foreign:
         kinds = ", ".join(standing.foreign)
         text = f"{who} is in namespaces of its own ({kinds}), as members of a container and jobs of others are"
-        yield _no("container", text, "Adopt it with an engine inside that container.")
+        yield Check.refusal("container", text, "Adopt it with an engine inside that container.")
     elif standing.apart:
         kinds = ", ".join(standing.apart)
         text = f"This engine is kept apart from the machine's programs (namespaces: {kinds}), so it cannot save {who}"
-        yield _no("apart", text, "omview service install rewrites its unit; no Protect... or Private... may be in it.")
+        yield Check.refusal(
+            "apart", text, "omview service install rewrites its unit; no Protect... or Private... may be in it."
+        )
     elif not container and _contained(standing.group_path) and standing.group_path != adopter.group_path:
         text = f"{who} belongs to a container ({clean(standing.group_path, 80)})"
-        yield _no("container", text, "To adopt it anyway: omview migrate --container")
+        yield Check.refusal("container", text, "To adopt it anyway: omview migrate --container")
     if standing.unreadable:
-        yield _no("unreadable", f"{who} may not be read", "Ask as a user who may read its memory.")
+        yield Check.refusal("unreadable", f"{who} may not be read", "Ask as a user who may read its memory.")
     yield from _owner(standing, adopter, who)
 
 
@@ -86,13 +88,13 @@ def _owner(standing: Surroundings, adopter: Adopter, who: str) -> Iterator[Check
     owner = standing.uids[0] if standing.uids else adopter.uid
     if others := [uid for uid in standing.users if uid != owner]:
         text = f"{who} is {_user(owner)}'s and has processes with the rights of {_user(others[0])}"
-        yield _no("other_user", text, "Wait until they have ended, or name a program without them.")
+        yield Check.refusal("other_user", text, "Wait until they have ended, or name a program without them.")
     elif not adopter.system and owner != adopter.uid:
         text = f"{who} is a program of {_user(owner)}, and this engine is that of {_user(adopter.uid)}"
-        yield _no("other_user", text, "The engine of all users adopts it: omview serve --system")
+        yield Check.refusal("other_user", text, "The engine of all users adopts it: omview serve --system")
     if not adopter.has_deputy:
         text = f"{_user(owner)} cannot run Python here, which the deputy needs"
-        yield _no("no_python", text, "Install the system package python3.")
+        yield Check.refusal("no_python", text, "Install the system package python3.")
 
 
 def _engine_obstacles(adopter: Adopter) -> Iterator[tuple[str, str, str]]:
@@ -114,15 +116,17 @@ def _infrastructure(standing: Surroundings, adopter: Adopter, who: str) -> Itera
     """Refuse omview's own processes, the caller's ancestors and the SSH server."""
     if adopter.pid in standing.pids:
         what = "is this engine" if standing.pid == adopter.pid else "has this engine below it"
-        yield _no("engine", f"{who} {what}", "It cannot move itself.")
+        yield Check.refusal("engine", f"{who} {what}", "It cannot move itself.")
     elif adopter.asker in standing.pids:
-        yield _no("asker", f"{who} includes this omview command", "Ask from another terminal.")
+        yield Check.refusal("asker", f"{who} includes this omview command", "Ask from another terminal.")
     elif standing.ppid == adopter.pid:
-        yield _no("engine", f"{who} works for this engine", "Name another process.")
+        yield Check.refusal("engine", f"{who} works for this engine", "Name another process.")
     elif standing.name in _OURS or _is_omview(standing.command):
-        yield _no("engine", f"{who} belongs to omview", "Jobs are moved by their names: omview jobs")
+        yield Check.refusal("engine", f"{who} belongs to omview", "Jobs are moved by their names: omview jobs")
     elif standing.name in _SSHD or os.path.basename(standing.exe) in _SSHD:
-        yield _no("sshd", f"{who} is the SSH server: users are logged in through it", "Name a program they started.")
+        yield Check.refusal(
+            "sshd", f"{who} is the SSH server: users are logged in through it", "Name a program they started."
+        )
 
 
 def _is_omview(command: tuple[str, ...]) -> bool:
@@ -143,26 +147,30 @@ def replaceable(standing: Surroundings, findings: Findings) -> Iterator[Check]:
     """Yield what prevents a deputy from replacing the process, or two copies from existing briefly."""
     who = clean(f"{standing.name} {standing.pid}", 60)
     if standing.state in "Tt":
-        yield _no("stopped", f"{who} is stopped", "Resume it first: fg, or kill -CONT")
+        yield Check.refusal("stopped", f"{who} is stopped", "Resume it first: fg, or kill -CONT")
     if standing.bits32:
-        yield _no("bits32", f"{who} is a program of 32 bits, which a deputy cannot replace", _AS_JOB)
+        yield Check.refusal("bits32", f"{who} is a program of 32 bits, which a deputy cannot replace", _AS_JOB)
     if standing.low_code:
-        yield _no("low_code", f"{who} has a file mapped as code below its program, where CRIU would write", _AS_JOB)
+        yield Check.refusal(
+            "low_code", f"{who} has a file mapped as code below its program, where CRIU would write", _AS_JOB
+        )
     if standing.seccomp:
-        yield _no("seccomp", f"{who} filters its system calls (seccomp), which may forbid what is needed", _AS_JOB)
+        yield Check.refusal(
+            "seccomp", f"{who} filters its system calls (seccomp), which may forbid what is needed", _AS_JOB
+        )
     for name, value in standing.limits:
         if value < LEAST_MEMORY:
             text = f"{who} has a limit of {value >> 20} MiB ({name}), under which no deputy could start"
-            yield _no("limit", text, "Raise it: prlimit")
+            yield Check.refusal("limit", text, "Raise it: prlimit")
     yield from _stdio(standing, who)
     for lock in findings.locks[:1]:
         text = f"{clean(lock.owner, 40)} holds a lock on {clean(lock.thing, 120)}: adoption waits for its release"
-        yield Check(False, False, LOCKED, text, "If it never releases it: " + _as_job())
+        yield Check.warning(LOCKED, text, "If it never releases it: " + _as_job())
     yield from _sockets(findings)
     inside = [file.path for file in findings.files if not file.deleted]
     for path in (*inside, *findings.directories, *(mapped.path for mapped in findings.mapped)):
         if path.startswith(_PRIVATE):
-            yield _no("run_private", f"It uses {clean(path, 120)}, and /run is private to each job", _AS_JOB)
+            yield Check.refusal("run_private", f"It uses {clean(path, 120)}, and /run is private to each job", _AS_JOB)
             break
 
 
@@ -171,12 +179,12 @@ def _sockets(findings: Findings) -> Iterator[Check]:
     for sock in findings.sockets:
         if sock.kind in ("raw", "packet") or (sock.kind == "unix" and sock.local):
             text = f"{clean(sock.owner, 40)} has a {sock.kind} socket ({clean(sock.local or 'no address yet', 60)})"
-            yield _no("socket", f"{text}, which its copy cannot share", "Have it closed, or " + _as_job())
+            yield Check.refusal("socket", f"{text}, which its copy cannot share", "Have it closed, or " + _as_job())
             break
     served = next((sock for sock in findings.sockets if sock.kind == "tcp" and sock.port), None)
     if served is not None:
         text = f"{clean(served.owner, 40)} serves port {served.port}: connections may be refused briefly"
-        yield Check(False, False, "port", text, "Clients can reconnect.", loss=True)
+        yield Check.warning("port", text, "Clients can reconnect.", loss=True)
 
 
 def _as_job() -> str:
@@ -188,30 +196,30 @@ def _stdio(standing: Surroundings, who: str) -> Iterator[Check]:
     for fd, end in enumerate(standing.ends):
         if end.kind == "other":
             text = f"Its standard {names[fd]} is {clean(end.path, 80)}, which a deputy cannot forward"
-            yield _no("stdio", text, "Use its own terminal, a pipe, a file or /dev/null.")
+            yield Check.refusal("stdio", text, "Use its own terminal, a pipe, a file or /dev/null.")
         elif end.kind == "file":
             text = f"Its standard {names[fd]} is the file {clean(end.path, 120)}: another node uses its own file"
-            yield Check(False, False, "stdio_file", text, "To keep this file, use --files home.", loss=True)
+            yield Check.warning("stdio_file", text, "To keep this file, use --files home.", loss=True)
     yield from _turns(standing, who)
     for path in standing.terminals[:1]:
         text = f"{who} has a terminal open that is not its own: {clean(path, 60)}"
-        yield _no("terminal", text, "Have it closed, or " + _as_job())
+        yield Check.refusal("terminal", text, "Have it closed, or " + _as_job())
     for path, other in standing.fifos[:1]:
         text = f"{who} is connected with {clean(other, 60)} by the named pipe {clean(path, 120)}"
-        yield _no("fifo", text, "Name the program that both belong to, or " + _as_job())
+        yield Check.refusal("fifo", text, "Name the program that both belong to, or " + _as_job())
     carried = {standing.ends[fd].inode for fd in standing.pipe_fds}
     for inode in standing.both:
-        yield _no("pipe", f"{who} holds both ends of the pipe at its standard streams ({inode})", _AS_JOB)
+        yield Check.refusal("pipe", f"{who} holds both ends of the pipe at its standard streams ({inode})", _AS_JOB)
     for inode, holders in standing.outside.items():
         other = clean(f"{holders[0].name} {holders[0].pid}", 60)
         if inode not in carried:
             text = f"{who} is connected with {other} by a pipe that is not one of its standard streams"
-            yield _no("pipe_outside", text, _AS_JOB)
+            yield Check.refusal("pipe_outside", text, _AS_JOB)
             break
     reader = next((h for h in standing.outside.get(standing.ends[0].inode, ()) if h.reads), None)
     if standing.ends[0].kind == "pipe" and reader is not None:
         text = f"{clean(f'{reader.name} {reader.pid}', 60)} reads from the same pipe as {who}"
-        yield _no("input_shared", text, "A deputy would consume the input of both.")
+        yield Check.refusal("input_shared", text, "A deputy would consume the input of both.")
 
 
 def _turns(standing: Surroundings, who: str) -> Iterator[Check]:
@@ -220,14 +228,10 @@ def _turns(standing: Surroundings, who: str) -> Iterator[Check]:
         path, other = clean(turns.path, 120), clean(turns.owner, 60)
         if turns.reads:
             text = f"{who} and {other} read {path} in turns: from now on each reads all of the rest"
-            yield Check(False, False, "input_turns", text, "Give it an input of its own: < /dev/null", loss=True)
+            yield Check.warning("input_turns", text, "Give it an input of its own: < /dev/null", loss=True)
         else:
             text = f"{who} and {other} write into {path} in turns: one would overwrite what the other writes"
-            yield _no("output_turns", text, "Have both append to it (>>), or " + _as_job())
-
-
-def _no(code: str, text: str, hint: str) -> Check:
-    return Check(False, True, code, text, hint)
+            yield Check.refusal("output_turns", text, "Have both append to it (>>), or " + _as_job())
 
 
 def _user(uid: int) -> str:

@@ -160,6 +160,21 @@ class Check(msgspec.Struct, frozen=True):
     hint: str = ""
     loss: bool = False  # it can move, but this does not come along
 
+    @staticmethod
+    def refusal(code: str, text: str, hint: str = "") -> Check:
+        """Return a check that prevents the move."""
+        return Check(False, True, code, text, hint)
+
+    @staticmethod
+    def warning(code: str, text: str, hint: str = "", loss: bool = False) -> Check:
+        """Return a check that the user should read, but that allows the move."""
+        return Check(False, False, code, text, hint, loss)
+
+    @staticmethod
+    def passed(code: str, text: str, hint: str = "") -> Check:
+        """Return a check that found no obstacle."""
+        return Check(True, False, code, text, hint)
+
 
 def verdict(checks: tuple[Check, ...]) -> Verdict:
     """Return the overall verdict for a list of checks."""

@@ -369,11 +369,11 @@ class MigrateDialog(Question[tuple[int, MoveChoice]]):
         if self.target is not None:
             checks += [check for check in self.target.checks if not check.ok]
             if why := self.target.ahead_why_not:
-                checks.append(Check(False, False, "ahead", f"Copy ahead is not expected to help: {why}"))
+                checks.append(Check.warning("ahead", f"Copy ahead is not expected to help: {why}"))
         fine = [check for check in plan.checks if check.ok]
         checks.sort(key=lambda check: (not check.fatal, check.code != "cpu_one_way"))
         if len(checks) + len(fine) > max(1, min(room, 5)) and len(fine) > 1:
-            fine = [Check(True, False, "fine", f"{len(fine)} of {len(fine) + len(checks)} checks passed.")]
+            fine = [Check.passed("fine", f"{len(fine)} of {len(fine) + len(checks)} checks passed.")]
         if self.target is not None:
             fine = [*(check for check in self.target.checks if check.ok), *fine]
         fits = sum(len(fmt.wrap(_words(check), width, 3)) for check in (*fine, *checks)) <= room

@@ -109,5 +109,5 @@ class Parcels:
 def _parcel(files: tuple[ShippedFile, ...], door: FilesDoor) -> Parcel:
     lacking = set(door.lacking)
     size = parcel_bytes(file for file in files if file.name in lacking)
-    along = Check(True, False, "files_along", f"{mib(size)} of files go along first, while it runs")
+    along = Check.passed("files_along", f"{mib(size)} of files go along first, while it runs")
     return Parcel(parcel_digest(files), size, checks=(*((along,) if size else ()), *door.checks))

@@ -118,9 +118,7 @@ class Migrator:
         ties = home.meta.ties
         lazy = ties.lazy if choice.lazy is None else choice.lazy
         if (unheard := home.hearing.view()) is not None:  # nobody there would answer
-            check = Check(
-                False, True, "lost", unheard.text, f"omview resolve {home.meta.name} {unheard.choices[0].word}"
-            )
+            check = Check.refusal("lost", unheard.text, f"omview resolve {home.meta.name} {unheard.choices[0].word}")
             return MovePlan(job, unheard.missing, 0, (), (check,), home.meta.name)
         tcp = checked_tcp(choice.tcp) if choice.tcp else ""
         examined = await with_looks(lambda: self._examine(home, tcp, lazy, sample=True))
@@ -151,13 +149,13 @@ class Migrator:
         """Yield the home's own objections to moving the job now."""
         name = home.meta.name
         if (locked := self._jobs.locker(home)) is not None:
-            yield Check(False, True, "locked", f"{locked} is locked", f"omview unlock {locked}")
+            yield Check.refusal("locked", f"{locked} is locked", f"omview unlock {locked}")
         if home.meta.request and home.meta.request.gpus:
-            yield Check(False, True, "gpus", *HAS_GPUS)
+            yield Check.refusal("gpus", *HAS_GPUS)
         if home.moving:
-            yield Check(False, True, "moving", f"{name} is moving already", "Wait until that move has ended.")
+            yield Check.refusal("moving", f"{name} is moving already", "Wait until that move has ended.")
         if self._is_lost(home.owner):
-            yield Check(False, True, "lost", f"{self._context.cluster.name(home.owner)} is lost", _WAIT_FOR_IT)
+            yield Check.refusal("lost", f"{self._context.cluster.name(home.owner)} is lost", _WAIT_FOR_IT)
 
     async def forecast_process(self, examined: Examined, whole: HomeJob | None = None) -> tuple[Forecast, ...]:
         """Forecast moves of a process that is not yet a job: a local one, or one in the job `whole`."""
@@ -229,9 +227,9 @@ class Migrator:
             except OmError as error:
                 reason, hint = error.text, error.hint
         if reason:
-            checks = (Check(False, True, code, reason, hint),)
+            checks = (Check.refusal(code, reason, hint),)
         elif lazy and files == "home" and not here:
-            checks = (Check(False, True, "lazy", *LAZY_AT_HOME), *checks)
+            checks = (Check.refusal("lazy", *LAZY_AT_HOME), *checks)
         fatal = next((check for check in checks if check.fatal), None)
         if fatal is not None:
             reason, hint = fatal.text, fatal.hint

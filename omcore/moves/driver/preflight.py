@@ -184,14 +184,14 @@ class Preflight:
         movable, checks = seen.movable, seen.checks
         if not version:
             text = f"there is no CRIU on {here}"
-            checks = (Check(False, True, "criu", text, "Run there: omview doctor --fix"), *checks)
+            checks = (Check.refusal("criu", text, "Run there: omview doctor --fix"), *checks)
             movable = Movable.FIX if movable in (Movable.YES, Movable.LOSS) else movable
         if seen.rss_bytes > (room := jobs.room() + jobs.host.swap_free()):
             text = (
                 f"Its image needs {seen.rss_bytes >> 20} MiB of memory here while it leaves, {room >> 20} MiB are free"
             )
             checks = (
-                Check(False, True, "no_memory", text, "End something here, or move a smaller job first."),
+                Check.refusal("no_memory", text, "End something here, or move a smaller job first."),
                 *checks,
             )
             movable = Movable.FIX if movable in (Movable.YES, Movable.LOSS) else movable
@@ -234,7 +234,7 @@ class Preflight:
         if question.lazy and looked.needs.rings:
             reason, hint = "it uses io_uring", "omview migrate --plain"
         if reason:
-            checks = (Check(False, True, "lazy", f"its memory cannot follow: {reason}", hint), *checks)
+            checks = (Check.refusal("lazy", f"its memory cannot follow: {reason}", hint), *checks)
         apart, found = self._jobs.records.files(job).apart, scratch.Measured()
         if question.since and not looked.needs.worker:  # a worker takes no files along
             about, owner = scratch.Question(held.root_pid(), apart, question.since), self._jobs.records.owner(job)
@@ -273,7 +273,7 @@ class Preflight:
             account = account_for(self._jobs, sender, Actor(needs.uid, needs.user))
             check_policy(self._jobs, question.files)
         except Refused as no:
-            check = Check(False, True, "user_refused", no.text.rstrip("."), no.hint)
+            check = Check.refusal("user_refused", no.text.rstrip("."), no.hint)
             return NeedsChecked((check,), self._jobs.room(), ())
         apart = await asyncio.to_thread(scratch.apart, question.places)
         if question.files == "home":
@@ -299,14 +299,12 @@ class Preflight:
     ) -> tuple[Check, ...]:
         reason, hint = freezer.why_not_fetch() if lazy else ("", "")
         if reason:
-            return (
-                Check(False, True, "lazy", f"A job cannot move lazily to {self._context.info.name}: {reason}", hint),
-            )
+            return (Check.refusal("lazy", f"A job cannot move lazily to {self._context.info.name}: {reason}", hint),)
         if address:
             reason, hint = self._jobs.addresses.why_not(address)
             if reason:
                 text = f"Its address {clean(address, 40)} cannot come along: {reason}"
-                return (Check(False, True, "own_address", text, hint),)
+                return (Check.refusal("own_address", text, hint),)
         criu = self._jobs.criu
         version = criu.version if criu else ()
         images = str(self._jobs.images)

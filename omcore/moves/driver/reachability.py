@@ -93,7 +93,7 @@ class Reachability:
     def _check(self, caller: NodeId, port: int) -> Check:
         context = self._context
         text = f"{context.cluster.name(caller)} does not get through to {context.info.name} at TCP port {port}"
-        return Check(False, True, "port_closed", text, self._context.cluster.opening(context.me))
+        return Check.refusal("port_closed", text, self._context.cluster.opening(context.me))
 
     async def dial(self, sender: NodeId, address: str) -> bool | None:
         """Return whether this node can connect to an address of `sender`; None if that cannot be tested."""
@@ -151,12 +151,12 @@ class Reachability:
                     caller, split_address(context.info.addresses[0])[1]
                 )  # it hears us, we do not hear it
             text = f"{name} does not answer"
-            return Check(False, False, "no_answer", text, f"If it is up: {self._context.cluster.opening(caller)}")
+            return Check.warning("no_answer", text, f"If it is up: {self._context.cluster.opening(caller)}")
         except (OmError, OSError) as error:
-            return Check(False, False, "not_tried", f"{name} did not try: {error}")
+            return Check.warning("not_tried", f"{name} did not try: {error}")
         if through is None:
-            return Check(True, False, "not_tried", f"{name} did not report a result")
+            return Check.passed("not_tried", f"{name} did not report a result")
         if back:
             text = f"{name} does not get through to {context.info.name}, so {context.info.name} does the dialling"
-            return Check(False, False, "one_way", text, context.cluster.opening(context.me))
-        return Check(True, False, "port_open", f"{name} gets through") if through else self._check(caller, port)
+            return Check.warning("one_way", text, context.cluster.opening(context.me))
+        return Check.passed("port_open", f"{name} gets through") if through else self._check(caller, port)

@@ -48,14 +48,14 @@ def mount_checks(criu: Criu | None) -> tuple[Check, ...]:
     checks = []
     if shutil.which("sshfs", path="/usr/local/bin:/usr/bin:/bin") is None:
         checks.append(
-            Check(False, True, "sshfs_missing", "There is no sshfs on this node", f"There, {remedies.install('sshfs')}")
+            Check.refusal("sshfs_missing", "There is no sshfs on this node", f"There, {remedies.install('sshfs')}")
         )
     if not os.access("/dev/fuse", os.R_OK | os.W_OK):
         text = "This node may not mount in user space: /dev/fuse is missing or not allowed"
-        checks.append(Check(False, True, "fuse_missing", text, "As root there: modprobe fuse"))
+        checks.append(Check.refusal("fuse_missing", text, "As root there: modprobe fuse"))
     if criu is not None and not prefix_of(criu):
         text = "The CRIU of this node is the system's, which is not seen from home's files"
-        checks.append(Check(False, True, "criu_system", text, "Run there: omview doctor --fix"))
+        checks.append(Check.refusal("criu_system", text, "Run there: omview doctor --fix"))
     return tuple(checks)
 
 

@@ -31,7 +31,7 @@ def find_lacking(needs: Needs) -> Lacking:
         if _is_written(file):
             if check is not None or not same_file(file):
                 text = f"{clean(file.path, 200)} is open for writing, and is not the same file here"
-                checks.append(Check(False, True, "file_written", text, _SHARE))
+                checks.append(Check.refusal("file_written", text, _SHARE))
         elif check is None:
             if _doubtful(file):
                 paths.append(file.path)

@@ -63,7 +63,7 @@ def losses(places: Places) -> Iterator[Check]:
     for path in places.covers:
         if os.access(path, os.W_OK, effective_ids=True):
             text = f"No new files can be made in {clean(path, 200)} there while its files are mounted in it"
-            yield Check(False, False, "directory_covered", text)
+            yield Check.warning("directory_covered", text)
 
 
 def _coverable(parent: str, name: str, working: Iterable[str]) -> str:

@@ -72,21 +72,21 @@ class Parts:
         """Return the check that currently prevents any process from leaving this job, or None."""
         name = whole.meta.name
         if (locked := self._jobs.locker(whole)) is not None:
-            return Check(False, True, "locked", f"{locked} is locked", f"omview unlock {locked}")
+            return Check.refusal("locked", f"{locked} is locked", f"omview unlock {locked}")
         if whole.moving:
-            return Check(False, True, "moving", f"{name} is moving already", "Wait until that move has ended.")
+            return Check.refusal("moving", f"{name} is moving already", "Wait until that move has ended.")
         if whole.meta.ties.own_net:
             text = f"{name} has a network of its own, which cannot be on two nodes"
-            return Check(False, True, "own_net", text, "Move all of the job.")
+            return Check.refusal("own_net", text, "Move all of the job.")
         if whole.meta.checkpoints:
             text = f"{name} has checkpoints, which hold its processes on one node only"
-            return Check(False, True, "checkpoints", text, "Move all of the job.")
+            return Check.refusal("checkpoints", text, "Move all of the job.")
         if len(self._jobs.parts_of(whole.id)) >= MOST_PARTS:
-            return Check(False, True, "parts", f"{name} has {MOST_PARTS} parts", "Wait until one has ended.")
+            return Check.refusal("parts", f"{name} has {MOST_PARTS} parts", "Wait until one has ended.")
         try:
             refuse_job(self._jobs, whole.meta.uid)
         except Refused as error:
-            return Check(False, True, "share", error.text.rstrip("."), error.hint)
+            return Check.refusal("share", error.text.rstrip("."), error.hint)
         return None
 
     def _live_everywhere(self, job: HomeJob) -> bool:

@@ -90,21 +90,21 @@ class PartRunner:
             raise UsageError(f"Process {pid} has ended.")
         checks = [*stood.checks, *self._preflight.answered(stood.seen).checks]
         if stood.standing.users != (account.uid if account else os.getuid(),):
-            checks.append(Check(False, True, "user", "it runs as another user than its job", "Move all of the job."))
+            checks.append(Check.refusal("user", "it runs as another user than its job", "Move all of the job."))
         if self._jobs.records.files(job).home:
             text = "its job works on home's files from another node"
-            checks.append(Check(False, True, "home_files", text, "Bring the job home first: omview migrate JOB home"))
+            checks.append(Check.refusal("home_files", text, "Bring the job home first: omview migrate JOB home"))
         if (history := history_of(question.history)) and history.lacking(history.last):
-            checks.append(Check(False, True, "traced_job", *TRACED_JOB))
+            checks.append(Check.refusal("traced_job", *TRACED_JOB))
         if stood.seen.needs.worker and not stood.standing.worker:
             text = "it belongs to a worker, or to a part that sees its job's /tmp live"
             hint = "Move all of that part. One that is started with OMVIEW_TMP=copy can have parts of its own."
-            checks.append(Check(False, True, "worker_holds", text, hint))
+            checks.append(Check.refusal("worker_holds", text, hint))
         if stood.standing.worker and not fuse.may_mount():  # a move that is rolled back may restore it here
             text = f"its calls must be forwarded to its job, which needs /dev/fuse on {self._context.info.name}"
-            checks.append(Check(False, True, "fuse_missing", text, NO_FUSE))
+            checks.append(Check.refusal("fuse_missing", text, NO_FUSE))
         if stood.standing.worker and history and history.hidden(history.last):
-            checks.append(Check(False, True, "traced_job", *TRACED_WORKER))
+            checks.append(Check.refusal("traced_job", *TRACED_WORKER))
         return replace(stood, checks=tuple(checks))
 
     async def _question(self, job: JobId, pid: int, workers: bool) -> Look:

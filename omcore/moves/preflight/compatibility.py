@@ -92,15 +92,15 @@ def compare(source: Machine, dest: Machine, use: ProcessorUse | None = None, laz
 def versions(arch: str, criu: tuple[int, ...], arch_here: str, criu_here: tuple[int, ...]) -> Iterator[Check]:
     """Check the processor architecture and the version of CRIU."""
     if arch != arch_here:
-        yield Check(
-            False, True, "arch", f"This node is {clean(arch_here, 32)}, the job runs on {clean(arch, 32)}", _ELSEWHERE
+        yield Check.refusal(
+            "arch", f"This node is {clean(arch_here, 32)}, the job runs on {clean(arch, 32)}", _ELSEWHERE
         )
     if not criu_here:
-        yield Check(False, True, "criu_missing", "There is no CRIU on this node", "Run here: omview doctor --fix")
+        yield Check.refusal("criu_missing", "There is no CRIU on this node", "Run here: omview doctor --fix")
     elif criu_here < criu or criu_here < MINIMUM:
         least = max(MINIMUM, criu)
         text = f"CRIU {dotted(criu_here)} here is older than {dotted(least)}, which is required"
-        yield Check(False, True, "criu_old", text, "Install the same version here.")
+        yield Check.refusal("criu_old", text, "Install the same version here.")
 
 
 FATAL_KERNEL = ("page_size", "no_clocks")
@@ -111,33 +111,33 @@ def _kernels(source: Machine, dest: Machine) -> Iterator[Check]:
     ours, theirs = dest.page_bytes, source.page_bytes
     if ours and theirs and ours != theirs:
         text = f"Memory comes in pages of {ours >> 10} KiB here, and of {theirs >> 10} KiB there"
-        yield Check(False, True, "page_size", text, "Boot the kernel with the same page size on both.")
+        yield Check.refusal("page_size", text, "Boot the kernel with the same page size on both.")
     if not dest.keeps_clocks:
         text = "The kernel here has no time namespaces: timers based on uptime would hang or fire early"
-        yield Check(False, True, "no_clocks", text, "Boot a kernel with CONFIG_TIME_NS.")
+        yield Check.refusal("no_clocks", text, "Boot a kernel with CONFIG_TIME_NS.")
 
 
 def _cpus(source: Machine, dest: Machine, history: History | None) -> Iterator[Check]:
     if history and history.lacking(history.last):
         text = "The job has run on different processors, and the omview here is too old for that"
-        yield Check(False, True, "cpu", text, "Update omview here.")
+        yield Check.refusal("cpu", text, "Update omview here.")
     missing = sorted(set(source.features) - set(dest.features))
     if missing and dest.features:
         names = clean(", ".join(missing[:_SHOWN]), 100)
         more = f" and {len(missing) - _SHOWN} more" if len(missing) > _SHOWN else ""
         text = f"The CPU here lacks {names}{more}, which programs started there may use"
-        yield Check(False, True, "cpu", text, _SAME_CPU)
+        yield Check.refusal("cpu", text, _SAME_CPU)
 
 
 def _systems(source: Machine, dest: Machine) -> Iterator[Check]:
     ours, theirs = _numbers(dest.kernel), _numbers(source.kernel)
     if ours and theirs and ours < theirs:
         text = f"Kernel {clean(dest.kernel, 40)} here is older than {clean(source.kernel, 40)} there"
-        yield Check(False, False, "kernel_older", text, "Calls that only the newer one has will fail here.")
+        yield Check.warning("kernel_older", text, "Calls that only the newer one has will fail here.")
     if (source.libc, source.distro) != (dest.libc, dest.distro):
         here, there = (clean(f"{one.distro}, {one.libc}".strip(", "), 80) for one in (dest, source))
         text = f"{here} here, {there} there: programs and libraries may differ"
-        yield Check(False, False, "system", text, "omview can-move compares the files of a job.")
+        yield Check.warning("system", text, "omview can-move compares the files of a job.")
 
 
 def criu_says(criu: Criu | None, cpuinfo: bytes) -> str:
@@ -178,10 +178,10 @@ def cpu_checks(source: Machine, dest: Machine, problem: str) -> Iterator[Check]:
     unlike = source.arch == "x86_64" and (source.cpu, source.features) != (dest.cpu, dest.features)
     if problem and problem != NO_ANSWER:
         text = f"CRIU cannot restore here what ran on that CPU: {clean(problem, 200)}"
-        yield Check(False, True, "cpu", text, _SAME_CPU)
+        yield Check.refusal("cpu", text, _SAME_CPU)
     elif (problem or not source.cpuinfo) and unlike and dest.criu and source.criu:
         text = "The two processors differ, and CRIU could not be asked whether that matters"
-        yield Check(False, True, "cpu", text, "Try again, or run `omview doctor` on both nodes.")
+        yield Check.refusal("cpu", text, "Try again, or run `omview doctor` on both nodes.")
 
 
 def _cpuinfo(criu: Criu) -> bytes:

@@ -154,7 +154,7 @@ def copied_databases(needs: Needs, apart: tuple[str, ...], over_home: bool) -> I
     row = row_of("sqlite_copy")
     for path in needs.databases:
         if over_home or place_of(path) in (*apart, RUN):
-            yield Check(False, True, row.code, row.text.format(owner=needs.name, thing=clean(path, 200)), row.hint)
+            yield Check.refusal(row.code, row.text.format(owner=needs.name, thing=clean(path, 200)), row.hint)
 
 
 def _datagrams(findings: Findings) -> set[tuple[str, int]]:
@@ -221,19 +221,19 @@ def check_needs(
 def _as_worker(needs: Needs, machine: Machine | None, lazy: bool) -> Iterator[Check]:
     if not fuse.may_mount():
         text = f"{needs.name} has its calls forwarded to its job, which needs /dev/fuse here"
-        yield Check(False, True, "fuse_missing", text, NO_FUSE)
+        yield Check.refusal("fuse_missing", text, NO_FUSE)
     history, kind = history_of(needs.processor.history), kind_of(machine.processor) if machine else None
     if history and kind and (history.lacking(kind) or history.hidden(kind)):
-        yield Check(False, True, "traced_job", *TRACED_WORKER)
+        yield Check.refusal("traced_job", *TRACED_WORKER)
     if lazy:
-        yield Check(False, True, "lazy", "A worker cannot move lazily", "Move it with --plain.")
+        yield Check.refusal("lazy", "A worker cannot move lazily", "Move it with --plain.")
 
 
 def _rings(needs: Needs) -> Iterator[Check]:
     if needs.rings and needs.rings != (ours := io_uring.layout()):
         how = "lays out in another way" if ours else "forbids"
         text = f"{needs.name} uses io_uring, which the kernel here {how}"
-        yield Check(False, True, "io_uring_kernel", text, "Choose a node with the same kernel and settings.")
+        yield Check.refusal("io_uring_kernel", text, "Choose a node with the same kernel and settings.")
 
 
 def check_files(needs: Needs, root: str = "") -> tuple[Check, ...]:
@@ -245,7 +245,7 @@ def check_files(needs: Needs, root: str = "") -> tuple[Check, ...]:
 def unchecked(needs: Needs) -> Iterator[Check]:
     """Warn of files that did not fit into the message and so were not compared."""
     if needs.left_out:
-        yield Check(False, False, "file_unchecked", f"{needs.left_out} more files could not be compared", "CRIU will.")
+        yield Check.warning("file_unchecked", f"{needs.left_out} more files could not be compared", "CRIU will.")
 
 
 def differs(file: NeededFile, root: str = "") -> Check | None:
@@ -260,15 +260,15 @@ def _differs(file: NeededFile, root: str) -> Check | None:
     s = _stat(root, file.path)
     name = clean(file.path, 200)
     if s is None:
-        return Check(False, True, "file_missing", f"{name} is not here", _SHIP)
+        return Check.refusal("file_missing", f"{name} is not here", _SHIP)
     if file.mode >= 0 and s.st_mode != file.mode:
         text = f"{name} has different permissions here: {st.filemode(s.st_mode)}, not {st.filemode(file.mode)}"
-        return Check(False, True, "file_mode", text, _SHIP)
+        return Check.refusal("file_mode", text, _SHIP)
     if file.size >= 0 and s.st_size != file.size:
         text = f"{name} has another size here: {s.st_size}, not {file.size} bytes"
-        return Check(False, True, "file_size", text, _SHIP)
+        return Check.refusal("file_size", text, _SHIP)
     if file.build_id and build_id(root + file.path, s) not in ("", file.build_id):
-        return Check(False, True, "file_build", f"{name} is another build here", _SHIP)
+        return Check.refusal("file_build", f"{name} is another build here", _SHIP)
     return None
 
 
@@ -305,7 +305,7 @@ def _users(needs: Needs) -> Iterator[Check]:
     if (mine := os.geteuid()) and (needs.uid, needs.gid) != (mine, os.getegid()):
         # An ordinary user's pod maps only that user's uid and gid.
         text = f"This node's engine runs as uid {mine}, gid {os.getegid()}, but the job as {needs.uid} and {needs.gid}"
-        yield Check(False, True, "user_differs", text, "Give the user the same IDs here, or run a system engine.")
+        yield Check.refusal("user_differs", text, "Give the user the same IDs here, or run a system engine.")
     if mine:
         return  # our own IDs are valid even without an entry in the user database
     if needs.uid != 0:
@@ -313,13 +313,13 @@ def _users(needs: Needs) -> Iterator[Check]:
             pwd.getpwuid(needs.uid)
         except (KeyError, OverflowError):
             text = f"User {name} (uid {needs.uid}) does not exist here"
-            yield Check(False, True, "user_missing", text, "Create the user with the same uid.")
+            yield Check.refusal("user_missing", text, "Create the user with the same uid.")
     if needs.gid != 0:
         try:
             grp.getgrgid(needs.gid)
         except (KeyError, OverflowError):
             text = f"The group of user {name} (gid {needs.gid}) does not exist here"
-            yield Check(False, True, "group_missing", text, "Create the group with the same gid.")
+            yield Check.refusal("group_missing", text, "Create the group with the same gid.")
 
 
 def _room(needs: Needs, mem_free_bytes: int | None, image_dir: str) -> Iterator[Check]:
@@ -327,7 +327,7 @@ def _room(needs: Needs, mem_free_bytes: int | None, image_dir: str) -> Iterator[
     want = _MEMORY_FACTOR * needs.rss_bytes + _SPARE_BYTES
     if free < want:
         text = f"Too little memory: {_gib(free)} free, about {_gib(want)} needed while it arrives"
-        yield Check(False, True, "no_memory", text, "Choose another node, or end something there.")
+        yield Check.refusal("no_memory", text, "Choose another node, or end something there.")
     if image_dir:
         yield from image_room(needs.rss_bytes, image_dir)
 
@@ -337,14 +337,12 @@ def image_room(rss_bytes: int, image_dir: str) -> Iterator[Check]:
     try:
         s = os.statvfs(image_dir)
     except OSError as error:
-        yield Check(
-            False, True, "no_room", f"No place for images: {clean(error.strerror or '', 80)}", f"It is {image_dir}."
-        )
+        yield Check.refusal("no_room", f"No place for images: {clean(error.strerror or '', 80)}", f"It is {image_dir}.")
         return
     have = s.f_bavail * s.f_frsize
     if have < rss_bytes + rss_bytes // 10:
         text = f"Too little room for the image: {_gib(have)} free, {_gib(rss_bytes)} needed"
-        yield Check(False, True, "no_room", text, f"Free some space in {image_dir}.")
+        yield Check.refusal("no_room", text, f"Free some space in {image_dir}.")
 
 
 def _directories(needs: Needs, root: str) -> Iterator[Check]:
@@ -353,9 +351,7 @@ def _directories(needs: Needs, root: str) -> Iterator[Check]:
         s = _stat(root, path)
         if s is None or not st.S_ISDIR(s.st_mode):
             text = f"Its directory {clean(path, 200)} is not here"
-            yield Check(
-                False,
-                True,
+            yield Check.refusal(
                 "cwd_missing",
                 text,
                 "Make it, or let the job work on home's files: omview migrate --files home",
@@ -366,7 +362,7 @@ def _numbers(needs: Needs) -> Iterator[Check]:
     """Check that the job's PIDs, which it keeps, are below this node's limit."""
     if needs.highest_pid >= (below := limit()):
         text = f"It has a process {needs.highest_pid}, and PIDs end at {below - 1} here"
-        yield Check(False, True, "pid_limit", text, "Run here as root: sysctl kernel.pid_max=4194304")
+        yield Check.refusal("pid_limit", text, "Run here as root: sysctl kernel.pid_max=4194304")
 
 
 def _ports(needs: Needs) -> Iterator[Check]:
@@ -381,7 +377,7 @@ def _ports(needs: Needs) -> Iterator[Check]:
         except OSError as error:
             # Privileged ports and machines without IPv6 are left for CRIU to find out.
             if error.errno == errno.EADDRINUSE:
-                yield Check(False, True, "port_taken", f"Port {port} is taken here", _PORT_HINT)
+                yield Check.refusal("port_taken", f"Port {port} is taken here", _PORT_HINT)
 
 
 def _places_of_datagrams(needs: Needs) -> Iterator[Check]:
@@ -398,10 +394,10 @@ def _places_of_datagrams(needs: Needs) -> Iterator[Check]:
             continue  # no address of ours to judge
         except OSError as error:
             if error.errno == errno.EADDRINUSE:
-                yield Check(False, True, "port_taken", f"UDP port {port} is taken here", _PORT_HINT)
+                yield Check.refusal("port_taken", f"UDP port {port} is taken here", _PORT_HINT)
             elif error.errno == errno.EADDRNOTAVAIL:
                 text = f"It has a UDP socket with the address {address}, which this node does not have"
-                yield Check(False, True, "address_missing", text, _ADDRESS_HINT)
+                yield Check.refusal("address_missing", text, _ADDRESS_HINT)
 
 
 def summed(what: str, checks: Iterable[Check]) -> tuple[Check, ...]:

@@ -37,7 +37,7 @@ def judge(
     `tcp` is what the move would do with connections to the outside: "refuse" (they forbid it), "close" or "keep" them.
     """
     if not findings.alive:
-        return Movable.NO, (Check(False, True, "gone", f"{named(findings)} has ended"),)
+        return Movable.NO, (Check.refusal("gone", f"{named(findings)} has ended"),)
     held = inventory(findings, tcp, ghost_limit_bytes)
     rows: dict[tuple[str, ...], tuple[Row, list[Held]]] = {}
     for key in sorted(held, key=lambda key: _PLACES.get(key, len(ROWS))):
@@ -52,13 +52,13 @@ def judge(
 
 def _summary(findings: Findings) -> Check:
     processes, threads = count(len(findings.tasks), "process", "processes"), count(findings.threads, "thread")
-    return Check(True, False, "tree", f"{named(findings)}: {processes}, {threads}, {mib(findings.rss_bytes)}")
+    return Check.passed("tree", f"{named(findings)}: {processes}, {threads}, {mib(findings.rss_bytes)}")
 
 
 def _locks(findings: Findings) -> Iterator[Check]:
     for held in findings.locks[:_SHOWN]:
         text = f"{clean(held.owner, 40)} holds a lock on {clean(held.thing, 200)}, which it takes along"
-        yield Check(True, False, "locks", text)
+        yield Check.passed("locks", text)
 
 
 def _checks(row: Row, holders: list[Held]) -> Iterator[Check]:

@@ -49,7 +49,7 @@ def missing(asked: Iterable[Asked]) -> Iterator[Check]:
         except (ValueError, OverflowError):
             continue  # of a newer node
         if text:
-            yield Check(False, False, "asked", f"{clean(who, 40)} {text}", loss=True)
+            yield Check.warning("asked", f"{clean(who, 40)} {text}", loss=True)
 
 
 def _lacks(name: str, value: str) -> str:

@@ -62,12 +62,12 @@ def checks(history: History, use: ProcessorUse, dest: Kind, lazy: bool = False) 
             text = f"{clean(use.untraceable, 100)}, so it cannot be traced, and the processor here lacks"
             raise rules.Unfit(f"{text} {in_words(lacking)}")
     except rules.Unfit as unfit:
-        yield Check(False, True, "cpu", unfit.text, unfit.hint)
+        yield Check.refusal("cpu", unfit.text, unfit.hint)
         return
     if text := rules.difference(history.last, dest, "The processor here"):
         if rules.is_one_way(history.last, dest):
-            yield Check(False, False, "cpu_one_way", text)
+            yield Check.warning("cpu_one_way", text)
         elif rules.needs_consent(history, dest):
-            yield Check(False, False, ON_REQUEST, text, _ANY)
+            yield Check.warning(ON_REQUEST, text, _ANY)
         else:
-            yield Check(False, False, "cpu_differs", text)
+            yield Check.warning("cpu_differs", text)

@@ -89,11 +89,11 @@ def losses(findings: Findings) -> Iterator[Check]:
     """Yield what a tree loses by leaving as a worker.  The balancer never moves a tree with such losses."""
     if any(sock.state == "relayed" and sock.kind == "unix" for sock in findings.sockets):
         text = "its socket to its job will carry bytes, but no open files or connections"
-        yield Check(False, False, "relayed_socket", text, "If it passes those, move all of the job.", loss=True)
+        yield Check.warning("relayed_socket", text, "If it passes those, move all of the job.", loss=True)
     for file in findings.files:
         if holdings.is_in_view(file.path) and not file.deleted and file.flags & os.O_ACCMODE == os.O_RDWR:
             text = f"it has {clean(file.path, 200)} open, and will not be able to map that file as shared memory"
-            yield Check(False, False, "forwarded_file", text, "If it does that, move all of the job.", loss=True)
+            yield Check.warning("forwarded_file", text, "If it does that, move all of the job.", loss=True)
             return
 
 
@@ -110,8 +110,8 @@ def in_its_job(findings: Findings, may_share_memory: bool) -> Iterator[Check]:
     memory = _shared_memory([] if may_share_memory else job)
     for found in (outsiders("a semaphore", nameless, own[0], job), memory, _listeners(job)):
         yield from islice(found, 1)
-    yield Check(
-        True, False, "worker", "It would leave as a worker: its calls on pipes, semaphores and /tmp are made in its job"
+    yield Check.passed(
+        "worker", "It would leave as a worker: its calls on pipes, semaphores and /tmp are made in its job"
     )
 
 
@@ -169,4 +169,4 @@ def _who(pid: int) -> str:
 
 
 def _no(code: str, text: str, hint: str) -> Check:
-    return Check(False, True, code, clean(text, 300), hint)
+    return Check.refusal(code, clean(text, 300), hint)

@@ -70,11 +70,11 @@ def tun_checks(account: Account | None = None, tun: str = TUN) -> tuple[Check, .
     try:
         found = os.stat(tun)
     except OSError:
-        return (Check(False, True, "tun", f"--net home needs {tun}, which is missing", "as root: modprobe tun"),)
+        return (Check.refusal("tun", f"--net home needs {tun}, which is missing", "as root: modprobe tun"),)
     if account is None:
         allowed = os.access(tun, os.R_OK | os.W_OK)
     else:
         bits = 0o060 if found.st_gid in (account.gid, *account.groups) else 0o006
         allowed = found.st_mode & bits == bits
     text = f"--net home needs {tun}, which you may not open"
-    return () if allowed else (Check(False, True, "tun", text, f"as root: chmod 666 {tun}"),)
+    return () if allowed else (Check.refusal("tun", text, f"as root: chmod 666 {tun}"),)
