@@ -526,3 +526,13 @@ async def test_a_stopped_copy_that_is_killed_takes_its_pod_along() -> None:
 
 async def start_sleeper(here: Home) -> Job:
     return await here.start(["sleep", "1000"])
+
+
+async def test_a_signal_during_a_dump_that_cannot_be_finished_is_delivered():
+    async with home() as here:
+        job, images = await here.start(["sleep", "600"]), here.images()
+        (images / "relay.img").mkdir()
+        asyncio.get_running_loop().call_soon(job.pod.signal, 1, signal.SIGTERM)
+        with pytest.raises(CheckpointFailed, match="cannot be finished"):
+            await job.pod.dump(images, 20)
+        assert await job.sink.status() == -signal.SIGTERM

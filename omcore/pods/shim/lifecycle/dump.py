@@ -216,6 +216,7 @@ class Dumper:
             passing = isinstance(error, (loopback.InFlux, stand_ins.Unanswered, alarms.JustRanOut, proc_reads.HalfRead))
             hint = "Try again in a moment." if passing else ""
             self._engine.fail(work.call, f"its image cannot be finished: {error}", hint)
+            self._job.apply_signals()
             return
         self._freezer.carried.memory.exits.disarm_original(frozen=work.call["lazy"])
         self._freezer.mark_held()
