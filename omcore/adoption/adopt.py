@@ -54,7 +54,7 @@ from omcore.jobs.store import Meta, new_job_id
 from omcore.moves.driver.migrate import Migrator
 from omcore.moves.driver.preflight import Preflight, PreflightResult
 from omcore.moves.preflight.obstacles import first_obstacle
-from omcore.moves.preflight.surroundings import Surroundings, machine_spaces
+from omcore.moves.preflight.surroundings import Surroundings, group_path, machine_spaces
 from omcore.moves.state_machine.records import FIRST, first_record
 from omcore.pods.shim.carried import interrupted_calls
 from omcore.types import Account, Check, Files, JobId, JobWishes, MovePlan, MoveResult, NodeId, replace
@@ -115,7 +115,6 @@ class Adoptions:
         return await self._jobs.permissions.as_user(account).do(stand, question)
 
     async def _adopter(self, account: Account | None, asker: int) -> Adopter:
-        own = next((path for _, path in freezer.procs_files([os.getpid()])), "")
         return Adopter(
             pid=os.getpid(),
             uid=os.geteuid(),
@@ -123,7 +122,7 @@ class Adoptions:
             has_criu=self._jobs.criu is not None,
             no_freezer=freezer.why_not_hold(),
             lacks=freezer.lacking_capabilities(of_root=account is None),
-            group_path=own,
+            group_path=group_path(os.getpid()),
             asker=asker,
             system=self._jobs.permissions.system,
             has_deputy=await self.program(account) is not None,

@@ -620,3 +620,11 @@ def test_the_block_of_an_exec_is_whole() -> None:
     assert [data[at - 0x1000 :].split(b"\0")[0] for at in words if at] == [b"sh", b"-c", b"A=1"]
     assert words[2] == words[-1] == 0
     assert envp == argv + 24
+
+
+async def test_an_engine_adopts_in_its_own_container(ash, birch, shell, monkeypatch):
+    monkeypatch.setattr("omcore.adoption.rules._contained", lambda path: True)
+    await pair(ash, birch)
+    pid = await shell.run("sleep 600")
+    await adopted(ash, pid, "birch")
+    assert is_deputy(pid)

@@ -18,7 +18,7 @@ from functools import cache
 
 import msgspec
 
-from omcore.host.linux import procfs
+from omcore.host.linux import cgroups, procfs
 from omcore.host.linux.proc import Stat, children, read_bytes, stat, tree
 from omcore.moves.preflight import process_state, script_logs, shared_files
 from omcore.moves.preflight.file_positions import Position, SharedPosition, is_carried, is_shared, position
@@ -197,8 +197,7 @@ def _read_context(found: Surroundings, machine: Mapping[str, str]) -> None:
     others = [kind for kind in NAMESPACES if spaces[kind] != os.readlink(f"/proc/self/ns/{kind}")]
     found.foreign = tuple(kind for kind in others if spaces[kind] != machine.get(kind))
     found.apart = tuple(kind for kind in others if kind not in found.foreign)
-    lines = (read_bytes(f"/proc/{pid}/cgroup", 65536) or b"").decode("utf-8", "replace").splitlines()
-    found.group_path = max((line.split(":", 2)[-1] for line in lines), key=len, default="")
+    found.group_path = group_path(pid)
     soft = [(name, resource.prlimit(pid, number)[0]) for name, number in _LIMITS]
     found.limits = tuple((name, value) for name, value in soft if value != resource.RLIM_INFINITY)
     ends = [_end(pid, fd, found.tty) for fd in (0, 1, 2)]
@@ -444,3 +443,9 @@ def _device(number: int) -> int:
     if not number:
         return 0
     return os.makedev((number >> 8) & 0xFFF, (number & 0xFF) | ((number >> 12) & 0xFFF00))
+
+
+def group_path(pid: int) -> str:
+    """Return the longest path among a process's control groups."""
+    text = (read_bytes(f"/proc/{pid}/cgroup", 65536) or b"").decode("utf-8", "replace")
+    return max(cgroups.parse_memberships(text).values(), key=len, default="")
