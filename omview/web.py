@@ -105,17 +105,17 @@ def _in_table(host: str, port: int) -> str:
 class WebView(Server):
     """The server: runs one process of the app for each open page."""
 
-    def __init__(self, command: str, port: int, door: RequestGuard) -> None:
+    def __init__(self, command: str, port: int, guard: RequestGuard) -> None:
         super().__init__(command, host=ADDRESS, port=port, title="omview")
-        self.door = door
+        self.guard = guard
 
     def initialize_logging(self) -> None:
         """Log errors only, because requests contain the secret."""
         logging.basicConfig(level=logging.WARNING, format="%(message)s")
 
     async def _make_app(self) -> web.Application:
-        app = web.Application(middlewares=[self.door.guard])
-        app.add_subapp(f"/{self.door.secret}/", await super()._make_app())
+        app = web.Application(middlewares=[self.guard.guard])
+        app.add_subapp(f"/{self.guard.secret}/", await super()._make_app())
         return app
 
     async def handle_index(self, request: web.Request) -> web.StreamResponse:
@@ -126,7 +126,7 @@ class WebView(Server):
 
     async def on_startup(self, app: web.Application) -> None:
         """Print the address, without textual-serve's greeting."""
-        self.console.print(f"Open {self.door.address}", highlight=False, soft_wrap=True)
+        self.console.print(f"Open {self.guard.address}", highlight=False, soft_wrap=True)
         self.console.print("It is for this machine's browser and for you alone. ^C ends it.")
 
 

@@ -45,7 +45,7 @@ async def _balance(root: Path) -> float:
         return await _timed(node)
     finally:
         await client.close()
-        await asyncio.gather(*(pod.retire() for held in node.jobs.held.values() for pod in held.pods.values()))
+        await asyncio.gather(*(pod.retire() for copy in node.jobs.copies.values() for pod in copy.pods.values()))
         await node.close()
 
 

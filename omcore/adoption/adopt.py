@@ -102,13 +102,13 @@ class Adoptions:
         if not 0 < pid < 1 << 31:
             raise UsageError(f"There is no process {pid}.")
         account = await asyncio.to_thread(account_of_process, pid) if self._jobs.permissions.system else None
-        stood = await self._inspect(pid, account)
-        standing, seen = stood.standing, stood.seen
-        rails = tuple(guard(standing, await self._adopter(account, asker), container))
+        inspection = await self._inspect(pid, account)
+        surroundings, seen = inspection.standing, inspection.seen
+        rails = tuple(guard(surroundings, await self._adopter(account, asker), container))
         if seen is None:
             raise UsageError(f"{rails[-1].text}.", rails[-1].hint)
         looked = self._preflight.answered(seen)
-        return Look(account, standing, looked, (*rails, *stood.checks, *looked.checks), stood.waits)
+        return Look(account, surroundings, looked, (*rails, *inspection.checks, *looked.checks), inspection.waits)
 
     async def _inspect(self, pid: int, account: Account | None) -> Inspection:
         question = replace(await self._preflight.question(pid), spaces=machine_spaces())
@@ -221,7 +221,7 @@ class Adoptions:
             await asyncio.wait(self._in_progress, timeout=DUMP_S)
 
     async def _adopt(self, look: Look, files: Files, unasked: JobId | None) -> tuple[HomeJob, MoveResult]:
-        jobs, standing, account, began = self._jobs, look.standing, look.account, self._context.now()
+        jobs, surroundings, account, began = self._jobs, look.standing, look.account, self._context.now()
         uid = account.uid if account else 0
         refuse_job(jobs, uid)
         job, token = unasked or new_job_id(), secrets.token_bytes(16)
@@ -229,10 +229,14 @@ class Adoptions:
         images = jobs.records.images(job, FIRST)
         program = await self.program(account)
         assert program is not None  # otherwise a check would have failed
-        place = await asyncio.to_thread(freezer.place_below, standing.pid, job, uid)
-        adopted = Adopted(standing.pid, standing.start, str(place), freezer.procs_files(list(standing.pids)))
+        place = await asyncio.to_thread(freezer.place_below, surroundings.pid, job, uid)
+        adopted = Adopted(
+            surroundings.pid, surroundings.start, str(place), freezer.procs_files(list(surroundings.pids))
+        )
         adopted = replace(adopted, boot=self._jobs.incarnation.decode())
-        meta = replace(self._meta(job, standing, files), wishes=JobWishes(moves_hour=UNASKED_MOVES if unasked else -1))
+        meta = replace(
+            self._meta(job, surroundings, files), wishes=JobWishes(moves_hour=UNASKED_MOVES if unasked else -1)
+        )
         async with contextlib.AsyncExitStack() as undo:
             undo.callback(jobs.homes_store.forget, job)
             self._deputies.write(job, adopted)  # first, or a crash would leave orphaned files
@@ -240,55 +244,58 @@ class Adoptions:
             worker = await self._worker(undo)
             home = jobs.new_home(meta, self._context.me, token)
             undo.callback(jobs.forget_home, home)
-            held = jobs.new_copy(job, undo)
-            await held.prepare(record, account)
-            undo.push_async_callback(held.give_up, record)
+            copy = jobs.new_copy(job, undo)
+            await copy.prepare(record, account)
+            undo.push_async_callback(copy.give_up, record)
             undo.callback(shutil.rmtree, images, ignore_errors=True)
-            await held.pod_options.images(FIRST)
+            await copy.pod_options.images(FIRST)
             undo.push_async_callback(asyncio.to_thread, freezer.scatter, place, adopted.back)
             frozen_at = self._context.now()
-            standing = await self._freeze(place, look)
-            saved = await self._save(images, standing, place, look)
+            surroundings = await self._freeze(place, look)
+            saved = await self._save(images, surroundings, place, look)
             if saved.shared:
                 undo.push_async_callback(self._jobs.permissions.as_user(account).do, shared_ports.keep, saved.shared)
 
             async def replace_it() -> None:
                 faults.point("source.adopt.armed")
                 try:
-                    await self._replace(worker, standing, place, adopted, job, program)
+                    await self._replace(worker, surroundings, place, adopted, job, program)
                 except asyncio.CancelledError:
-                    if _has_committed(worker, standing, job):
+                    if _has_committed(worker, surroundings, job):
                         undo.pop_all()  # the next engine resumes the copy
                     raise
                 undo.pop_all()  # this is the commit
                 self._deputies.in_place(job, replace(adopted, in_place=True, back=()))
                 faults.point("source.adopt.execed")
 
-            await held.adopt(images, record, replace_it)
+            await copy.adopt(images, record, replace_it)
         frozen_s = self._context.now() - frozen_at
         freezer.remove(place)
         await asyncio.to_thread(shutil.rmtree, images, True)
         home.launched()
         jobs.events.runs(job)
         name = self._context.info.name
-        self._context.cluster.event("adopted", home.meta.name, f"process {standing.pid} is its deputy now")
+        self._context.cluster.event("adopted", home.meta.name, f"process {surroundings.pid} is its deputy now")
         by = {"by": "balancer", "user": meta.user} if unasked else {}
-        self._context.audit.note("adopted", job=job, pid=standing.pid, program=home.meta.name, **by)
+        self._context.audit.note("adopted", job=job, pid=surroundings.pid, program=home.meta.name, **by)
         self._context.changed()
         return home, MoveResult(job, name, name, True, frozen_s, self._context.now() - began, saved.image_bytes)
 
-    def _meta(self, job: JobId, standing: Surroundings, files: Files) -> Meta:
+    def _meta(self, job: JobId, surroundings: Surroundings, files: Files) -> Meta:
         """Return the stored metadata for the job that this process becomes."""
-        uid, age_s = standing.uids[0], max(0.0, time.clock_gettime(time.CLOCK_BOOTTIME) - standing.start / TICKS_PER_S)
+        uid, age_s = (
+            surroundings.uids[0],
+            max(0.0, time.clock_gettime(time.CLOCK_BOOTTIME) - surroundings.start / TICKS_PER_S),
+        )
         return Meta(
             id=job,
-            name=self._jobs.free_name(standing.command[0] or standing.name),
-            command=shown_command(standing.command),
+            name=self._jobs.free_name(surroundings.command[0] or surroundings.name),
+            command=shown_command(surroundings.command),
             user=user_name(uid),
             uid=uid,
-            cwd=clean(standing.cwd, 4096),
+            cwd=clean(surroundings.cwd, 4096),
             started=time.time() - age_s,  # what it has made in /tmp since then goes along
-            tty=standing.tty_fds,
+            tty=surroundings.tty_fds,
             files=files,
         )
 
@@ -310,62 +317,63 @@ class Adoptions:
 
     async def _freeze(self, place: Path, look: Look) -> Surroundings:
         """Freeze the process tree and inspect it again; raises Refused if it has changed."""
-        standing, account = look.standing, look.account
-        back, until = freezer.procs_files(list(standing.pids)), self._context.now() + UNLOCKED_S
+        surroundings, account = look.standing, look.account
+        back, until = freezer.procs_files(list(surroundings.pids)), self._context.now() + UNLOCKED_S
         while True:
             try:
-                await asyncio.to_thread(freezer.gather, place, standing.pid, account.uid if account else 0)
+                await asyncio.to_thread(freezer.gather, place, surroundings.pid, account.uid if account else 0)
             except OSError as error:
                 raise CheckpointFailed(f"It cannot be frozen: {error.strerror}.") from error
-            stood = await self._inspect(standing.pid, account)
-            lock = next((check for check in stood.checks if check.code == LOCKED), None)
+            inspection = await self._inspect(surroundings.pid, account)
+            lock = next((check for check in inspection.checks if check.code == LOCKED), None)
             if lock is None:
                 break
             if self._context.now() > until:
-                text = f"{_name(standing)} cannot be adopted: it holds a lock all the time, so its copy cannot take it."
+                name = _name(surroundings)
+                text = f"{name} cannot be adopted: it holds a lock all the time, so its copy cannot take it."
                 raise Refused(text, lock.hint)
             await asyncio.to_thread(freezer.scatter, place, back)
             # Its sleep runs out while it is frozen, so equal pauses would meet the same point of its cycle each time.
             await asyncio.sleep(random.uniform(0, 2 * LOCK_PAUSE_S))
-        now = stood.standing
-        if not now.alive or _fixed_facts(now) != _fixed_facts(standing):
-            raise Refused(f"{_name(standing)} has just changed what it is connected to.", "Try again.")
-        if (fatal := next((check for check in stood.checks if check.fatal), None)) is not None:
-            raise Refused(f"{_name(standing)} cannot be adopted now: {fatal.text}.", fatal.hint)
+        now = inspection.standing
+        if not now.alive or _fixed_facts(now) != _fixed_facts(surroundings):
+            raise Refused(f"{_name(surroundings)} has just changed what it is connected to.", "Try again.")
+        if (fatal := next((check for check in inspection.checks if check.fatal), None)) is not None:
+            raise Refused(f"{_name(surroundings)} cannot be adopted now: {fatal.text}.", fatal.hint)
         return now
 
-    async def _save(self, images: Path, standing: Surroundings, place: Path, look: Look) -> Saved:
+    async def _save(self, images: Path, surroundings: Surroundings, place: Path, look: Look) -> Saved:
         account = look.account
         if self._jobs.criu is None:
             raise CheckpointFailed("There is no CRIU here.", "omview doctor --fix")
         probes = str(self._jobs.records.user_directory(account) / "adopting") if account else ""
         history = look.looked.needs.processor.history
-        question = Save(self._jobs.criu, standing, str(images), str(place), probes, look.waits, history)
+        question = Save(self._jobs.criu, surroundings, str(images), str(place), probes, look.waits, history)
         return await self._jobs.permissions.as_user(account).do(save, question)
 
     async def _replace(
         self,
         worker: asyncio.subprocess.Process,
-        standing: Surroundings,
+        surroundings: Surroundings,
         place: Path,
         adopted: Adopted,
         job: JobId,
         program: Program,
     ) -> None:
         """Replace the program with its deputy.  Raises CheckpointFailed if the program is still there."""
-        digits = "".join(map(str, standing.tty_fds)), "".join(map(str, standing.pipe_fds))
-        front = "front" if image.front_group(standing) else "behind"
+        digits = "".join(map(str, surroundings.tty_fds)), "".join(map(str, surroundings.pipe_fds))
+        front = "front" if image.front_group(surroundings) else "behind"
         words = (*program.words, str(self._deputies.socket), job, *digits, front)
         task = {
-            "root": standing.pid,
-            "uid": standing.uids[0],
-            "pids": list(standing.pids),
+            "root": surroundings.pid,
+            "uid": surroundings.uids[0],
+            "pids": list(surroundings.pids),
             "freeze": str(place / "cgroup.freeze"),
             "path": os.fsencode(program.interpreter),
             "argv": [os.fsencode(word) for word in words],
             "env": [b"LC_ALL=C.UTF-8", b"PATH=/usr/bin:/bin"],
-            "signals": image.signals(self._jobs.records.images(job, FIRST), standing.pid),
-            "cgroups": [path for pid, path in adopted.back if pid == standing.pid],
+            "signals": image.signals(self._jobs.records.images(job, FIRST), surroundings.pid),
+            "cgroups": [path for pid, path in adopted.back if pid == surroundings.pid],
         }
         said = b""
         try:
@@ -374,7 +382,7 @@ class Adoptions:
         except (TimeoutError, ConnectionError):
             pass
         # Trust what the kernel shows, whatever happened to the worker.
-        if await asyncio.to_thread(_has_committed, worker, standing, job):
+        if await asyncio.to_thread(_has_committed, worker, surroundings, job):
             return
         problem = "no reason was given"
         with contextlib.suppress(ValueError, KeyError, TypeError):
@@ -382,19 +390,26 @@ class Adoptions:
         raise CheckpointFailed(f"No deputy can be put in its place: {clean(str(problem), 200)}.")
 
 
-def _has_committed(worker: asyncio.subprocess.Process, standing: Surroundings, job: JobId) -> bool:
+def _has_committed(worker: asyncio.subprocess.Process, surroundings: Surroundings, job: JobId) -> bool:
     """Kill the worker, then return whether the deputy is in place.  Blocking."""
     if worker.returncode is None:
         with contextlib.suppress(ProcessLookupError):
             os.kill(worker.pid, signal.SIGKILL)  # the kernel lets go of what it held
         time.sleep(SETTLE_S)
-    return is_deputy_in_place(standing.pid, standing.start, job)
+    return is_deputy_in_place(surroundings.pid, surroundings.start, job)
 
 
-def _fixed_facts(standing: Surroundings) -> tuple[object, ...]:
+def _fixed_facts(surroundings: Surroundings) -> tuple[object, ...]:
     """Return the facts that must not change between the inspection and the freeze."""
-    return standing.start, standing.ends, standing.session, standing.tty, standing.uids, standing.users
+    return (
+        surroundings.start,
+        surroundings.ends,
+        surroundings.session,
+        surroundings.tty,
+        surroundings.uids,
+        surroundings.users,
+    )
 
 
-def _name(standing: Surroundings) -> str:
-    return clean(f"{standing.name} {standing.pid}", 60)
+def _name(surroundings: Surroundings) -> str:
+    return clean(f"{surroundings.name} {surroundings.pid}", 60)

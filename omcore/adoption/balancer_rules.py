@@ -27,15 +27,15 @@ NO_POOL = "it shares pipes, sockets or semaphores with its job, and is not a wor
 _BATCH = ("slurm", "condor", "pbs", "torque", "lsf", "sge")
 
 
-def why_stays(standing: Surroundings, checks: Iterable[Check], cpu_s: float) -> str:
+def why_stays(surroundings: Surroundings, checks: Iterable[Check], cpu_s: float) -> str:
     """Return why the balancer must not move a process, inside or outside a job; "" if it may."""
     if (against := first_obstacle(checks, unasked=True)) is not None:
         return against.text
-    if standing.stays:
+    if surroundings.stays:
         return "OMVIEW_STAY=1 is in its environment"
-    if standing.worker and not standing.for_files:  # its traffic is for `why_worker_stays`
-        return "" if standing.like_parent else NO_POOL
-    if standing.traffic_bytes > MOST_BYTES_A_SECOND * max(1.0, cpu_s):
+    if surroundings.worker and not surroundings.for_files:  # its traffic is for `why_worker_stays`
+        return "" if surroundings.like_parent else NO_POOL
+    if surroundings.traffic_bytes > MOST_BYTES_A_SECOND * max(1.0, cpu_s):
         return "it reads and writes more than it computes"
     return ""
 
@@ -50,28 +50,30 @@ def why_worker_stays(transfers: int, size: int, cpu_s: float, unrest: float) -> 
     return "it reads and writes more than it computes" if size > MOST_BYTES_A_SECOND * max(1.0, cpu_s) else ""
 
 
-def why_excluded(standing: Surroundings, config: Config, user: str, ordinary: bool) -> str:
+def why_excluded(surroundings: Surroundings, config: Config, user: str, ordinary: bool) -> str:
     """Return the setting that excludes a program by its user or name; `ordinary`: `user` is a person, and not root."""
     if not (user in config.adopt_users if config.adopt_users else ordinary):
         return f"programs of {user} are not adopted (adopt_users)"
-    if config.adopt_programs and not {standing.name, os.path.basename(standing.exe)} & set(config.adopt_programs):
+    if config.adopt_programs and not {surroundings.name, os.path.basename(surroundings.exe)} & set(
+        config.adopt_programs
+    ):
         return "it is not among adopt_programs"
     return ""
 
 
-def why_not_adopted(standing: Surroundings, config: Config, user: str, ordinary: bool) -> str:
+def why_not_adopted(surroundings: Surroundings, config: Config, user: str, ordinary: bool) -> str:
     """Return why a program outside any job must stay, in addition to `why_stays`; "" if it may move."""
-    if why := why_excluded(standing, config, user, ordinary):
+    if why := why_excluded(surroundings, config, user, ordinary):
         return why
-    groups = standing.group_path.split("/")
+    groups = surroundings.group_path.split("/")
     if "system.slice" in groups or any(one.endswith(".service") and not one.startswith("user@") for one in groups):
         return "it belongs to a service"
     if any(one.removeprefix("ht").startswith(_BATCH) for one in groups):
         return "it belongs to a batch system"
-    if standing.nice < 0:
+    if surroundings.nice < 0:
         return "somebody has raised its priority"
-    if standing.sockets:
+    if surroundings.sockets:
         return "it has a socket open"
-    if standing.tty_group == standing.group if 0 in standing.tty_fds else shares_input(standing):
+    if surroundings.tty_group == surroundings.group if 0 in surroundings.tty_fds else shares_input(surroundings):
         return "it is in the foreground of a terminal, or shares its input"
     return ""

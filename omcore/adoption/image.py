@@ -26,18 +26,22 @@ _NO_NEW_PRIVS_COLUMN = processes.PAPERS.index("NoNewPrivs")
 _STOPPED = "--leave-stopped"
 
 
-def dump_argv(criu: Criu, standing: Surroundings, images: Path, cgroup: Path) -> list[str]:
+def dump_argv(criu: Criu, surroundings: Surroundings, images: Path, cgroup: Path) -> list[str]:
     """Return the command line that saves a tree of this host, frozen in `cgroup`, and leaves it frozen."""
     common = [word for word in COMMON if word != _STOPPED]
-    argv = [*criu.command, "dump", *common, "--leave-running", "--shell-job", "-t", str(standing.pid)]
+    argv = [*criu.command, "dump", *common, "--leave-running", "--shell-job", "-t", str(surroundings.pid)]
     argv += ["-D", str(images), "-o", "dump.log", "--freeze-cgroup", str(cgroup)]
-    for key in sorted({end.key for end in standing.ends if end.kind == "tty"}):
+    for key in sorted({end.key for end in surroundings.ends if end.kind == "tty"}):
         argv += ["--external", f"tty[{key}]"]
-    return argv + criu_words(procfs.stats(standing.pids), standing.pid)
+    return argv + criu_words(procfs.stats(surroundings.pids), surroundings.pid)
 
 
 def finish(
-    images: Path, standing: Surroundings, shut_in: bool = False, seen: interrupted_calls.Seen = (), history: str = ""
+    images: Path,
+    surroundings: Surroundings,
+    shut_in: bool = False,
+    seen: interrupted_calls.Seen = (),
+    history: str = "",
 ) -> int:
     """Convert the image of a frozen tree for use in a pod; return its size.  Raises OSError or ValueError.
 
@@ -45,26 +49,26 @@ def finish(
     """
     directory = os.open(images, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
-        key = standing.ends[standing.tty_fds[0]].key if standing.tty_fds else ""
-        terminal_files.correct(directory, standing.pids, key, keys_come=0 in standing.tty_fds)
-        outsider.join_pod(directory, standing.pid, standing.session, standing.group)
+        key = surroundings.ends[surroundings.tty_fds[0]].key if surroundings.tty_fds else ""
+        terminal_files.correct(directory, surroundings.pids, key, keys_come=0 in surroundings.tty_fds)
+        outsider.join_pod(directory, surroundings.pid, surroundings.session, surroundings.group)
         if (fifos := images / _FIFO_DATA).exists():  # what is in them is still there for the restored program
             fifos.write_bytes(fifos.read_bytes()[:_HEADER])
-        found = procfs.stats(standing.pids)
+        found = procfs.stats(surroundings.pids)
         credentials = processes.credentials(found)
         if shut_in:
             for path in images.glob("core-*.img"):
                 criu_images.rewrite_credentials(directory, path.name, _without_rights)
             for row in credentials.values():
                 row[_NO_NEW_PRIVS_COLUMN:] = ["1"] if row else []
-        clock = clocks.Clock(clocks.offset(), standing.pid)
-        waits = interrupted_calls.Waits(standing.pids, clock, seen=seen)
+        clock = clocks.Clock(clocks.offset(), surroundings.pid)
+        waits = interrupted_calls.Waits(surroundings.pids, clock, seen=seen)
         waits.use_remainders()
-        carried = CarriedState(standing.pid, frozen=True)
+        carried = CarriedState(surroundings.pid, frozen=True)
         carried.collect(found, waits, settings.usual())
         carried.fix_images(directory, found)
         last = choose_first(procfs.pids(), (LOWEST, limit()), Random())  # the next ones here are for others
-        own = {"last": last, "papers": credentials, "relay": relay_state(standing), "processor": history}
+        own = {"last": last, "papers": credentials, "relay": relay_state(surroundings), "processor": history}
         return carried.save(directory, found, clock, own)
     finally:
         os.close(directory)
@@ -81,15 +85,15 @@ def signals(images: Path, pid: int) -> list[int]:
         os.close(directory)
 
 
-def relay_state(standing: Surroundings) -> dict[str, object]:
+def relay_state(surroundings: Surroundings) -> dict[str, object]:
     """Return the relay state for the standard streams of an adopted process."""
-    return outsider.streams_at_rest(list(standing.tty_fds), names(standing), _terminal(standing))
+    return outsider.streams_at_rest(list(surroundings.tty_fds), names(surroundings), _terminal(surroundings))
 
 
-def names(standing: Surroundings) -> list[int | str]:
+def names(surroundings: Surroundings) -> list[int | str]:
     """Return CRIU's name for each standard stream that a pipe of the pod replaces; 0 for the other streams."""
-    pipes = standing.pipe_fds
-    return [_name_of(end) if fd in pipes else 0 for fd, end in enumerate(standing.ends)]
+    pipes = surroundings.pipe_fds
+    return [_name_of(end) if fd in pipes else 0 for fd, end in enumerate(surroundings.ends)]
 
 
 def _name_of(end: End) -> int | str:
@@ -97,19 +101,19 @@ def _name_of(end: End) -> int | str:
     return end.key if end.kind == "output" else end.inode
 
 
-def _terminal(standing: Surroundings) -> list[object] | None:
+def _terminal(surroundings: Surroundings) -> list[object] | None:
     """Return the state of the tree's terminal, or None.  A background tree gets the foreground in its pod."""
-    if not standing.tty_fds:
+    if not surroundings.tty_fds:
         return None
-    number, front = standing.tty_fds[0], front_group(standing)
-    in_front = front if front not in (0, standing.group) else standing.pid
-    return outsider.terminal(standing.pid, number, standing.ends[number].key, in_front)
+    number, front = surroundings.tty_fds[0], front_group(surroundings)
+    in_front = front if front not in (0, surroundings.group) else surroundings.pid
+    return outsider.terminal(surroundings.pid, number, surroundings.ends[number].key, in_front)
 
 
-def front_group(standing: Surroundings) -> int:
+def front_group(surroundings: Surroundings) -> int:
     """Return the process group of the tree that has its terminal's foreground; 0: none has."""
-    groups = {task.pgid for task in procfs.stats(standing.pids)}
-    return standing.tty_group if standing.tty_fds and standing.tty_group in groups else 0
+    groups = {task.pgid for task in procfs.stats(surroundings.pids)}
+    return surroundings.tty_group if surroundings.tty_fds and surroundings.tty_group in groups else 0
 
 
 def _without_rights(credentials: criu_images.Fields) -> criu_images.Fields:

@@ -25,23 +25,23 @@ _OWN_LOG = "Move all of the job. If no other process appends to that file: omvie
 _TOGETHER = "Close it in the one or the other, or move all of the job."
 
 
-def may_leave(standing: Surroundings, findings: Findings, arch: str) -> Iterator[Check]:
+def may_leave(surroundings: Surroundings, findings: Findings, arch: str) -> Iterator[Check]:
     """Yield the reasons why this process or a descendant must stay with its job."""
-    who = clean(f"{standing.name} {standing.pid}", 60)
+    who = clean(f"{surroundings.name} {surroundings.pid}", 60)
     if arch not in MACHINES:
         yield Check.refusal(
             "arch", f"On {clean(arch, 20)} no deputy can be put in a program's place", "Move all of the job."
         )
-    if standing.state in "Tt":
+    if surroundings.state in "Tt":
         yield Check.refusal(STOPPED, f"{who} is stopped", "Resume it first: fg, or kill -CONT")
-    if standing.bits32:
+    if surroundings.bits32:
         yield Check.refusal(
             "bits32", f"{who} is a program of 32 bits, which a deputy cannot replace", "Move all of the job."
         )
-    if standing.split_session:
+    if surroundings.split_session:
         text = f"{who} has begun a session of its own, and has a child that is still in the job's"
         yield Check.refusal("split_session", text, "Try again when that child has ended.")
-    if standing.seccomp:
+    if surroundings.seccomp:
         text = f"{who} filters its system calls (seccomp), which may forbid what is needed"
         yield Check.refusal("seccomp", text, "Move all of the job.")
     if any(task.name == DEPUTY for task in findings.tasks):
@@ -50,7 +50,7 @@ def may_leave(standing: Surroundings, findings: Findings, arch: str) -> Iterator
     for held in findings.sharers[:1]:
         text = f"{who} shares memory with {clean(held.owner, 40)}: {clean(held.thing, 80)}"
         yield Check.refusal(
-            "shared_memory", text, "Move all of the job." if standing.may_share_memory else SHARE_OR_STAY
+            "shared_memory", text, "Move all of the job." if surroundings.may_share_memory else SHARE_OR_STAY
         )
     for held in findings.locks[:1]:
         text = f"{clean(held.owner, 40)} holds a lock on {clean(held.thing, 120)}"
@@ -58,48 +58,54 @@ def may_leave(standing: Surroundings, findings: Findings, arch: str) -> Iterator
     for sock in [one for one in findings.sockets if one.sort == "unix/dgram" and one.local][:1]:
         text = f"{clean(sock.owner, 40)} receives messages at {clean(sock.local, 120)}, which its job could not reach"
         yield Check.refusal("socket_named", text, "Move all of the job.")
-    if standing.jobserver and not standing.worker and _may_hold_tokens(findings):
+    if surroundings.jobserver and not surroundings.worker and _may_hold_tokens(findings):
         text = f"{who} may hold tokens of make's jobserver, which the rest of its job would miss"
         yield Check.refusal("jobserver", text, "Move the programs that it runs instead; balancing does.")
-    for file in [one for one in standing.scratch_shared if not (standing.worker and is_forwarded(one.path))][:1]:
+    for file in [one for one in surroundings.scratch_shared if not (surroundings.worker and is_forwarded(one.path))][
+        :1
+    ]:
         text = f"{who} and {clean(file.owner, 60)} both have {clean(file.path, 120)} open, of which it would get a copy"
         yield Check.refusal("scratch_shared", text, _OWN_FILE)
-    for file in standing.network_shared[:1]:
+    for file in surroundings.network_shared[:1]:
         both = f"{who} and {clean(file.owner, 60)} both have {clean(file.path, 120)} open"
         yield Check.refusal(
             "network_shared", f"{both}, and over the network one could miss or overwrite the other's data", _OWN_FILE
         )
-    if standing.network_log:
-        text = f"{who} may append to {clean(standing.network_log, 120)}, and over the network that loses others' lines"
+    if surroundings.network_log:
+        text = (
+            f"{who} may append to {clean(surroundings.network_log, 120)}, and over the network that loses others' lines"
+        )
         yield Check.refusal(UNKNOWN, text, _OWN_LOG)
-    yield from _terminal(standing, who)
-    yield from _descriptors(standing, who)
+    yield from _terminal(surroundings, who)
+    yield from _descriptors(surroundings, who)
 
 
-def needs_forwarding(standing: Surroundings, shares_semaphores: bool) -> bool:
+def needs_forwarding(surroundings: Surroundings, shares_semaphores: bool) -> bool:
     """Test if a process can leave only as a worker.  Other parts need no /dev/fuse, and have a /tmp of their own."""
-    return shares_semaphores or bool(standing.relayed or standing.regions or _outside_pipes(standing))
+    return shares_semaphores or bool(surroundings.relayed or surroundings.regions or _outside_pipes(surroundings))
 
 
-def _outside_pipes(standing: Surroundings) -> list[int]:
+def _outside_pipes(surroundings: Surroundings) -> list[int]:
     """Return the pipes to the job that are not standard streams."""
-    carried = {standing.ends[fd].inode for fd in standing.pipe_fds}
-    return [inode for inode in standing.outside if inode not in carried and inode != standing.jobserver]
+    carried = {surroundings.ends[fd].inode for fd in surroundings.pipe_fds}
+    return [inode for inode in surroundings.outside if inode not in carried and inode != surroundings.jobserver]
 
 
-def shares_input(standing: Surroundings) -> bool:
+def shares_input(surroundings: Surroundings) -> bool:
     """Test if others may read the process's standard input, too.  Its deputy then reads only what it waits for."""
-    end = standing.ends[0]
-    return end.kind == "tty" or (end.kind == "pipe" and any(held.reads for held in standing.outside.get(end.inode, ())))
+    end = surroundings.ends[0]
+    return end.kind == "tty" or (
+        end.kind == "pipe" and any(held.reads for held in surroundings.outside.get(end.inode, ()))
+    )
 
 
-def _terminal(standing: Surroundings, who: str) -> Iterator[Check]:
+def _terminal(surroundings: Surroundings, who: str) -> Iterator[Check]:
     """Yield terminal obstacles: a deputy forwards lines, but cannot change the mode or the foreground group."""
-    if standing.makes_terminal:
+    if surroundings.makes_terminal:
         yield Check.refusal("terminal", f"{who} has made a terminal of its own", "Move all of the job.")
-    elif standing.takes_keys:
+    elif surroundings.takes_keys:
         yield Check.refusal("keys", f"{who} reads single keys from its job's terminal", _OWN_INPUT)
-    elif standing.tty_group != standing.group and standing.tty_group in standing.pids:
+    elif surroundings.tty_group != surroundings.group and surroundings.tty_group in surroundings.pids:
         yield Check.refusal(
             "terminal", f"{who} has given its terminal to a process below it", "Move that process instead."
         )
@@ -112,31 +118,33 @@ def _may_hold_tokens(findings: Findings) -> bool:
     return side_by_side or any(task.name in ("make", "gmake", "ninja", "lto-wrapper") for task in tasks)
 
 
-def _descriptors(standing: Surroundings, who: str) -> Iterator[Check]:
-    for fd, end in enumerate(standing.ends):
+def _descriptors(surroundings: Surroundings, who: str) -> Iterator[Check]:
+    for fd, end in enumerate(surroundings.ends):
         if end.kind == "other":
             text = f"Descriptor {fd} of {who} is {clean(end.path, 80)}, which a deputy cannot forward"
             yield Check.refusal("stdio", text, "Use its own terminal, a pipe, a file or /dev/null.")
-    for turns in standing.turns:
+    for turns in surroundings.turns:
         what = "read" if turns.reads else "write into"
         text = f"{who} and {clean(turns.owner, 60)} {what} {clean(turns.path, 120)} in turns, from one position"
         yield Check.refusal("file_turns", text, _OWN_INPUT if turns.reads else _OWN_FILE)
-    for path in standing.terminals[:1]:
+    for path in surroundings.terminals[:1]:
         text = f"{who} has a terminal open that is not its own: {clean(path, 60)}"
         yield Check.refusal("terminal", text, _TOGETHER)
-    for path, other in standing.fifos[:1]:
+    for path, other in surroundings.fifos[:1]:
         text = f"{who} is connected with {clean(other, 60)} by the named pipe {clean(path, 120)}"
         yield Check.refusal("fifo", text, _TOGETHER)
-    if standing.named_pipe and not standing.fifos:
-        text = f"{who} has the named pipe {clean(standing.named_pipe, 120)} open, by which its job could not reach it"
+    if surroundings.named_pipe and not surroundings.fifos:
+        text = (
+            f"{who} has the named pipe {clean(surroundings.named_pipe, 120)} open, by which its job could not reach it"
+        )
         yield Check.refusal("fifo", text, "Move all of the job.")
-    if standing.worker and not standing.for_files:
+    if surroundings.worker and not surroundings.for_files:
         return
-    for inode in standing.both:
+    for inode in surroundings.both:
         yield Check.refusal("pipe", f"{who} holds both ends of the pipe at its standard streams ({inode})", _TOGETHER)
-    for inode in _outside_pipes(standing)[:1]:
-        holders = standing.outside[inode]
+    for inode in _outside_pipes(surroundings)[:1]:
+        holders = surroundings.outside[inode]
         far = next((held for held in holders if held.reads), holders[0])  # whoever reads is the one in the way
         other = clean(f"{far.name} {far.pid}", 60)
-        place = clean(standing.places.get(inode, who), 80)
+        place = clean(surroundings.places.get(inode, who), 80)
         yield Check.refusal("pipe_outside", f"{place} is a pipe to {other}", _TOGETHER)

@@ -43,50 +43,50 @@ class Adopter(msgspec.Struct, frozen=True):
     has_deputy: bool = True  # the process's owner can run one
 
 
-def guard(standing: Surroundings, adopter: Adopter, container: bool = False) -> Iterator[Check]:
+def guard(surroundings: Surroundings, adopter: Adopter, container: bool = False) -> Iterator[Check]:
     """Yield the reasons why a process must not be touched.  `container` allows members of a container."""
-    pid = standing.pid
-    who = clean(f"{standing.name} {pid}", 60)
+    pid = surroundings.pid
+    who = clean(f"{surroundings.name} {pid}", 60)
     yield from (Check.refusal(code, text, hint) for code, text, hint in _engine_obstacles(adopter))
     if pid == 1:
         yield Check.refusal(
             "init", "Process 1 is the machine's own first process: it never moves", "Name a program that runs on it."
         )
         return
-    if standing.kernel:
+    if surroundings.kernel:
         yield Check.refusal("kernel", f"{who} is a thread of the kernel", "Name an ordinary process.")
         return
-    if not standing.alive:
+    if not surroundings.alive:
         yield Check.refusal("gone", f"There is no process {pid}", "PIDs are those of this machine.")
         return
-    if standing.session == pid and standing.tty:
+    if surroundings.session == pid and surroundings.tty:
         text = f"{who} leads the session of its terminal, as a login shell does: the whole login would move with it"
         yield Check.refusal("session_leader", text, "Name a program that was started in it.")
-    yield from _infrastructure(standing, adopter, who)
-    if standing.session == 0:
+    yield from _infrastructure(surroundings, adopter, who)
+    if surroundings.session == 0:
         yield Check.refusal("session", f"{who} belongs to a session that this engine cannot see", _AS_JOB)
-    if standing.foreign:
-        kinds = ", ".join(standing.foreign)
+    if surroundings.foreign:
+        kinds = ", ".join(surroundings.foreign)
         text = f"{who} is in namespaces of its own ({kinds}), as members of a container and jobs of others are"
         yield Check.refusal("container", text, "Adopt it with an engine inside that container.")
-    elif standing.apart:
-        kinds = ", ".join(standing.apart)
+    elif surroundings.apart:
+        kinds = ", ".join(surroundings.apart)
         text = f"This engine is kept apart from the machine's programs (namespaces: {kinds}), so it cannot save {who}"
         yield Check.refusal(
             "apart", text, "omview service install rewrites its unit; no Protect... or Private... may be in it."
         )
-    elif not container and _contained(standing.group_path) and standing.group_path != adopter.group_path:
-        text = f"{who} belongs to a container ({clean(standing.group_path, 80)})"
+    elif not container and _contained(surroundings.group_path) and surroundings.group_path != adopter.group_path:
+        text = f"{who} belongs to a container ({clean(surroundings.group_path, 80)})"
         yield Check.refusal("container", text, "To adopt it anyway: omview migrate --container")
-    if standing.unreadable:
+    if surroundings.unreadable:
         yield Check.refusal("unreadable", f"{who} may not be read", "Ask as a user who may read its memory.")
-    yield from _owner(standing, adopter, who)
+    yield from _owner(surroundings, adopter, who)
 
 
-def _owner(standing: Surroundings, adopter: Adopter, who: str) -> Iterator[Check]:
+def _owner(surroundings: Surroundings, adopter: Adopter, who: str) -> Iterator[Check]:
     """Check that all processes of the tree belong to one user, whom this engine serves."""
-    owner = standing.uids[0] if standing.uids else adopter.uid
-    if others := [uid for uid in standing.users if uid != owner]:
+    owner = surroundings.uids[0] if surroundings.uids else adopter.uid
+    if others := [uid for uid in surroundings.users if uid != owner]:
         text = f"{who} is {_user(owner)}'s and has processes with the rights of {_user(others[0])}"
         yield Check.refusal("other_user", text, "Wait until they have ended, or name a program without them.")
     elif not adopter.system and owner != adopter.uid:
@@ -112,18 +112,18 @@ def _engine_obstacles(adopter: Adopter) -> Iterator[tuple[str, str, str]]:
         yield "no_freezer", f"It cannot be frozen: {adopter.no_freezer}", _AS_JOB
 
 
-def _infrastructure(standing: Surroundings, adopter: Adopter, who: str) -> Iterator[Check]:
+def _infrastructure(surroundings: Surroundings, adopter: Adopter, who: str) -> Iterator[Check]:
     """Refuse omview's own processes, the caller's ancestors and the SSH server."""
-    if adopter.pid in standing.pids:
-        what = "is this engine" if standing.pid == adopter.pid else "has this engine below it"
+    if adopter.pid in surroundings.pids:
+        what = "is this engine" if surroundings.pid == adopter.pid else "has this engine below it"
         yield Check.refusal("engine", f"{who} {what}", "It cannot move itself.")
-    elif adopter.asker in standing.pids:
+    elif adopter.asker in surroundings.pids:
         yield Check.refusal("asker", f"{who} includes this omview command", "Ask from another terminal.")
-    elif standing.ppid == adopter.pid:
+    elif surroundings.ppid == adopter.pid:
         yield Check.refusal("engine", f"{who} works for this engine", "Name another process.")
-    elif standing.name in _OURS or _is_omview(standing.command):
+    elif surroundings.name in _OURS or _is_omview(surroundings.command):
         yield Check.refusal("engine", f"{who} belongs to omview", "Jobs are moved by their names: omview jobs")
-    elif standing.name in _SSHD or os.path.basename(standing.exe) in _SSHD:
+    elif surroundings.name in _SSHD or os.path.basename(surroundings.exe) in _SSHD:
         yield Check.refusal(
             "sshd", f"{who} is the SSH server: users are logged in through it", "Name a program they started."
         )
@@ -143,26 +143,26 @@ def _contained(path: str) -> bool:
     return any(word in f"/{path.lstrip('/')}" for word in _CONTAINERS)
 
 
-def replaceable(standing: Surroundings, findings: Findings) -> Iterator[Check]:
+def replaceable(surroundings: Surroundings, findings: Findings) -> Iterator[Check]:
     """Yield what prevents a deputy from replacing the process, or two copies from existing briefly."""
-    who = clean(f"{standing.name} {standing.pid}", 60)
-    if standing.state in "Tt":
+    who = clean(f"{surroundings.name} {surroundings.pid}", 60)
+    if surroundings.state in "Tt":
         yield Check.refusal("stopped", f"{who} is stopped", "Resume it first: fg, or kill -CONT")
-    if standing.bits32:
+    if surroundings.bits32:
         yield Check.refusal("bits32", f"{who} is a program of 32 bits, which a deputy cannot replace", _AS_JOB)
-    if standing.low_code:
+    if surroundings.low_code:
         yield Check.refusal(
             "low_code", f"{who} has a file mapped as code below its program, where CRIU would write", _AS_JOB
         )
-    if standing.seccomp:
+    if surroundings.seccomp:
         yield Check.refusal(
             "seccomp", f"{who} filters its system calls (seccomp), which may forbid what is needed", _AS_JOB
         )
-    for name, value in standing.limits:
+    for name, value in surroundings.limits:
         if value < LEAST_MEMORY:
             text = f"{who} has a limit of {value >> 20} MiB ({name}), under which no deputy could start"
             yield Check.refusal("limit", text, "Raise it: prlimit")
-    yield from _stdio(standing, who)
+    yield from _stdio(surroundings, who)
     for lock in findings.locks[:1]:
         text = f"{clean(lock.owner, 40)} holds a lock on {clean(lock.thing, 120)}: adoption waits for its release"
         yield Check.warning(LOCKED, text, "If it never releases it: " + _as_job())
@@ -191,40 +191,40 @@ def _as_job() -> str:
     return _AS_JOB[0].lower() + _AS_JOB[1:]
 
 
-def _stdio(standing: Surroundings, who: str) -> Iterator[Check]:
+def _stdio(surroundings: Surroundings, who: str) -> Iterator[Check]:
     names = ("input", "output", "errors")
-    for fd, end in enumerate(standing.ends):
+    for fd, end in enumerate(surroundings.ends):
         if end.kind == "other":
             text = f"Its standard {names[fd]} is {clean(end.path, 80)}, which a deputy cannot forward"
             yield Check.refusal("stdio", text, "Use its own terminal, a pipe, a file or /dev/null.")
         elif end.kind == "file":
             text = f"Its standard {names[fd]} is the file {clean(end.path, 120)}: another node uses its own file"
             yield Check.warning("stdio_file", text, "To keep this file, use --files home.", loss=True)
-    yield from _turns(standing, who)
-    for path in standing.terminals[:1]:
+    yield from _turns(surroundings, who)
+    for path in surroundings.terminals[:1]:
         text = f"{who} has a terminal open that is not its own: {clean(path, 60)}"
         yield Check.refusal("terminal", text, "Have it closed, or " + _as_job())
-    for path, other in standing.fifos[:1]:
+    for path, other in surroundings.fifos[:1]:
         text = f"{who} is connected with {clean(other, 60)} by the named pipe {clean(path, 120)}"
         yield Check.refusal("fifo", text, "Name the program that both belong to, or " + _as_job())
-    carried = {standing.ends[fd].inode for fd in standing.pipe_fds}
-    for inode in standing.both:
+    carried = {surroundings.ends[fd].inode for fd in surroundings.pipe_fds}
+    for inode in surroundings.both:
         yield Check.refusal("pipe", f"{who} holds both ends of the pipe at its standard streams ({inode})", _AS_JOB)
-    for inode, holders in standing.outside.items():
+    for inode, holders in surroundings.outside.items():
         other = clean(f"{holders[0].name} {holders[0].pid}", 60)
         if inode not in carried:
             text = f"{who} is connected with {other} by a pipe that is not one of its standard streams"
             yield Check.refusal("pipe_outside", text, _AS_JOB)
             break
-    reader = next((h for h in standing.outside.get(standing.ends[0].inode, ()) if h.reads), None)
-    if standing.ends[0].kind == "pipe" and reader is not None:
+    reader = next((h for h in surroundings.outside.get(surroundings.ends[0].inode, ()) if h.reads), None)
+    if surroundings.ends[0].kind == "pipe" and reader is not None:
         text = f"{clean(f'{reader.name} {reader.pid}', 60)} reads from the same pipe as {who}"
         yield Check.refusal("input_shared", text, "A deputy would consume the input of both.")
 
 
-def _turns(standing: Surroundings, who: str) -> Iterator[Check]:
+def _turns(surroundings: Surroundings, who: str) -> Iterator[Check]:
     """Check for file offsets shared with other processes, which a move would stop sharing."""
-    for turns in standing.turns:
+    for turns in surroundings.turns:
         path, other = clean(turns.path, 120), clean(turns.owner, 60)
         if turns.reads:
             text = f"{who} and {other} read {path} in turns: from now on each reads all of the rest"

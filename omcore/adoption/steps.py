@@ -54,62 +54,70 @@ class Save(msgspec.Struct, frozen=True):
 
 def stand(question: Look) -> Inspection:
     """Inspect a candidate for adoption; takes a few milliseconds."""
-    standing = look_at(question.pid, question.spaces, question.part)
-    if question.pid == 1 or standing.kernel or not standing.alive:
-        return Inspection(standing)
-    if question.workers and standing.sockets:
-        standing.relayed = relayed_sockets.find(standing.pids, neighbours(question.pid, True))
+    surroundings = look_at(question.pid, question.spaces, question.part)
+    if question.pid == 1 or surroundings.kernel or not surroundings.alive:
+        return Inspection(surroundings)
+    if question.workers and surroundings.sockets:
+        surroundings.relayed = relayed_sockets.find(surroundings.pids, neighbours(question.pid, True))
     if question.paging:
-        paged_memory.note(standing)
-    standing.worker = question.workers and needs_forwarding(standing, workers.shares_semaphores(standing.pids))
-    if standing.worker or not question.part or live_tmp.is_turned_off(standing):
-        return _stood(standing, question)
-    why, obstacle = live_tmp.reason(standing), question.no_live_tmp
-    usual = question.live_tmp == "any" or (question.live_tmp == "childless" and not standing.has_children)
+        paged_memory.note(surroundings)
+    surroundings.worker = question.workers and needs_forwarding(
+        surroundings, workers.shares_semaphores(surroundings.pids)
+    )
+    if surroundings.worker or not question.part or live_tmp.is_turned_off(surroundings):
+        return _inspection(surroundings, question)
+    why, obstacle = live_tmp.reason(surroundings), question.no_live_tmp
+    usual = question.live_tmp == "any" or (question.live_tmp == "childless" and not surroundings.has_children)
     if (why or usual) and not obstacle:
-        live = _stood(replace(standing, worker=True, for_files=True, outside=dict(standing.outside)), question)
+        live = _inspection(
+            replace(surroundings, worker=True, for_files=True, outside=dict(surroundings.outside)), question
+        )
         assert live.seen is not None
         bars = workers.OBSTACLES if why else (*workers.OBSTACLES, *workers.LOSSES)
         if not (obstacle := next((one.text for one in (*live.checks, *live.seen.checks) if one.code in bars), "")):
             return live
-    plain = _stood(standing, question)
+    plain = _inspection(surroundings, question)
     if not why:
         return plain
     assert plain.seen is not None
     return replace(plain, seen=replace(plain.seen, checks=(*plain.seen.checks, live_tmp.copied(why, obstacle))))
 
 
-def _stood(standing: Surroundings, question: Look) -> Inspection:
-    findings = examine(question.pid, worker=standing.worker, relayed=standing.relayed, regions=standing.regions)
-    forwards_streams = standing.worker and not standing.for_files
+def _inspection(surroundings: Surroundings, question: Look) -> Inspection:
+    findings = examine(
+        question.pid, worker=surroundings.worker, relayed=surroundings.relayed, regions=surroundings.regions
+    )
+    forwards_streams = surroundings.worker and not surroundings.for_files
     if forwards_streams:
-        links = {f"socket:[{inode}]" for inode in standing.relayed}
+        links = {f"socket:[{inode}]" for inode in surroundings.relayed}
         first, second, third = (
-            End("null") if end.kind == "pipe" or end.path in links else end for end in standing.ends
+            End("null") if end.kind == "pipe" or end.path in links else end for end in surroundings.ends
         )
-        standing.ends = first, second, third
-        standing.unrest = workers.unrest(question.pid) if question.unasked else 0.0
-    outputs = {end.path for end in standing.ends if end.kind == "output"}  # these stay here, with the deputy
+        surroundings.ends = first, second, third
+        surroundings.unrest = workers.unrest(question.pid) if question.unasked else 0.0
+    outputs = {end.path for end in surroundings.ends if end.kind == "output"}  # these stay here, with the deputy
     findings.files = [file for file in findings.files if file.path not in outputs]
     if question.part and not forwards_streams and stdin_at_eof(question.pid):  # its copy has one that has ended, too
-        standing.outside.pop(standing.ends[0].inode, None)
-        standing.ends = (End("null"), *standing.ends[1:])
+        surroundings.outside.pop(surroundings.ends[0].inode, None)
+        surroundings.ends = (End("null"), *surroundings.ends[1:])
     if findings.sockets or findings.holds.keys() & {f"fd {kind}" for kind in WITH_STATE}:
-        add_shared_objects(findings, standing.pids, neighbours(question.pid, question.part))
-    if 0 not in standing.tty_fds:
+        add_shared_objects(findings, surroundings.pids, neighbours(question.pid, question.part))
+    if 0 not in surroundings.tty_fds:
         for held in findings.holds.get("fd tty", ()):
             if held.thing == READS_KEYS:
                 findings.hold("tty_keys", held.owner)
-    rules = may_leave(standing, findings, os.uname().machine) if question.part else replaceable(standing, findings)
+    rules = (
+        may_leave(surroundings, findings, os.uname().machine) if question.part else replaceable(surroundings, findings)
+    )
     checks = tuple(rules) if findings.alive else ()
-    if standing.worker and findings.alive:
+    if surroundings.worker and findings.alive:
         checks += (
             *workers.obstacles(findings, away=False),
-            *workers.in_its_job(findings, standing.may_share_memory),
-            *paged_memory.obstacles(standing),
+            *workers.in_its_job(findings, surroundings.may_share_memory),
+            *paged_memory.obstacles(surroundings),
         )
-    waits = () if question.part else interrupted_calls.before_freeze(standing.pids)
-    return Inspection(standing, checks, judged(findings, question), waits)
+    waits = () if question.part else interrupted_calls.before_freeze(surroundings.pids)
+    return Inspection(surroundings, checks, judged(findings, question), waits)
 
 
 class Saved(msgspec.Struct, frozen=True):

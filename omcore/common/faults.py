@@ -28,7 +28,7 @@ def _socket_path() -> str:
     return wanted if wanted and os.path.isdir(os.path.join(tree, "tests", "chaos")) else ""
 
 
-DOOR = _socket_path()
+SOCKET_PATH = _socket_path()
 
 _SYNCS = {"begin": "move_begin", "freeze": "freeze_record", "commit": "commit", "end": "ended", "open": "start"}
 _STATES = {
@@ -66,44 +66,44 @@ _SENDS = {
 
 def environment() -> dict[str, str]:
     """Return the variables that enable fault points in a child process; {} if they are off."""
-    return {VARIABLE: DOOR} if DOOR else {}
+    return {VARIABLE: SOCKET_PATH} if SOCKET_PATH else {}
 
 
 def point(name: str) -> None:
     """Pass a fault point.  Raises OSError if the tests inject one."""
-    if DOOR and name:
+    if SOCKET_PATH and name:
         _report(name)
 
 
 def sending(side: str, message: Any) -> None:
     """Pass the fault point before a job's home ("home") or a node with a copy ("held") sends a message."""
-    if DOOR:
+    if SOCKET_PATH:
         kind = type(message).__name__
         point(_SENDS.get((side, kind), f"home.{kind.lower()}.before_send" if side == "home" else ""))
 
 
 def syncing(what: str | None, when: str) -> None:
     """Pass the fault point "before" or "after" the home's journal is synced."""
-    if DOOR and what:
+    if SOCKET_PATH and what:
         point(f"home.{_SYNCS.get(what, what)}.{when}_sync")
 
 
 def noting(journal: Any) -> None:
     """Pass the fault point before the home writes the outcome of a move, which it does not sync."""
-    if DOOR and journal.move is None and journal.leftovers:
+    if SOCKET_PATH and journal.move is None and journal.leftovers:
         undone = journal.leftovers[-1].duty.value == "discard"
         point(f"home.{'undone' if undone else 'resumed'}.before_write")
 
 
 def recording(record: Any, when: str) -> None:
     """Pass the fault point "before" or "after" a participant's record is written."""
-    if DOOR:
+    if SOCKET_PATH:
         point(f"{side_of(record)}.{when}_record")
 
 
 def destroying(record: Any, when: str) -> None:
     """Pass the fault point for destroying a pod or images; the record gives the reason."""
-    if DOOR and record is not None:
+    if SOCKET_PATH and record is not None:
         point(f"{side_of(record)}.{when}")
 
 
@@ -134,7 +134,7 @@ def _report(name: str) -> None:
     with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as sock:
         sock.settimeout(PATIENCE_S)
         try:
-            sock.connect(DOOR)
+            sock.connect(SOCKET_PATH)
             sock.sendall(f"{name} {os.uname().nodename}\n".encode())
             answer = sock.recv(64).decode().strip()
         except (OSError, TimeoutError):

@@ -102,12 +102,12 @@ class Attach:
             return
         await line.send(requests.Attached(job.id, job.terminal.typed, job.meta.tty, job.meta.name, descriptors=True))
         if request.spec.checkpoints:
-            node = self._context.cluster.name(job.owner)
+            node = self._context.cluster.name(job.runner)
             await line.send(
                 requests.Notice(await asyncio.to_thread(start_notice, request.spec.cwd, node), routine=True)
             )
         if request.spec.descriptors and job.streams.descriptors.unknown_to_runner:
-            node = self._context.cluster.name(job.owner)
+            node = self._context.cluster.name(job.runner)
             await line.send(requests.Notice(f"{node} is too old to give a job descriptors above 2. {UPDATE}"))
         if not request.spec.detach:
             await self.sit(job, line, (0, 0, 0), 0)

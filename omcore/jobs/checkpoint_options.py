@@ -13,14 +13,14 @@ from omcore.types.checkpoints import MOST_KEPT
 LEAST_S, MOST_S = 1.0, 30 * 86400.0
 
 
-def check_checkpoints(jobs: JobContext, policy: CheckpointPolicy, ties: NetworkOptions) -> None:
+def check_checkpoints(jobs: JobContext, policy: CheckpointPolicy, network: NetworkOptions) -> None:
     """Raise `UsageError` or `Refused` unless such a job can have checkpoints at this home."""
     if not LEAST_S <= policy.every_s <= MOST_S:
         raise UsageError("The interval must be from one second to 30 days.", "For example: --checkpoint 10m")
     if not 1 <= policy.keep <= MOST_KEPT:
         raise UsageError(f"From 1 to {MOST_KEPT} checkpoints can be kept.", "For example: --keep 2")
-    if ties.net not in ("host", "none"):
-        text = f"A job with --net {ties.net} has no checkpoints: its connections cannot go back in time."
+    if network.net not in ("host", "none"):
+        text = f"A job with --net {network.net} has no checkpoints: its connections cannot go back in time."
         raise Refused(text, "Start it with --net host or --net none.")
     if jobs.criu is None:
         raise Refused(f"{jobs.context.info.name} has no CRIU to take checkpoints with.", "omview doctor --fix")

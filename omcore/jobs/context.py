@@ -60,7 +60,7 @@ class JobEvents(Protocol):
         """Admit a job that moves here, and return its account (None: the engine's).  Raises `Refused`."""
         ...
 
-    def home_door(self, job: JobId, token: bytes) -> HomeDoor:
+    def home_endpoint(self, job: JobId, token: bytes) -> HomeDoor:
         """Return the endpoint for home's files that a move's token refers to; raises `Refused`."""
         ...
 
@@ -154,7 +154,7 @@ class JobContext:
         self.addresses = Addresses(volatile / "addresses")
         self.relays = Relays(paths.runtime / "net")
         self.settings = KnownSettings()
-        self.measuring = UsageMeter(host, self.settings)
+        self.usage = UsageMeter(host, self.settings)
         self.freeze_slots: dict[str, FreezeSlots] = defaultdict(FreezeSlots)  # by user
         self.criu_logs = CriuLogs()
         self.fork_server = ForkServer()

@@ -27,31 +27,31 @@ async def end_all(jobs: Jobs, farewells: dict[JobId, str]) -> None:
 
     A copy that is stopped for a move dies with the machine, and its move ends as after a crash.
     """
-    running = [held for held in jobs.held.values() if _runs(held)]
-    for held in running:
-        held.farewell = farewells.get(held.id, "")
-        if held.ending.waits:
-            held.ending.hurry.set()  # its files go to the disk, unless they are home in a moment
-        elif held.pod is not None:
-            taken = held.pod.counters.signals_taken
-            held.pod.signal(taken + 1, SIGTERM)
-            held.pod.signal(taken + 2, SIGCONT)  # a stopped job must handle SIGTERM too
-    await until(jobs.context, lambda: not any(_runs(held) for held in running), TERM_S)
-    for held in running:
-        if _runs(held) and held.record is not None:
-            log.info("killed, the machine goes down job=%s", held.id[:8])
-            held.kill(held.record.pod)
+    running = [copy for copy in jobs.copies.values() if _runs(copy)]
+    for copy in running:
+        copy.farewell = farewells.get(copy.id, "")
+        if copy.ending.waits:
+            copy.ending.hurry.set()  # its files go to the disk, unless they are home in a moment
+        elif copy.pod is not None:
+            taken = copy.pod.counters.signals_taken
+            copy.pod.signal(taken + 1, SIGTERM)
+            copy.pod.signal(taken + 2, SIGCONT)  # a stopped job must handle SIGTERM too
+    await until(jobs.context, lambda: not any(_runs(copy) for copy in running), TERM_S)
+    for copy in running:
+        if _runs(copy) and copy.record is not None:
+            log.info("killed, the machine goes down job=%s", copy.id[:8])
+            copy.kill(copy.record.pod)
     await until(
         jobs.context,
-        lambda: all(held.record is None or held.record.state is CopyState.GONE for held in running),
+        lambda: all(copy.record is None or copy.record.state is CopyState.GONE for copy in running),
         HEARD_S,
     )
-    pods = [pod for held in jobs.held.values() for pod in held.pods.values()]
+    pods = [pod for copy in jobs.copies.values() for pod in copy.pods.values()]
     with contextlib.suppress(TimeoutError):
         async with asyncio.timeout(HEARD_S):
             await asyncio.gather(*(pod.retire() for pod in pods))
 
 
-def _runs(held: LocalCopy) -> bool:
-    record = held.record
-    return record is not None and record.state is CopyState.RUNNING and held.pod is not None
+def _runs(copy: LocalCopy) -> bool:
+    record = copy.record
+    return record is not None and record.state is CopyState.RUNNING and copy.pod is not None

@@ -40,7 +40,7 @@ def refuse_guest(jobs: Jobs, job: JobId, user: str) -> None:
             f"{name} takes no more guests.", f"omview node {name} max-guests N; or max_guests in its config.toml"
         )
     if jobs.permissions.system:
-        here = (one for one, held in jobs.held.items() if held.beginning or held.root_pid())
+        here = (one for one, copy in jobs.copies.items() if copy.beginning or copy.root_pid())
         guests = {*here, *jobs.coming()} - {job, *jobs.homes}
         users = [jobs.records.about(one).user for one in guests]
         _check_share(context, users.count(user), guests_most(context) - len(users), "guests")

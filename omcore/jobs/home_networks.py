@@ -83,21 +83,21 @@ class HomeNetworks:
                 self._settled.discard(home.id)
                 return
             try:
-                await self._jobs.relays.tell(home.meta.uid, orders.Settle(home.id, home.owner))
+                await self._jobs.relays.tell(home.meta.uid, orders.Settle(home.id, home.runner))
                 await self._open(home, home.meta.ties.ports)  # a new engine may have another `net_allow`
             except OmError as error:
                 log.warning("network not settled job=%s error=%s", home.id[:8], error.text)
 
     async def _offer(self, sender: NodeId, question: AskNetwork) -> Network:
-        home, door = self._jobs.home_of(question.job), None
+        home, ticket = self._jobs.home_of(question.job), None
         async with self._turns[home.meta.uid]:
             check_takes_part(home, sender)
             self._settled.discard(home.id)
             await self._open(home, home.meta.ties.ports)
             if sender != self._context.me:
                 host, ports = self._context.cluster.host_towards(sender), tuple(move_ports(self._context.config))
-                door = (await self._jobs.relays.tell(home.meta.uid, orders.Admit(home.id, sender, host, ports))).door
-        return Network(door, names.resolv_conf(), names.hosts(), small_buffers())
+                ticket = (await self._jobs.relays.tell(home.meta.uid, orders.Admit(home.id, sender, host, ports))).door
+        return Network(ticket, names.resolv_conf(), names.hosts(), small_buffers())
 
     async def _open(self, home: HomeJob, ports: tuple[JobPort, ...]) -> None:
         context, meta = self._context, home.meta
@@ -116,5 +116,5 @@ class HomeNetworks:
 def check_takes_part(home: HomeJob, node: NodeId) -> None:
     """Raise `Refused` unless this node runs the job, or is an end of its open move."""
     move = home.machine.book.move
-    if node not in (home.owner, *((move.source, move.dest) if move else ())):
+    if node not in (home.runner, *((move.source, move.dest) if move else ())):
         raise Refused("That job does not run there.")

@@ -59,9 +59,9 @@ class JobSettings:
             self.tell(part)
         self._context.changed()
         text = f"{meta.name}: {', '.join(wishes.words) or 'no rules are set, so it may run anywhere'}"
-        number = self._context.cluster.number(home.owner)
+        number = self._context.cluster.number(home.runner)
         if not may_go(wishes, number, self.names()):
-            text += f"; it still runs on {self._context.cluster.name(home.owner)}: omview migrate {meta.name} NODE"
+            text += f"; it still runs on {self._context.cluster.name(home.runner)}: omview migrate {meta.name} NODE"
         return text
 
     def why_not(self, home: HomeJob, dest: NodeId) -> str:
@@ -106,7 +106,7 @@ class JobSettings:
         names = self.names() if wishes.only or wishes.never else {}
         left = self._moves_left(home)
         self._context.post(
-            home.owner,
+            home.runner,
             Wished(
                 job=home.id,
                 allowed=tuple(sorted(numbers(wishes.only, names))) if wishes.only else None,

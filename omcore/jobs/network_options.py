@@ -88,18 +88,22 @@ def parse_network_options(net: str, tcp: str, lazy: bool = False) -> NetworkOpti
 
 def network_options_for(spec: RunSpec, usual: str = "host") -> NetworkOptions:
     """Return a new job's validated network options; `usual` is the default network.  Raises `UsageError`."""
-    ties = parse_network_options(usual if spec.net == "host" and not spec.net_chosen else spec.net, spec.tcp, spec.lazy)
-    if (spec.ports or spec.home_ports) and not ties.at_home:
-        raise UsageError(f"--port and --home-port cannot be used with --net {ties.net}.", "omview run --net home")
-    return replace(ties, ports=parse_ports(spec.ports), home_ports=checked_home_ports(spec.home_ports))
+    network = parse_network_options(
+        usual if spec.net == "host" and not spec.net_chosen else spec.net, spec.tcp, spec.lazy
+    )
+    if (spec.ports or spec.home_ports) and not network.at_home:
+        raise UsageError(f"--port and --home-port cannot be used with --net {network.net}.", "omview run --net home")
+    return replace(network, ports=parse_ports(spec.ports), home_ports=checked_home_ports(spec.home_ports))
 
 
-def checked(ties: NetworkOptions) -> NetworkOptions:
+def checked(network: NetworkOptions) -> NetworkOptions:
     """Validate network options that another node sent; raises `UsageError`."""
-    again = parse_network_options(f"{ties.net}={ties.address}" if ties.address else ties.net, ties.tcp, ties.lazy)
+    again = parse_network_options(
+        f"{network.net}={network.address}" if network.address else network.net, network.tcp, network.lazy
+    )
     if again.net == "own" and not again.address:
         raise UsageError("A job with --net own needs an address.")
-    return replace(again, home_ports=checked_home_ports(ties.home_ports))
+    return replace(again, home_ports=checked_home_ports(network.home_ports))
 
 
 def checked_pace(pace: Pace) -> Pace:

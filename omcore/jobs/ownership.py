@@ -103,14 +103,14 @@ def check_policy(jobs: JobContext, files: Files) -> None:
         raise Refused(f"{text}, {why}.", "To send the missing files with the job: --files ship")
 
 
-def check_request(jobs: JobContext, spec: RunSpec, ties: NetworkOptions) -> None:
+def check_request(jobs: JobContext, spec: RunSpec, network: NetworkOptions) -> None:
     """Raise `Refused` for options that need root or the user's own engine."""
     hint = "Run an engine of your own for that: omview serve --daemon"
     check_policy(jobs, spec.files)
-    if ties.lazy:
+    if network.lazy:
         raise Refused(f"{NO_LAZY}.", hint)
     set_aside = jobs.context.config.job_addresses
-    if ties.address and not any(
-        low <= int(IPv4Address(ties.address)) <= high for low, high in map(address_range, set_aside)
+    if network.address and not any(
+        low <= int(IPv4Address(network.address)) <= high for low, high in map(address_range, set_aside)
     ):
-        raise Refused(f"{ties.address} is not among the addresses that root has set aside for jobs.", "--net own")
+        raise Refused(f"{network.address} is not among the addresses that root has set aside for jobs.", "--net own")

@@ -61,7 +61,7 @@ class Jobs(JobContext):
     ) -> None:
         super().__init__(context, permissions, host, images, criu, events, self.busy)
         self.homes: dict[JobId, HomeJob] = {}
-        self.held: dict[JobId, LocalCopy] = {}
+        self.copies: dict[JobId, LocalCopy] = {}
         self.queued: Mapping[JobId, Queued] = {}
         self.forgotten: deque[JobId] = deque(maxlen=MOST_FORGOTTEN)  # tasks, whose runners may repeat their ends
         self._unreadable = {view.id: view for view in unreadable_jobs(self.homes_store)}
@@ -193,47 +193,47 @@ class Jobs(JobContext):
 
         `undo` drops the copy again, unless the caller commits with `pop_all()`.
         """
-        held = self.held[job] = LocalCopy(self, job)
-        held.beginning = True
+        copy = self.copies[job] = LocalCopy(self, job)
+        copy.beginning = True
         if undo is not None:
             undo.callback(self.events.dropped, job)
-        return held
+        return copy
 
     def first_number(self) -> int:
         """Choose a new job's first PID, far from the PIDs of other jobs on this and other nodes."""
         cluster = self.context.cluster
         numbers = sorted(cluster.numbers)
         ours = share(numbers.index(cluster.me.number), len(numbers), limit())
-        roots = [pod.inner_root for held in self.held.values() for pod in held.pods.values()]
+        roots = [pod.inner_root for copy in self.copies.values() for pod in copy.pods.values()]
         taken = (*procfs.pids(), *roots, *self._recent_first_pids)
         self._recent_first_pids.append(choose_first(taken, ours, Random()))
         return self._recent_first_pids[-1]
 
     def running_pod(self, job: JobId) -> Pod | None:
         """Return the pod in which a job runs here; None while it moves, or if it is not here."""
-        held = self.held.get(job)
-        pod = held.pod if held is not None and held.machine.state is CopyState.RUNNING else None
+        copy = self.copies.get(job)
+        pod = copy.pod if copy is not None and copy.machine.state is CopyState.RUNNING else None
         return pod if pod is not None and pod.phase == "running" else None
 
     def busy(self) -> bool:
         """Return whether a job is on its way from here or to here."""
-        return any(held.streaming for held in self.held.values())
+        return any(copy.streaming for copy in self.copies.values())
 
     def coming(self) -> Iterator[JobId]:
         """Return the guests that are on their way here."""
-        return (job for job, held in self.held.items() if held.machine.state in AS_DEST)
+        return (job for job, copy in self.copies.items() if copy.machine.state in AS_DEST)
 
     def roots(self) -> dict[int, JobId]:
         """Map the root PIDs of the jobs on this node to their ids."""
-        return {pid: job for job, held in self.held.items() if (pid := held.root_pid())}
+        return {pid: job for job, copy in self.copies.items() if (pid := copy.root_pid())}
 
     def held_roots(self) -> tuple[list[int], list[int]]:
         """Return the root PIDs of the jobs running here: this home's own, and guests."""
         own: list[int] = []
         guests: list[int] = []
-        for held in self.held.values():
-            if (pid := held.root_pid()) and held.record and held.part is None:  # else it counts in its job
-                (own if held.record.authority == self.context.me else guests).append(pid)
+        for copy in self.copies.values():
+            if (pid := copy.root_pid()) and copy.record and copy.part is None:  # else it counts in its job
+                (own if copy.record.authority == self.context.me else guests).append(pid)
         return own, guests
 
     def counts(self) -> tuple[int, int, int]:
@@ -244,7 +244,7 @@ class Jobs(JobContext):
     def away(self) -> int:
         """Count the jobs of this home that run elsewhere."""
         me = self.context.me
-        return sum(job.end is None and job.owner != me for job in self.homes.values())
+        return sum(job.end is None and job.runner != me for job in self.homes.values())
 
 
 def _rank(job: HomeJob | Queued) -> tuple[bool, float, int]:

@@ -46,7 +46,7 @@ class Reservations:
 
     def claims(self) -> dict[JobId, Claim]:
         """Return the reservations of the jobs on this node."""
-        here = [job for job, held in self._jobs.held.items() if held.takes_room]
+        here = [job for job, copy in self._jobs.copies.items() if copy.takes_room]
         self._claims = {job: self._claims[job] if job in self._claims else self._claim_of(job) for job in here}
         return {job: claim for job, claim in self._claims.items() if claim}
 
@@ -65,10 +65,10 @@ class Reservations:
         """Return this node's capacity and usage.  Jobs without reserved cores count by their load."""
         jobs, sample, claims = self._jobs, self._context.sample, self.claims()
         if (now := self._context.now()) - self._measured[0] > MEASURE_S:
-            sizes = ((jobs.held[job].root_pid(), claim.request.mem_bytes) for job, claim in claims.items())
+            sizes = ((jobs.copies[job].root_pid(), claim.request.mem_bytes) for job, claim in claims.items())
             self._measured = now, self._memory.measure(one for one in sizes if one[1])
         others = (job for job, claim in self._claims.items() if not (claim and claim.request.cores))
-        load = sum(figures.load for figures in map(jobs.measuring.of, others) if figures)
+        load = sum(figures.load for figures in map(jobs.usage.of, others) if figures)
         capacity = capacity_of(sample.cores, sample.mem_total_bytes, self._context.info.queue_gpus)
         return Usage(capacity, claims, Resources(round(load), self._measured[1]))
 
@@ -85,7 +85,7 @@ class Reservations:
         jobs = self._jobs
         found = [(job, claim.request) for job, claim in usage.claims.items() if claim.request.cores and not claim.gpus]
         found = [one for one in found if jobs.running_pod(one[0]) and jobs.settings.is_known(one[0])]
-        return sorted(found, key=lambda one: jobs.measuring.rss_bytes(one[0]))
+        return sorted(found, key=lambda one: jobs.usage.rss_bytes(one[0]))
 
     # -- homes ask
 
@@ -95,7 +95,7 @@ class Reservations:
         admission, now, ticket = self.admission, self._context.now(), (home, asked.ticket)
         if asked.life and self._lives.setdefault(home, asked.life) != asked.life:
             self._lives[home] = asked.life
-            admission.forget(home, self._jobs.held)
+            admission.forget(home, self._jobs.copies)
         if (grant := admission.grants.get(asked.job)) and (grant.home, grant.claim.request) == (home, asked.request):
             self._grant(asked.job, home, grant.claim)
             return Reserved(True)

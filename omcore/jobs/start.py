@@ -68,7 +68,7 @@ class Granted(NamedTuple):
 class Checked(NamedTuple):
     """What a valid `RunSpec` asks for."""
 
-    ties: NetworkOptions
+    network: NetworkOptions
     wishes: JobWishes
     account: Account | None
 
@@ -102,18 +102,18 @@ class JobStarter:
 
     def check(self, spec: RunSpec, actor: Actor, gid: int, wishes: JobWishes | None = None) -> Checked:
         """Make the checks that do not depend on the node; raises `OmError`."""
-        ties = network_options_for(spec, self._context.config.net)
+        network = network_options_for(spec, self._context.config.net)
         if spec.checkpoints:
-            check_checkpoints(self._jobs, spec.checkpoints, ties)
+            check_checkpoints(self._jobs, spec.checkpoints, network)
         if (gpus := spec.queue and spec.queue.gpus) and spec.checkpoints:
             raise UsageError("A job with --gpus cannot have checkpoints.", "Leave out --checkpoint.")
         account = self._jobs.permissions.account(actor, gid)
         if account is not None:
-            check_request(self._jobs, spec, ties)
+            check_request(self._jobs, spec, network)
         if not spec.command or not spec.command[0] or any("\0" in word for word in spec.command):
             raise UsageError("There is no command to run.", "omview run -- COMMAND ARG...")
         together = ("together", "on") if spec.checkpoints or gpus else ()
-        return Checked(ties, wishes or self._settings.wishes((*spec.wishes, *together)), account)
+        return Checked(network, wishes or self._settings.wishes((*spec.wishes, *together)), account)
 
     async def run(
         self, spec: RunSpec, actor: Actor, gid: int, caller: Confinement = FREE, granted: Granted | None = None
@@ -127,12 +127,14 @@ class JobStarter:
             checked = checked._replace(account=replace(checked.account, cgroups=caller.cgroups))
             spec = replace(spec, limits=within(spec.limits, caller.limits))
         if granted is not None:
-            return await self._run(spec, actor, checked._replace(ties=await self._with_address(checked.ties)), granted)
+            return await self._run(
+                spec, actor, checked._replace(network=await self._with_address(checked.network)), granted
+            )
         if spec.on == "best" and spec.mem_bytes > 0:
             spec = replace(spec, queue=Resources(mem_bytes=spec.mem_bytes))
         granted = await self._choose(spec, self.owner(actor), checked.wishes)
         try:
-            checked = checked._replace(ties=await self._with_address(checked.ties))
+            checked = checked._replace(network=await self._with_address(checked.network))
             return await self._run(replace(spec, name=self.name(spec)), actor, checked, granted)
         except OmError:
             if spec.queue and self._reserves(granted.node):
@@ -155,8 +157,8 @@ class JobStarter:
         return info is not None and info.knows >= KNOWS_QUEUE
 
     async def _run(self, spec: RunSpec, actor: Actor, checked: Checked, granted: Granted) -> HomeJob:
-        (ties, wishes, account), (job, runner, _, entry), user = checked, granted, self.owner(actor)
-        spec = replace(spec, net=f"own={ties.address}" if ties.address else ties.net)
+        (network, wishes, account), (job, runner, _, entry), user = checked, granted, self.owner(actor)
+        spec = replace(spec, net=f"own={network.address}" if network.address else network.net)
         spec = replace(spec, processor=mode_for(self._context, spec, runner))
         if runner == self._context.me and self._context.settings.drain:
             name = self._context.info.name
@@ -174,7 +176,7 @@ class JobStarter:
             cwd=spec.cwd,
             started=time.time(),
             tty=spec.tty,
-            ties=ties,
+            ties=network,
             files=spec.files,
             wishes=wishes,
             batch=spec.batch,
@@ -243,19 +245,19 @@ class JobStarter:
                 return
         raise PodError(f"The job cannot be recorded in {self._context.paths.state}.", "Is the disk full?")
 
-    async def _with_address(self, ties: NetworkOptions) -> NetworkOptions:
+    async def _with_address(self, network: NetworkOptions) -> NetworkOptions:
         """Assign the job an address if its network options need one; raises `UsageError` or `Refused`."""
         used = {job.meta.ties.address for job in self._jobs.homes.values() if not job.ended.is_set()}
-        if ties.address in used - {""}:
-            raise UsageError(f"Another job has the address {ties.address}.", "Choose another one.")
-        if ties.net != "own" or ties.address:
-            return ties
+        if network.address in used - {""}:
+            raise UsageError(f"Another job has the address {network.address}.", "Choose another one.")
+        if network.net != "own" or network.address:
+            return network
         if not self._context.config.job_addresses:
             hint = 'omview run --net own=ADDRESS; or job_addresses = ["192.168.1.200-192.168.1.220"] in config.toml'
             raise UsageError("No addresses are set aside for jobs.", hint)
         for address in candidates(self._context.config.job_addresses):
             if address not in used and not await self._jobs.addresses.taken(address):
-                return replace(ties, address=address)
+                return replace(network, address=address)
         raise Refused("All addresses set aside for jobs are taken.", "Widen job_addresses in config.toml.")
 
     def name(self, spec: RunSpec) -> str:
@@ -268,15 +270,15 @@ class JobStarter:
         return wanted
 
     async def _start_here(self, job: JobId, spec: RunSpec, home: NodeId, token: bytes, account: Account | None) -> int:
-        held = self._jobs.held[job] = self._jobs.held.get(job) or LocalCopy(self._jobs, job)
-        held.beginning = True
+        copy = self._jobs.copies[job] = self._jobs.copies.get(job) or LocalCopy(self._jobs, job)
+        copy.beginning = True
         try:
             if spec.own_tmp and home == self._context.me:
                 self._jobs.records.write_files(job, PodFiles(apart=("/tmp",)))
             spec = self._reservations.admit(job, home, spec)
-            pid = await held.start(spec, home, token, account, self._jobs.first_number)
+            pid = await copy.start(spec, home, token, account, self._jobs.first_number)
         except (OmError, OSError) as error:
-            self._jobs.events.dropped(held.id)
+            self._jobs.events.dropped(copy.id)
             if isinstance(error, OSError):
                 raise PodError(f"The job cannot be started: {error.strerror}") from error
             raise
@@ -295,7 +297,7 @@ class JobStarter:
 
     async def _launch(self, sender: NodeId, launch: Launch) -> Launched:
         """Start a job here at the request of its home.  Raises `OmError`."""
-        if not valid_job_id(launch.job) or launch.job in self._jobs.held:
+        if not valid_job_id(launch.job) or launch.job in self._jobs.copies:
             raise UsageError("That job cannot be started twice.")
         if sender != self._context.me:
             refuse_guest(self._jobs, launch.job, launch.actor.name if launch.actor else "")

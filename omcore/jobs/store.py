@@ -291,13 +291,13 @@ class RecordStore:
         directory.mkdir(mode=0o700, exist_ok=True)
         replace_file(directory / RECORD, pack(record), sync=False)
 
-    def write_ties(self, job: JobId, ties: NetworkOptions) -> None:
+    def write_network(self, job: JobId, network: NetworkOptions) -> None:
         """Store the job's network options for its pods on this node; raises OSError."""
         directory = self.root / job
         directory.mkdir(mode=0o700, exist_ok=True)
-        replace_file(directory / TIES, pack(ties), sync=False)
+        replace_file(directory / TIES, pack(network), sync=False)
 
-    def ties(self, job: JobId) -> NetworkOptions:
+    def network(self, job: JobId) -> NetworkOptions:
         """Return the job's network options; the defaults if none were written."""
         try:
             return unpack((self.root / job / TIES).read_bytes(), NetworkOptions)

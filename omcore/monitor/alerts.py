@@ -59,7 +59,7 @@ class Alerting:
         context: Context,
         rules: Iterable[Rule],
         jobs: Jobs,
-        moving: Migrator,
+        migrator: Migrator,
         overview: Overview,
         past: HistoryFile,
         follow: Callable[[tuple[int, ...], bool], AsyncIterator[ProcDelta]],
@@ -68,7 +68,7 @@ class Alerting:
         """`follow` lists processes of nodes (see `ProcessLists`); `best_of` names the move that helps most."""
         self._context = context
         self._jobs = jobs
-        self._moving = moving
+        self._migrator = migrator
         self._overview = overview
         self._past = past
         self._follow = follow
@@ -105,7 +105,7 @@ class Alerting:
     async def _look(self, due: Sequence[About]) -> None:
         if "processes" in due and (self._listing is None or self._listing.done()):
             self._listing = self._context.spawn(self._list())
-        if "jobs" in due and any(job.owner != self._context.me for job in self._jobs.homes.values()):
+        if "jobs" in due and any(job.runner != self._context.me for job in self._jobs.homes.values()):
             await self._overview.poll()  # fetch the usage of our jobs on other nodes
         for watch in self._watches:
             if watch.rule.about in due:
@@ -225,7 +225,9 @@ class Alerting:
         self._moved.append(now)
         self._move_running = True
         try:
-            await self._moving.migrate(requests.Migrate(move.job, self._context.cluster.numbers[move.dest]), by="alert")
+            await self._migrator.migrate(
+                requests.Migrate(move.job, self._context.cluster.numbers[move.dest]), by="alert"
+            )
             self._tell(rule, things, f"moved {what}")
         except OmError as error:
             self._tell(rule, things, f"did not move {what}: {error.text}")

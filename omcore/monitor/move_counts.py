@@ -45,10 +45,10 @@ class Stored(msgspec.Struct, frozen=True):
 class MoveCounts:
     """Counts the moves that have ended, once a second."""
 
-    def __init__(self, jobs: Jobs, moving: Migrator) -> None:
+    def __init__(self, jobs: Jobs, migrator: Migrator) -> None:
         self._jobs = jobs
         self._context = jobs.context
-        self._moving = moving
+        self._migrator = migrator
         self._path = jobs.context.paths.state / FILE
         self._rows = {(row.program, row.user): row for row in (stored.read(self._path, Stored) or Stored()).rows}
         self._counted: set[str] = set()
@@ -61,7 +61,7 @@ class MoveCounts:
 
     def tick(self, now: float) -> None:
         """Count the moves that have ended since the last call."""
-        ended = {move.id: move for move in reversed(self._moving.moves(now)) if move.total_s is not None}
+        ended = {move.id: move for move in reversed(self._migrator.moves(now)) if move.total_s is not None}
         new = [move for key, move in ended.items() if key not in self._counted]
         self._counted = set(ended)
         if not new:

@@ -49,12 +49,12 @@ class Overview:
     """The engine's picture of all nodes and their jobs."""
 
     def __init__(
-        self, context: Context, jobs: Jobs, examining: Preflight, moving: Migrator, takeovers: Takeovers
+        self, context: Context, jobs: Jobs, preflight: Preflight, migrator: Migrator, takeovers: Takeovers
     ) -> None:
         self._context = context
         self._jobs = jobs
-        self._examining = examining
-        self._moving = moving
+        self._preflight = preflight
+        self._migrator = migrator
         self._takeovers = takeovers
         self._remote_jobs: dict[NodeId, messages.Jobs] = {}
         self._told_at: dict[NodeId, float] = {}  # when each of those answers arrived
@@ -71,15 +71,15 @@ class Overview:
         sight = self._jobs.permissions.sight(None) if works else FIGURES
         return messages.Jobs(
             sight.jobs(self._jobs.views_for_peers()),
-            tuple(self._figures_for(asker, sight, one) for one in self._examining.figures()),
-            sight.moves(self._moving.moves(context.now())[:MOVES_TOLD]),
+            tuple(self._figures_for(asker, sight, one) for one in self._preflight.figures()),
+            sight.moves(self._migrator.moves(context.now())[:MOVES_TOLD]),
             sight.jobs(self._takeovers.orphans()),
         )
 
     def _figures_for(self, asker: NodeId, sight: Sight, figures: messages.Figures) -> messages.Figures:
         """Return a job's metrics as `asker` may see them.  The job's home gets all, on behalf of the owner."""
-        held = self._jobs.held.get(figures.job)
-        if sight.whole or (held is not None and held.home() == asker):
+        copy = self._jobs.copies.get(figures.job)
+        if sight.whole or (copy is not None and copy.home() == asker):
             return figures
         return replace(figures, pid=0 if sight.hides else figures.pid, why_not=withheld(figures.why_not))
 
@@ -121,7 +121,7 @@ class Overview:
 
     def moves(self, now: float) -> tuple[MoveView, ...]:
         """Return the moves of all homes, newest first; for an unresponsive home, only finished moves."""
-        moves = list(self._moving.moves(now))
+        moves = list(self._migrator.moves(now))
         for node, answer in self._remote_jobs.items():
             age = now - self._told_at[node]
             moves += (
@@ -134,7 +134,7 @@ class Overview:
     def jobs(self) -> tuple[JobView, ...]:
         """Return the jobs of all homes, with metrics from the nodes that run them."""
         now = self._context.now()
-        figures = {figure.job: figure for figure in self._examining.figures()}
+        figures = {figure.job: figure for figure in self._preflight.figures()}
         found: dict[JobId, JobView] = {}
         orphans = list(self._takeovers.orphans())
         fresh: set[JobId] = set()

@@ -20,21 +20,21 @@ def why(actor: Actor, known: Known = HERE, listed: bool = True) -> str:
 
 
 def test_moving_needs_more_than_signalling() -> None:
-    assert {deed for deed, question in QUESTIONS.items() if question is Question.READ} == {
+    assert {action for action, question in QUESTIONS.items() if question is Question.READ} == {
         ProcessAction.MIGRATE,
         ProcessAction.ADOPT,
         ProcessAction.EXAMINE,
     }
 
 
-@pytest.mark.parametrize("deed", ProcessAction)
-def test_what_the_kernel_says_is_the_ruling(deed: ProcessAction) -> None:
-    assert ruling(deed, 7, 0) is None
-    assert isinstance(ruling(deed, 7, errno.ESRCH), UsageError)
+@pytest.mark.parametrize("action", ProcessAction)
+def test_what_the_kernel_says_is_the_ruling(action: ProcessAction) -> None:
+    assert ruling(action, 7, 0) is None
+    assert isinstance(ruling(action, 7, errno.ESRCH), UsageError)
     for number in (errno.EPERM, errno.EACCES, errno.EIO):
-        refusal = ruling(deed, 7, number)
+        refusal = ruling(action, 7, number)
         assert isinstance(refusal, Refused)
-        assert deed.value in refusal.text
+        assert action.value in refusal.text
 
 
 def test_a_user_that_is_the_same_here_counts() -> None:

@@ -23,7 +23,7 @@ TTY = End("tty", "/dev/pts/3", 6, "8803:1a")
 PIPE, OTHER_PIPE = End("pipe", "pipe:[50]", 50), End("pipe", "pipe:[51]", 51)
 
 
-def standing(**more: Any) -> Surroundings:
+def surroundings(**more: Any) -> Surroundings:
     usual: dict[str, Any] = {
         "pid": 4242,
         "alive": True,
@@ -52,8 +52,8 @@ def codes(found: Surroundings, adopter: Adopter = ENGINE, container: bool = Fals
 
 
 def test_an_ordinary_program_may_be_adopted() -> None:
-    assert codes(standing()) == []
-    assert list(replaceable(standing(), Findings(4242))) == []
+    assert codes(surroundings()) == []
+    assert list(replaceable(surroundings(), Findings(4242))) == []
 
 
 @pytest.mark.parametrize(
@@ -80,28 +80,28 @@ def test_an_ordinary_program_may_be_adopted() -> None:
     ],
 )
 def test_who_is_left_alone(code: str, more: dict[str, Any]) -> None:
-    assert codes(standing(**more))[0] == code
+    assert codes(surroundings(**more))[0] == code
 
 
 def test_an_editor_of_a_file_called_omview_is_no_engine() -> None:
-    assert codes(standing(command=("vim", "omview"))) == []
-    assert codes(standing(command=("python3", "serve.py", "omview"))) == []
+    assert codes(surroundings(command=("vim", "omview"))) == []
+    assert codes(surroundings(command=("python3", "serve.py", "omview"))) == []
 
 
 def test_what_the_engine_cannot_do() -> None:
-    assert codes(standing(), replace(ENGINE, uid=1000)) == ["no_root", "other_user"]
-    assert codes(standing(), replace(ENGINE, arch="riscv64")) == ["arch"]
-    assert codes(standing(), replace(ENGINE, has_criu=False)) == ["no_criu"]
-    assert codes(standing(), replace(ENGINE, no_freezer="no cgroups")) == ["no_freezer"]
-    assert codes(standing(), replace(ENGINE, no_freezer="x", lacks=("CAP_SYS_PTRACE",))) == ["no_capability"]
-    assert codes(standing(), replace(ENGINE, asker=4242)) == ["asker"]
+    assert codes(surroundings(), replace(ENGINE, uid=1000)) == ["no_root", "other_user"]
+    assert codes(surroundings(), replace(ENGINE, arch="riscv64")) == ["arch"]
+    assert codes(surroundings(), replace(ENGINE, has_criu=False)) == ["no_criu"]
+    assert codes(surroundings(), replace(ENGINE, no_freezer="no cgroups")) == ["no_freezer"]
+    assert codes(surroundings(), replace(ENGINE, no_freezer="x", lacks=("CAP_SYS_PTRACE",))) == ["no_capability"]
+    assert codes(surroundings(), replace(ENGINE, asker=4242)) == ["asker"]
 
 
 def test_members_of_containers_only_when_they_are_meant() -> None:
-    member = standing(group_path="/system.slice/docker-4711.scope")
+    member = surroundings(group_path="/system.slice/docker-4711.scope")
     assert codes(member, container=True) == []
     assert codes(member, replace(ENGINE, group_path=member.group_path)) == []  # the engine is in it, too
-    assert codes(standing(foreign=("pid",)), container=True) == ["container"]
+    assert codes(surroundings(foreign=("pid",)), container=True) == ["container"]
 
 
 @pytest.mark.parametrize(
@@ -122,7 +122,7 @@ def test_members_of_containers_only_when_they_are_meant() -> None:
     ],
 )
 def test_where_no_deputy_can_stand(code: str, more: dict[str, Any]) -> None:
-    assert [check.code for check in replaceable(standing(**more), Findings(4242)) if check.fatal] == [code]
+    assert [check.code for check in replaceable(surroundings(**more), Findings(4242)) if check.fatal] == [code]
 
 
 def test_what_cannot_be_twice_for_a_moment() -> None:
@@ -130,16 +130,16 @@ def test_what_cannot_be_twice_for_a_moment() -> None:
     found.sockets.append(Sock("sleep 4242", "unix", local="/tmp/door"))
     found.sockets.append(Sock("sleep 4242", "tcp", "listen", "0.0.0.0:80", port=80))
     found.directories.append("/run/user/0")
-    checks = list(replaceable(standing(), found))
+    checks = list(replaceable(surroundings(), found))
     assert [check.code for check in checks] == ["lock", "socket", "port", "run_private"]
     assert [check.fatal for check in checks] == [False, True, False, True]  # locks are waited for, ports shared
     assert all(check.hint for check in checks)
     inner = Findings(4242, sockets=[Sock("sleep 4242", "unix", "connected")])
-    assert list(replaceable(standing(), inner)) == []
+    assert list(replaceable(surroundings(), inner)) == []
 
 
 def test_a_neighbour_in_a_pipeline_is_fine() -> None:
-    middle = standing(
+    middle = surroundings(
         ends=(PIPE, OTHER_PIPE, TTY), outside={50: [Holder(8, "seq", False)], 51: [Holder(9, "cat", True)]}
     )
     assert list(replaceable(middle, Findings(4242))) == []
@@ -147,7 +147,7 @@ def test_a_neighbour_in_a_pipeline_is_fine() -> None:
 
 
 def test_two_streams_of_one_pipe_are_one() -> None:
-    both = standing(ends=(End("null", "/dev/null"), PIPE, PIPE))
+    both = surroundings(ends=(End("null", "/dev/null"), PIPE, PIPE))
     assert both.pipe_fds == (1,)
     relay = relay_state(both)
     assert relay["inodes"] == [0, 50, 0]
@@ -158,7 +158,7 @@ def test_two_streams_of_one_pipe_are_one() -> None:
 
 def test_output_to_a_file_of_others_goes_through_a_pipe() -> None:
     log = End("output", "/tmp/log", 60, "tmp/log")
-    siblings = standing(ends=(End("null", "/dev/null"), log, log))
+    siblings = surroundings(ends=(End("null", "/dev/null"), log, log))
     assert list(replaceable(siblings, Findings(4242))) == []
     assert relay_state(siblings)["inodes"] == [0, "tmp/log", 0]
 

@@ -18,7 +18,7 @@ from omcore.common import faults
 TRY = """
 import runpy, sys
 module = runpy.run_path(sys.argv[1])
-print(repr(module["DOOR"]), module["environment"]())
+print(repr(module["SOCKET_PATH"]), module["environment"]())
 module["point"]("home.commit.before_sync")
 """
 
@@ -31,7 +31,7 @@ def loaded(place: Path, door: str) -> str:
 
 
 def test_they_are_off_in_these_tests() -> None:
-    assert not faults.DOOR
+    assert not faults.SOCKET_PATH
     assert faults.environment() == {}
     faults.point("home.commit.before_sync")
 
@@ -55,7 +55,7 @@ def door(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[tuple[list
     server = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
     server.bind(str(tmp_path / "door"))
     server.listen()
-    monkeypatch.setattr(faults, "DOOR", str(tmp_path / "door"))
+    monkeypatch.setattr(faults, "SOCKET_PATH", str(tmp_path / "door"))
 
     def serve() -> None:
         while True:

@@ -14,7 +14,7 @@ from omcore.moves.state_machine.inputs import (
     AllOutputDelivered,
     Attested,
     CancelRequested,
-    CheckOwner,
+    CheckRunner,
     CopyDied,
     Decision,
     DumpDone,
@@ -471,7 +471,7 @@ def test_the_end_is_acknowledged_once_it_is_durable() -> None:
 def test_a_rebooted_owner_means_a_lost_job() -> None:
     room = Room()
     room.reboot(S)
-    room.tell_home(CheckOwner())
+    room.tell_home(CheckRunner())
     room.run()
     assert room.home.book.end is not None
     assert room.home.book.end.how is How.LOST

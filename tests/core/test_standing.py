@@ -12,54 +12,54 @@ SMALL, LARGE = TOGETHER_BYTES // 2, TOGETHER_BYTES + 1
 ONE, TWO, THREE, FOUR = (JobId(letter * 32) for letter in "abcd")
 
 
-async def comes(standing: FreezeSlots, job: JobId, size_bytes: int) -> asyncio.Task[None]:
+async def comes(slots: FreezeSlots, job: JobId, size_bytes: int) -> asyncio.Task[None]:
     """A job that wants to leave; it has begun to wait, or stands still already."""
-    task = asyncio.create_task(standing.enter(job, size_bytes, LONG_S))
+    task = asyncio.create_task(slots.enter(job, size_bytes, LONG_S))
     await asyncio.sleep(0)
     await asyncio.sleep(0)
     return task
 
 
 async def test_a_large_one_goes_alone() -> None:
-    standing = FreezeSlots()
-    await standing.enter(ONE, LARGE, LONG_S)
-    two, three = await comes(standing, TWO, SMALL), await comes(standing, THREE, SMALL)
+    slots = FreezeSlots()
+    await slots.enter(ONE, LARGE, LONG_S)
+    two, three = await comes(slots, TWO, SMALL), await comes(slots, THREE, SMALL)
     assert not two.done()
     assert not three.done()
-    standing.leave(ONE)
+    slots.leave(ONE)
     await asyncio.gather(two, three)  # both: they are small
 
 
 async def test_no_small_one_overtakes_a_large_one() -> None:
-    standing = FreezeSlots()
-    await standing.enter(ONE, SMALL, LONG_S)
-    two, three = await comes(standing, TWO, LARGE), await comes(standing, THREE, SMALL)
+    slots = FreezeSlots()
+    await slots.enter(ONE, SMALL, LONG_S)
+    two, three = await comes(slots, TWO, LARGE), await comes(slots, THREE, SMALL)
     assert not three.done()  # there is room, but the large one was first
-    standing.leave(ONE)
+    slots.leave(ONE)
     await two
     assert not three.done()
-    standing.leave(TWO)
+    slots.leave(TWO)
     await three
 
 
 async def test_who_need_not_wait_any_more_is_let_go_and_takes_no_room() -> None:
-    standing = FreezeSlots()
-    await standing.enter(ONE, LARGE, LONG_S)
-    two, three = await comes(standing, TWO, LARGE), await comes(standing, THREE, LARGE)
-    standing.leave(TWO)  # its move was taken back
+    slots = FreezeSlots()
+    await slots.enter(ONE, LARGE, LONG_S)
+    two, three = await comes(slots, TWO, LARGE), await comes(slots, THREE, LARGE)
+    slots.leave(TWO)  # its move was taken back
     await two
-    standing.leave(TWO)  # which its asker sees, and says
-    standing.leave(ONE)
+    slots.leave(TWO)  # which its asker sees, and says
+    slots.leave(ONE)
     await three
 
 
 async def test_who_waited_long_enough_goes_all_the_same() -> None:
-    standing = FreezeSlots()
-    await standing.enter(ONE, LARGE, LONG_S)
-    await standing.enter(TWO, LARGE, 0.0)
-    three = await comes(standing, THREE, SMALL)
-    standing.leave(ONE)
+    slots = FreezeSlots()
+    await slots.enter(ONE, LARGE, LONG_S)
+    await slots.enter(TWO, LARGE, 0.0)
+    three = await comes(slots, THREE, SMALL)
+    slots.leave(ONE)
     assert not three.done()  # the second is there still
-    standing.leave(TWO)
+    slots.leave(TWO)
     await three
-    standing.leave(FOUR)  # never came
+    slots.leave(FOUR)  # never came

@@ -15,7 +15,7 @@ from omcore.types import JobId, NodeId, Step
 JOB = JobId("a" * 32)
 
 
-def track() -> MoveProgress:
+def progress() -> MoveProgress:
     future: asyncio.Future[None] = asyncio.Future(loop=asyncio.new_event_loop())
     future.get_loop().close()
     return MoveProgress("7", JOB, "calc", "ann", NodeId("1" * 64), NodeId("2" * 64), "you", 100.0, done=future)
@@ -26,7 +26,7 @@ def progressed(step: str, done: int = 0, total: int = 0, frozen_s: float = 0.0) 
 
 
 def test_steps_never_go_back() -> None:
-    one = track()
+    one = progress()
     one.step_to(Step.FREEZE, 101.0)
     one.step_to(Step.PREPARE, 102.0)
     assert one.view(1, 2, 102.0).step is Step.FREEZE
@@ -38,14 +38,14 @@ def test_steps_never_go_back() -> None:
 
 @pytest.mark.parametrize("step", ["done", "refused", "back", "check", "nonsense", ""])
 def test_a_peer_cannot_end_a_move(step: str) -> None:
-    one = track()
+    one = progress()
     one.figures(progressed(step), True, 101.0)
     assert one.step is Step.CHECK
     assert one.running
 
 
 def test_bytes_stay_within_what_was_announced() -> None:
-    one = track()
+    one = progress()
     for done, shown in ((-5, 0), (5, 5), (11, 10)):
         one.figures(progressed("ship", done, 10), True, 101.0)
         assert (one.bytes_done, one.bytes_total) == (shown, 10)
@@ -54,7 +54,7 @@ def test_bytes_stay_within_what_was_announced() -> None:
 
 
 def test_the_freeze_is_the_sum_of_what_both_ends_measured() -> None:
-    one = track()
+    one = progress()
     one.step_to(Step.FREEZE, 101.0)
     one.figures(progressed("restore", frozen_s=0.2), True, 101.2)
     view = one.view(1, 2, 101.3)
@@ -70,7 +70,7 @@ def test_the_freeze_is_the_sum_of_what_both_ends_measured() -> None:
 
 
 def test_where_an_end_said_nothing_home_says_what_it_saw() -> None:
-    one = track()
+    one = progress()
     one.step_to(Step.FREEZE, 101.0)
     one.ended(Step.BACK, 103.5, Refused("No.", "Later."))
     view = one.view(1, 2, 104.0)
@@ -80,7 +80,7 @@ def test_where_an_end_said_nothing_home_says_what_it_saw() -> None:
 
 
 def test_what_has_ended_has_ended() -> None:
-    one = track()
+    one = progress()
     one.ended(Step.REFUSED, 101.0, Refused("No."))
     one.ended(Step.DONE, 102.0)
     one.step_to(Step.COMMIT, 103.0)
@@ -97,7 +97,7 @@ def test_a_shown_command_is_bounded_however_many_words_it_has() -> None:
 
 
 def test_it_knows_when_anything_was_last_heard() -> None:
-    one = track()
+    one = progress()
     one.step_to(Step.FREEZE, 103.0)
     assert one.changed == 103.0
     one.figures(progressed("ship", 5, 10), True, 104.0)

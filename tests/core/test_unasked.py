@@ -36,8 +36,8 @@ def test_a_busy_program_of_a_person_is_taken() -> None:
     ],
 )
 def test_each_guard_keeps_it(facts: dict[str, Any], word: str) -> None:
-    standing = replace(PLAIN, **facts)
-    assert word in (why_not_adopted(standing, Config(), "ana", ordinary=True) or why_stays(standing, (), 10.0))
+    surroundings = replace(PLAIN, **facts)
+    assert word in (why_not_adopted(surroundings, Config(), "ana", ordinary=True) or why_stays(surroundings, (), 10.0))
 
 
 def test_a_worker_leaves_if_its_tasks_are_long_and_small() -> None:

@@ -118,7 +118,7 @@ def no_group_left(pid: int) -> bool:
 def job_on(engine: Engine, number: int) -> bool:
     """Whether the one job of this home runs on that node."""
     (job,) = engine.node.jobs.homes.values()
-    return engine.node.cluster.number(job.owner) == number
+    return engine.node.cluster.number(job.runner) == number
 
 
 def parent_of(pid: int) -> int:

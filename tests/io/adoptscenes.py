@@ -65,7 +65,7 @@ async def a_users_program_becomes_her_job() -> None:
         assert result.ok
         assert (is_deputy(pid), parent_of(pid), no_group_left(pid)) == (True, parent, True)
         assert pss_bytes(pid) <= MOST_DEPUTY_BYTES
-        (held,) = birch.node.jobs.held.values()
+        (held,) = birch.node.jobs.copies.values()
         status = status_of(held.root_pid())
         assert f"Uid:\t{ANA}\t{ANA}" in status
         assert "Groups:\t2001 2010" in status
@@ -149,8 +149,8 @@ async def a_process_of_her_job_goes_alone() -> None:
                     continue
                 await refused(bob.move_part(job, int(said), "birch"), "is a job of ana, not yours")
                 part = await ana.move_part(job, int(said), "birch")
-                held = birch.node.jobs.held[part.job]
-                assert f"Uid:\t{ANA}\t{ANA}" in status_of(held.root_pid())
+                copy = birch.node.jobs.copies[part.job]
+                assert f"Uid:\t{ANA}\t{ANA}" in status_of(copy.root_pid())
                 await ana.migrate(job, "birch")
                 await ana.signal(part.job, 15)
             if isinstance(item, requests.JobEnded):
@@ -190,7 +190,7 @@ async def balancing_takes_a_program_of_her_shell() -> None:
             await until(lambda word=word: any(word in job.why for one in decisions() for job in one.weighed))
         assert "sh" not in inspected
         (home,) = ash.node.jobs.homes.values()
-        assert (home.meta.user, home.owner, home.meta.wishes.moves_hour) == ("ana", birch.node.me, 3)
+        assert (home.meta.user, home.runner, home.meta.wishes.moves_hour) == ("ana", birch.node.me, 3)
         assert any(line.get("by") == "balancer" and line.get("program") == name for line in ash.audit())
         (place / "stop").touch()
         await shell.see("status 9")

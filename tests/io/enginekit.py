@@ -69,7 +69,7 @@ class Engine:
             return
         self.closed = True
         await self.client.close()
-        pods = [pod for held in self.node.jobs.held.values() for pod in held.pods.values()]
+        pods = [pod for copy in self.node.jobs.copies.values() for pod in copy.pods.values()]
         await asyncio.gather(*(pod.retire() for pod in pods))
         await self.node.close()
 

@@ -47,7 +47,7 @@ async def digits_mean_the_number() -> None:
         await omview(ash, ANA, "run", "--detach", "--on", "3", "--", "sleep", "600")
         await start(ash, BOB, "nap", "exec sleep 600")
         await omview(ash, BOB, "migrate", "nap", "3")
-        assert (len(birch.node.jobs.held), len(cedar.node.jobs.held)) == (0, 2)
+        assert (len(birch.node.jobs.copies), len(cedar.node.jobs.copies)) == (0, 2)
         assert (await cedar.client.keys()).node in await omview(ash, ROOT, "key", "share", "3")
         assert [(one.places.state / CLUSTER_KEY).exists() for one in (birch, cedar)] == [False, True]
         await omview(ash, ROOT, "forget", "--yes", "3")
@@ -86,10 +86,10 @@ async def a_job_stays_in_its_callers_cgroup() -> None:
     async with system_cluster(ash={}, birch={}, cedar={}) as (ash, *_):
         job = await start(ash, BOB, "his", "exec sleep 600", before=inside)
         hers = await start(ash, ANA, "hers", "exec sleep 600")
-        assert [ash.node.jobs.held[one].root_pid() in members(group) for one in (job, hers)] == [True, False]
+        assert [ash.node.jobs.copies[one].root_pid() in members(group) for one in (job, hers)] == [True, False]
         for node in ("birch", "home"):
             await omview(ash, BOB, "migrate", "his", node)
-        assert ash.node.jobs.held[job].root_pid() in members(group)
+        assert ash.node.jobs.copies[job].root_pid() in members(group)
     await until(lambda: not members(group))
 
 
@@ -163,7 +163,7 @@ async def a_friend_gets_no_job_either() -> None:
             birch, ANA, "migrate", "nap", "cedar", fails="may not order that a job of ash goes to cedar"
         )
         assert 'hint: ash says: Its owner can, on ash; or root there adds "3" to may_host' in said
-        assert not cedar.node.jobs.held
+        assert not cedar.node.jobs.copies
         ash.node.permissions._config = replace(ash.config, may_host=("3",))
         await omview(birch, BOB, "migrate", "nap", "cedar", fails="not yours")
         await omview(birch, ANA, "migrate", "nap", "cedar")

@@ -47,7 +47,7 @@ async def a_node_of_all_users_is_emptied_and_filled_again() -> None:
             views = [view async for view in birch.client.drain_node("birch", what)]
             assert {row.job: row.why for row in views[-1].rows} == {guest: "", own: ""}
             assert not views[-1].staying
-            owners = {ash.node.jobs.homes[guest].owner, birch.node.jobs.homes[own].owner}
+            owners = {ash.node.jobs.homes[guest].runner, birch.node.jobs.homes[own].runner}
             assert owners == {ash.node.me if what == "drain" else birch.node.me}
         await ana.close()
         await there.close()
@@ -77,8 +77,8 @@ async def a_users_job_goes_and_comes() -> None:
 
         await line()
         assert (await ana.migrate(job, "birch")).ok
-        held = birch.node.jobs.held[job]
-        assert held.pod is not None
+        copy = birch.node.jobs.copies[job]
+        assert copy.pod is not None
         await enter()
         await line()
         assert (await ana.migrate(job, "home")).ok
@@ -170,7 +170,7 @@ async def files_go_along_with_a_users_job() -> None:
         assert (info.st_uid, stat.S_IMODE(info.st_mode)) == (ANA, 0o700)
         assert as_child(credentials(BOB), lambda: os.listdir(store)) == errno.EACCES
         assert as_child(credentials(ANA), lambda: expect(len(os.listdir(store)) == 1)) == 0
-        root = birch.node.jobs.held[job].root_pid()
+        root = birch.node.jobs.copies[job].root_pid()
         assert as_child(credentials(ANA), lambda: os.stat(f"/proc/{root}/root/srv/only-on-ash/tools/cat")) == 0
         assert as_child(credentials(ANA), lambda: expect(not os.listdir(f"/proc/{root}/root{store.parent}"))) == 0
         assert (await ana.migrate(job, "home", files="ship")).ok  # where it is not any more, either
@@ -277,7 +277,7 @@ async def words_for_users_that_do_not_count() -> None:
             ):
                 expected = "takes no jobs of root" if actor == Actor(0, "root") and answer is messages.Launched else why
                 await refused(birch.node.calls.ask(ash.node.me, question, answer, 10, "ash"), expected)
-        assert len(ash.node.jobs.held) == 1
+        assert len(ash.node.jobs.copies) == 1
         assert not ash.node.jobs.homes[job].meta.locked
         # who is known has her way; and nobody of a node that is not among the homes
         asked = birch.node.calls.ask(ash.node.me, messages.Forward(lock, Actor(2001, "ana")), messages.Forwarded, 10)
@@ -302,7 +302,7 @@ async def a_destination_without_that_user_refuses_beforehand() -> None:
         await refused(root.migrate(of_root, "birch"), "Jobs of root do not go to birch")
         view = await ash.client.snapshot()
         assert {row.name: row.state for row in view.jobs} == {"nap": JobState.RUNNING, "roots": JobState.RUNNING}
-        assert birch.node.jobs.held == {}
+        assert birch.node.jobs.copies == {}
         await shut.close()
         await root.close()
 
@@ -316,7 +316,7 @@ async def a_node_may_not_order_a_job_to_itself() -> None:
         await refused(far_ana.migrate(job, "birch"), "birch may not order that a job of ash comes to itself")
         for word in ("2", birch.node.me[:16], "birch"):
             await refused(far_ana.migrate(job, word), "comes to itself|There is no node")
-        assert ash.node.jobs.homes[job].owner == ash.node.me
+        assert ash.node.jobs.homes[job].runner == ash.node.me
         assert (await ana.migrate(job, "birch")).ok
         assert (await far_ana.migrate(job, "home")).ok  # away from itself it may
         ash.node.permissions._config = msgspec.structs.replace(ash.config, may_host=("2",))
@@ -443,11 +443,11 @@ async def with_the_privileges_of_the_unit() -> None:
         job = await attached(bob.run(job_spec("sleep 600", "nap", detach=True, on="birch")))
         await ash.until(lambda view: any(row.id == job and row.pid for row in view.jobs))
         assert (await bob.migrate(job, "home")).ok
-        pid = ash.node.jobs.held[job].root_pid()
+        pid = ash.node.jobs.copies[job].root_pid()
         root = await as_user(ash, ROOT)
         await root.signal_process(ProcKey(1, pid, start_of(pid)), 15)
         await ash.until(lambda view: all(row.state is JobState.ENDED for row in view.jobs if row.id == job))
-        held = [*ash.node.jobs.held.values(), *birch.node.jobs.held.values()]
+        held = [*ash.node.jobs.copies.values(), *birch.node.jobs.copies.values()]
         await until(lambda: not any(one.pods for one in held))
         for engine in (ash, birch):
             assert [path.name for path in engine.node.images.iterdir() if "-" in path.name] in ([], ["user-2002"])

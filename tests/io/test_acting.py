@@ -79,10 +79,10 @@ async def test_a_process_is_its_users_and_nobody_elses(acting: Permissions) -> N
     """SECURITY case 20: same errno as kill(2) or open(2)."""
     with sleeper(ANA) as child:
         start = procfs.start_of(child.pid)
-        for deed in ProcessAction:
-            await acting.may(ANA, deed, child.pid, start)
-            with pytest.raises(Refused, match=f"You may not {deed.value} process {child.pid}"):
-                await acting.may(BOB, deed, child.pid, start)
+        for action in ProcessAction:
+            await acting.may(ANA, action, child.pid, start)
+            with pytest.raises(Refused, match=f"You may not {action.value} process {child.pid}"):
+                await acting.may(BOB, action, child.pid, start)
         with pytest.raises(Refused, match="not yours"):
             await acting.signal(BOB, child.pid, start, signal.SIGKILL)
         assert child.poll() is None
@@ -128,10 +128,10 @@ async def test_a_set_uid_program_may_be_killed_but_not_moved(acting: Permissions
             wait_for_name(child.pid, "nap")
             await acting.may(ANA, ProcessAction.SIGNAL, child.pid)
             await acting.may(ANA, ProcessAction.LOCK, child.pid)
-            for deed in (ProcessAction.MIGRATE, ProcessAction.ADOPT, ProcessAction.EXAMINE):
+            for action in (ProcessAction.MIGRATE, ProcessAction.ADOPT, ProcessAction.EXAMINE):
                 for actor in (ANA, BOB):
                     with pytest.raises(Refused, match="You may not"):
-                        await acting.may(actor, deed, child.pid)
+                        await acting.may(actor, action, child.pid)
     finally:
         shutil.rmtree(place)
 

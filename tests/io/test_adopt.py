@@ -225,7 +225,7 @@ async def test_a_tree_goes_with_its_root(root: Path, ash: Engine, birch: Engine,
     pid = await shell.run("bash tree.sh", r"rea0dy (\d+)")
     await shell.see(r"ready (\d+)")
     await adopted(ash, pid, "birch")
-    held = next(iter(birch.node.jobs.held.values()))
+    held = next(iter(birch.node.jobs.copies.values()))
     assert held.root_pid()
     shell.type("deep\n")
     await shell.see(r"got deep \d+")
@@ -360,7 +360,7 @@ async def test_a_deputy_that_is_gone_after_a_power_cut_takes_no_job_along(
 async def test_a_deputy_outlives_its_engine(root: Path, ash: Engine, shell: Shell) -> None:
     pid = await shell.run(asking(root))
     await adopted(ash, pid, "home")
-    pods = [pod for held in ash.node.jobs.held.values() for pod in held.pods.values()]
+    pods = [pod for copy in ash.node.jobs.copies.values() for pod in copy.pods.values()]
     assert pods
     shell.type("before\n")
     await shell.see(rf"got before {pid}")
@@ -556,7 +556,7 @@ async def goes_on(engine: Engine, pid: int, shell: Shell) -> None:
     assert not is_deputy(pid)
     assert no_group_left(pid)
     assert not engine.node.jobs.homes
-    assert not engine.node.jobs.held
+    assert not engine.node.jobs.copies
     assert not [*engine.node.jobs.jobs.homes_store.root.iterdir(), *engine.node.images.glob("*-0.1")]
     shell.type("still\n")
     await shell.see(rf"got still {pid}")

@@ -37,7 +37,7 @@ async def test_a_crowded_node_is_told_of_then_relieved(ash: Engine, birch: Engin
     rule = "load>2 name=ash -> notify, migrate best"
     ruled(ash, rule)
     view = await ash.until(said(" to birch (alerts_act is false)"))
-    assert ash.node.jobs.homes[job].owner == ash.node.me
+    assert ash.node.jobs.homes[job].runner == ash.node.me
     assert [(alert.rule, alert.name, alert.told) for alert in view.alerts] == [(rule, "ash", True)]
     assert any(event.kind == "alert" and event.subject == "ash" for event in view.events)
 

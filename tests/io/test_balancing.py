@@ -84,7 +84,7 @@ async def test_a_lock_holds_against_the_balancer(ash: Engine, birch: Engine) -> 
 
     await until(lambda: ash.node.balancer.decisions())
     await until(lambda: all(view.outcome for view in ash.node.balancer.decisions() if view.dest))
-    assert ash.node.jobs.homes[job].owner == ash.node.me
+    assert ash.node.jobs.homes[job].runner == ash.node.me
 
 
 async def test_only_the_node_that_runs_a_job_may_ask_to_have_it_moved(ash: Engine, birch: Engine) -> None:
@@ -135,6 +135,6 @@ async def test_everybody_sees_what_would_help_and_a_rebalance_does_it(ash: Engin
     assert plan.balance is not None
     assert plan.balance_after is not None
     assert plan.balance_after > plan.balance
-    assert ash.node.jobs.homes[job].owner == ash.node.me  # nothing was touched
+    assert ash.node.jobs.homes[job].runner == ash.node.me  # nothing was touched
     await ash.client.lock(job, True)
     await birch.until(lambda view: view.best_move is None)

@@ -37,12 +37,12 @@ async def test_four_busy_children_of_a_script_use_three_nodes(
     (root / "run.sh").write_text(SCRIPT)
     stream = ash.client.run(spec("bash", str(root / "run.sh"), str(root)))
     job = await attached(stream)
-    held = ash.node.jobs.held[job]
-    await until(lambda: len(tree(held.root_pid())) == 5)
+    copy = ash.node.jobs.copies[job]
+    await until(lambda: len(tree(copy.root_pid())) == 5)
     for engine, load in ((birch, 0.0), (cedar, 0.0), (ash, 4.0)):
         await balanced(engine, load)
-    await until(lambda: all(any(one.root_pid() for one in node.node.jobs.held.values()) for node in (birch, cedar)))
-    assert held.root_pid(), "the script itself stays"
+    await until(lambda: all(any(one.root_pid() for one in node.node.jobs.copies.values()) for node in (birch, cedar)))
+    assert copy.root_pid(), "the script itself stays"
     decisions = [view.name for view in ash.node.balancer.decisions() if view.dest]
     assert all(name.startswith(f"{ash.node.jobs.homes[job].meta.name}/") for name in decisions)
     (root / "stop").touch()
@@ -60,7 +60,7 @@ async def test_a_new_script_waits_until_its_children_are_told_apart(ash: Engine)
     jobs = [
         (await ash.client.start(spec("sh", "-c", line, detach=True))).job for line in ("sleep 99; :", "exec sleep 99")
     ]
-    await until(lambda: len(tree(ash.node.jobs.held[jobs[0]].root_pid())) == 2)
+    await until(lambda: len(tree(ash.node.jobs.copies[jobs[0]].root_pid())) == 2)
     for now, waits in ((0.0, [True, False]), (busy_processes.NEW_S, [False, False])):
         found = ash.node.balancer._processes.beside([Candidate(job, load=0.9) for job in jobs], now)
         assert [one.scattered for one in found] == waits
@@ -86,10 +86,10 @@ async def test_what_must_stay_together_moves_whole(ash: Engine, birch: Engine, w
         await ash.client.set_node("ash", ("together", "on"))
     run = spec(*((sys.executable, "-c", POOL) if why == "shared memory" else ("sh", "-c", TWO)), detach=True)
     started = await ash.client.start(replace(run, wishes=("together", "on") if why == "job" else ()))
-    await until(lambda: ash.node.jobs.jobs.host.units(ash.node.jobs.held[started.job].root_pid()))
+    await until(lambda: ash.node.jobs.jobs.host.units(ash.node.jobs.copies[started.job].root_pid()))
     await balanced(birch, 0.0)
     await balanced(ash, 6.0)
-    await until(lambda: ash.node.jobs.homes[started.job].owner == birch.node.me)
+    await until(lambda: ash.node.jobs.homes[started.job].runner == birch.node.me)
     assert list(ash.node.jobs.homes) == [started.job]
 
 

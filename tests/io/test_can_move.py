@@ -45,7 +45,7 @@ async def test_a_job_that_can_move_says_so_and_then_does(
     assert answer(plan) is Verdict.YES
     assert (plan.name, there.ok, there.checks) == ("sh", True, ())
     assert 0 < there.freeze_s < there.total_s
-    pid = ash.node.jobs.held[job].root_pid()
+    pid = ash.node.jobs.copies[job].root_pid()
     assert (await ash.client.plan_process(pid)).job == job  # a PID of a job is that job
     moved = await ash.client.migrate(job, "birch")
     assert moved.ok

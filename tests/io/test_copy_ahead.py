@@ -70,7 +70,7 @@ class Job:
     async def moving(self, to: str, pace: Pace = SLOW) -> asyncio.Task[MoveResult]:
         """Begin a move, and return in its first round."""
         move = asyncio.create_task(self.client.migrate(self.id, to, pace=pace))
-        await until(lambda: move.done() or any(one.copies_ahead for one in self.home.node.jobs.moving.moves(0.0)))
+        await until(lambda: move.done() or any(one.copies_ahead for one in self.home.node.jobs.migrator.moves(0.0)))
         assert not move.done(), move.result()
         return move
 
@@ -120,7 +120,7 @@ async def test_small_huge_and_locked_pages_arrive_in_mappings_as_they_were(ash: 
     job = await Job(ash, spec(sys.executable, "-c", KINDS)).start()
 
     def mappings(engine: Engine) -> set[tuple[str, str]]:
-        smaps = Path(f"/proc/{engine.node.jobs.held[job.id].root_pid()}/smaps").read_text()
+        smaps = Path(f"/proc/{engine.node.jobs.copies[job.id].root_pid()}/smaps").read_text()
         return set(re.findall(r"^Size: +(49152|2048) kB$.*?^VmFlags:(.*?)$", smaps, re.MULTILINE | re.DOTALL))
 
     before = mappings(ash)
@@ -155,7 +155,7 @@ async def test_a_job_that_replaces_all_its_memory_gets_the_plain_move(job: Job, 
 
 
 async def test_a_cancelled_move_leaves_no_trace(job: Job, ash: Engine, birch: Engine) -> None:
-    pid = ash.node.jobs.held[job.id].root_pid()
+    pid = ash.node.jobs.copies[job.id].root_pid()
     descriptors = os.listdir(f"/proc/{pid}/fd")
     move = await job.moving("birch", Pace(rate=MIB))
     await job.do("check")  # input reaches it meanwhile
@@ -172,19 +172,19 @@ async def test_a_cancelled_move_leaves_no_trace(job: Job, ash: Engine, birch: En
 async def test_a_source_that_is_killed_in_the_freeze_goes_on_from_its_own_images(
     job: Job, ash: Engine, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    held = ash.node.jobs.held[job.id]
+    copy = ash.node.jobs.copies[job.id]
 
     async def fails(pod: Pod, images: Path, *_: float) -> float:
         monkeypatch.undo()
         assert files_below(images, "ahead.img")
-        assert held.pod is not None
-        os.kill(held.pod.shim_pid, signal.SIGKILL)
-        await until(lambda: held.pod is None)
+        assert copy.pod is not None
+        os.kill(copy.pod.shim_pid, signal.SIGKILL)
+        await until(lambda: copy.pod is None)
         raise CheckpointFailed("not today")
 
     monkeypatch.setattr(Pod, "restore", fails)
     assert (await ash.client.migrate(job.id, "birch")).ahead is None  # the second try is a plain one
-    assert "not today" in ash.node.jobs.moving.moves(0.0)[1].error
+    assert "not today" in ash.node.jobs.migrator.moves(0.0)[1].error
     await job.do("check")
 
 
@@ -210,7 +210,7 @@ async def test_the_forecast_tells_a_quiet_job_from_a_busy_one(ash: Engine, birch
     for rest in ("time.sleep(600)", "while True: data[::4096] = bytes(len(data) // 4096)"):
         job = await Job(ash, spec(sys.executable, "-c", HOLDS + rest)).start()
         found.append((await ash.client.plan(job.id)).targets[0])
-        spared = ash.node.jobs.held[job.id].source.ahead.spared(96 * MIB, 100e6)  # as the balancer asks
+        spared = ash.node.jobs.copies[job.id].source.ahead.spared(96 * MIB, 100e6)  # as the balancer asks
         assert bool(spared) == bool(found[-1].ahead_bytes)
         await ash.client.signal(job.id, 9)
     assert found[0].ahead_bytes > 90 * MIB

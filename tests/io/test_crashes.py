@@ -33,7 +33,7 @@ pytestmark = [
 
 
 async def until_state(engine: Engine, job: JobId, *states: CopyState) -> None:
-    held = engine.node.jobs.held
+    held = engine.node.jobs.copies
     await until(lambda: job in held and held[job].machine.state in states)
 
 
@@ -69,8 +69,8 @@ async def test_a_destination_that_restarts_while_it_restores_goes_on(
     monkeypatch.setattr(Pod, "restore", never_ends)
     moving = asyncio.create_task(ash.client.migrate(job, "birch"))
     await until_state(birch, job, CopyState.RESTORING)
-    held = birch.node.jobs.held[job]
-    await until(lambda: any(pod.phase == "restored" for pod in held.pods.values()))
+    copy = birch.node.jobs.copies[job]
+    await until(lambda: any(pod.phase == "restored" for pod in copy.pods.values()))
     monkeypatch.setattr(Pod, "restore", restore)
     await restarted(birch, root)
     assert (await moving).ok
@@ -161,7 +161,7 @@ async def test_a_doctored_image_is_refused_written_down_and_the_source_goes_on(
     assert (line["job"], line["source"]) == (job, "ash")
     assert "the original lacked" in str(line["why"])
     assert any(line["event"] == "moved" and not line["ok"] for line in ash.audit())
-    await until(lambda: not any(held.pods for held in birch.node.jobs.held.values()))
+    await until(lambda: not any(copy.pods for copy in birch.node.jobs.copies.values()))
     stream.send(requests.Input(0, b"5\n"))
     assert await ended(stream) == 5
 
@@ -174,16 +174,16 @@ async def test_a_connection_to_the_pod_that_breaks_in_a_move_harms_nobody(
     await pair(ash, birch)
     stream = ash.client.run(spec("sh", "-c", "read x; exit $x"))
     job = await attached(stream)
-    held = ash.node.jobs.held[job]
+    copy = ash.node.jobs.copies[job]
     if when is CopyState.SEALED:
         post = birch.node.context.post
         lost = (handoff.Ready,)
         monkeypatch.setattr(birch.node.context, "post", lambda to, said: isinstance(said, lost) or post(to, said))
     moving = asyncio.create_task(ash.client.migrate(job, "birch"))
-    await until(lambda: held.machine.state is when)
-    assert held.pod is not None
-    assert held.pod._link.transport is not None
-    held.pod._link.transport.abort()
+    await until(lambda: copy.machine.state is when)
+    assert copy.pod is not None
+    assert copy.pod._link.transport is not None
+    copy.pod._link.transport.abort()
     if when is CopyState.SEALED:
         await ash.client.cancel_move(job)
     with contextlib.suppress(MigrationError):

@@ -40,7 +40,7 @@ async def test_criu_that_comes_later_is_taken_up_and_jobs_can_move(root: Path, m
         view = await ash.until(lambda view: not view.warnings and any(node.info.criu for node in view.nodes))
         assert view.nodes[0].info.criu == found.version
         await ash.until(lambda view: any(one.id == job and one.movable is Movable.YES for one in view.jobs))
-        assert all(pod.criu is not None for held in ash.node.jobs.held.values() for pod in held.pods.values())
+        assert all(pod.criu is not None for copy in ash.node.jobs.copies.values() for pod in copy.pods.values())
     finally:
         await ash.close()
 

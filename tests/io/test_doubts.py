@@ -92,8 +92,8 @@ def deaf_to(engine: Engine, *kinds: type) -> None:
 
 
 def state_at(engine: Engine, job: JobId) -> CopyState:
-    held = engine.node.jobs.held.get(job)
-    return held.machine.state if held else CopyState.GONE
+    copy = engine.node.jobs.copies.get(job)
+    return copy.machine.state if copy else CopyState.GONE
 
 
 async def lost_after_the_commit(ash: Engine, birch: Engine, stop: Path) -> tuple[HomeJob, Reader, str]:
@@ -152,7 +152,7 @@ async def test_a_doubt_is_told_to_a_terminal_that_comes_later_and_can_be_dropped
     for one in (reader, late):
         assert await one.ended() == requests.JobEnded(255, "a person gave it up")
     assert state_at(ash, home.id) is CopyState.GONE
-    assert not ash.node.jobs.held.get(home.id) or not ash.node.jobs.held[home.id].pods
+    assert not ash.node.jobs.copies.get(home.id) or not ash.node.jobs.copies[home.id].pods
 
 
 async def test_sigkill_ends_a_job_that_is_in_doubt(ash, birch, root):
@@ -167,10 +167,10 @@ async def test_a_doubt_outlives_the_engine_of_the_home(ash: Engine, birch: Engin
     home, reader, _ = await lost_after_the_commit(ash, birch, root / "stop")
     job = home.id
     reader.task.cancel()
-    pods = {epoch: pod for epoch, pod in ash.node.jobs.held[job].pods.items()}
+    pods = {epoch: pod for epoch, pod in ash.node.jobs.copies[job].pods.items()}
     assert pods
-    for held in ash.node.jobs.held.values():
-        held.pods.clear()  # so that they live on
+    for copy in ash.node.jobs.copies.values():
+        copy.pods.clear()  # so that they live on
     for pod in pods.values():
         await pod.close()
     await ash.again()

@@ -35,7 +35,7 @@ def states(view: DrainView) -> dict[JobId, Leaving]:
 
 
 def owner(engine: Engine, job: JobId) -> str:
-    return engine.node.cluster.name(engine.node.jobs.homes[job].owner)
+    return engine.node.cluster.name(engine.node.jobs.homes[job].runner)
 
 
 async def test_a_node_is_emptied_of_its_own_jobs_and_guests_and_gets_them_back(
@@ -54,7 +54,7 @@ async def test_a_node_is_emptied_of_its_own_jobs_and_guests_and_gets_them_back(
         await started(birch)
     with pytest.raises(Refused, match="birch is drained"):
         await started(ash, on="birch")
-    assert next(move for move in ash.node.jobs.moving.moves(0) if move.job == guest).by == "drain"
+    assert next(move for move in ash.node.jobs.migrator.moves(0) if move.job == guest).by == "drain"
 
     await birch.again()  # it is rebooted, and still knows what left
     await ash.names("ash", "birch", "cedar")
@@ -68,17 +68,17 @@ async def test_a_drain_waits_until_the_home_has_confirmed_the_end_of_a_job(ash, 
     await pair(ash, birch)
     script = f"until [ -e {root}/end ]; do sleep 0.05; done"
     job = await attached(ash.client.run(spec("/bin/sh", "-c", script, on="birch", detach=True)))
-    held = birch.node.jobs.held[job]
-    feed = held.feed
+    copy = birch.node.jobs.copies[job]
+    feed = copy.feed
 
     def deaf_once_ended(event):
-        if not (isinstance(event, Received) and held.record.state is CopyState.ENDED):
+        if not (isinstance(event, Received) and copy.record.state is CopyState.ENDED):
             feed(event)
 
     with monkeypatch.context() as patch:
-        patch.setattr(held, "feed", deaf_once_ended)
+        patch.setattr(copy, "feed", deaf_once_ended)
         (root / "end").touch()
-        await until(lambda: held.record.state is CopyState.ENDED)
+        await until(lambda: copy.record.state is CopyState.ENDED)
         with monkeypatch.context() as short:
             short.setattr(drain_plan, "CONFIRMS_S", 0.5)
             (row,) = (await drained(birch, "birch", "drain"))[-1].staying
@@ -87,7 +87,7 @@ async def test_a_drain_waits_until_the_home_has_confirmed_the_end_of_a_job(ash, 
             if states(view) == {job: Leaving.WAITS}:
                 patch.undo()
     assert states(view) == {job: Leaving.ENDED}
-    assert held.record is None or held.record.state is CopyState.GONE
+    assert copy.record is None or copy.record.state is CopyState.GONE
 
 
 @pytest.mark.long

@@ -119,4 +119,4 @@ async def test_the_best_node_is_where_there_is_room_and_what_was_placed_counts_a
     with pytest.raises(UsageError):
         await ash.client.best(-1, 1)
     job = await attached(ash.client.run(spec("/bin/sleep", "1000", on="best", detach=True)))
-    assert ash.node.jobs.homes[job].owner == ash.node.me
+    assert ash.node.jobs.homes[job].runner == ash.node.me

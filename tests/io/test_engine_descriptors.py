@@ -11,7 +11,7 @@ import pytest
 from omcore.engine.node.deputy_server import SPARE_CONNECTIONS
 from omcore.moves.parts.deputy_listeners import UNANSWERED
 from omcore.moves.parts.tunnel import PAUSE_S, Tunnels
-from omcore.pods.shim.scratch.files import DOOR
+from omcore.pods.shim.scratch.files import DEPUTIES_SOCKET
 from tests.io.enginekit import ash, attached, birch, pair, root, spec, until
 from tests.io.test_parts import job
 
@@ -60,7 +60,7 @@ async def test_idle_callers_get_few_connections(root, ash, birch, monkeypatch):
         with ExitStack() as callers:
             for _ in range(80):
                 caller = callers.enter_context(socket.socket(socket.AF_UNIX))
-                await asyncio.to_thread(caller.connect, f"/proc/{pid}/root{DOOR}")
+                await asyncio.to_thread(caller.connect, f"/proc/{pid}/root{DEPUTIES_SOCKET}")
             await until(lambda: len(counts[True]) > 2 * UNANSWERED + 1 and len(counts[False]) > SPARE_CONNECTIONS)
             await made.goes_on("bb")
         assert max(counts[False]) == 2 + SPARE_CONNECTIONS

@@ -97,15 +97,15 @@ async def test_a_source_that_is_lost_in_the_tail_loses_the_job_and_says_so(ash: 
     stream, job, moving = await on_its_way(ash, birch)
 
     def runs_there() -> bool:
-        there = birch.node.jobs.held.get(job)
+        there = birch.node.jobs.copies.get(job)
         return there is not None and there.machine.state is CopyState.RUNNING
 
     await until(runs_there, 60.0)
-    held = ash.node.jobs.held[job]
-    assert held.record is not None
-    assert held.record.state is CopyState.SEALED
+    copy = ash.node.jobs.copies[job]
+    assert copy.record is not None
+    assert copy.record.state is CopyState.SEALED
     stream.send(requests.Input(0, b"1\n", eof=True))
-    await held.pods[held.record.pod].retire()
+    await copy.pods[copy.record.pod].retire()
     with pytest.raises(MigrationError, match="is lost: the node it came from"):
         await moving
     assert await ended(stream) is None
@@ -117,7 +117,7 @@ async def test_a_source_that_is_lost_in_the_tail_loses_the_job_and_says_so(ash: 
 @pytest.mark.long
 async def test_what_is_typed_in_the_tail_is_typed_again_where_a_person_says_rerun(ash: Engine, birch: Engine) -> None:
     stream, job, moving = await on_its_way(ash, birch)
-    await until(lambda: ash.node.jobs.homes[job].owner == birch.node.me, 60.0)
+    await until(lambda: ash.node.jobs.homes[job].runner == birch.node.me, 60.0)
     stream.send(requests.Input(0, b"100000\n"))
     assert await told(stream, 8) == b"wrong 0\n"
     await birch.reboot()

@@ -89,7 +89,7 @@ async def test_what_stays_ends_in_good_order_and_is_told_of_after_the_boot(
     await ash.client.lock(guest, True)
     await drained(birch, "birch", "shutdown", 60.0)
     await birch.node.drain.end_all()
-    assert not any(held.pods for held in birch.node.jobs.held.values())
+    assert not any(copy.pods for copy in birch.node.jobs.copies.values())
     ends = {job: birch.node.jobs.homes[job].status for job in (polite, deaf)}
     assert ends == {polite: 7, deaf: -signal.SIGKILL}
     await until(lambda: ash.node.jobs.homes[guest].end is not None)
@@ -113,7 +113,7 @@ async def test_what_ended_together_with_the_engines_login_is_told_of_too(birch: 
     before, with_it = await started(birch), await started(birch)
     for job in (before, with_it):
         told = time.time()
-        pod = birch.node.jobs.held[job].pod
+        pod = birch.node.jobs.copies[job].pod
         assert pod is not None
         os.kill(pod.root_pid, signal.SIGTERM)
         await until(lambda job=job: birch.node.jobs.homes[job].end is not None)  # type: ignore[misc]

@@ -109,7 +109,7 @@ async def test_no_guest_comes_where_a_limit_cannot_be_kept(
     monkeypatch.setitem(limits._FILES, "pids", ("nothing", "nothing"))
     with pytest.raises(MigrationError, match="guest_tasks cannot be enforced"):
         await _guest(ash, birch, BOMB, root)
-    await until(lambda: not any(held.pods for held in birch.node.jobs.held.values()))
+    await until(lambda: not any(copy.pods for copy in birch.node.jobs.copies.values()))
 
 
 def test_a_guest_joins_its_users_group_although_that_is_swept_away(monkeypatch):

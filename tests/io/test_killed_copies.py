@@ -34,7 +34,7 @@ pytestmark = [
 
 
 def pod_at(engine: Engine, job: JobId) -> Pod:
-    pod = engine.node.jobs.held[job].pod
+    pod = engine.node.jobs.copies[job].pod
     assert pod is not None
     return pod
 
@@ -43,7 +43,7 @@ async def killed(engine: Engine, job: JobId) -> None:
     """Kill the shim, and with it the copy; wait until the engine knows."""
     pod = pod_at(engine, job)
     os.kill(pod.shim_pid, signal.SIGKILL)
-    await until(lambda: pod not in engine.node.jobs.held[job].pods.values())
+    await until(lambda: pod not in engine.node.jobs.copies[job].pods.values())
 
 
 def stuck_before_shipping(patch: pytest.MonkeyPatch) -> asyncio.Event:
@@ -89,7 +89,7 @@ async def parked(ash: Engine, birch: Engine, root: Path, patch: pytest.MonkeyPat
     deaf_to(birch, messages.Ready)
     moving = asyncio.create_task(ash.client.migrate(home.id, "birch"))
     await until(lambda: state_at(ash, home.id) is CopyState.SEALED and state_at(birch, home.id) is CopyState.READY)
-    machine = ash.node.jobs.held[home.id].machine
+    machine = ash.node.jobs.copies[home.id].machine
     machine.timing = replace(machine.timing, resend_most_s=0.05, park_s=0.2)
     await killed(ash, home.id)
 
@@ -114,7 +114,7 @@ async def test_a_copy_that_cannot_be_restored_is_parked_until_it_can(
     with monkeypatch.context() as patch:
         home, reader = await parked(ash, birch, root, patch)
     await until(lambda: home.machine.book.move is None)
-    assert home.owner == ash.node.me
+    assert home.runner == ash.node.me
     assert await ash.node.jobs.stopped.here() == ()
     await well(reader, root)
 
@@ -158,8 +158,8 @@ async def test_an_engine_that_starts_beside_a_killed_copy_rebuilds_it(
         there = stuck_before_shipping(patch)
         moving = asyncio.create_task(ash.client.migrate(home.id, "birch"))
         await there.wait()
-        held = ash.node.jobs.held[home.id]
-        patch.setattr(held, "feed", lambda item: None)  # it dies before it hears of anything
+        copy = ash.node.jobs.copies[home.id]
+        patch.setattr(copy, "feed", lambda item: None)  # it dies before it hears of anything
         await ash.again()  # retires its pods first
         with pytest.raises(OmError):
             await moving
@@ -317,7 +317,7 @@ async def test_a_lock_comes_back_when_the_move_is_taken_back_after_the_kill(
     deaf_to(birch, messages.Ready)
     moving = asyncio.create_task(ash.client.migrate(home.id, "birch"))
     await until(lambda: state_at(birch, home.id) is CopyState.READY)
-    assert ash.node.jobs.held[home.id].machine.held.killed
+    assert ash.node.jobs.copies[home.id].machine.held.killed
     assert (await ash.client.cancel_move(home.id)).endswith("stays on ash.")
     with pytest.raises(MigrationError, match="cancelled"):
         await moving

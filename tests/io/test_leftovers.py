@@ -28,7 +28,7 @@ async def test_a_node_that_holds_nothing_says_so(ash: Engine, birch: Engine, dut
     machine.journal = machine.book.with_leftover(Epoch(0, 2), birch.node.me, duty)
     home._driver._tick()
     await until(lambda: not machine.book.leftovers)
-    assert home.id not in birch.node.jobs.held
+    assert home.id not in birch.node.jobs.copies
     await ash.client.signal(home.id, 9)
     assert await ended(stream) == -9
 

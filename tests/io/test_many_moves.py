@@ -21,7 +21,7 @@ __all__ = ["ash", "birch", "root"]
 JOBS = MOVES_IN + 2
 
 
-def track(ticket: int) -> MoveProgress:
+def progress(ticket: int) -> MoveProgress:
     """A move to one dest that waits."""
     ash, birch = NodeId("a" * 64), NodeId("b" * 64)
     return MoveProgress(str(ticket), JobId("0" * 32), "sleep", "you", ash, birch, "you", 0.0)
@@ -31,7 +31,7 @@ def track(ticket: int) -> MoveProgress:
 async def all_turns(queue: Queue) -> AsyncIterator[None]:
     async with contextlib.AsyncExitStack() as stack:
         for number in range(MOVES_IN):
-            await stack.enter_async_context(queue.turn(track(number), 0))
+            await stack.enter_async_context(queue.turn(progress(number), 0))
         yield
 
 
@@ -50,7 +50,7 @@ async def test_more_moves_than_the_dest_takes_in_at_once_all_end_well(ash: Engin
 @pytest.mark.long
 async def test_a_move_that_is_ended_while_it_waits_leaves_the_line() -> None:
     queue = Queue(CpuShares(divided=False))
-    waiting = track(4)
+    waiting = progress(4)
 
     async def wait() -> None:
         async with queue.turn(waiting, 0):
@@ -82,7 +82,9 @@ async def test_one_users_slow_moves_hold_up_no_other_user(ash: Engine, birch: En
         home = ash.node.jobs.homes[slow[-1]]
         home.write_down(replace(home.meta, user="bob"))
     moves = [
-        asyncio.create_task(ash.node.jobs.moving.migrate(requests.Migrate(job, "birch", pace=Pace(rate=65536)), "you"))
+        asyncio.create_task(
+            ash.node.jobs.migrator.migrate(requests.Migrate(job, "birch", pace=Pace(rate=65536)), "you")
+        )
         for job in slow
     ]
     await until(lambda: len(birch.node.jobs.jobs.reserved) == MOVES_IN)

@@ -34,11 +34,11 @@ async def test_a_file_that_is_missing_at_the_restore(
             away.rename(file)
 
     monkeypatch.setattr(Pod, "restore", without_it)
-    moving = ash.node.jobs.moving
+    migrator = ash.node.jobs.migrator
     if files == "ship":
-        assert (await moving.migrate(Migrate(job, "birch", files=files), "drain")).ok
+        assert (await migrator.migrate(Migrate(job, "birch", files=files), "drain")).ok
     else:
         with pytest.raises(MigrationError) as failed:
-            await moving.migrate(Migrate(job, "birch", files=files), "drain")
+            await migrator.migrate(Migrate(job, "birch", files=files), "drain")
         assert failed.value.code == OTHER_FILES
-    assert len(moving.moves(0.0)) == (2 if files == "ship" else 1)
+    assert len(migrator.moves(0.0)) == (2 if files == "ship" else 1)

@@ -65,7 +65,7 @@ async def test_who_has_not_heard_of_a_block_yet_is_refused_by_the_node_itself(as
     ash.node.context.settings = NodeSettings(guests_most=0)  # and nobody was told
     with pytest.raises(MigrationError, match=r"sleep stays on birch: ash takes no guests \(max-guests 0\)\.$"):
         await birch.client.migrate(here, "ash")
-    assert birch.node.jobs.homes[here].owner == birch.node.me
+    assert birch.node.jobs.homes[here].runner == birch.node.me
 
 
 @pytest.mark.long
@@ -82,7 +82,7 @@ async def test_the_balancer_sends_nothing_from_a_node_that_keeps_its_jobs(
     await seen(ash, lambda: ash.node.now() > seconds + 4 and ash.node.sample.load == 3.0)
     assert not [view for view in ash.node.balancer.decisions() if view.dest]
     await ash.client.set_node("ash", (setting, "off"))
-    await until(lambda: ash.node.jobs.homes[job].owner == birch.node.me)
+    await until(lambda: ash.node.jobs.homes[job].runner == birch.node.me)
 
 
 async def test_the_balancer_sends_nothing_to_a_quiet_node(ash: Engine, birch: Engine) -> None:

@@ -31,7 +31,7 @@ from tests.io.enginekit import Engine, ash, birch, cedar, meet, pair, root, spec
 __all__ = ["ash", "birch", "cedar", "root"]
 
 JOB = JobId("5" * 32)
-DOOR = HomeDoor("127.0.0.1", 4711, b"d" * 16, b"k" * 32)
+ENDPOINT = HomeDoor("127.0.0.1", 4711, b"d" * 16, b"k" * 32)
 CONTENT = b"a program of another node"
 TOOL = ShippedFile(
     "/opt/omview-test/tool",
@@ -164,22 +164,22 @@ def replace_config(engine: Engine, **changes: Any) -> Any:
 async def test_a_door_that_is_none_is_refused(ash: Engine, birch: Engine, wrong: dict[str, Any]) -> None:
     await pair(ash, birch)
     token = wrong.pop("token", b"t" * 16)
-    offer = OfferHome(JOB, token, replace(DOOR, **wrong))
+    offer = OfferHome(JOB, token, replace(ENDPOINT, **wrong))
     with pytest.raises(RemoteProtocolError):
         await ask(ash, birch, offer, Nothing)
 
 
 async def test_a_door_serves_only_the_job_and_the_move_that_name_it(ash: Engine, birch: Engine) -> None:
     await pair(ash, birch)
-    await ask(ash, birch, OfferHome(JOB, b"t" * 16, DOOR), Nothing)
+    await ask(ash, birch, OfferHome(JOB, b"t" * 16, ENDPOINT), Nothing)
     shipping = birch.node.jobs.shipping
-    assert shipping.offered(JOB, b"t" * 16) == DOOR
-    assert "k" * 32 not in repr(DOOR)
+    assert shipping.offered(JOB, b"t" * 16) == ENDPOINT
+    assert "k" * 32 not in repr(ENDPOINT)
     for job, token in ((JobId("6" * 32), b"t" * 16), (JOB, b"u" * 16)):
         with pytest.raises(Refused):
             shipping.offered(job, token)
     for number in range(REMEMBERED):
-        await ask(ash, birch, OfferHome(JOB, b"%016d" % number, DOOR), Nothing)
+        await ask(ash, birch, OfferHome(JOB, b"%016d" % number, ENDPOINT), Nothing)
     with pytest.raises(Refused):
         shipping.offered(JOB, b"t" * 16)
 
@@ -190,10 +190,10 @@ async def test_a_source_tells_and_sends_only_files_of_the_job_and_only_to_its_ho
     await meet(ash, birch, cedar)
     stream = ash.client.run(spec("sleep", "1000", on="birch", detach=True))
     job = (await anext(stream)).job
-    await until(lambda: birch.node.jobs.held[job].root_pid())
+    await until(lambda: birch.node.jobs.copies[job].root_pid())
     await ask(ash, birch, Examine(job), Examined)
     sleep = next(
-        path for path in birch.node.jobs.examining.paths_of(job) if path.endswith("/sleep") or "coreutils" in path
+        path for path in birch.node.jobs.preflight.paths_of(job) if path.endswith("/sleep") or "coreutils" in path
     )
     told: FilesSummed = await ask(ash, birch, SumFiles(job, (sleep,)), FilesSummed)
     assert told.files[0].path == sleep

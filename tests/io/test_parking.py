@@ -73,7 +73,7 @@ async def test_home_has_the_images_before_the_copy_is_killed_and_no_longer_than_
     def spy(parking: ParkedImages, held: object, message: object) -> bool:
         may = hear(parking, held, message)  # type: ignore[arg-type]
         if parking is holder.node.jobs.parking and isinstance(message, messages.Held):
-            pods = holder.node.jobs.held[home.id].pods
+            pods = holder.node.jobs.copies[home.id].pods
             kept.append((may, bool(parked_files(ash, home)) and bool(pods)))
             for path in parked_files(ash, home):
                 assert CANARY.encode() not in path.read_bytes()
@@ -138,7 +138,7 @@ async def test_a_disk_that_does_not_take_the_images_leaves_the_job_where_it_is(
     monkeypatch.setattr(parking, "store_images", full)
     with pytest.raises(MigrationError, match="could not be parked on ash: .*No space left"):
         await ash.client.migrate(home.id, "birch", park=True)
-    assert home.owner == ash.node.me
+    assert home.runner == ash.node.me
     (root / "stop").touch()
     assert (await reader.ended()).status == 5
     assert reader.numbers() == list(range(len(reader.numbers())))

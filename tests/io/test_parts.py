@@ -100,7 +100,7 @@ class Job:
 
     def find(self, word: str) -> int:
         """The process below the job's root with this word in its command line; 0: there is none yet."""
-        for pid in tree(self.engine.node.jobs.held[self.id].root_pid()):
+        for pid in tree(self.engine.node.jobs.copies[self.id].root_pid()):
             with suppress(FileNotFoundError, ProcessLookupError):  # it has ended since it was listed
                 if word in Path(f"/proc/{pid}/cmdline").read_text().split("\0"):
                     return pid
@@ -148,7 +148,7 @@ def deputy_of(pid: int) -> bool:
 
 
 def nothing_runs(engine: Engine) -> bool:
-    return not any(held.root_pid() for held in engine.node.jobs.held.values())
+    return not any(copy.root_pid() for copy in engine.node.jobs.copies.values())
 
 
 def the_part(engine: Engine) -> HomeJob:
@@ -169,7 +169,7 @@ async def test_a_child_goes_on_elsewhere_and_comes_home(root: Path, ash: Engine,
         os.kill(pid, signal.SIGUSR1)
         await until(lambda: b"bb heard" in made.said)
         assert (await ash.client.migrate(made.id, "home")).dest == "ash"
-        assert the_part(ash).owner == ash.node.me
+        assert the_part(ash).runner == ash.node.me
         await made.goes_on("bb")
         assert (await ash.client.adopt(pid, "birch")).ok  # its deputy's PID means it, too
         await made.goes_on("bb")
@@ -192,7 +192,7 @@ async def test_the_rest_moves_while_parts_are_away(root: Path, ash: Engine, birc
         await cedar.revive()
         await made.goes_on("bb")
         await ash.client.migrate(made.id, "home")
-        assert [home.owner for home in ash.node.jobs.homes.values()] == [ash.node.me] * 3
+        assert [home.runner for home in ash.node.jobs.homes.values()] == [ash.node.me] * 3
         await ash.client.migrate(made.id, "birch")
     assert made.complete("a", "bb", "ccc") == ["status 1", "status 2", "status 3"]
     await until(lambda: list(ash.node.jobs.homes) == [made.id])
@@ -229,7 +229,7 @@ async def test_the_reboot_of_its_node_is_a_death_by_sigkill(root: Path, ash: Eng
 async def test_a_stopped_deputy_stops_its_part_and_moves_with_its_job(root: Path, ash: Engine, birch: Engine, tmp):
     def stands():
         """With a live /tmp it may be in a call that the deputy does not answer, and then the stop is pending."""
-        status = procfs.status(birch.node.jobs.held[the_part(ash).id].root_pid())
+        status = procfs.status(birch.node.jobs.copies[the_part(ash).id].root_pid())
         return the_part(ash).streams.stopped or (tmp == "live" and int(status["ShdPnd"], 16) >> signal.SIGSTOP - 1 & 1)
 
     await pair(ash, birch)
@@ -294,8 +294,8 @@ async def test_what_is_shared_stays_where_nothing_can_be_forwarded(root, ash, bi
     monkeypatch.setattr("omcore.moves.parts.runner.MACHINE", "another")
     await pair(ash, birch)
     async with job(ash, root, f"cd $1; {sys.executable} pool.py") as made:
-        await until(lambda: len(tree(ash.node.jobs.held[made.id].root_pid())) > 3)
-        worker = tree(ash.node.jobs.held[made.id].root_pid())[-1]
+        await until(lambda: len(tree(ash.node.jobs.copies[made.id].root_pid())) > 3)
+        worker = tree(ash.node.jobs.copies[made.id].root_pid())[-1]
         with pytest.raises(NotMovable, match=r"cannot leave its job: .*(shares memory with|is a pipe to) ") as refused:
             await ash.client.adopt(worker, "birch")
         assert refused.value.hint
@@ -445,7 +445,7 @@ async def test_a_signal_reaches_the_process_or_the_group_that_it_was_for(root, a
         await until(lambda: made.said.count(b"ready") == 2)
         await ash.client.adopt(made.find("hears.py"), "birch")
         for turn, runner in enumerate((ash, cedar), 1):
-            deputy = next(filter(deputy_of, tree(runner.node.jobs.held[made.id].root_pid())))
+            deputy = next(filter(deputy_of, tree(runner.node.jobs.copies[made.id].root_pid())))
             await until(lambda deputy=deputy: len(tree(deputy)) == 2)
             os.killpg(deputy, signal.SIGUSR1)
             await until(lambda turn=turn: made.said.count(b"child SIGUSR1") == 3 * turn - 1)

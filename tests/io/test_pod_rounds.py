@@ -39,7 +39,7 @@ def some_rounds(images: Path) -> int:
     """Ask as a worker does, until the shim gives up; returns how many rounds began."""
     count = 0
     with socket.socket(socket.AF_UNIX) as door, contextlib.suppress(ConnectionError):
-        door.connect(str(images / protocol.DOOR))
+        door.connect(str(images / protocol.ROUNDS_SOCKET))
         for _ in range(10):
             protocol.tell(door.fileno(), {"op": "round"})
             answer, files = protocol.hear(door.fileno())

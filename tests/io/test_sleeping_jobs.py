@@ -26,10 +26,10 @@ async def sleeper(ash, monkeypatch):
 
 
 async def test_a_job_that_wakes_is_measured_and_not_overrated(ash, sleeper):
-    measuring = ash.node.jobs.jobs.measuring
+    usage = ash.node.jobs.jobs.usage
     await ash.client.signal(sleeper, signal.SIGUSR1)
-    await until(lambda: measuring.of(sleeper).cpu_percent)
-    assert measuring.of(sleeper).cpu_percent < 200
+    await until(lambda: usage.of(sleeper).cpu_percent)
+    assert usage.of(sleeper).cpu_percent < 200
     assert not ash.node.jobs.asleep
 
 

@@ -52,7 +52,7 @@ async def test_a_question_about_a_job_that_is_being_started_is_not_denied(
     monkeypatch.setattr(LocalCopy, "create", slow)
     asked = heard(birch, (messages.AskOwner, handoff.Probe), monkeypatch)
     starting = asyncio.create_task(attached(ash.client.run(spec("sleep", "60", on="birch"))))
-    await until(lambda: birch.node.jobs.held)
+    await until(lambda: birch.node.jobs.copies)
     (home,) = ash.node.jobs.homes.values()
     ash.node.post(birch.node.me, messages.AskOwner(home.id))
     ash.node.post(birch.node.me, handoff.Probe(job=home.id, epoch=home.epoch, nonce=7))
@@ -60,7 +60,7 @@ async def test_a_question_about_a_job_that_is_being_started_is_not_denied(
     may.set()
     job = await starting
     assert ash.node.jobs.homes[job].end is None
-    assert birch.node.jobs.held[job].record is not None
+    assert birch.node.jobs.copies[job].record is not None
     await ash.client.signal(job, 15)
     view = await ash.until(lambda view: view.jobs[0].state is JobState.ENDED)
     assert view.jobs[0].status == -15

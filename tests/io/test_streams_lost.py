@@ -69,7 +69,7 @@ async def test_what_homes_disk_does_not_have_is_kept_by_the_node_that_runs_the_j
     monkeypatch.setattr(Terminal, "sync", slow)
     await pair(ash, birch)
     job = await attached(ash.client.run(spec("sh", "-c", "echo hello; sleep 600", on="birch", detach=True)))
-    home, held = ash.node.jobs.homes[job], birch.node.jobs.held[job]
+    home, held = ash.node.jobs.homes[job], birch.node.jobs.copies[job]
     await until(lambda: home.terminal.received("out") == 6)
     welcomes = heard(birch, messages.Welcome, monkeypatch)
     held.streams.say_hello()

@@ -79,7 +79,7 @@ async def test_an_unknown_stops_each_move_but_the_one_that_a_person_allows(ash, 
         ash.client.run(spec("sh", "-c", '"$@"; :', "sh", *holder(tmp_path, "os.eventfd(0)"), detach=True))
     )
     await until((tmp_path / "done").exists)
-    child = tree(ash.node.jobs.jobs.held[job].root_pid())[1]
+    child = tree(ash.node.jobs.jobs.copies[job].root_pid())[1]
     move = partial(ash.client.move_part, job, child) if alone else partial(ash.client.migrate, job)
     with pytest.raises(NotMovable, match="a descriptor of the kind eventfd, and omview does not know"):
         await move("birch")

@@ -55,7 +55,7 @@ async def test_a_job_that_is_killed_while_its_image_stream_begins_leaves_no_work
     monkeypatch.setattr(ImageSender, "close", end)
     moving = asyncio.create_task(ash.client.migrate(job, "birch"))
     await until(lambda: senders)
-    pod = ash.node.jobs.held[job].pod
+    pod = ash.node.jobs.copies[job].pod
     assert pod is not None
     os.kill(pod.shim_pid, signal.SIGKILL)
     assert await ended(stream) == -9
@@ -91,7 +91,7 @@ async def test_an_invitation_that_is_taken_back_before_it_began_leaves_nothing(
     may.set()
     await until(lambda: not begun)
     assert not list(birch.node.images.glob(f"{job}-*"))
-    assert not birch.node.jobs.held[job].pods
+    assert not birch.node.jobs.copies[job].pods
     stream.send(requests.Input(0, b"6\n"))
     assert await ended(stream) == 6
 
@@ -102,20 +102,20 @@ async def test_a_move_that_is_taken_back_while_it_waits_for_its_turn_never_stopp
     await pair(ash, birch)
     stream = ash.client.run(spec("sh", "-c", "read x; exit $x"))
     job, other = await attached(stream), JobId("0" * 32)
-    standing = ash.node.jobs.jobs.freeze_slots[user_name(os.getuid())]
-    await standing.enter(other, TOGETHER_BYTES + 1, 0.0)
+    slots = ash.node.jobs.jobs.freeze_slots[user_name(os.getuid())]
+    await slots.enter(other, TOGETHER_BYTES + 1, 0.0)
     moving = asyncio.create_task(ash.client.migrate(job, "birch"))
-    await until(lambda: job in standing._waiting)
+    await until(lambda: job in slots._waiting)
     (move,) = (await ash.client.snapshot()).moves
     assert (move.step, move.frozen_for_s) == (Step.PREPARE, None)
-    pod = ash.node.jobs.held[job].pod
+    pod = ash.node.jobs.copies[job].pod
     assert pod is not None
     assert pod.phase == "running"
     await ash.client.cancel_move(job)
     with pytest.raises(MigrationError, match="cancelled"):
         await moving
-    assert job not in standing._now
-    standing.leave(other)
+    assert job not in slots._now
+    slots.leave(other)
     assert (await ash.client.migrate(job, "birch")).ok
     stream.send(requests.Input(0, b"6\n"))
     assert await ended(stream) == 6

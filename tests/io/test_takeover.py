@@ -63,8 +63,8 @@ async def test_a_guest_outlives_its_home_and_the_old_one_stands_down(
     reader.task.cancel()
     await ash.close()
     await lost(birch, "ash")
-    held = birch.node.jobs.held[job]
-    root_pid = held.root_pid()
+    copy = birch.node.jobs.copies[job]
+    root_pid = copy.root_pid()
 
     view = await birch.until(lambda view: any(one.doubt is not None for one in view.jobs))
     shown = next(one for one in view.jobs if one.id == job)
@@ -76,7 +76,7 @@ async def test_a_guest_outlives_its_home_and_the_old_one_stands_down(
     assert "birch is the home of" in await birch.client.resolve(job, "takeover")
     home = birch.node.jobs.homes[job]
     assert home.machine.book.epoch == Epoch(1, 1)
-    assert held.root_pid() == root_pid  # it never stopped
+    assert copy.root_pid() == root_pid  # it never stopped
     stream = birch.client.attach(requests.Attach(job, (-1, -1, -1)))
     await attached(stream)
     text = bytearray()
@@ -97,8 +97,8 @@ async def test_a_guest_outlives_its_home_and_the_old_one_stands_down(
     await until(lambda: old.end is not None)
     assert old.end is not None
     assert old.end.how is How.SUPERSEDED
-    assert old.owner == birch.node.me
-    assert held.root_pid() == root_pid
+    assert old.runner == birch.node.me
+    assert copy.root_pid() == root_pid
     await until(lambda: not home.machine.book.leftovers)  # ash has confirmed
     view = await ash.until(lambda view: any(one.id == job and one.generation == 1 for one in view.jobs))
     assert [one.home for one in view.jobs if one.id == job] == [birch.node.info.number]
@@ -106,8 +106,8 @@ async def test_a_guest_outlives_its_home_and_the_old_one_stands_down(
 
     await birch.names("ash", "birch")
     await birch.client.migrate(job, "ash")  # with birch as its home
-    await until(lambda: not held.root_pid())
-    assert birch.node.jobs.homes[job].owner == ash.node.me
+    await until(lambda: not copy.root_pid())
+    assert birch.node.jobs.homes[job].runner == ash.node.me
     stop.touch()
     await until(lambda: home.end is not None)
     assert home.end is not None
@@ -143,7 +143,7 @@ async def test_a_takeover_goes_on_where_an_engine_died_over_it(
     reader.task.cancel()
     await ash.close()
     await lost(birch, "ash")
-    heirs = birch.node.jobs.heirs
+    takeovers = birch.node.jobs.takeovers
     synced = asyncio.Event()
     sync = JournalFile.sync
     loop = asyncio.get_running_loop()
@@ -154,11 +154,11 @@ async def test_a_takeover_goes_on_where_an_engine_died_over_it(
         raise OSError(5, "Input/output error")
 
     monkeypatch.setattr(JournalFile, "sync", then_die)
-    asking = asyncio.create_task(heirs.take_over(job, anyway=False))
+    asking = asyncio.create_task(takeovers.take_over(job, anyway=False))
     await synced.wait()
     with pytest.raises(Exception, match="could not record"):
         await asking
-    record = birch.node.jobs.held[job].record
+    record = birch.node.jobs.copies[job].record
     assert record is not None
     assert record.generation == 0
     monkeypatch.setattr(JournalFile, "sync", sync)
@@ -166,7 +166,7 @@ async def test_a_takeover_goes_on_where_an_engine_died_over_it(
     await seen(birch, lambda: job in birch.node.jobs.homes)
     home = birch.node.jobs.homes[job]
     assert home.machine.book.generation == 1
-    record = birch.node.jobs.held[job].record
+    record = birch.node.jobs.copies[job].record
     assert record is not None
     assert record.authority == birch.node.me
     await until(lambda: home.machine.state is HomeState.IDLE)

@@ -151,9 +151,9 @@ async def test_a_member_types_into_and_signals_no_job_that_is_not_its(
     await meet(ash, birch, cedar)
     spec = RunSpec(("sleep", "600"), "/", (), detach=True, name="sleep", on="birch")
     job = await ash.node.jobs.starting.run(spec, Actor(os.getuid()), os.getgid())
-    held = birch.node.jobs.held[job.id]
-    assert held.pod is not None
-    taken = held.pod.counters.signals_taken
+    copy = birch.node.jobs.copies[job.id]
+    assert copy.pod is not None
+    taken = copy.pod.counters.signals_taken
     for message in (
         messages.StreamSignal(job.id, 1, 9),
         messages.StreamIn(job.id, 0, b"rm -rf /\n"),
@@ -170,9 +170,9 @@ async def test_a_member_types_into_and_signals_no_job_that_is_not_its(
         cedar.node.post(ash.node.me, lie)
     for engine in (ash, birch):  # what came before this answer has been worked on
         await cedar.node.calls.ask(engine.node.me, messages.AskJobs(), messages.Jobs, 5)
-    assert held.pod.counters.signals_taken == taken
+    assert copy.pod.counters.signals_taken == taken
     assert job.end is None
-    assert (job.owner, job.terminal.logs["out"].end) == (birch.node.me, 0)
+    assert (job.runner, job.terminal.logs["out"].end) == (birch.node.me, 0)
     job.terminal.signal(9)
     async with asyncio.timeout(20):
         await job.ended.wait()
@@ -208,7 +208,7 @@ async def test_spoilt_messages_of_every_kind_change_nothing(ash: Engine, birch: 
     node.guard.on_cut = lambda key: None
 
     def state() -> tuple[object, ...]:
-        return node.state.roster.export(), set(node.cluster.infos), dict(node.cluster.numbers), len(node.jobs.held)
+        return node.state.roster.export(), set(node.cluster.infos), dict(node.cluster.numbers), len(node.jobs.copies)
 
     before = state()
     for kind in (0, *PEER.kinds):
@@ -221,7 +221,7 @@ async def test_spoilt_messages_of_every_kind_change_nothing(ash: Engine, birch: 
         node.state.roster.export(),
         set(node.cluster.infos),
         dict(node.cluster.numbers),
-        len(node.jobs.held),
+        len(node.jobs.copies),
     ) == before
     await birch.node.calls.ask(node.me, messages.AskJobs(), messages.Jobs, 5)
 

@@ -94,7 +94,7 @@ async def test_a_job_whose_node_is_not_heard_of_may_be_lost_until_it_is_back(
 async def test_a_job_that_was_given_up_is_ended_where_it_turns_up(ash: Engine, birch: Engine, root: Path) -> None:
     await pair(ash, birch)
     home, reader = await away(ash, birch, root / "stop")
-    pid = birch.node.jobs.held[home.id].root_pid()
+    pid = birch.node.jobs.copies[home.id].root_pid()
     await cut(birch, ash)
     await shown(ash, JobState.DOUBT)
     said = await ash.client.resolve(home.id, "drop")
@@ -112,7 +112,7 @@ async def test_a_job_that_was_given_up_is_ended_where_it_turns_up(ash: Engine, b
 async def test_sigkill_does_not_wait_for_a_lost_node(ash, birch, root):
     await pair(ash, birch)
     home, reader = await away(ash, birch, root / "stop")
-    pid = birch.node.jobs.held[home.id].root_pid()
+    pid = birch.node.jobs.copies[home.id].root_pid()
     await cut(birch, ash)
     await shown(ash, JobState.DOUBT)
     assert await ash.client.send_signal(home.id, signal.SIGKILL) == ""

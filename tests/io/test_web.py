@@ -72,7 +72,7 @@ async def test_without_the_secret_nobody_gets_in(view: WebView, browser: aiohttp
 async def test_a_browser_keeps_nothing_that_it_would_show_to_another_port(
     view: WebView, browser: aiohttp.ClientSession
 ) -> None:
-    async with browser.get(URL(view.door.address).path) as page:
+    async with browser.get(URL(view.guard.address).path) as page:
         assert page.status == HTTPStatus.OK
         assert page.headers["Referrer-Policy"] == "no-referrer"
         assert page.headers["X-Frame-Options"] == "DENY"
@@ -83,7 +83,7 @@ async def test_a_browser_keeps_nothing_that_it_would_show_to_another_port(
 @pytest.mark.skipif(os.geteuid() != 0, reason="needs another uid")
 @pytest.mark.parametrize(("uid", "code"), [(0, b"200"), (2002, b"403")])
 async def test_the_address_is_of_no_use_to_another_user(view: WebView, uid: int, code: bytes) -> None:
-    request = f"GET /{view.door.secret}/ HTTP/1.0\r\nHost: {ADDRESS}:{view.port}\r\n\r\n".encode()
+    request = f"GET /{view.guard.secret}/ HTTP/1.0\r\nHost: {ADDRESS}:{view.port}\r\n\r\n".encode()
 
     def browse() -> None:
         with socket.socket() as sock:
@@ -98,7 +98,7 @@ async def test_the_address_is_of_no_use_to_another_user(view: WebView, uid: int,
 async def test_another_host_or_origin_is_refused_even_with_the_secret(
     view: WebView, browser: aiohttp.ClientSession
 ) -> None:
-    page, ours = URL(view.door.address).path, f"http://{ADDRESS}:{view.port}"
+    page, ours = URL(view.guard.address).path, f"http://{ADDRESS}:{view.port}"
     assert await status(browser, page) == HTTPStatus.OK
     assert await status(browser, page, Host="evil.example") == HTTPStatus.FORBIDDEN
     assert await status(browser, page, Host=f"evil.example:{view.port}") == HTTPStatus.FORBIDDEN
@@ -111,7 +111,7 @@ async def test_another_host_or_origin_is_refused_even_with_the_secret(
 async def test_the_page_reaches_the_app(view: WebView, browser: aiohttp.ClientSession) -> None:
     origin = f"http://{ADDRESS}:{view.port}"
     said = b""
-    async with browser.ws_connect(f"/{view.door.secret}/ws?width=80&height=24", headers={"Origin": origin}) as line:
+    async with browser.ws_connect(f"/{view.guard.secret}/ws?width=80&height=24", headers={"Origin": origin}) as line:
         async with asyncio.timeout(60):
             while b"Cluster" not in said:
                 message = await line.receive()

@@ -45,7 +45,7 @@ async def test_a_job_starts_only_where_it_may_run(ash: Engine, birch: Engine) ->
         return replace(spec(*SLEEP, on=on, detach=True), wishes=words)
 
     job = await attached(ash.client.run(wished("only", "birch")))
-    assert ash.node.jobs.homes[job].owner == birch.node.me
+    assert ash.node.jobs.homes[job].runner == birch.node.me
     with pytest.raises(UsageError, match="rules exclude ash"):
         await ash.client.run(wished("only", "birch", on="ash")).__anext__()
 
@@ -57,7 +57,7 @@ async def test_the_balancer_heeds_them_where_the_job_runs(ash: Engine, birch: En
     await seen(birch, lambda: birch.node.jobs.jobs.settings.of(job).forbidden == {1})
     for engine, load in ((ash, 0.0), (cedar, 0.5), (birch, 4.0)):
         await balanced(engine, load)
-    await until(lambda: ash.node.jobs.homes[job].owner == cedar.node.me)
+    await until(lambda: ash.node.jobs.homes[job].runner == cedar.node.me)
     decision = next(view for view in birch.node.balancer.decisions() if view.dest == 3)
     assert {one.node: one.thought.value for one in decision.considered}[1] == "its owner does not want it there"
 
@@ -66,16 +66,16 @@ async def test_moves_by_itself_are_counted_and_what_it_used_goes_along(ash: Engi
     await pair(ash, birch)
     job = await attached(ash.client.run(spec(*BUSY, detach=True)))
     await ash.client.set_job(job, ("max-moves", "1"))
-    await seen(ash, lambda: ash.node.jobs.jobs.measuring.cpu_time_s(job) > 1.0)
+    await seen(ash, lambda: ash.node.jobs.jobs.usage.cpu_time_s(job) > 1.0)
     await balanced(birch, 0.0)
     await balanced(ash, 3.0)
-    await until(lambda: ash.node.jobs.homes[job].owner == birch.node.me)
+    await until(lambda: ash.node.jobs.homes[job].runner == birch.node.me)
     await seen(birch, lambda: birch.node.jobs.jobs.settings.of(job).moves_left == 0)
     used = ash.node.jobs.homes[job].meta.cpu_s
     assert used > 1.0
-    assert birch.node.jobs.jobs.measuring.cpu_time_s(job) >= used
+    assert birch.node.jobs.jobs.usage.cpu_time_s(job) >= used
     with pytest.raises(Refused, match="moved 1 times"):
-        await ash.node.jobs.moving.migrate(Migrate(job, "ash"), by="balancer")
+        await ash.node.jobs.migrator.migrate(Migrate(job, "ash"), by="balancer")
     ash.node.context.config = type(ash.config)(name="ash")  # by hand it may, and nothing sends it away again
     assert (await ash.client.migrate(job, "home")).ok
-    await seen(ash, lambda: ash.node.jobs.jobs.measuring.cpu_time_s(job) >= used)
+    await seen(ash, lambda: ash.node.jobs.jobs.usage.cpu_time_s(job) >= used)

@@ -46,7 +46,7 @@ async def serve(root: Path, name: str, address: str) -> None:
     host, port = server.sockets[0].getsockname()[:2]
     print(f"ready {host}:{port}", flush=True)
     await asyncio.to_thread(sys.stdin.read)
-    pods = [pod for held in node.jobs.held.values() for pod in held.pods.values()]
+    pods = [pod for copy in node.jobs.copies.values() for pod in copy.pods.values()]
     await asyncio.gather(*(pod.retire() for pod in pods))  # nobody would find them again
     await node.close()
 

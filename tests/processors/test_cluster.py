@@ -54,7 +54,7 @@ async def start(engine, *command, processor=""):
 
 
 def pod_of(engine, job):
-    return engine.node.jobs.held[job].pod
+    return engine.node.jobs.copies[job].pod
 
 
 async def checks(engine, job):
@@ -121,7 +121,7 @@ async def test_the_balancer_uses_fewer_instructions_only_with_consent(cluster):
     view = await ash.until(lambda view: any(one.id == goes and one.node == 2 for one in view.jobs))
     assert [move.job for move in view.moves] == [goes]
     with pytest.raises(OmError, match="lacks 3DNow") as refused:
-        await ash.node.jobs.moving.migrate(Migrate(stays, "birch"), by="balancer")
+        await ash.node.jobs.migrator.migrate(Migrate(stays, "birch"), by="balancer")
     assert "--processor any" in refused.value.hint
 
 

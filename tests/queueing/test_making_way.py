@@ -47,7 +47,7 @@ async def lend(at):
 
 
 async def frozen(at, job, yes=True):
-    pid = at.node.jobs.held[job].root_pid()
+    pid = at.node.jobs.copies[job].root_pid()
     await until(lambda: all(procfs.state(one) in "TZ" for one in tree(pid)) == yes)
 
 
@@ -122,7 +122,7 @@ async def test_a_frozen_guest_does_not_notice(ash, birch, work, end):
     await ash.until(lambda view: view.jobs[0].state_word == "frozen")
     asked = asyncio.create_task(job.do("seen, os.waitpid(child.pid, os.WNOHANG | os.WUNTRACED | os.WCONTINUED)"))
     if end == "engine":
-        pid = birch.node.jobs.held[job.id].root_pid()
+        pid = birch.node.jobs.copies[job.id].root_pid()
         await birch.client.close()
         await birch.node.close()
         await until(lambda: procfs.state(pid) == "S")
@@ -142,13 +142,13 @@ async def test_a_frozen_guest_takes_signals_and_a_stopped_one_stays_stopped(ash,
     await ash.client.lock(stopped, True)
     await ash.client.signal(stopped, signal.SIGSTOP)
     await reclaim(birch)
-    await until(lambda: all(held.paused for held in birch.node.jobs.held.values()))
+    await until(lambda: all(copy.paused for copy in birch.node.jobs.copies.values()))
     await ash.client.signal(ending, signal.SIGTERM)
     assert (await wait(ash, ending)).status == 6
     (work / "go").touch()
     await lend(birch)
-    await until(lambda: not birch.node.jobs.held[stopped].paused)
-    await birch.node.jobs.held[stopped].pod.system_v()
+    await until(lambda: not birch.node.jobs.copies[stopped].paused)
+    await birch.node.jobs.copies[stopped].pod.system_v()
     await frozen(birch, stopped)
     await ash.client.signal(stopped, signal.SIGCONT)
     assert (await wait(ash, stopped)).status == 0

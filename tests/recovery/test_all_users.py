@@ -88,7 +88,7 @@ async def counts_on(job: Job, work: Path) -> None:
     await until(lambda: len(job.lines) > before + 1)
     for counted in (numbers(work / "log"), numbers(work / "table")):
         assert counted == list(range(1, len(counted) + 1))
-    assert os.stat(f"/proc/{job.at.node.jobs.held[job.id].root_pid()}").st_uid == ANA
+    assert os.stat(f"/proc/{job.at.node.jobs.copies[job.id].root_pid()}").st_uid == ANA
 
 
 async def power_failures() -> None:

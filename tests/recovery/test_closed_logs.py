@@ -102,7 +102,7 @@ def test_a_file_of_another_program_or_disk_is_never_cut(work, log):
     directories = Directories("", True)
     directories.record_above([str(log)])
     (step,) = Planner(replace(cutting, same_node=False), replace(files, nodes=directories.nodes)).plan()
-    assert step.deed == "cut"
+    assert step.action == "cut"
 
 
 def test_only_plain_files_that_changed_since_the_start_are_recorded(work, log):

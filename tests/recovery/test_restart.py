@@ -88,7 +88,7 @@ async def test_silence_needs_a_word_and_a_wrong_word_is_mended(ash: Engine, birc
     await meet(ash, birch)
     job = await Job.start(ash, work, "log = open('log', 'ab', 0)", on="birch")
     await job.checkpoint()
-    old = Path(f"/proc/{birch.node.jobs.held[job.id].root_pid()}")
+    old = Path(f"/proc/{birch.node.jobs.copies[job.id].root_pid()}")
     await birch.client.close()
     await birch.node.close()  # the job runs on
     try:
@@ -100,7 +100,7 @@ async def test_silence_needs_a_word_and_a_wrong_word_is_mended(ash: Engine, birc
         await until(old.exists)
     finally:
         await birch.reopen()
-    await until(lambda: not old.exists() and job.id not in birch.node.jobs.held)
+    await until(lambda: not old.exists() and job.id not in birch.node.jobs.copies)
     assert (await ash.client.migrate(job.id, "birch")).ok
     assert await job.do("6 * 7") == "42"
 
@@ -153,7 +153,7 @@ async def test_what_ended_while_home_was_down_is_not_begun_again(ash: Engine, bi
     job = await Job.start(ash, work, on="birch")
     await job.checkpoint()
     await power_off(ash)
-    os.kill(birch.node.jobs.held[job.id].root_pid(), signal.SIGTERM)
+    os.kill(birch.node.jobs.copies[job.id].root_pid(), signal.SIGTERM)
     await until(lambda: (note := birch.node.jobs.recovery.keeper.store.note(job.id)) and note.status)
     await birch.reboot()
     await ash.reopen()

@@ -175,13 +175,13 @@ async def test_a_move_waits_for_the_freeze_and_a_new_engine_ends_one(
     taking = asyncio.create_task(job.checkpoint())
     await until(frozen.is_set)
     moving = asyncio.create_task(ash.client.migrate(job.id, "birch"))
-    await until(lambda: ash.node.jobs.moving.running(job.id))
+    await until(lambda: ash.node.jobs.migrator.running(job.id))
     go.set()
     assert (await moving).ok
     await taking
-    held = birch.node.jobs.held[job.id]
-    assert held.pod is not None
-    await held.pod.dump(await held.pod_options.images(job.home.epoch.undone), 60)  # as a killed engine leaves it
+    copy = birch.node.jobs.copies[job.id]
+    assert copy.pod is not None
+    await copy.pod.dump(await copy.pod_options.images(job.home.epoch.undone), 60)  # as a killed engine leaves it
     await birch.revive()
     assert await job.do("6 * 7") == "42"
 

@@ -23,7 +23,7 @@ def file_of(job):
 async def test_a_suspended_job_has_no_process_and_its_terminal_waits(ash, work):
     job = await start(ash, work, "n = 41")
     for _ in range(2):
-        pid = ash.node.jobs.held[job.id].root_pid()
+        pid = ash.node.jobs.copies[job.id].root_pid()
         await ash.client.suspend(Suspend(job.id))
         assert not psutil.pid_exists(pid)
         (view,) = (await ash.client.snapshot()).jobs

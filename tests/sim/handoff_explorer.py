@@ -20,7 +20,7 @@ from omcore.moves.state_machine.inputs import (
     CancelRequested,
     Carried,
     Carry,
-    CheckOwner,
+    CheckRunner,
     CopyDied,
     Decision,
     DumpDone,
@@ -740,8 +740,8 @@ class Explorer:
                     yield from self.decide(w, name, choice)
         if state in (HomeState.IDLE, HomeState.CLOSED) and (w := self._spend(world, "drops")) is not None:
             yield from self.decide(w, name, "drop")
-        if state is HomeState.IDLE and world.left[2] < self.bounds.node_crashes and not self.value(h, "asking_owner"):
-            for after in self._home(world, name, CheckOwner()):
+        if state is HomeState.IDLE and world.left[2] < self.bounds.node_crashes and not self.value(h, "asking_runner"):
+            for after in self._home(world, name, CheckRunner()):
                 yield f"{name}: check owner", after
 
     def _oaths(self, world: World, home: str) -> Iterator[tuple[str, World]]:
@@ -968,7 +968,7 @@ class Healer:
         e = self.explorer
         world = world._replace(net=0, left=(len(e.bounds.moves), *([0] * (len(BUDGETS) - 1))))
         for name, _ in e.homes(world):
-            world = e._home(world, name, CheckOwner())[0]
+            world = e._home(world, name, CheckRunner())[0]
         met: list[World] = []
         for _ in range(60):
             end = self._ends.get(world)

@@ -222,7 +222,7 @@ def the_end_of_a_retired_pod_is_believed(patch: Patch) -> Bounds:
         p.write(replace(r, state=C.ENDED, epoch=r.epoch, end=End(How.KILLED, -9), move=None, peer=None, session=None))
 
     patch.setattr(source, "bury_source", with_end)
-    patch.setattr(home_end, "ended_by_owner", lambda h, sender, epoch: True)
+    patch.setattr(home_end, "ended_by_runner", lambda h, sender, epoch: True)
     return Bounds()
 
 

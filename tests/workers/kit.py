@@ -76,7 +76,7 @@ class Job:
 
     def returns(self):
         """How often a worker has had to go to its job's node."""
-        moves = self.engine.node.jobs.moving.moves(self.engine.node.context.now())
+        moves = self.engine.node.jobs.migrator.moves(self.engine.node.context.now())
         return sum(move.by == BY_SHARING and move.step is Step.DONE for move in moves)
 
     async def end(self, seconds=60):
@@ -87,12 +87,12 @@ class Job:
 
 
 def lines(engine):
-    calls = engine.node.jobs.part_runner.doors.calls
+    calls = engine.node.jobs.part_runner.listeners.calls
     return [*calls.workers, *calls._deputies]
 
 
 def pod_of(engine, job):
-    return engine.node.jobs.held[job].pod
+    return engine.node.jobs.copies[job].pod
 
 
 def build_in(root, monkeypatch, name, right, wrong):

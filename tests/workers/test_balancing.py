@@ -56,7 +56,7 @@ async def test_they_return_when_their_tasks_get_short(root, ash, birch):
         parts = [ash.node.jobs.homes[await made.send(pid, "birch")] for pid in await made.workers(3)]
         await balanced(birch, 0.0)
         (made.place / "shorter").touch()
-        await until(lambda: any(part.owner == ash.node.me and not part.moving for part in parts))
+        await until(lambda: any(part.runner == ash.node.me and not part.moving for part in parts))
         assert await made.end() == (0, [])
 
 

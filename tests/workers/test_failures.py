@@ -173,7 +173,7 @@ async def test_a_drain_moves_workers_and_their_job(root, ash, birch, cedar):
             assert {row.state for row in last.rows} == {Leaving.LEFT}, last.rows
             for pid in workers:
                 await made.works_away(pid)
-        assert {ash.node.jobs.homes[one].owner for one in (made.id, *parts)} == {cedar.node.me}
+        assert {ash.node.jobs.homes[one].runner for one in (made.id, *parts)} == {cedar.node.me}
         assert await made.end() == (0, ["exact"])
 
 

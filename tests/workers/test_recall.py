@@ -112,7 +112,7 @@ async def test_a_worker_that_escapes_a_stop_is_still_served(root, ash, birch):
     await meet(ash, birch)
     async with job(ash, root, "scenes.py", "pause") as made:
         (pid,) = await made.workers()
-        pod = birch.node.jobs.held[await made.send(pid, "birch")].pod
+        pod = birch.node.jobs.copies[await made.send(pid, "birch")].pod
         await made.works_away(pid)
         ptrace.hold(pod.root_pid)
         await asyncio.to_thread(os.waitpid, pod.root_pid, 0)

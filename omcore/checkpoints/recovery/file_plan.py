@@ -40,7 +40,7 @@ Action = Literal["rename", "make", "create", "cut", "replace", "remove", "chmod"
 class Step(NamedTuple):
     """One rollback action on one path.  "make" creates a `Node`, and "create" a regular file."""
 
-    deed: Action
+    action: Action
     file: Saved
     source: str = ""  # of "rename"
     modes: tuple[int, int] = (0, 0)  # before and after "chmod"
@@ -55,7 +55,7 @@ class Step(NamedTuple):
     @property
     def start(self) -> int:
         """The bytes before this offset stay as they are."""
-        return self.file.size if self.deed == "cut" else 0
+        return self.file.size if self.action == "cut" else 0
 
 
 class Restart(msgspec.Struct, frozen=True):
@@ -101,7 +101,7 @@ class Planner:
         for file in restart.older if saved.inputs is None else saved.inputs:
             steps += self._input(file)
         steps += [Step("create", file) for file in saved.closed if os.path.dirname(file.path) in self._made]
-        steps = [step for step in steps if step.deed != "create" or _copied(step.file)]
+        steps = [step for step in steps if step.action != "create" or _copied(step.file)]
         busy = {} if restart.running else writers(self.now(file.path) for file in saved.files if file.use != "reads")
         for file in saved.files:
             steps += self._input(file) if file.use == "reads" else self._output(file, busy.get(self.now(file.path), 0))
@@ -123,12 +123,12 @@ class Planner:
     def fits(self, step: Step) -> bool:
         """Return whether a file is already as this step would leave it."""
         file, now = step.file, self.now(step.file.path)
-        if step.deed == "replace" and not file.digest and file.content is not None:
+        if step.action == "replace" and not file.digest and file.content is not None:
             return filecmp.cmp(content_of(Path(self._restart.images), file.content), now, shallow=False)
-        if step.deed not in ("replace", "cut") or os.path.getsize(now) != file.size:
+        if step.action not in ("replace", "cut") or os.path.getsize(now) != file.size:
             return False
         with self._open(now) as found:
-            return step.deed == "cut" or digest_of(found.fileno(), file.size) == file.digest
+            return step.action == "cut" or digest_of(found.fileno(), file.size) == file.digest
 
     # -- directories and named pipes
 
@@ -172,7 +172,7 @@ class Planner:
     def _check_socket(self, path: str, steps: list[Step]) -> None:
         """Check that a socket can be bound again.  CRIU replaces only an old socket, and creates no directory."""
         now, directory = self.now(path), os.path.dirname(path)
-        freed = any(path == (step.file.path if step.deed == "remove" else step.source) for step in steps)
+        freed = any(path == (step.file.path if step.action == "remove" else step.source) for step in steps)
         if os.path.lexists(now) and not stat.S_ISSOCK(os.lstat(now).st_mode) and not freed:
             raise Refused(f"{clean(path, 200)} was its socket, and is another file now.", self._then("Move it away"))
         made = directory in self._made or directory in self._saved.directories
@@ -273,10 +273,10 @@ class Planner:
 
     def _spares_others(self, step: Step) -> bool:
         """Return False for a step that truncates what others appended; refuse one that undoes their other changes."""
-        if step.deed in ("replace", "remove") and not self.fits(step):
+        if step.action in ("replace", "remove") and not self.fits(step):
             text = f"Another program has changed {clean(step.file.path, 200)}, which the job had open for writing."
             raise Refused(text, f"To set that version aside: {self._command('--put-back')}")
-        return step.deed != "cut"
+        return step.action != "cut"
 
     def _insist_on_log(self, file: Saved) -> None:
         if self._restart.as_is:
@@ -294,14 +294,14 @@ class Planner:
         self.changed = _have_changed(steps) if steps else ""
         if restart.running or not steps:
             return
-        lacking = [step for step in steps if step.deed == "replace" and not _copied(step.file)]
+        lacking = [step for step in steps if step.action == "replace" and not _copied(step.file)]
         if lacking and not restart.as_is:
             text = f"{_have_changed(lacking)}, which has no copy, and the job may read the newer content."
             raise Refused(text, f"If the job only writes there: {self._command('--as-is')}")
         if restart.put_back:
             yield from (step for step in steps if step not in lacking)
         elif not restart.as_is:
-            rewritten = any(step.deed == "replace" for step in steps)
+            rewritten = any(step.action == "replace" for step in steps)
             risk = "make the same change twice" if rewritten else "append the same lines again"
             back = f"If nothing else wrote there, set what is new aside: {self._command('--put-back')}"
             raise Refused(f"{self.changed}, and the job may {risk}.", f"{back}; or keep it: {self._command('--as-is')}")
@@ -371,12 +371,12 @@ class Planner:
         file, name = step.file, clean(step.file.path, 200)
         self._guard(file.path)
         self._check_owners(step)
-        if step.deed in ("cut", "replace"):
+        if step.action in ("cut", "replace"):
             now = self.now(file.path)
             opened = file.stamp is not None and os.stat(now).st_uid == os.geteuid() and file.mode & stat.S_IWUSR
             if not (os.access(now, os.W_OK) or opened or self.fits(step)):
                 raise Refused(f"The job's owner may not write to {name} any more.", self._then("Have that changed"))
-        elif step.deed != "chmod":
+        elif step.action != "chmod":
             places = [self.now(os.path.dirname(file.path))]
             places += [os.path.dirname(self._moved[file.path])] if step.source else []
             for place in places:
@@ -385,7 +385,7 @@ class Planner:
                     text = f"{name} cannot be put back: {clean(there, 200)} is not a directory the job may write to."
                     raise Refused(text, self._then("Have that changed"))
         foreign = not self._own(file.path) and place_of(file.path) and file.content is not None
-        if foreign and step.deed != "create" and not self.fits(step):
+        if foreign and step.action != "create" and not self.fits(step):
             raise Refused(f"{name} is another file here.", "Move it away, or choose another node with --on.")
 
     def with_owners(self, step: Step) -> Step:
@@ -413,7 +413,7 @@ class Planner:
 def _have_changed(steps: Sequence[Step]) -> str:
     """Describe which closed files have changed, briefly enough to leave room for a hint."""
     paths = [step.file.path for step in steps]
-    how = "grown" if all(step.deed == "cut" for step in steps) else "been written"
+    how = "grown" if all(step.action == "cut" for step in steps) else "been written"
     names = ", ".join((clean(paths[0], 200), *(clean(os.path.basename(path), 40) for path in paths[1:4])))
     more = f" and {len(paths) - 4} more" if paths[4:] else ""
     return f"{names}{more} {'have' if paths[1:] else 'has'} {how} since the checkpoint"

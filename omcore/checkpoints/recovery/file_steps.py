@@ -52,33 +52,35 @@ def finish(step: Step, stamp: Stamp) -> None:
 def change(step: Step, images: Path) -> None:
     """Create, cut, replace or remove a file."""
     file = step.file
-    with _spot(step, make=step.deed == "create") as spot:
-        if step.deed == "remove":
+    with _spot(step, make=step.action == "create") as spot:
+        if step.action == "remove":
             with spot.trusted() as handle:
                 handle.insist(stat.S_IFREG)
             spot.remove()  # NFS keeps a file that is still open
             return
         number = file.spare if file.content is None else file.content
-        with _written(spot, step, None if step.deed == "cut" or number is None else content_of(images, number)) as path:
-            if step.deed == "create" and file.stamp:
+        with _written(
+            spot, step, None if step.action == "cut" or number is None else content_of(images, number)
+        ) as path:
+            if step.action == "create" and file.stamp:
                 _stamp(path, file.stamp)
-            elif step.deed == "create":
+            elif step.action == "create":
                 os.chmod(path, file.mode & 0o777)
 
 
 def undo(step: Step, kept: str) -> None:
     """Undo a rollback step; `kept` is the path of the copy that was set aside."""
-    if step.deed == "rename":
+    if step.action == "rename":
         rename(step, step.file.path, step.source)
-    elif step.deed == "chmod":
+    elif step.action == "chmod":
         set_mode(step, step.modes[0])
-    elif step.deed in ("create", "make"):
+    elif step.action in ("create", "make"):
         with contextlib.suppress(OSError), _spot(step) as spot:  # never made, or somebody has put something into it
             spot.trusted().close()
             spot.remove()
     else:
         with _spot(step) as spot, _written(spot, step, Path(kept)) as path:
-            if step.deed == "remove":
+            if step.action == "remove":
                 shutil.copystat(kept, path)
         os.unlink(kept)
         with contextlib.suppress(OSError):  # the directory is not empty
@@ -140,7 +142,7 @@ def _written(spot: Spot, step: Step, content: Path | None) -> Iterator[str]:
         fd = spot.create()
     else:
         with _plain(spot) as handle:
-            if step.deed == "create" and handle.info.st_nlink > 1:
+            if step.action == "create" and handle.info.st_nlink > 1:
                 raise OSError(errno.EEXIST, "somebody has just linked another file there")
             fd = os.open(handle.path, os.O_WRONLY)
     with open(fd, "wb", buffering=0) as file:

@@ -69,7 +69,7 @@ class Keeper:
     def known(self, job: JobId) -> Note | None:
         """Return the newest information about a job from this node's note, record and journal."""
         found = [note] if (note := self.store.note(job)) else []
-        if (held := self._jobs.held.get(job)) and (record := held.record):
+        if (copy := self._jobs.copies.get(job)) and (record := copy.record):
             found.append(Note(record.token, record.generation, record.authority))
         if home := self._jobs.homes.get(job):
             book = home.machine.book
@@ -141,7 +141,7 @@ class Keeper:
         )
         if not trusted(self._jobs, asker, about.uid):  # the reasons name its files
             kept = tuple(replace(one, why_not=one.why_not and "its home is told why not") for one in kept)
-        holds = job in self.claiming or holds_copy(self._jobs.held.get(job))
+        holds = job in self.claiming or holds_copy(self._jobs.copies.get(job))
         return Standing(job, note.generation, note.home, about.name, kept, note.status, holds)
 
     def workers(self) -> list[NodeId]:
@@ -176,25 +176,25 @@ class Keeper:
         return self._standings(sender, [job])
 
     async def _end_older(self, by: Authority) -> None:
-        held = self._jobs.held.get(by.job)
-        if held is None or not holds_copy(held):
+        copy = self._jobs.copies.get(by.job)
+        if copy is None or not holds_copy(copy):
             return
-        if held.record is None:
+        if copy.record is None:
             raise Refused("It is not known yet which copy of the job is here.")
-        if held.record.generation < by.generation:
+        if copy.record.generation < by.generation:
             name = self._jobs.records.about(by.job).name or by.job[:8]
             self._context.cluster.event("ended", name, "an old copy here: the job was restored from a checkpoint")
-            await self.discard(held)
+            await self.discard(copy)
 
-    async def discard(self, held: LocalCopy) -> None:
+    async def discard(self, copy: LocalCopy) -> None:
         """Kill and forget the local copy of a job, without reporting an exit to its home."""
-        held.beginning, held.machine.record = True, None  # it says nothing, not even "no copy", until it is dead
-        for epoch in tuple(held.pods):
-            held.kill(epoch)
-        await held.buried()
-        await held.close()
-        self._jobs.events.dropped(held.id)
-        for images in tuple(self._jobs.images.glob(f"{held.id}-*")):
+        copy.beginning, copy.machine.record = True, None  # it says nothing, not even "no copy", until it is dead
+        for epoch in tuple(copy.pods):
+            copy.kill(epoch)
+        await copy.buried()
+        await copy.close()
+        self._jobs.events.dropped(copy.id)
+        for images in tuple(self._jobs.images.glob(f"{copy.id}-*")):
             await asyncio.to_thread(shutil.rmtree, images, True)
 
     async def sweep(self) -> None:
@@ -312,9 +312,9 @@ class Keeper:
         return manifest
 
 
-def holds_copy(held: LocalCopy | None) -> bool:
+def holds_copy(copy: LocalCopy | None) -> bool:
     """Return whether a copy of the job is here, or may be."""
-    return held is not None and not held.empty and (held.record is None or held.record.state is not CopyState.GONE)
+    return copy is not None and not copy.empty and (copy.record is None or copy.record.state is not CopyState.GONE)
 
 
 def _unchecked(standing: Standing) -> Standing:

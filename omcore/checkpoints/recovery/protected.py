@@ -162,7 +162,7 @@ class Protected:
         """Replay to a restarted job the next chunk of input that its terminal no longer buffers."""
         self._taken = self._taken if taken is None else taken
         for offset, data in self.input.after(self._taken, again):
-            self.home.streams.tell_owner(StreamIn(self.home.id, offset, data, False))
+            self.home.streams.tell_runner(StreamIn(self.home.id, offset, data, False))
 
     # -- keepers
 
@@ -197,7 +197,7 @@ class Protected:
             if told is not None and told.generation > self.by.generation:
                 self.give_way(told)
                 return
-            if node == self.home.owner or not (told and told.holds):  # else it may be taking the job over just now
+            if node == self.home.runner or not (told and told.holds):  # else it may be taking the job over just now
                 self.confirmed.add(node)
             if news == self._news():
                 empty = {node} if not (self.taking or self.restarting or (told and told.kept)) else set()

@@ -22,7 +22,7 @@ from omcore.common.text import clean
 from omcore.engine.runtime.context import Context
 from omcore.errors import ImageRefused, OmError, PeerUnreachable, Refused, UsageError
 from omcore.jobs.home.doubts import TWICE, lasting
-from omcore.jobs.home.streams import ASK_OWNER_S
+from omcore.jobs.home.streams import ASK_RUNNER_S
 from omcore.jobs.job_settings import JobSettings
 from omcore.jobs.registry import Jobs
 from omcore.jobs.waiting import until
@@ -98,7 +98,7 @@ class Restarter:
         survey, silent = await self._survey(job, unasked)
         counted = {one.serial for one in job.ledger.counted}
         choice = choose({key: who for key, who in verdict.keepers(survey).items() if key in counted}, request.number)
-        idle_s = max(1.0, context.now() - home.streams.heard - ASK_OWNER_S) if home.streams.heard else 0.0
+        idle_s = max(1.0, context.now() - home.streams.heard - ASK_RUNNER_S) if home.streams.heard else 0.0
         cost, risk = choice.cost(idle_s), risk_of(context, silent)
         source = context.me if context.me in choice.keepers else next(iter(choice.keepers))
         manifest = await context.ask(source, messages.SendCheckpoint(job.by, choice.serial), Manifest, ASK_S)
@@ -150,10 +150,10 @@ class Restarter:
         if job.over:
             raise UsageError(f"{name} has ended here, and cannot be restored.", "See: omview jobs --all")
         if not job.lost and home.hearing.silent_s is None:
-            state = "has a move open" if home.moving else f"runs on {context.cluster.name(home.owner)}"
+            state = "has a move open" if home.moving else f"runs on {context.cluster.name(home.runner)}"
             raise Refused(f"{name} {state}: only a lost job is restored.", "See: omview jobs")
         keepers = {node for node in job.ledger.keepers if context.cluster.number(node)}
-        must_answer = {context.me, home.owner} | (keepers - job.confirmed)
+        must_answer = {context.me, home.runner} | (keepers - job.confirmed)
         if home.hopeful:  # the journal does not keep of which node a person said that it is off
             must_answer |= context.lost()
         others = {node for node in self._keeper.workers() if not unasked and trusted(self._jobs, node, home.meta.uid)}
@@ -183,9 +183,9 @@ class Restarter:
             if node not in survey:
                 raise PeerUnreachable(f"{context.cluster.name(node)} does not answer.", "See: omview nodes")
             return [node]
-        nodes = dict.fromkeys((manifest.disk, home.owner, context.me, *sorted(job.ledger.keepers)))
+        nodes = dict.fromkeys((manifest.disk, home.runner, context.me, *sorted(job.ledger.keepers)))
         wished = [node for node in nodes if not (home.meta.locked or self._settings.why_not(home, node))]
-        return [node for node in nodes if node in survey and (node in wished or node == home.owner)]
+        return [node for node in nodes if node in survey and (node in wished or node == home.runner)]
 
     async def _prepare(
         self, job: Protected, nodes: list[NodeId], keep: messages.KeepCheckpoint, request: Restore, unasked: bool
@@ -213,7 +213,7 @@ class Restarter:
         """Write the next generation into the journal, unless the job has turned up since it `was` judged."""
         context, home = self._context, job.home
         if home.end is None and home.hearing.silent_s is not None:
-            home.feed(inputs.Attested(home.owner))
+            home.feed(inputs.Attested(home.runner))
         await until(context, lambda: home.durable, DISK_S)
         if no_input and job.lost:  # a terminal that counts other input cannot stay
             home.ended.set()
@@ -242,7 +242,7 @@ class Restarter:
                 said = await ask_long(context, node, order, Said)
             except OmError:
                 # It may run all the same.  Only its node's "no copy" makes it lost again.
-                home.feed(inputs.CheckOwner(random.getrandbits(31)))
+                home.feed(inputs.CheckRunner(random.getrandbits(31)))
                 await until(context, lambda: home.end is not None, ASK_S)
                 raise
         job.trouble, job.due = "", context.now() + job.policy.every_s

@@ -46,7 +46,7 @@ class Session(NamedTuple):
     """A restart that is prepared."""
 
     home: NodeId
-    held: LocalCopy
+    copy: LocalCopy
     manifest: Manifest
     about: About
     owner: UserRunner
@@ -97,7 +97,7 @@ class Restorer:
         self._keeper.obey(home, order.by)
         await self._check(home, manifest, owner, order.unasked)
         images = await new_images(jobs, owner, 2 * manifest.image_bytes)
-        before = jobs.held.get(job)
+        before = jobs.copies.get(job)
         if holds_copy(before):
             shutil.rmtree(images, ignore_errors=True)
             raise Refused(f"{self._context.info.name} holds a copy of it.", "See: omview ps --stopped")
@@ -152,13 +152,13 @@ class Restorer:
                 await self._end(session)
 
     async def _end(self, session: Session) -> None:
-        if session.held.beginning:
-            await self._keeper.discard(session.held)
+        if session.copy.beginning:
+            await self._keeper.discard(session.copy)
         await asyncio.to_thread(shutil.rmtree, session.images, True)
 
     async def _restart(self, home: NodeId, order: RestartNow) -> Said:
         session, by, here = self._sessions.get(order.session), order.by, self._context.info.name
-        if session is None or (session.home, session.held.id) != (home, by.job):
+        if session is None or (session.home, session.copy.id) != (home, by.job):
             raise Refused(f"{here} no longer waits for that restart.", "Try again.")
         del self._sessions[order.session]
         epoch = Epoch(by.generation, 1)
@@ -176,16 +176,16 @@ class Restorer:
                 await self._restore(session, replace(record, before=order.before[-FORMER:]))
         except OmError as error:
             self._jobs.criu_logs.note(by.job, home, error)
-            if session.held.beginning:
+            if session.copy.beginning:
                 failed[by.job, session.manifest.serial] = (
                     f"the last restart failed: {error.text.rstrip('.')}. {error.hint}".rstrip(". ")
                 )
-                await session.held.give_up(record)
+                await session.copy.give_up(record)
                 await session.owner.do(rollback.take_back, outcome.done)
             raise
         finally:
             await self._end(session)
-        if pod := session.held.pod:
+        if pod := session.copy.pod:
             self._jobs.events.kept_both(by.job, pod.told)
         accepted = "".join(f"Note: {clean(one, 300)}. " for one in pod.told[-1:]) if pod and session.files.as_is else ""
         return Said(
@@ -195,7 +195,7 @@ class Restorer:
 
     async def _restore(self, session: Session, record: Record) -> None:
         try:
-            await session.held.adopt(session.images, record, _restored, session.files.as_is)
+            await session.copy.adopt(session.images, record, _restored, session.files.as_is)
         except WrongProcessor as error:  # its hint is for a move
             hint = "Resume it on a node with the processor and kernel that it had, or from another checkpoint."
             raise WrongProcessor(error.text, hint) from error
@@ -209,16 +209,16 @@ class Restorer:
         records.write_about(record.job, replace(session.about, noted=time.time()))
         records.write_files(record.job, PodFiles(apart=apart))
         (records.root / record.job / MARK).touch()
-        session.held.starter = session.home
-        await session.held.prepare(record, session.owner.account, checked(unpack(manifest.ties, NetworkOptions)))
+        session.copy.starter = session.home
+        await session.copy.prepare(record, session.owner.account, checked(unpack(manifest.ties, NetworkOptions)))
 
 
 def report(outcome: rollback.Outcome, aside: str) -> str:
     """Describe what a rollback did to the files; `aside` says where the removed data is kept."""
-    actions = {step.deed for step, _ in outcome.done}
-    back = [step.file.path for step, _ in outcome.done if step.deed in ("rename", "make", "create")]
-    back += [step.file.path for step, _ in outcome.done if step.closed and step.deed == "replace"]
-    cut = [step.file.path for step, _ in outcome.done if step.closed and step.deed != "replace"]
+    actions = {step.action for step, _ in outcome.done}
+    back = [step.file.path for step, _ in outcome.done if step.action in ("rename", "make", "create")]
+    back += [step.file.path for step, _ in outcome.done if step.closed and step.action == "replace"]
+    cut = [step.file.path for step, _ in outcome.done if step.closed and step.action != "replace"]
     sentences = (
         f"What it had written since is kept {aside}." if actions & {"cut", "replace", "remove"} else "",
         f"Put back: {some(back)}." if back else "",

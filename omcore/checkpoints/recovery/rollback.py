@@ -84,11 +84,11 @@ def _put_back(restart: Restart, saved: SavedFiles, done: Done) -> None:
     """Roll back the files, adding each step to `done` as soon as there is something to undo."""
     steps, aside = Planner(restart, saved).plan(), Path(restart.aside)
     for step in steps:
-        if step.deed == "rename":
+        if step.action == "rename":
             file_steps.rename(step, step.source, step.file.path)
-        elif step.deed == "chmod":
+        elif step.action == "chmod":
             file_steps.set_mode(step, step.modes[1])
-        elif step.deed == "make":
+        elif step.action == "make":
             file_steps.make(step, saved.nodes[step.file.path])
         else:
             continue
@@ -96,13 +96,15 @@ def _put_back(restart: Restart, saved: SavedFiles, done: Done) -> None:
     if restart.fence:  # first: then nothing can grow between the copy aside and the cut
         for step in steps:
             # A closed log is opened by its name, and the next restart must know it by its inode.
-            if step.deed in ("cut", "replace") and not step.closed:
+            if step.action in ("cut", "replace") and not step.closed:
                 file_steps.renew(step)
     planner = Planner(restart, saved)  # all has its old name by now
-    writing = [step for step in steps if step.deed in ("create", "cut", "replace", "remove") and not planner.fits(step)]
+    writing = [
+        step for step in steps if step.action in ("create", "cut", "replace", "remove") and not planner.fits(step)
+    ]
     changing = [(step, aside / step.file.path.lstrip("/")) for step in writing]
     for step, kept in changing:
-        if step.deed != "create":
+        if step.action != "create":
             file_steps.set_aside(step, kept, aside)
     for path, mode in sorted(saved.directories.items()):
         if place_of(path) in PLACES and not os.path.isdir(path):
@@ -113,7 +115,7 @@ def _put_back(restart: Restart, saved: SavedFiles, done: Done) -> None:
         done.append((step, str(kept)))
         file_steps.change(step, Path(restart.images))
     for step in reversed(steps):  # last: a directory may be read-only
-        if step.deed == "make" and step.file.stamp:
+        if step.action == "make" and step.file.stamp:
             file_steps.finish(step, step.file.stamp)
 
 

@@ -131,10 +131,10 @@ class Saver:
         return base if fits and store.link_base(new.job, base, place) else None
 
     def _running(self, job: JobId, home: NodeId) -> tuple[LocalCopy, Pod]:
-        held, pod = self._jobs.held.get(job), self._jobs.running_pod(job)
-        if self.closed or not (held and pod and held.record and held.record.resumed and held.home() == home):
+        copy, pod = self._jobs.copies.get(job), self._jobs.running_pod(job)
+        if self.closed or not (copy and pod and copy.record and copy.record.resumed and copy.home() == home):
             raise NotMovable(f"It does not run on {self._context.info.name} just now.", "See: omview jobs")
-        return held, pod
+        return copy, pod
 
     async def _save(
         self, home: NodeId, order: TakeCheckpoint, examined: Examined, images: Images, owner: UserRunner, since_ns: int
@@ -147,13 +147,13 @@ class Saver:
         if examined.rss_bytes > SMALL and not images.disk_bytes:
             await asyncio.to_thread(_warm_up, min(examined.rss_bytes, self._jobs.room() // 2), images.path is None)
         fate = await owner.do(open_files.connections, self._running(job, home)[1].root_pid)
-        held, pod = self._running(job, home)
-        ties, seen = records.ties(job), records.files(job)
-        tcp = "keep" if ties.own_net else fate
+        copy, pod = self._running(job, home)
+        network, seen = records.network(job), records.files(job)
+        tcp = "keep" if network.own_net else fate
         saving = Saving(pod.root_pid, seen.apart, self._context.config.checkpoint_files, seen.home is None, since_ns)
         own = images._replace(fd=os.dup(images.fd))  # the freeze may outlive this call
         # Not one of the engine's tasks: shutdown must wait for it, or the job would stay stopped.
-        freezing = held.checkpoint = asyncio.create_task(self._freeze(held, pod, tcp, saving, own, owner))
+        freezing = copy.checkpoint = asyncio.create_task(self._freeze(copy, pod, tcp, saving, own, owner))
         freezing.add_done_callback(lambda _: os.close(own.fd))
         cut = await asyncio.shield(freezing)
         files = cut.files
@@ -167,7 +167,7 @@ class Saver:
             image_bytes=0,
             freeze_s=cut.freeze_s,
             about=order.about,
-            ties=pack(ties),
+            ties=pack(network),
             needs=pack(lasting_needs(scratch.elsewhere(unpack(examined.needs, Needs), (*seen.apart, RUN)), files)),
             disk=home if seen.home else self._context.me,
             volumes=files.volumes | ({"/": ""} if seen.home else {}),
@@ -180,23 +180,23 @@ class Saver:
         return manifest, cut.at
 
     async def _freeze(
-        self, held: LocalCopy, pod: Pod, tcp: str, saving: Saving, images: Images, owner: UserRunner
+        self, copy: LocalCopy, pod: Pod, tcp: str, saving: Saving, images: Images, owner: UserRunner
     ) -> Cut:
-        record, at, began = held.machine.held, time.time(), self._context.now()
+        record, at, began = copy.machine.held, time.time(), self._context.now()
         try:
             await pod.dump(images.path, disk_s(self._context, images.disk_bytes), tcp, scratch=Scratch())
             faults.point("checkpoint.frozen")
             taken, (out, err, tty) = pod.counters.taken, (pod.counters.acked.get(name, 0) for name in STREAMS)
-            await held.second_look.check(pod.root_pid)
+            await copy.second_look.check(pod.root_pid)
             files = await owner.do(open_files.save, saving, os.dup(images.fd))
-            if pod.phase != "frozen" or held.record is None or held.record.epoch != record.epoch:
+            if pod.phase != "frozen" or copy.record is None or copy.record.epoch != record.epoch:
                 raise CheckpointFailed("A move that was rolled back resumed it too early.", "Try again.")
         except CheckpointFailed as error:
-            self._jobs.criu_logs.note(held.id, held.home(), error)
+            self._jobs.criu_logs.note(copy.id, copy.home(), error)
             raise
         finally:
-            if held.pod is pod:
-                await held.let_go(record.pod, "frozen")
+            if copy.pod is pod:
+                await copy.let_go(record.pod, "frozen")
         return Cut(at, self._context.now() - began, taken, (out, err, tty), files)
 
 

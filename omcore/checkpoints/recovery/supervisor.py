@@ -58,8 +58,8 @@ class Supervisor:
     async def close(self) -> None:
         """Stop starting checkpoints and restores, and wait until no job is frozen for a checkpoint."""
         self.saver.closed = self.restorer.closed = True
-        for held in tuple(self._jobs.held.values()):
-            await held.checkpointed()
+        for copy in tuple(self._jobs.copies.values()):
+            await copy.checkpointed()
 
     def of(self, home: HomeJob) -> Protected | None:
         """Return the checkpoints of a job whose home is here; None: it was started without."""
@@ -124,8 +124,8 @@ class Supervisor:
 
     def _note_ends(self) -> None:
         """Persist exits that the home has not acknowledged; after a reboot this node would only report "no copy"."""
-        for job, held in self._jobs.held.items():
-            record = held.record
+        for job, copy in self._jobs.copies.items():
+            record = copy.record
             if record is None or record.end is None or record.end.how is How.LOST:
                 continue
             if self.keeper.store.of(job) or self._jobs.records.about(job).checkpoints:
@@ -159,14 +159,14 @@ class Supervisor:
     async def going_down(self) -> set[JobId]:
         """On shutdown, discard local jobs that have checkpoints, so that they count as lost; return their IDs."""
         self.restorer.closed = True
-        own = [job for job in self._all() if job.home.owner == self._context.me and not self.taker.obstacle(job)]
+        own = [job for job in self._all() if job.home.runner == self._context.me and not self.taker.obstacle(job)]
         if own:
             await asyncio.wait([job.taking or self.taker.begin(job) for job in own], timeout=LAST_S)
         await self.close()
         lost = set()
-        for job, held in tuple(self._jobs.held.items()):
+        for job, copy in tuple(self._jobs.copies.items()):
             protected = self.keeper.store.of(job) or self._jobs.records.about(job).checkpoints
             if protected and self._jobs.running_pod(job):
-                await self.keeper.discard(held)
+                await self.keeper.discard(copy)
                 lost.add(job)
         return lost

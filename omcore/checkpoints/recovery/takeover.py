@@ -64,7 +64,7 @@ class KeeperTakeover:
         entries, note, ours = self._keeper.store.of(job), self._keeper.known(job), survey.get(context.me)
         if not entries or note is None or ours is None:
             raise Refused(f"{context.info.name} keeps no checkpoint of that job.", "See: omview checkpoints")
-        survey[context.me] = replace(ours, holds=holds_copy(self._jobs.held.get(job)))
+        survey[context.me] = replace(ours, holds=holds_copy(self._jobs.copies.get(job)))
         last = verdict.latest(survey) or ours
         silent = self._judge(survey, last, ours.name)
         choice = choose(verdict.keepers(survey), request.number)
@@ -96,11 +96,11 @@ class KeeperTakeover:
         return found.silent
 
     def _meta(self, entry: Entry) -> Meta:
-        about, ties = about_of(entry.manifest), checked(unpack(entry.manifest.ties, NetworkOptions))
+        about, network = about_of(entry.manifest), checked(unpack(entry.manifest.ties, NetworkOptions))
         if about.checkpoints is None:
             raise Refused("That checkpoint's job does not have checkpoints enabled.")
-        check_checkpoints(self._jobs, about.checkpoints, ties)
-        meta = meta_of(entry.manifest.job, replace(about, noted=entry.at), ties, self._settings)
+        check_checkpoints(self._jobs, about.checkpoints, network)
+        meta = meta_of(entry.manifest.job, replace(about, noted=entry.at), network, self._settings)
         return replace(meta, began=entry.manifest.acked, uid=about.uid if self._jobs.permissions.system else meta.uid)
 
     def _become(self, meta: Meta, token: bytes, last: Standing, ledger: Ledger) -> None:

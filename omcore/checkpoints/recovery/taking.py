@@ -72,7 +72,7 @@ class Taker:
 
     async def _take(self, job: Protected) -> str:
         context, home, by = self._context, job.home, job.by
-        runner, at = home.owner, time.time()
+        runner, at = home.runner, time.time()
         with refusing_os_errors(context):
             await self._enlist(job, runner)
             job.write(replace(job.ledger, last=job.ledger.last + 1, keepers=job.ledger.keepers | {context.me}))
@@ -148,7 +148,7 @@ class Taker:
             order = KeepCheckpoint(job.by, manifest, max(0.0, time.time() - new.at), source)
             await ask_long(context, node, order, Nothing)
 
-        if job.home.owner == context.me != new.keepers[-1]:
+        if job.home.runner == context.me != new.keepers[-1]:
             with contextlib.suppress(OmError):  # they need not trust or reach each other
                 await fetch(new.keepers[-1])
                 return

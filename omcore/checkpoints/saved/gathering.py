@@ -84,7 +84,7 @@ class Gathering:
         order = self._order
         by, pace = (BY_SUSPENSION, replace(PACE, ahead=False)) if order.unasked else ("you", PACE)
         await self._await_rest(one)
-        if one.owner != self._context.me and one.end is None:
+        if one.runner != self._context.me and one.end is None:
             try:
                 tcp = "" if order.wish.keep_running else order.wish.tcp
                 await self._migrator.migrate(Migrate(one.id, "home", tcp, pace=pace), by)
@@ -98,8 +98,8 @@ class Gathering:
 
     async def _await_rest(self, one: HomeJob) -> None:
         def rests() -> bool:
-            held = self._jobs.held.get(one.id)
-            return not (one.moving or one.launching or (held and held.part))
+            copy = self._jobs.copies.get(one.id)
+            return not (one.moving or one.launching or (copy and copy.part))
 
         if not await until(self._context, rests, self._settle_s()):
             raise Refused(f"{self._order.failure}: it is moving, or being saved.", "Try again when that has ended.")

@@ -49,11 +49,11 @@ class MemoryGuard:
 
     async def _suspend_one(self, homes: list[HomeJob]) -> None:
         """Suspend the job with the lowest priority, choosing the largest in a tie."""
-        size, least = self._jobs.measuring.rss_bytes, WORTHWHILE * self._context.sample.mem_total_bytes
+        size, least = self._jobs.usage.rss_bytes, WORTHWHILE * self._context.sample.mem_total_bytes
         here = [one for one in homes if self._jobs.running_pod(one.id) and size(one.id) >= least]
         for home in sorted(here, key=lambda one: (one.meta.wishes.priority, -size(one.id))):
             try:
-                away = any(one.owner != self._context.me for one in self._jobs.family(home.id))  # they would come here
+                away = any(one.runner != self._context.me for one in self._jobs.family(home.id))  # they would come here
                 if not (home.meta.locked or home.meta.part_of or away):
                     await self._suspensions.suspend(Suspend(home.id, reason=REASON))
                     return

@@ -127,18 +127,18 @@ class FileRestorer:
             copies = [await self._make_pod(job, *one, undo) for one in zip(records, places, strict=True)]
             outcome = await asyncio.to_thread(rollback.carry_out, replace(job.files, aside=str(aside)))
             done += outcome.done
-            for number, held in enumerate(copies):
-                told += await self._restore(job, held, records[number], images_of(images, number))
+            for number, copy in enumerate(copies):
+                told += await self._restore(job, copy, records[number], images_of(images, number))
             for number, part in enumerate(label.parts, 1):
                 undo.callback(forget, jobs, records[number].job)
                 metas.append(parts.write_down(jobs, part, records[number], metas[part.of], images_of(images, number)))
             await commit()
             # The job comes last: an engine that ends here must not leave it running without a part.
-            for held, own in reversed(list(zip(copies, records, strict=True))):
-                held.take_restored(own)
+            for copy, own in reversed(list(zip(copies, records, strict=True))):
+                copy.take_restored(own)
             undo.pop_all()
-        for held, own in zip(copies, records, strict=True):
-            await held.run_restored(own)
+        for copy, own in zip(copies, records, strict=True):
+            await copy.run_restored(own)
         for own in records[1:]:
             jobs.homes[own.job].launching = False
         names = some([file.path for file in job.libraries])
@@ -150,23 +150,23 @@ class FileRestorer:
         self, job: Unpacked, record: Record, apart: tuple[str, ...], undo: contextlib.AsyncExitStack
     ) -> LocalCopy:
         jobs, label = self._jobs, job.saved.label
-        held = jobs.new_copy(record.job, undo)
-        held.starter = self._context.me
-        undo.push_async_callback(held.give_up, record)
+        copy = jobs.new_copy(record.job, undo)
+        copy.starter = self._context.me
+        undo.push_async_callback(copy.give_up, record)
         files = PodFiles(apart=tuple(one for one in PLACES if one in apart))
         if job.libraries:
             store = FileStore(jobs.store_of(None), self._context.config.keep_files_bytes)
-            in_use = [name for other in jobs.held for name in jobs.records.files(other).names]
+            in_use = [name for other in jobs.copies for name in jobs.records.files(other).names]
             await asyncio.to_thread(libraries.unpack_into, store, job.saved, job.libraries, in_use)
             places = await asyncio.to_thread(place, job.libraries, (), jobs.masks())
             files = replace(files, names=tuple(file.name for file in job.libraries), places=places)
         jobs.records.write_files(record.job, files)
         (jobs.records.directory(record.job, record.pod).parent / MARK).touch()
-        await held.prepare(record, None, checked(unpack(label.ties, NetworkOptions)))
-        return held
+        await copy.prepare(record, None, checked(unpack(label.ties, NetworkOptions)))
+        return copy
 
-    async def _restore(self, job: Unpacked, held: LocalCopy, record: Record, images: Path) -> tuple[str, ...]:
-        pod, files = held.pods[record.pod], job.files
+    async def _restore(self, job: Unpacked, copy: LocalCopy, record: Record, images: Path) -> tuple[str, ...]:
+        pod, files = copy.pods[record.pod], job.files
         try:
             await pod.restore(images, disk_s(self._context, job.saved.size), last_copy=files.as_is)
         except WrongProcessor as error:  # these hints are for a move

@@ -55,7 +55,7 @@ class Piece(NamedTuple):
     """The job, or one of its parts, as it runs here."""
 
     home: HomeJob
-    held: LocalCopy
+    copy: LocalCopy
     pod: Pod
     examined: Examined
     apart: tuple[str, ...]
@@ -98,10 +98,10 @@ class FileSaver:
         if obstacle := first_obstacle((one for one in checks if one.code not in IN_MEMORY), unasked=order.unasked):
             hint = "To close its connections, add: --tcp close" if "--tcp close" in obstacle.hint else obstacle.hint
             raise NotMovable(f"{order.failure}: {obstacle.text}.", hint)
-        held, pod = self._jobs.held.get(home.id), self._jobs.running_pod(home.id)
-        if not (held and pod and held.record and held.record.resumed):
+        copy, pod = self._jobs.copies.get(home.id), self._jobs.running_pod(home.id)
+        if not (copy and pod and copy.record and copy.record.resumed):
             raise NotMovable(f"{order.failure}: it does not run here any more.", "See: omview jobs --all")
-        return Piece(home, held, pod, examined, self._jobs.records.files(home.id).apart)
+        return Piece(home, copy, pod, examined, self._jobs.records.files(home.id).apart)
 
     async def _attempt(self, order: Order, gathering: Gathering) -> tuple[Label, int]:
         pieces = [await self._examine(order, order.home)]  # first: its parts need not come if it cannot be saved
@@ -113,20 +113,20 @@ class FileSaver:
             # Not one of the engine's tasks: an engine that ends waits for it, or the job would stay frozen.
             task = asyncio.create_task(self._write(order, pieces, scratch_files))
             for piece in pieces:
-                piece.held.checkpoint = task
+                piece.copy.checkpoint = task
             return await asyncio.shield(task)
         except OmError as error:
             if any(self._jobs.running_pod(one.id) is None for one in homes):
                 raise CheckpointFailed("one of its parts has just ended", IN_A_MOMENT) from error
             raise
         finally:
-            if not pieces[0].held.is_being_saved:
+            if not pieces[0].copy.is_being_saved:
                 self._connect_again(pieces)
 
     def _connect_again(self, pieces: list[Piece]) -> None:
         """Let the parts and their deputies talk, now that they run."""
         for piece in pieces if pieces[1:] else ():
-            piece.held.checkpoint, piece.home.terminal.saving = None, False
+            piece.copy.checkpoint, piece.home.terminal.saving = None, False
             if self._jobs.running_pod(piece.home.id):
                 self._jobs.events.runs(piece.home.id)
 
@@ -154,7 +154,7 @@ class FileSaver:
             ours = tuple(map(str, (images, order.path, mark_of(order.path))))
             along = replace(scratch_files, others=(*scratch_files.others, *ours))
             for number, piece in reversed(list(enumerate(pieces))):
-                frozen.push_async_callback(piece.held.let_go, piece.held.machine.held.pod, "frozen")
+                frozen.push_async_callback(piece.copy.let_go, piece.copy.machine.held.pod, "frozen")
                 await self._dump(order, piece, images_of(images, number), Scratch(piece.apart) if number else along)
             files = await self._save_files(pieces, images, scratch_files.since, ours)
             if order.unasked:
@@ -182,14 +182,14 @@ class FileSaver:
         return label, size
 
     async def _dump(self, order: Order, piece: Piece, images: Path, along: Scratch) -> None:
-        home, held, pod, examined, _ = piece
+        home, copy, pod, examined, _ = piece
         await asyncio.to_thread(images.mkdir, 0o700, exist_ok=True)
         home.terminal.saving = bool(home.meta.part_of)
         sockets = await asyncio.to_thread(read_sockets, pod.root_pid)
         tcp = "keep" if home.meta.ties.own_net else fate_of_connections(*sockets, order.tcp)
         await self._jobs.events.clear_pod(home.id)
         await pod.dump(images, disk_s(self._context, examined.rss_bytes), tcp, scratch=along)
-        await held.second_look.check(pod.root_pid)
+        await copy.second_look.check(pod.root_pid)
 
     async def _save_files(
         self, pieces: list[Piece], images: Path, since: int, ours: tuple[str, ...]
@@ -207,10 +207,10 @@ class FileSaver:
     async def _try(self, pieces: list[Piece], images: Path) -> None:
         """Test-restore and compare the job and its parts, if memory allows; the copies' scratch files use it too."""
         for number, piece in enumerate(pieces):
-            own, generation = images_of(images, number), piece.held.machine.held.pod.generation
+            own, generation = images_of(images, number), piece.copy.machine.held.pod.generation
             size = sum(size for _, size in await asyncio.to_thread(vault.sizes_of, own))
             room = 2 * max(size, piece.examined.rss_bytes)  # the node's figure may be from before the job grew
-            await rehearse(piece.held, self._jobs, Epoch(generation, 1 << 30), () if number else PLACES, own, room)
+            await rehearse(piece.copy, self._jobs, Epoch(generation, 1 << 30), () if number else PLACES, own, room)
 
     def _label(self, order: Order, examined: Examined, files: open_files.Found, images: int) -> Label:
         home, relay = order.home, read_relay(images)["relay"]
@@ -250,11 +250,11 @@ class FileSaver:
         end = End(How.EXITED, SAVED_STATUS, () if order.suspension else label.output_bytes, text)
         for piece in pieces:
             own = End(How.EXITED, SAVED_STATUS) if piece.home.meta.part_of else end
-            piece.held.feed(inputs.JobExited(piece.held.machine.held.pod, own))
+            piece.copy.feed(inputs.JobExited(piece.copy.machine.held.pod, own))
         await until(self._context, lambda: all(piece.home.end is not None for piece in pieces), SETTLE_S)
         await asyncio.sleep(0)  # let the home's message reach the copy
         for piece in pieces:
-            await piece.held.buried()
+            await piece.copy.buried()
         for part in pieces[1:]:
             part.home.terminal.abandon()
 

@@ -94,7 +94,7 @@ class Suspensions:
         home = self._jobs.home_of(job)
         if not home.suspended:
             raise UsageError(f"{home.meta.name} is not suspended.", "See: omview jobs --all")
-        if home.launching or not home.durable or holds_copy(self._jobs.held.get(job)):
+        if home.launching or not home.durable or holds_copy(self._jobs.copies.get(job)):
             raise Refused(f"{home.meta.name} is being suspended or resumed.", "Try again in a moment.")
         return home
 
@@ -122,7 +122,9 @@ class Suspensions:
         self._context.cluster.event("back", name, "resumed")
         home.terminal.tell(Notice(f"{name} has resumed", routine=True))
         stays = await self._move(home, node, asked=bool(request.on))
-        return " ".join(filter(None, (f"{name} has resumed on {self._context.cluster.name(home.owner)}.", stays, note)))
+        return " ".join(
+            filter(None, (f"{name} has resumed on {self._context.cluster.name(home.runner)}.", stays, note))
+        )
 
     def _choose(self, home: HomeJob, on: str, size: int) -> NodeId:
         if on not in ("", "home"):
@@ -133,7 +135,7 @@ class Suspensions:
         return self._context.me
 
     async def _next_record(self, home: HomeJob) -> Record:
-        if (old := self._jobs.held.get(home.id)) is not None:
+        if (old := self._jobs.copies.get(home.id)) is not None:
             await old.buried()
             await old.close()
             self._jobs.events.dropped(home.id)

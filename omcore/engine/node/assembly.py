@@ -169,16 +169,16 @@ class Components(ABC):
 
     def _make_monitoring(self, rules: tuple[Rule, ...]) -> None:
         context, jobs = self.context, self.jobs
-        self.overview = Overview(context, jobs.jobs, jobs.examining, jobs.moving, jobs.heirs)
+        self.overview = Overview(context, jobs.jobs, jobs.preflight, jobs.migrator, jobs.takeovers)
         self.rebalance = Rebalancing(context, self.overview, jobs.job_settings)
         self.matrix = Matrix(context, jobs.jobs, self.reachability)
         self.drain = Draining(
-            context, jobs.jobs, jobs.home_files, jobs.heirs, jobs.at_home, self.overview, self.node_settings
+            context, jobs.jobs, jobs.home_files, jobs.takeovers, jobs.at_home, self.overview, self.node_settings
         )
         self.sessions = Sessions(context, self.permissions, self.overview, jobs.deputies, jobs.adopting)
-        self.move_counts = MoveCounts(jobs.jobs, jobs.moving)
+        self.move_counts = MoveCounts(jobs.jobs, jobs.migrator)
         self.hardware = Hardware(context, self.host)
-        self.journal = Journal(context, self.past, self.recorder, jobs.moving.moves)
+        self.journal = Journal(context, self.past, self.recorder, jobs.migrator.moves)
         self.gauging = Gauging(context, jobs.jobs.roots)
         self.news = News(
             context,
@@ -202,7 +202,7 @@ class Components(ABC):
             context,
             rules,
             jobs.jobs,
-            jobs.moving,
+            jobs.migrator,
             self.overview,
             self.past,
             follow=lambda *wished: self.lists.follow(*wished),
@@ -212,7 +212,7 @@ class Components(ABC):
     def _register_handlers(self) -> None:
         """Register the components' handlers; `build_on_number` registers those that it recreates."""
         context, permissions, jobs = self.context, self.permissions, self.jobs
-        to_home = ToHome(jobs.jobs, jobs.at_home, jobs.heirs, self.overview)
+        to_home = ToHome(jobs.jobs, jobs.at_home, jobs.takeovers, self.overview)
         self.attach = Attach(jobs.jobs, jobs.queue.run, self.sessions, to_home.home_name)
         self.answers.add(
             self,
@@ -256,7 +256,7 @@ class Components(ABC):
             context,
             rng,
             jobs.jobs,
-            jobs.moving,
+            jobs.migrator,
             jobs.parting,
             jobs.part_runner,
             jobs.adopting,

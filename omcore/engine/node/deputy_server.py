@@ -69,7 +69,7 @@ class DeputyServer:
         """Handle tunnelled data from a part's deputy.  Only the job's runner may open a tunnel."""
         whole = self._jobs.homes.get(piece.job)
         new = piece.number == 0 and not piece.last and (sender, piece.line) not in self.tunnels.open
-        if new and whole is not None and whole.owner == sender and self._has_room(whole):
+        if new and whole is not None and whole.runner == sender and self._has_room(whole):
             ours, theirs = socket.socketpair()
             self.tunnels.add(theirs, sender, whole.id, piece.line, whole.meta.uid)
             self._jobs.context.spawn(self._serve_part(ours, whole.id))
@@ -83,7 +83,7 @@ class DeputyServer:
         if self._jobs.permissions.system and spare >= SPARE_OF_USER:
             return False
         most = min(2 * len(self._jobs.parts_of(whole.id)) + SPARE_CONNECTIONS, MOST_PARTS)
-        return sum(end.peer == whole.owner for end in self.tunnels.of(whole.id)) < most
+        return sum(end.peer == whole.runner for end in self.tunnels.of(whole.id)) < most
 
     async def close(self) -> None:
         """Close all connections; deputies wait for the next engine."""

@@ -83,7 +83,7 @@ KEEP_ENDED = 50  # per user, and as many again for `run --each`
 OUTPUT_WAITING = 1024  # pieces of one user
 FIND_S = 3.0
 """How long a starting engine waits for its pods before it answers front ends and nodes."""
-FROM_OWNER = (StreamOut, PieceOut, Owner, NotOwner, Progressed)
+FROM_RUNNER = (StreamOut, PieceOut, Owner, NotOwner, Progressed)
 ASKS_HOLDER = (
     handoff.Prepare, handoff.Freeze, handoff.Go, handoff.Abort, handoff.Reclaim, handoff.Ask, handoff.Probe,
     handoff.Adopt, handoff.Drop, handoff.Resumed, handoff.Undone, handoff.Held,
@@ -110,42 +110,42 @@ class JobManager:
         self._reachability = reachability
         self._closed = False
         jobs = self.jobs = Jobs(context, permissions, host, images, criu, self)
-        self.homes, self.held, self.records = jobs.homes, jobs.held, jobs.records
+        self.homes, self.copies, self.records = jobs.homes, jobs.copies, jobs.records
         self.job_settings = JobSettings(jobs)
         self.networks = HomeNetworks(jobs)
         self.reservations = Reservations(jobs)
         self.evictions = Evictions(jobs, self.reservations)
         self.starting = JobStarter(jobs, self.job_settings, self.networks, self.reservations, place)
         self.home_files = HomeFiles(jobs)
-        self.door_calls = ReverseConnections(jobs)
-        self.examining = Preflight(jobs, reachability)
-        self.shipping = FileTransfer(jobs, self.examining)
-        self.moving = Migrator(jobs, self.job_settings, self.home_files, reachability)
-        self._stranded = StrandedJobs(jobs, self.moving)
+        self.reverse_connections = ReverseConnections(jobs)
+        self.preflight = Preflight(jobs, reachability)
+        self.shipping = FileTransfer(jobs, self.preflight)
+        self.migrator = Migrator(jobs, self.job_settings, self.home_files, reachability)
+        self._stranded = StrandedJobs(jobs, self.migrator)
         self.parking = ParkedImages(jobs)
         self.scratch_home = ScratchHome(jobs)
-        self.deciding = Resolver(jobs, self.moving, self.parking)
-        self.heirs = Takeovers(jobs, self.job_settings)
-        self.recovery = Supervisor(jobs, self.job_settings, self.examining, self.moving)
+        self.resolver = Resolver(jobs, self.migrator, self.parking)
+        self.takeovers = Takeovers(jobs, self.job_settings)
+        self.recovery = Supervisor(jobs, self.job_settings, self.preflight, self.migrator)
         self._asleep_with: int | None = None  # the number of homes when `asleep` was found true
         self._spent = SpentRecords(jobs)
         self.stopped = StoppedCopies(jobs)
         self.deputies = DeputyRegistry(jobs)
-        self.adopting = Adoptions(jobs, self.deputies, self.examining, self.moving)
-        self.parting = Parts(jobs, self.moving)
-        self.part_runner = PartRunner(jobs, self.examining)
-        saver, restorer = FileSaver(jobs, self.examining, self.moving), FileRestorer(jobs, self.examining)
+        self.adopting = Adoptions(jobs, self.deputies, self.preflight, self.migrator)
+        self.parting = Parts(jobs, self.migrator)
+        self.part_runner = PartRunner(jobs, self.preflight)
+        saver, restorer = FileSaver(jobs, self.preflight, self.migrator), FileRestorer(jobs, self.preflight)
         self.saved = SavedJobs(jobs, self.job_settings, saver, restorer)
-        self.suspensions = Suspensions(jobs, saver, restorer, self.moving, place)
+        self.suspensions = Suspensions(jobs, saver, restorer, self.migrator, place)
         self.memory_guard = MemoryGuard(jobs, self.suspensions)
-        self.queue = Queue(jobs, self.job_settings, self.starting, self.suspensions, self.moving)
+        self.queue = Queue(jobs, self.job_settings, self.starting, self.suspensions, self.migrator)
         self.at_home = AtHome(
             jobs,
             self.job_settings,
             self.networks,
-            self.moving,
-            self.deciding,
-            self.heirs,
+            self.migrator,
+            self.resolver,
+            self.takeovers,
             self.parting,
             self.suspensions,
             self.queue.obey,
@@ -163,14 +163,14 @@ class JobManager:
         limits.sweep()
         self.records.sweep_images({record.job for record in records})
         await asyncio.to_thread(self.jobs.addresses.sweep)
-        claiming = {record.job for record in records if self.heirs.unfinished(record) is not None}
+        claiming = {record.job for record in records if self.takeovers.unfinished(record) is not None}
         # Load local copies first: a home must never be told "no copy" just because we have not looked yet.
         for record in records:
-            self.held[record.job] = LocalCopy(self.jobs, record.job, recovered=False)
+            self.copies[record.job] = LocalCopy(self.jobs, record.job, recovered=False)
         if records and not self.jobs.permissions.system:
-            self.door_calls.listen()
+            self.reverse_connections.listen()
         # CRIU may be busy in a pod for minutes.  That job does not answer until then, but everything else runs.
-        finding = [self._context.spawn(self.held[record.job].recover(record)) for record in records]
+        finding = [self._context.spawn(self.copies[record.job].recover(record)) for record in records]
         if finding:
             await asyncio.wait(finding, timeout=FIND_S)
         for meta in self.jobs.homes_store.load():
@@ -213,8 +213,8 @@ class JobManager:
         await self.part_runner.close()
         self.jobs.addresses.close()
         self.deputies.close()
-        for held in self.held.values():
-            await held.close()
+        for copy in self.copies.values():
+            await copy.close()
         for home in self.homes.values():
             home.close()
         await self.jobs.image_cleanup.close()
@@ -224,19 +224,19 @@ class JobManager:
     def equip(self, criu: Criu) -> None:
         """Give a newly installed CRIU to existing pods, and check unmovable jobs again."""
         self.jobs.criu = criu
-        for held in self.held.values():
-            for pod in held.pods.values():
+        for copy in self.copies.values():
+            for pod in copy.pods.values():
                 pod.criu = criu
-        self.examining.again()
+        self.preflight.again()
 
     def tick(self, now: float) -> None:
         """Resend unanswered messages, measure local jobs and drop long-ended ones.  Called once a second."""
-        self.jobs.measuring.turn(now)
+        self.jobs.usage.turn(now)
         homes = self.homes
         # Nothing crosses the network for a job that sleeps at its home, so it can wait for its turn.
-        resting = {job for job in self.jobs.measuring.resting if job in homes and not homes[job].moving}
+        resting = {job for job in self.jobs.usage.resting if job in homes and not homes[job].moving}
         jobs: list[HomeJob | LocalCopy] = [home for name, home in homes.items() if name not in resting]
-        jobs += [held for name, held in self.held.items() if name not in resting]
+        jobs += [copy for name, copy in self.copies.items() if name not in resting]
         for job in jobs:
             try:
                 job.tick(now)
@@ -248,7 +248,7 @@ class JobManager:
         self.job_settings.tick(now, resting)
         self.networks.tick()
         self._stranded.tick(now)
-        self.examining.tick(now)
+        self.preflight.tick(now)
         self.recovery.tick(now)
         self.memory_guard.tick(now)
         self.queue.tick(now)
@@ -257,7 +257,7 @@ class JobManager:
         self.jobs.pod_fork_server.reap()
         self._forget_old()
         for spent in self._spent.surplus(now):
-            self._context.spawn(self.held[spent].close())
+            self._context.spawn(self.copies[spent].close())
             self.dropped(spent)
         asleep = len(resting) > FEW_JOBS and all(self._settled(job.id) for job in jobs)
         self._asleep_with = len(homes) if asleep else None
@@ -271,7 +271,7 @@ class JobManager:
         """Return whether a job of this home has ended, or runs here without a move under way."""
         home = self.homes.get(job)
         if home is None:
-            return job not in self.held or not self.held[job].pods
+            return job not in self.copies or not self.copies[job].pods
         return home.ended.is_set() or (not home.moving and self.jobs.running_pod(job) is not None)
 
     def _forget_old(self) -> None:
@@ -301,7 +301,7 @@ class JobManager:
         job = getattr(message, "job", None)
         if not isinstance(job, str) or not valid_job_id(job):
             raise RemoteProtocolError("a message without a job")
-        home, held = self.homes.get(JobId(job)), self.held.get(JobId(job))
+        home, copy = self.homes.get(JobId(job)), self.copies.get(JobId(job))
         if isinstance(message, handoff.Message):
             self._asleep_with = None
             for_home, for_holder = receivers(message, home.machine.book.generation if home else None)
@@ -309,26 +309,26 @@ class JobManager:
                 self._context.post(sender, handoff.Clean(job=message.job, epoch=message.epoch))  # no journal to close
             if home is None and isinstance(message, handoff.Ended) and job in self.jobs.forgotten:
                 self._context.post(sender, handoff.EndedAck(job=message.job, epoch=message.epoch))
-            if held is None and isinstance(message, handoff.Probe):  # it counts as lost, and must not start late
+            if copy is None and isinstance(message, handoff.Probe):  # it counts as lost, and must not start late
                 self.reservations.release(sender, Unreserve(message.job))
             if home is not None and for_home:
                 home.feed(Received(sender, message))
             if for_holder:
-                if held is None and isinstance(message, ASKS_HOLDER):
-                    held = self.held[JobId(job)] = LocalCopy(self.jobs, JobId(job))
-                    held.feed(EngineRestarted(None))
-                if held is not None:
-                    held.message(sender, message)
-                    if held.empty:
-                        self.held.pop(held.id, None)
+                if copy is None and isinstance(message, ASKS_HOLDER):
+                    copy = self.copies[JobId(job)] = LocalCopy(self.jobs, JobId(job))
+                    copy.feed(EngineRestarted(None))
+                if copy is not None:
+                    copy.message(sender, message)
+                    if copy.empty:
+                        self.copies.pop(copy.id, None)
         elif isinstance(message, Stranded):
             if home is not None:
                 self._stranded.heard(home, sender, message)
-        elif isinstance(message, FROM_OWNER):
+        elif isinstance(message, FROM_RUNNER):
             if home is not None:
                 self._to_home(home, sender, message)
-        elif held is not None:
-            held.received(sender, message)
+        elif copy is not None:
+            copy.received(sender, message)
         elif isinstance(message, AskOwner):
             self._context.post(sender, NotOwner(message.job))
 
@@ -348,8 +348,8 @@ class JobManager:
         return (
             self.starting,
             self.networks,
-            self.door_calls,
-            self.examining,
+            self.reverse_connections,
+            self.preflight,
             self.shipping,
             self.parking,
             self.scratch_home,
@@ -382,21 +382,21 @@ class JobManager:
     def arriving(self, home: NodeId, prepare: handoff.Prepare, terms: MoveTerms) -> Account | None:
         return self.reservations.admit_move(home, prepare, terms)
 
-    def home_door(self, job: JobId, token: bytes) -> HomeDoor:
-        self.door_calls.listen()
+    def home_endpoint(self, job: JobId, token: bytes) -> HomeDoor:
+        self.reverse_connections.listen()
         return self.shipping.offered(job, token)
 
     async def unpack(self, parcel: bytes, account: Account | None) -> PodFiles:
         return await self.shipping.unpack(parcel, account)
 
     def scratch(self, job: JobId, terms: Scratch | None) -> Scratch | None:
-        return self.examining.leaving(job, terms)
+        return self.preflight.leaving(job, terms)
 
     async def clear_pod(self, job: JobId) -> None:
         await self.part_runner.clear(job)
 
     async def bring_home(self, job: JobId, epoch: Epoch) -> None:
-        await self.scratch_home.bring(self.held[job], epoch)
+        await self.scratch_home.bring(self.copies[job], epoch)
 
     def kept_both(self, job: JobId, told: tuple[str, ...]) -> None:
         self.scratch_home.tell(job, told)
@@ -414,17 +414,17 @@ class JobManager:
                 keep_cgroups(self.jobs, job, self.records.owner(job))
             except OSError as error:
                 log.error("control groups not noted job=%s error=%s", job[:8], error)
-        if job in self.held:
-            self.examining.measure(job, self._context.now())
-            self.part_runner.doors.follow(job)
+        if job in self.copies:
+            self.preflight.measure(job, self._context.now())
+            self.part_runner.listeners.follow(job)
 
     def may_hear(self, job: JobId, message: handoff.Message) -> bool:
-        return self.parking.may_hear(self.held[job], message)
+        return self.parking.may_hear(self.copies[job], message)
 
     def dropped(self, job: JobId) -> None:
-        self.held.pop(job, None)
-        self.examining.forget(job)
-        self.jobs.measuring.forget(job)
+        self.copies.pop(job, None)
+        self.preflight.forget(job)
+        self.jobs.usage.forget(job)
         self.jobs.settings.forget(job)
         self.records.drop(job)
 
@@ -433,14 +433,14 @@ class JobManager:
         return await self.recovery.going_down()
 
     def unfinished_claim(self, record: Record) -> Journal | None:
-        return self.heirs.unfinished(record)
+        return self.takeovers.unfinished(record)
 
     def claim(self, job: JobId, journal: Journal) -> None:
-        self.heirs.claim(self.held[job], journal)
+        self.takeovers.claim(self.copies[job], journal)
 
     def claim_failed(self, job: JobId, action: ClaimFailed) -> None:
-        self.heirs.failed(self.held[job], action)
+        self.takeovers.failed(self.copies[job], action)
 
     def became_home(self, job: JobId, journal: Journal) -> None:
-        self.heirs.become(self.held[job], journal)
+        self.takeovers.become(self.copies[job], journal)
         self.recovery.became_home(self.homes[job])

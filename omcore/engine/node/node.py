@@ -350,7 +350,7 @@ class Node(Components):
             case messages.DeputyBytes(to_home=True):
                 self.deputies.tunnelled(sender, message)
             case messages.DeputyBytes():
-                self.jobs.part_runner.doors.tunnels.received(sender, message)
+                self.jobs.part_runner.listeners.tunnels.received(sender, message)
             case _:
                 with contextlib.suppress(file_server.Stalled):  # its sender repeats it
                     self.jobs.received(sender, message)

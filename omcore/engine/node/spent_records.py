@@ -29,7 +29,7 @@ class SpentRecords:
     def surplus(self, now: float) -> list[JobId]:
         """Return the jobs to forget, and count those that must be remembered."""
         jobs = self._jobs
-        gone = {job: held.record for job, held in jobs.held.items() if not held.pods and held.record}
+        gone = {job: copy.record for job, copy in jobs.copies.items() if not copy.pods and copy.record}
         spent = {job: record for job, record in gone.items() if _is_spent(record)}
         if jobs.permissions.system:
             moved = (job for job in gone.keys() - spent.keys() if gone[job].state is CopyState.GONE)

@@ -91,8 +91,8 @@ class HomeJob(HomeJobState):
                 # Keep all input while a move is open: the user may still return to the source's copy.
                 self.terminal.moving = action.journal.move is not None
                 return self._write(action)
-            case outputs.OwnerIs():
-                self.owner_is(action.owner, action.epoch)
+            case outputs.RunnerIs():
+                self.runner_is(action.runner, action.epoch)
             case outputs.Progress():
                 self._progress(action.epoch, action.step)
             case outputs.MoveEnded():
@@ -128,8 +128,8 @@ class HomeJob(HomeJobState):
         self.note = view.text
         words = " or ".join(choice.word for choice in view.choices)
         hint = f"You decide: omview resolve {self.meta.name} {words}"
-        if (track := self._current()) is not None:
-            track.ended(
+        if (progress := self._current()) is not None:
+            progress.ended(
                 Step.BACK, self.context.now(), MigrationError(f"{self.meta.name} is in doubt: {view.text}.", hint)
             )
         self.context.cluster.event("doubt", self.meta.name, view.text)
@@ -174,14 +174,15 @@ class HomeJob(HomeJobState):
         self.streams.heard = 0.0
         self.note = "it was given up, and has come back"
         self.write_down(replace(self.meta, ended=0.0))
-        self.context.cluster.event("back", self.meta.name, f"runs on {self.context.cluster.name(self.owner)} after all")
+        where = self.context.cluster.name(self.runner)
+        self.context.cluster.event("back", self.meta.name, f"runs on {where} after all")
         self.context.changed()
 
     # -- journal
 
     def reopen(self, journal: Journal) -> None:
         """Replace the durable journal of a lost job: by that of its next generation, or by one with a final end."""
-        self.end, self.owner, self.epoch, self.note = journal.end, journal.owner, journal.epoch, ""
+        self.end, self.runner, self.epoch, self.note = journal.end, journal.owner, journal.epoch, ""
         self.ended.clear()
         self.streams.heard = 0.0
         self.hearing = RunnerWatch(self, self.streams)
@@ -220,7 +221,7 @@ class HomeJob(HomeJobState):
 
     async def move(
         self,
-        track: MoveProgress,
+        progress: MoveProgress,
         rss_bytes: int,
         forecast_s: float,
         uid: int,
@@ -228,19 +229,19 @@ class HomeJob(HomeJobState):
         max_freeze_s: float | None = None,
     ) -> None:
         """Carry out a move that has passed preflight; raises `MigrationError` if it fails."""
-        self._tracks[track.ticket] = track
+        self._tracks[progress.ticket] = progress
         self.feed(
             inputs.MoveRequested(
-                track.dest, track.by, track.ticket, rss_bytes, stdio="pty" if self.meta.tty else "pipes", uid=uid,
-                forecast_s=forecast_s, max_freeze_s=max_freeze_s, spec=pack(terms),
+                progress.dest, progress.by, progress.ticket, rss_bytes, stdio="pty" if self.meta.tty else "pipes",
+                uid=uid, forecast_s=forecast_s, max_freeze_s=max_freeze_s, spec=pack(terms),
                 ahead_s=terms.ahead.within_s if terms.ahead else 0.0,
             )
         )  # fmt: skip
         try:
-            await asyncio.shield(track.done)
+            await asyncio.shield(progress.done)
         finally:
-            if track.done.done():
-                self._tracks.pop(track.ticket, None)
+            if progress.done.done():
+                self._tracks.pop(progress.ticket, None)
 
     @property
     def needed(self) -> bool:
@@ -249,7 +250,7 @@ class HomeJob(HomeJobState):
         home that has not been told.
         """
         end = self.machine.book.end
-        attested = end is not None and end.attested and self.context.cluster.number(self.owner) > 0
+        attested = end is not None and end.attested and self.context.cluster.number(self.runner) > 0
         recent = time.time() - self.meta.ended < TELL_S
         return (
             self.terminal.attached
@@ -264,13 +265,13 @@ class HomeJob(HomeJobState):
             )
         )
 
-    def cancel_move(self, track: MoveProgress) -> bool:
+    def cancel_move(self, progress: MoveProgress) -> bool:
         """Roll back the open move.  Return False if it is too late."""
-        track.cancelled = True
-        if track.ticket not in self._tracks:
+        progress.cancelled = True
+        if progress.ticket not in self._tracks:
             # The move is still queued or in preflight.
-            text = f"{self.meta.name} stays on {self.context.cluster.name(self.owner)}: cancelled."
-            track.ended(Step.REFUSED, self.context.now(), Refused(text))
+            text = f"{self.meta.name} stays on {self.context.cluster.name(self.runner)}: cancelled."
+            progress.ended(Step.REFUSED, self.context.now(), Refused(text))
             self.context.changed()
             return True
         if self.machine.state is HomeState.UNDOING:
@@ -284,21 +285,20 @@ class HomeJob(HomeJobState):
         """Deliver a signal to the job once; SIGKILL cancels a move.  Return False if too many are pending."""
         taken = self.terminal.signal(signum)
         if signum == signal.SIGKILL and can_cancel(self.machine):
-            if (track := self._current()) is not None:
-                track.cancelled = True
+            if (progress := self._current()) is not None:
+                progress.cancelled = True
             self.feed(inputs.CancelRequested())
         return taken
 
     def _current(self) -> MoveProgress | None:
-        return next((track for track in self._tracks.values() if track.running), None)
+        return next((progress for progress in self._tracks.values() if progress.running), None)
 
     def _progress(self, epoch: Epoch, step: Step) -> None:
         if step is Step.FREEZE:
             self.write_down(replace(self.meta, cut=time.time()))
             return  # the job runs until it gets a freeze slot, which its runner reports
-        track = self._current()
-        if track is not None:
-            track.step_to(step, self.context.now())
+        if (progress := self._current()) is not None:
+            progress.step_to(step, self.context.now())
             self.context.changed()
 
     def _move_ended(self, action: outputs.MoveEnded) -> None:
@@ -306,25 +306,25 @@ class HomeJob(HomeJobState):
         self._silent = None
         if not self.lost_and_parked:
             self.unpark()
-        track = self._tracks.get(action.ticket)
-        if track is None:
+        progress = self._tracks.get(action.ticket)
+        if progress is None:
             return
         name = self.context.cluster.name(action.dest)
         why = "" if action.ok else action.reason
-        source = self.context.cluster.name(track.source)
+        source = self.context.cluster.name(progress.source)
         self.context.audit.note(
-            "moved", job=self.id, source=source, dest=name, bytes=track.bytes_sent, ok=action.ok, why=why
+            "moved", job=self.id, source=source, dest=name, bytes=progress.bytes_sent, ok=action.ok, why=why
         )
         if action.ok:
-            self._jobs.events.moved(self.id, track.by in BY_ITSELF, track.cpu_s)
-            track.ended(Step.DONE, self.context.now())
-            freeze = f"{track.freeze_s:.2f} s" if track.freeze_s is not None else "?"
-            text = f"{self.context.cluster.name(track.source)} → {name}  frozen {freeze}"
+            self._jobs.events.moved(self.id, progress.by in BY_ITSELF, progress.cpu_s)
+            progress.ended(Step.DONE, self.context.now())
+            freeze = f"{progress.freeze_s:.2f} s" if progress.freeze_s is not None else "?"
+            text = f"{self.context.cluster.name(progress.source)} → {name}  frozen {freeze}"
             self.context.cluster.event("moved", self.meta.name, text)
             self.note = ""
         else:
-            text = f"{self.meta.name} stays on {self.context.cluster.name(self.owner)}: {action.reason}."
-            refused = track.failed(text, action.hint, action.code, self.context.now())
+            text = f"{self.meta.name} stays on {self.context.cluster.name(self.runner)}: {action.reason}."
+            refused = progress.failed(text, action.hint, action.code, self.context.now())
             self.context.cluster.event("refused" if refused else "taken back", self.meta.name, action.reason)
             self.note = action.reason
         self.context.changed()
@@ -335,10 +335,10 @@ class HomeJob(HomeJobState):
         if move is None or self.doubt is not None:
             self._silent = None
             return
-        track = self._current()
+        progress = self._current()
         since, patience = self._opened, WAIT_S
-        if track is not None:
-            since, patience = max(track.changed, track.started), max(WAIT_S, 3 * track.forecast_s)
+        if progress is not None:
+            since, patience = max(progress.changed, progress.started), max(WAIT_S, 3 * progress.forecast_s)
         asked_second = self.machine.dest_gone or self.machine.source_gone
         role = AWAITED.get((self.machine.state, asked_second))
         node = None if role is None else move.source if role == "source" else move.dest
@@ -364,19 +364,19 @@ class HomeJob(HomeJobState):
             case PieceOut():
                 self.streams.piece(sender, message)
             case Owner():
-                self.streams.owner_says(sender, message)
+                self.streams.runner_says(sender, message)
             case Progressed():
                 self._progressed(sender, message)
-            case NotOwner() if sender == self.owner and not self.moving and not self.launching:
-                self.feed(inputs.CheckOwner(random.getrandbits(31)))
+            case NotOwner() if sender == self.runner and not self.moving and not self.launching:
+                self.feed(inputs.CheckRunner(random.getrandbits(31)))
             case _:
                 pass
 
     def _progressed(self, sender: NodeId, message: Progressed) -> None:
-        track = self._current()
-        if track is None or sender not in (track.source, track.dest):
+        progress = self._current()
+        if progress is None or sender not in (progress.source, progress.dest):
             return
-        track.figures(message, sender == track.source, self.context.now())
+        progress.figures(message, sender == progress.source, self.context.now())
         self.context.changed()
 
     def tick(self, now: float) -> None:
@@ -395,13 +395,13 @@ class HomeJob(HomeJobState):
             return
         self.end, self.doubt, self._silent = end, None, None
         if end.how is How.SUPERSEDED:
-            self.owner = self.machine.book.owner
+            self.runner = self.machine.book.owner
         self.write_down(replace(self.meta, ended=time.time()))
         if not self.lost_and_parked:
             self.unpark()
         why = f"{self.meta.name} is {self.farewell}." if end.how is How.LOST else "The job ended before it could move."
-        for track in tuple(self._tracks.values()):
-            track.ended(Step.BACK, self.context.now(), MigrationError(why))
+        for progress in tuple(self._tracks.values()):
+            progress.ended(Step.BACK, self.context.now(), MigrationError(why))
         if self.suspended:  # its terminal waits
             self.terminal.tell(requests.Notice(self.notice, routine=True))
             self.context.cluster.event("set", self.meta.name, end.text)
@@ -425,7 +425,7 @@ class HomeJob(HomeJobState):
     @property
     def farewell(self) -> str:
         """Why no more of the job's output arrives here; "" if it ended normally."""
-        return farewell(self.end, self.context.cluster.name(self.owner)) if self.end else ""
+        return farewell(self.end, self.context.cluster.name(self.runner)) if self.end else ""
 
     def _end_note(self) -> str:
         """Return `farewell` for job listings, with the remaining options."""
@@ -469,7 +469,7 @@ class HomeJob(HomeJobState):
             command=meta.command,
             user=meta.user,
             home=self.context.info.number,
-            node=self.context.cluster.number(self.owner),
+            node=self.context.cluster.number(self.runner),
             pid=0,
             state=state,
             locked=meta.locked,

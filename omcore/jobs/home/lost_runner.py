@@ -26,7 +26,7 @@ class RunnerWatch:
 
     def _state(self) -> NodeState:
         """Return the state of the job's runner; one that was removed from the cluster counts as lost."""
-        runner = self._home.owner
+        runner = self._home.runner
         if runner == self._context.me:
             return NodeState.UP
         number = self._context.cluster.number(runner)
@@ -47,7 +47,7 @@ class RunnerWatch:
         if self._state() is not NodeState.LOST:
             return None
         board = self._context.gossip.board
-        age = board.age(self._context.cluster.number(home.owner), now)
+        age = board.age(self._context.cluster.number(home.runner), now)
         silent_s = now - max(self._since, self._streams.heard, now - age if age is not None else 0.0)
         return silent_s if silent_s > board.stale_after_s else None  # else it is back, and gossip lags behind
 
@@ -56,7 +56,7 @@ class RunnerWatch:
         silent_s, cluster = self.silent_s, self._context.cluster
         if silent_s is None:
             return None
-        return unheard_view(cluster.name(self._home.owner), cluster.number(self._home.owner), silent_s)
+        return unheard_view(cluster.name(self._home.runner), cluster.number(self._home.runner), silent_s)
 
     @property
     def notice(self) -> str:
@@ -71,7 +71,7 @@ class RunnerWatch:
 
     def tick(self) -> None:
         """Once a second, report changes, and ask a runner that has returned whether it still has the job."""
-        if self._up and self._missed is None and self._home.owner == self._context.me:
+        if self._up and self._missed is None and self._home.runner == self._context.me:
             return
         home, up, silent_s = self._home, self._state() is NodeState.UP, self.silent_s
         if up and not self._up and home.end is None:
@@ -79,7 +79,7 @@ class RunnerWatch:
         self._up = up
         if (silent_s is None) == (self._missed is None):
             return
-        name = self._context.cluster.name(home.owner)
+        name = self._context.cluster.name(home.runner)
         if silent_s is not None:
             now = self._context.now()
             self._missed = now - silent_s, now
@@ -96,9 +96,9 @@ class RunnerWatch:
     async def undelivered(self, said: str) -> str:
         """Return why the signal named `said` is pending; "" if it was delivered or only waits for a move."""
         home = self._home
-        name, where = home.meta.name, self._context.cluster.name(home.owner)
+        name, where = home.meta.name, self._context.cluster.name(home.runner)
         if self.silent_s is None:
-            takes_s = TAKES_S * self._context.patience(home.owner)
+            takes_s = TAKES_S * self._context.patience(home.runner)
             if await until(
                 self._context, lambda: not home.terminal.signalled or home.end is not None or home.moving, takes_s
             ):

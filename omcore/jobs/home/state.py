@@ -70,7 +70,7 @@ class HomeJobState(ABC):
         self.terminal.awaited = bool(meta.part_of)
         self.deputy_signals = 0  # of a part: the number of the last signal that its deputy passed on
         self.waits_for = ""  # names the unresponsive nodes that run parts of the job
-        self.owner: NodeId = journal.owner
+        self.runner: NodeId = journal.owner
         self.epoch: Epoch = journal.epoch
         self.end: End | None = journal.end
         self.ended = asyncio.Event()
@@ -145,7 +145,7 @@ class HomeJobState(ABC):
     def moving(self) -> bool:
         """Whether a move is open, or the job is being saved: nothing else may freeze it then."""
         open_move = self.machine.journal is not None and self.machine.journal.move is not None
-        return open_move or self.saving or any(track.running for track in self._tracks.values())
+        return open_move or self.saving or any(progress.running for progress in self._tracks.values())
 
     @property
     def migrating(self) -> bool:
@@ -156,10 +156,10 @@ class HomeJobState(ABC):
         """Append the remark about the job's checkpoints to a text."""
         return "; ".join(filter(None, (text, self.checkpoints.remark if self.checkpoints else "")))
 
-    def owner_is(self, owner: NodeId, epoch: Epoch) -> None:
+    def runner_is(self, runner: NodeId, epoch: Epoch) -> None:
         """Record the job's current runner and epoch."""
-        moved = owner != self.owner
-        self.owner, self.epoch = owner, epoch
+        moved = runner != self.runner
+        self.runner, self.epoch = runner, epoch
         if moved:
             self.write_down(replace(self.meta, moves=self.meta.moves + 1))
         self.context.changed()
@@ -171,8 +171,8 @@ class HomeJobState(ABC):
         node fails, the user may return to the source's copy, which has read none of it.
         """
         book = self.machine.book
-        if sender != self.owner and (sender, epoch) == (book.owner, book.epoch):
-            self.owner_is(sender, epoch)
+        if sender != self.runner and (sender, epoch) == (book.owner, book.epoch):
+            self.runner_is(sender, epoch)
 
     def files_are(self, note: str, notice: str) -> None:
         """Show the runner's report on the scratch files of a job that has ended there."""

@@ -33,7 +33,7 @@ SYNC_S = 0.2
 """Minimum interval between syncs of a log that nobody reads.  Unsynced output is not acknowledged."""
 FAILED_S = 1.0
 STALLED = f"its output waits: {Stalled().strerror}"
-ASK_OWNER_S = 10.0
+ASK_RUNNER_S = 10.0
 """How often a silent remote runner is asked whether it still has the job."""
 ASKS_HERE_PER_S = 2
 """How often this node checks that it still runs its own jobs, summed over all of them."""
@@ -46,12 +46,12 @@ class HomeStreams:
         self._home = home
         self._context = home.context
         self.terminal = terminal
-        terminal.on_ack = lambda stream, offset: self.tell_owner(StreamAck(home.id, stream, offset))
-        terminal.on_input = lambda offset, data, eof: self.tell_owner(StreamIn(home.id, offset, data, eof))
-        terminal.on_signal = lambda seq, signum: self.tell_owner(
+        terminal.on_ack = lambda stream, offset: self.tell_runner(StreamAck(home.id, stream, offset))
+        terminal.on_input = lambda offset, data, eof: self.tell_runner(StreamIn(home.id, offset, data, eof))
+        terminal.on_signal = lambda seq, signum: self.tell_runner(
             StreamSignal(home.id, seq, signum & ~ALONE, bool(signum & ALONE))
         )
-        self.descriptors = DescriptorRelay(lambda piece: self.tell_owner(PieceIn(home.id, piece)))
+        self.descriptors = DescriptorRelay(lambda piece: self.tell_runner(PieceIn(home.id, piece)))
         self.stopped = 0  # signal by which its user stopped it
         self.started = False  # the runner has confirmed that the job runs
         self.older_runner = False  # the runner's engine does not support parts
@@ -65,17 +65,17 @@ class HomeStreams:
         self._synced_at = 0.0
         self._press = asyncio.Event()
 
-    def tell_owner(self, message: object) -> None:
+    def tell_runner(self, message: object) -> None:
         """Send a message to the job's current runner; it may be lost."""
         if self._home.end is None:
-            self._context.post(self._home.owner, message)
+            self._context.post(self._home.runner, message)
 
     def output(self, sender: NodeId, message: StreamOut) -> None:
         """Accept output that the job wrote."""
         if self._rewinds(message.generation, message.epoch, None):
             return
         move = self._home.machine.book.move
-        speakers = {self._home.owner} if move is None else {self._home.owner, move.source, move.dest}
+        speakers = {self._home.runner} if move is None else {self._home.runner, move.source, move.dest}
         if sender not in speakers or message.stream not in self.terminal.logs:
             return
         try:
@@ -86,12 +86,12 @@ class HomeStreams:
         if self._home.note == STALLED and not stalled():
             self._home.note = ""
         if message.stream in self.closed:  # the runner missed the close: lost, or sent during a move
-            self.tell_owner(StreamClose(self._home.id, message.stream))
+            self.tell_runner(StreamClose(self._home.id, message.stream))
         self._check_output()
 
     def piece(self, sender: NodeId, message: PieceOut) -> None:
         """Pass on what the shim says about the job's descriptors above 2."""
-        if sender == self._home.owner:
+        if sender == self._home.runner:
             self.descriptors.from_runner(message.data, self._context.now())
 
     def await_output(self, end: End) -> None:
@@ -107,11 +107,11 @@ class HomeStreams:
             self._await = None
             self._home.feed(inputs.AllOutputDelivered())
 
-    def owner_says(self, sender: NodeId, message: Owner) -> None:
+    def runner_says(self, sender: NodeId, message: Owner) -> None:
         """Handle the runner's report of how much input it has taken and whether the job is stopped."""
         epoch = Epoch(message.generation, message.epoch)
         self._home.runs_at(sender, epoch)
-        if sender != self._home.owner or epoch != self._home.epoch:
+        if sender != self._home.runner or epoch != self._home.epoch:
             return
         if self._rewinds(*epoch, message.began if message.hello else None):
             return
@@ -144,9 +144,9 @@ class HomeStreams:
             self.terminal.acknowledge_all()
             self.terminal.resend_input(message.taken, message.sig_taken)
             if self.terminal.window:
-                self.tell_owner(StreamResize(self._home.id, *self.terminal.window))
+                self.tell_runner(StreamResize(self._home.id, *self.terminal.window))
             for stream in self.closed:
-                self.tell_owner(StreamClose(self._home.id, stream))
+                self.tell_runner(StreamClose(self._home.id, stream))
 
     # -- the disk, while nobody reads
 
@@ -199,7 +199,7 @@ class HomeStreams:
             return True
         again = sum(self.terminal.rewind(stream, offset) for stream, offset in zip(STREAMS, began, strict=True))
         self._home.write_down(replace(self._home.meta, floor=floor))
-        where = self._context.cluster.name(self._home.owner)
+        where = self._context.cluster.name(self._home.runner)
         text = f"it resumes on {where} from the freeze, and repeats the last {again} bytes of its output"
         self.terminal.tell(requests.Notice(text, routine=True))
         self._home.note = text
@@ -217,13 +217,13 @@ class HomeStreams:
         """Forward the new size of the caller's terminal to the runner."""
         if 0 < rows < 10_000 and 0 < cols < 10_000:
             self.terminal.window = (rows, cols)
-            self.tell_owner(StreamResize(self._home.id, rows, cols))
+            self.tell_runner(StreamResize(self._home.id, rows, cols))
 
     def close_output(self, stream: str) -> None:
         """Close an output pipe that nobody reads any more.  A terminal stays open."""
         if stream in ("out", "err"):
             self.closed.add(stream)
-            self.tell_owner(StreamClose(self._home.id, stream))
+            self.tell_runner(StreamClose(self._home.id, stream))
 
     def ask_soon(self) -> None:
         """Ask the runner at the next tick: it is back, perhaps without the job."""
@@ -234,9 +234,9 @@ class HomeStreams:
         if self.terminal.waiting:
             self.terminal.resend_input(self.terminal.taken, 0)
         soon = self._urgent or not self.heard
-        if not soon and now - self.heard <= ASK_OWNER_S:
+        if not soon and now - self.heard <= ASK_RUNNER_S:
             return
-        own_s = self._context.sample.jobs_here / ASKS_HERE_PER_S if self._home.owner == self._context.me else 0.0
-        if now - self._asked > (1.0 if soon else max(ASK_OWNER_S, own_s)):
+        own_s = self._context.sample.jobs_here / ASKS_HERE_PER_S if self._home.runner == self._context.me else 0.0
+        if now - self._asked > (1.0 if soon else max(ASK_RUNNER_S, own_s)):
             self._asked = now
-            self.tell_owner(AskOwner(self._home.id))
+            self.tell_runner(AskOwner(self._home.id))

@@ -40,8 +40,8 @@ def has_room(jobs: JobContext, rss_bytes: int, copies: int = 0) -> bool:
 class CopyAhead:
     """Samples one job's memory use and runs its copy-ahead rounds."""
 
-    def __init__(self, held: CopyPods, jobs: JobContext) -> None:
-        self._held = held
+    def __init__(self, copy: CopyPods, jobs: JobContext) -> None:
+        self._copy = copy
         self._jobs = jobs
         self._context = jobs.context
         self._rounds: asyncio.Task[str] | None = None
@@ -66,7 +66,7 @@ class CopyAhead:
 
     async def use(self, rss_bytes: int, sample: bool) -> MemoryUse | None:
         """Return the memory that could be copied ahead; None for a small job.  `sample` measures its activity."""
-        pod = self._held.pod
+        pod = self._copy.pod
         if pod is None or rss_bytes < LEAST_BYTES:
             return None
         if why := self._why_not(pod, rss_bytes):
@@ -113,11 +113,11 @@ class CopyAhead:
         """Run the copy-ahead rounds; False means fall back to a plain move.  Raises OmError, also after `stop`."""
 
         def report(copied: CopiedAhead) -> None:
-            if (home := self._held.home()) is not None:
-                self._context.post(home, Progressed(self._held.id, *move, Step.PREPARE.value, ahead=copied))
+            if (home := self._copy.home()) is not None:
+                self._context.post(home, Progressed(self._copy.id, *move, Step.PREPARE.value, ahead=copied))
 
         async def run() -> str:
-            await pod.ahead(self._jobs.records.images(self._held.id, move))
+            await pod.ahead(self._jobs.records.images(self._copy.id, move))
             return await sender.ahead(terms.within_s, terms.left_s, reserve_bytes(terms.rss_bytes), report)
 
         rounds = self._rounds = asyncio.create_task(run())
@@ -128,7 +128,7 @@ class CopyAhead:
         if rounds.cancelled():
             raise CheckpointFailed("the move was rolled back")
         if why := rounds.result():
-            log.info("plain move job=%s why=%s", self._held.id[:8], why)
+            log.info("plain move job=%s why=%s", self._copy.id[:8], why)
         return not why
 
     def stop(self) -> None:

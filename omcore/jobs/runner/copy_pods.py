@@ -118,7 +118,7 @@ class CopyPods(ABC):
         self.pod_options.tie_to_owner(pod)
         await self.pod_options.confine(epoch, home, pod.shim_pid)
         await self.pod_options.probe(pod, spec.kdat)
-        if address := self._jobs.records.ties(self.id).address:
+        if address := self._jobs.records.network(self.id).address:
             await self._jobs.addresses.attach(pod.directory, pod.shim_pid, address)
             await pod.configure(address, GATEWAY)
         await self.network.attach(pod, home, may_refuse)
@@ -127,7 +127,7 @@ class CopyPods(ABC):
     async def address(self, pod: Pod, action: Callable[[Path, str], Coroutine[Any, Any, None]]) -> None:
         """Apply an action, such as answer or silence, to the job's own address, if it has one."""
         # The caller holds `voice`, or nobody else can know the pod yet.
-        if address := self._jobs.records.ties(self.id).address:
+        if address := self._jobs.records.network(self.id).address:
             await action(pod.directory, address)
 
     def kill(self, epoch: Epoch) -> None:
@@ -135,7 +135,9 @@ class CopyPods(ABC):
         pod = self.pods.pop(epoch, None)
         if pod is not None:
             pod.kill()
-            self._reapers[epoch] = self._context.spawn(self._bury(pod, epoch, self._jobs.records.ties(self.id).address))
+            self._reapers[epoch] = self._context.spawn(
+                self._bury(pod, epoch, self._jobs.records.network(self.id).address)
+            )
 
     def only_images(self, epoch: Epoch) -> None:
         """Tell the state machine that a part has no process left here and can resume only from images."""
@@ -171,7 +173,7 @@ class CopyPods(ABC):
     def gone(self, epoch: Epoch) -> None:
         """Clean up after a pod that died or was taken over by another engine."""
         pod = self.pods.pop(epoch, None)
-        address = self._jobs.records.ties(self.id).address
+        address = self._jobs.records.network(self.id).address
         if pod is not None and address and not is_alive(pod.directory):
             self._context.spawn(self._jobs.addresses.release(pod.directory, address))
         if pod is not None and self.cgroup is not None:

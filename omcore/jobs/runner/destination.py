@@ -31,8 +31,8 @@ GHOST_BYTES = 256 * 1024 * 1024
 class Destination:
     """The destination's side of one job's moves."""
 
-    def __init__(self, held: CopyPods, jobs: JobContext) -> None:
-        self._held = held
+    def __init__(self, copy: CopyPods, jobs: JobContext) -> None:
+        self._copy = copy
         self._jobs = jobs
         self._context = jobs.context
         self._receiver: ImageReceiver | None = None
@@ -53,8 +53,8 @@ class Destination:
 
     def runs(self) -> None:
         """Report this node's share of the freeze time to home, once the job has resumed."""
-        if self._sealed_at and self._held.record is not None:
-            self._held.report(self._held.record.epoch, Step.COMMIT, frozen_s=self._context.now() - self._sealed_at)
+        if self._sealed_at and self._copy.record is not None:
+            self._copy.report(self._copy.record.epoch, Step.COMMIT, frozen_s=self._context.now() - self._sealed_at)
             self._sealed_at = 0.0
 
     async def prepare(self, action: outputs.PreparePod) -> None:
@@ -62,22 +62,22 @@ class Destination:
         prepare = action.prepare
         if not self._invited(action.session):
             return  # rolled back before it began, so create nothing
-        self._held.drop_stream()
+        self._copy.drop_stream()
         try:
             terms = terms_of(prepare.spec)
             self._verify = terms.pace.verify
             account = self._admit(prepare, terms)
             self._context.cpu.make_way(account.uid if account else None, self)
-            self._jobs.records.write_ties(self._held.id, terms.ties)
-            self._jobs.records.write_owner(self._held.id, account)
+            self._jobs.records.write_network(self._copy.id, terms.ties)
+            self._jobs.records.write_owner(self._copy.id, account)
             about = replace(terms.about, noted=time.time(), moves=terms.about.moves + 1)
-            self._jobs.records.write_about(self._held.id, about)
+            self._jobs.records.write_about(self._copy.id, about)
             await self._take_files(terms, account)
             if not self._invited(action.session):
                 return
-            directory = await self._held.pod_options.images(action.pod)
+            directory = await self._copy.pod_options.images(action.pod)
             promised = self._context.config.grant_sync and await asyncio.to_thread(
-                self._jobs.grants.promise, self._held.id, action.pod
+                self._jobs.grants.promise, self._copy.id, action.pod
             )
             if not self._invited(action.session):
                 return
@@ -90,44 +90,44 @@ class Destination:
                 room_bytes=0 if lazy else prepare.rss_bytes,
                 ballast_bytes=0 if lazy else prepare.rss_bytes,
                 account=account,
-                pages=self._jobs.records.directory(self._held.id, action.pod) if lazy else None,
+                pages=self._jobs.records.directory(self._copy.id, action.pod) if lazy else None,
                 ahead=terms.ahead is not None,
             )
             # Let both finish even if one fails: only what has been created can be cleaned up.
             pod, address = await asyncio.gather(
-                self._held.create(action.pod, self._jobs.pod_fork_server), receiver.listen(), return_exceptions=True
+                self._copy.create(action.pod, self._jobs.pod_fork_server), receiver.listen(), return_exceptions=True
             )
         except (OmError, OSError) as error:
-            self._held.feed(inputs.PodFailed(action.session, *reason_and_hint(error)))
+            self._copy.feed(inputs.PodFailed(action.session, *reason_and_hint(error)))
             return
         if not self._invited(action.session):
-            self._held.kill(action.pod)
+            self._copy.kill(action.pod)
             self._context.spawn(receiver.close())
             return
         if isinstance(pod, BaseException) or isinstance(address, BaseException):
             failed = pod if isinstance(pod, BaseException) else address
             assert isinstance(failed, BaseException)
-            log.warning("not prepared job=%s", self._held.id[:8], exc_info=failed)
-            self._held.feed(inputs.PodFailed(action.session, *reason_and_hint(failed)))
+            log.warning("not prepared job=%s", self._copy.id[:8], exc_info=failed)
+            self._copy.feed(inputs.PodFailed(action.session, *reason_and_hint(failed)))
             return
         criu = self._jobs.criu.version if self._jobs.criu else ()
-        self._held.feed(inputs.PodPrepared(action.session, address, receiver.secret, criu, promised))
+        self._copy.feed(inputs.PodPrepared(action.session, address, receiver.secret, criu, promised))
         try:
             await receiver.connected()
-            self._held.feed(inputs.StreamStarted(action.session))
+            self._copy.feed(inputs.StreamStarted(action.session))
             await receiver.sealed()
         except OmError as error:
             self._jobs.events.stream_broke(action.source)
             if receiver is self._receiver:
-                self._held.feed(inputs.StreamBroken(action.session, error.text, error.hint))
+                self._copy.feed(inputs.StreamBroken(action.session, error.text, error.hint))
         else:
             self._sealed_at = self._context.now()
-            locks = holds_what_others_wait_for(self._jobs.records.images(self._held.id, action.pod))
-            self._held.feed(inputs.StreamSealed(action.session, locks, lazy))
+            locks = holds_what_others_wait_for(self._jobs.records.images(self._copy.id, action.pod))
+            self._copy.feed(inputs.StreamSealed(action.session, locks, lazy))
 
     def _admit(self, prepare: Prepare, terms: MoveTerms) -> Account | None:
         """Reserve room for the job, and return the account under which it will run; raises `Refused`."""
-        home = self._held.home()
+        home = self._copy.home()
         if home is None:
             raise PodError("the job has no home")
         account = self._jobs.events.arriving(home, prepare, terms)
@@ -137,41 +137,41 @@ class Destination:
 
     def _invited(self, session: bytes) -> bool:
         """Return whether the invitation of this session is still valid."""
-        return self._held.record is not None and self._held.record.session == session
+        return self._copy.record is not None and self._copy.record.session == session
 
     async def _take_files(self, terms: MoveTerms, account: Account | None) -> None:
         """Record where the shipped files, or home's, must appear in each pod of the job on this node."""
         files = PodFiles()
         if terms.home:
-            files = PodFiles(home=self._jobs.events.home_door(self._held.id, terms.home))
+            files = PodFiles(home=self._jobs.events.home_endpoint(self._copy.id, terms.home))
         elif terms.parcel:
             files = await self._jobs.events.unpack(terms.parcel, account)
         if terms.scratch:
             files = replace(files, apart=terms.scratch.elsewhere)
-        self._jobs.records.write_files(self._held.id, files)
+        self._jobs.records.write_files(self._copy.id, files)
 
     async def restore(self, action: outputs.StartRestore) -> None:
         """Restore the job from its images, and leave it stopped."""
-        self._context.cpu.make_way(self._held.pod_options.user(), self)
-        pod = self._held.pods.get(action.pod)
+        self._context.cpu.make_way(self._copy.pod_options.user(), self)
+        pod = self._copy.pods.get(action.pod)
         try:
             if pod is None:
-                pod = await self._held.create(action.pod)
-            await self._held.buried()
-            images, record = self._jobs.records.images(self._held.id, action.images), self._held.record
+                pod = await self._copy.create(action.pod)
+            await self._copy.buried()
+            images, record = self._jobs.records.images(self._copy.id, action.images), self._copy.record
             # A source that resumes from its own images, or a person who salvages them, has no original to return to.
             last_copy = record is not None and (record.rebuild or record.move != action.pod)
             await pod.restore(images, RESTORE_S * self._context.patience(), self._verify and not last_copy, last_copy)
         except (OmError, OSError) as error:
-            self._held.kill(action.pod)
-            self._jobs.criu_logs.note(self._held.id, self._held.home(), error)
+            self._copy.kill(action.pod)
+            self._jobs.criu_logs.note(self._copy.id, self._copy.home(), error)
             reason, hint = reason_and_hint(error)
             if isinstance(error, ImageRefused):
-                record = self._held.record
+                record = self._copy.record
                 source = self._context.cluster.name(record.peer) if record and record.peer else ""
-                self._context.audit.note("image refused", job=self._held.id, source=source, why=reason)
+                self._context.audit.note("image refused", job=self._copy.id, source=source, why=reason)
             code = code_of(error.log_tail) if isinstance(error, CheckpointFailed) else ""
-            self._held.feed(inputs.RestoreFailed(action.pod, reason, hint, code))
+            self._copy.feed(inputs.RestoreFailed(action.pod, reason, hint, code))
         else:
-            self._jobs.events.kept_both(self._held.id, pod.told)
-            self._held.feed(inputs.RestoreDone(action.pod))
+            self._jobs.events.kept_both(self._copy.id, pod.told)
+            self._copy.feed(inputs.RestoreDone(action.pod))

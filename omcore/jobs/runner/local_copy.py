@@ -85,10 +85,10 @@ class LocalCopy(CopyPods):
         """
         record = first_record(self.id, home, token)
         self.starter = home
-        ties = checked(network_options_for(spec))
-        if ties.address:
-            await self._jobs.addresses.claim(ties.address)
-        self._jobs.records.write_ties(self.id, ties)
+        network = checked(network_options_for(spec))
+        if network.address:
+            await self._jobs.addresses.claim(network.address)
+        self._jobs.records.write_network(self.id, network)
         self._jobs.records.write_owner(self.id, account)
         try:
             pod = await self.create(record.pod, self._jobs.pod_fork_server if spec.batch else None)
@@ -111,9 +111,14 @@ class LocalCopy(CopyPods):
         self.streams.say_hello()
         return pid
 
-    async def prepare(self, record: Record, account: Account | None, ties: NetworkOptions = NetworkOptions()) -> None:  # noqa: B008  # frozen
+    async def prepare(
+        self,
+        record: Record,
+        account: Account | None,
+        network: NetworkOptions = NetworkOptions(),  # noqa: B008  # frozen
+    ) -> None:
         """Create the pod for a job that starts from an image; raises OmError or OSError."""
-        self._jobs.records.write_ties(self.id, ties)
+        self._jobs.records.write_network(self.id, network)
         self._jobs.records.write_owner(self.id, account)
         try:
             await self.create(record.pod)
@@ -371,7 +376,7 @@ class LocalCopy(CopyPods):
             case Piece():
                 self._context.post(record.authority, PieceOut(self.id, event.data))
             case Taken() | SignalTaken():
-                self.streams.say_owner()
+                self.streams.say_runner()
             case MissesInstruction():
                 self.streams.say_stranded()
             case Stopped():
@@ -415,7 +420,7 @@ class LocalCopy(CopyPods):
             return
         match message:
             case AskOwner():
-                self.streams.say_owner(hello=True)
+                self.streams.say_runner(hello=True)
             case Wished():
                 self._jobs.settings.heard(message)
             case _:

@@ -43,7 +43,7 @@ class RunnerNetwork:
 
     @property
     def _at_home(self) -> bool:
-        return self._jobs.records.ties(self._id).at_home
+        return self._jobs.records.network(self._id).at_home
 
     async def prepare(self, home: NodeId | None, needed: bool) -> TapSpec | None:
         """Return what a new pod needs for its tap.
@@ -59,7 +59,7 @@ class RunnerNetwork:
                 await self._ask(home)
         offered = self._offered or Network(None, names.resolv_conf(), names.hosts())
         files = {"resolv.conf": offered.resolv_conf, "hosts": names.with_own_name(offered.hosts)}
-        return TapSpec(self._jobs.records.ties(self._id).home_ports, offered.small_windows, files)
+        return TapSpec(self._jobs.records.network(self._id).home_ports, offered.small_windows, files)
 
     async def attach(self, pod: Pod, home: NodeId | None, needed: bool) -> None:
         """Give a new pod a carrier, which is silent until `join`; raises `OmError` if the network is `needed`."""

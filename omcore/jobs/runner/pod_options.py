@@ -34,7 +34,7 @@ class PodOptions:
             criu=self._jobs.criu,
             kdat=await self._kdat(account),
             masks=self._jobs.masks(),
-            own_net=records.ties(self._id).own_net,
+            own_net=records.network(self._id).own_net,
             store=self._jobs.store_of(account),
             files=files.places,
             home=files.home,

@@ -19,7 +19,7 @@ REHEARSAL_S = 120.0
 
 
 async def rehearse(
-    held: CopyPods,
+    copy: CopyPods,
     jobs: JobContext,
     move: Epoch,
     apart: tuple[str, ...],
@@ -33,32 +33,32 @@ async def rehearse(
     its images were edited, and only a restore shows that any node can use them.
     `images` and `rss_bytes` are for a saved job, whose `move` only names the pod.
     """
-    records, context, needed = jobs.records, jobs.context, held.part is not None and held.part.worker
-    if max(rss_bytes, jobs.measuring.rss_bytes(held.id)) > jobs.room():
+    records, context, needed = jobs.records, jobs.context, copy.part is not None and copy.part.worker
+    if max(rss_bytes, jobs.usage.rss_bytes(copy.id)) > jobs.room():
         if needed:
             raise CheckpointFailed("there is too little memory here to try its images", "End something here.")
-        log.info("no rehearsal job=%s reason=memory", held.id[:8])
+        log.info("no rehearsal job=%s reason=memory", copy.id[:8])
         return
     pod = None
     try:
-        spec = await held.pod_options.spec(move, context.me, None)
+        spec = await copy.pod_options.spec(move, context.me, None)
         # In a network of its own the copy finds its ports free, and nobody can reach it.
         spec = replace(spec, own_net=True, apart=tuple({*spec.apart, *apart}))
         pod = await Pod.create(spec, lambda _: None, jobs.pod_fork_server)
-        held.pod_options.tie_to_owner(pod)
-        dest = context.cluster.infos.get(held.record.peer) if held.record and held.record.peer else None
-        images = images or records.images(held.id, move)
+        copy.pod_options.tie_to_owner(pod)
+        dest = context.cluster.infos.get(copy.record.peer) if copy.record and copy.record.peer else None
+        images = images or records.images(copy.id, move)
         await pod.rehearse(images, REHEARSAL_S * context.patience(), dest.processor if dest else "")
     except (CopyDiffers, WrongProcessor):
         raise
     except (OmError, OSError) as error:
         if isinstance(error, CheckpointFailed) and error.log_tail and not failed_at_network(error.log_tail):
-            jobs.criu_logs.note(held.id, held.home(), error)
+            jobs.criu_logs.note(copy.id, copy.home(), error)
             raise  # once the original has ended, no node could restore these images either
         if needed:
             raise
-        log.info("no rehearsal job=%s reason=%s", held.id[:8], error)
+        log.info("no rehearsal job=%s reason=%s", copy.id[:8], error)
     finally:
         if pod is not None:
             await pod.retire()
-        records.drop_pod(held.id, move)
+        records.drop_pod(copy.id, move)

@@ -36,8 +36,8 @@ TURN_S = 1.0
 class Source:
     """The source's side of one job's moves."""
 
-    def __init__(self, held: CopyPods, jobs: JobContext) -> None:
-        self._held = held
+    def __init__(self, copy: CopyPods, jobs: JobContext) -> None:
+        self._copy = copy
         self._jobs = jobs
         self._context = jobs.context
         self.dumping: asyncio.Task[None] | None = None
@@ -46,7 +46,7 @@ class Source:
         self._sender_ready: asyncio.Task[None] | None = None
         self._frozen_at = 0.0
         self._apart: tuple[str, ...] = ()  # the places whose files travel in the images
-        self.ahead = CopyAhead(held, jobs)
+        self.ahead = CopyAhead(copy, jobs)
 
     @property
     def streaming(self) -> bool:
@@ -57,23 +57,23 @@ class Source:
         """Close the image stream and release the freeze slot."""
         self._context.cpu.moved(self)
         self.ahead.stop()
-        self._slots.leave(self._held.id)
+        self._slots.leave(self._copy.id)
         if self._sender is not None:
             self._context.spawn(self._sender.close())
             self._sender = None
 
     async def _open_stream(self, action: outputs.StartDump, terms: MoveTerms) -> None:
         """Connect to the destination while the job still runs, to keep the worker's start out of the freeze."""
-        door = self._held.machine.door
-        if door is None:
+        endpoint = self._copy.machine.endpoint
+        if endpoint is None:
             return
-        address, secret = door
-        directory = await self._held.pod_options.images(action.epoch)
-        rss = self._jobs.measuring.rss_bytes(self._held.id)
+        address, secret = endpoint
+        directory = await self._copy.pod_options.images(action.epoch)
+        rss = self._jobs.usage.rss_bytes(self._copy.id)
         pace, config = terms.pace, self._context.config
-        pod = self._held.pods.get(action.pod) if terms.lazy else None
+        pod = self._copy.pods.get(action.pod) if terms.lazy else None
         self._sender = self._jobs.transfers.sender(
-            self._held.record.peer if self._held.record else None,
+            self._copy.record.peer if self._copy.record else None,
             directory,
             address,
             secret,
@@ -81,63 +81,63 @@ class Source:
             ballast_bytes=rss if pod is None and 3 * rss < self._jobs.room() else 0,
             rate=min((rate for rate in (pace.rate, config.move_rate) if rate), default=0),
             compress=pace.compress or config.compress,
-            account=self._jobs.records.owner(self._held.id),
-            on_progress=self._held.shipped_bytes,
+            account=self._jobs.records.owner(self._copy.id),
+            on_progress=self._copy.shipped_bytes,
             pages=pod.directory if pod else None,
-            patience=self._held.machine.patience,
+            patience=self._copy.machine.patience,
         )
         self._sender_ready = asyncio.create_task(self._sender.start())
 
     async def dump(self, action: outputs.StartDump) -> None:
         """Freeze and dump the job while its pages are sent, and report the result to the state machine."""
-        pod = self._held.pods.get(action.pod)
+        pod = self._copy.pods.get(action.pod)
         sender: ImageSender | None = None
         try:
-            await self._held.checkpointed()
-            part = self._held.part
+            await self._copy.checkpointed()
+            part = self._copy.part
             if pod is None and part is None:
                 raise CheckpointFailed("its pod is gone")
             terms = terms_of(action.spec)
-            self._jobs.records.write_parks(self._held.id, action.epoch if terms.park else None)
+            self._jobs.records.write_parks(self._copy.id, action.epoch if terms.park else None)
             if part is not None and terms.lazy:
                 raise CheckpointFailed("a process cannot leave its job lazily", "Move it without --lazy.")
-            user = self._held.pod_options.user()
-            async with self._context.cpu.costly(user, min(TURN_S, self._held.machine.max_freeze_s / 10)):
+            user = self._copy.pod_options.user()
+            async with self._context.cpu.costly(user, min(TURN_S, self._copy.machine.max_freeze_s / 10)):
                 self._context.cpu.make_way(user, self)
             if not self._freezes(action.epoch):
                 return
             await self._open_stream(action, terms)
             sender = self._sender
             assert self._sender_ready is not None
-            async with asyncio.timeout(CONNECT_S * self._held.machine.patience):
+            async with asyncio.timeout(CONNECT_S * self._copy.machine.patience):
                 await asyncio.shield(self._sender_ready)
-            size = 0 if terms.lazy else self._jobs.measuring.rss_bytes(self._held.id)
+            size = 0 if terms.lazy else self._jobs.usage.rss_bytes(self._copy.id)
             self._slots = self._jobs.freeze_slots[terms.user]
             # A third of what home allows: the rest is for the freeze itself.
-            allowed_s = self._held.machine.max_freeze_s - (terms.ahead.within_s if terms.ahead else 0.0)
-            await self._slots.enter(self._held.id, size, allowed_s / 3)
+            allowed_s = self._copy.machine.max_freeze_s - (terms.ahead.within_s if terms.ahead else 0.0)
+            await self._slots.enter(self._copy.id, size, allowed_s / 3)
             if terms.ahead and pod and sender and self._freezes(action.epoch):
                 if not await self.ahead.copy(pod, sender, action.epoch, terms.ahead):
                     terms = replace(terms, ahead=None)
-                self._held.feed(inputs.RoundsDone(action.epoch, allowed_s))
+                self._copy.feed(inputs.RoundsDone(action.epoch, allowed_s))
             tcp = "" if pod is None else await self._tcp(pod, terms.tcp)
-            await self._jobs.events.clear_pod(self._held.id)
+            await self._jobs.events.clear_pod(self._copy.id)
             self._context.cpu.make_way(user, self)
             if not self._freezes(action.epoch):
-                self._slots.leave(self._held.id)
+                self._slots.leave(self._copy.id)
                 return
             self._frozen_at = self._context.now()
-            self._held.report(action.epoch, Step.FREEZE)
-            report = await self._save(pod, self._jobs.records.images(self._held.id, action.epoch), terms, tcp)
+            self._copy.report(action.epoch, Step.FREEZE)
+            report = await self._save(pod, self._jobs.records.images(self._copy.id, action.epoch), terms, tcp)
             self._frozen_at = self._context.now() - report.criu_s - report.cut_s
             if pod is not None:
-                await self._held.network.leave(pod)
+                await self._copy.network.leave(pod)
         except (OmError, OSError, AssertionError) as error:
-            self._jobs.criu_logs.note(self._held.id, self._held.home(), error)
+            self._jobs.criu_logs.note(self._copy.id, self._copy.home(), error)
             reason, hint = reason_and_hint(error)
-            self._held.feed(inputs.DumpFailed(action.epoch, reason, hint))
+            self._copy.feed(inputs.DumpFailed(action.epoch, reason, hint))
         else:
-            self._held.feed(inputs.DumpDone(action.epoch, terms.lazy))
+            self._copy.feed(inputs.DumpDone(action.epoch, terms.lazy))
         finally:
             if sender is not None and sender is not self._sender:
                 self._context.spawn(sender.close())  # dropped while it was being started: there was nothing to end yet
@@ -147,18 +147,18 @@ class Source:
         assert self._sender is not None
         await self._sender.watch()
         within_s = DUMP_S * self._context.patience()
-        scratch = self._jobs.events.scratch(self._held.id, terms.scratch)
+        scratch = self._jobs.events.scratch(self._copy.id, terms.scratch)
         self._apart = scratch.elsewhere if scratch else ()
         if pod is None:
-            assert self._held.part is not None
-            return await self._held.part.save(images, within_s, scratch)
-        async with self._held.voice:
-            await self._held.address(pod, self._jobs.addresses.silence)
-            await self._held.network.cut(pod, self._held.machine.patience)
+            assert self._copy.part is not None
+            return await self._copy.part.save(images, within_s, scratch)
+        async with self._copy.voice:
+            await self._copy.address(pod, self._jobs.addresses.silence)
+            await self._copy.network.cut(pod, self._copy.machine.patience)
         if not terms.lazy:
             return await pod.dump(images, within_s, tcp, "", scratch, terms.ahead is not None, terms.pace.verify)
         await pod.before_freeze()
-        cgroup = self._held.cgroup = await asyncio.to_thread(freezer.freeze, pod.shim_pid, pod.root_pid, self._held.id)
+        cgroup = self._copy.cgroup = await asyncio.to_thread(freezer.freeze, pod.shim_pid, pod.root_pid, self._copy.id)
         try:
             report = await pod.dump(images, within_s, tcp, str(cgroup), scratch)
         except OmError:
@@ -172,73 +172,73 @@ class Source:
 
     def _freezes(self, move: Epoch) -> bool:
         """Return whether the job is still to be frozen for this move, that is, not rolled back or ended."""
-        record = self._held.record
+        record = self._copy.record
         return record is not None and record.move == move and record.state is CopyState.FROZEN
 
     async def _tcp(self, pod: Pod, wanted: str) -> str:
         """Return how the dump treats TCP connections (`omcore.host.criu.TCP`).  The job is still running."""
-        if self._jobs.records.ties(self._held.id).own_net:
+        if self._jobs.records.network(self._copy.id).own_net:
             return "keep"
         return fate_of_connections(*await asyncio.to_thread(read_sockets, pod.root_pid), wanted)
 
     async def ship(self, action: outputs.StartShip) -> None:
         """Send the remaining images, but not the seal."""
-        directory = self._jobs.records.images(self._held.id, action.epoch)
+        directory = self._jobs.records.images(self._copy.id, action.epoch)
         try:
             if self._sender is None:
                 raise CheckpointFailed("the image stream is not open")
             names = sorted(path.name for path in directory.iterdir() if path.name.endswith(".img"))
             sent, _ = await asyncio.gather(self._sender.go(names), self._look_again())
-            self._held.shipped_bytes(sent.size_bytes, sent.size_bytes)
-            if self._held.part or holds_what_others_wait_for(directory):  # the original ends before the restore
-                await rehearse(self._held, self._jobs, action.epoch, self._apart)
+            self._copy.shipped_bytes(sent.size_bytes, sent.size_bytes)
+            if self._copy.part or holds_what_others_wait_for(directory):  # the original ends before the restore
+                await rehearse(self._copy, self._jobs, action.epoch, self._apart)
                 if not self._freezes(action.epoch):
                     return
-            if self._held.part:
-                await self._held.part.replace()  # both nodes have the images; from now on neither runs the part
+            if self._copy.part:
+                await self._copy.part.replace()  # both nodes have the images; from now on neither runs the part
         except (OmError, OSError) as error:
-            self._held.feed(inputs.ShipFailed(action.epoch, *reason_and_hint(error)))
+            self._copy.feed(inputs.ShipFailed(action.epoch, *reason_and_hint(error)))
         else:
-            self._held.feed(inputs.ShipDone(action.epoch))
-            record = self._held.record
-            if self._held.part and record is not None and record.state is CopyState.SEALED:
-                self._held.only_images(record.pod)
+            self._copy.feed(inputs.ShipDone(action.epoch))
+            record = self._copy.record
+            if self._copy.part and record is not None and record.state is CopyState.SEALED:
+                self._copy.only_images(record.pod)
 
     async def _look_again(self) -> None:
-        if (pod := self._held.pod) is not None and not self._held.part:  # a part is looked at as it is replaced
-            await self._held.second_look.check(pod.root_pid)
+        if (pod := self._copy.pod) is not None and not self._copy.part:  # a part is looked at as it is replaced
+            await self._copy.second_look.check(pod.root_pid)
 
     async def seal(self) -> None:
         """Send the seal that ends the image stream, which is the source's vote."""
-        record = self._held.record
+        record = self._copy.record
         if self._sender is None or record is None or record.move is None:
             return
-        self._held.report(record.move, Step.RESTORE, frozen_s=self._context.now() - self._frozen_at)
+        self._copy.report(record.move, Step.RESTORE, frozen_s=self._context.now() - self._frozen_at)
         sender = self._sender
         try:
             await sender.seal()
-            self._slots.leave(self._held.id)
+            self._slots.leave(self._copy.id)
             faults.point("source.seal.sent")
         except OmError as error:
-            log.info("stream after seal job=%s error=%s", self._held.id[:8], error.text)
+            log.info("stream after seal job=%s error=%s", self._copy.id[:8], error.text)
 
     async def undo(self, action: outputs.UndoFreeze) -> None:
         """Resume the local copy after a rollback."""
-        self._slots.leave(self._held.id)  # the dump that we await below may still be waiting for a slot
+        self._slots.leave(self._copy.id)  # the dump that we await below may still be waiting for a slot
         self.ahead.stop()
         if self.dumping is not None:
             # CRIU must release the tree first.  Whatever its result, only the pod's phase matters.
             await asyncio.wait({self.dumping})
-        if (part := self._held.part) is not None:
+        if (part := self._copy.part) is not None:
             await part.let_go()
             if part.gone:
-                self._held.only_images(action.pod)
+                self._copy.only_images(action.pod)
             else:
-                self._held.feed(inputs.ResumeDone(action.pod))
+                self._copy.feed(inputs.ResumeDone(action.pod))
         else:
-            await self._held.let_go(action.pod, "frozen")
+            await self._copy.let_go(action.pod, "frozen")
         # Close last: home must get our reason before the destination reports a broken stream.
-        self._held.drop_stream()
+        self._copy.drop_stream()
 
 
 def holds_what_others_wait_for(images: Path) -> bool:

@@ -36,9 +36,9 @@ CLOSED_S = 0.05
 class RunnerStreams:
     """Connects the streams of one job's pod with the job's home."""
 
-    def __init__(self, held: CopyPods, context: Context, copies_ahead: Callable[[], bool]) -> None:
+    def __init__(self, copy: CopyPods, context: Context, copies_ahead: Callable[[], bool]) -> None:
         self._copies_ahead = copies_ahead
-        self._held = held
+        self._copy = copy
         self._context = context
         self._relay = OutRelay(dict.fromkeys(STREAMS, 0))
         self._welcome = True  # home knows our stream offsets
@@ -66,18 +66,18 @@ class RunnerStreams:
         """Tell home that the job has closed a stream, unless it is about to end."""
 
         def say() -> None:
-            runs = pod is not None and pod is self._held.pod and pod.phase == "running"
+            runs = pod is not None and pod is self._copy.pod and pod.phase == "running"
             if pod and runs and "VmSize" in procfs.status_or_empty(pod.root_pid):  # one that ends has no memory
                 self._closed[event.stream] = event.offset
-                self.say_owner()
+                self.say_runner()
 
-        pod = self._held.pod
+        pod = self._copy.pod
         asyncio.get_running_loop().call_later(CLOSED_S * self._context.patience(), say)
 
     def stands(self, signum: int) -> None:
         """Tell home which signal has stopped the job; 0 means that it has resumed."""
         self.stopped = signum
-        self.say_owner()
+        self.say_runner()
 
     def _flush_soon(self) -> None:
         """Schedule new output for sending: at once after a pause, otherwise batched with what follows."""
@@ -88,42 +88,42 @@ class RunnerStreams:
 
     def _flush(self) -> None:
         self._flushing, self._flushed = None, self._context.now()
-        record, pod = self._held.record, self._held.pod
+        record, pod = self._copy.record, self._copy.pod
         if record is None:
             return
         generation, number = record.epoch
         with pod.cpu_share.timed() if pod and pod.cpu_share else contextlib.nullcontext():
             for stream, offset, data in self._relay.outgoing():
-                message = StreamOut(self._held.id, generation, number, stream, offset, data)
+                message = StreamOut(self._copy.id, generation, number, stream, offset, data)
                 self._context.post(record.authority, message)
 
-    def say_owner(self, hello: bool = False) -> None:
+    def say_runner(self, hello: bool = False) -> None:
         """Tell home that the job runs here, how much input it has taken, and whether it is stopped."""
-        record, pod = self._held.record, self._held.pod
+        record, pod = self._copy.record, self._copy.pod
         if record is None or pod is None:
             return
         if record.state not in (CopyState.RUNNING, CopyState.ENDED) and not self._copies_ahead():
             return
         generation, number = record.epoch
-        ending = self._held.ending
+        ending = self._copy.ending
         taken, signals = pod.counters.taken, max(pod.counters.signals_taken, ending.signals)
         began = pod.counters.began
         cut = (began.get("out", 0), began.get("err", 0), began.get("tty", 0))
         closed = self._closed.get("in", -1), self._closed.get("out", -1), self._closed.get("err", -1)
         last = pod.counters.wanted, ending.note, ending.notice, closed
-        said = Owner(self._held.id, generation, number, taken, signals, self.stopped, hello, self.acked, cut, *last)
+        said = Owner(self._copy.id, generation, number, taken, signals, self.stopped, hello, self.acked, cut, *last)
         self._context.post(record.authority, said)
 
     def say_stranded(self) -> None:
         """Tell home if the job waits for an instruction that this processor lacks."""
-        record, pod = self._held.record, self._held.pod
+        record, pod = self._copy.record, self._copy.pod
         if record and pod and pod.stranded and pod.phase == "running":
-            self._context.post(record.authority, Stranded(self._held.id, pod.history))
+            self._context.post(record.authority, Stranded(self._copy.id, pod.history))
 
     def say_hello(self) -> None:
         """Report the stream offsets until home answers.  Needed when the copy, the engine or the home is new."""
         self._welcome = False
-        self.say_owner(hello=True)
+        self.say_runner(hello=True)
         self._relay.rewind()
         self._flush_soon()
 
@@ -138,20 +138,20 @@ class RunnerStreams:
                 self._welcome = True
                 for stream, offset in zip(STREAMS, message.received, strict=True):
                     self._acknowledged(pod, stream, offset)
-            case _ if self._held.machine.state is not CopyState.RUNNING and not self._copies_ahead():
+            case _ if self._copy.machine.state is not CopyState.RUNNING and not self._copies_ahead():
                 pass  # taken only while it runs: home sends it again to whoever runs the job then
             case StreamIn():
                 if message.offset + len(message.data) <= pod.counters.taken and not message.eof:
-                    self.say_owner()
+                    self.say_runner()
                 if message.data:
                     pod.feed(message.offset, message.data)
                 if message.eof:
                     pod.feed_eof(message.offset + len(message.data))
-            case StreamSignal() if self._held.ending.signalled(message.seq, message.signum, pod.counters.signals_taken):
-                self.say_owner()
+            case StreamSignal() if self._copy.ending.signalled(message.seq, message.signum, pod.counters.signals_taken):
+                self.say_runner()
             case StreamSignal():
                 if message.seq <= pod.counters.signals_taken:
-                    self.say_owner()
+                    self.say_runner()
                 pod.signal(message.seq, message.signum, message.alone)
             case StreamResize():
                 pod.resize(message.rows, message.cols)
@@ -168,7 +168,7 @@ class RunnerStreams:
         """Once a second, resend what home has not acknowledged."""
         self.say_stranded()
         if not self._welcome:
-            self.say_owner(hello=True)
+            self.say_runner(hello=True)
         if self._relay.due(now):
             self._flush_soon()
 

@@ -35,7 +35,7 @@ class Parcel(msgspec.Struct, frozen=True):
 
     digest: bytes = b""  # of the whole parcel, what is there already included; b"": none is needed
     lacking_bytes: int = 0
-    door: bytes = b""  # token of the endpoint for home's files, if they become the job's root
+    home_token: bytes = b""  # token of the endpoint for home's files, if they become the job's root
     checks: tuple[Check, ...] = ()  # how much goes along, and what the job cannot do there
 
 
@@ -57,18 +57,18 @@ class Parcels:
         files = await self._files(paths)
         return _parcel(files, await self._take(dest, self._question(files)))
 
-    async def send(self, dest: NodeId, paths: tuple[str, ...], track: MoveProgress) -> Parcel:
+    async def send(self, dest: NodeId, paths: tuple[str, ...], progress: MoveProgress) -> Parcel:
         """Have the files sent to `dest`, and wait until it has verified them all.  Raises `OmError`."""
         files = await self._files(paths)
-        source = self._home.owner
-        first = door = await self._take(dest, self._question(files, source))
-        if door.address:
-            lacking = set(door.lacking)
+        source = self._home.runner
+        first = answer = await self._take(dest, self._question(files, source))
+        if answer.address:
+            lacking = set(answer.lacking)
             parcel = tuple({file.name: file for file in files if file.name in lacking}.values())
-            order = SendFiles(self._home.id, parcel, door.address, door.key, dest)
+            order = SendFiles(self._home.id, parcel, answer.address, answer.key, dest)
             while True:
                 sent = await self._context.ask(source, order, FilesSent, ASK_S)
-                track.bytes_done, track.bytes_total, track.changed = (
+                progress.bytes_done, progress.bytes_total, progress.changed = (
                     sent.done_bytes,
                     sent.total_bytes,
                     self._context.now(),
@@ -77,9 +77,9 @@ class Parcels:
                 if sent.finished:
                     break
                 await asyncio.sleep(AGAIN_S)
-            track.bytes_done = track.bytes_total = 0  # from here on they count the image
-            door = await self._take(dest, self._question(files))
-        if door.lacking:
+            progress.bytes_done = progress.bytes_total = 0  # from here on they count the image
+            answer = await self._take(dest, self._question(files))
+        if answer.lacking:
             raise Refused("Its files did not arrive completely.", "Try again.")
         return Parcel(parcel_digest(files), _parcel(files, first).lacking_bytes)
 
@@ -92,7 +92,7 @@ class Parcels:
         return await asyncio.shield(self._summed[paths])
 
     async def _ask(self, paths: tuple[str, ...]) -> tuple[ShippedFile, ...]:
-        owner = self._home.owner
+        owner = self._home.runner
         answer = await self._context.ask(owner, SumFiles(self._home.id, paths), FilesSummed, ASK_S)
         if {file.path for file in answer.files} != set(paths):
             raise NotMovable("The files of the job have changed.", "Try again.")
@@ -100,14 +100,14 @@ class Parcels:
 
     async def _take(self, dest: NodeId, question: TakeFiles) -> FilesDoor:
         while True:
-            door = await self._context.ask(dest, question, FilesDoor, ASK_S)
-            if not door.busy:
-                return door
+            answer = await self._context.ask(dest, question, FilesDoor, ASK_S)
+            if not answer.busy:
+                return answer
             await asyncio.sleep(AGAIN_S)
 
 
-def _parcel(files: tuple[ShippedFile, ...], door: FilesDoor) -> Parcel:
-    lacking = set(door.lacking)
+def _parcel(files: tuple[ShippedFile, ...], answer: FilesDoor) -> Parcel:
+    lacking = set(answer.lacking)
     size = parcel_bytes(file for file in files if file.name in lacking)
     along = Check.passed("files_along", f"{mib(size)} of files go along first, while it runs")
-    return Parcel(parcel_digest(files), size, checks=(*((along,) if size else ()), *door.checks))
+    return Parcel(parcel_digest(files), size, checks=(*((along,) if size else ()), *answer.checks))

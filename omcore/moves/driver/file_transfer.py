@@ -66,7 +66,7 @@ class FileTransfer:
         self._preflight = preflight
         self._context = jobs.context
         self._opened: set[int] = set()  # the users whose stores are ready
-        arrivals.tidy(self._shelf(None))
+        arrivals.tidy(self._store_spec(None))
         self._parcels: OrderedDict[tuple[bytes, int], Parcel] = OrderedDict()  # by digest and owner
         self._coming: OrderedDict[tuple[NodeId, JobId], _Transfer] = OrderedDict()
         self._offers: OrderedDict[bytes, tuple[JobId, HomeDoor]] = OrderedDict()
@@ -84,7 +84,7 @@ class FileTransfer:
 
     # -- dest
 
-    def _shelf(self, account: Account | None) -> StoreSpec:
+    def _store_spec(self, account: Account | None) -> StoreSpec:
         config = self._context.config
         return StoreSpec(
             str(self._jobs.store_of(account)), config.keep_files_bytes, config.user_share if account else 1.0
@@ -98,7 +98,7 @@ class FileTransfer:
             make_public(directory.parent, IMAGES_MODE)
             with contextlib.suppress(FileExistsError):
                 self._jobs.permissions.directory(account, str(directory))
-            self._jobs.permissions.as_user(account).call(arrivals.tidy, self._shelf(account))
+            self._jobs.permissions.as_user(account).call(arrivals.tidy, self._store_spec(account))
             self._opened.add(account.uid)
 
     def _offer(self, _: NodeId, offer: OfferHome) -> None:
@@ -140,7 +140,7 @@ class FileTransfer:
                 raise coming.error
         if account is not None:
             await asyncio.to_thread(self._open_store, account)
-        parcel = Parcel(self._shelf(account), files, question.working, self._jobs.masks())
+        parcel = Parcel(self._store_spec(account), files, question.working, self._jobs.masks())
         found = await self._jobs.permissions.as_user(account).do(arrivals.fit, parcel)
         self._remember((parcel_digest(files), _uid(account)), replace(parcel, files=found.needed))
         names = tuple(file.name for file in found.lacking)
@@ -171,11 +171,11 @@ class FileTransfer:
             undo.callback(self._coming.pop, key)
             keep = {
                 name
-                for held in self._jobs.held.values()
-                if held.pods
-                for name in self._jobs.records.files(held.id).names
+                for copy in self._jobs.copies.values()
+                if copy.pods
+                for name in self._jobs.records.files(copy.id).names
             }
-            files = IncomingFiles(self._shelf(account), lacking, keep=tuple(keep))
+            files = IncomingFiles(self._store_spec(account), lacking, keep=tuple(keep))
             owner = self._jobs.permissions.as_user(account)
             files = replace(files, directory=await owner.do(arrivals.await_files, files))
             undo.push_async_callback(owner.do, arrivals.discard, files)
@@ -213,9 +213,9 @@ class FileTransfer:
     # -- source
 
     def _root(self, sender: NodeId, job: JobId) -> str:
-        held = self._jobs.held.get(job)
-        pid = held.root_pid() if held is not None else 0
-        if held is None or held.record is None or held.record.authority != sender or not pid:
+        copy = self._jobs.copies.get(job)
+        pid = copy.root_pid() if copy is not None else 0
+        if copy is None or copy.record is None or copy.record.authority != sender or not pid:
             raise NotMovable("The job does not run here.")
         return f"/proc/{pid}/root"
 

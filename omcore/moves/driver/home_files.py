@@ -32,7 +32,7 @@ class HomeFiles:
 
     def rooted(self, home: HomeJob) -> bool:
         """Return whether the job uses home's files where it is."""
-        return home.owner != self._context.me and bool(self._leases(home.id))
+        return home.runner != self._context.me and bool(self._leases(home.id))
 
     def policy(self, home: HomeJob, dest: NodeId, files: Files | None) -> Files:
         """Return the file policy for this move; raises `Refused` if it would split the job's files in two."""
@@ -49,7 +49,7 @@ class HomeFiles:
 
     async def offer(self, home: HomeJob, dest: NodeId, examined: Examined) -> bytes:
         """Open an endpoint for home's files, offer it to `dest`, and return its token.  Raises `OmError`."""
-        if home.owner != self._context.me and not self.rooted(home):
+        if home.runner != self._context.me and not self.rooted(home):
             # What it has open there must be what it will have open here.
             lacking = await asyncio.to_thread(find_lacking, unpack(examined.needs, Needs))
             if lacking.paths or any(check.fatal for check in lacking.checks):
@@ -58,12 +58,12 @@ class HomeFiles:
         token = secrets.token_bytes(16)
         lease = self._directory(home.id) / f"{LEASE}{token.hex()}"
         ports = move_ports(self._context.config)
-        door = await start_file_server(
+        endpoint = await start_file_server(
             lease, self._context.cluster.host_towards(dest), ports, hidden(self._jobs.masks())
         )
         with contextlib.ExitStack() as unless_taken:
             unless_taken.callback(stop_file_server, lease)
-            offer = OfferHome(home.id, token, door)
+            offer = OfferHome(home.id, token, endpoint)
             await self._context.ask(dest, offer, Nothing, ASK_S)
             unless_taken.pop_all()
         return token
@@ -72,7 +72,7 @@ class HomeFiles:
         """Close the endpoints that are no longer used after a move."""
         if ok:
             self._close_others(home.id, token)
-        elif token and not home.moving and home.owner != dest:  # else it may yet come to run there
+        elif token and not home.moving and home.runner != dest:  # else it may yet come to run there
             deferred(stop_file_server)(self._directory(home.id) / f"{LEASE}{token.hex()}")
 
     @deferred

@@ -12,11 +12,11 @@ from omcore.types import Check, Files
 
 
 def left_behind(
-    examined: Examined, answer: NeedsChecked, name: str, parted: bool, ties: NetworkOptions, files: Files
+    examined: Examined, answer: NeedsChecked, name: str, parted: bool, network: NetworkOptions, files: Files
 ) -> Iterator[Check]:
     """Yield checks for what the job cannot take to the node `name`.  `parted`: it is a part, or has parts."""
     needs, update = unpack(examined.needs, Needs), f"Update omview on {name}."
-    if ties.at_home and not answer.home_net:
+    if network.at_home and not answer.home_net:
         yield Check.refusal("home_net", f"{name} has an older omview, which does not support --net home", update)
     if parted and answer.apart is None:
         yield Check.refusal("parts", f"{name} has an older omview, which does not support parts", update)

@@ -109,14 +109,14 @@ class Migrator:
 
     def running(self, job: JobId) -> MoveProgress | None:
         """Return the open move of a job."""
-        return next((track for track in self._tracks if track.job == job and track.running), None)
+        return next((progress for progress in self._tracks if progress.job == job and progress.running), None)
 
     async def plan(self, job: JobId, choice: MoveChoice = NO_CHOICE) -> MovePlan:
         """Forecast the job's move to each node, without changing anything."""
         home = self._jobs.home_of(job)
         _check_runs(home)
-        ties = home.meta.ties
-        lazy = ties.lazy if choice.lazy is None else choice.lazy
+        network = home.meta.ties
+        lazy = network.lazy if choice.lazy is None else choice.lazy
         if (unheard := home.hearing.view()) is not None:  # nobody there would answer
             check = Check.refusal("lost", unheard.text, f"omview resolve {home.meta.name} {unheard.choices[0].word}")
             return MovePlan(job, unheard.missing, 0, (), (check,), home.meta.name)
@@ -126,8 +126,8 @@ class Migrator:
             counted = await self._examine(home, tcp, lazy, int(self._jobs.ancestry(home)[-1].meta.started * 1e9))
             examined = replace(examined, scratch_bytes=counted.scratch_bytes, scratch_files=counted.scratch_files)
         views = node_views(self._context)
-        source = next((view for view in views if view.id == home.owner), None)
-        terms = MoveTerms(ties, lazy=lazy)
+        source = next((view for view in views if view.id == home.runner), None)
+        terms = MoveTerms(network, lazy=lazy)
         before: Needs | None = None
         for _ in range(LOOKS):
             examined, before = _steady(examined, before)
@@ -139,10 +139,10 @@ class Migrator:
                 break
             examined = await with_looks(lambda: self._examine(home, tcp, lazy))
         found = plan_targets(list(targets))
-        number = self._context.cluster.number(home.owner)
+        number = self._context.cluster.number(home.runner)
         checks = (*self._own_checks(home), *examined.checks)
         files = choice.files or home.meta.files
-        tcp = tcp or ties.tcp
+        tcp = tcp or network.tcp
         return MovePlan(job, number, examined.rss_bytes, found, checks, home.meta.name, files=files, tcp=tcp, lazy=lazy)
 
     def _own_checks(self, home: HomeJob) -> Iterator[Check]:
@@ -154,13 +154,13 @@ class Migrator:
             yield Check.refusal("gpus", *HAS_GPUS)
         if home.moving:
             yield Check.refusal("moving", f"{name} is moving already", "Wait until that move has ended.")
-        if self._is_lost(home.owner):
-            yield Check.refusal("lost", f"{self._context.cluster.name(home.owner)} is lost", _WAIT_FOR_IT)
+        if self._is_lost(home.runner):
+            yield Check.refusal("lost", f"{self._context.cluster.name(home.runner)} is lost", _WAIT_FOR_IT)
 
     async def forecast_process(self, examined: Examined, whole: HomeJob | None = None) -> tuple[Forecast, ...]:
         """Forecast moves of a process that is not yet a job: a local one, or one in the job `whole`."""
         views = node_views(self._context)
-        source = next((view for view in views if view.id == (whole.owner if whole else self._context.me)), None)
+        source = next((view for view in views if view.id == (whole.runner if whole else self._context.me)), None)
         examined, _ = _steady(examined, None)
         targets = (self._target(examined, MoveTerms(), view, source, whole, parted=whole is not None) for view in views)
         return plan_targets(await asyncio.gather(*targets))
@@ -172,8 +172,8 @@ class Migrator:
     async def _examine(
         self, home: HomeJob, tcp: str = "", lazy: bool = False, since: int = 0, sample: bool = False
     ) -> Examined:
-        name = self._context.cluster.name(home.owner)
-        examined = await self._context.ask(home.owner, Examine(home.id, tcp, lazy, since, sample), Examined, ASK_S)
+        name = self._context.cluster.name(home.runner)
+        examined = await self._context.ask(home.runner, Examine(home.id, tcp, lazy, since, sample), Examined, ASK_S)
         if not (0 <= examined.rss_bytes <= MOST_RSS_BYTES and 0 <= examined.scratch_bytes <= MOST_RSS_BYTES):
             raise RemoteProtocolError(f"{name} reported an impossible size: {examined.rss_bytes} bytes.")
         return examined
@@ -245,12 +245,12 @@ class Migrator:
         `by` says who wants the move.  `max_freeze_s` limits the freeze; 0 means the forecast plus a margin.
         """
         home = self._jobs.home_of(request.job)
-        ties = home.meta.ties
+        network = home.meta.ties
         terms = MoveTerms(
-            ties,
-            checked_tcp(request.tcp or ties.tcp),
+            network,
+            checked_tcp(request.tcp or network.tcp),
             pace=checked_pace(request.pace),
-            lazy=ties.lazy if request.lazy is None else request.lazy,
+            lazy=network.lazy if request.lazy is None else request.lazy,
             park=request.park,
             user=home.meta.user,
             may_crowd=by not in NEED_CORES,
@@ -273,60 +273,62 @@ class Migrator:
         check_options(self._jobs, home, dest, terms)
         most_s = min(max_freeze_s, MOST_FREEZE_S) or None
         self._tickets += 1
-        source, started = home.owner, self._context.now()
-        track = MoveProgress(str(self._tickets), job, home.meta.name, home.meta.user, source, dest, by, started)
-        self._tracks.append(track)
+        source, started = home.runner, self._context.now()
+        progress = MoveProgress(str(self._tickets), job, home.meta.name, home.meta.user, source, dest, by, started)
+        self._tracks.append(progress)
         self._context.changed()
         parcel, name = NO_PARCEL, self._context.cluster.name
         try:
-            async with self._queue.turn(track, home.meta.uid):
+            async with self._queue.turn(progress, home.meta.uid):
                 began = self._context.now()
                 policy = self._home_files.policy(home, dest, request.files)
                 if lazy and policy == "home":
                     raise Refused(f"{home.meta.name}: {LAZY_AT_HOME[0]}.", LAZY_AT_HOME[1])
-                examined, answer, parcel, taken = await self._checked(request, home, dest, terms, policy, track)
-                await wait_for_family(self._jobs, home, examined, track)
+                examined, answer, parcel, taken = await self._checked(request, home, dest, terms, policy, progress)
+                await wait_for_family(self._jobs, home, examined, progress)
                 self._check_request(home, dest, by)  # again: meanwhile another move may have begun or ended
-                if not track.running:  # cancelled
-                    track.done.result()
-                if home.owner != source:
+                if not progress.running:  # cancelled
+                    progress.done.result()
+                if home.runner != source:
                     raise Refused(
-                        f"{home.meta.name} has just moved to {self._context.cluster.name(home.owner)}.", "Try again."
+                        f"{home.meta.name} has just moved to {self._context.cluster.name(home.runner)}.", "Try again."
                     )
-                track.cpu_s = min(max(0.0, examined.cpu_s), AGE_MOST_S)
+                progress.cpu_s = min(max(0.0, examined.cpu_s), AGE_MOST_S)
                 learned = self._experience.of((source, dest, lazy), self._context.now())
                 times = MoveTimes(examined, terms, parcel.lacking_bytes, self._crowd(source, dest, examined), learned)
                 ahead = outlook(examined, answer, name(dest), learned, terms.pace.rate)
                 terms = replace(terms, ahead=None if most_s else times.rounds(ahead))  # before a shutdown, haste counts
-                track.forecast_s, track.forecast_total_s = times.seconds(ahead if terms.ahead else PLAIN)
+                progress.forecast_s, progress.forecast_total_s = times.seconds(ahead if terms.ahead else PLAIN)
                 self._context.changed()
-                terms = replace(terms, parcel=parcel.digest, home=parcel.door, about=home.about(), scratch=taken.how)
+                terms = replace(
+                    terms, parcel=parcel.digest, home=parcel.home_token, about=home.about(), scratch=taken.how
+                )
                 size = examined.rss_bytes + taken.size
-                await home.move(track, size, times.seconds()[0], home.meta.uid, terms, most_s)
+                await home.move(progress, size, times.seconds()[0], home.meta.uid, terms, most_s)
         except Exception as error:
-            self._home_files.settle(home, dest, parcel.door, ok=False)
-            if track.running:
-                self._refuse(track, home, error)
+            self._home_files.settle(home, dest, parcel.home_token, ok=False)
+            if progress.running:
+                self._refuse(progress, home, error)
             raise
-        self._home_files.settle(home, dest, parcel.door, ok=True)
+        self._home_files.settle(home, dest, parcel.home_token, ok=True)
         ended = self._context.now()
         total = ended - started
-        if not (times.rate or park) and track.freeze_s:
-            spared = max(0, examined.rss_bytes - track.bytes_total)
-            said = times.parts(Outlook(True, track.ahead.bytes_done, spared) if track.ahead else PLAIN)
-            self._experience.learn((source, dest, lazy), said, (track.freeze_s, ended - began), ended)
+        if not (times.rate or park) and progress.freeze_s:
+            spared = max(0, examined.rss_bytes - progress.bytes_total)
+            said = times.parts(Outlook(True, progress.ahead.bytes_done, spared) if progress.ahead else PLAIN)
+            self._experience.learn((source, dest, lazy), said, (progress.freeze_s, ended - began), ended)
         return MoveResult(
             job,
             name(source),
             name(dest),
             True,
-            track.freeze_s,
+            progress.freeze_s,
             total,
-            track.bytes_sent,
-            forecast_freeze_s=track.forecast_s,
-            forecast_total_s=track.forecast_total_s,
+            progress.bytes_sent,
+            forecast_freeze_s=progress.forecast_s,
+            forecast_total_s=progress.forecast_total_s,
             files_bytes=parcel.lacking_bytes,
-            ahead=track.ahead,
+            ahead=progress.ahead,
             verified=terms.pace.verify,
             losses=tuple(check.text for check in (*examined.checks, *answer.checks) if check.loss),
         )
@@ -335,19 +337,25 @@ class Migrator:
         self, examined: Examined, terms: MoveTerms, route: Route, parted: bool, within_s: float
     ) -> tuple[NeedsChecked, tuple[Check, ...]]:
         """Ask a destination whether it can run the job.  Return its answer, and its checks together with home's."""
-        ties, files = terms.ties, route.files
-        question = CheckNeeds(examined.needs, ties.address, files, terms.lazy, route.source, route.places, ties.at_home)
+        network, files = terms.ties, route.files
+        question = CheckNeeds(
+            examined.needs, network.address, files, terms.lazy, route.source, route.places, network.at_home
+        )
         answer, closed = await asyncio.gather(
             self._context.ask(route.dest, question, NeedsChecked, within_s),
-            self._closed_home(route.dest, files, ties, route.source if terms.park else None),
+            self._closed_home(route.dest, files, network, route.source if terms.park else None),
         )
-        return answer, (*closed, *answer.checks, *left_behind(examined, answer, route.dest_name, parted, ties, files))
+        return answer, (
+            *closed,
+            *answer.checks,
+            *left_behind(examined, answer, route.dest_name, parted, network, files),
+        )
 
     async def _closed_home(
-        self, dest: NodeId, files: Files, ties: NetworkOptions, parks: NodeId | None
+        self, dest: NodeId, files: Files, network: NetworkOptions, parks: NodeId | None
     ) -> tuple[Check, ...]:
         """Check that `dest` can reach home's files or network, and that the source can park images here."""
-        closed = await self._reachability.why_no_stream(dest) if files == "home" or ties.at_home else ()
+        closed = await self._reachability.why_no_stream(dest) if files == "home" or network.at_home else ()
         if parks not in (None, dest) and self._context.me != dest:
             closed += await self._reachability.why_no_stream(parks)
         return closed
@@ -365,11 +373,11 @@ class Migrator:
 
     def _others(self) -> int:
         """Count the other active moves, excluding those that wait for a slot (`jobs/freeze_slots.py`)."""
-        return min(AT_WORK, sum(track.running and track.step is not Step.CHECK for track in self._tracks))
+        return min(AT_WORK, sum(progress.running and progress.step is not Step.CHECK for progress in self._tracks))
 
-    def _refuse(self, track: MoveProgress, home: HomeJob, error: Exception) -> None:
+    def _refuse(self, progress: MoveProgress, home: HomeJob, error: Exception) -> None:
         text = getattr(error, "text", "") or "the move failed"
-        track.ended(Step.REFUSED, self._context.now(), Refused(text, getattr(error, "hint", "")))
+        progress.ended(Step.REFUSED, self._context.now(), Refused(text, getattr(error, "hint", "")))
         self._context.cluster.event("refused", home.meta.name, text)
         self._context.changed()
 
@@ -381,7 +389,7 @@ class Migrator:
         if (unheard := home.hearing.view()) is not None:
             hint = f"If that node stays off: omview resolve {name} {unheard.choices[0].word}"
             raise Refused(f"{name} cannot move: {unheard.text}.", hint)
-        if dest == home.owner:
+        if dest == home.runner:
             raise Refused(f"{name} already runs on {self._context.cluster.name(dest)}.")
         if (locked := self._jobs.locker(home)) is not None:
             raise Refused(f"{locked} is locked.", f"Unlock it first: omview unlock {locked}")
@@ -393,7 +401,7 @@ class Migrator:
             there = self._context.cluster.name(dest)
             text, hint, _ = _closed(there, info.settings)
             raise Refused(f"{name} cannot move to {there}: {text}.", hint)
-        for node in filter(self._is_lost, (dest, home.owner)):
+        for node in filter(self._is_lost, (dest, home.runner)):
             raise Refused(f"{self._context.cluster.name(node)} is lost: nothing can move to or from it.", _WAIT_FOR_IT)
 
     def _is_lost(self, node: NodeId) -> bool:
@@ -402,10 +410,10 @@ class Migrator:
         return any(one == number and state is NodeState.LOST and age for one, state, _, age in rows)
 
     async def _checked(
-        self, request: Migrate, home: HomeJob, dest: NodeId, terms: MoveTerms, files: Files, track: MoveProgress
+        self, request: Migrate, home: HomeJob, dest: NodeId, terms: MoveTerms, files: Files, progress: MoveProgress
     ) -> tuple[Examined, NeedsChecked, Parcel, Taken]:
         """Run preflight on both nodes, then ship any missing files while the job still runs."""
-        name, unasked = self._context.cluster.name(dest), track.by in BY_ITSELF
+        name, unasked = self._context.cluster.name(dest), progress.by in BY_ITSELF
         before: Needs | None = None
         for _ in range(LOOKS):
             examined, before = _steady(await self._examine(home, terms.tcp, terms.lazy), before)
@@ -415,7 +423,7 @@ class Migrator:
             places = await self._places(examined)
             if home.meta.part_of:  # its files stay its own until they return to its job, wherever that is by then
                 places |= dict.fromkeys(examined.apart or (), "")
-            route = Route(home.owner, dest, name, files, places)
+            route = Route(home.runner, dest, name, files, places)
             answer, checks = await self._check_destination(examined, terms, route, self._parted(home), ASK_S)
             fatal = first_obstacle(checks, unasked=unasked)
             if fatal is None or fatal.code not in PASSING:
@@ -425,10 +433,15 @@ class Migrator:
         taken = await self._taken(home, terms, examined, answer, name)
         examined = replace(examined, scratch_bytes=taken.size, scratch_files=taken.files)
         if files == "home":
-            return examined, answer, Parcel(door=await self._home_files.offer(home, dest, examined)), taken
+            return examined, answer, Parcel(home_token=await self._home_files.offer(home, dest, examined)), taken
         if not answer.lacking:
             return examined, answer, NO_PARCEL, taken
-        return examined, answer, await Parcels(self._context, home, examined).send(dest, answer.lacking, track), taken
+        return (
+            examined,
+            answer,
+            await Parcels(self._context, home, examined).send(dest, answer.lacking, progress),
+            taken,
+        )
 
     async def _places(self, examined: Examined) -> dict[str, str]:
         """Return this node's scratch directories for a destination to compare; none if the source cannot move them."""

@@ -23,7 +23,7 @@ def check_options(jobs: Jobs, home: HomeJob, dest: NodeId, terms: MoveTerms) -> 
     if terms.pace.verify and terms.lazy:
         raise Refused("A lazy move commits before its memory has arrived.", "Add --plain, or leave out --verify.")
     cluster = jobs.context.cluster
-    for node in {home.owner, dest} - {jobs.context.me} if terms.pace.verify else ():
+    for node in {home.runner, dest} - {jobs.context.me} if terms.pace.verify else ():
         if node in cluster.infos and cluster.infos[node].knows < KNOWS_PROOF:
             name = cluster.name(node)
             raise Refused(f"The omview on {name} is too old to verify a move.", f"Update omview on {name}.")

@@ -55,29 +55,29 @@ class ParkedImages:
 
     # -- source
 
-    def may_hear(self, held: LocalCopy, message: object) -> bool:
+    def may_hear(self, copy: LocalCopy, message: object) -> bool:
         """Return False for a HELD message until the images are parked."""
-        record = held.record
+        record = copy.record
         if not isinstance(message, Held) or record is None or record.state is not CopyState.SEALED:
             return True
-        if record.killed or record.move != message.epoch or self._jobs.records.parks(held.id) != message.epoch:
+        if record.killed or record.move != message.epoch or self._jobs.records.parks(copy.id) != message.epoch:
             return True
-        if (held.id, message.epoch) in self._done:
+        if (copy.id, message.epoch) in self._done:
             return True
-        if held.id not in self._asking:
-            work = self._asking[held.id] = self._context.spawn(self._ask(held, message.epoch, record.authority))
-            work.add_done_callback(lambda _: self._asking.pop(held.id, None))
+        if copy.id not in self._asking:
+            work = self._asking[copy.id] = self._context.spawn(self._ask(copy, message.epoch, record.authority))
+            work.add_done_callback(lambda _: self._asking.pop(copy.id, None))
         return False
 
-    async def _ask(self, held: LocalCopy, epoch: Epoch, home: NodeId) -> None:
+    async def _ask(self, copy: LocalCopy, epoch: Epoch, home: NodeId) -> None:
         """Have home park the images of this move, and report a failure to the state machine."""
-        images, name = self._jobs.records.images(held.id, epoch), self._context.cluster.name(home)
+        images, name = self._jobs.records.images(copy.id, epoch), self._context.cluster.name(home)
         sizes = await asyncio.to_thread(lambda: {path.name: path.stat().st_size for path in images.glob("*.img")})
         size = sum(sizes.values())
         try:
             async with asyncio.timeout(PATIENCE_S + size / 1e6):
                 while True:
-                    question = ParkImages(held.id, epoch.generation, epoch.number, size)
+                    question = ParkImages(copy.id, epoch.generation, epoch.number, size)
                     reply = await self._context.ask(home, question, ParkDoor, ASK_S)
                     if reply.done:
                         break
@@ -86,10 +86,10 @@ class ParkedImages:
                         await stream.send_all(sorted(sizes))
         except (OmError, OSError, TimeoutError) as error:
             text = error.text.rstrip(".") if isinstance(error, OmError) else "it took too long"
-            held.feed(NotParked(epoch, f"its images could not be parked on {name}: {text}"))
+            copy.feed(NotParked(epoch, f"its images could not be parked on {name}: {text}"))
         else:
             faults.point("source.park.done")
-            self._done = {one for one in self._done if one[0] != held.id} | {(held.id, epoch)}
+            self._done = {one for one in self._done if one[0] != copy.id} | {(copy.id, epoch)}
 
     # -- home
 
@@ -183,10 +183,10 @@ class ParkedImages:
             name = jobs.free_name(old.meta.name)
             meta = replace(old.meta, id=job, name=name, ended=0.0, cut=0.0, vault=parked_of(old))
             jobs.homes_store.save(meta, sync=True)
-            held = jobs.new_copy(job, undo)
-            await held.prepare(record, None, meta.ties)
-            undo.push_async_callback(held.give_up, record)
-            images = await held.pod_options.images(FIRST)
+            copy = jobs.new_copy(job, undo)
+            await copy.prepare(record, None, meta.ties)
+            undo.push_async_callback(copy.give_up, record)
+            images = await copy.pod_options.images(FIRST)
             undo.callback(shutil.rmtree, images, ignore_errors=True)
             key = vault_key(self._context.paths.state)
             await asyncio.to_thread(load_images, file, images, key, parked_of(old))
@@ -194,7 +194,7 @@ class ParkedImages:
             async def begin() -> None:
                 """Hand the parked images to the new job, which keeps them until it runs."""
                 journal = first_journal(job, me, token)
-                home = HomeJob(jobs, replace(meta, began=held.streams.acked), journal, new=True)
+                home = HomeJob(jobs, replace(meta, began=copy.streams.acked), journal, new=True)
                 home.write_down(home.meta)
                 try:
                     file.replace(home.parking_place(FIRST))
@@ -205,11 +205,11 @@ class ParkedImages:
                 jobs.homes[job] = home
                 undo.pop_all()
 
-            await held.adopt(images, record, begin)
+            await copy.adopt(images, record, begin)
         await asyncio.to_thread(shutil.rmtree, images, True)
         home = jobs.homes[job]
         home.launched()
-        if held.pod is not None and held.pod.phase in ("running", "ended"):
+        if copy.pod is not None and copy.pod.phase in ("running", "ended"):
             home.unpark()
         self._context.cluster.event("back", home.meta.name, "has resumed from its parked images")
         self._context.changed()

@@ -87,13 +87,11 @@ class Preflight:
 
     def tick(self, now: float) -> None:
         """Once a second, measure the jobs here and check those not known to be movable."""
-        measuring = self._jobs.measuring
-        due = [job for job in self._jobs.held if job not in measuring.resting]
+        usage = self._jobs.usage
+        due = [job for job in self._jobs.copies if job not in usage.resting]
         for job in due:
             self.measure(job, now)
-        jobs = [
-            job for job in due if measuring.of(job) and (job not in self._looked or self._looked[job].movable in STAYS)
-        ]
+        jobs = [job for job in due if usage.of(job) and (job not in self._looked or self._looked[job].movable in STAYS)]
         if not jobs or not self._jobs.busy():
             self._quiet = now
         elif now - self._quiet < LOOK_LATEST_S:
@@ -102,23 +100,23 @@ class Preflight:
 
     def measure(self, job: JobId, now: float) -> None:
         """Update the metrics of one job on this node."""
-        held, looked = self._jobs.held[job], self._looked.get(job)
+        copy, looked = self._jobs.copies[job], self._looked.get(job)
         movable, why_not = (looked.movable, looked.why_not) if looked else (Movable.UNKNOWN, "")
-        self._jobs.measuring.measure(job, held.root_pid(), held.stopped, movable, why_not, now)
+        self._jobs.usage.measure(job, copy.root_pid(), copy.stopped, movable, why_not, now)
 
     def figures(self) -> tuple[Figures, ...]:
         """Return the metrics of the jobs here for a viewer, and refresh their preflight results."""
-        measuring = self._jobs.measuring
-        self._look_again(measuring.jobs(), EXAMINE_AGAIN_S)
-        paused = {job for job, held in self._jobs.held.items() if held.pods and held.paused}
-        return tuple(replace(one, frozen=True) if one.job in paused else one for one in measuring.all())
+        usage = self._jobs.usage
+        self._look_again(usage.jobs(), EXAMINE_AGAIN_S)
+        paused = {job for job, copy in self._jobs.copies.items() if copy.pods and copy.paused}
+        return tuple(replace(one, frozen=True) if one.job in paused else one for one in usage.all())
 
     # -- can they move?
 
     def again(self) -> None:
         """Discard all preflight results, which may be out of date."""
         self._looked.clear()
-        self._jobs.measuring.resting.clear()
+        self._jobs.usage.resting.clear()
 
     def forget(self, job: JobId) -> None:
         """Forget what was found about a job that has left."""
@@ -127,31 +125,31 @@ class Preflight:
         self._beside.pop(job, None)
 
     async def _look(self, job: JobId, tcp: str = "", glance: bool = False) -> PreflightResult:
-        held = self._jobs.held.get(job)
-        if held is not None:
-            await held.checkpointed()  # meanwhile it looks traced
-        pid = held.root_pid() if held else 0
+        copy = self._jobs.copies.get(job)
+        if copy is not None:
+            await copy.checkpointed()  # meanwhile it looks traced
+        pid = copy.root_pid() if copy else 0
         try:
             if not pid:
                 raise NotMovable("The job does not run here.")
             owner = self._jobs.records.owner(job)
-            if held is not None and held.part is not None:
-                looked = self.answered(held.part.seen())
+            if copy is not None and copy.part is not None:
+                looked = self.answered(copy.part.seen())
             else:
-                ties = self._jobs.records.ties(job)
-                tcp_fate = "keep" if ties.at_home else tcp or ties.tcp
+                network = self._jobs.records.network(job)
+                tcp_fate = "keep" if network.at_home else tcp or network.tcp
                 before = None if glance else await asyncio.to_thread(outline, pid)
-                counts = await self._system_v(held)
-                history = held.pod.history if held and held.pod else ""
+                counts = await self._system_v(copy)
+                history = copy.pod.history if copy and copy.pod else ""
                 looked = await self.look(pid, counts, tcp_fate, owner, glance, history)
-                if held is not None and before is not None:
-                    held.second_look.note(before, looked.checks)
-            if job in self._jobs.held:
+                if copy is not None and before is not None:
+                    copy.second_look.note(before, looked.checks)
+            if job in self._jobs.copies:
                 paths = {file.path for file in looked.needs.files}
                 self._paths[job] = [paths, *self._paths.get(job, ())][:LOOKS_KEPT]
-                if tcp in ("", self._jobs.records.ties(job).tcp):
+                if tcp in ("", self._jobs.records.network(job).tcp):
                     self._looked[job] = looked
-                    self._jobs.measuring.resting.pop(job, None)  # its figures say whether it can move
+                    self._jobs.usage.resting.pop(job, None)  # its figures say whether it can move
             return looked
         finally:
             self._looking.discard(job)
@@ -197,9 +195,9 @@ class Preflight:
             movable = Movable.FIX if movable in (Movable.YES, Movable.LOSS) else movable
         return PreflightResult(self._context.now(), movable, checks, seen.needs, seen.rss_bytes, seen.tasks)
 
-    async def _system_v(self, held: LocalCopy | None) -> tuple[int, int, int]:
+    async def _system_v(self, copy: LocalCopy | None) -> tuple[int, int, int]:
         """Have the pod count its System V objects.  A busy or exiting pod is asked again before the dump."""
-        pod = held.pod if held else None
+        pod = copy.pod if copy else None
         try:
             async with asyncio.timeout(SYSTEM_V_S):
                 return await pod.system_v() if pod else (0, 0, 0)
@@ -222,11 +220,11 @@ class Preflight:
     async def examine(self, question: Examine, asker: NodeId) -> Examined:
         """Tell a job's home whether the job can leave, and what it needs; raises `NotMovable`."""
         job, tcp = question.job, question.tcp
-        held = self._jobs.held.get(job)
-        if held is None or held.record is None or held.record.authority != asker:
+        copy = self._jobs.copies.get(job)
+        if copy is None or copy.record is None or copy.record.authority != asker:
             raise NotMovable("The job does not run here.")
         looked = await self._look(job, checked_tcp(tcp) if tcp else "", glance=bool(question.since))
-        load = self._jobs.host.runnable(held.root_pid()) / self._context.sample.cores
+        load = self._jobs.host.runnable(copy.root_pid()) / self._context.sample.cores
         rate = self._context.config.move_rate
         needs = pack(looked.needs)
         checks = looked.checks
@@ -237,7 +235,7 @@ class Preflight:
             checks = (Check.refusal("lazy", f"its memory cannot follow: {reason}", hint), *checks)
         apart, found = self._jobs.records.files(job).apart, scratch.Measured()
         if question.since and not looked.needs.worker:  # a worker takes no files along
-            about, owner = scratch.Question(held.root_pid(), apart, question.since), self._jobs.records.owner(job)
+            about, owner = scratch.Question(copy.root_pid(), apart, question.since), self._jobs.records.owner(job)
             found = await self._jobs.permissions.as_user(owner).do(scratch.measure, about)
             self._beside[job] = found.others
         return Examined(
@@ -248,10 +246,10 @@ class Preflight:
             load,
             looked.tasks,
             rate,
-            self._jobs.measuring.cpu_time_s(job),
+            self._jobs.usage.cpu_time_s(job),
             apart,
             found.size,
-            None if question.lazy else await held.source.ahead.use(looked.rss_bytes, question.sample),
+            None if question.lazy else await copy.source.ahead.use(looked.rss_bytes, question.sample),
             found.files,
         )
 

@@ -21,21 +21,21 @@ class Queue:
         self._places: dict[tuple[NodeId, str], asyncio.Semaphore] = {}
 
     @contextlib.asynccontextmanager
-    async def turn(self, track: MoveProgress, uid: int) -> AsyncIterator[None]:
+    async def turn(self, progress: MoveProgress, uid: int) -> AsyncIterator[None]:
         """Wait for a turn, and keep it while the block runs; busier users make way meanwhile.
 
         A move that is ended while it waits leaves the queue with its error.
         """
-        places = self._places.setdefault((track.dest, track.user), asyncio.Semaphore(MOVES_IN))
+        places = self._places.setdefault((progress.dest, progress.user), asyncio.Semaphore(MOVES_IN))
         got: asyncio.Future[bool] = asyncio.create_task(places.acquire())
-        either: set[asyncio.Future[Any]] = {got, track.done}
+        either: set[asyncio.Future[Any]] = {got, progress.done}
         try:
             await asyncio.wait(either, return_when=asyncio.FIRST_COMPLETED)
-            if track.done.done():
-                track.done.result()
-            self._cpu.make_way(uid, track.ticket)
+            if progress.done.done():
+                progress.done.result()
+            self._cpu.make_way(uid, progress.ticket)
             yield
         finally:
-            self._cpu.moved(track.ticket)
+            self._cpu.moved(progress.ticket)
             if not got.cancel():
                 places.release()

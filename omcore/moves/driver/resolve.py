@@ -37,24 +37,25 @@ class Resolver:
     async def cancel(self, job: JobId) -> str:
         """Roll back a job's open move and return a message.  Raises `UsageError`, or `Refused` if too late."""
         home = self._jobs.home_of(job)
-        track = self._migrator.running(job)
+        progress = self._migrator.running(job)
         name = home.meta.name
-        if track is None:
+        if progress is None:
             raise UsageError(f"{name} is not moving.", "See: omview jobs")
-        dest = self._context.cluster.name(track.dest)
-        if not home.cancel_move(track):
+        dest = self._context.cluster.name(progress.dest)
+        if not home.cancel_move(progress):
             raise Refused(
                 f"Too late: {name} has been handed to {dest}, or is on its way back.",
-                f"When it runs there, move it back: omview migrate {name} {self._context.cluster.name(track.source)}",
+                f"When it runs there, move it back: "
+                f"omview migrate {name} {self._context.cluster.name(progress.source)}",
             )
         with contextlib.suppress(MigrationError, TimeoutError):
             async with asyncio.timeout(CONFIRM_S):
-                await asyncio.shield(track.done)
+                await asyncio.shield(progress.done)
             return f"{name} had already moved to {dest}."
-        where = self._context.cluster.name(home.owner)
+        where = self._context.cluster.name(home.runner)
         if home.end is not None:
             return f"{name} has ended meanwhile."
-        if track.running:
+        if progress.running:
             return f"The move of {name} is being rolled back; it resumes on {where} as soon as {where} answers."
         return f"{name} stays on {where}."
 
@@ -89,11 +90,11 @@ class Resolver:
             return f"The decision stands; it is carried out as soon as {holder} answers."
         if home.end is not None:
             return f"{name} is given up." if choice == "drop" else f"{name} could not be saved: {home.end.text}."
-        return f"{name} has resumed on {self._context.cluster.name(home.owner)}."
+        return f"{name} has resumed on {self._context.cluster.name(home.runner)}."
 
     async def _give_up(self, home: HomeJob) -> str:
         """Give up a job whose runner is silent.  If that node turns up, it ends its copy."""
-        where, errors = self._context.cluster.name(home.owner), home.disk_errors
+        where, errors = self._context.cluster.name(home.runner), home.disk_errors
         home.feed(inputs.Decision("drop"))
         await self._until(lambda: home.given_up or home.disk_errors != errors)
         if not home.given_up:
@@ -117,7 +118,7 @@ class Resolver:
         if node == self._context.me:
             raise UsageError(f"{word} is this node, and it is not off.")
         move = home.machine.book.move
-        if home.end is not None or node not in ({home.owner} if move is None else {move.source, move.dest}):
+        if home.end is not None or node not in ({home.runner} if move is None else {move.source, move.dest}):
             raise UsageError(f"{name} does not wait for {word}.", "See: omview jobs")
         if self._context.is_up(node):
             raise Refused(
@@ -132,7 +133,7 @@ class Resolver:
         if home.doubt is not None:
             return f"{name} is in doubt now: omview resolve {name} {' or '.join(home.doubt.choices)}"
         if home.settled:
-            return f"{name} has resumed on {self._context.cluster.name(home.owner)}."
+            return f"{name} has resumed on {self._context.cluster.name(home.runner)}."
         return f"{word} counts as rebooted; {TWICE}. The other node of the move is asked what it holds."
 
     async def _until(self, condition: Callable[[], bool]) -> None:

@@ -67,8 +67,8 @@ class ReverseConnections:
                 socket.send_fds(mount, [b"!"], [connection.fileno()])
 
     async def _called(self, name: bytes) -> socket.socket:
-        for job, held in self._jobs.held.items():
-            door, home = self._jobs.records.files(job).home, held.home()
-            if door is not None and door.door == name and home is not None:
+        for job, copy in self._jobs.copies.items():
+            endpoint, home = self._jobs.records.files(job).home, copy.home()
+            if endpoint is not None and endpoint.door == name and home is not None:
                 return await self._jobs.ways.to(home).called(job, name)
         raise Refused("No job here uses that endpoint.")

@@ -43,21 +43,21 @@ class ScratchHome:
 
     # -- where it ended
 
-    async def bring(self, held: LocalCopy, epoch: Epoch) -> None:
+    async def bring(self, copy: LocalCopy, epoch: Epoch) -> None:
         """Send an ended job's private scratch files home, or keep them on this node."""
-        await ScratchSender(self._jobs, held, epoch, self._name(held.id)).run()
+        await ScratchSender(self._jobs, copy, epoch, self._name(copy.id)).run()
 
     # -- home
 
     async def _answer(self, sender: NodeId, question: BringFiles) -> ParkDoor:
         """Take the files of a job from the node where it ended; raises `NotMovable` or `Refused`."""
         if question.into:
-            held = self._jobs.held.get(question.into)
-            if held is None or held.home() != sender or not valid_job_id(question.job):
+            copy = self._jobs.copies.get(question.into)
+            if copy is None or copy.home() != sender or not valid_job_id(question.job):
                 raise NotMovable("That job does not run here.")
             return await self._receive(question, question.source or sender, self._jobs.records.owner(question.into))
         home = self._jobs.homes.get(question.job)
-        if home is None or home.owner != sender:
+        if home is None or home.runner != sender:
             raise NotMovable("That job does not run there.")
         whole = self._jobs.homes.get(home.meta.part_of)
         if whole is None or whole.given_up:
@@ -68,7 +68,7 @@ class ScratchHome:
             return ParkDoor()
         else:  # sooner than the sender gives up, so that it learns which node is silent
             reply = await self._context.ask(
-                whole.owner, BringFiles(home.id, question.size, whole.id, sender), ParkDoor, ASK_S / 2
+                whole.runner, BringFiles(home.id, question.size, whole.id, sender), ParkDoor, ASK_S / 2
             )
         self.tell(home.id, _few(reply.told))
         return reply
@@ -121,8 +121,8 @@ class ScratchHome:
         """Put the files in their places: on this machine, or in the pod of the job `into`."""
         if not into:
             return await self._jobs.permissions.as_user(account).do(scratch.settle, str(directory))
-        if (held := self._jobs.held.get(into)) is not None:
-            await held.checkpointed()
+        if (copy := self._jobs.copies.get(into)) is not None:
+            await copy.checkpointed()
         if (pod := self._jobs.running_pod(into)) is None:
             raise Refused(MOVING)
         try:

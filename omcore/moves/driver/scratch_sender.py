@@ -38,10 +38,10 @@ MOVING = "its job is moving"
 class ScratchSender:
     """Sends one ended job's scratch files home."""
 
-    def __init__(self, jobs: Jobs, held: LocalCopy, epoch: Epoch, name: str) -> None:
+    def __init__(self, jobs: Jobs, copy: LocalCopy, epoch: Epoch, name: str) -> None:
         self._jobs, self._context = jobs, jobs.context
-        self._held, self._epoch, self._name = held, epoch, name
-        self._ending = held.ending
+        self._copy, self._epoch, self._name = copy, epoch, name
+        self._ending = copy.ending
         self._image: tuple[Path, int] | None = None  # its directory and its bytes
         self._sends = 0
         self._pause_s = AGAIN_S
@@ -50,7 +50,7 @@ class ScratchSender:
     async def run(self) -> None:
         """Return when the files are home or kept here, or when the job is no longer this node's."""
         self._say("has ended; its files in /tmp are on their way home")
-        while self._held.home() is not None and self._epoch in self._held.pods:
+        while self._copy.home() is not None and self._epoch in self._copy.pods:
             if await self._attempt():
                 break
             with contextlib.suppress(TimeoutError):
@@ -91,7 +91,7 @@ class ScratchSender:
                 await self._ending.hurry.wait()
             limit.reschedule(asyncio.get_running_loop().time() + grace_s)
 
-        if (home := self._held.home()) is None:
+        if (home := self._copy.home()) is None:
             return
         image = await self._pack()
         async with asyncio.timeout(None) as limit:
@@ -102,13 +102,13 @@ class ScratchSender:
                 watch.cancel()
         self._ending.note = self._ending.notice = ""
         if told and told[0].startswith(UNPLACED):
-            self._held.farewell = self._held.farewell or clean(told[0], 300)
+            self._copy.farewell = self._copy.farewell or clean(told[0], 300)
 
     async def _pack(self) -> tuple[Path, int]:
         """Have the pod write its image, once."""
         if self._image is None:
-            pod = self._held.pods[self._epoch]
-            images = await self._held.pod_options.images(self._epoch)
+            pod = self._copy.pods[self._epoch]
+            images = await self._copy.pod_options.images(self._epoch)
             try:
                 self._image = images, await pod.bring(images)
             except OmError:
@@ -117,17 +117,17 @@ class ScratchSender:
         return self._image
 
     def _drop_image(self) -> None:
-        if (gone := self._jobs.records.put_away_images(self._held.id, self._epoch)) is not None:
+        if (gone := self._jobs.records.put_away_images(self._copy.id, self._epoch)) is not None:
             self._jobs.image_cleanup.remove(gone)
 
     async def _send(self, home: NodeId, images: Path, size: int) -> tuple[str, ...]:
         """Send the scratch files, and return home's messages to the user."""
-        jobs, job = self._jobs, self._held.id
+        jobs, job = self._jobs, self._copy.id
         if home == self._context.me and job in jobs.homes and not jobs.homes[job].meta.part_of:  # `RunSpec.own_tmp`
             told = await jobs.permissions.as_user(jobs.records.owner(job)).do(scratch.settle, str(images))
             jobs.events.kept_both(job, told[:10])
             return told
-        while not (reply := await self._context.ask(home, BringFiles(self._held.id, size), ParkDoor, ASK_S)).done:
+        while not (reply := await self._context.ask(home, BringFiles(self._copy.id, size), ParkDoor, ASK_S)).done:
             if not reply.address:
                 continue
             self._sends += 1
@@ -150,16 +150,16 @@ class ScratchSender:
             if not kept:
                 return True
             why, outcome = self._why, f"its files in /tmp did not come home, and are kept on {here} in {kept}"
-        log.warning("files of an ended job stay job=%s outcome=%s", self._held.id[:8], outcome)
-        self._held.farewell = outcome  # everybody may read this one, so it names none of them
+        log.warning("files of an ended job stay job=%s outcome=%s", self._copy.id[:8], outcome)
+        self._copy.farewell = outcome  # everybody may read this one, so it names none of them
         self._say(outcome, f"{outcome} ({why})")
         return True
 
     async def _unpack(self, anywhere: bool) -> str:
-        owner = self._jobs.permissions.as_user(self._jobs.records.owner(self._held.id))
+        owner = self._jobs.permissions.as_user(self._jobs.records.owner(self._copy.id))
         if self._image is not None:
             order = scratch.Keeping(str(self._image[0]), anywhere)
-        elif (pod := self._held.pods.get(self._epoch)) is None:
+        elif (pod := self._copy.pods.get(self._epoch)) is None:
             return ""
         else:  # memory has no room for the image
             spool = await owner.do(scratch.spool, anywhere)
@@ -175,14 +175,14 @@ class ScratchSender:
         here = self._context.info.name
         note = f"has ended; its files in /tmp wait on {here}: {why}"
         if note != self._ending.note:
-            log.warning("files of an ended job wait job=%s error=%s", self._held.id[:8], why)
+            log.warning("files of an ended job wait job=%s error=%s", self._copy.id[:8], why)
             self._context.cluster.event("kept", self._name, note)  # home may be out of reach
             advice = advice or f"To keep them on {here} instead"
             self._say(note, f"{self._name} {note}. {advice}: omview kill -s KILL {self._name}")
 
     def _say(self, note: str, notice: str = "") -> None:
         self._ending.note, self._ending.notice = note, notice
-        self._held.streams.say_owner()
+        self._copy.streams.say_runner()
 
 
 def _reason(error: OmError | OSError) -> str:

@@ -56,17 +56,17 @@ class StoppedCopies:
 
     async def here(self) -> tuple[StoppedCopy, ...]:
         """Return the stopped copies on this node."""
-        held = [one for one in self._jobs.held.values() if one.machine.state in AS_SOURCE + AS_DEST or parked(one)]
-        return tuple([await self._copy(one) for one in held[:MOST_TOLD]])
+        copies = [one for one in self._jobs.copies.values() if one.machine.state in AS_SOURCE + AS_DEST or parked(one)]
+        return tuple([await self._copy(one) for one in copies[:MOST_TOLD]])
 
-    async def _copy(self, held: LocalCopy) -> StoppedCopy:
-        record = held.machine.held
+    async def _copy(self, copy: LocalCopy) -> StoppedCopy:
+        record = copy.machine.held
         epoch = record.pod if record.state in AS_DEST else record.move or record.epoch
-        size, written = await asyncio.to_thread(weigh, self._jobs.records.images(held.id, epoch))
-        figures = tree_figures(held.pod.root_pid) if held.pod is not None and held.pod.root_pid else None
+        size, written = await asyncio.to_thread(weigh, self._jobs.records.images(copy.id, epoch))
+        figures = tree_figures(copy.pod.root_pid) if copy.pod is not None and copy.pod.root_pid else None
         return StoppedCopy(
-            job=held.id,
-            state=PARKED if parked(held) else record.state.value,
+            job=copy.id,
+            state=PARKED if parked(copy) else record.state.value,
             home=record.authority,
             peer=record.peer or NodeId(""),
             epoch=record.move or record.epoch,
@@ -95,17 +95,17 @@ class StoppedCopies:
 
         Raises `UsageError` if there is no such copy or the choice does not apply to it.
         """
-        held = self._jobs.held.get(job)
-        record = held.record if held else None
-        if held is None or record is None or not (record.state in AS_SOURCE + AS_DEST or parked(held)):
+        copy = self._jobs.copies.get(job)
+        record = copy.record if copy else None
+        if copy is None or record is None or not (record.state in AS_SOURCE + AS_DEST or parked(copy)):
             raise UsageError("This node holds no stopped copy of that job.", "See: omview ps --stopped")
         match Carry(word) if word in tuple(Carry) else None:
             case Carry.VOID if record.state in AS_DEST:
-                return self._void(held, record)
+                return self._void(copy, record)
             case Carry.VOIDED if record.state is CopyState.SEALED:
-                return self._voided(held, record, said)
+                return self._voided(copy, record, said)
             case Carry.DROP if record.state is not CopyState.FROZEN:
-                held.feed(Carried(Carry.DROP))
+                copy.feed(Carried(Carry.DROP))
                 return "The stopped copy on this node is deleted."
             case Carry.VOID:
                 raise UsageError(
@@ -116,24 +116,24 @@ class StoppedCopies:
             case _:
                 raise UsageError(f"{word} is not a valid choice for a stopped copy.", "void, voided or drop")
 
-    def _void(self, held: LocalCopy, record: Record) -> str:
-        held.feed(Carried(Carry.VOID))
+    def _void(self, copy: LocalCopy, record: Record) -> str:
+        copy.feed(Carried(Carry.VOID))
         source = self._context.cluster.name(record.peer) if record.peer else "the source"
-        text = f"omview resolve {held.id[:8]} voided {confirmation_code(record)}"
+        text = f"omview resolve {copy.id[:8]} voided {confirmation_code(record)}"
         return f"The copy on this node will never run. Now on {source}: {text}"
 
-    def _voided(self, held: LocalCopy, record: Record, said: str) -> str:
+    def _voided(self, copy: LocalCopy, record: Record, said: str) -> str:
         if said and said.strip().lower() != confirmation_code(record):
             raise UsageError(
                 "That code does not match this move.", "Get it on the destination: omview resolve JOB void"
             )
-        held.feed(Carried(Carry.VOIDED, record.session if said else None))
+        copy.feed(Carried(Carry.VOIDED, record.session if said else None))
         return "The job has resumed on this node, from the freeze."
 
 
-def parked(held: LocalCopy) -> bool:
+def parked(copy: LocalCopy) -> bool:
     """Return True if images are all that is left of the job, and could not be restored so far."""
-    return bool(held.machine.parked) and held.machine.state is CopyState.RUNNING
+    return bool(copy.machine.parked) and copy.machine.state is CopyState.RUNNING
 
 
 def weigh(images: Path) -> tuple[int, float]:

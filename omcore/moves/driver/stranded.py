@@ -39,7 +39,7 @@ class StrandedJobs:
     def heard(self, home: HomeJob, sender: NodeId, message: Stranded) -> None:
         """Begin to move the job, unless that has just failed."""
         history = history_of(message.history)
-        if history is None or not history.waits_at or sender != home.owner or home.end is not None:
+        if history is None or not history.waits_at or sender != home.runner or home.end is not None:
             return
         wait = self._waits.setdefault(home.id, Wait())
         wait.heard = self._context.now()
@@ -56,14 +56,14 @@ class StrandedJobs:
                     home.note = ""
 
     async def _rescue(self, home: HomeJob, history: History, wait: Wait) -> None:
-        name, source = self._context.cluster.name, home.owner
+        name, source = self._context.cluster.name, home.runner
         lacks, obstacles = f"an instruction that {name(source)} lacks", []
         try:
             for node in self._able(history, wait)[:_TRIED]:
                 try:
                     result = await self._migrator.migrate(requests.Migrate(home.id, node, lazy=False), BY_PROCESSOR)
                 except OmError as error:
-                    if home.owner != source or home.end is not None:
+                    if home.runner != source or home.end is not None:
                         return
                     obstacles.append(f"{error.text} {error.hint}".strip())
                     wait.failed = [*(one for one in wait.failed if one != node), node]

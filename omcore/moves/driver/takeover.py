@@ -44,8 +44,8 @@ class Takeovers:
 
     def orphans(self) -> tuple[JobView, ...]:
         """Return the guests here whose home is not responding."""
-        found = [(held, held.record) for held in self._jobs.held.values() if held.record is not None]
-        return tuple(self._view(held, record) for held, record in found if self._is_orphan(record))
+        found = [(copy, copy.record) for copy in self._jobs.copies.values() if copy.record is not None]
+        return tuple(self._view(copy, record) for copy, record in found if self._is_orphan(record))
 
     def _is_orphan(self, record: Record) -> bool:
         return may_take(record, self._context.me) and self._silent(record.authority)
@@ -58,12 +58,12 @@ class Takeovers:
         number = self._context.cluster.number(node)
         return next((state for n, state, _, _ in self._context.gossip.view(self._context.now()) if n == number), None)
 
-    def _view(self, held: LocalCopy, record: Record) -> JobView:
-        about, cluster = self._jobs.records.about(held.id), self._context.cluster
+    def _view(self, copy: LocalCopy, record: Record) -> JobView:
+        about, cluster = self._jobs.records.about(copy.id), self._context.cluster
         home, me = cluster.name(record.authority), self._context.info.name
         ended = record.state is CopyState.ENDED
         text = f"its home {home} is not responding; it {'has ended' if ended else 'is running'} on {me}"
-        if held.ending.waits:
+        if copy.ending.waits:
             text = f"its home {home} is not responding; it has ended on {me}, where its files in /tmp wait"
         meaning = f"{me} becomes its home permanently: what it prints from now on is kept there, its terminal is there"
         doubt = DoubtView(
@@ -76,14 +76,14 @@ class Takeovers:
             runs=True,
         )
         return JobView(
-            id=held.id,
-            name=about.name or held.id[:8],
+            id=copy.id,
+            name=about.name or copy.id[:8],
             command=about.command,
             user=about.user,
             home=cluster.number(record.authority),
             node=self._context.info.number,
             pid=0,
-            state=JobState.STOPPED if held.stopped else JobState.RUNNING,
+            state=JobState.STOPPED if copy.stopped else JobState.RUNNING,
             locked=about.locked,
             moves=about.moves,
             age_s=about.age_s + max(0.0, time.time() - about.noted if about.noted else 0.0),
@@ -95,17 +95,17 @@ class Takeovers:
 
     def holds(self, job: JobId) -> bool:
         """Return whether the job runs here, or ended here and nobody was told."""
-        held = self._jobs.held.get(job)
-        return held is not None and held.record is not None and held.record.state in MAY
+        copy = self._jobs.copies.get(job)
+        return copy is not None and copy.record is not None and copy.record.state in MAY
 
     # -- the user's decisions
 
     async def take_over(self, job: JobId, anyway: bool) -> str:
         """Make this node the home of a guest; return a message.  Raises `UsageError` or `Refused`."""
-        held = self._jobs.held.get(job)
-        record = held.record if held else None
+        copy = self._jobs.copies.get(job)
+        record = copy.record if copy else None
         me = self._context.info.name
-        if held is None or record is None:
+        if copy is None or record is None:
             raise UsageError(f"{me} does not run that job.", "Its home can be taken over by the node that runs it.")
         name, home = self._jobs.records.about(job).name or job[:8], self._context.cluster.name(record.authority)
         if record.authority == self._context.me:
@@ -120,7 +120,7 @@ class Takeovers:
             text = f"{home} is responding, and is still the home of {name}."
             raise Refused(text, "Taking over is for a home that is permanently gone.")
         answer = self._asked.setdefault(job, asyncio.get_running_loop().create_future())
-        held.feed(TakeOver())
+        copy.feed(TakeOver())
         try:
             async with asyncio.timeout(ANSWER_S):
                 await asyncio.shield(answer)
@@ -137,50 +137,50 @@ class Takeovers:
         return journal if journal is not None and journal.generation > record.generation else None
 
     @patiently()
-    def claim(self, held: LocalCopy, journal: Journal) -> None:
+    def claim(self, copy: LocalCopy, journal: Journal) -> None:
         """Write the takeover journal (J5) and the job's metadata to disk."""
-        old = self._jobs.homes.pop(held.id, None)
+        old = self._jobs.homes.pop(copy.id, None)
         if old is not None:  # this node was its home once: two must not write one file
             old.close()
-        self._context.spawn(self._claim(held, journal, self._meta(held)))
+        self._context.spawn(self._claim(copy, journal, self._meta(copy)))
 
-    async def _claim(self, held: LocalCopy, journal: Journal, meta: Meta) -> None:
+    async def _claim(self, copy: LocalCopy, journal: Journal, meta: Meta) -> None:
         written = False
         try:
             await asyncio.to_thread(self._jobs.homes_store.save, meta, True)
-            file = await asyncio.to_thread(JournalFile, self._jobs.homes_store.directory(held.id) / JOURNAL)
+            file = await asyncio.to_thread(JournalFile, self._jobs.homes_store.directory(copy.id) / JOURNAL)
             with contextlib.closing(file):
                 written = True
                 faults.point("home.takeover.before_sync")
                 await asyncio.to_thread(_write, file, journal)
                 faults.point("home.takeover.after_sync")
         except OSError as error:
-            known = await asyncio.to_thread(self._jobs.homes_store.journal, held.id)
+            known = await asyncio.to_thread(self._jobs.homes_store.journal, copy.id)
             nothing = not written and (known is None or known.generation < journal.generation)
-            held.feed(HomeClaimed(False, error.strerror or str(error), nothing))
+            copy.feed(HomeClaimed(False, error.strerror or str(error), nothing))
         else:
-            held.feed(HomeClaimed(True))
+            copy.feed(HomeClaimed(True))
 
-    def _meta(self, held: LocalCopy) -> Meta:
-        about = self._jobs.records.about(held.id)
-        known = self._jobs.homes_store.meta(held.id)
+    def _meta(self, copy: LocalCopy) -> Meta:
+        about = self._jobs.records.about(copy.id)
+        known = self._jobs.homes_store.meta(copy.id)
         if known is not None:
-            return replace(known, ended=0.0, began=held.streams.acked, moves=max(known.moves, about.moves))
-        meta = meta_of(held.id, about, self._jobs.records.ties(held.id), self._settings)
-        if account := self._jobs.records.owner(held.id):
+            return replace(known, ended=0.0, began=copy.streams.acked, moves=max(known.moves, about.moves))
+        meta = meta_of(copy.id, about, self._jobs.records.network(copy.id), self._settings)
+        if account := self._jobs.records.owner(copy.id):
             meta = replace(meta, uid=account.uid, gid=account.gid)
-        return replace(meta, began=held.streams.acked)
+        return replace(meta, began=copy.streams.acked)
 
     @patiently()
-    def failed(self, held: LocalCopy, action: ClaimFailed) -> None:
+    def failed(self, copy: LocalCopy, action: ClaimFailed) -> None:
         """Report a takeover that could not be written to disk."""
-        name = self._jobs.records.about(held.id).name or held.id[:8]
+        name = self._jobs.records.about(copy.id).name or copy.id[:8]
         again = "; it is tried again" if action.again else ""
         self._context.cluster.event("error", name, f"could not be taken over: {action.error}{again}")
         if not action.again:
-            self._reopen(held.id)
+            self._reopen(copy.id)
         error = PodError(f"{self._context.info.name} could not record the takeover: {action.error}.")
-        if (asked := self._asked.pop(held.id, None)) is not None and not asked.done():
+        if (asked := self._asked.pop(copy.id, None)) is not None and not asked.done():
             asked.set_exception(error)
             asked.exception()  # mark as retrieved: the caller may be gone
 
@@ -193,25 +193,25 @@ class Takeovers:
             self._jobs.homes[job] = HomeJob(self._jobs, meta, journal, new=False)
 
     @patiently()
-    def become(self, held: LocalCopy, journal: Journal) -> None:
+    def become(self, copy: LocalCopy, journal: Journal) -> None:
         """Start acting as the job's home after a takeover."""
-        meta = self._meta(held)
+        meta = self._meta(copy)
         try:
             self._jobs.homes_store.save(meta)
         except OSError as error:
-            log.warning("not written down job=%s error=%s", held.id[:8], error)
-        home = self._jobs.homes[held.id] = HomeJob(self._jobs, meta, journal, new=True)
+            log.warning("not written down job=%s error=%s", copy.id[:8], error)
+        home = self._jobs.homes[copy.id] = HomeJob(self._jobs, meta, journal, new=True)
         home.launching = False
-        held.rehome()
+        copy.rehome()
         before = self._context.cluster.name(journal.before[-1]) if journal.before else "?"
         self._context.cluster.event("home", meta.name, f"its home is {self._context.info.name} now; it was {before}")
-        self._context.audit.note("taken over", job=held.id, home=before, generation=journal.generation)
-        if (asked := self._asked.pop(held.id, None)) is not None and not asked.done():
+        self._context.audit.note("taken over", job=copy.id, home=before, generation=journal.generation)
+        if (asked := self._asked.pop(copy.id, None)) is not None and not asked.done():
             asked.set_result(None)
         self._context.changed()
 
 
-def meta_of(job: JobId, about: About, ties: NetworkOptions, settings: JobSettings) -> Meta:
+def meta_of(job: JobId, about: About, network: NetworkOptions, settings: JobSettings) -> Meta:
     """Return the metadata that a new home stores for a job of the engine's own user."""
     try:
         wishes = settings.wishes(about.wishes)
@@ -229,7 +229,7 @@ def meta_of(job: JobId, about: About, ties: NetworkOptions, settings: JobSetting
         locked=about.locked,
         wishes=wishes,
         moves=about.moves,
-        ties=replace(ties, home_ports=()),  # they were services of its old home
+        ties=replace(network, home_ports=()),  # they were services of its old home
         files=about.files,
         checkpoints=about.checkpoints,
         request=about.request,

@@ -64,11 +64,11 @@ def fit(parcel: Parcel) -> Fitting:
     return Fitting(needed.files, parcel.shelf.store().lacking(needed.files), checks)
 
 
-def tidy(shelf: StoreSpec) -> None:
+def tidy(spec: StoreSpec) -> None:
     """Prepare a file store for an engine's first use: make it private, and delete unfinished transfers."""
-    if os.path.isdir(shelf.directory):
-        os.chmod(shelf.directory, 0o700)
-        shelf.store().sweep()
+    if os.path.isdir(spec.directory):
+        os.chmod(spec.directory, 0o700)
+        spec.store().sweep()
 
 
 def await_files(coming: IncomingFiles) -> str:

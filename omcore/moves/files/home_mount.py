@@ -70,11 +70,11 @@ async def start_file_server(lease: Path, host: str, ports: Sequence[int], hide: 
     sftp = sftp_server()
     if not sftp:
         raise Refused("There is no sftp-server at home.", "Install openssh-sftp-server there.")
-    door, key = secrets.token_bytes(16), secrets.token_bytes(32)
+    server_id, key = secrets.token_bytes(16), secrets.token_bytes(32)
     await asyncio.to_thread(lease.touch, 0o600)
     task = {
-        "role": "serve", "listen": [host, 0], "ports": list(ports), "door": door.hex(), "key": key.hex(),
-        "lease": str(lease), "hide": hide, "wrapper": str(HIDDEN), "sftp": [sftp, "-e"], "hatch": _hatch(door),
+        "role": "serve", "listen": [host, 0], "ports": list(ports), "door": server_id.hex(), "key": key.hex(),
+        "lease": str(lease), "hide": hide, "wrapper": str(HIDDEN), "sftp": [sftp, "-e"], "hatch": _hatch(server_id),
     }  # fmt: skip
     process = await asyncio.create_subprocess_exec(
         *WORKER,
@@ -94,19 +94,19 @@ async def start_file_server(lease: Path, host: str, ports: Sequence[int], hide: 
     if "failed" in said:
         stop_file_server(lease)
         raise Refused(f"Home's files cannot be served: {said['failed']}.")
-    return HomeDoor(host, int(said["port"]), door, key)
+    return HomeDoor(host, int(said["port"]), server_id, key)
 
 
-def pass_to_file_server(door: bytes, connection: socket.socket) -> None:
+def pass_to_file_server(server_id: bytes, connection: socket.socket) -> None:
     """Pass a connection to a home file server, which treats it like any client; raises OSError."""
     with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK) as hatch:
-        hatch.connect(_hatch(door))
+        hatch.connect(_hatch(server_id))
         socket.send_fds(hatch, [b"!"], [connection.fileno()])
 
 
-def _hatch(door: bytes) -> str:
+def _hatch(server_id: bytes) -> str:
     """Return the name of a file server's abstract socket, which disappears with the server and leaves no file."""
-    return f"\0omview-door-{door.hex()}"
+    return f"\0omview-door-{server_id.hex()}"
 
 
 def stop_file_server(lease: Path) -> None:
@@ -114,7 +114,7 @@ def stop_file_server(lease: Path) -> None:
     lease.unlink(missing_ok=True)
 
 
-def root_of(door: HomeDoor, criu: Criu | None, engine: str, closed: bool) -> dict[str, object]:
+def root_of(endpoint: HomeDoor, criu: Criu | None, engine: str, closed: bool) -> dict[str, object]:
     """Return the parameters with which the shim mounts home's files as its root; raises `PodError`.
 
     `engine` is the path of `CALLS`.  The mount asks there first if the way to the home is known to be `closed`.
@@ -124,8 +124,8 @@ def root_of(door: HomeDoor, criu: Criu | None, engine: str, closed: bool) -> dic
     if sshfs is None or not prefix:
         raise PodError("home's files cannot be mounted here", "This needs sshfs and omview's own CRIU.")
     task = {
-        "role": "mount", "address": [door.host, door.port], "door": door.door.hex(), "key": door.key.hex(),
-        "fd": _WORKER_FD, "engine": engine, "closed": closed,
+        "role": "mount", "address": [endpoint.host, endpoint.port], "door": endpoint.door.hex(),
+        "key": endpoint.key.hex(), "fd": _WORKER_FD, "engine": engine, "closed": closed,
     }  # fmt: skip
     return {
         "worker": list(WORKER),

@@ -99,7 +99,7 @@ class CallLines:
         try:
             async with asyncio.timeout(ASK_S):
                 part = JobId((await read_exactly(deputy, _JOB_ID)).decode("ascii", "replace"))
-            home = self._jobs.held[job].home() if job in self._jobs.held else None
+            home = self._jobs.copies[job].home() if job in self._jobs.copies else None
             if home is not None and valid_job_id(part):
                 question = JoinCalls(job, part, secrets.token_bytes(_TOKEN + _KEY))
                 node, far = await self._reach(home, question)
@@ -132,19 +132,19 @@ class CallLines:
         if question.caller is not None:
             return await self._admit(sender, question.caller, question)
         whole, part = self._jobs.home_of(question.job), self._jobs.part_known_as(question.job, question.part)
-        if whole.owner != sender or part is None:
+        if whole.runner != sender or part is None:
             raise Refused("That job does not run there.")
-        if part.given_up or self._context.is_lost(part.owner):
+        if part.given_up or self._context.is_lost(part.runner):
             raise Refused("That worker cannot be reached.")
         return await self._context.ask(
-            part.owner, replace(question, part=part.id, caller=sender), CallsJoined, 2 * ASK_S
+            part.runner, replace(question, part=part.id, caller=sender), CallsJoined, 2 * ASK_S
         )
 
     # -- the worker's runner
 
     def _calling(self, worker: JobId) -> Pod | None:
         """Return a worker's running pod, even during a move, since it makes calls until it is frozen."""
-        pod = self._jobs.held[worker].pod if worker in self._jobs.held else None
+        pod = self._jobs.copies[worker].pod if worker in self._jobs.copies else None
         return pod if pod is not None and pod.phase == "running" else None
 
     async def connected(self, worker: JobId) -> bool:
@@ -157,7 +157,7 @@ class CallLines:
         return True
 
     async def _admit(self, home: NodeId, caller: NodeId, question: JoinCalls) -> CallsJoined:
-        if self._calling(question.part) is None or self._jobs.held[question.part].home() != home:
+        if self._calling(question.part) is None or self._jobs.copies[question.part].home() != home:
             raise Refused("That worker is moving, or has ended.")
         try:
             if question.address:

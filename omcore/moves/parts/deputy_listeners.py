@@ -18,7 +18,7 @@ from omcore.jobs.registry import Jobs
 from omcore.moves.parts.call_lines import CallLines
 from omcore.moves.parts.tunnel import Tunnels
 from omcore.pods.control.pod import Pod
-from omcore.pods.shim.scratch.files import CALLS, DOOR
+from omcore.pods.shim.scratch.files import CALLS, DEPUTIES_SOCKET
 from omcore.types import Account, JobId
 
 log = logging.getLogger(__name__)
@@ -44,7 +44,7 @@ class DeputyListeners:
         account = self._jobs.records.owner(job)
         if pod.knows_workers:
             self.calls.listen(job, _listen(pod.root_pid, account, CALLS))
-        listener = _listen(pod.root_pid, account, DOOR)
+        listener = _listen(pod.root_pid, account, DEPUTIES_SOCKET)
         self._listeners[job] = pod, listener
         self._await_caller(job, listener, account.uid if account else None)
 
@@ -65,7 +65,7 @@ class DeputyListeners:
             # Before its dump, `PartRunner.clear` still needs their calls, and then closes the listener itself.
             if job not in self._listeners or not self.borrowers(job):
                 self.shut(job)
-        elif pod.has_deputies and not self._jobs.held[job].is_being_saved:
+        elif pod.has_deputies and not self._jobs.copies[job].is_being_saved:
             try:
                 self.open(job, pod)
             except OSError as error:  # it has just ended; else the next tick tries again
@@ -73,13 +73,13 @@ class DeputyListeners:
 
     def borrowers(self, job: JobId) -> dict[JobId, Pod]:
         """Return the workers here that have mounted this job's /tmp."""
-        pods = {worker: self._jobs.running_pod(worker) for worker in self._jobs.held}
+        pods = {worker: self._jobs.running_pod(worker) for worker in self._jobs.copies}
         return {one: pod for one, pod in pods.items() if pod and pod.lender == job and self.same_owner(job, one)}
 
     def same_owner(self, *jobs: JobId) -> bool:
         """Return whether these jobs here have one home and one user."""
-        held, owner = self._jobs.held, self._jobs.records.owner
-        return len({(job in held and held[job].home(), (its := owner(job)) and its.uid) for job in jobs}) == 1
+        copy, owner = self._jobs.copies, self._jobs.records.owner
+        return len({(job in copy and copy[job].home(), (its := owner(job)) and its.uid) for job in jobs}) == 1
 
     def _accept(self, job: JobId, listener: socket.socket, user: int | None) -> None:
         loop = asyncio.get_running_loop()
@@ -93,7 +93,7 @@ class DeputyListeners:
         except OSError:
             self.shut(job)  # out of descriptors: the next tick opens it again
             return
-        home = self._jobs.held[job].home() if job in self._jobs.held else None
+        home = self._jobs.copies[job].home() if job in self._jobs.copies else None
         if home is None or len(ends) >= MOST_PARTS:
             sock.close()
         else:
@@ -107,7 +107,7 @@ class DeputyListeners:
 
     def tick(self, now: float) -> None:
         """Open or close listeners to match the running jobs, and check connections; called once a second."""
-        wanted = (job for job, held in self._jobs.held.items() for pod in held.pods.values() if pod.has_deputies)
+        wanted = (job for job, copy in self._jobs.copies.items() for pod in copy.pods.values() if pod.has_deputies)
         for job in {*self._listeners, *wanted}:
             self.follow(job)
         self.tunnels.tick(now)

@@ -45,7 +45,7 @@ class DeputyWatch:
         for part in parts:
             silent.setdefault(self._jobs.ancestry(part)[-1].id, []).append(part)
         for job in silent.keys() | self._waiting:
-            nodes = sorted({self._context.cluster.name(part.owner) for part in silent.get(job, ())})
+            nodes = sorted({self._context.cluster.name(part.runner) for part in silent.get(job, ())})
             text = f"it waits for {', '.join(nodes[:3])}" if nodes else ""
             if (whole := self._jobs.homes.get(job)) is not None and whole.waits_for != text:
                 whole.waits_for = text
@@ -71,10 +71,10 @@ class DeputyWatch:
         states = ""
         if not self._jobs.is_stored(job) or (whole is not None and whole.given_up):
             states = "X" * len(parts)
-        elif whole is not None and parts and not self._context.is_lost(whole.owner):
+        elif whole is not None and parts and not self._context.is_lost(whole.runner):
             question = AskDeputies(job, tuple((part.id, part.meta.deputy) for part in parts))
             with contextlib.suppress(OmError):
-                states = (await self._context.ask(whole.owner, question, DeputyStates, ASK_S)).states
+                states = (await self._context.ask(whole.runner, question, DeputyStates, ASK_S)).states
         for part, state in zip(parts, states, strict=False):
             if part.terminal.awaited:
                 self._follow(part, state)

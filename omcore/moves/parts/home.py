@@ -41,10 +41,10 @@ class Parts:
     async def gather(self, request: Migrate, by: str) -> MoveResult:
         """Bring a job and all its parts home.  If one stays away, its error is raised when the others are here."""
         job, began, here = request.job, self._context.now(), self._context.info.name
-        away = [one for one in self._jobs.family(job) if one.owner != self._context.me]
+        away = [one for one in self._jobs.family(job) if one.runner != self._context.me]
         if not away:
             raise Refused(f"{self._jobs.home_of(job).meta.name} and its parts already run on {here}.")
-        source = self._context.cluster.name(away[0].owner)
+        source = self._context.cluster.name(away[0].runner)
         moves = (self._migrator.migrate(replace(request, job=one.id), by) for one in away)
         results = await asyncio.gather(*moves, return_exceptions=True)
         for one, result in zip(away, results, strict=True):
@@ -64,7 +64,7 @@ class Parts:
         if whole.end is not None:
             raise NotMovable(f"{name} has ended.")
         if whole.streams.older_runner:
-            there = self._context.cluster.name(whole.owner)
+            there = self._context.cluster.name(whole.runner)
             raise Refused(f"{name} runs on {there}, whose omview is too old for parts.", f"omview migrate {name} home")
         return whole
 
@@ -98,10 +98,10 @@ class Parts:
         """Return what would happen if a process left its job; touches nothing."""
         whole = self._whole(job, pid)
         question = ExaminePart(job, pid, workers=True, live_tmp=self._live_everywhere(whole))
-        told = await self._context.ask(whole.owner, question, PartExamined, ASK_S)
+        told = await self._context.ask(whole.runner, question, PartExamined, ASK_S)
         targets = await self._migrator.forecast_process(told.examined, whole)
         checks = (*filter(None, [self._obstacle(whole)]), *told.examined.checks)
-        number, name, files = self._context.cluster.number(whole.owner), clean(told.name, 64), whole.meta.files
+        number, name, files = self._context.cluster.number(whole.runner), clean(told.name, 64), whole.meta.files
         return MovePlan(
             JobId(""), number, told.examined.rss_bytes, targets, checks, name, told.pid, files=files, part_of=job
         )
@@ -118,8 +118,8 @@ class Parts:
     async def _try(self, request: MovePart, by: str, name: JobId) -> MoveResult:
         job, pid, to = request.job, request.pid, request.to
         whole = self._whole(job, pid)
-        if (self._context.me if to == "home" else self._context.cluster.find(to)) == whole.owner:
-            raise Refused(f"Process {pid} already runs on {self._context.cluster.name(whole.owner)}.")
+        if (self._context.me if to == "home" else self._context.cluster.find(to)) == whole.runner:
+            raise Refused(f"Process {pid} already runs on {self._context.cluster.name(whole.runner)}.")
         if (obstacle := self._obstacle(whole)) is not None:
             raise Refused(f"{obstacle.text}.", obstacle.hint)
         if by != "you" and whole.meta.wishes.together:
@@ -141,7 +141,7 @@ class Parts:
         meta = replace(meta, ties=replace(of.ties, lazy=False), files=files or of.files, wishes=of.wishes)
         try:
             self._jobs.homes_store.save(meta)
-            part = self._jobs.new_home(meta, whole.owner, token)
+            part = self._jobs.new_home(meta, whole.runner, token)
         except OSError as error:
             self._jobs.homes_store.forget(job)
             raise _not_written(error) from error
@@ -150,7 +150,7 @@ class Parts:
 
     async def _begin(self, whole: HomeJob, part: HomeJob, order: BeginPart) -> None:
         try:
-            begun = await self._context.ask(part.owner, order, PartBegun, ASK_S)
+            begun = await self._context.ask(part.runner, order, PartBegun, ASK_S)
         except OmError as error:
             if not isinstance(error, PeerUnreachable):  # else the runner may hold it, and will tell
                 self._jobs.forget_home(part)

@@ -52,42 +52,48 @@ class Origin(msgspec.Struct, frozen=True):
 class Leaver:
     """A process that is leaving its job; `jobs/runner/source.py` has it saved and replaced during its move."""
 
-    def __init__(self, jobs: Jobs, order: BeginPart, question: Look, stood: Inspection, line: Departure) -> None:
+    def __init__(self, jobs: Jobs, order: BeginPart, question: Look, inspection: Inspection, line: Departure) -> None:
         self._jobs = jobs
         self._job = order.part
         self._allow_unknown = order.allow_unknown
         self._new_home = order.workers  # an older one drops a signal that is for one process
         self._question = question
-        self._stood = stood
+        self._inspection = inspection
         self._line = line
         self._one = asyncio.Lock()  # it is replaced or let go, never both
         self.whole = order.job
-        self.pid = stood.standing.pid
+        self.pid = inspection.standing.pid
         self.began = jobs.context.now()
-        self.worker = stood.standing.worker
+        self.worker = inspection.standing.worker
         self.gone = False
         self.over = False
 
     def seen(self) -> Seen:
         """Return the preflight result for the process; raises NotMovable if it is no longer leaving."""
-        if self.over or self._stood.seen is None:
+        if self.over or self._inspection.seen is None:
             raise NotMovable("It stays in its job.")
-        return self._stood.seen
+        return self._inspection.seen
 
     def write_down(self) -> None:
         """Store the part's origin for recovery after an engine restart; raises OSError."""
-        origin = Origin(self.pid, self._stood.standing.start, self.gone)
+        origin = Origin(self.pid, self._inspection.standing.start, self.gone)
         replace_file(self._jobs.records.root / self._job / ORIGIN, pack(origin), sync=False)
 
     async def save(self, images: Path, timeout: float, scratch: Scratch | None) -> DumpReport:
         """Stop the process and write its images; on OmError it keeps running."""
-        criu, records, standing = self._jobs.criu, self._jobs.records, self._stood.standing
+        criu, records, surroundings = self._jobs.criu, self._jobs.records, self._inspection.standing
         if criu is None:
             raise CheckpointFailed("There is no CRIU here.", "omview doctor --fix")
         if scratch is not None:  # should it be restored here after all, then with the files that it took along
             records.write_files(self._job, replace(records.files(self._job), apart=scratch.elsewhere))
-        key = standing.ends[standing.tty_fds[0]].key if standing.tty_fds else ""
-        streams = Streams(standing.tty_fds, key, tuple(image.names(standing)), shares_input(standing), standing.relayed)
+        key = surroundings.ends[surroundings.tty_fds[0]].key if surroundings.tty_fds else ""
+        streams = Streams(
+            surroundings.tty_fds,
+            key,
+            tuple(image.names(surroundings)),
+            shares_input(surroundings),
+            surroundings.relayed,
+        )
         async with self._one:
             self.seen()
             done = await self._line.save(criu, images, streams, scratch, self._jobs.first_number(), timeout)
@@ -98,20 +104,22 @@ class Leaver:
     async def _look_again(self) -> None:
         """Raise CheckpointFailed if the process's ties to its job changed between the preflight and the stop."""
         owner = self._jobs.permissions.as_user(self._jobs.records.owner(self._job))
-        stood = await owner.do(stand, self._question)
-        if check := first_obstacle((check for check in stood.checks if check.code != STOPPED), self._allow_unknown):
+        inspection = await owner.do(stand, self._question)
+        if check := first_obstacle(
+            (check for check in inspection.checks if check.code != STOPPED), self._allow_unknown
+        ):
             raise CheckpointFailed(check.text, check.hint)
-        before, now = self._stood.standing, stood.standing
+        before, now = self._inspection.standing, inspection.standing
         if _ties(now) != _ties(before):
             raise CheckpointFailed("it has just changed what it is connected to", IN_A_MOMENT)
 
     async def replace(self) -> None:
         """Replace the process with its deputy; on OmError the process is unchanged."""
         await self._look_again()
-        standing = self._stood.standing
-        digits = "".join(map(str, standing.tty_fds)), "".join(map(str, standing.pipe_fds))
-        witness = "+witness" if self._new_home and standing.has_children else ""
-        words = [self._job, *digits, ("shared" if shares_input(standing) else "own") + witness]
+        surroundings = self._inspection.standing
+        digits = "".join(map(str, surroundings.tty_fds)), "".join(map(str, surroundings.pipe_fds))
+        witness = "+witness" if self._new_home and surroundings.has_children else ""
+        words = [self._job, *digits, ("shared" if shares_input(surroundings) else "own") + witness]
         program = Path(__file__).with_name(f"deputy-{os.uname().machine}").read_bytes()
         async with self._one:
             self.seen()
@@ -120,7 +128,7 @@ class Leaver:
                 await self._line.replace(program, words)
             except (CheckpointFailed, PodError):
                 await self._line.close()  # rules out a late execve(), so the kernel's answer is final
-                self.over = not await asyncio.to_thread(is_deputy_in_place, self.pid, standing.start, self._job)
+                self.over = not await asyncio.to_thread(is_deputy_in_place, self.pid, surroundings.start, self._job)
                 if self.over:
                     raise
             self.gone = self.over = True
@@ -135,9 +143,9 @@ class Leaver:
             self.over = True
 
 
-def _ties(standing: Surroundings) -> tuple[object, ...]:
-    as_worker = standing.worker, standing.for_files, standing.relayed, bool(standing.regions)
-    return standing.start, standing.ends, as_worker, shares_input(standing)
+def _ties(surroundings: Surroundings) -> tuple[object, ...]:
+    as_worker = surroundings.worker, surroundings.for_files, surroundings.relayed, bool(surroundings.regions)
+    return surroundings.start, surroundings.ends, as_worker, shares_input(surroundings)
 
 
 def recovered(records: RecordStore, record: Record) -> Record:

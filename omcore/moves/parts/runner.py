@@ -57,7 +57,7 @@ class PartRunner:
         self._context = jobs.context
         self._leavers: dict[JobId, Leaver] = {}
         self._turns: WeakValueDictionary[JobId, asyncio.Lock] = WeakValueDictionary()
-        self.doors = DeputyListeners(jobs)
+        self.listeners = DeputyListeners(jobs)
 
     def handlers(self) -> Handlers:
         return Handlers(
@@ -65,7 +65,7 @@ class PartRunner:
                 ExaminePart: self._examine,
                 BeginPart: self._begin,
                 AskDeputies: self._deputies,
-                JoinCalls: self.doors.calls.answer,
+                JoinCalls: self.listeners.calls.answer,
             }
         )
 
@@ -82,30 +82,30 @@ class PartRunner:
         question = replace(
             await self._question(job, pid, workers), unasked=unasked, live_tmp="childless" if live else ""
         )
-        stood = await self._jobs.permissions.as_user(account).do(stand, question)
-        if any(check.code == STOPPED for check in stood.checks):
+        inspection = await self._jobs.permissions.as_user(account).do(stand, question)
+        if any(check.code == STOPPED for check in inspection.checks):
             async with self._turn(job):  # the first worker that leaves holds all of its pool for a moment
-                stood = await self._jobs.permissions.as_user(account).do(stand, question)
-        if stood.seen is None:
+                inspection = await self._jobs.permissions.as_user(account).do(stand, question)
+        if inspection.seen is None:
             raise UsageError(f"Process {pid} has ended.")
-        checks = [*stood.checks, *self._preflight.answered(stood.seen).checks]
-        if stood.standing.users != (account.uid if account else os.getuid(),):
+        checks = [*inspection.checks, *self._preflight.answered(inspection.seen).checks]
+        if inspection.standing.users != (account.uid if account else os.getuid(),):
             checks.append(Check.refusal("user", "it runs as another user than its job", "Move all of the job."))
         if self._jobs.records.files(job).home:
             text = "its job works on home's files from another node"
             checks.append(Check.refusal("home_files", text, "Bring the job home first: omview migrate JOB home"))
         if (history := history_of(question.history)) and history.lacking(history.last):
             checks.append(Check.refusal("traced_job", *TRACED_JOB))
-        if stood.seen.needs.worker and not stood.standing.worker:
+        if inspection.seen.needs.worker and not inspection.standing.worker:
             text = "it belongs to a worker, or to a part that sees its job's /tmp live"
             hint = "Move all of that part. One that is started with OMVIEW_TMP=copy can have parts of its own."
             checks.append(Check.refusal("worker_holds", text, hint))
-        if stood.standing.worker and not fuse.may_mount():  # a move that is rolled back may restore it here
+        if inspection.standing.worker and not fuse.may_mount():  # a move that is rolled back may restore it here
             text = f"its calls must be forwarded to its job, which needs /dev/fuse on {self._context.info.name}"
             checks.append(Check.refusal("fuse_missing", text, NO_FUSE))
-        if stood.standing.worker and history and history.hidden(history.last):
+        if inspection.standing.worker and history and history.hidden(history.last):
             checks.append(Check.refusal("traced_job", *TRACED_WORKER))
-        return replace(stood, checks=tuple(checks))
+        return replace(inspection, checks=tuple(checks))
 
     async def _question(self, job: JobId, pid: int, workers: bool) -> Look:
         pod = self._jobs.running_pod(job)
@@ -125,41 +125,47 @@ class PartRunner:
     def _pod(self, job: JobId, asker: NodeId) -> Pod:
         """Return the pod in which a job of that home runs; raises Refused."""
         pod = self._jobs.running_pod(job)
-        if pod is None or self._jobs.held[job].home() != asker:
+        if pod is None or self._jobs.copies[job].home() != asker:
             raise Refused("The job is moving, or has ended.", "Try again in a moment.")
         return pod
 
     async def _examine(self, sender: NodeId, question: ExaminePart) -> PartExamined:
         pid = await asyncio.to_thread(_find, self._pod(question.job, sender).root_pid, question.pid)
-        stood = await self.look(question.job, pid, question.workers, live=question.live_tmp)
-        seen = stood.seen
+        inspection = await self.look(question.job, pid, question.workers, live=question.live_tmp)
+        seen = inspection.seen
         assert seen is not None
         load = self._jobs.host.runnable_below(pid) / self._context.sample.cores
         apart = self._jobs.records.files(question.job).apart
-        examined = Examined(seen.movable, stood.checks, pack(seen.needs), seen.rss_bytes, load, seen.tasks, apart=apart)
-        return PartExamined(examined, stood.standing.name, pid)
+        examined = Examined(
+            seen.movable, inspection.checks, pack(seen.needs), seen.rss_bytes, load, seen.tasks, apart=apart
+        )
+        return PartExamined(examined, inspection.standing.name, pid)
 
     # -- leaving
 
     async def _begin(self, sender: NodeId, order: BeginPart) -> PartBegun:
         pid = await asyncio.to_thread(_find, self._pod(order.job, sender).root_pid, order.pid)
-        stood = await self.look(order.job, pid, order.workers, live=order.live_tmp)
-        standing, question = stood.standing, await self._question(order.job, pid, order.workers)
-        question = replace(question, live_tmp="any" if standing.for_files else "")  # children come and go
-        if (check := first_obstacle(stood.checks, order.allow_unknown)) is not None:
-            raise NotMovable(f"{clean(standing.name, 40)} {pid} cannot leave its job: {check.text}.", check.hint)
-        about = checked_about(About(standing.name, standing.command, cwd=standing.cwd, tty=standing.tty_fds))
+        inspection = await self.look(order.job, pid, order.workers, live=order.live_tmp)
+        surroundings, question = inspection.standing, await self._question(order.job, pid, order.workers)
+        question = replace(question, live_tmp="any" if surroundings.for_files else "")  # children come and go
+        if (check := first_obstacle(inspection.checks, order.allow_unknown)) is not None:
+            raise NotMovable(f"{clean(surroundings.name, 40)} {pid} cannot leave its job: {check.text}.", check.hint)
+        about = checked_about(
+            About(surroundings.name, surroundings.command, cwd=surroundings.cwd, tty=surroundings.tty_fds)
+        )
         async with self._turn(order.job):
             pod = self._pod(order.job, sender)
-            if not valid_job_id(order.part) or order.part in self._jobs.held:
+            if not valid_job_id(order.part) or order.part in self._jobs.copies:
                 raise UsageError("That part cannot be started twice.")
             for other in self._leavers.values():
-                if not other.over and (other.pid in standing.pids or pid in tree(other.pid)):
+                if not other.over and (other.pid in surroundings.pids or pid in tree(other.pid)):
                     raise Refused(f"Process {other.pid} is moving already.", "Wait a moment.")
-            line = await Departure.begin(pod, pid, self._context.patience(), standing.worker, bool(standing.regions))
+            line = await Departure.begin(
+                pod, pid, self._context.patience(), surroundings.worker, bool(surroundings.regions)
+            )
             try:
-                self.doors.open(order.job, pod)  # or nobody would hear its deputy
-                self._hold(sender, order, Leaver(self._jobs, order, question, stood, line))
+                self.listeners.open(order.job, pod)  # or nobody would hear its deputy
+                self._hold(sender, order, Leaver(self._jobs, order, question, inspection, line))
             except OSError as error:
                 self._jobs.events.dropped(order.part)
                 await line.close()
@@ -169,11 +175,11 @@ class PartRunner:
     def _hold(self, home: NodeId, order: BeginPart, leaver: Leaver) -> None:
         """Record the leaving process as a job that runs here; raises OSError."""
         records = self._jobs.records
-        records.write_ties(order.part, records.ties(order.job))
+        records.write_network(order.part, records.network(order.job))
         records.write_owner(order.part, records.owner(order.job))
         records.write_files(order.part, records.files(order.job))
         leaver.write_down()
-        copy = self._jobs.held[order.part] = LocalCopy(self._jobs, order.part)
+        copy = self._jobs.copies[order.part] = LocalCopy(self._jobs, order.part)
         copy.begin_as_part(first_record(order.part, home, order.token), leaver)
         self._leavers[order.part] = leaver
         self._jobs.events.runs(order.part)
@@ -183,7 +189,7 @@ class PartRunner:
         if (leaver := self._leavers.get(part)) is None:
             return
         await leaver.let_go()
-        copy = self._jobs.held.get(part)
+        copy = self._jobs.copies.get(part)
         if copy is not None and not leaver.gone:
             if self._moves(part):
                 return  # its move fails now, and a later tick comes back here
@@ -192,7 +198,7 @@ class PartRunner:
 
     def _moves(self, part: JobId) -> bool:
         """Return whether this part is in the middle of leaving its job."""
-        copy = self._jobs.held.get(part)
+        copy = self._jobs.copies.get(part)
         return copy is not None and copy.part is not None and copy.record is not None and copy.record.move is not None
 
     async def clear(self, job: JobId) -> None:
@@ -201,14 +207,14 @@ class PartRunner:
             leaving = [part for part, leaver in self._leavers.items() if leaver.whole == job]
         for part in leaving:
             await self._finish(part)
-        await asyncio.gather(*(self._take_back(*one) for one in self.doors.borrowers(job).items()))
-        self.doors.shut(job)
-        if (held := self._jobs.held.get(job)) and held.pod and held.pod.is_worker:
-            await self.doors.calls.connected(job)  # its job may just have moved
+        await asyncio.gather(*(self._take_back(*one) for one in self.listeners.borrowers(job).items()))
+        self.listeners.shut(job)
+        if (copy := self._jobs.copies.get(job)) and copy.pod and copy.pod.is_worker:
+            await self.listeners.calls.connected(job)  # its job may just have moved
 
     async def _take_back(self, worker: JobId, pod: Pod) -> None:
         """Withdraw a job's /tmp from a worker; raises CheckpointFailed if it is disconnected, and so cannot stop."""
-        if not await self.doors.calls.connected(worker):
+        if not await self.listeners.calls.connected(worker):
             raise CheckpointFailed("one of its workers is just connecting to it again", IN_A_MOMENT)
         with contextlib.suppress(OmError, TimeoutError):  # then the job's pod refuses the dump
             async with asyncio.timeout(PLACES_S * self._context.patience()):
@@ -218,7 +224,7 @@ class PartRunner:
         """Give a worker the /tmp of its job; raises Refused unless both run here, or another OmError."""
         async with self._turn(job):
             lender, pod = self._jobs.running_pod(job), self._jobs.running_pod(worker)
-            if lender is None or pod is None or not self.doors.same_owner(job, worker):
+            if lender is None or pod is None or not self.listeners.same_owner(job, worker):
                 raise Refused("The job is moving, or has ended.")
             try:
                 async with asyncio.timeout(PLACES_S * self._context.patience()):
@@ -241,7 +247,7 @@ class PartRunner:
 
     def tick(self, now: float) -> None:
         """Clean up departures that are finished or abandoned; called once a second."""
-        self.doors.tick(now)
+        self.listeners.tick(now)
         for part, leaver in self._leavers.items():
             unwanted = now - leaver.began > UNMOVED_S or self._jobs.running_pod(leaver.whole) is None
             if (leaver.over or unwanted) and not self._moves(part):
@@ -249,7 +255,7 @@ class PartRunner:
 
     async def close(self) -> None:
         """Shut down with the engine; processes that have not left yet stay in their jobs."""
-        self.doors.close()
+        self.listeners.close()
         for leaver in tuple(self._leavers.values()):
             await leaver.let_go()
 

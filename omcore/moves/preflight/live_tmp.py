@@ -20,24 +20,24 @@ _MEETS, _IN_TMP = re.compile(r"\b(flock|mkfifo)\s"), re.compile(r"\bmktemp\b|TMP
 _ASKED = f"{SWITCH}=live is in its environment"
 
 
-def is_turned_off(standing: Surroundings) -> bool:
+def is_turned_off(surroundings: Surroundings) -> bool:
     """Return whether the user has asked for a copy of /tmp instead of a live view."""
     with contextlib.suppress(OSError):  # it has ended
-        return procfs.environment(standing.pid).get(SWITCH) == "copy"
+        return procfs.environment(surroundings.pid).get(SWITCH) == "copy"
     return False
 
 
-def reason(standing: Surroundings) -> str:
+def reason(surroundings: Surroundings) -> str:
     """Return why a part needs a live view of /tmp rather than a copy, or "" if nothing suggests that."""
     with contextlib.suppress(OSError):  # it has ended
-        environment = procfs.environment(standing.pid)
+        environment = procfs.environment(surroundings.pid)
         if environment.get(SWITCH) == "live":
             return _ASKED
-        if any(is_forwarded(one.path) for one in standing.scratch_shared):
+        if any(is_forwarded(one.path) for one in surroundings.scratch_shared):
             return "it has a file there open together with its job"
-        if standing.has_children and "--jobserver-auth=fifo:" in environment.get("MAKEFLAGS", ""):
+        if surroundings.has_children and "--jobserver-auth=fifo:" in environment.get("MAKEFLAGS", ""):
             return "make's jobserver is there"
-        for text in script_logs.shell_scripts(standing.pids):
+        for text in script_logs.shell_scripts(surroundings.pids):
             if (found := _MEETS.search(text)) and _IN_TMP.search(text):
                 return f"its script uses {found[1]}"
     return ""

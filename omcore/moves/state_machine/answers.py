@@ -43,7 +43,7 @@ def answer(p: ParticipantCore, sender: NodeId, message: Message) -> None:
     if r is None:
         _answer_empty(p, sender, message)
         return
-    if _owner_asked(p, r, sender, message):
+    if _runner_asked(p, r, sender, message):
         return
     stone = r.fate(message.epoch)
     if r.move == message.epoch and (p.state not in AS_DEST or r.session == message.session):
@@ -66,10 +66,10 @@ def answer_later(p: ParticipantCore, sender: NodeId, message: Message) -> bool:
     return True
 
 
-def _owner_asked(p: ParticipantCore, r: Record, sender: NodeId, message: Message) -> bool:
+def _runner_asked(p: ParticipantCore, r: Record, sender: NodeId, message: Message) -> bool:
     """Answer home's sessionless PROBE of the runner.  An ended job repeats ENDED anyway."""
-    owner = p.state in (CopyState.RUNNING, CopyState.ENDED)
-    if not (owner and isinstance(message, Probe) and message.session is None and message.epoch == r.epoch):
+    runner = p.state in (CopyState.RUNNING, CopyState.ENDED)
+    if not (runner and isinstance(message, Probe) and message.session is None and message.epoch == r.epoch):
         return False
     if p.state is CopyState.RUNNING:
         p.send(sender, status(p, message.epoch, message.session, message.nonce))

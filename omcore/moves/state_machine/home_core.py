@@ -16,7 +16,7 @@ class HomeCore(Machine):
     """The state of `Home`, for the actions of `home_move.py`, `home_doubt.py`, `home_end.py` and `takeover.py`."""
 
     __slots__ = (
-        "asking_owner",
+        "asking_runner",
         "attested",
         "cancelled",
         "dest_gone",
@@ -62,7 +62,7 @@ class HomeCore(Machine):
         self.salvaging = False
         self.dropping = False
         self.ending: tuple[NodeId, Ended] | None = None  # waits for the last output
-        self.asking_owner = False
+        self.asking_runner = False
         self.attested = False  # the user vouched that a node of the open move is off
         self.nonce = 0
         self.disk_error = ""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from omcore.moves.state_machine.home_core import HomeCore
 from omcore.moves.state_machine.home_state import HomeState, Sync
-from omcore.moves.state_machine.inputs import AllOutputDelivered, CheckOwner, MoveRequested
+from omcore.moves.state_machine.inputs import AllOutputDelivered, CheckRunner, MoveRequested
 from omcore.moves.state_machine.messages import (
     Clean,
     Discarded,
@@ -23,7 +23,7 @@ from omcore.moves.state_machine.messages import (
     Undone,
     Voided,
 )  # fmt: skip
-from omcore.moves.state_machine.outputs import AwaitOutput, MoveEnded, OwnerIs, Reopened, ReportEnd
+from omcore.moves.state_machine.outputs import AwaitOutput, MoveEnded, Reopened, ReportEnd, RunnerIs
 from omcore.moves.state_machine.records import Duty, End, Epoch, How, Journal, bounded
 from omcore.types import NodeId, replace
 
@@ -73,7 +73,7 @@ def ended(h: HomeCore, sender: NodeId, message: Ended) -> None:
     """Handle ENDED from the runner, or from the source under m + 1: await the last output, then close."""
     if h.state is HomeState.CLOSED and not hopeful(h):
         h.send(sender, EndedAck(job=h.job, epoch=message.epoch))
-    elif ended_by_owner(h, sender, message.epoch):
+    elif ended_by_runner(h, sender, message.epoch):
         message = replace(message, end=message.end.cut())
         h.ending = (sender, message)
         h.emit(AwaitOutput(h.job, message.end))
@@ -81,7 +81,7 @@ def ended(h: HomeCore, sender: NodeId, message: Ended) -> None:
         h.drop(sender, message, "not the owner under its epoch")
 
 
-def ended_by_owner(h: HomeCore, sender: NodeId, epoch: Epoch) -> bool:
+def ended_by_runner(h: HomeCore, sender: NodeId, epoch: Epoch) -> bool:
     """Return whether an end under `epoch` can be the job's end."""
     book, move = h.book, h.book.move
     if h.state is HomeState.OPENING:
@@ -97,7 +97,7 @@ def delivered(h: HomeCore, event: AllOutputDelivered) -> None:
         return
     sender, message = h.ending
     book, move = h.book, h.book.move
-    if not ended_by_owner(h, sender, message.epoch):
+    if not ended_by_runner(h, sender, message.epoch):
         h.ending = None
         return
     if move is not None and sender == move.source:
@@ -123,7 +123,7 @@ def closed(h: HomeCore, ok: bool) -> None:
     h.become(HomeState.CLOSED)
     request = h.request
     h.forget_move()
-    h.asking_owner = False
+    h.asking_runner = False
     h.emit(ReportEnd(h.job, end))
     text = ENDS.get(end.how, "the job ended first")
     if request is not None:
@@ -178,8 +178,8 @@ def reopened(h: HomeCore, ok: bool) -> None:
     """
     if ok:
         h.become(HomeState.IDLE)
-        h.asking_owner = True
-        h.emit(Reopened(h.job), OwnerIs(h.job, h.book.owner, h.book.epoch, h.book.out_floor))
+        h.asking_runner = True
+        h.emit(Reopened(h.job), RunnerIs(h.job, h.book.owner, h.book.epoch, h.book.out_floor))
 
 
 def give_up(h: HomeCore) -> None:
@@ -199,7 +199,7 @@ def forgone(h: HomeCore, ok: bool) -> None:
         h.emit(ReportEnd(h.job, h.book.end))
 
 
-def owner_dropped(h: HomeCore, sender: NodeId, message: Dropped | NoCopy) -> None:
+def runner_dropped(h: HomeCore, sender: NodeId, message: Dropped | NoCopy) -> None:
     """CLOSED: record that the runner of an abandoned job no longer holds a copy."""
     end = h.book.end
     if pursued(h) and end is not None and sender == h.book.owner and message.epoch == h.book.epoch:
@@ -209,22 +209,22 @@ def owner_dropped(h: HomeCore, sender: NodeId, message: Dropped | NoCopy) -> Non
 # ---- probing the runner
 
 
-def check_owner(h: HomeCore, event: CheckOwner) -> None:
+def check_runner(h: HomeCore, event: CheckRunner) -> None:
     """Start probing the runner for the current epoch, after any open move has ended."""
     if h.state is not HomeState.CLOSED:
         h.nonce = event.nonce
-        h.asking_owner = True
+        h.asking_runner = True
 
 
-def owner_answers(h: HomeCore, sender: NodeId, message: Status) -> None:
+def runner_answers(h: HomeCore, sender: NodeId, message: Status) -> None:
     """IDLE: stop probing, because the runner has confirmed that the job runs."""
     if sender == h.book.owner and message.epoch == h.book.epoch:
-        h.asking_owner = False
+        h.asking_runner = False
 
 
-def owner_gone(h: HomeCore, sender: NodeId, message: NoCopy) -> None:
+def runner_gone(h: HomeCore, sender: NodeId, message: NoCopy) -> None:
     """IDLE: close the job as lost if the runner answers the current probe with NOCOPY."""
     book = h.book
     this = message.answers == "probe" and message.epoch == book.epoch and message.nonce == h.nonce
-    if h.asking_owner and sender == book.owner and this and message.session is None:
+    if h.asking_runner and sender == book.owner and this and message.session is None:
         close(h, End(How.LOST, text=f"{ITS_NODE} was rebooted"))

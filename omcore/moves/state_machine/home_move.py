@@ -28,7 +28,7 @@ from omcore.moves.state_machine.messages import (
     Undone,
     Voided,
 )  # fmt: skip
-from omcore.moves.state_machine.outputs import MoveEnded, OwnerIs, Progress, ReportEnd
+from omcore.moves.state_machine.outputs import MoveEnded, Progress, ReportEnd, RunnerIs
 from omcore.moves.state_machine.records import LEFTOVERS_MOST, Duty, Epoch, Move, Phase, bounded
 from omcore.types import NodeId, Step, replace
 
@@ -36,7 +36,7 @@ from omcore.types import NodeId, Step, replace
 def words(h: HomeCore) -> list[tuple[NodeId, Message]]:
     """Return the messages that home repeats in its current state, except those for leftovers and doubts."""
     job, book = h.job, h.book
-    asking = h.asking_owner if h.state is HomeState.IDLE else home_end.hopeful(h)
+    asking = h.asking_runner if h.state is HomeState.IDLE else home_end.hopeful(h)
     if asking:
         return [(book.owner, Probe(job=job, epoch=book.epoch, nonce=h.nonce))]
     if home_end.pursued(h):
@@ -120,10 +120,10 @@ def opened(h: HomeCore, ok: bool) -> None:
             h.emit(home_end.not_begun(h, h.waiting, "the job has ended"))
             h.waiting = None
         return
-    h.emit(OwnerIs(h.job, book.owner, book.epoch, book.out_floor))
+    h.emit(RunnerIs(h.job, book.owner, book.epoch, book.out_floor))
     if book.move is None:
         h.become(HomeState.IDLE)
-        h.asking_owner = not h.new
+        h.asking_runner = not h.new
         _next(h)
         return
     h.fail("home's engine restarted during the move", "the job keeps running; move it again")
@@ -351,11 +351,11 @@ def _settled(h: HomeCore, move: Move, ok: bool) -> None:
     book = h.book
     was_doubt = h.state in (HomeState.DOUBT1, HomeState.DOUBT2)
     if was_doubt or (h.dest_gone if ok else h.source_gone):
-        h.asking_owner = True
+        h.asking_runner = True
     h.become(HomeState.IDLE)
     if was_doubt:
         home_doubt.over(h, move)
-    h.emit(OwnerIs(h.job, book.owner, book.epoch, book.out_floor))
+    h.emit(RunnerIs(h.job, book.owner, book.epoch, book.out_floor))
     _close_request(h, move.epoch, ok, "" if ok else h.reason, "" if ok else h.hint)
 
 

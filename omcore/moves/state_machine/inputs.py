@@ -62,7 +62,7 @@ class AllOutputDelivered(msgspec.Struct, frozen=True):
     """The terminal's side has everything up to the totals that AwaitOutput named."""
 
 
-class CheckOwner(msgspec.Struct, frozen=True):
+class CheckRunner(msgspec.Struct, frozen=True):
     """The runner was rebooted or unreachable: ask it whether it still has the job."""
 
     nonce: int = 0
@@ -280,7 +280,7 @@ Input = (
     | MoveRequested
     | CancelRequested
     | AllOutputDelivered
-    | CheckOwner
+    | CheckRunner
     | Decision
     | Attested
     | EngineRestarted

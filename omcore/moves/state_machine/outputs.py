@@ -169,11 +169,11 @@ class Reopened(msgspec.Struct, frozen=True):
     job: JobId
 
 
-class OwnerIs(msgspec.Struct, frozen=True):
+class RunnerIs(msgspec.Struct, frozen=True):
     """Who runs the job now.  Output and acks under epochs below `out_floor` are refused."""
 
     job: JobId
-    owner: NodeId
+    runner: NodeId
     epoch: Epoch
     out_floor: Epoch
 
@@ -254,7 +254,7 @@ Output = (
     | AwaitOutput
     | ReportEnd
     | Reopened
-    | OwnerIs
+    | RunnerIs
     | Progress
     | MoveEnded
     | Doubt

@@ -16,7 +16,7 @@ class ParticipantCore(Machine):
     __slots__ = (
         "aborted",
         "copy_dead",
-        "door",
+        "endpoint",
         "dumped",
         "fresh",
         "granting",
@@ -49,7 +49,7 @@ class ParticipantCore(Machine):
         self.granting: Epoch | None = None  # dest, READY: the note of its grant is on its way to the disk
         self.record: Record | None = None
         self.invitation: tuple[str, bytes, tuple[int, ...]] | None = None  # dest: address, key, criu
-        self.door: tuple[str, bytes] | None = None  # source: where to ship
+        self.endpoint: tuple[str, bytes] | None = None  # source: where to ship
         self.max_freeze_s = 10.0
         self.reclaiming = False  # source, SEALED: ask the dest to give it back
         self.why_back = ""  # source, SEALED: why, where that is not home's silence

@@ -227,9 +227,9 @@ class Journal(msgspec.Struct, frozen=True):
         return self if left in self.leftovers else replace(self, leftovers=(*self.leftovers, left))
 
 
-def first_journal(job: JobId, owner: NodeId, token: bytes) -> Journal:
-    """Return the journal of a job that is about to start on `owner`."""
-    return Journal(job, 0, owner, FIRST, 0, token)
+def first_journal(job: JobId, runner: NodeId, token: bytes) -> Journal:
+    """Return the journal of a job that is about to start on `runner`."""
+    return Journal(job, 0, runner, FIRST, 0, token)
 
 
 def first_record(job: JobId, authority: NodeId, token: bytes) -> Record:

@@ -98,7 +98,7 @@ def freeze(p: ParticipantCore, sender: NodeId, message: Freeze) -> None:
             hint="",
         )
     )
-    p.door = (message.address, message.key)
+    p.endpoint = (message.address, message.key)
     p.copy_dead = p.dumped = False
     p._arm(Timer.MAX_FREEZE, max(0.0, message.max_freeze_s))
     p.max_freeze_s = message.max_freeze_s
@@ -114,11 +114,14 @@ def rounds_done(p: ParticipantCore, event: RoundsDone) -> None:
 def dumped(p: ParticipantCore, event: DumpDone) -> None:
     """FROZEN: send the images off."""
     r = p.held
-    if event.epoch == r.move and r.session and r.peer and p.door:
+    if event.epoch == r.move and r.session and r.peer and p.endpoint:
         p.dumped = not event.part
         if event.part:
             p.write(replace(r, part=True))
-        p.emit(Progress(p.job, r.move, Step.SHIP), StartShip(p.job, r.move, r.session, r.peer, p.door[0], p.door[1]))
+        p.emit(
+            Progress(p.job, r.move, Step.SHIP),
+            StartShip(p.job, r.move, r.session, r.peer, p.endpoint[0], p.endpoint[1]),
+        )
 
 
 def failed(p: ParticipantCore, event: DumpFailed | ShipFailed) -> None:

@@ -86,7 +86,7 @@ from omcore.moves.state_machine.inputs import (
     Attested,
     CancelRequested,
     Carried,
-    CheckOwner,
+    CheckRunner,
     CopyDied,
     Decision,
     DumpDone,
@@ -285,8 +285,8 @@ HOME_ANY: dict[type, HomeMessage] = {
 }
 
 HOME: dict[tuple[H, type], HomeMessage] = {
-    (H.IDLE, Status): home_end.owner_answers,
-    (H.IDLE, NoCopy): home_end.owner_gone,
+    (H.IDLE, Status): home_end.runner_answers,
+    (H.IDLE, NoCopy): home_end.runner_gone,
     (H.PREPARING, Prepared): home_move.prepared,
     (H.PREPARING, Voided): home_move.refused,
     (H.FREEZING, Ready): home_move.ready,
@@ -327,7 +327,7 @@ HOME: dict[tuple[H, type], HomeMessage] = {
     (H.DOUBT2, NoCopy): home_doubt.no_copy_doubt,
     (H.DOUBT2, Dropped): home_doubt.dropped,
     **{(H.CLOSED, kind): home_end.drop_stray for kind in (Ready, Voided, Status, Prepared)},
-    **{(H.CLOSED, kind): home_end.owner_dropped for kind in (Dropped, NoCopy)},
+    **{(H.CLOSED, kind): home_end.runner_dropped for kind in (Dropped, NoCopy)},
 }
 
 HOME_TIMERS: dict[tuple[H, Timer], Callable[[HomeCore], None]] = {
@@ -341,7 +341,7 @@ HOME_INPUTS: dict[type, Callable[[HomeCore, Any], None]] = {
     MoveRequested: home_move.requested,
     CancelRequested: home_move.cancel_requested,
     AllOutputDelivered: home_end.delivered,
-    CheckOwner: home_end.check_owner,
+    CheckRunner: home_end.check_runner,
     Decision: home_doubt.decided,
     Attested: home_doubt.attested,
 }

@@ -36,7 +36,7 @@ class Progress:
         self._expected = expected
         self._total = 0  # 0: not known yet
         self._say = say
-        self._faults = faults if faults.DOOR else None
+        self._faults = faults if faults.SOCKET_PATH else None
         self._passed: set[str] = set()
         self._next = time.monotonic() + PROGRESS_S
 

@@ -39,7 +39,7 @@ from omcore.moves.transfer.lazy_pages import call_pod, carry_pages
 from omcore.moves.transfer.memory import TAKE_S, Ballast
 from omcore.moves.transfer.rate import Rate
 from omcore.moves.transfer.reports import Progress, Say
-from omcore.pods.shim.ahead.protocol import DOOR, STORE
+from omcore.pods.shim.ahead.protocol import ROUNDS_SOCKET, STORE
 
 _LOOK_S, _LOOK_MOST_S = 0.001, 0.004
 """Polling intervals for a growing image file, chosen to leave the CPU to CRIU."""
@@ -68,8 +68,8 @@ def send(task: dict[str, Any], lines: Lines, say: Say) -> None:
         if task["root"] is None:
             directory = open_directory(task["directory"])
             early: dict[str, int] = {}
-            if line.get("ahead") and (pod := call_pod(task["directory"], DOOR)):
-                os.unlink(DOOR, dir_fd=directory)
+            if line.get("ahead") and (pod := call_pod(task["directory"], ROUNDS_SOCKET)):
+                os.unlink(ROUNDS_SOCKET, dir_fd=directory)
                 ahead = Ahead(kept.enter_context(pod), link, outgoing.send, ballast, say)
                 if size := ahead.run(directory, line["within_s"], line["left_s"], line["most_bytes"]):
                     early[STORE] = size

@@ -208,7 +208,7 @@ class ImageSender:
         """Have the destination dial; False if it does not get through."""
         if self._cancelled:
             return False
-        host, ports = way.door()
+        host, ports = way.listen_address()
         wait_s = _CALL_BACK_S * self._patience
         await self._worker.start({**self._task, "listen": (host, 0), "ports": ports, "wait_s": wait_s})
         try:

@@ -22,7 +22,7 @@ class Transfers:
 
     def receiver(self, source: NodeId, directory: Path, max_bytes: int, **options: Any) -> ImageReceiver:
         """Return a receiver with a fresh ticket.  It does not listen yet."""
-        host, ports = self._ways.to(source).door()
+        host, ports = self._ways.to(source).listen_address()
         options.setdefault("patience", self._context.patience(source))
         return ImageReceiver(directory, new_ticket(), max_bytes, host, ports, fork_server=self._fork_server, **options)
 

@@ -34,7 +34,7 @@ class Way:
         """Return a hint on how to open the other node's ports."""
         return self._context.cluster.opening(self._node)
 
-    def door(self) -> tuple[str, list[int]]:
+    def listen_address(self) -> tuple[str, list[int]]:
         """Return the host and the ports at which this node can await the other's call."""
         return self._context.cluster.host_towards(self._node), list(move_ports(self._context.config))
 
@@ -44,7 +44,7 @@ class Way:
 
     async def called(self, job: JobId, files: bytes = b"") -> socket.socket:
         """Ask the job's home to connect back for its files or network (`CallForDoor`); raises `OmError`."""
-        (host, ports), token = self.door(), secrets.token_bytes(_TOKEN)
+        (host, ports), token = self.listen_address(), secrets.token_bytes(_TOKEN)
         self.closed = False  # if this fails too, the next try begins with dialling
         try:
             with listen_first(host, ports, _CALLERS) as listener:

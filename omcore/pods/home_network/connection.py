@@ -178,21 +178,21 @@ class SealedConnection(GatewayConnection):
         self._got = self._got_bytes = 0
 
 
-async def dial(door: HomeDoor, listener: Listener) -> GatewayConnection:
+async def dial(ticket: HomeDoor, listener: Listener) -> GatewayConnection:
     """Connect to a gateway on another node; raises OSError."""
-    with socket.socket(socket.AF_INET6 if ":" in door.host else socket.AF_INET) as sock:
+    with socket.socket(socket.AF_INET6 if ":" in ticket.host else socket.AF_INET) as sock:
         sock.setblocking(False)
         async with asyncio.timeout(GREET_S):
-            await asyncio.get_running_loop().sock_connect(sock, (door.host, door.port))
-        return await knock(sock, door, listener)
+            await asyncio.get_running_loop().sock_connect(sock, (ticket.host, ticket.port))
+        return await knock(sock, ticket, listener)
 
 
-async def knock(sock: socket.socket, door: HomeDoor, listener: Listener) -> GatewayConnection:
+async def knock(sock: socket.socket, ticket: HomeDoor, listener: Listener) -> GatewayConnection:
     """Authenticate a socket to the job's home and wrap it; raises OSError.  The caller closes `sock`."""
     nonce = secrets.token_bytes(_NONCE)
     async with asyncio.timeout(GREET_S):
-        await asyncio.get_running_loop().sock_sendall(sock, door.door + nonce)
-        ciphers = await _show_key(sock, door, nonce + await read_exactly(sock, _NONCE), _TO_HOME)
+        await asyncio.get_running_loop().sock_sendall(sock, ticket.door + nonce)
+        ciphers = await _show_key(sock, ticket, nonce + await read_exactly(sock, _NONCE), _TO_HOME)
     return SealedConnection(sock.dup(), ciphers, listener)
 
 
@@ -200,14 +200,14 @@ async def greet(sock: socket.socket, find: Callable[[bytes], HomeDoor]) -> tuple
     """Authenticate a carrier by its ticket and key; raises OSError, as `find` does for an unknown ticket."""
     async with asyncio.timeout(GREET_S):
         first, nonce = await read_exactly(sock, 2 * _NONCE), secrets.token_bytes(_NONCE)
-        door = find(first[:_NONCE])
+        ticket = find(first[:_NONCE])
         await asyncio.get_running_loop().sock_sendall(sock, nonce)
-        return door, await _show_key(sock, door, first[_NONCE:] + nonce, _TO_JOB)
+        return ticket, await _show_key(sock, ticket, first[_NONCE:] + nonce, _TO_JOB)
 
 
-async def _show_key(sock: socket.socket, door: HomeDoor, nonces: bytes, way: int) -> tuple[Frames, Frames]:
-    key = hashlib.blake2b(nonces, digest_size=32, key=door.key, person=b"omview-net-1").digest()
-    out, back = Frames(key, door.door, way), Frames(key, door.door, 1 - way)
+async def _show_key(sock: socket.socket, ticket: HomeDoor, nonces: bytes, way: int) -> tuple[Frames, Frames]:
+    key = hashlib.blake2b(nonces, digest_size=32, key=ticket.key, person=b"omview-net-1").digest()
+    out, back = Frames(key, ticket.door, way), Frames(key, ticket.door, 1 - way)
     await asyncio.get_running_loop().sock_sendall(sock, bytes(out.seal(HELLO, b"")))
     hello = memoryview(await read_exactly(sock, HEADER.size + TAG))
     try:

@@ -34,7 +34,7 @@ class Gateway:
 
     def __init__(self, order: Open, gone: Callable[[], object]) -> None:
         self.order = replace(order, ports=())
-        self.doors: dict[NodeId, HomeDoor] = {}
+        self.tickets: dict[NodeId, HomeDoor] = {}
         self.ended = False
         self._gone = gone
         self._rules = Rules(order.allow, order.home_ports, order.name_servers)
@@ -70,21 +70,21 @@ class Gateway:
                 await self._passt.change_ports(order.ports)
         self.order = order
 
-    def add(self, line: GatewayConnection, door: HomeDoor | None) -> None:
-        """Register a carrier's connection.  `door` is its ticket, or None for a carrier on this node."""
+    def add(self, line: GatewayConnection, ticket: HomeDoor | None) -> None:
+        """Register a carrier's connection.  `ticket` is None for a carrier on this node."""
         if len(self._lines) >= _MOST_LINES:
             oldest = next(one for one in self._lines if one is not self._runner)
             oldest.close()
             self.lost(oldest)
-        self._lines[line] = door
+        self._lines[line] = ticket
 
     def settle(self, node: NodeId) -> None:
         """Shut out all other nodes; they may only finish connections that the job closed there."""
-        shut = [self.doors.pop(other) for other in set(self.doors) - {node}]
-        for line, door in self._lines.items():
-            if door in shut and line is not self._runner and line in self._closing.values():
+        shut = [self.tickets.pop(other) for other in set(self.tickets) - {node}]
+        for line, ticket in self._lines.items():
+            if ticket in shut and line is not self._runner and line in self._closing.values():
                 self._loop.call_later(LINGER_S, line.close)
-            elif door in shut:
+            elif ticket in shut:
                 line.close()
 
     async def end(self) -> None:
@@ -114,7 +114,7 @@ class Gateway:
 
     def _close_unused(self) -> None:
         self._timer = self._loop.call_later(_UNUSED_S, self._close_unused)
-        if not self._lines and not self.doors:
+        if not self._lines and not self.tickets:
             self.close()
 
     # -- the lines
@@ -123,7 +123,7 @@ class Gateway:
         if kind == FRAMES:
             self._from_job(line, data)
             return
-        if self._lines[line] not in (None, *self.doors.values()):
+        if self._lines[line] not in (None, *self.tickets.values()):
             raise RemoteProtocolError("the job has left that node")
         if kind == JOIN:
             self._join(line)

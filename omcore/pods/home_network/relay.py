@@ -125,11 +125,11 @@ class Relay:
     async def _at_gateway(self, gateway: Gateway, order: orders.Admit | orders.Settle | orders.End) -> Reply:
         match order:
             case orders.Admit():
-                known = gateway.doors.get(order.node)
+                known = gateway.tickets.get(order.node)
                 if known is None or known.host != order.host:
                     port = self._listen(order.host, order.ports)
-                    gateway.doors[order.node] = HomeDoor(order.host, port, *map(secrets.token_bytes, (16, 32)))
-                return Reply(door=gateway.doors[order.node])
+                    gateway.tickets[order.node] = HomeDoor(order.host, port, *map(secrets.token_bytes, (16, 32)))
+                return Reply(door=gateway.tickets[order.node])
             case orders.Settle():
                 gateway.settle(order.node)
             case orders.End():
@@ -154,9 +154,9 @@ class Relay:
         return self._listeners[host][0]
 
     async def _greet(self, caller: socket.socket) -> None:
-        door, ciphers = await connection.greet(caller, lambda name: self._find_ticket(name)[1])
-        gateway, _ = self._find_ticket(door.door)  # it may have been shut meanwhile
-        gateway.add(connection.SealedConnection(caller.dup(), ciphers, gateway), door)
+        ticket, ciphers = await connection.greet(caller, lambda name: self._find_ticket(name)[1])
+        gateway, _ = self._find_ticket(ticket.door)  # it may have been shut meanwhile
+        gateway.add(connection.SealedConnection(caller.dup(), ciphers, gateway), ticket)
 
     async def _greet_called(self, runner: socket.socket) -> None:
         with runner, contextlib.suppress(OSError):
@@ -164,9 +164,9 @@ class Relay:
 
     def _find_ticket(self, name: bytes) -> tuple[Gateway, HomeDoor]:
         for gateway in self._gateways.values():
-            for door in gateway.doors.values():
-                if hmac.compare_digest(door.door, name):
-                    return gateway, door
+            for ticket in gateway.tickets.values():
+                if hmac.compare_digest(ticket.door, name):
+                    return gateway, ticket
         raise ConnectionError("no such door")
 
 

@@ -15,7 +15,7 @@ import os
 
 from omcore.host.forking.loop import serve
 from omcore.host.linux import syscalls
-from omcore.pods.shim import main as podmain
+from omcore.pods.shim import main as shim_main
 
 _IDLE_S = 60.0
 
@@ -33,5 +33,5 @@ def _run_shim(engine: int, log: int, listener: int, pages: int) -> int:
         os.dup2(fd, name)
     os.close(engine)
     os.close(log)
-    podmain.main((listener, pages))
+    shim_main.main((listener, pages))
     return 0

@@ -85,7 +85,7 @@ class Balancing:
         context: Context,
         rng: Random,
         jobs: Jobs,
-        moving: Migrator,
+        migrator: Migrator,
         parts: Parts,
         runner: PartRunner,
         adoptions: Adoptions,
@@ -97,7 +97,7 @@ class Balancing:
         self._settled = settled
         self._context, self._rng = context, rng
         self._jobs = jobs
-        self._moving = moving
+        self._migrator = migrator
         self._overview = overview
         self._settings = settings
         self._balancer = Balancer(context.info.number, BalanceConfig(), rng)
@@ -105,8 +105,8 @@ class Balancing:
         self._parts = parts
         self._turns: WeakValueDictionary[JobId, asyncio.Semaphore] = WeakValueDictionary()
         self._processes = BusyProcesses(jobs, runner, adoptions, self._balancer.forget)
-        self._workers = TalkingWorkers(jobs, runner.doors.calls)
-        self._recalled = RecalledWorkers(jobs, runner, moving)
+        self._workers = TalkingWorkers(jobs, runner.listeners.calls)
+        self._recalled = RecalledWorkers(jobs, runner, migrator)
         self._kept: deque[Kept] = deque(maxlen=KEPT)
         self._free_bytes = 0
         self._falling_bps = 0.0
@@ -179,7 +179,7 @@ class Balancing:
     async def _move_from_here(self, sender: NodeId, question: messages.AskMove) -> None:
         """Move a job whose home is here at its runner's request.  Raises `OmError` on refusal or failure."""
         home = self._jobs.home_of(question.job)
-        if home.owner != sender:
+        if home.runner != sender:
             raise Refused(f"{home.meta.name} does not run on {self._context.cluster.name(sender)}.")
         by = question.why if question.why in DRAIN_REASONS else "balancer"
         if question.part is not None:
@@ -188,7 +188,7 @@ class Balancing:
             return
         choice = question.choice
         request = Migrate(question.job, question.dest, choice.tcp, choice.files, lazy=choice.lazy)
-        await self._moving.migrate(request, by, max_freeze_s=question.max_freeze_s)
+        await self._migrator.migrate(request, by, max_freeze_s=question.max_freeze_s)
         if by in DRAIN_REASONS:
             home.write_down(replace(home.meta, lent=(sender, home.meta.moves)))
 
@@ -217,15 +217,15 @@ class Balancing:
         jobs = self._jobs
         found: list[Candidate] = []
         weighs, speed = self._settings.balances and self._context.sample.load > 1, self._balancer.config.bandwidth
-        resting = () if self._settings.balances else jobs.measuring.resting  # without balancing only load matters
+        resting = () if self._settings.balances else jobs.usage.resting  # without balancing only load matters
         kinds = processors.kinds(self._context) if self._settings.balances else {}
-        for job, held in jobs.held.items():
+        for job, copy in jobs.copies.items():
             if job in resting and jobs.settings.of(job).hint != "cpu":
                 continue
-            record, figures = held.record, jobs.measuring.of(job)
+            record, figures = copy.record, jobs.usage.of(job)
             if record is None or record.state is not CopyState.RUNNING or figures is None or figures.stopped:
                 continue
-            if held.part is not None:
+            if copy.part is not None:
                 continue  # it counts as a process of its job
             since = self._since.setdefault(job, now)
             pinned = figures.why_not or "it cannot move" if figures.movable in STAYS else self._workers.why_stays(job)
@@ -234,23 +234,23 @@ class Balancing:
                 Candidate(
                     id=job,
                     load=max(1.0, load) if known.hint == "cpu" else self._workers.load(job, load),
-                    cpu_s=jobs.measuring.cpu_time_s(job),
+                    cpu_s=jobs.usage.cpu_time_s(job),
                     rss_bytes=figures.rss_bytes or 0,
                     guest=record.authority != self._context.me,
                     pinned=pinned or self._recalled.why_stays(job),
                     moved_s=None if record.epoch.number < 2 else now - since,
                     allowed=known.allowed,
                     forbidden=known.forbidden,
-                    unfit=processors.closed_to(held.pod.history if held.pod else "", kinds),
+                    unfit=processors.closed_to(copy.pod.history if copy.pod else "", kinds),
                     moves_left=known.moves_left,
                     priority=known.priority,
                     near_files=known.hint == "io",
-                    spared_bytes=held.source.ahead.spared(figures.rss_bytes or 0, speed) if weighs else 0,
+                    spared_bytes=copy.source.ahead.spared(figures.rss_bytes or 0, speed) if weighs else 0,
                 )
             )
         for candidate in found:
             self._balancer.arrived(candidate.id)  # a guest that was promised room is here
-        for job in [job for job in self._since if job not in jobs.held]:
+        for job in [job for job in self._since if job not in jobs.copies]:
             del self._since[job]
             self._balancer.forget(job)
         return self._processes.beside(found, now) if self._settings.balances else found
@@ -316,11 +316,11 @@ class Balancing:
             if process.job is None:
                 return self._context.me, self._jobs.permissions.actor(process.uid)
             job = process.job
-        jobs, held = self._jobs, self._jobs.held.get(job)
-        if held is None or held.record is None:
+        jobs, copy = self._jobs, self._jobs.copies.get(job)
+        if copy is None or copy.record is None:
             return None, None
         account = jobs.records.owner(job)
-        return held.record.authority, self._jobs.permissions.actor(os.getuid() if account is None else account.uid)
+        return copy.record.authority, self._jobs.permissions.actor(os.getuid() if account is None else account.uid)
 
     async def _move(self, job: JobId, dest: int) -> None:
         key = self._context.cluster.numbers.get(dest)

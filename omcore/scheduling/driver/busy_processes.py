@@ -112,7 +112,7 @@ class BusyProcesses:
 
     def _new(self, job: Candidate) -> Candidate:
         """Hold a new job back while it is not known whether it will have busy children."""
-        if len(tree(self._jobs.held[job.id].root_pid())) > 1:
+        if len(tree(self._jobs.copies[job.id].root_pid())) > 1:
             return replace(job, scattered=True)
         if job.load > 0 and job.cpu_s < START_CPU_S * self._context.patience():
             return replace(job, pinned=job.pinned or "it has only just started")
@@ -121,7 +121,7 @@ class BusyProcesses:
     def _units(self, job: Candidate) -> tuple[Unit, ...]:
         if self._context.settings.together or job.load < 1.0 or not self._jobs.settings.of(job.id).spreads:
             return ()
-        return self._jobs.host.units(self._jobs.held[job.id].root_pid())
+        return self._jobs.host.units(self._jobs.copies[job.id].root_pid())
 
     def _programs(self, now: float) -> list[Unit]:
         """Return the programs outside of jobs that are old enough."""
@@ -150,9 +150,9 @@ class BusyProcesses:
         pid = one.unit.pid
         if one.job is not None:
             one.name, one.soon = str(inner_pid(pid)), False
-            stood = await self._runner.look(one.job, pid, unasked=True)
-            why = balancer_rules.why_stays(stood.standing, stood.checks, one.unit.cpu_s)
-            return why or (self._why_worker_stays(one, stood.standing) if stood.standing.worker else "")
+            inspection = await self._runner.look(one.job, pid, unasked=True)
+            why = balancer_rules.why_stays(inspection.standing, inspection.checks, one.unit.cpu_s)
+            return why or (self._why_worker_stays(one, inspection.standing) if inspection.standing.worker else "")
         # Inspections are slow and take turns, so those of excluded programs would delay the ones that can leave.
         if why := await asyncio.to_thread(self._why_excluded, one):
             return why

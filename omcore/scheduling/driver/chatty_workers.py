@@ -52,7 +52,7 @@ class TalkingWorkers:
         before, self._counts = self._counts, {}
         self._rest_until = {job: until for job, until in self._rest_until.items() if until > now}
         for line, (_, job, node) in self._lines.workers.items():
-            count, old = Count(line, now, line.passed, self._jobs.measuring.cpu_time_s(job)), before.get(job)
+            count, old = Count(line, now, line.passed, self._jobs.usage.cpu_time_s(job)), before.get(job)
             if old is not None and old.line is line and now - old.at < COUNT_S:
                 count = old
             elif old is not None and old.line is line and _talks(count.calls - old.calls, count.cpu_s - old.cpu_s):
@@ -62,7 +62,7 @@ class TalkingWorkers:
             self._counts[job] = count
 
     async def _return(self, job: JobId, node: NodeId) -> None:
-        if (held := self._jobs.held.get(job)) is not None and (home := held.home()) is not None:
+        if (copy := self._jobs.copies.get(job)) is not None and (home := copy.home()) is not None:
             try:
                 await self._context.ask(home, messages.AskMove(job, node), messages.Nothing, MOVE_S)
             except OmError as error:

@@ -49,11 +49,11 @@ class Crowding:
     def _sorted(self) -> tuple[set[int], set[int]]:
         """Return the PIDs of ordinary job processes, and of those that others wait for: deputies and leaving parts."""
         every, urgent = set[int](), set[int]()
-        for held in self._jobs.held.values():
-            pids = self._jobs.host.trees.processes(held.root_pid())
+        for copy in self._jobs.copies.values():
+            pids = self._jobs.host.trees.processes(copy.root_pid())
             every.update(pids)
-            if held.part:
-                urgent.update(tree(held.part.pid))
-            if held.pod and held.pod.has_deputies:
+            if copy.part:
+                urgent.update(tree(copy.part.pid))
+            if copy.pod and copy.pod.has_deputies:
                 urgent.update(one.pid for one in procfs.stats(pids) if one.name == os.path.basename(DEPUTY))
         return every - urgent, urgent

@@ -293,7 +293,7 @@ class Draining:
     def _write_stayed(self) -> None:
         """Record which jobs are still here at shutdown and why, to report them after the next boot."""
         why = self._going if self._what == "shutdown" else {}
-        here = [why.get(one.job, one) for one in self._plan.leaving("shutdown") if one.job in self._jobs.held]
+        here = [why.get(one.job, one) for one in self._plan.leaving("shutdown") if one.job in self._jobs.copies]
         self._departed.stayed = tuple(Stayed(one.job, one.name, one.home, one.why, one.hint) for one in here)
         self._departed.begin("shutdown", 0.0)
 
@@ -319,7 +319,7 @@ class Draining:
         self._departed.stayed += tuple(
             Stayed(job, home.meta.name, me, WITH_LOGIN, "omview service install")
             for job, home in self._jobs.homes.items()
-            if home.owner == me and home.status == -signal.SIGTERM and home.meta.ended > told - 1
+            if home.runner == me and home.status == -signal.SIGTERM and home.meta.ended > told - 1
         )
         self._departed.write()
         name = self._context.info.name
@@ -372,7 +372,7 @@ class Draining:
             one.refused.add(context.cluster.number(dest))
             one.dest = None
             one.state = Leaving.WAITS
-            if not one.back and one.job not in self._jobs.held:
+            if not one.back and one.job not in self._jobs.copies:
                 one.state = Leaving.ENDED
             return
         finally:
@@ -407,7 +407,7 @@ class Draining:
         for one in self._going.values():
             if one.state not in (Leaving.MOVES, Leaving.WAITS):
                 continue
-            if not one.back and one.job not in self._jobs.held and one.dest is not None:
+            if not one.back and one.job not in self._jobs.copies and one.dest is not None:
                 one.state = Leaving.LEFT
                 self._departed.jobs[one.job] = Gone(one.job, one.name, one.home, one.dest, one.user)
             else:

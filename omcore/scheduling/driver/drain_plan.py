@@ -59,16 +59,16 @@ class DrainPlan:
         jobs, me = self._jobs, self._context.me
         going: list[LeavingJob] = []
         if what in (*EMPTIES, "expel", "isolate"):
-            for job, held in jobs.held.items():
-                record = held.record
+            for job, copy in jobs.copies.items():
+                record = copy.record
                 if record is None or record.state is CopyState.GONE or (what not in EMPTIES and record.authority == me):
                     continue  # the record of a job that has left does not count
-                one = LeavingJob(job, self._name(job), record.authority, user=self._owner(job), stood=held.stopped)
+                one = LeavingJob(job, self._name(job), record.authority, user=self._owner(job), stood=copy.stopped)
                 if record.state is CopyState.ENDED:
                     one.state = Leaving.ENDED
                 elif record.state is not CopyState.RUNNING:
                     one.stays(f"it is in the middle of a move ({record.state.value})", "omview ps --stopped")
-                figures = jobs.measuring.of(job)
+                figures = jobs.usage.of(job)
                 one.load = jobs.host.runnable(figures.pid) if figures else 0.0
                 going.append(one)
         if what in EMPTIES:
@@ -82,7 +82,7 @@ class DrainPlan:
             going += [
                 LeavingJob(job, home.meta.name, me, back=True)
                 for job, home in jobs.homes.items()
-                if home.end is None and home.owner != me
+                if home.end is None and home.runner != me
             ]
         if what == "undrain":
             going += [
@@ -106,13 +106,13 @@ class DrainPlan:
         """Return the jobs that have ended here but whose files or exit status are not home; until then they wait."""
         waiting = []
         for one in going:
-            held = self._jobs.held.get(one.job)
-            if held is None or held.record is None or held.record.state not in (CopyState.RUNNING, CopyState.ENDED):
+            copy = self._jobs.copies.get(one.job)
+            if copy is None or copy.record is None or copy.record.state not in (CopyState.RUNNING, CopyState.ENDED):
                 continue
-            if held.record.state is CopyState.ENDED:
+            if copy.record.state is CopyState.ENDED:
                 one.why, one.hint = UNCONFIRMED, "Try again in a moment."
-            elif held.ending.waits or (one.state is Leaving.ENDED and self._jobs.records.files(one.job).apart):
-                one.why = f"it {held.ending.note or 'has ended; its output and its files in /tmp have not left yet'}"
+            elif copy.ending.waits or (one.state is Leaving.ENDED and self._jobs.records.files(one.job).apart):
+                one.why = f"it {copy.ending.note or 'has ended; its output and its files in /tmp have not left yet'}"
                 one.hint = f"To keep the files on this node's disk: omview kill -s KILL {one.name}"
             else:
                 continue

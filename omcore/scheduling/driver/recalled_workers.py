@@ -42,8 +42,8 @@ class Stay(msgspec.Struct):
 class RecalledWorkers:
     """Handles the recall of workers to their job's node, both as a worker's runner and as its home."""
 
-    def __init__(self, jobs: Jobs, runner: PartRunner, moving: Migrator) -> None:
-        self._jobs, self._context, self._runner, self._moving = jobs, jobs.context, runner, moving
+    def __init__(self, jobs: Jobs, runner: PartRunner, migrator: Migrator) -> None:
+        self._jobs, self._context, self._runner, self._migrator = jobs, jobs.context, runner, migrator
         self._serving: set[JobId] = set()
         self._stays: dict[JobId, Stay] = {}
         self._pauses: WeakKeyDictionary[Pod, float] = WeakKeyDictionary()
@@ -58,7 +58,7 @@ class RecalledWorkers:
     def tick(self, now: float) -> None:
         """Check whether any local worker needs its job's node; called once a second."""
         self._stays = {job: stay for job, stay in self._stays.items() if now < stay.until + LONGEST_REST_S}
-        for ends in self._runner.doors.calls.workers.values():
+        for ends in self._runner.listeners.calls.workers.values():
             if ends.worker not in self._serving:
                 self._serving.add(ends.worker)
                 self._context.spawn(self._serve(ends))
@@ -72,7 +72,7 @@ class RecalledWorkers:
 
     async def _meet_need(self, ends: Ends) -> None:
         pod = self._jobs.running_pod(ends.worker)
-        if pod is None or pod.lender or (home := self._jobs.held[ends.worker].home()) is None:
+        if pod is None or pod.lender or (home := self._jobs.copies[ends.worker].home()) is None:
             return
         path, vital, memory = await pod.need()
         if not path:
@@ -110,14 +110,14 @@ class RecalledWorkers:
     async def answer(self, sender: NodeId, question: Recall) -> Recalled:
         """Move the worker, or say whether it is to wait; raises OmError."""
         worker, path = self._jobs.home_of(question.worker), clean(question.path, 200)
-        if worker.owner != sender or not worker.meta.part_of:
+        if worker.runner != sender or not worker.meta.part_of:
             raise Refused("That worker does not run there.")
         job, obstacle, passing = self._jobs.home_of(worker.meta.part_of), clean(question.obstacle, 300), False
         if not obstacle:
-            if worker.moving or job.moving or job.owner == sender:
+            if worker.moving or job.moving or job.runner == sender:
                 return Recalled(waits=True)
             try:
-                await self._moving.migrate(requests.Migrate(worker.id, job.owner, lazy=False), BY_SHARING)
+                await self._migrator.migrate(requests.Migrate(worker.id, job.runner, lazy=False), BY_SHARING)
             except OmError as error:
                 # An obstacle that the worker itself holds will not go away while it waits.
                 passing = isinstance(error, Refused | PeerUnreachable) and not error.hint.endswith(IN_A_MOMENT)

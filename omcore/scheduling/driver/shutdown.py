@@ -87,8 +87,8 @@ class Evacuation:
         """Choose a job's next destination.  Return False if it has left, has ended or can never leave."""
         if one.dest is not None and one.state is Leaving.WAITS:
             return True  # it was planned with all others
-        held = self._jobs.held.get(one.job)
-        record = held.record if held else None
+        copy = self._jobs.copies.get(one.job)
+        record = copy.record if copy else None
         if record is None or record.state in (CopyState.GONE, CopyState.ENDED):
             await self._record_departure(one)
             return False
@@ -127,7 +127,7 @@ class Evacuation:
         moving = asyncio.ensure_future(self._move(one, dest))
         try:
             while not (await asyncio.wait({moving}, timeout=HOME_LOST_S))[0]:
-                record = held.record if (held := self._jobs.held.get(one.job)) else None
+                record = copy.record if (copy := self._jobs.copies.get(one.job)) else None
                 if self._home_lost(one) and record is not None and may_take(record, self._context.me):
                     one.state, one.silent = Leaving.WAITS, True
                     return

@@ -28,9 +28,9 @@ HEAD_START_S = 60.0  # over jobs that have not begun
 class Displaced:
     """Answers `MakeWay`, and puts the jobs that it has suspended back into the queue."""
 
-    def __init__(self, jobs: Jobs, dispatcher: Dispatcher, suspensions: Suspensions, moving: Migrator) -> None:
+    def __init__(self, jobs: Jobs, dispatcher: Dispatcher, suspensions: Suspensions, migrator: Migrator) -> None:
         self._jobs, self._context = jobs, jobs.context
-        self._dispatcher, self._suspensions, self._moving = dispatcher, suspensions, moving
+        self._dispatcher, self._suspensions, self._migrator = dispatcher, suspensions, migrator
         self.waiters: dict[JobId, Suspended] = {}
         self._ready: dict[JobId, Demand] = {}
 
@@ -40,7 +40,7 @@ class Displaced:
     async def _make_way(self, node: NodeId, asked: MakeWay) -> None:
         home = self._jobs.home_of(asked.job)
         request = home.meta.request or Resources()
-        if home.owner != node or home.end is not None or home.moving:
+        if home.runner != node or home.end is not None or home.moving:
             raise Refused(f"{home.meta.name} is moving, or does not run there.")
         if self._jobs.locker(home) or request.gpus:
             raise Refused(f"{home.meta.name} {'has GPUs there' if request.gpus else 'is locked'}.")
@@ -51,15 +51,15 @@ class Displaced:
             if (dest := await self._dispatcher.reserve(home.id, _demand(home)._replace(avoided=tried))) is None:
                 break
             try:
-                await self._moving.migrate(Migrate(home.id, dest, pace=pace), by)
+                await self._migrator.migrate(Migrate(home.id, dest, pace=pace), by)
                 return
             except OmError as error:
                 tried, failure = tried | {dest}, error
             finally:
                 self._context.post(dest, Unreserve(home.id))
         if not request.cores and asked.for_owner:
-            await self._moving.migrate(Migrate(home.id, "home", pace=pace), by)
-        elif request.cores and asked.may_suspend and home.owner == node:
+            await self._migrator.migrate(Migrate(home.id, "home", pace=pace), by)
+        elif request.cores and asked.may_suspend and home.runner == node:
             await self._suspensions.suspend(Suspend(home.id, reason=FOR_ROOM))
         else:
             raise failure
@@ -70,7 +70,7 @@ class Displaced:
         self.waiters = {job: one for job, one in before.items() if one.resuming}
         for job, home in self._jobs.homes.items():
             if home.end is not None and home.suspended == FOR_ROOM:
-                self.waiters[job] = before.get(job) or Suspended(home, self._suspensions, self._moving)
+                self.waiters[job] = before.get(job) or Suspended(home, self._suspensions, self._migrator)
                 home.note = self._dispatcher.why(self.waiters[job])
         if (ready := {job: one.demand for job, one in self.waiters.items() if one.ready}) != self._ready:
             self._ready = ready
@@ -80,9 +80,9 @@ class Displaced:
 class Suspended(Waiter):
     """A job that resumes when a node has room for it.  It is restored at its home, and moves on from there."""
 
-    def __init__(self, home: HomeJob, suspensions: Suspensions, moving: Migrator) -> None:
+    def __init__(self, home: HomeJob, suspensions: Suspensions, migrator: Migrator) -> None:
         super().__init__(home.context.now() - HEAD_START_S)
-        self._home, self._suspensions, self._moving = home, suspensions, moving
+        self._home, self._suspensions, self._migrator = home, suspensions, migrator
         self.resuming = False
 
     @property
@@ -106,8 +106,8 @@ class Suspended(Waiter):
             async with self._keeping(job, node):
                 await self._suspensions.resume(Resume(job, "home"))
             try:
-                if node != self._home.owner:
-                    await self._moving.migrate(Migrate(job, node), BY_QUEUE)
+                if node != self._home.runner:
+                    await self._migrator.migrate(Migrate(job, node), BY_QUEUE)
             except OmError:
                 await self._suspensions.suspend(Suspend(job, reason=FOR_ROOM))  # its home has no room for it
                 raise

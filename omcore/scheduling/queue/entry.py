@@ -224,7 +224,7 @@ class Entry(Queued):
     async def _record_end(self, task: TaskView, home: HomeJob) -> None:
         assert home.end is not None
         took_s, note = max(0.0, home.meta.ended - task.started), clean(home.farewell or home.end.text, 400)
-        task = replace(task, status=home.status, node=self._context.cluster.name(home.owner), took_s=took_s, note=note)
+        task = replace(task, status=home.status, node=self._context.cluster.name(home.runner), took_s=took_s, note=note)
         outcome, again = await outcome_of(home.end), False
         if home.hopeful:  # if the lost node comes back, its copy is killed
             home.feed(inputs.Decision("drop"))

@@ -67,7 +67,7 @@ class Evictions:
 
     async def _ask(self, asked: MakeWay) -> None:
         try:
-            if (held := self._jobs.held.get(asked.job)) and (home := held.home()):
+            if (copy := self._jobs.copies.get(asked.job)) and (home := copy.home()):
                 if not (home == self._context.me or self._context.is_up(home)):
                     return
                 await self._context.ask(home, self._question(asked, home), Nothing, LEAVE_S)

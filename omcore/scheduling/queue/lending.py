@@ -41,32 +41,32 @@ class Lending:
     async def _watch(self) -> None:
         context, since = self._context, math.inf
         sensor = OwnerSensor(context.config.lend_idle_s, context.sample.cores)
-        while (lend := context.settings.lend) or self._ordered or any(held.paused for held in self._guests()):
+        while (lend := context.settings.lend) or self._ordered or any(copy.paused for copy in self._guests()):
             why = await asyncio.to_thread(sensor.read, context.now()) if lend == IDLE else _outside(lend)
             if lend != context.settings.lend:
                 continue
             self._settings.reclaim(why)
             since = min(since, context.now()) if why else math.inf
             freeze = bool(why) and not self._jobs.going_down
-            for held in (guests := self._guests()):
-                if (freeze or held.paused) and not (held.id in self._ordered or held.streaming or held.is_being_saved):
-                    self._ordered.add(held.id)
-                    context.spawn(self._order(held, FREEZE_S * freeze))
+            for copy in (guests := self._guests()):
+                if (freeze or copy.paused) and not (copy.id in self._ordered or copy.streaming or copy.is_being_saved):
+                    self._ordered.add(copy.id)
+                    context.spawn(self._order(copy, FREEZE_S * freeze))
             if context.now() - since >= LEAVE_AFTER_S:
-                self._evictions.ask(MakeWay(held.id, True, for_owner=True) for held in guests)
+                self._evictions.ask(MakeWay(copy.id, True, for_owner=True) for copy in guests)
             await asyncio.sleep(LOOK_S)
 
     def _guests(self) -> list[LocalCopy]:
         jobs = self._jobs
-        return [held for job, held in jobs.held.items() if jobs.running_pod(job) and held.home() != self._context.me]
+        return [copy for job, copy in jobs.copies.items() if jobs.running_pod(job) and copy.home() != self._context.me]
 
-    async def _order(self, held: LocalCopy, seconds: int) -> None:
+    async def _order(self, copy: LocalCopy, seconds: int) -> None:
         try:
             with contextlib.suppress(OmError):  # it has ended, or its pod is of an older omview
-                if pod := self._jobs.running_pod(held.id):
+                if pod := self._jobs.running_pod(copy.id):
                     await pod.pause(seconds)
         finally:
-            self._ordered.discard(held.id)
+            self._ordered.discard(copy.id)
 
 
 def _outside(hours: str) -> str:

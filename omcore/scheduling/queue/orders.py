@@ -45,7 +45,7 @@ def _as_now(entry: Entry, task: TaskView) -> TaskView:
     task = replace(task, took_s=max(0.0, time.time() - task.started))
     if (home := entry.running.get(task.number)) is None:
         return task
-    return replace(task, node=home.context.cluster.name(home.owner), note=home.notice[:150])
+    return replace(task, node=home.context.cluster.name(home.runner), note=home.notice[:150])
 
 
 async def _output(shared: Shared, entry: Entry, asked: requests.AskTaskOutput) -> JobOutput:

@@ -39,13 +39,13 @@ class Queue:
     """The queue of jobs and task lists whose home is this node."""
 
     def __init__(
-        self, jobs: Jobs, settings: JobSettings, starter: JobStarter, suspensions: Suspensions, moving: Migrator
+        self, jobs: Jobs, settings: JobSettings, starter: JobStarter, suspensions: Suspensions, migrator: Migrator
     ) -> None:
         self._jobs, self._context = jobs, jobs.context
         self.entries: dict[JobId, Queued] = {}
         jobs.queued = self.entries
         self.dispatcher = Dispatcher(jobs, settings, self._waiters)
-        self.displaced = Displaced(jobs, self.dispatcher, suspensions, moving)
+        self.displaced = Displaced(jobs, self.dispatcher, suspensions, migrator)
         self._store = store = QueueStore(self._context.paths.state)
         self._shared = Shared(jobs, settings, starter, suspensions, store, self.dispatcher, self._room, self._remove)
         self._arriving = Counter[int]()  # bytes of each user's partly received lists

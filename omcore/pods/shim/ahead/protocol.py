@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from typing import Any
 
 STORE = "ahead.img"
-DOOR = "ahead.sock"
+ROUNDS_SOCKET = "ahead.sock"
 """Where the shim listens: among the images, because a user's worker may not enter the pod's directory."""
 MOST_PROCESSES = 64
 _RUN = struct.Struct("<4Q")

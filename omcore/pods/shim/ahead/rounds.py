@@ -40,7 +40,7 @@ class Rounds:
     def begin(self, images: int) -> None:
         """Listen for a worker; raises OSError."""
         self.end()
-        self.fd = syscalls.listen_at(f"/proc/self/fd/{images}/{protocol.DOOR}")
+        self.fd = syscalls.listen_at(f"/proc/self/fd/{images}/{protocol.ROUNDS_SOCKET}")
         self._listens, self.waits = True, Waits()
 
     def end(self) -> None:

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 PLACES = ("/tmp", "/var/tmp", "/dev/shm")
 RUN = "/run"
 """Each pod has a private /run, even at home."""
-DEPUTY, DOOR = "/run/omview-deputy", "/run/omview-deputies"
+DEPUTY, DEPUTIES_SOCKET = "/run/omview-deputy", "/run/omview-deputies"
 """The program of a job's deputies, which goes along, and the socket by which they reach this node's engine."""
 CALLS = "/run/omview-calls"
 """The socket by which the deputies of workers get their calls."""
@@ -29,7 +29,7 @@ SEMAPHORES = f"{SERVED}/semaphores"
 PAGED = "/run/omview/memory"
 """Has a file for each paged region of shared memory, named after its number."""
 _ALL_PLACES = (*PLACES, RUN)
-_EXCLUDED = ("/run/criu.kdat", "/run/omview", DOOR, CALLS)
+_EXCLUDED = ("/run/criu.kdat", "/run/omview", DEPUTIES_SOCKET, CALLS)
 _OF_THE_LOGIN = ("ssh-", "krb5cc", ".X", ".ICE-unix", "systemd-private-", "omview-")
 """Prefixes of keys and local sockets, which must not move to another machine unless the job uses them."""
 _IN_MAPS = [os.fsencode(f" {place}/") for place in PLACES]
