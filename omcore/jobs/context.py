@@ -28,8 +28,8 @@ from omcore.moves.preflight.compatibility import this_machine
 from omcore.moves.state_machine.messages import Message, Prepare
 from omcore.moves.state_machine.outputs import ClaimFailed
 from omcore.moves.state_machine.records import Epoch, Journal, Record
+from omcore.moves.transfer.dial_direction import Ways
 from omcore.moves.transfer.transfers import Transfers
-from omcore.moves.transfer.ways import Ways
 from omcore.moves.transfer.workers import ForkServer
 from omcore.pods.control.pod import Scratch
 from omcore.pods.control.spawn import PodForkServer

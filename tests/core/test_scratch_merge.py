@@ -13,7 +13,7 @@ import pytest
 
 from omcore.cluster.protocol import frames
 from omcore.pods.shim.scratch import places as scratch
-from omcore.pods.shim.scratch import spot as scratch_spot
+from omcore.pods.shim.scratch import safe_files as scratch_spot
 from omcore.pods.shim.scratch.files import Entry
 from omcore.pods.shim.scratch.image import FILE, add, write_list
 from omcore.pods.shim.scratch.state import BLOCK, checksum

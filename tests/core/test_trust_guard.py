@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from omcore.cluster.gossip import codec
-from omcore.cluster.gossip.look_only import filter_read_only
 from omcore.cluster.gossip.messages import Kind, Message, Record, Status, pack, unpack
+from omcore.cluster.gossip.read_only_members import filter_read_only
 from omcore.cluster.keys.guard import BAD_LIMIT, CUT_S, Guard, Verdict
 from omcore.cluster.keys.passes import Role
 from omcore.cluster.protocol import messages

@@ -625,6 +625,6 @@ def test_the_block_of_an_exec_is_whole() -> None:
 async def test_an_engine_adopts_in_its_own_container(ash, birch, shell, monkeypatch):
     monkeypatch.setattr("omcore.adoption.rules._contained", lambda path: True)
     await pair(ash, birch)
-    pid = await shell.run("sleep 600")
+    pid = await shell.run("sh -c 'echo ready $$; exec sleep 600'")
     await adopted(ash, pid, "birch")
     assert is_deputy(pid)

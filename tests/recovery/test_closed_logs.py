@@ -9,7 +9,7 @@ import subprocess
 import msgspec
 import pytest
 
-from omcore.checkpoints.recovery import closed_logs, mentions, rollback
+from omcore.checkpoints.recovery import closed_logs, names_in_memory, rollback
 from omcore.checkpoints.recovery.closed_logs import Candidates
 from omcore.checkpoints.recovery.directories import Directories
 from omcore.checkpoints.recovery.file_plan import Planner, Restart
@@ -48,7 +48,7 @@ def log(work):
 def known(tmp_path):
     def search(memory, *names, given=()):
         (tmp_path / "pages-1.img").write_bytes(memory)
-        return mentions.mentioned(names, [tmp_path / "pages-1.img"], given)
+        return names_in_memory.mentioned(names, [tmp_path / "pages-1.img"], given)
 
     return search
 
@@ -136,7 +136,9 @@ def test_a_part_of_a_name_is_not_that_name(known):
 
 @pytest.mark.parametrize("before", range(0, 11, 2))
 def test_a_name_is_found_across_two_chunks(known, before):
-    assert known(bytes(mentions.CHUNK - before) + b"run1.log\0rerun2.log", "run1.log", "run2.log") == {"run1.log"}
+    assert known(bytes(names_in_memory.CHUNK - before) + b"run1.log\0rerun2.log", "run1.log", "run2.log") == {
+        "run1.log"
+    }
 
 
 def test_a_listing_counts_unless_the_job_uses_one_of_that_series(known):
@@ -166,8 +168,8 @@ def test_the_pieces_of_an_f_string_and_an_argument_make_a_name(known):
 
 
 def test_what_costs_too_much_to_search_for_counts_as_the_jobs(known, monkeypatch):
-    monkeypatch.setattr(mentions, "SEARCHED_BYTES", 1)
-    monkeypatch.setattr(mentions, "MOST_COMPARED", 50)
+    monkeypatch.setattr(names_in_memory, "SEARCHED_BYTES", 1)
+    monkeypatch.setattr(names_in_memory, "MOST_COMPARED", 50)
     sweep = [f"run{number}.log" for number in range(100)]
     assert known(b"nothing", *sweep, "a.csv", "a.txt") == {"a.txt"}
     assert known(b".log" * 9, "a.log", "a.csv") == {"a.log"}

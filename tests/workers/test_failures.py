@@ -9,7 +9,7 @@ import pytest
 from omcore.errors import CheckpointFailed, OmError
 from omcore.host.linux import procfs
 from omcore.host.linux.proc import tree
-from omcore.moves.transfer.ways import Way
+from omcore.moves.transfer.dial_direction import Way
 from omcore.pods.control.part import Departure
 from omcore.pods.control.pod import Pod
 from omcore.types import JobState, Leaving, Pace

@@ -17,7 +17,7 @@ from itertools import chain, islice
 from pathlib import Path
 
 from omcore.checkpoints.recovery.inodes import stamp_of
-from omcore.checkpoints.recovery.mentions import mentioned
+from omcore.checkpoints.recovery.names_in_memory import mentioned
 from omcore.checkpoints.recovery.saved_files import Saved, open_unnoticed, tail_of
 from omcore.checkpoints.recovery.spares import SYSTEM
 from omcore.host.linux import proc, procfs

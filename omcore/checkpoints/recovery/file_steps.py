@@ -16,7 +16,7 @@ from pathlib import Path
 from omcore.checkpoints.recovery.file_plan import Step
 from omcore.checkpoints.recovery.saved_files import Node, Stamp, content_of, copy
 from omcore.cluster.keys.private_files import sync_path
-from omcore.pods.shim.scratch.spot import Handle, Spot
+from omcore.pods.shim.scratch.safe_files import Handle, Spot
 
 
 def rename(step: Step, old: str, new: str) -> None:

@@ -16,7 +16,7 @@ from pathlib import Path
 from omcore.checkpoints.recovery.archive import ARCHIVE, free_bytes, need_room
 from omcore.checkpoints.recovery.calls import ASK_S, Once, ask_long, refusing_os_errors
 from omcore.checkpoints.recovery.owners import about_of, aside_bytes, owner_of, trusted
-from omcore.checkpoints.recovery.prospects import Prospects
+from omcore.checkpoints.recovery.restart_checks import Prospects
 from omcore.checkpoints.recovery.store import Entry, Note, Store, files_of
 from omcore.cluster.keys.passes import Role
 from omcore.cluster.protocol import messages

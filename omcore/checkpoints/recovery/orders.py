@@ -8,9 +8,9 @@ from collections import defaultdict
 from omcore.checkpoints.recovery import verdict
 from omcore.checkpoints.recovery.calls import ASK_S, Once, ask_long
 from omcore.checkpoints.recovery.owners import about_of
-from omcore.checkpoints.recovery.prospects import IF_LOST
 from omcore.checkpoints.recovery.protected import Protected
 from omcore.checkpoints.recovery.restart import choose
+from omcore.checkpoints.recovery.restart_checks import IF_LOST
 from omcore.checkpoints.recovery.supervisor import Supervisor
 from omcore.cluster.protocol import messages, requests
 from omcore.cluster.protocol.requests import CONTROL, Checkpoint, Restore

@@ -19,7 +19,7 @@ from typing import Annotated
 
 import msgspec
 
-from omcore.checkpoints.recovery.mentions import LENGTH_SUFFIX
+from omcore.checkpoints.recovery.names_in_memory import LENGTH_SUFFIX
 from omcore.checkpoints.recovery.saved_files import copy, open_unnoticed
 from omcore.cluster.keys import vault
 from omcore.cluster.keys.private_files import sync_path

@@ -12,7 +12,7 @@ import os
 from collections.abc import Mapping
 from pathlib import Path
 
-from omcore.checkpoints.recovery.mentions import mentioned
+from omcore.checkpoints.recovery.names_in_memory import mentioned
 from omcore.checkpoints.saved.file_format import is_saved_job
 from omcore.checkpoints.saved.workspace import PREFIX
 from omcore.moves.files import scratch

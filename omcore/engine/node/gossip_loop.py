@@ -8,8 +8,8 @@ import logging
 from collections.abc import Callable, Iterator
 
 from omcore.cluster.gossip.codec import without_gpus
-from omcore.cluster.gossip.look_only import filter_read_only
 from omcore.cluster.gossip.outputs import NodeBack, NodeJoined, NodeLeft, NodeLost, NodeSuspected, Output, Send
+from omcore.cluster.gossip.read_only_members import filter_read_only
 from omcore.cluster.keys.passes import Role
 from omcore.cluster.protocol.messages import GOSSIP_KIND
 from omcore.cluster.transport.base import Transport

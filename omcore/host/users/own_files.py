@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import stat
 
-from omcore.pods.shim.scratch.spot import Handle, Spot
+from omcore.pods.shim.scratch.safe_files import Handle, Spot
 
 
 def write_file(path: str, data: bytes) -> None:

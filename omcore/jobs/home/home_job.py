@@ -18,7 +18,7 @@ from omcore.errors import MigrationError, Refused
 from omcore.jobs.context import JobContext
 from omcore.jobs.handoff_driver import Driver
 from omcore.jobs.home.doubts import AWAITED, doubt_view, waits_view
-from omcore.jobs.home.end_words import ending, farewell
+from omcore.jobs.home.exit_messages import ending, farewell
 from omcore.jobs.home.lost_runner import RunnerWatch
 from omcore.jobs.home.progress import BY_ITSELF, MoveProgress
 from omcore.jobs.home.state import HomeJobState

@@ -13,9 +13,9 @@ from omcore.host.linux import freezer
 from omcore.jobs.addresses import GATEWAY
 from omcore.jobs.context import JobContext
 from omcore.jobs.runner.ending import Ending
+from omcore.jobs.runner.frozen_check import SecondLook
 from omcore.jobs.runner.network import RunnerNetwork
 from omcore.jobs.runner.pod_options import PodOptions
-from omcore.jobs.runner.second_look import SecondLook
 from omcore.moves.preflight.steps import Seen
 from omcore.moves.state_machine import inputs
 from omcore.moves.state_machine.participant import Participant

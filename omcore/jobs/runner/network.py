@@ -15,7 +15,7 @@ from functools import partial
 from omcore.cluster.protocol.messages import AskNetwork, Network
 from omcore.errors import OmError, PeerUnreachable, PodError, Refused, RemoteProtocolError
 from omcore.jobs.context import JobContext
-from omcore.moves.transfer.ways import Way
+from omcore.moves.transfer.dial_direction import Way
 from omcore.pods.control.pod import Pod
 from omcore.pods.control.spawn import TapSpec
 from omcore.pods.home_network import names, orders

@@ -21,8 +21,8 @@ from omcore.jobs.ownership import account_for, check_policy
 from omcore.jobs.processors import kinds
 from omcore.jobs.registry import Jobs
 from omcore.jobs.runner.ahead import has_room
+from omcore.jobs.runner.frozen_check import outline
 from omcore.jobs.runner.local_copy import LocalCopy
-from omcore.jobs.runner.second_look import outline
 from omcore.moves.driver.reachability import Reachability
 from omcore.moves.files import scratch
 from omcore.moves.files.home_mount import mount_checks

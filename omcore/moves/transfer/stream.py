@@ -18,7 +18,7 @@ import msgspec
 
 from omcore.cluster.keys.tokens import join_address, split_address
 from omcore.errors import OmError, PeerUnreachable
-from omcore.moves.transfer.ways import Way
+from omcore.moves.transfer.dial_direction import Way
 from omcore.moves.transfer.workers import ForkServer, OnProgress, Worker
 from omcore.types import Account, CopiedAhead
 

@@ -6,8 +6,8 @@ from pathlib import Path
 from typing import Any
 
 from omcore.engine.runtime.context import Context
+from omcore.moves.transfer.dial_direction import Ways
 from omcore.moves.transfer.stream import ImageReceiver, ImageSender, Ticket, new_ticket
-from omcore.moves.transfer.ways import Ways
 from omcore.moves.transfer.workers import ForkServer
 from omcore.types import NodeId
 

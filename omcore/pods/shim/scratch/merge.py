@@ -11,7 +11,7 @@ import errno
 import os
 import stat
 
-from omcore.pods.shim.scratch.spot import Maker, Misplaced, Spot, attempt, difference
+from omcore.pods.shim.scratch.safe_files import Maker, Misplaced, Spot, attempt, difference
 from omcore.pods.shim.scratch.state import ACLS, UNKNOWN, State
 
 TYPE_CHECKING = False

@@ -15,7 +15,7 @@ from omcore.host.linux import procfs, syscalls
 from omcore.pods.shim.scratch.files import PLACES, RUN, Entry, Wanted, place_of, survey
 from omcore.pods.shim.scratch.image import FILE, History, add, read, write_list
 from omcore.pods.shim.scratch.merge import Merge
-from omcore.pods.shim.scratch.spot import Maker, Misplaced, Spot, attempt, difference
+from omcore.pods.shim.scratch.safe_files import Maker, Misplaced, Spot, attempt, difference
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
