@@ -1,4 +1,4 @@
-"""Puts the pages of the store into a restored, stopped job.  It is most of the freeze, so cores share it.
+"""Writes the pages that were copied ahead into a restored, stopped job; in parallel, as this is most of the freeze.
 
 Where the job gets huge pages, a plain write from outside is the quickest way.  For small pages that is userfaultfd,
 which makes each with its content and without a fault.
@@ -43,7 +43,7 @@ class Store:
         self._map = None
 
     def fill(self, images: int, packed_runs: bytes, mapped: Mapped) -> None:
-        """Write all runs into these processes; raises OSError or ValueError, and then the job must not run."""
+        """Write the page ranges copied ahead into these processes; after OSError or ValueError the job must not run."""
         runs = protocol.unpack_runs(packed_runs)
         fd = os.open(protocol.STORE, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC, dir_fd=images)
         try:
@@ -58,7 +58,7 @@ class Store:
 
 
 def _share(work: Callable[..., None], shares: Collection[object]) -> None:
-    """Do the work on each share, with all cores."""
+    """Call `work` on each item of `shares`, in parallel threads."""
     waiting = list(shares)
 
     def take_shares() -> None:
@@ -77,7 +77,7 @@ def _share(work: Callable[..., None], shares: Collection[object]) -> None:
 
 
 def _place(store: FileMap, runs: list[protocol.Run], mapped: Mapped) -> list[protocol.Run]:
-    """Make small pages by userfaultfd; returns the runs that are still to be written."""
+    """Populate memory without huge pages through userfaultfd; return the ranges that still need a plain write."""
     left: list[protocol.Run] = []
     faults: dict[int, int] = {}
 

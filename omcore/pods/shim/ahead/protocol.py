@@ -34,19 +34,19 @@ Run = tuple[int, int, int, int]
 
 
 def pack_runs(runs: Iterable[Run]) -> bytes:
-    """Encode runs."""
+    """Encode runs: page ranges as (PID, address, length, offset in `ahead.img`)."""
     return b"".join(_RUN.pack(*run) for run in runs)
 
 
 def unpack_runs(data: bytes) -> list[Run]:
-    """Decode runs; raises ValueError."""
+    """Decode page ranges into (PID, address, length, offset in `ahead.img`); raises ValueError."""
     if not isinstance(data, bytes) or len(data) % _RUN.size:
         raise ValueError("the list of pages that were copied ahead is damaged")
     return list(_RUN.iter_unpack(data))
 
 
 def batches(runs: Iterable[Run], most: int) -> Iterator[list[Run]]:
-    """Cut and group runs into batches of `most` bytes; the last may be shorter."""
+    """Split and group page ranges into batches of `most` bytes; the last may be shorter."""
     batch: list[Run] = []
     room = most
     for pid, address, length, offset in runs:

@@ -97,7 +97,7 @@ class Rounds:
         return {"runs": protocol.pack_runs(runs), "pids": list(protected)}
 
     def _protect(self, wanted: list[int], held: set[int]) -> dict[int, Protected]:
-        """Protect the memory of the held job."""
+        """Write-protect the memory of the held job, so that later writes can be detected."""
         if criu_calls.filtered(processes.tasks()):
             raise SeizeError("it filters its system calls")
         for pid in [pid for pid, watch in self.watches.items() if pid not in held or not watch.alive()]:

@@ -1,4 +1,4 @@
-"""Has CRIU skip the pages that the store has.
+"""Makes CRIU skip the pages that were copied ahead and have not changed since.
 
 CRIU asks the kernel by PAGEMAP_SCAN which pages hold data.  `criu_calls.py` shows us each such question first, and we
 add "and were written to".  If CRIU asks in any other way it saves every page, and the move is a plain one.
@@ -53,7 +53,7 @@ class Skipping:
                 os.pwrite(memory.fileno(), _MASKS.pack(inverted, required | written_pages.WRITTEN, any_of), masks_at)
 
     def runs(self, images: int) -> bytes:
-        """Return the pages that the dump skipped and only the store has.  Raises OSError or ValueError."""
+        """Return the page ranges that CRIU skipped because they were copied ahead.  Raises OSError or ValueError."""
         runs: list[protocol.Run] = []
         for watch, skipped in self._skipped.items():
             lacking = spans.without(skipped, _saved(images, watch.pid))

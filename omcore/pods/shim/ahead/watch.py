@@ -1,4 +1,4 @@
-"""Watches the writes of one process, and knows which of its pages the store has."""
+"""Tracks the writes of one process, to know which of its pages are up to date in the store (`ahead.img`)."""
 
 from __future__ import annotations
 
@@ -61,14 +61,14 @@ class Watch:
         return bool(os.pread(self._pagemap, 8, 0))
 
     def protect(self, mappings: Mappings) -> Protected:
-        """Protect the pages of the held process; raises OSError.  `begin_round` must follow, or `close`."""
+        """Write-protect the held process's pages; raises OSError.  Then call `begin_round` or `close`."""
         fresh = [span for span in mappings.private if not written_pages.is_watched(self._pagemap, span[0])]
         for start, end in fresh:
             written_pages.watch(self._faults, start, end)
         return written_pages.scan(self._pagemap, 0, mappings.end, protect=True), fresh, self._thread_areas()
 
     def begin_round(self, protected: Protected) -> Spans:
-        """Return the pages that the store needs.  That takes long where they are scattered, so the job runs again."""
+        """Return the pages to copy in this round.  Slow if they are scattered, so call it after the job has resumed."""
         runs, fresh, areas = protected
         clean = [(start, end) for start, end, kind in runs if not kind & WRITTEN]
         # Some kernels let mremap() carry a page's protection to its new address, in a mapping that is not watched.
@@ -84,7 +84,7 @@ class Watch:
         return spans.joined([(area & -PAGE, (area & -PAGE) + PAGE) for area in areas if area])
 
     def end_round(self, unread: Spans) -> None:
-        """Note that the store has all that was asked for, except `unread`."""
+        """Record that this round's pages have been copied, except those in `unread`."""
         self._stored, self._asked = spans.joined(self._stored + spans.without(self._asked, unread)), []
 
     def left(self) -> tuple[int, int]:
@@ -97,7 +97,7 @@ class Watch:
         return spans.size(spans.without(whole, good)), spans.size(whole)
 
     def settle(self) -> Spans:
-        """While CRIU holds the process, leave only stored pages protected, and return them.
+        """While CRIU holds the process, unprotect all pages but those with an up-to-date copy, and return the latter.
 
         Raises OSError if another page stays protected; CRIU must then skip nothing.
         """

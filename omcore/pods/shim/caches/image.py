@@ -1,4 +1,4 @@
-"""The list of paths that travels with a job's images.  A pod of an older omview writes none, and ignores it."""
+"""Lists, in a job's images, the network paths that its next node must revalidate.  Older pods ignore the list."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ _ONE_NUMBERING = ("nfs", "ceph", "lustre", "gpfs", "gfs2", "ocfs2")
 
 
 def save(images: int, pids: list[int], changed: list[str], same_files: bool = True) -> int:
-    """Write the list for these stopped processes, and return its size; raises OSError.
+    """Write the network paths that the next node must revalidate, and return the file's size; raises OSError.
 
     `same_files` is False for a checkpoint, whose restart may put files back as new ones.
     """
@@ -38,7 +38,7 @@ def save(images: int, pids: list[int], changed: list[str], same_files: bool = Tr
 
 
 def forget_inodes(images: int) -> None:
-    """Let the job resume with files that were put back as new ones; raises OSError."""
+    """Drop the saved inode numbers, so that the job may resume with files that were recreated; raises OSError."""
     if os.access(FILE, os.F_OK, dir_fd=images):
         criu_images.write(images, FILE, pack(unpack(criu_images.read(images, FILE)) | {"inodes": []}))
 

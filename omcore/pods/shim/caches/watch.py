@@ -42,7 +42,7 @@ class Watch:
 
     @property
     def busy(self) -> bool:
-        """Whether `work` has something to do."""
+        """Whether directories are still waiting to be listed by `work`."""
         return bool(self._waiting)
 
     def add(self, paths: Iterable[str], mounts: NetworkMounts) -> None:

@@ -118,7 +118,7 @@ class Agent:
         return status
 
     def open(self, name: str, *arguments: int) -> int:
-        """Run a call that returns a descriptor; `leave` closes it."""
+        """Inject a system call that returns a descriptor; `leave` closes that descriptor in the process."""
         self._opened.append(self.call(name, *arguments))
         return self._opened[-1]
 

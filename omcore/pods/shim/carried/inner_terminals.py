@@ -37,7 +37,7 @@ def masters(pids: Iterable[int]) -> list[tuple[int, int]]:
 
 
 def empty(pids: list[int]) -> list[Unread]:
-    """Take the unread bytes out of the terminals of these stopped processes; one that has hung up gets a row too."""
+    """Drain the ptys of stopped processes; return (PID, fd, output, input) for each that had data or has hung up."""
     opened = {target for _, _, target in procfs.descriptors(pids)}
     found = []
     for pid, fd in masters(pids):

@@ -65,7 +65,7 @@ Seen = tuple[tuple[int, ...], ...]
 
 
 class InterruptedCalls(Kind):
-    """The calls that are repaired when a tree is resumed."""
+    """Carries the system calls that a dump interrupted, so that they can be restarted when the tree resumes."""
 
     def __init__(self) -> None:
         self.waits = Waits()

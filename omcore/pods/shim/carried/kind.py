@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
 
 class Tree:
-    """What one step knows about the process tree.  Only the steps up to `save` get its tasks."""
+    """The process tree, as passed to each method of a `Kind`.  `tasks` is empty in the steps after `save`."""
 
     images: int  # the directory: in `prepare_images`, `fix_images`, `save` and `before_restore`
     saved: dict[str, Any]  # the entries of relay.img: in `save`, `before_restore` and `load`
@@ -34,7 +34,7 @@ class Tree:
 
 
 class Kind:
-    """One kind of state during one dump or restore.  A subclass overrides the steps that it needs."""
+    """Hooks that carry one kind of process state, such as timers, through a dump or restore.  All default to no-ops."""
 
     def collect(self, tree: Tree) -> None:
         """Record what a stop would hide or change; the tree may still be running."""
@@ -64,14 +64,14 @@ class Kind:
         """Give the state to the restored, stopped copy."""
 
     def before_resume(self, tree: Tree) -> None:
-        """Finish at the last moment before the copy runs."""
+        """Apply the state that must be set immediately before the restored copy runs, such as timers."""
 
     def drop_copy(self, tree: Tree) -> None:
         """Undo `before_restore`, after the copy has been killed."""
 
 
 class Step(Kind):
-    """A kind that remembers nothing, and calls `action` in one step, such as `Kind.fix_images`."""
+    """A stateless `Kind` that calls `action` at one step of a dump or restore, such as `Kind.fix_images`."""
 
     def __init__(self, step: Callable[[Kind, Tree], None], action: Callable[[Tree], None]) -> None:
         setattr(self, step.__name__, action)
@@ -92,30 +92,30 @@ class Entry(Kind):
         tree.saved[self._key] = self._look(tree)
 
     def load(self, tree: Tree) -> None:
-        """Read the entry."""
+        """Load this state's value from relay.img."""
         self._value = tree.rows(self._key, self._length) if self._length else tree.saved.get(self._key, [])
 
     def give(self, tree: Tree) -> None:
-        """Apply the entry."""
+        """Apply the loaded value to the restored, stopped copy."""
         self._give(self._value)
 
 
 class UndoneEntry(Entry):
-    """An entry that a dump changes in the original, so it is read early and also applied after a rollback."""
+    """An `Entry` for state that a dump changes in the original: it is read early, and reapplied after a rollback."""
 
     def look_at_original(self, tree: Tree) -> None:
         """Read the state before it is changed."""
         self._value = self._look(tree)
 
     def save(self, tree: Tree) -> None:
-        """Write what `look_at_original` has read."""
+        """Add the value that was read from the unchanged original to relay.img."""
         tree.saved[self._key] = self._value
 
     roll_back = Entry.give
 
 
 class Pids(Kind):
-    """A list of processes that `find` makes before the stop, for the code that resumes the tree."""
+    """Carries a list of PIDs, selected by `find` before the tree is stopped, to the code that resumes the tree."""
 
     def __init__(self, key: str, find: Callable[[Tree], list[int]]) -> None:
         self._key, self._find = key, find
@@ -126,9 +126,9 @@ class Pids(Kind):
         self.pids = self._find(tree)
 
     def save(self, tree: Tree) -> None:
-        """Write one row for each process."""
+        """Add the selected PIDs to relay.img."""
         tree.saved[self._key] = [[pid] for pid in self.pids]
 
     def load(self, tree: Tree) -> None:
-        """Read the processes."""
+        """Load the selected PIDs from relay.img."""
         self.pids = [pid for (pid,) in tree.rows(self._key, 1)]

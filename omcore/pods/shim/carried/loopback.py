@@ -108,7 +108,7 @@ def save(tasks: list[Task], borrowed: Borrowed) -> list[list[Any]]:
 
 
 def save_finished(found: list[tcp.Connection]) -> list[list[Any]]:
-    """Return a one-ended row for each finished TCP connection; raises ValueError or OSError."""
+    """Return the local address, options and unread data of each finished TCP connection; raises ValueError, OSError."""
     borrowed, rows = Borrowed(), []
     try:
         for one in found:
@@ -125,7 +125,7 @@ def save_finished(found: list[tcp.Connection]) -> list[list[Any]]:
 
 
 def save_complete(tasks: list[Task]) -> list[list[Any]]:
-    """Return `save_finished` rows for the TCP connections that will be closed but have received all their data."""
+    """Return address, options and unread data of the TCP sockets that a move closes, if all their data has arrived."""
     rows = []
     for one in (*tcp.finished(tasks), *tcp.connections(tasks, (_CLOSE_WAIT,))):
         try:
@@ -173,7 +173,7 @@ def _until(done: Callable[[], bool], complaint: str) -> None:
 
 
 def restore(tasks: list[Task], pairs: list[list[Any]]) -> None:
-    """Connect the closed sockets of a restored job as `save` saw them.  Raises OSError, ValueError or TypeError.
+    """Reconnect the saved pairs of TCP sockets, which CRIU restored closed.  Raises OSError, ValueError or TypeError.
 
     The others report a reset.  As CRIU leaves them, a program would take half a download for all of it.
     """

@@ -67,7 +67,7 @@ def of_tree(pids: Iterable[int], usual: Settings) -> dict[int, Settings]:
 
 
 def hold_back_priorities(images: int, found: dict[int, Settings], tasks: Iterable[procfs.Stat]) -> None:
-    """Leave the priority of each main thread to `give`; raises OSError or ValueError.
+    """Remove main threads' priorities from the images, to be set after the restore; raises OSError or ValueError.
 
     CRIU sets it before it makes the other threads.  They inherit it, and only root could raise theirs again.
     """

@@ -5,8 +5,8 @@ be reached again, because a socket is bound for good.  So the destination first 
 back renames it again, and a copy that resumes deletes it.
 
 CRIU also deletes the file of a connection whose listener is closed or is another program's, and binds nothing in its
-place.  It does the same to a newer socket, or a link that leads nowhere, that has taken a deleted name.  Such a file
-gets its name back in either case.  If the copy has taken the name of another file of this node, or one at which another
+place.  It also deletes a newer socket or a dangling symlink at the path of a deleted socket.  Such a file is put back
+on commit and on rollback alike.  If the copy has taken the name of another file of this node, or one at which another
 program listens, the move is rolled back.
 """
 
@@ -45,7 +45,7 @@ class SocketNames(Kind):
         self._forbidden: list[str] = []
 
     def save(self, tree: Tree) -> None:
-        """Save what identifies each file."""
+        """Save the path and identity of each socket file."""
         tree.saved["socket_names"] = self._names = look(tree.images, tree.pids)
         tree.saved["socket_times"] = change_times(self._names)
 

@@ -54,7 +54,7 @@ class StartTimes(Kind):
 
 
 def kept(pids: list[int]) -> bool:
-    """Return whether the job of these processes keeps its start times."""
+    """Return whether these processes must still see their original start times in /proc/PID/stat after a move."""
     found = False
     for pid in pids:
         try:

@@ -113,7 +113,7 @@ def _replace(holder: int, fd: int, flags: int, pid: int) -> None:
 
 
 def _serve() -> None:
-    """Answer each broken lease; the pod blocks all signals."""
+    """Fill in a stat file whenever a reader's open() breaks its lease.  The shim has all signals blocked."""
     due, failed = 0.0, False
     while True:
         if _given or failed:

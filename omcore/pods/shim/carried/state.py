@@ -145,7 +145,7 @@ class CarriedState:
         self._run(Kind.prepare_images, tasks=found, images=images)
 
     def look_at_original(self, found: list[processes.Task], early: bool = False) -> None:
-        """Take the fingerprint of the stopped tree.  Only the first call counts, and `save` makes one.
+        """Record the stopped tree's state, to compare the copy with.  Only the first call counts; `save` calls it.
 
         Call it before anything is done to the tree, with `early` if that is before CRIU has run.
         """
@@ -189,7 +189,7 @@ class CarriedState:
     # -- at the destination
 
     def before_restore(self, images: int, saved: dict[str, Any], last_copy: bool) -> None:
-        """Prepare the images, and protect what CRIU would take from others; `drop_copy` gives that back.
+        """Prepare the images, and set aside other programs' files that CRIU would delete; `drop_copy` puts them back.
 
         `last_copy`: to refuse the restore would lose the job.
         """

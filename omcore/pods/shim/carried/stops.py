@@ -139,7 +139,7 @@ def _ask_to_stop(pid: int) -> int:
 def forget(
     found: list[processes.Task], asleep: list[int], waits: interrupted_calls.Waits, frozen: bool, news: ChildNews
 ) -> list[int]:
-    """Wait until these processes have stopped, remove the traces of that, and return the stopped PIDs.
+    """Wait until these processes stop, undo the SIGCHLD and EINTR that this causes, and return the stopped PIDs.
 
     `asleep`: processes that the user had stopped; `waits`: the calls that CRIU interrupted; `frozen`: a cgroup holds
     the job instead of a signal.
@@ -243,7 +243,7 @@ def origin(pid: int, number: int) -> tuple[int, int]:
 
 
 def drop_child_signal(pid: int, news: ChildNews) -> None:
-    """Drop the pending SIGCHLD of a held process, but not one that it had before, nor the news of a child's end."""
+    """Discard a held process's pending SIGCHLD, unless it was pending before the freeze or reports a child's exit."""
     if pid in news.unread:
         return
     drop_signal(pid, SIGCHLD)

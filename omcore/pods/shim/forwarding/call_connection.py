@@ -81,7 +81,7 @@ class CallConnection:
         self.start()
 
     def start(self) -> None:
-        """Give free slots to the calls that wait."""
+        """Assign free slots (the IDs of calls in flight) to queued calls, so that they are sent to the deputy."""
         while self._waiting and len(self.open) < _SLOTS and not self.paused:
             call = self._waiting.pop(0)
             self.made += 1

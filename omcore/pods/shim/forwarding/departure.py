@@ -45,9 +45,9 @@ class Shared:
         return [*self._semaphore_files.values(), self.keeper]
 
     def save(self, directory: int, pids: list[int], carried: list[int | str], code: bytes, relayed: list[int]) -> None:
-        """Correct the finished images of the held tree, and add what its server and its wrappers begin with.
+        """Redirect shared files to the FUSE server in a new worker's images, and add that server's initial state.
 
-        `carried`: CRIU's names of the standard streams that the deputy writes itself.  `code`: of the wrappers.
+        `carried`: CRIU's names of the standard streams that the deputy writes itself.  `code`: the sem_*() wrappers.
         `relayed`: the inodes of its sockets to its job.
         """
         memory = self._memory(pids)

@@ -36,7 +36,7 @@ class Forwarder:
 
     @property
     def pages(self) -> bool:
-        """Whether the server is a pager of shared memory."""
+        """Whether the worker's FUSE server also serves memory that is shared across nodes."""
         return bool(self.pid and self._memory)
 
     def begin(self, saved: dict[str, Any], root: int) -> None:
@@ -77,7 +77,7 @@ class Forwarder:
                 raise ValueError(f"its semaphores cannot be forwarded: {error}") from error
 
     def join_memory(self, pids: list[int]) -> None:
-        """Give the settled worker its job's real shared memory, if the job hands that over."""
+        """Switch the stopped worker from FUSE to the job's original shared memory files, if the job sends them."""
         if worker_memory.take_real_files(self.places.link, pids):
             self._memory, self.places.for_good = None, True
             self.ask(server.JOINED)  # first: a pager takes the end of its mount for a failure
@@ -127,7 +127,7 @@ class Forwarder:
     def settle(self) -> None:
         """Pause the server, once the worker is stopped.
 
-        A stop ends each forwarded call as made or as not made, but only the deputy can say which.
+        A forwarded call that the stop interrupted was either executed or cancelled, and only the deputy knows which.
         """
         self._open = self.ask(server.STILL)
         if why := self._open.get("refused"):
@@ -147,7 +147,7 @@ class Forwarder:
         return sockets.criu_words(pids, [row[0] for row in self._open.get("sockets", [])])
 
     def save(self, directory: int, pids: list[int]) -> None:
-        """Correct the finished images of the dumped worker, and add what the next server begins with."""
+        """Correct the images of the dumped worker, and add the initial state for the FUSE server on its next node."""
         inodes = dict(self._open["inodes"])
         directories = images.redirect(directory, pids, _descriptor_in_deputy, lambda _, one: inodes[one.inode])
         ends = sockets.disconnect(directory, pids, self._open["sockets"])

@@ -47,7 +47,7 @@ def is_worker(mountinfo: bytes) -> bool:
 def obstacles(pids: list[int], away: bool, paged: Container[str] = ()) -> Iterator[tuple[int, str]]:
     """Yield (PID, sentence fragment) for each resource that a worker's server cannot forward; raises OSError.
 
-    `away`: the tree is a worker already.  Before, a deleted file is its own and is copied; then it is the deputy's.
+    `away`: the tree is a worker already.  Its deleted files are then held by the deputy; otherwise they are copied.
     `paged`: the paths of the shared memory that will be paged.
     """
     if away:

@@ -34,7 +34,7 @@ def redirect(
     of_mapping: Callable[[int, procfs.Mapping], int],
     carried: Container[int | str] = (),
 ) -> list[str]:
-    """Correct the images of a stopped tree, and return its working directories among the server's files.
+    """Point forwarded files at the FUSE server in the images; return the working directories that it must serve.
 
     The two functions give the deputy's descriptor: for a PID, descriptor, link and CRIU's number of that open file, or
     None if it is not forwarded; and for a PID and mapping.  `carried`: see `Shared.save`.  Raises OSError, ValueError

@@ -26,12 +26,12 @@ NO_HANDLE = 1 << 32
 
 
 def top_name(place: str) -> str:
-    """Return the name under which the server's root has one of `PLACES`."""
+    """Return the name of a temporary directory in the root of the FUSE mount: "var-tmp" for /var/tmp."""
     return place[1:].replace("/", "-")
 
 
 def about(found: os.stat_result) -> list[int]:
-    """Return the fields of `STAT`, with the times left out."""
+    """Convert a stat() result to the field list of `STAT`, with zeros for the timestamps."""
     first = found.st_dev, found.st_ino, found.st_nlink, found.st_mode, found.st_uid, found.st_gid, 0
     return [*first, found.st_size, found.st_blksize, found.st_blocks, *[0] * 6]
 

@@ -62,7 +62,7 @@ class Loans:
         return bool(self._links)
 
     def sharers(self) -> list[int]:
-        """Return the sockets to the workers that wait for the real shared memory, discarding late replies on them."""
+        """Return the sockets to returned workers that still map shared memory through FUSE; discards late replies."""
         self.outstanding()
         for link in self._links:
             while worker_memory.hear(link, 0):
@@ -80,7 +80,7 @@ class Borrowed:
         self._mounted: list[str] = []
 
     def take(self, lender: str, handed: list[int], pids: list[int]) -> None:
-        """Mount what `Loans.lend` has sent.  The caller closes the descriptors."""
+        """Mount the job's temporary directories from the descriptors that its shim sent.  The caller closes those."""
         link, *mounts = handed
         directories = holdings.working_directories(pids)
         try:

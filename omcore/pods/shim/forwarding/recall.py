@@ -23,11 +23,11 @@ _SENDING = (b"42", b"44", b"46", b"307", b"running")  # connect, sendto, sendmsg
 
 
 class Held(Exception):
-    """The request is in `Recall.held`, and must not be answered yet."""
+    """The FUSE request needs the worker to be on its job's node; it is queued in `Recall.held`, unanswered."""
 
 
 class Recall:
-    """FUSE requests held until the worker returns to its job.  Without a *vital* one it would almost certainly fail."""
+    """FUSE requests deferred until the worker is on its job's node.  *Vital*: it would almost surely fail otherwise."""
 
     def __init__(self) -> None:
         self.held: list[tuple[float, Request]] = []
@@ -36,7 +36,7 @@ class Recall:
         self._waived_until = {False: 0.0, True: 0.0}
 
     def require(self, request: Request, path: bytes, vital: bool = True) -> None:
-        """Raise Held, unless the request is to be forwarded all the same."""
+        """Defer a request and raise Held, unless the worker is back already, is being debugged, or cannot return."""
         now = time.monotonic()
         debugged = procfs.status_or_empty(request.thread).get("TracerPid") != "0"  # we could not restart its call
         if not (self.beside or debugged or now < self._waived_until[vital]):

@@ -34,7 +34,7 @@ _SEM_WAIT = Call("sem_wait").number
 
 
 def forward(request: fuse.Request) -> Steps:
-    """Answer the getxattr() by which a wrapper makes its call."""
+    """Forward a sem_*() call to the deputy; the wrapper in the worker has encoded it as a getxattr() request."""
     (name,) = request.names(8)
     if len(name) != 53:
         raise OSError(errno.ENODATA, "no call")

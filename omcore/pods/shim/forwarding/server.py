@@ -249,7 +249,7 @@ class Server:
             self._device.reply(request.unique, error=error.errno or errno.EIO)
 
     def _hear(self, request: fuse.Request) -> None:
-        """Handle a FUSE request that is about the mount or about another request."""
+        """Handle a FUSE INIT, FORGET, BATCH_FORGET or INTERRUPT request."""
         if request.operation == fuse.INIT:
             self._device.greet(request)
         elif request.operation == fuse.FORGET:

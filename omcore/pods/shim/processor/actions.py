@@ -23,7 +23,10 @@ class Actions:
         self._noted: dict[int, dict[int, bytes]] = {}  # by process and signal
 
     def note(self, thread: int, arrives: bool) -> bool:
-        """Note the actions of a thread's process; True if it made calls for that.  `arrives`: with all its threads."""
+        """Record the SIGILL and SIGSEGV actions of a thread's process; True if that took injected system calls.
+
+        `arrives`: all threads of the process are new to the tracer, not just this one.
+        """
         status = procfs.status(thread)
         pid = self._processes[thread] = int(status["Tgid"])
         self._masks[thread] = ptrace.mask(thread) if arrives else 0

@@ -39,7 +39,7 @@ class Arrival:
                 raise Unfit("it uses memory protection keys, which the other processor lacks")
 
     def fit(self, images: int, found: list[procfs.Stat], verify: bool) -> History:
-        """Adapt the stopped copy to this processor, after the comparison; return the job's new history."""
+        """Adapt the stopped, compared copy to this processor; return the updated record of the job's processors."""
         if (verify or self._source != self._dest) and not self._saved.get("lazy"):
             for task in found:
                 if not task.ended:

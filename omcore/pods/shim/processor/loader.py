@@ -69,7 +69,7 @@ def is_dynamic(pid: int) -> bool:
 
 
 def has_asked_processor(thread: int) -> bool:
-    """Return whether a starting loader, which has stopped at a system call, is past CPUID and behind that call."""
+    """Return whether a starting ld.so has finished its CPUID queries, and is stopped at the exit of a system call."""
     machine = ptrace.MACHINES["x86_64"]
     now = ptrace.registers(thread, machine)
     return machine.get(now, "asked") not in _FIRST_CALLS and machine.get(now, "result") != _AT_CALL_ENTRY

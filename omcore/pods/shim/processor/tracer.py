@@ -56,7 +56,7 @@ class Tracer:
         self._holding = False
 
     def begin(self, history: History) -> None:
-        """Take the history of a job that is about to run here."""
+        """Decide from the processors that a job has run on whether to catch missing instructions and emulate CPUID."""
         self.history, self.catches = history, bool(history.lacking(history.last))
         hidden = history.hidden(history.last)
         self._answers = instructions.Answers(hidden) if hidden and cpuid.can_fault() else None
@@ -67,7 +67,7 @@ class Tracer:
         return self.catches or self._answers is not None
 
     def as_untraced(self, found: list[procfs.Stat]) -> list[procfs.Stat]:
-        """Give these processes the states that /proc would show without us."""
+        """Replace the state "t" that our tracing causes in these stat records with "T" or "R", and return them."""
         for task in found:
             if task.state == "t" and task.pid in self.traced:
                 task.state = "T" if task.pid in self.stopped else "R"
@@ -134,7 +134,7 @@ class Tracer:
         self._forget_all()
 
     def pause(self) -> None:
-        """Let the held job run untraced, and with the true CPUID, until `take_rest`.  Not while `catches`."""
+        """Let the held job run untraced, with native CPUID, until `take_rest`.  Not if this CPU lacks instructions."""
         for thread in self.threads:
             try:
                 _allow_cpuid(thread, True)
@@ -282,7 +282,7 @@ class Tracer:
             self.threads[thread] = int(procfs.status(thread)["Tgid"])
 
     def _prepare(self, thread: int, how: str) -> bool:
-        """Prepare a thread that is new to us; True if it has made calls for that."""
+        """Set up CPUID faulting and record signal actions for a newly traced thread; True if calls were injected."""
         arms = self._answers is not None and how != _BORN  # CRIU and exec() clear the flag, a new thread inherits it
         try:
             if arms:
@@ -317,7 +317,7 @@ class Tracer:
             self._go_on(thread)
 
     def tick(self) -> int | None:
-        """Let stranded threads try again, so that they get their signals; returns the milliseconds until next time."""
+        """Retry threads stuck at a missing instruction, so that they get signals; return ms until the next retry."""
         if not (self._retry_at and self.history):
             return None
         if (now := time.monotonic()) >= self._retry_at:

@@ -81,7 +81,7 @@ class Comparison:
         self._around.relayed = {descriptors.identity(os.stat(f"/proc/{pid}/fd/{fd}")) for pid, fd in places}
 
     def read_mappings(self, found: list[procfs.Stat]) -> dict[int, list[procfs.Mapping]]:
-        """Read the mappings while most pages are still missing, which is far quicker; they are tried first."""
+        """Read the copy's mappings while most pages are missing, which is far quicker; `result` tries these first."""
         mapped = fingerprint.mappings_of(found)
         self._mapped = None if self.has_all_memory else mapped
         return mapped

@@ -96,7 +96,7 @@ def _of_mappings(pid: int, before: Process, after: Process) -> Iterator[Differen
 
 
 class _Pairs:
-    """Checks that what was one file without a name is still one file, and that two are still two."""
+    """Checks that descriptors and mappings share a nameless file in the copy exactly if they did in the original."""
 
     def __init__(self) -> None:
         self._became: dict[str, tuple[str, str]] = {}  # with the place where that was seen first

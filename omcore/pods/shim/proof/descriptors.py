@@ -71,9 +71,9 @@ def look(mapped: dict[int, list[procfs.Mapping]], of_copy: bool) -> dict[int, di
 
 
 def _first_holder(holders: list[tuple[int, int, Facts]], pid: int, fd: int, facts: Facts) -> tuple[int, int, Facts]:
-    """Return the first descriptor that is the same open file, or else this one, which is then added.
+    """Return the entry of `holders` with the same open file description as `fd`, adding `fd` if there is none.
 
-    The holders stay in the kernel's order, because thousands of eventfds all have one identity.
+    The list is kept in kcmp() order for a binary search, because thousands of eventfds all have one identity.
     """
     low, high = 0, len(holders)
     while low < high:
@@ -156,7 +156,7 @@ def _of_open_file(pid: int, fd: int, facts: Facts, options: socket_options.Reade
 
 
 def _of_database(pid: int, fd: int, facts: Facts, of_copy: bool) -> Facts:
-    """Return an SQLite database's inode number, which must not change.  The copy reports it for all files, unread."""
+    """Return the inode number of an SQLite database, which must not change; with `of_copy`, of any named file."""
     if facts.get("type") != "-" or is_nameless(facts["file"]) or facts["file"].startswith(PAGED):
         return {}
     about = os.stat(f"/proc/{pid}/fd/{fd}")

@@ -35,7 +35,10 @@ _OF_TIMERS = (14, 26, 27)  # SIGALRM, SIGVTALRM, SIGPROF
 
 
 class Difference:
-    """One fact that differs.  `old` and `new` are all facts of the same thing, `process` those of the original."""
+    """One property (`fact`) that differs between the original and the copy.
+
+    `old`, `new`: all properties of the same object, such as a descriptor.  `process`: those of the original process.
+    """
 
     def __init__(
         self,
@@ -55,7 +58,7 @@ class Difference:
 
 
 class Surroundings:
-    """What the destination's pod has put around the copy."""
+    """The circumstances of a restore that explain expected differences, such as the new pod's pipes and terminal."""
 
     def __init__(self, streams: Collection[str] = (), outsider: int = 0, rehearsal: bool = False) -> None:
         self.streams = streams  # the identities of the pod's pipes and terminal

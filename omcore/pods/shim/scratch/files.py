@@ -323,7 +323,7 @@ def survey(apart: Iterable[str], wanted: Wanted, root: str = "") -> Iterator[Ent
 
 
 def closed_to_us(root: str, place: str) -> list[str]:
-    """Return the subdirectories in which `survey` can never find this user's files, the fullest first.
+    """Return the subdirectories of a temporary directory that cannot yield this user's files, fullest first.
 
     They are looked for while the job runs, so that other users' files do not make its freeze longer.
     """

@@ -1,4 +1,4 @@
-"""Merging a job's scratch files into places that it shares with others.
+"""Merges a job's temporary files back into a /tmp, /var/tmp or /dev/shm that other programs use too.
 
 Each name has three states: as it left, as the job has it, and as it is here.  What the job changed is applied, and what
 others changed is never overwritten.  Content, permissions, owner and each attribute are merged on their own.
@@ -108,7 +108,7 @@ class Merge:
         self.failed = [(name.entry, name.failed) for name in names if name.failed]
 
     def _trusts(self, path: str, uid: int) -> bool:
-        """Return whether a directory has the owner that it had when it was judged, or the one that the job gave it."""
+        """Return whether a directory's owner is the one seen when the merge began, or the one that the job gave it."""
         if (name := self._placed.get(path)) is None:
             return path not in self._names  # an older engine does not list all directories above a file
         judged = name.info is not None and stat.S_ISDIR(name.info.st_mode) and name.path == name.entry.path
@@ -127,7 +127,7 @@ class Merge:
             name.info = None
 
     def _deleted(self, path: str) -> bool:
-        """Return whether a name that the job has deleted is still as the job left it."""
+        """Return whether the local copy of a file that the job deleted elsewhere has not been written since it left."""
         seen = self._history[path]
         try:
             with Spot(path) as spot, spot.open() as handle:
@@ -270,7 +270,7 @@ def _in_the_way(name: Name) -> bool:
 
 
 def _swap(spot: Spot, new: str, old: str, atomic: bool) -> None:
-    """Give `new` the spot's name, and `old` to what had it.  With `atomic` the name exists at every moment."""
+    """Rename the file at `spot` to `old`, and `new` into its place.  With `atomic` the path exists at every moment."""
     try:
         if atomic:
             os.link(spot.name, old, src_dir_fd=spot.directory, dst_dir_fd=spot.directory, follow_symlinks=False)

@@ -32,7 +32,7 @@ _MOST_STATES = 32
 
 
 def give(apart: list[str], kept: list[str]) -> None:
-    """Mount an empty memory file system on each of these places of the pod.
+    """Mount an empty tmpfs on each of these temporary directories of the pod.
 
     What is mounted below them stays, and directories that are `kept`.
     """
@@ -70,7 +70,7 @@ def _show(path: str, fd: int) -> None:
 
 
 class Scratch:
-    """The job's scratch files; remembers which states of them its home has seen."""
+    """Saves and restores a job's temporary files, and remembers which versions of them its home has seen."""
 
     def __init__(self, apart: list[str]) -> None:
         self.apart = apart
@@ -105,7 +105,7 @@ class Scratch:
             os.close(fd)
 
     def _note(self, path: str, state: State | None, wanted: Wanted) -> None:
-        """Remember a state that home has, or will have even if this move is rolled back."""
+        """Record a version of a file that the home has, or will have even after a rollback, as a base for merging."""
         if place_of(path) not in self.apart:
             self._history[path] = [state]
         elif place_of(path) not in wanted.elsewhere:
@@ -164,7 +164,7 @@ def _lay_out(image: int, entries: list[Entry], top: str = "") -> list[Misplaced]
 
 
 def _compare(entries: list[Entry]) -> list[Misplaced]:
-    """Return a file that does not read back as the source read it."""
+    """Read the restored files back; return the first mismatch with the image as a list of one, or []."""
 
     def differs(entry: Entry) -> str:
         with Spot(entry.path) as spot:

@@ -150,7 +150,7 @@ def extents_of(fd: int, size: int) -> Iterator[tuple[int, int]]:
 
 
 def pieces(fd: int, start: int, length: int, shift: int = 0) -> Iterator[tuple[int, bytes]]:
-    """Yield offsets and bytes of a stretch, cut where blocks end; the bytes are stored `shift` further on in `fd`."""
+    """Yield (offset, bytes) for a file range, split at multiples of `BLOCK`; `fd` is read at offset + `shift`."""
     end = start + length
     while start < end and (data := os.pread(fd, min(end - start, BLOCK - start % BLOCK), start + shift)):
         yield start, data
@@ -160,7 +160,7 @@ def pieces(fd: int, start: int, length: int, shift: int = 0) -> Iterator[tuple[i
 class Checksum:
     """The checksum of a file's content.  It is the same whether zeros are stored or are holes.
 
-    CRC-32 alone would be equal for all files that end in their own.  A cryptographic hash would make each shim load
+    CRC-32 alone would be equal for all files that end in their own CRC.  A cryptographic hash would make each shim load
     OpenSSL, and there is no adversary here: whoever can choose the content can write the file.
     """
 
@@ -200,7 +200,7 @@ class Checksum:
 
 
 def checksum(size: int, stretches: Iterable[Iterable[tuple[int, bytes]]]) -> str:
-    """Return the checksum of a file of this size, given the `pieces` of each stretch."""
+    """Return the checksum of a file of this size, given the (offset, bytes) chunks of each of its data extents."""
     total = Checksum(size)
     for stretch in stretches:
         for at, data in stretch:

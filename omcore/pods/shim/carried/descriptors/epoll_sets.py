@@ -47,7 +47,7 @@ def find(pids: Iterable[int]) -> list[tuple[int, int]]:
 
 
 def look(pids: list[int], images: int, running: Callable[[], Iterable[int]]) -> list[Row]:
-    """Note the entries of stopped processes that CRIU would change; raises OSError or ValueError.
+    """Return the epoll entries of stopped processes that CRIU would restore wrongly; raises OSError or ValueError.
 
     `running`: processes that may share a set with these, and are not stopped.
     """
@@ -82,7 +82,7 @@ def _once(file: bytes) -> bytes:
 
 
 def _quiet(pid: int, fd: int, found: list[Entry], running: Callable[[], Iterable[int]]) -> dict[int, int]:
-    """Return the `_level` of each edge-triggered entry that is ready and has no event waiting, by its data.
+    """Find the ready edge-triggered entries with no event queued; map the epoll data of each to its file's `_level`.
 
     Only taking the events shows which wait; they are queued again at once.  Where that would not be exact, no entry
     counts as quiet: an edge that comes twice costs a program one read, and one that is lost makes it hang.

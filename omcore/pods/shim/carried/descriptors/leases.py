@@ -22,7 +22,7 @@ _SETOWN_EX, _GETOWN_EX, _NOBODY = 15, 16, bytes(8)
 
 
 def take_out(images: int) -> list[Lease]:
-    """Make the breaking leases of an image unbroken ones, and return them; raises OSError or ValueError."""
+    """Mark the leases being broken as intact in the images, and return them; raises OSError or ValueError."""
     try:
         locks = [dict(entry) for entry in criu_images.messages(images, _LOCKS)]
     except FileNotFoundError:

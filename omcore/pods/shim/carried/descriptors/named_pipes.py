@@ -28,17 +28,17 @@ _FD_ID, _FD_KIND, _FD_NUMBER = 1, 3, 4  # of fdinfo_entry
 
 
 class PipeEnds(Kind):
-    """The readers that still wait for a writer, and the writers that have no reader left."""
+    """Carries the pipe ends that have no peer: readers that await their first writer, and writers without a reader."""
 
     def __init__(self) -> None:
         self._ends: list[Reader] = []
 
     def save(self, tree: Tree) -> None:
-        """Save the readers and the writers."""
+        """Save the blocking mode and pipe size of each pipe end that has no peer."""
         tree.saved.update(readers=look(tree.images, tree.pids), writers=without_reader(tree.pids))
 
     def load(self, tree: Tree) -> None:
-        """Read both into one list."""
+        """Load the saved read ends and write ends from relay.img."""
         self._ends = tree.rows("readers", SAVED) + tree.rows("writers", SAVED)
 
     def give(self, tree: Tree) -> None:
@@ -59,7 +59,7 @@ def look(images: int, pids: list[int]) -> list[Reader]:
 
 
 def without_reader(pids: list[int]) -> list[Reader]:
-    """Return rows for `give` for resized pipes with only writers left; CRIU saves a pipe's size through its reader."""
+    """Return [PID, fd, blocking, size] for resized pipes without a reader; CRIU saves a size only through a reader."""
     rows = []
     for pid, fd in {link: (pid, fd) for pid, fd, link in procfs.descriptors(pids) if link[:5] == "pipe:"}.values():
         if (file := processes.borrow(pid, fd)) < 0:

@@ -17,7 +17,7 @@ _AS_REGULAR, _ID, _NAME = 3, 1, 6  # a field of file_entry, and those of the reg
 
 
 class NfsLinks(Kind):
-    """The links that one dump or restore has made."""
+    """The hard links to deleted, open NFS files that one dump or restore has created."""
 
     def __init__(self) -> None:
         self._links: list[bytes] = []

@@ -52,7 +52,7 @@ class StandIns:
         self._pids: list[int] = []
 
     def begin(self, images: int, used: list[int]) -> None:
-        """Start the stand-ins in an empty pod, avoiding the PIDs `used` by the job.  Raises OSError or ValueError."""
+        """Fork placeholders for exited processes in an empty pod, avoiding `used` PIDs; raises OSError, ValueError."""
         try:
             remaps = [dict(entry) for entry in criu_images.messages(images, _REMAPS)]
         except FileNotFoundError:

@@ -24,11 +24,11 @@ class ProcReads(Kind):
         self._before: Positions = set()
 
     def collect(self, tree: Tree) -> None:
-        """Record the positions before the freeze."""
+        """Record the offsets of the open /proc files before the freeze."""
         self._before = at_rest(tree.tasks)
 
     def save(self, tree: Tree) -> None:
-        """Refuse the dump if a position has changed."""
+        """Refuse the dump if the offset of an open /proc file has changed since just before the freeze."""
         check(tree.tasks, self._before)
 
 
@@ -39,7 +39,7 @@ def at_rest(found: list[procfs.Stat]) -> Positions:
 
 
 def check(found: list[procfs.Stat], before: Positions) -> None:
-    """Raise `HalfRead` if the stopped tree has a /proc read position that `at_rest` did not record."""
+    """Raise `HalfRead` if the stopped tree has a /proc file at an offset that it did not have `before` the stop."""
     for pid, _, path, _ in _positions(found) - before:
         raise HalfRead(f"process {pid} has read only a part of {path}")
 

@@ -46,7 +46,7 @@ def criu_words(pid: int) -> list[str]:
 
 
 def correct(images: int, pids: Iterable[int], key: str, keys_come: bool = True) -> None:
-    """Correct the terminal files in the image of these stopped processes; raises OSError or ValueError.
+    """Edit the images so that each open terminal file is restored with its own flags; raises OSError or ValueError.
 
     `key`: CRIU's name of the terminal that the next pod replaces; "" if there is none.  `keys_come`: what the user
     types will reach that terminal.
@@ -124,7 +124,7 @@ def _regular(file: Entry, number: int, name: str) -> bytes:
 
 
 def _inner_slave(file: Entry, device: int, infos: dict[Any, Entry], files: list[bytes]) -> bytes:
-    """Return a file_entry for the slave of a terminal that the job made; adds what it refers to.
+    """Return a file_entry that replaces /dev/tty with the slave of a pty of the job; extends `infos` and `files`.
 
     /dev/tty cannot be opened there: CRIU gives such a terminal to the session leader alone, and late.
     """

@@ -68,7 +68,10 @@ def disputed(mapped: dict[int, list[Mapping]]) -> set[int]:
 
 
 def save(images: int, pid: int, mappings: list[Mapping], frozen: bool, in_dispute: set[int]) -> dict[str, Any]:
-    """Return a stopped process's memory attributes for `give`, usually empty.  `in_dispute`: see `disputed`."""
+    """Return the protection keys, seals, names, locks and MDWE flags of a stopped process's memory; usually {}.
+
+    `in_dispute`: the start addresses of mappings whose protection or lock must be saved too; see `disputed`.
+    """
     with Helpers(frozen) as helpers:
         allocated = keys.allocated(images, pid, mappings, helpers)
         future = _future_locking(pid, mappings, helpers) if any("lo" in one.flags for one in mappings) else 0

@@ -43,7 +43,10 @@ def any_in(pids: list[int]) -> bool:
 
 
 def save(images: int, hidden: dict[int, set[int]], mappings: dict[int, list[procfs.Mapping]], frozen: bool) -> str:
-    """Make hidden code executable in the images; return a file mapped too late, or "".  Raises OSError, ValueError."""
+    """Restore PROT_EXEC, in the images, on mappings shown to CRIU without it.  Raises OSError or ValueError.
+
+    Returns the path of a file that was mapped too late to be hidden from CRIU, or "".
+    """
     for pid, starts in hidden.items():
         _make_executable(images, pid, starts)
     late = {pid: one for pid in mappings.keys() - hidden for one in find(pid, mappings[pid])[:1] if not one.shared}

@@ -44,7 +44,7 @@ class Lookups:
         self.links: dict[str, str] = {}  # the links that CRIU believes it has made, and a real name for each
 
     def serve(self, call: Call) -> None:
-        """Answer a trapped call, or leave it to the kernel; `answered` shows afterwards if that went wrong."""
+        """Emulate a trapped open or link call of CRIU.  On an error the kernel runs it, and `answered` omits it."""
         try:
             if call.name == "linkat":
                 self._link(call)
@@ -126,7 +126,7 @@ class Lookups:
         return b" ".join([*line.split()[:4], b"%d" % inode, name])
 
     def _link(self, call: Call) -> None:
-        """Spare CRIU the link to an open file that has another name; `names.py` puts that name into the images."""
+        """Fake CRIU's linkat() of a deleted file that has another name; `names.py` puts that name into the images."""
         opened = f"/proc/{call.pid}/fd/{call.arguments[0] & 0xFFFFFFFF}"
         if name := nameless.name_of(os.stat(opened), os.path.dirname(os.readlink(opened)), self._tree):
             self.links[_text(call, 3).removeprefix(".")] = name

@@ -1,4 +1,4 @@
-"""Sets of addresses as sorted lists of disjoint (start, end), and where their bytes lie in the store.  Pure."""
+"""Address sets as sorted lists of disjoint (start, end), and their offsets in the store (`ahead.img`).  Pure."""
 
 from __future__ import annotations
 

@@ -51,7 +51,7 @@ def fill(images: int, mappings: dict[int, list[procfs.Mapping]], lookups: Lookup
 
 
 class Unanswered(ValueError):
-    """The job mapped a nameless file after we had decided to set no trap."""
+    """The job mapped a file without a path after the shim had decided not to intercept CRIU's file lookups."""
 
 
 def _needs_no_help(file: nameless.NamelessFile, memory: str) -> bool:

@@ -1,4 +1,4 @@
-"""The blocks that one pod has or waits for, and the steps by which it gives one up.
+"""Tracks the blocks of shared memory that one pod owns or has requested, and releases them for other pods.
 
 While the helper drops a block's pages, new faults on it wait.  Each of them keeps its page locked, so the helper is
 only told of pages that the kernel was given.  The kernel may have dropped one of those by itself and now be asking for
@@ -37,7 +37,7 @@ class _State:
 
 
 class Contention:
-    """Notices a pod that keeps waiting for blocks which it has just had.  Pure."""
+    """Detects thrashing: a pod keeps waiting for blocks of shared memory that it has just given up.  Pure."""
 
     def __init__(self) -> None:
         self._left: dict[Block, float] = {}
@@ -108,7 +108,7 @@ class Blocks:
         self._serve(state)
 
     def recall(self, block: Block) -> None:
-        """Begin to give a block up, unless that has happened meanwhile."""
+        """Start releasing a block of shared memory for another pod, unless it has been released already."""
         if (state := self._states.get(block)) and state.here:
             self._recalled[block] = state
 

@@ -46,7 +46,7 @@ class WorkerPager:
 
     @property
     def delivered(self) -> bool:
-        """Whether the pager is closed, and the keeper has all blocks."""
+        """Whether the pager is closed, and has returned all blocks of shared memory to the job's pod."""
         return self.pager.closed and not len(self.pager.blocks) and not self._outgoing
 
     def advance(self) -> float | None:

@@ -1,4 +1,4 @@
-"""The job's shim begins and ends the paging of its shared memory."""
+"""Switches a job's shared memory to FUSE files that work across nodes (*paging*), and back.  Runs in its shim."""
 
 from __future__ import annotations
 
@@ -68,7 +68,10 @@ class JobMemory:
     # -- the beginning
 
     def admit(self, tree: list[int], clock: Clock) -> int:
-        """Page what a running tree shares, and return its deputy's socket; raises OSError, ValueError or SeizeError."""
+        """Serve the shared memory of a departing worker through FUSE; raises OSError, ValueError or SeizeError.
+
+        Returns the socket on which its deputy requests blocks.
+        """
         if self.paged and (why := self.ask()["gathers"]):
             raise ValueError(f"another worker is returning for {why}")
         if fresh := regions.unpaged(tree, processes.pids()):
@@ -131,7 +134,7 @@ class JobMemory:
     # -- the end
 
     def watch(self) -> bool:
-        """Poll the leases and the keeper; return True if no sharer is on another node, so that `reunite` is due."""
+        """Check the leases on shared memory files; True if all workers that use them are back, so `reunite` is due."""
         broken = self.leases.broken()
         if broken and self.leases.run_out():
             raise MemoryLost(APART)
@@ -139,7 +142,10 @@ class JobMemory:
         return workers == len(self._sharers()) and time.monotonic() > self._try_at
 
     def reunite(self, while_stopped: Callable[[Callable[[], None]], None]) -> None:
-        """Give all sharers the real files, if all can be stopped now.  The job is last: its deputies are needed."""
+        """Switch the job and its workers back to the original shared memory files, if all can be stopped now.
+
+        The job is stopped last, because the workers need their deputies in order to stop.
+        """
         links, until = self._sharers(), time.monotonic() + _READY_S
         for link in links:
             worker_memory.say(link, worker_memory.STOP)
@@ -174,7 +180,7 @@ class JobMemory:
         self.end()
 
     def collect(self) -> bool:
-        """Have the keeper take this pod's blocks back; True if the real files then have all bytes."""
+        """Write this pod's blocks back to the original shared memory files; True if those are then up to date."""
         until = time.monotonic() + _WHOLE_S
         while not (whole := bool(self.ask(keeper.CLOSE)["whole"])) and time.monotonic() < until:
             time.sleep(0.002)
@@ -188,7 +194,7 @@ class JobMemory:
             raise HalfDone(str(error)) from error
 
     def end(self) -> None:
-        """Let the keeper and its helper end."""
+        """Shut down the process that hands out blocks of shared memory, and its helper."""
         if self.paged:
             for fd in (self._orders, *self._files):
                 os.close(fd)

@@ -1,4 +1,4 @@
-"""The process in the job's pod that has the real files of the regions, and hands their blocks out.
+"""The process in the job's pod that holds the original shared memory files, and lends their blocks to pods.
 
 It is that pod's pager too.  Each worker reaches it by a socket that its deputy keeps.  When a block is lost it ends,
 and the shim then ends the job.

@@ -1,4 +1,4 @@
-"""Serves the files of the paged regions in one pod.
+"""The FUSE server for one pod's view of the memory that a job shares across nodes.
 
 The files can only be mapped.  Any other use of their data, size or locks needs the real file, so such a call is
 restarted until the workers are gathered and its descriptor refers to the real file.
@@ -68,7 +68,7 @@ class Pager:
             self.blocks.hear_helper()
 
     def hold(self, device: fuse.Device, request: fuse.Request, why: str) -> None:
-        """Request that the workers be gathered, and schedule this request's system call for a restart."""
+        """Ask for all workers to return to the job's node, and schedule this request's system call for a restart."""
         self.gathers = self.gathers or why
         self._held.append((time.monotonic() + _AGAIN_S, device, request))
 

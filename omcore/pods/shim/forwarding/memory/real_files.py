@@ -1,4 +1,4 @@
-"""The real files of a job's paged regions.
+"""Opens and guards a job's original shared memory files while its processes map FUSE files in their place.
 
 Whoever opened one by its name would see stale bytes.  So it has a lease: the kernel grants that only if nobody else has
 the file, and then makes each open() wait for us, up to a limit.
@@ -24,7 +24,7 @@ _PATIENCE = 2 / 3  # of that limit
 
 
 def open_real(which: Region, pids: list[int]) -> int:
-    """Open a region of held processes, or a copy if only mappings lead to it; raises OSError or ValueError."""
+    """Open a shared memory file of held processes, or a copy if it is only mapped; raises OSError or ValueError."""
     mappings = [(pid, one) for its, pid, one in regions.mappings(pids, flags=True) if its == which]
     paths = [nameless.link_of(pid, fd) for its, pid, fd in regions.descriptors(pids) if its == which]
     file = nameless.find({pid: [one] for pid, one in mappings}).get(nameless.key(mappings[0][1]))

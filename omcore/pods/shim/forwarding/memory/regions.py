@@ -40,7 +40,7 @@ def is_mounted(mountinfo: bytes) -> bool:
 
 
 def path_of(number: int) -> str:
-    """Return the file of a paged region, in every pod."""
+    """Return the path of the FUSE file that replaces a shared memory file; it is the same in every pod."""
     return f"{PAGED}/{number}"
 
 
@@ -81,12 +81,12 @@ def users(pids: Collection[int]) -> dict[Region, set[int]]:
 
 
 def paged(pids: Collection[int]) -> dict[Region, int]:
-    """Return the paged regions that these processes use, with their numbers."""
+    """Return the shared memory files that these processes use through FUSE, each with its region number."""
     return {which: int(os.path.basename(which[0])) for which in users(pids) if is_paged(which[0])}
 
 
 def unpaged(tree: Collection[int], job: Collection[int]) -> set[Region]:
-    """Return the regions to page before a tree can leave.  A named file that nobody writes is forwarded instead."""
+    """Return the shared memory that FUSE must take over before a tree leaves; not named files that nobody writes."""
     used, found = users(job), set()
     for which, _, one in mappings(job):
         pids = used.get(which, set())

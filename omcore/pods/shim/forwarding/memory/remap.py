@@ -1,4 +1,4 @@
-"""Gives stopped processes other files in place of regions, in all their mappings and descriptors."""
+"""Replaces shared memory files with other files, in all mappings and descriptors of stopped processes."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
-"""A worker's side of the moment at which all sharers get the real files back.
+"""A worker's side of the switch from FUSE back to the job's original shared memory files.
 
-It speaks to the job's shim on the socket of its loan (`forwarding/places.py`):
+It speaks to the job's shim on the socket that came with the job's temporary directories (`forwarding/places.py`):
 
     worker: `HERE`    job: `STOP`    worker: `READY` or `BUSY`    job: `RESUME`, or `FILES` and their descriptors
 """
@@ -47,7 +47,7 @@ def is_called(link: int) -> bool:
 
 
 def take_real_files(link: int, pids: list[int]) -> bool:
-    """Switch a stopped worker that owns no blocks to the real shared memory; return False if the job gave up."""
+    """Switch a stopped worker that owns no blocks to the original shared memory files; False if the job gave up."""
     if hear(link, 0):  # it has taken too long
         return False
     say(link, READY)
