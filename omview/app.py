@@ -239,7 +239,7 @@ class OmView(App[int]):
             self.redraw()
 
     def _is_news(self, before: ClusterView, view: ClusterView) -> bool:
-        """True if a snapshot must be drawn at once.  Over a slow connection only a job that moved justifies that."""
+        """Return True if a snapshot must be drawn at once. On a slow connection only a job's node or state counts."""
         if not self.slow:
             return redraw_state(before) != redraw_state(view)
         # The tasks of a list come and go all the time.
@@ -247,7 +247,7 @@ class OmView(App[int]):
         return old != new
 
     def _tell_alerts(self, view: ClusterView) -> None:
-        """Show a note and ring the bell for each alert rule that has just fired."""
+        """Show a toast and ring the bell for each alert rule that has just fired."""
         now = {(alert.rule, alert.node if not alert.job else 0, alert.job, alert.pid): alert for alert in view.alerts}
         new = [alert for key, alert in now.items() if key not in self._alerts and "notify" in alert.deeds]
         self._alerts = set(now)
@@ -270,7 +270,7 @@ class OmView(App[int]):
         self.redraw()
 
     def on_list_failed(self, message: ListFailed) -> None:
-        """Ask again soon for a process list that ended; if the engine is gone, its return starts the list."""
+        """Report that process updates have stopped, and retry soon. If the engine is gone, reconnecting retries."""
         if self.live and isinstance(self.screen, OmScreen):
             self.sentence("list", f"The process list stopped: {message.reason}", spec="busy")
             self.set_timer(LIST_RETRY_S, self.screen.engine_back)
@@ -365,7 +365,7 @@ class OmView(App[int]):
             self.feed.try_now()
 
     def toast(self, key: str, lines: list[Ink], *, spec: str = "accent", sticky: bool = False) -> None:
-        """Show a note.  Errors and running actions stay until closed or replaced; equal notes are counted."""
+        """Show a toast. Errors and `sticky` ones stay until closed or replaced; a repeated toast gets a counter."""
         stays = sticky or spec == "bad"
         made = Toast(key, tuple(lines), 0.0 if stays else self.clock() + TOAST_S, spec)
         for index, old in enumerate(self.toasts):
@@ -378,13 +378,13 @@ class OmView(App[int]):
         self.redraw()
 
     def sentence(self, key: str, text: str, *, spec: str = "accent", sticky: bool = False) -> None:
-        """Show a note of plain text, wrapped, with the first line bold."""
+        """Show a toast of plain text, wrapped, with the first line bold."""
         lines = fmt.wrap(text, min(50, self.size.width - 6), 5)
         inks: list[Ink] = [[(line, "text b" if index == 0 else "text")] for index, line in enumerate(lines)]
         self.toast(key, inks, spec=spec, sticky=sticky)
 
     def drop_toast(self) -> None:
-        """Close the newest note."""
+        """Close the newest toast."""
         if self.toasts:
             self.toasts.pop()
         self.redraw()
@@ -432,7 +432,7 @@ class OmView(App[int]):
         self.sentence("quit", f"Press {key_for('app.quit')} to quit.")
 
     def quit_or_ask(self) -> None:
-        """Quit; ask first while a job moves, or if that stops a queue."""
+        """Quit the app. Ask first if a job is moving, or if queued jobs depend on the engine inside this app."""
         moving = len(running_moves(self.view)) if self.view is not None and self.live else 0
         embedded = self.view is not None and self.view.engine == "embedded"
         queued = [job_label(job) for job in queued_here(self.view)] if self.view and self.live and embedded else []

@@ -245,7 +245,7 @@ _in_use: list[Command] = list(COMMANDS)  # the table with the keys that this use
 
 
 def use(commands: Sequence[Command]) -> None:
-    """Show the keys of these commands from now on; `keymap.remapped` made them."""
+    """Install the command table from `keymap.remapped`, so that key hints show the user's own keys."""
     _in_use[:] = commands
     by_id.cache_clear()
 

@@ -81,19 +81,19 @@ class AppContext(Protocol):
         """Open a dialog; `callback` gets its answer."""
 
     def ask(self, work: Coroutine[Any, Any, None], name: str) -> None:
-        """Run a request to the engine in the background; an error becomes a note."""
+        """Run a request to the engine in the background; an error becomes a toast."""
 
     def look(self) -> DrawContext | None:
         """Return the data to draw from; None before the first snapshot."""
 
     def sentence(self, key: str, text: str, *, spec: str = "accent", sticky: bool = False) -> None:
-        """Show a note of plain text; it replaces the one with an equal `key`."""
+        """Show a toast of plain text; it replaces the one with an equal `key`."""
 
     def toast(self, key: str, lines: list[Ink], *, spec: str = "accent", sticky: bool = False) -> None:
-        """Show a note of coloured lines."""
+        """Show a toast of coloured lines."""
 
     def drop_toast(self) -> None:
-        """Close the newest note."""
+        """Close the newest toast."""
 
     def say_not_now(self, job: JobView | None, reason: str) -> None:
         """Say why the command behind a key cannot work now."""

@@ -10,7 +10,7 @@ DRAWN_S = 5.0  # after this long keys are read even if nothing was drawn, so tha
 
 
 def taking_over(first: FirstFrame) -> type[LinuxDriver]:
-    """Return Textual's driver for a terminal that shows this frame."""
+    """Return a Textual driver class that takes over the terminal without erasing the frame drawn at startup."""
 
     class Driver(LinuxDriver):
         def write(self, data: str) -> None:

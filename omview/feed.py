@@ -62,7 +62,7 @@ class Feed:
         self._now = asyncio.Event()
 
     def current_client(self) -> Client:
-        """Return the client for a request of `KNOWS_NEWS`; raises `UsageError` if the engine is too old for it."""
+        """Return the engine client. Raises `UsageError` if the engine's feature level is below `KNOWS_NEWS`."""
         if not self.current:
             raise UsageError(
                 "The engine is older than this app.", "Restart it; its jobs keep running: omview serve --stop"
@@ -152,7 +152,7 @@ class Feed:
     async def poll(
         self, ask: Callable[[], Awaitable[T]], take: Callable[[T], None], failed: Callable[[str], None]
     ) -> None:
-        """Pass an answer to `take` every two seconds, until cancelled or the engine goes."""
+        """Call `ask` every two seconds and pass its result to `take`. On OmError, call `failed` and stop."""
         while True:
             try:
                 take(await ask())

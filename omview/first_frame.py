@@ -53,7 +53,7 @@ class FirstFrame:
 
 
 async def show_first(client: Client, memory: Memory, node: int, plain: bool) -> FirstFrame | None:
-    """Draw the cluster with the cursor on `node`; None where that is left to the app."""
+    """Draw the cluster screen before Textual loads, with the cursor on `node`. Return None if nothing was drawn."""
     width, height = shutil.get_terminal_size()
     state = memory.states.get("cluster", {})
     if state.get("filter") or width < frame.TINY[0] or height < frame.TINY[1] or not sys.stderr.isatty():

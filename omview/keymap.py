@@ -122,7 +122,7 @@ def _none(id_: str) -> tuple[str, ...]:
 
 
 def in_force(keys: Keys, mosmon_keys: bool) -> tuple[Sequence[Command], str]:
-    """Return the commands with this user's keys, and on request mosmon's; after a mistake the usual ones and a note."""
+    """Return the command table with the user's keys (and mosmon's) and "", or the default table and an error text."""
     try:
         wanted = remapped(COMMANDS, keys) if keys else COMMANDS
     except UsageError as error:

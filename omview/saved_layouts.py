@@ -70,7 +70,7 @@ class Memory(msgspec.Struct):
         self._due.add(view.screen)
 
     def begin_with(self, view: View) -> None:
-        """Lay a screen out for this run only."""
+        """Use the screen layout `view` for this run of the app, without changing the layouts stored on disk."""
         self._stored = dict(self.states)
         self.lay_out(view)
 

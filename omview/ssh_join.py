@@ -200,7 +200,7 @@ def other_processor(view: ClusterView, number: int) -> list[str]:
 
 
 async def _closed(session: Session) -> list[str]:
-    """Return the other side's last lines: which of its ports this cluster cannot reach."""
+    """Read the new machine's final messages over ssh, which name its ports that the cluster cannot reach."""
     notes: list[str] = []
     with contextlib.suppress(TimeoutError, ValueError):
         while len(notes) < MAX_LINES and (line := await line_of(session, WAYS_S)):
@@ -209,7 +209,7 @@ async def _closed(session: Session) -> list[str]:
 
 
 async def hears(true: Callable[[ClusterView], bool], client: SocketClient | None = None) -> ClusterView | None:
-    """Return the first view for which `true` holds; None after some time.  The engine may restart meanwhile."""
+    """Wait for a cluster view that satisfies `true` and return it; None after `AGREE_S`. The engine may restart."""
     try:
         async with asyncio.timeout(AGREE_S):
             while True:

@@ -18,7 +18,7 @@ from omcore.errors import Refused, UsageError
 
 
 class Facts(msgspec.Struct, frozen=True):
-    """What batch.json holds."""
+    """The contents of batch.json: the Slurm job that last used the directory, the command's digest and its TMPDIR."""
 
     slurm_job: str  # the last one that used the directory
     command: str  # see `digest_of`
@@ -60,7 +60,7 @@ class BatchDirectory:
         self._delete(".omview-images-*", self.next.name, "token-*")
 
     def commit(self) -> None:
-        """Make the next save the one to resume."""
+        """Rename the newly written save file over the previous one, durably, so that the next allocation resumes it."""
         self.next.replace(self.saved)
         fd = os.open(self.path, os.O_RDONLY)
         try:

@@ -136,7 +136,7 @@ class BatchRun:
         return None
 
     async def _live(self, engine: AllocationEngine, client: Client, saved: SavedView | None) -> int | None:
-        """Return the job's status; None if the allocation ends first."""
+        """Start or resume the job, and return its exit status; None if the Slurm allocation ends first."""
         if self._terminated.is_set():
             return None
         dial = partial(connect, engine.paths.socket)

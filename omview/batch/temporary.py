@@ -26,7 +26,7 @@ def _is_unused(directory: str, spec: RunSpec) -> bool:
 
 
 def choose_tmpdir(spec: RunSpec) -> str:
-    """Return a TMPDIR for a new job that is the same in all allocations; "": it keeps its own."""
+    """Return a TMPDIR that a new job can use in all its Slurm allocations, or "" to leave TMPDIR unchanged."""
     given = os.environ.get("TMPDIR", "/tmp")
     named = given != "/tmp" and any(given in word for word in spec.command)
     if named or not _is_unused(given, spec) or not os.access("/var/tmp", os.W_OK):
@@ -54,7 +54,7 @@ class Temporary:
 
     @property
     def unsaved(self) -> str:
-        """The job's TMPDIR, if its closed files are in no save."""
+        """The job's TMPDIR if saving the job would omit the closed files in it, otherwise ""."""
         return "" if self._tmpdir or (self._given + "/").startswith(SAVED) else self._given
 
     @property

@@ -57,7 +57,7 @@ class Transcript(Deliveries):
         self.written = [0, 0, 0]
 
     def restore(self, cut: tuple[int, ...]) -> bool:
-        """Bring the output back to these offsets; False if later lines had to stay, because others wrote there too."""
+        """Roll stdout and stderr back to the offsets `cut`. False if other writers forced later lines to stay."""
         together = os.path.sameopenfile(self._fds[OUT], self._fds[ERR])
         groups = [(OUT, ERR, OURS)] if together else [(OUT,), (ERR, OURS)]
         staying = [stream for group in groups if not self._clear(group, cut) for stream in group]
@@ -74,7 +74,7 @@ class Transcript(Deliveries):
         return exact
 
     def _clear(self, streams: Collection[int], cut: tuple[int, ...]) -> bool:
-        """Truncate our output from a file if only Slurm added to it.  Return False if it remains, mixed with more."""
+        """Truncate the job's output off its file, unless others than Slurm wrote there too. False if it stays."""
         fd, start, end, whole, alone = self._fds[min(streams)], -1, -1, True, True
         if not stat.S_ISREG(os.fstat(fd).st_mode):
             return True
@@ -129,7 +129,7 @@ class Transcript(Deliveries):
                 os.close(fd)
 
     def open(self, name: str, fd: int) -> Delivery:
-        """Return the delivery of a stream."""
+        """Return a writer for the output stream `name` that also records the bytes in the transcript."""
         return _Copied(self, {"out": OUT, "err": ERR}.get(name, OURS))
 
 

@@ -57,7 +57,7 @@ def ages(one: BoardView) -> list[float]:
 
 
 def board_fields(view: ClusterView, one: BoardView) -> Json:
-    """Return a board for --json."""
+    """Return a node's table of load reports as the object that `omview board --json` prints."""
     known = ages(one)
     return {
         "node": one.name,

@@ -73,7 +73,7 @@ def whole_verdict(plan: MovePlan, targets: list[Forecast]) -> Verdict:
 
 
 def plan_fields(view: ClusterView, plan: MovePlan, targets: list[Forecast], answer: Verdict) -> Json:
-    """Return a plan for --json."""
+    """Return a move plan, which says where a job can move, as the object that --json prints."""
     return {
         "job": plan.job or None,
         "pid": plan.pid or next((job.pid for job in view.jobs if job.id == plan.job), 0),
@@ -96,12 +96,12 @@ def plan_fields(view: ClusterView, plan: MovePlan, targets: list[Forecast], answ
 
 
 def result(check: Check) -> str:
-    """Return the result of a check in a word."""
+    """Return the outcome of one preflight check as a single word."""
     return "no" if check.fatal else "loss" if check.loss else "ok" if check.ok else "note"
 
 
 def check_fields(check: Check) -> Json:
-    """Return a check for --json."""
+    """Return one preflight check of a move as an object for --json."""
     return {
         "code": check.code,
         "result": result(check),

@@ -168,7 +168,7 @@ async def _about(client: Client, word: str, age_s: float) -> tuple[ClusterView, 
 
 
 def _note(job: JobView) -> str:
-    """Return why a job is not running, or the note of a part."""
+    """Return the remark that `omview why` prints for a part or a queued, suspended or frozen job; otherwise ""."""
     if job.queue is not None:
         return "; ".join(filter(None, (job.queue.words * job.queue.is_list, job.note))) or "it is about to start"
     if job.suspended:
@@ -205,7 +205,7 @@ def _row(view: ClusterView, one: DecisionView) -> list[Cell | str]:
 
 
 def _load(view: ClusterView, one: DecisionView) -> str:
-    """Return the load of a node at that time, as `omview nodes` shows loads."""
+    """Format the load per core that the deciding node had at the time of a balancer decision."""
     return f"{per_core(view, one.node, one.load):.2f}"
 
 

@@ -77,7 +77,7 @@ def cut_time(age_s: float) -> str:
 
 
 def doubt_fields(view: ClusterView, doubt: DoubtView) -> Json:
-    """Return a doubt for --json."""
+    """Return the details of a job in doubt as an object for --json."""
     return {
         "text": doubt.text,
         "waits": doubt.waits,

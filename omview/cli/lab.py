@@ -209,5 +209,5 @@ def _engine(found: LabStatus, host: HostStatus) -> Cell:
 
 
 def _fair_share(hosts: int) -> float:
-    """Return the cores for each host, so that several on one machine behave like several machines: at most one."""
+    """Return each lab host's CPU limit in cores: an equal share of this machine, between 0.1 and 1."""
     return max(0.1, min(1.0, round((os.cpu_count() or 1) / max(1, hosts), 2)))

@@ -63,7 +63,7 @@ def matrix(nodes: tuple[str, ...], as_json: bool) -> None:
 
 
 def matrix_fields(view: MatrixView) -> Json:
-    """Return a matrix for --json; pairs without problems are left out."""
+    """Return the node compatibility matrix for --json. Only (source, destination) pairs with problems are listed."""
     names = {node.number: node.name for node in view.nodes}
     return {
         "nodes": [_node_fields(node) for node in view.nodes],

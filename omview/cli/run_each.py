@@ -309,7 +309,7 @@ class _Lines:
         self._kept[item.stream] = kept[end:]
 
     def rewind(self, item: requests.Rewound) -> None:
-        """Expect the output after this offset once more."""
+        """Prepare for a restarted job to send one output stream again from `item.offset`."""
         self._had[item.stream] = min(self._had[item.stream], item.offset)
         self._repeats[item.stream].rewind(item.offset)
 

@@ -25,7 +25,7 @@ async def connect_to_queue() -> SocketClient:
 
 
 def without_pipes(passing: Passing) -> Passing:
-    """Leave out the descriptors that this command would have to serve: it is gone when a queued job starts."""
+    """Refuse the inherited descriptors that this process would have to relay: it exits before a queued job starts."""
     served = {one.number for one in passing.passed if one.kind in ("in", "out")}
     served |= {one.number for one in passing.passed if one.kind == "same" and one.same_as in served}
     refused = [f"descriptor {number} is not passed to a job that waits in the background" for number in sorted(served)]

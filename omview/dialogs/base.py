@@ -122,7 +122,7 @@ class Dialog(ModalScreen[Answer], Generic[Answer]):
 
 
 class Question(Dialog[Answer | None], Generic[Answer]):
-    """A dialog with the buttons No and Yes, No being chosen first.  No answers None.
+    """A dialog with No and Yes buttons. No is selected initially, and closes the dialog with the result None.
 
     A dialog with rows to pick from starts with `on_no = None`: no button is chosen, and Enter takes the row and
     chooses Yes.
@@ -144,7 +144,7 @@ class Question(Dialog[Answer | None], Generic[Answer]):
         return True
 
     def answer(self) -> Answer:
-        """Return the answer for Yes."""
+        """Return the dialog's result for when the user presses Yes."""
         raise NotImplementedError
 
     def action_no(self) -> None:

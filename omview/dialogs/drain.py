@@ -60,7 +60,7 @@ class DrainDialog(Confirm):
         return [*((line, "text b") for line in lines), *((line, "muted") for line in fmt.wrap(rest, width, 3) if line)]
 
     def _below(self) -> int:
-        """Return how many rows the part below the jobs gets."""
+        """Return the number of rows needed below the job list, for the resulting loads and the logged-in users."""
         loads = len(self._loads())
         return (loads + 2 if loads else 0) + (3 if self.people else 0)
 
@@ -201,7 +201,7 @@ class UndrainDialog(Confirm):
         self.back = "The jobs that its drain sent away come back."
 
     def arrived(self, drained: DrainView) -> None:
-        """Name the jobs that are still where the drain put them."""
+        """Show which jobs an undrain would bring back: those still on the node to which the drain moved them."""
         where = {job.id: job.node for job in live_jobs(self.om.view)} if self.om.view else {}
         rows = [row for row in drained.rows if row.state is Leaving.LEFT and where.get(row.job, 0) == row.dest]
         if rows:

@@ -364,7 +364,7 @@ class MigrateDialog(Question[tuple[int, MoveChoice]]):
         return y + 4
 
     def _checks(self, plan: MovePlan, room: int, width: int) -> list[Check]:
-        """Return what was checked; in small windows the successful checks share one line."""
+        """Return the preflight checks to display in `room` rows. If space is short, passed checks share one line."""
         checks = [check for check in plan.checks if not check.ok]
         if self.target is not None:
             checks += [check for check in self.target.checks if not check.ok]

@@ -55,7 +55,7 @@ def span_for(columns: int, window_s: float = WINDOW_S) -> float:
 
 
 def since(then: float, now: float) -> float:
-    """Return the seconds from a moment to now; infinity if the clock was set back behind it."""
+    """Return the seconds from `then` to `now`; infinity if `now` is earlier because the clock was set back."""
     return now - then if now >= then else math.inf
 
 
@@ -170,7 +170,7 @@ class MetricHistory:
         return made
 
     def around(self, node: int, at: float, count: int, now: float) -> Columns:
-        """Return the highest loads around a moment, which lies in the middle column."""
+        """Return up to `count` chart columns of a node's peak load, centred on the time `at`."""
         span = int(span_for(count))
         first = (int(at) // span - count // 2) * span
         figures = self._figures.get((node, "load"))

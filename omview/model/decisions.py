@@ -119,7 +119,7 @@ def entries(
 
 
 def chosen(every: Iterable[Entry], view: Views) -> tuple[Entry, ...]:
-    """Return the entries that belong to a view."""
+    """Return the log entries in one category: all, events, decisions to move, or decisions not to move."""
     if view == "all":
         return tuple(every)
     if view == "events":

@@ -55,7 +55,7 @@ def asked_by(move: MoveView) -> str:
 
 
 def asker(move: MoveView) -> str:
-    """Return who wanted a move, for a column.  A bare "owner" would read as the job's."""
+    """Return who requested a move, for the log. "owner" becomes "node's owner", as it is not the job's owner."""
     return "node's owner" if move.by == "owner" else move.by
 
 
@@ -66,7 +66,7 @@ def outcomes(ended: Sequence[MoveView]) -> str:
 
 
 def is_about_job(entry: Entry, view: ClusterView) -> bool:
-    """Return False for an entry about a node, which may have left the cluster since."""
+    """Return True if a log entry is about a job rather than a current or former node."""
     if entry.decision is not None:
         return bool(entry.decision.job)
     return entry.what not in ("joined", "left") and all(node.name != entry.subject for node in view.nodes)

@@ -49,7 +49,7 @@ class Trail(msgspec.Struct, frozen=True):
 
 
 def links(view: ClusterView, behind_s: float, aim: tuple[JobView, int] | None = None) -> list[MoveArrow]:
-    """Return what to draw between nodes, the most important first; `behind_s` is the age of the view."""
+    """Return the map's arrows: running moves, the proposed one, then recent ones. `behind_s` is the age of `view`."""
     found = [MoveArrow("runs", move.job, move.name, move.source, move.dest, move) for move in running_moves(view)]
     if aim is not None:
         job, dest = aim
@@ -121,7 +121,7 @@ def trails(placed: Iterable[Tile], drawn: Iterable[MoveArrow]) -> list[Trail]:
 
 
 def _row(tile: Tile, taken: set[int], *, from_top: bool) -> int | None:
-    """Return a free row beside a tile, if possible with another free one above it for words."""
+    """Return a free row for an arrow beside a node's tile, preferably with room for a label above; None if full."""
     free = [row for row in range(tile.y + 1, tile.y + tile.height) if row not in taken]
     order = sorted(free, reverse=not from_top)
 
@@ -159,7 +159,7 @@ def beside(placed: Sequence[Tile], node: int, right: int, down: int) -> int:
 
 
 def first_target(view: ClusterView, job: JobView) -> int:
-    """Return the first target to offer: that of the best next move if it is for this job, else the roomiest node."""
+    """Return the default destination: that of `view.best_move` if it moves this job, else the least loaded node."""
     if view.best_move is not None and view.best_move.job == job.id:
         return view.best_move.dest
     able = [node for node in view.nodes if not refusal(view, job, node.number)]

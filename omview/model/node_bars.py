@@ -90,5 +90,5 @@ HEAT = (0.1, 0.3, 0.55, 0.8, 1.05, 1.5, 2.2)
 
 
 def heat(load: float) -> int:
-    """Return the heat of a load from 0 (idle) to 7; from 5 on tasks wait."""
+    """Return the heat map's colour level for a load, from 0 (idle) to 7. From level 5 on, tasks wait for a CPU."""
     return sum(load >= step for step in HEAT)

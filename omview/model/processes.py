@@ -339,7 +339,7 @@ def row(seen: Seen, branch: str, names: Mapping[int, str], here: int | None, sta
 
 
 def traffic(bytes_per_second: int | None) -> str:
-    """Return a rate of a process, for its column."""
+    """Format a process's I/O rate for the process table; zero becomes a dot."""
     return fmt.ZERO if bytes_per_second == 0 else fmt.short_rate(bytes_per_second)
 
 

@@ -29,7 +29,7 @@ class Trail:
         values.append(percent)
 
     def ended(self, now: float) -> bool:
-        """Return True if nothing is known of the process in the whole span."""
+        """Return True if the process's CPU use has been unknown for more than `SPAN_S` seconds."""
         return isnan(self._values[-1]) and self._times[-1] < now - SPAN_S
 
     def means(self, start: float, step_s: float, count: int) -> tuple[float | None, ...]:
@@ -56,7 +56,7 @@ class Trails:
         self._heard = self._tidied = 0.0
 
     def take(self, delta: ProcDelta, known: Mapping[ProcKey, ProcView], now: float) -> None:
-        """Apply one change of the list; `known` is the state before it."""
+        """Record the CPU use in one update of the process list. `known` holds the processes before the update."""
         if delta.full:  # a full list says nothing about the time since the last update
             told = set(delta.nodes)
             self._end((proc for key, proc in known.items() if key.node in told), self._heard)

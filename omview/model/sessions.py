@@ -126,7 +126,7 @@ def _note(some: list[Path], by: GroupBy) -> str:
 
 
 def first_line(path: Path) -> str:
-    """Return the address where a path begins, if this is its first session; else ""."""
+    """Return the client address of a session that is the first in its chain of logins, otherwise ""."""
     line = path.session.came_by
     return line.far_address if line is not None and len(path.hops) == 2 else ""
 

@@ -96,7 +96,7 @@ class HistoryScreen(FilteredScreen):
         return max(20, self.size.width - LEFT - RIGHT)
 
     def _columns(self) -> int:
-        """Return how many columns the span has; none is shorter than a minute, so one may take several cells."""
+        """Return the number of chart columns. Each covers at least a minute, so it may be several cells wide."""
         return min(self._cells(), int(SPANS[self.span][1]) // 60)
 
     def _x(self, column: int, columns: int) -> int:
@@ -132,7 +132,7 @@ class HistoryScreen(FilteredScreen):
         self.redraw()
 
     def _ask_then(self, past: PastView, cursor: int) -> None:
-        """Ask the busiest nodes at the cursor for their programs of that time, once for each place."""
+        """Ask the nodes that were busiest at the cursor's time what they ran then, unless that was just requested."""
         alive = {node.number for node in self.om.view.nodes} if self.om.view else set()
         loads = {one.node: logic.at(one.loads, cursor) for one in past.nodes if one.node in alive}
         known = sorted((load, node) for node, load in loads.items() if load is not None)
@@ -236,7 +236,7 @@ class HistoryScreen(FilteredScreen):
     def _values(
         self, sheet: Sheet, y: int, values: Sequence[float | None], cursor: int, now: float | None, form: Form
     ) -> None:
-        """Draw the values at the cursor, beside those of now or at the marker, or the difference."""
+        """Draw a metric's value at the cursor, then its value now or at the marker, or the difference of the two."""
         then, other = logic.at(values, cursor), now
         if self.marker is not None and self.past is not None:
             other = logic.at(values, logic.column_of(self.past, self.marker))
@@ -272,7 +272,7 @@ class HistoryScreen(FilteredScreen):
         return y
 
     def _known(self, past: PastView, look: DrawContext) -> list[PastSeries]:
-        """Return the nodes of then and now that match the filter."""
+        """Return the histories of the nodes that match the filter, including former members with recorded loads."""
         alive = {node.number for node in look.view.nodes}
         known = [one for one in past.nodes if one.node in alive or any(load is not None for load in one.loads)]
         if self._filter.hides is None:

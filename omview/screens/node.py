@@ -101,7 +101,7 @@ class NodeScreen(PollingScreen):
         return None if self._hidden(look) else self.hardware
 
     def _hidden(self, look: DrawContext) -> bool:
-        """Return True if the node's last answer belongs to another moment than the one shown."""
+        """Return True if the fetched node details do not apply: the past is shown, or a lost or different node."""
         node = look.node_view(look.node)
         return look.past or node is None or node.state is NodeState.LOST or self._asked != look.node
 

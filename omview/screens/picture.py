@@ -188,7 +188,7 @@ class PictureScreen(Screen[None]):
         self.redraw()
 
     def lay_out(self) -> None:
-        """Apply a stored layout that waits for this screen."""
+        """Restore this screen's stored layout, if one is pending."""
         if (state := self.om.memory.take(self.NAME)) is not None:
             self.restore(state)
 
@@ -215,7 +215,7 @@ class PictureScreen(Screen[None]):
 
 
 def draw_unkept(sheet: Sheet, look: DrawContext, what: str) -> None:
-    """Draw the events until a past moment, for screens whose own data no history holds."""
+    """Say that the history does not record `what`, and list the events up to the displayed past moment instead."""
     y = 3 if sheet.height >= 30 else 2
     sheet.put(2, y, f"History does not record {what}. Events until {fmt.clock(look.now)}:", "muted")
     events = look.view.events[: sheet.height - y - 4]

@@ -259,7 +259,7 @@ class Attachment:
         return self._writers[name]
 
     def _rewound(self, item: requests.Rewound) -> None:
-        """Expect output after this offset once more."""
+        """Prepare for a restarted job to send one output stream again from `item.offset`."""
         again = self._received[item.stream] - item.offset
         if again > 0:
             self._received[item.stream] -= again
@@ -407,7 +407,7 @@ class Attachment:
         self._stream.send(requests.Resize(*size))
 
     def _leave(self, status: int) -> None:
-        """End without waiting for the job; `status` is like that of a job."""
+        """Detach without waiting for the job. `status` is the result to report: an exit code, or minus a signal."""
         self._status = status
         self._left.set()
 

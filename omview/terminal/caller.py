@@ -33,7 +33,7 @@ class Caller(msgspec.Struct):
 
     @property
     def screen(self) -> int | None:
-        """The descriptor of the terminal itself, where there is one."""
+        """The first of stdout, stderr and stdin that is a terminal; None if none is."""
         return next((fd for fd in (1, 2, 0) if fd in self.tty), None)
 
 
@@ -88,7 +88,7 @@ def _environment() -> tuple[str, ...]:
 def _ignored() -> tuple[int, ...]:
     """Return the signals that the caller ignores.
 
-    Python ignores two more before any of our code runs, and forgets how they were.  A shell passes them on as it has
+    Python ignores those in `IGNORED_BY_PYTHON` at startup and forgets their state.  A shell passes them on as it has
     them; other programs that ignore them, such as Python itself, reset them for their children.
     """
     found = {int(number) for number in signal.valid_signals() if signal.getsignal(number) is signal.SIG_IGN}
@@ -111,7 +111,7 @@ def is_shell(pid: int) -> bool:
 
 
 def _settings() -> tuple[tuple[str, str], ...]:
-    """Return priorities and the like.  Processors count only if the caller was confined: other nodes have others."""
+    """Return the thread settings that a job inherits. CPU affinity is included only if restricted, as nodes differ."""
     found = thread_settings.usual()
     with contextlib.suppress(OSError):
         if os.sched_getaffinity(0) >= os.sched_getaffinity(1):
@@ -120,7 +120,7 @@ def _settings() -> tuple[tuple[str, str], ...]:
 
 
 def held_back_by(engine: int) -> str:
-    """Return what a job cannot get here because the user's own engine, with this PID, was started with less; or ""."""
+    """Return a warning if the user's engine (a PID) has a worse nice value, affinity or rlimits than we do, else ""."""
     lacks = []
     with contextlib.suppress(OSError):
         if engine <= 0 or os.stat(f"/proc/{engine}").st_uid != os.getuid():

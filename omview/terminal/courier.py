@@ -67,7 +67,7 @@ class Source:
             await self._readable()
 
     async def take(self, count: int) -> None:
-        """Take bytes that a job has read.  A token that somebody else took meanwhile is replaced by the next one."""
+        """Consume `count` bytes that the job has read. If another process took a jobserver token, wait for the next."""
         if self._is_file:
             os.lseek(self._fd, count, os.SEEK_CUR)
             return
@@ -105,7 +105,7 @@ class Source:
 
 
 def _widen(pipe: int) -> None:
-    """Let a pipe hold a whole piece: each look at it costs a round trip to the job's node."""
+    """Enlarge a pipe to `pieces.MOST_DATA` bytes, because each read of it costs a round trip to the job's node."""
     with contextlib.suppress(OSError):
         if fcntl.fcntl(pipe, fcntl.F_GETPIPE_SZ) < pieces.MOST_DATA:
             fcntl.fcntl(pipe, fcntl.F_SETPIPE_SZ, pieces.MOST_DATA)
@@ -186,7 +186,7 @@ class DescriptorSession:
                 task.cancel()
 
     async def _follow(self, client: SocketClient, job: JobId) -> bool:
-        """Answer pieces; False if the engine went away before the job ended."""
+        """Handle the job's I/O messages for its descriptors. False if the engine went away before the job ended."""
         try:
             self._stream = client.open(requests.ServeDescriptors(job))
             async for item in self._stream:

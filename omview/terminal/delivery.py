@@ -31,7 +31,7 @@ class Delivery:
 
     @property
     def differs(self) -> bool:
-        """Whether the reader has other bytes than the job's output."""
+        """Whether a restarted job's output differs from what the reader had already received."""
         return self._repeats is not None and self._repeats.differs
 
     def write(self, offset: int, data: bytes) -> None:
@@ -50,7 +50,7 @@ class Delivery:
             self._repeats.rewind(offset)
 
     def catch_up(self, shown: int = 0) -> None:
-        """See `Repeats.catch_up`.  An earlier `omview run` or `attach` has written the stream up to `shown`."""
+        """Expect output that the job wrote while detached. An earlier `run` or `attach` printed up to byte `shown`."""
         self._shown = self._shown or shown
         if self._repeats:
             self._repeats.catch_up()
@@ -97,7 +97,7 @@ class Deliveries:
         return Delivery(name, fd, file, None if stat.S_ISCHR(info.st_mode) else Repeats())
 
     def say(self, line: bytes, routine: bool = False) -> None:
-        """Write a line of our own to standard error; a `routine` one never into the job's standard output."""
+        """Write our own message to stderr. A `routine` one goes to /dev/tty if stderr is redirected with stdout."""
         with contextlib.suppress(OSError):
             if routine and not os.isatty(2) and os.path.sameopenfile(1, 2):
                 with open(os.open("/dev/tty", os.O_WRONLY | os.O_NOCTTY), "wb") as terminal:

@@ -43,7 +43,7 @@ class Passing(msgspec.Struct):
     ignored: list[int] = []  # taken for leaks
 
     def afterthought(self) -> str:
-        """Return what the caller should know if the job fails; "" for nothing."""
+        """Return a hint to print if the job fails, naming the inherited descriptors it did not get; "" if none."""
         if not self.ignored:
             return ""
         numbers = ", ".join(map(str, self.ignored))
@@ -72,7 +72,7 @@ class Evidence:
 
     @cached_property
     def numbers(self) -> set[int]:
-        """All numbers in the command, and those from 10 on that are the value of a variable."""
+        """Possible descriptor numbers: all numbers in the command, and environment values of 10 or more."""
         values = (int(value) for value in os.environ.values() if NUMBER.fullmatch(value))
         return {*map(int, NUMBER.findall(self._command)), *(value for value in values if value > LAST_IN_SH)}
 
@@ -142,7 +142,7 @@ def plan(
 def _way(
     fd: int, spec: RunSpec, passed: list[Descriptor], evidence: Evidence, meant: bool, direct: bool
 ) -> Descriptor | str:
-    """Return how to pass a descriptor, or why not; "" if it is better left out."""
+    """Return how to pass `fd` to the job, or the reason for refusing it, or "" to leave it out silently."""
     found, flags, path = os.fstat(fd), fcntl.fcntl(fd, fcntl.F_GETFL), os.readlink(f"/proc/self/fd/{fd}")
     kind, access = stat.S_IFMT(found.st_mode), flags & os.O_ACCMODE
     for other in (*((0, 1, 2) if access == os.O_RDONLY else (1, 2, 0)), *(one.number for one in passed)):
@@ -223,7 +223,7 @@ def _holders(fd: int) -> list[int]:
 
 
 def _runs_a_script(shell: int) -> bool:
-    """Whether a shell does not lead its session; one that does may have got a descriptor as a leak."""
+    """Guess whether a shell runs a script: it is not a session leader, whose descriptors may be mere leaks."""
     try:
         return os.getsid(shell) != shell
     except OSError:

@@ -37,11 +37,11 @@ class Repeats:
         return self._ends[-1] + sum(map(len, self._held))
 
     def catch_up(self) -> None:
-        """Note that what comes next may have been written while nobody was connected."""
+        """Note that the job may have written the next output while no client was attached."""
         self._live_from = None
 
     def take(self, offset: int, data: bytes) -> bytes:
-        """Return what must be delivered now that these bytes have come."""
+        """Take the job's output at `offset`, and return the bytes to pass on, without those the reader already has."""
         before = b""
         if offset != self._expected:
             before = self.finish()
@@ -93,7 +93,7 @@ class Repeats:
         return self._release()
 
     def begin_at(self, offset: int) -> None:
-        """Forget all that was delivered."""
+        """Restart the stream at `offset`, discarding held-back bytes and the checksums of earlier output."""
         del self._due_ends[:], self._due_sums[:]
         self._held, self._ends, self._sums = [], array("q", [offset]), array("q")
 

@@ -30,6 +30,6 @@ def input_missing(saved: SavedView, hint: str) -> UsageError:
 
 
 def attach_request(resumed: SavedView) -> Attach:
-    """Return the request for all that the job prints from now on."""
+    """Return the request that attaches to a resumed job, continuing its output where it was saved."""
     screen = Caller().screen
     return Attach(resumed.job, resumed.output_bytes, *(window_size(screen) if screen is not None else (0, 0)))

@@ -30,11 +30,11 @@ class Writer(threading.Thread):
         self._steps.put((partial(self.delivery.write, offset, data), len(data)))
 
     def rewind(self, offset: int) -> None:
-        """Queue `Delivery.rewind`."""
+        """Tell the writer thread that the job's output will be repeated from an earlier offset."""
         self._steps.put((partial(self.delivery.rewind, offset), 0))
 
     def catch_up(self, shown: int) -> None:
-        """Queue `Delivery.catch_up`."""
+        """Tell the writer thread that the job may have written the next output while no client was attached."""
         self._steps.put((partial(self.delivery.catch_up, shown), 0))
 
     async def finish(self) -> None:

@@ -114,13 +114,13 @@ def nice_top(values: Sequence[float | None], least: float) -> float:
 
 
 def fit_top(top: float, height: int) -> float:
-    """Return an end of the scale, not below `top`, that puts 1.0 on the edge of a row if the chart is high enough."""
+    """Return a y-axis maximum of at least `top` that puts 1.0 on a row boundary, if the chart is tall enough."""
     rows = int(height / top)
     return height / rows if rows >= 1 else top
 
 
 def _row_spec(row: int, height: int, top: float, colour: str) -> str:
-    """Return the spec of a chart row, counted from the bottom."""
+    """Return the colour of one row of an area chart. Row 0 is at the bottom."""
     if colour != "load":
         return f"{colour}:{row + 1}/{height}"
     rows = max(1, round(height / top))

@@ -43,7 +43,7 @@ class About(msgspec.Struct, frozen=True):
 
     @property
     def answer(self) -> tuple[str, str]:
-        """The word of the column `move?`, and its token."""
+        """The text and colour for the `move?` column, which says whether the process can move."""
         return movable(self.seen.job) if self.seen.job else (self.verdict.word, self.verdict.token)
 
     @property

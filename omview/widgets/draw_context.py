@@ -55,7 +55,7 @@ class DrawContext(msgspec.Struct, frozen=True):
 
     @property
     def when(self) -> str:
-        """The name of a chart's right end."""
+        """The label for the right end of a time axis: "now", or "then" while a past moment is shown."""
         return "then" if self.past else "now"
 
     def columns(self, node: NodeView, metric: Metric, count: int) -> Columns:

@@ -234,7 +234,7 @@ def history_line(
 
 
 def between_line(sheet: Sheet, y: int, entry: Entry | int, look: DrawContext) -> None:
-    """Draw what happened between two moves, or how many such lines only screen 6 has."""
+    """Draw an event or decision in the move log. An integer `entry` is a count of omitted lines: "… 3 more"."""
     plan = _history_plan(sheet.width)
     sheet.hit(0, y, sheet.width, 1, "key", by_id("go.decisions").keys[0])
     if isinstance(entry, int):

@@ -15,7 +15,7 @@ def age_spec(node: NodeView) -> str:
 
 
 def news(node: NodeView, look: DrawContext) -> tuple[str, str]:
-    """Return the age of a node's metrics, and its spec."""
+    """Return the age of a node's last load report as (text, style)."""
     if look.past:
         return ("", "faint") if node.age_s is not None else ("no data then", "muted")
     return (fmt.age(look.age(node)) + " ago" if node.age_s is not None else "never seen"), age_spec(node)

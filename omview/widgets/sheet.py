@@ -122,7 +122,7 @@ class Sheet:
         self.areas.append(Area(x, y, width, height, (kind, value)))
 
     def at(self, x: int, y: int, kind: str = "") -> Hit | None:
-        """Return what a click at this cell means; with `kind` the topmost of that kind."""
+        """Return the (kind, value) of the topmost clickable area at a cell, optionally only of `kind`; None if none."""
         area = self._area(x, y, kind)
         return area.hit if area is not None else None
 

@@ -43,7 +43,7 @@ def migrate(words: list[str]) -> int:
 
 
 def meant(here: Local, word: str) -> JobView | int:
-    """Return the job that a word names or a process stands in for, or else the PID.  Raises OmError."""
+    """Resolve an argument to a job if it names one or is its stand-in's PID, otherwise to a PID. Raises OmError."""
     if not is_number(word) or len(word) >= SHORT_ID:
         return find_job(here.view, word.removeprefix("-j"))
     pid = int(word)
