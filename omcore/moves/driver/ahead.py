@@ -1,4 +1,4 @@
-"""Whether a move copies memory ahead, and what to expect of that.  Pure."""
+"""Decides whether a move copies memory ahead, and forecasts how much that saves in the freeze.  Pure."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ BYTES_PER_S = 600e6
 
 
 class Outlook(msgspec.Struct, frozen=True):
-    """A copy-ahead forecast.  `tried` without `spared_bytes`: the job looks too busy, but may only be reading."""
+    """A copy-ahead forecast.  `tried` with no `spared_bytes`: the job seems to write too fast, but may only read."""
 
     tried: bool = False
     copied_bytes: int = 0  # by all rounds

@@ -1,4 +1,4 @@
-"""A job and its workers move in turns: a worker can be frozen only while its job answers its calls."""
+"""Keeps a job and its workers from moving at once: a worker can freeze only while its job serves its system calls."""
 
 from __future__ import annotations
 

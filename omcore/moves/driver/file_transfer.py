@@ -102,7 +102,7 @@ class FileTransfer:
             self._opened.add(account.uid)
 
     def _offer(self, _: NodeId, offer: OfferHome) -> None:
-        """Remember an endpoint for home's files until the move that refers to it arrives."""
+        """Store the address and key of a home's file server until the move that uses it arrives."""
         check_policy(self._jobs, "home")
         endpoint = offer.door
         if (
@@ -117,7 +117,7 @@ class FileTransfer:
             self._offers.popitem(last=False)
 
     def offered(self, job: JobId, token: bytes) -> HomeDoor:
-        """Return the endpoint for home's files that a move's token refers to; raises `Refused`."""
+        """Return the address and key of the home's file server that a move's token refers to; raises `Refused`."""
         whose, endpoint = self._offers.get(token, (None, None))
         if whose != job or endpoint is None:
             raise Refused("its home's files were not offered", "Move it again: the engine was restarted meanwhile.")

@@ -43,9 +43,9 @@ def scratch_s(examined: Examined) -> float:
 
 
 def crowding(sample: LoadSample, tasks: float = 0.0, moves: int = 0) -> float:
-    """Return the factor by which a node's load and speed slow a move; `tasks` are the job's own, and left out.
+    """Return the factor by which a node's load and speed slow a move, not counting the job's own `tasks`.
 
-    `moves`: others that are under way now; each keeps about one core busy, and its load is not in the figure yet.
+    `moves` counts the other moves in progress; each keeps about one core busy, which `sample` does not show yet.
     """
     cores = max(sample.cores, 0.01)
     return min(MOST_CROWDED, patience(sample.speed) * max(1.0, sample.load + (moves - tasks) / cores))
@@ -60,7 +60,7 @@ def expected(
     ahead: Outlook = PLAIN,
     scratch: float = 0.0,
 ) -> tuple[Parts, Parts]:
-    """Estimate a move's freeze and total time from its size and the busier node's load; see `scratch_s`."""
+    """Estimate a move's freeze and total time.  Load slows it by the factor `crowd`; /tmp adds `scratch` seconds."""
     fixed = freeze_s(0, tasks) + ahead.spared_bytes / FILL_BYTES_PER_S + scratch
     size = (rss_bytes - ahead.spared_bytes) / BYTES_PER_S
     frozen = Parts(fixed * crowd, 0.0 if lazy else size * crowd)

@@ -24,18 +24,18 @@ ASK_S = 10.0
 
 
 class HomeFiles:
-    """The endpoints through which this home's jobs reach its files."""
+    """Manages the file servers through which this home's jobs use its files from other nodes."""
 
     def __init__(self, jobs: Jobs) -> None:
         self._jobs = jobs
         self._context = jobs.context
 
     def rooted(self, home: HomeJob) -> bool:
-        """Return whether the job uses home's files where it is."""
+        """Return whether the job runs on another node with its home's file system as its root."""
         return home.runner != self._context.me and bool(self._leases(home.id))
 
     def policy(self, home: HomeJob, dest: NodeId, files: Files | None) -> Files:
-        """Return the file policy for this move; raises `Refused` if it would split the job's files in two."""
+        """Return a move's `--files` policy; raises `Refused` if a job that mounts home's files would switch away."""
         wanted = files or home.meta.files
         check_policy(self._jobs, wanted)
         if dest == self._context.me:
@@ -48,7 +48,7 @@ class HomeFiles:
         return wanted
 
     async def offer(self, home: HomeJob, dest: NodeId, examined: Examined) -> bytes:
-        """Open an endpoint for home's files, offer it to `dest`, and return its token.  Raises `OmError`."""
+        """Serve home's files to `dest`, and return the token by which the move names the server.  Raises `OmError`."""
         if home.runner != self._context.me and not self.rooted(home):
             # What it has open there must be what it will have open here.
             lacking = await asyncio.to_thread(find_lacking, unpack(examined.needs, Needs))
@@ -69,7 +69,7 @@ class HomeFiles:
         return token
 
     def settle(self, home: HomeJob, dest: NodeId, token: bytes, ok: bool) -> None:
-        """Close the endpoints that are no longer used after a move."""
+        """Stop the file servers that a job no longer uses after a move."""
         if ok:
             self._close_others(home.id, token)
         elif token and not home.moving and home.runner != dest:  # else it may yet come to run there
@@ -83,7 +83,7 @@ class HomeFiles:
 
     @deferred
     def ended(self, job: JobId) -> None:
-        """Close all file endpoints of a job that has ended."""
+        """Stop all file servers of a job that has ended."""
         for lease in self._leases(job):
             stop_file_server(lease)
 

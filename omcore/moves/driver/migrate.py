@@ -71,7 +71,7 @@ LAZY_AT_HOME = "a job cannot move lazily with home's files as its root", "omview
 
 
 class Taken(NamedTuple):
-    """How a job's scratch files are moved, with their size and number."""
+    """How a job's files in scratch directories such as /tmp are moved, with their size and number."""
 
     how: Scratch | None = None
     size: int = 0
@@ -108,7 +108,7 @@ class Migrator:
         return tuple(t.view(number(t.source), number(t.dest), now) for t in reversed(self._tracks))
 
     def running(self, job: JobId) -> MoveProgress | None:
-        """Return the open move of a job."""
+        """Return a job's move in progress, if any."""
         return next((progress for progress in self._tracks if progress.job == job and progress.running), None)
 
     async def plan(self, job: JobId, choice: MoveChoice = NO_CHOICE) -> MovePlan:
@@ -476,7 +476,7 @@ def _check_runs(home: HomeJob) -> None:
 
 
 def _steady(examined: Examined, before: Needs | None) -> tuple[Examined, Needs]:
-    """Drop transient and scratch files from a job's needs.  Also return the current needs for the next check."""
+    """Return a preflight result without short-lived and scratch files, and the `before` for the next call."""
     now = scratch.elsewhere(unpack(examined.needs, Needs), examined.apart or ())
     return replace(examined, needs=pack(still(before, now))), now
 

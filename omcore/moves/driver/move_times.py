@@ -32,7 +32,7 @@ class MoveTimes(msgspec.Struct, frozen=True):
         return min((rate for rate in (self.terms.pace.rate, self.examined.rate) if rate > 0), default=0)
 
     def parts(self, ahead: Outlook) -> tuple[Parts, Parts]:
-        """Return the freeze and total time from the formulas alone."""
+        """Estimate the move's freeze and total time, without the corrections learned from earlier moves."""
         examined = self.examined
         return expected(
             examined.rss_bytes,

@@ -56,7 +56,7 @@ class ParkedImages:
     # -- source
 
     def may_hear(self, copy: LocalCopy, message: object) -> bool:
-        """Return False for a HELD message until the images are parked."""
+        """Return whether the state machine may get a message.  HELD, which kills our copy, must wait for parking."""
         record = copy.record
         if not isinstance(message, Held) or record is None or record.state is not CopyState.SEALED:
             return True
@@ -94,7 +94,7 @@ class ParkedImages:
     # -- home
 
     async def _answer(self, sender: NodeId, question: ParkImages) -> ParkDoor:
-        """Take in the images of a move that is open, from its source; raises `NotMovable` or `Refused`."""
+        """Handle a source's request to park the images of its current move; raises `NotMovable` or `Refused`."""
         epoch = Epoch(question.generation, question.number)
         home = self._jobs.homes.get(question.job)
         move = home.machine.journal.move if home is not None and home.machine.journal is not None else None
@@ -217,5 +217,5 @@ class ParkedImages:
 
 
 def parked_of(home: HomeJob) -> str:
-    """Return the id of the job to which the parked images are bound on disk."""
+    """Return the job ID under which this job's parked images are stored."""
     return home.meta.vault or home.id

@@ -28,7 +28,7 @@ class Parts(msgspec.Struct, frozen=True):
 
 
 class Factors(msgspec.Struct, frozen=True):
-    """The logarithms of the correction factors for both parts of a predicted duration."""
+    """The logarithms of the factors that correct the fixed and the size-dependent part of a predicted duration."""
 
     fixed: float = 0.0
     size: float = 0.0
@@ -58,7 +58,7 @@ AS_EXPECTED = Factors()
 
 
 class Learned(msgspec.Struct, frozen=True):
-    """How moves between one pair of nodes went, and when."""
+    """The forecast corrections learned from moves between one pair of nodes, and the time of their last update."""
 
     freeze: Factors = AS_EXPECTED
     total: Factors = AS_EXPECTED

@@ -57,7 +57,7 @@ class PreflightResult(msgspec.Struct):
 
     @property
     def why_not(self) -> str:
-        """The first reason against a move; else what it would lose; "" where there is neither."""
+        """The text of the first check that forbids a move, else of the first that reports a loss, else ""."""
         against = [check for check in self.checks if check.fatal] or [check for check in self.checks if check.loss]
         return against[0].text if against else ""
 
@@ -168,7 +168,7 @@ class Preflight:
         return self.answered(await self._jobs.permissions.as_user(account).do(look, question))
 
     async def question(self, pid: int, system_v: tuple[int, int, int] = (0, 0, 0), tcp: str = "refuse") -> Look:
-        """Build the preflight request for a process tree, with the processor history of a process outside any job."""
+        """Build the preflight request for a process tree, assuming that it has run only on this node's processor."""
         jobs = self._jobs
         version = jobs.criu.version if jobs.criu else ()
         history = new_history(self._context.info.processor, self._context.config.processor)
@@ -254,7 +254,7 @@ class Preflight:
         )
 
     def leaving(self, job: JobId, terms: Scratch | None) -> Scratch | None:
-        """Return the terms for moving a job's scratch files, excluding those that other programs use."""
+        """Add to a move's `terms` the scratch files that must stay on this node because other programs use them."""
         return replace(terms, others=self._beside.get(job, ())) if terms else None
 
     def paths_of(self, job: JobId) -> set[str]:

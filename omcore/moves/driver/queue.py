@@ -22,7 +22,7 @@ class Queue:
 
     @contextlib.asynccontextmanager
     async def turn(self, progress: MoveProgress, uid: int) -> AsyncIterator[None]:
-        """Wait for a turn, and keep it while the block runs; busier users make way meanwhile.
+        """Wait for one of the destination's move slots and hold it in the block; busier users yield CPU meanwhile.
 
         A move that is ended while it waits leaves the queue with its error.
         """

@@ -56,11 +56,11 @@ class Reachability:
         return ()
 
     def forget(self, caller: NodeId) -> None:
-        """Forget that a node got through: its stream broke, and a port may be closed now."""
+        """Forget that `caller` could connect to this node, after a transfer broke: a port may be closed now."""
         self._good.pop(caller, None)
 
     async def _dialled(self, caller: NodeId, patience: float) -> tuple[int, bool | None, bool]:
-        """Return a port, whether `caller` reached it (None: not tried), and whether this node can call back.
+        """Open a test port; return it, whether `caller` reached it (None: not tried), and if we reached `caller`.
 
         Raises `OmError`, `OSError`.
         """

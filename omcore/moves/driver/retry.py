@@ -35,7 +35,7 @@ async def with_retries(move: Callable[[Pace], Awaitable[T]], files: Files, pace:
 
 
 async def with_looks(look: Callable[[], Awaitable[Examined]]) -> Examined:
-    """Look at a job as often as a move would try it, so that `can-move` and the move agree."""
+    """Repeat a job's preflight while all obstacles are temporary, as a move does, so that `can-move` agrees."""
     for _ in range(MOST_TRIES - 1):
         examined = await look()
         obstacles = [check for check in examined.checks if check.fatal]
@@ -46,7 +46,7 @@ async def with_looks(look: Callable[[], Awaitable[Examined]]) -> Examined:
 
 
 def momentary(hint: str) -> bool:
-    """Return whether an obstacle comes and goes."""
+    """Return whether the hint of a refusal marks it as temporary."""
     return hint.endswith(IN_A_MOMENT)  # another node puts its name first
 
 

@@ -22,7 +22,7 @@ from omcore.types import NodeId
 
 
 class ReverseConnections:
-    """Calls runners back as a home; as a runner, requests such calls for the mounts of homes' files."""
+    """Makes connections from an unreachable home to a runner, which requests them to mount the home's files."""
 
     def __init__(self, jobs: Jobs) -> None:
         self._jobs = jobs

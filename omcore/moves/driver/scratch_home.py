@@ -118,7 +118,7 @@ class ScratchHome:
             self._put_away(directory)
 
     async def _settle(self, into: JobId, directory: Path, account: Account | None) -> tuple[str, ...]:
-        """Put the files in their places: on this machine, or in the pod of the job `into`."""
+        """Unpack an ended job's scratch files to their paths on this machine, or in the pod of the job `into`."""
         if not into:
             return await self._jobs.permissions.as_user(account).do(scratch.settle, str(directory))
         if (copy := self._jobs.copies.get(into)) is not None:

@@ -105,7 +105,7 @@ class ScratchSender:
             self._copy.farewell = self._copy.farewell or clean(told[0], 300)
 
     async def _pack(self) -> tuple[Path, int]:
-        """Have the pod write its image, once."""
+        """Have the pod pack the job's scratch files into an image, unless it has; return its directory and size."""
         if self._image is None:
             pod = self._copy.pods[self._epoch]
             images = await self._copy.pod_options.images(self._epoch)
@@ -136,7 +136,7 @@ class ScratchSender:
         return reply.told
 
     async def _keep(self) -> bool:
-        """Keep the files on this node; False: it has no room either, and the user has not killed the job."""
+        """Store undeliverable scratch files on this node.  Return False if that fails and the job was not killed."""
         here, killed = self._context.info.name, self._ending.killed or self._ending.hurry.is_set()
         try:
             kept = await self._unpack(anywhere=killed)

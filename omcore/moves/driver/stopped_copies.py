@@ -1,4 +1,4 @@
-"""Lists the stopped copies on this node, and lets the user resolve one while its home is unavailable."""
+"""Lists the frozen copies of jobs that unfinished moves left here, and lets the user resolve them without the home."""
 
 from __future__ import annotations
 
@@ -29,13 +29,13 @@ AS_SOURCE = (CopyState.FROZEN, CopyState.SEALED)
 
 
 def confirmation_code(record: Record) -> str:
-    """Return the code that proves to the source which session the destination voided; short enough to dictate."""
+    """Return a code, short enough to dictate, that proves to the source which move the destination gave up."""
     said = f"{record.job} {record.move}".encode() + (record.session or b"")
     return hashlib.sha256(said).hexdigest()[:SHOWN]
 
 
 class StoppedCopies:
-    """The stopped copies of one node."""
+    """The frozen copies of jobs that unfinished moves have left on one node."""
 
     def __init__(self, jobs: Jobs) -> None:
         self._jobs = jobs
@@ -91,7 +91,7 @@ class StoppedCopies:
     # -- the user's decisions
 
     def carry(self, job: JobId, word: str, said: str = "") -> str:
-        """Apply void, voided or drop to this node's stopped copy, and return a message for the user.
+        """Apply `omview resolve JOB void|voided|drop` to the job's frozen copy here; return a message for the user.
 
         Raises `UsageError` if there is no such copy or the choice does not apply to it.
         """

@@ -1,4 +1,4 @@
-"""Home's part when a job has met an instruction that its node lacks: it moves the job to a node that has it."""
+"""Moves a job that has stopped at a CPU instruction which its node lacks to a node that has it.  Runs at the home."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ _TRIED = 3  # nodes in one attempt
 
 
 class Wait:
-    """One job's wait for an instruction."""
+    """The home's attempts to move one job that has stopped at an unsupported CPU instruction."""
 
     def __init__(self) -> None:
         self.heard = self.next_try = self.pause_s = 0.0
@@ -37,7 +37,7 @@ class StrandedJobs:
         self._waits: dict[JobId, Wait] = {}
 
     def heard(self, home: HomeJob, sender: NodeId, message: Stranded) -> None:
-        """Begin to move the job, unless that has just failed."""
+        """Move a job whose runner reports an unsupported CPU instruction, unless an attempt has just failed."""
         history = history_of(message.history)
         if history is None or not history.waits_at or sender != home.runner or home.end is not None:
             return
@@ -48,7 +48,7 @@ class StrandedJobs:
             self._context.spawn(self._rescue(home, history, wait))
 
     def tick(self, now: float) -> None:
-        """Forget the jobs that no longer wait."""
+        """Forget the jobs that are no longer stopped at an unsupported CPU instruction."""
         for job, wait in list(self._waits.items()):
             if not wait.moving and now - wait.heard > _FORGOTTEN_S:
                 del self._waits[job]

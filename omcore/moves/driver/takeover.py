@@ -94,7 +94,7 @@ class Takeovers:
         )
 
     def holds(self, job: JobId) -> bool:
-        """Return whether the job runs here, or ended here and nobody was told."""
+        """Return whether the job runs here, or has ended here without its home acknowledging that."""
         copy = self._jobs.copies.get(job)
         return copy is not None and copy.record is not None and copy.record.state in MAY
 
@@ -132,13 +132,13 @@ class Takeovers:
 
     @patiently()
     def unfinished(self, record: Record) -> Journal | None:
-        """Return a takeover journal that a previous engine wrote but did not enter in the record."""
+        """Return the journal of a takeover that the previous engine began but did not finish, or None."""
         journal = self._jobs.homes_store.journal(record.job) if may_take(record, self._context.me) else None
         return journal if journal is not None and journal.generation > record.generation else None
 
     @patiently()
     def claim(self, copy: LocalCopy, journal: Journal) -> None:
-        """Write the takeover journal (J5) and the job's metadata to disk."""
+        """Write the job's new journal and its metadata to disk, to make this node its home (write J5)."""
         old = self._jobs.homes.pop(copy.id, None)
         if old is not None:  # this node was its home once: two must not write one file
             old.close()

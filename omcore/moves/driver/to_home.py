@@ -136,7 +136,7 @@ class ToHome:
         return messages.Forwarded(b"" if answer is None else CONTROL.encode(answer))
 
     def _pulled(self, sender: NodeId, job: JobId, dest: NodeId) -> None:
-        """Check that a node may send a job to `dest`; by claiming to act for the owner it could obtain their memory.
+        """Raise `Refused` unless `sender` may move the job to `dest`; posing as the owner, it could steal memory.
 
         A node that has just drained the job already had that memory, and may have it back.
         """

@@ -1,4 +1,4 @@
-"""The destination's operations on shipped files, as single calls that the helper can run as the job's owner.
+"""The destination's operations on shipped files, as single calls that a subprocess can run as the job's owner.
 
 A system engine stores, reads and places a user's files with only that user's permissions, in a per-user store.
 """

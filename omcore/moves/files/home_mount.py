@@ -117,7 +117,8 @@ def stop_file_server(lease: Path) -> None:
 def root_of(endpoint: HomeDoor, criu: Criu | None, engine: str, closed: bool) -> dict[str, object]:
     """Return the parameters with which the shim mounts home's files as its root; raises `PodError`.
 
-    `engine` is the path of `CALLS`.  The mount asks there first if the way to the home is known to be `closed`.
+    `engine` is the socket on which the mount can request a connection from the home.  It tries that first if the
+    home's port is known to be `closed`.
     """
     sshfs = shutil.which("sshfs", path="/usr/local/bin:/usr/bin:/bin")
     prefix = prefix_of(criu) if criu else ""

@@ -16,7 +16,7 @@ _SHARE = "A copy of the file would diverge. Let it work on home's files: omview 
 
 
 class Lacking(msgspec.Struct, frozen=True):
-    """The `paths` to ship unless their content is already here, and `checks` to report to the user."""
+    """What a destination lacks: `paths` to ship unless their content is already here, and `checks` for the user."""
 
     paths: tuple[str, ...] = ()
     checks: tuple[Check, ...] = ()

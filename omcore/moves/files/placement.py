@@ -26,14 +26,14 @@ _COPY = "Copy it there yourself, or let the job work on home's files: omview mig
 
 
 class Places(msgspec.Struct, frozen=True):
-    """What the shim mounts: `covers`, outermost first, then each (source, target) of `binds`."""
+    """The mounts for shipped files: a tmpfs on each of `covers`, outermost first, then (source, target) `binds`."""
 
     covers: tuple[str, ...] = ()
     binds: tuple[tuple[str, str], ...] = ()  # the source is a name in the store
 
 
 def place(files: Iterable[ShippedFile], working: Iterable[str], hidden: Iterable[str]) -> Places:
-    """Find a place for each file. Raises `Refused` for one that has none.
+    """Plan the mounts that put shipped files at their paths in a pod.  Raises `Refused` if one is impossible.
 
     `working`: directories the job works in; `hidden`: what no job may see.
     """
@@ -59,7 +59,7 @@ def place(files: Iterable[ShippedFile], working: Iterable[str], hidden: Iterable
 
 
 def losses(places: Places) -> Iterator[Check]:
-    """Yield a warning for each writable directory that a cover makes read-only."""
+    """Yield a warning for each writable directory that the tmpfs for shipped files makes read-only."""
     for path in places.covers:
         if os.access(path, os.W_OK, effective_ids=True):
             text = f"No new files can be made in {clean(path, 200)} there while its files are mounted in it"
@@ -67,7 +67,7 @@ def losses(places: Places) -> Iterator[Check]:
 
 
 def _coverable(parent: str, name: str, working: Iterable[str]) -> str:
-    """Return the deepest existing directory of a path; raises `Refused` if it cannot be covered."""
+    """Return the deepest existing directory of a path; raises `Refused` if no tmpfs may be mounted over it."""
     deepest = parent
     while not os.path.isdir(deepest):
         deepest = os.path.dirname(deepest)

@@ -31,7 +31,7 @@ _BOOT = Path("/proc/sys/kernel/random/boot_id")
 
 
 class Question(msgspec.Struct, frozen=True):
-    """A query for the scratch files of the job at `pid`; see `pods/shim/scratch/files.py` for `apart` and `since`."""
+    """A query for the files of the job at `pid` in the directories `apart`; it began at `since` (Unix time, ns)."""
 
     pid: int
     apart: tuple[str, ...]
@@ -67,7 +67,7 @@ def places() -> dict[str, str]:
 
 
 def apart(home: dict[str, str]) -> tuple[str, ...]:
-    """Return this node's places for scratch files that are not those of a job's `home`."""
+    """Return the scratch directories, such as /tmp, that this node does not share with a job's `home`."""
     return tuple(place for place, ours in places().items() if home.get(place, ours) != ours)
 
 
@@ -115,7 +115,7 @@ def settle(directory: str) -> tuple[str, ...]:
 
 
 def _too_large(images: int) -> bool:
-    """Return whether the new and changed files for places in memory exceed what the control groups allow."""
+    """Return whether unpacking an image's new and changed files to tmpfs would exceed the cgroup's memory limit."""
     try:
         if (room := cgroups.memory_room()) is None:
             return False
@@ -151,7 +151,7 @@ def spool(anywhere: bool) -> str:
 
 
 def unspool(directory: str) -> None:
-    """Remove a directory from `spool`."""
+    """Remove the directory that `spool` made for an image too large for memory."""
     with contextlib.suppress(OSError):
         for name in (FILE, network_paths.FILE):
             Path(directory, name).unlink(missing_ok=True)

@@ -37,7 +37,7 @@ _TOKEN, _KEY, _JOB_ID, _CALLERS = 16, 32, 32, 4
 
 
 class Ends(NamedTuple):
-    """What a relay connects.  One of the two runs on this node, the other on the node `other`."""
+    """The job and the worker that a call relay connects.  One runs on this node, the other on the node `other`."""
 
     job: JobId
     worker: JobId
@@ -126,7 +126,7 @@ class CallLines:
     # -- the home
 
     async def answer(self, sender: NodeId, question: JoinCalls) -> CallsJoined:
-        """Handle `JoinCalls` as the job's home or as the worker's runner; raises OmError."""
+        """Handle a request to connect a deputy to its worker, as the home or the worker's runner; raises OmError."""
         if len(question.secret) != _TOKEN + _KEY:
             raise Refused("The key for the worker's calls is invalid.")
         if question.caller is not None:

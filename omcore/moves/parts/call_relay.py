@@ -32,7 +32,7 @@ class CallRelay:
         self._watch()
 
     def _watch(self) -> None:
-        """Read only what can be passed on, and wait for room only where something is left."""
+        """Poll each socket for reading only while its buffer has room, and for writing only while data is queued."""
         if self._local.fileno() < 0:
             return
         loop, local, far, free = self._loop, self._local, self._line.sock, not (self._share and self._share.over)

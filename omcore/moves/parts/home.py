@@ -56,7 +56,7 @@ class Parts:
         return MoveResult(job, source, here, True, frozen_s, self._context.now() - began, size)
 
     def _whole(self, job: JobId, pid: int) -> HomeJob:
-        """Return the job whose runner can be asked about this process; raises OmError."""
+        """Return the job that `pid` is to leave; raises OmError for a bad PID, an ended job or an outdated runner."""
         whole = self._jobs.home_of(job)
         name = whole.meta.name
         if not 0 < pid < 1 << 31:
@@ -90,7 +90,7 @@ class Parts:
         return None
 
     def _live_everywhere(self, job: HomeJob) -> bool:
-        """Return whether parts get a live /tmp by default.  The choice is permanent, so it must exclude no node."""
+        """Return whether parts mount their job's /tmp by default.  That is permanent, so all nodes must support it."""
         able = all(info.live_tmp for info in self._context.cluster.infos.values()) and len(kinds(self._context)) < 2
         return able and job.meta.files != "home"
 

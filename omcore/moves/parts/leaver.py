@@ -149,7 +149,7 @@ def _ties(surroundings: Surroundings) -> tuple[object, ...]:
 
 
 def recovered(records: RecordStore, record: Record) -> Record:
-    """Settle for a starting engine whether a part is still its process or already its images.  Blocking."""
+    """After a restart, update a leaving part's record by whether a deputy has replaced its process.  Blocking."""
     path = records.root / record.job / ORIGIN
     if record.pod != FIRST or record.move is None or not path.exists():
         return record

@@ -76,7 +76,8 @@ class PartRunner:
     ) -> Inspection:
         """Examine a local job's process as a possible part, with all checks; raises UsageError if it has ended.
 
-        `workers`: the job's home supports workers.  `unasked`: the balancer is asking.  `live`: see `BeginPart`.
+        `workers`: the job's home supports workers.  `unasked`: the balancer is asking.  `live`: the part could mount
+        its job's /tmp on every node.
         """
         account = self._jobs.records.owner(job)
         question = replace(
@@ -123,7 +124,7 @@ class PartRunner:
         return "its job is traced" if (met := history_of(history)) and met.hidden(met.last) else ""
 
     def _pod(self, job: JobId, asker: NodeId) -> Pod:
-        """Return the pod in which a job of that home runs; raises Refused."""
+        """Return a job's pod; raises Refused unless the job runs here and `asker` is its home."""
         pod = self._jobs.running_pod(job)
         if pod is None or self._jobs.copies[job].home() != asker:
             raise Refused("The job is moving, or has ended.", "Try again in a moment.")
@@ -185,7 +186,7 @@ class PartRunner:
         self._jobs.events.runs(order.part)
 
     async def _finish(self, part: JobId) -> None:
-        """Let a process stay if it has not left by now, and end the job that it was to be."""
+        """Clean up after an attempt to make a part.  If the process has not left, resume it and end the part."""
         if (leaver := self._leavers.get(part)) is None:
             return
         await leaver.let_go()

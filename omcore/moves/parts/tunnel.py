@@ -105,7 +105,7 @@ class Tunnel:
 
 
 class Tunnels:
-    """All tunnel ends on one side: a runner's, which send `to_home`, or a home's."""
+    """All ends of deputies' tunnels that this node has as a runner (`to_home`), or else as a home."""
 
     def __init__(self, context: Context, to_home: bool) -> None:
         self._context = context
@@ -119,18 +119,18 @@ class Tunnels:
         self.open[peer, line] = Tunnel(self, sock, peer, job, line, user)
 
     def of(self, job: JobId) -> list[Tunnel]:
-        """Return the ends that serve deputies in this job."""
+        """Return the tunnel ends that serve this job's deputies."""
         return [end for end in self.open.values() if end.job == job]
 
     def next_turn(self, user: int | None) -> float:
-        """Return when an end that has just sent a piece may send its next one.  Users who wait share the pace."""
+        """Return when a tunnel that has just sent data may send again.  Waiting users share one rate limit."""
         now = self._context.now()
         self._turns = {user: now} | {who: turn for who, turn in self._turns.items() if turn > now}
         self._turns[user] += PAUSE_S * len(self._turns)
         return self._turns[user]
 
     def received(self, sender: NodeId, piece: DeputyBytes) -> None:
-        """Hand a piece to its end; tell the sender if there is none."""
+        """Pass received data to its tunnel, or tell the sender that the tunnel is closed."""
         if (end := self.open.get((sender, piece.line))) is not None:
             end.received(piece)
         elif not piece.last:

@@ -170,10 +170,10 @@ def criu_says(criu: Criu | None, cpuinfo: bytes) -> str:
 
 
 def cpu_checks(source: Machine, dest: Machine, problem: str) -> Iterator[Check]:
-    """Turn what `criu_says` returns at `dest` into a check.
+    """Yield a refusal if CRIU at `dest` objects to the source's CPU; `problem` is the result of `criu_says`.
 
     A restore does not compare processors, and on x86 a job crashes after the commit if the registers take more room.
-    So without CRIU's answer only the very same model will do there.
+    So if CRIU did not answer, x86 processors must have the same model and features.
     """
     unlike = source.arch == "x86_64" and (source.cpu, source.features) != (dest.cpu, dest.features)
     if problem and problem != NO_ANSWER:

@@ -71,7 +71,7 @@ def position(pid: int, fd: int, path: str) -> Position | None:
 def is_carried(end: Position, others: list[Position]) -> bool:
     """Return whether a standard stream that goes to this file can go through a pipe instead.
 
-    `others`: all descriptors of regular files in the tree.  CRIU puts the pipe in place of each that has this name.
+    `others`: all descriptors of regular files in the process tree.  CRIU replaces all with this path by the pipe.
     """
     if end.reads or not end.at_end or "\ufffd" in end.path or "\n" in end.path:
         return False

@@ -160,7 +160,7 @@ class _Examination:
                 found.hold("mapped_lease", held.owner, held.thing)
 
     def _outside_proc_directories(self) -> None:
-        """Note each /proc/PID in use whose process lives and stays behind; every pod has a process 1."""
+        """Record each /proc/PID that the job uses of a live process outside it, except PID 1, which every pod has."""
         found = self.found
         for held in (*self._in_proc, *(Held(file.owner, file.path) for file in found.files)):
             named = _OF_A_PROCESS.fullmatch(held.thing)
@@ -175,7 +175,7 @@ class _Examination:
             self.found.hold("main_thread", f"{stat.comm} {pid}")
 
     def sockets_only(self) -> None:
-        """Fill in `sockets` and `rootless`, nothing else."""
+        """Record only the tree's sockets, and whether it is in a user namespace."""
         pids = tree(self.found.root_pid)
         inodes: dict[int, tuple[int, int, str]] = {}
         for pid, fd, target in procfs.descriptors(pids):

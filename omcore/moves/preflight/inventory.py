@@ -19,7 +19,7 @@ _Holds = Iterator[tuple[str, str, str]]
 
 
 def inventory(findings: Findings, tcp: str = "refuse", ghost_limit: int = GHOST_LIMIT_BYTES) -> dict[str, list[Held]]:
-    """Return the holders of each table key.  `tcp` is the policy for connections: "refuse", "close" or "keep"."""
+    """Map each key of the preflight table to the processes that hold it.  `tcp`: "refuse", "close" or "keep"."""
     found = {key: list(holders) for key, holders in findings.holds.items()}
     for key, owner, thing in (
         *_tasks(findings),

@@ -94,7 +94,7 @@ class Findings(msgspec.Struct):
     paging: bool = False  # its pod has a pager
 
     def pages(self, path: str, inode: int) -> bool:
-        """Return whether this file is shared memory that stays with the job."""
+        """Return whether a worker's mapped file is shared memory that stays with its job and is paged from there."""
         return is_paged(path) or region(path, inode) in self.regions
 
     def hold(self, key: str, owner: str, thing: str = "") -> None:

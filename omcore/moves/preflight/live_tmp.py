@@ -1,4 +1,4 @@
-"""Finds signs that a part needs its job's /tmp live, although it shares no pipes, sockets or semaphores.
+"""Finds signs that a part must mount its job's /tmp (a live view), though it shares no pipes, sockets or semaphores.
 
 Without such a sign a part gets a copy where a live view is not possible, and also if it has children, because those
 could not leave it.  Blocking.

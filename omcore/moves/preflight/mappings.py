@@ -32,7 +32,7 @@ class Mappings:
         self.rings: dict[tuple[int, int], str] = {}  # of io_uring, by PID and inode
 
     def add(self, pid: int, who: str, flags: bool) -> None:
-        """Note the mappings of a process, with their `flags` or without; raises OSError."""
+        """Record the mappings of a process, with their VmFlags if `flags` is set; raises OSError."""
         mappings = procfs.smaps(pid) if flags else procfs.maps(pid)
         kinds: set[str] = set()
         words: dict[str, str] = {}  # each line of flags, with a mapping that has it
@@ -51,7 +51,7 @@ class Mappings:
             self._found.hold("memory_lock", who)
 
     def _kind(self, pid: int, who: str, one: Mapping) -> str:
-        """Return the kind of a mapping; "" if it has been noted as something else."""
+        """Classify a mapping for the preflight table; "" if it was recorded separately, for example as a device."""
         found, path = self._found, one.path
         if not path:
             return "anonymous"

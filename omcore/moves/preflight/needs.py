@@ -96,7 +96,7 @@ class Needs(msgspec.Struct, frozen=True):
 
 
 def needs_of(findings: Findings, criu: tuple[int, ...] = (), machine: Machine | None = None) -> Needs:
-    """Condense what `examine` found. Deleted files, memory files and a pod's own /proc, /sys, /dev are left out."""
+    """Return what a job needs at a destination, except deleted files, memory files and its pod's /proc, /sys, /dev."""
     root = next((task for task in findings.tasks if task.pid == findings.root_pid), None)
     uid = root.uids[0] if root and root.uids else 0
     wanted: dict[str, NeededFile] = {}
@@ -149,7 +149,7 @@ def needs_of(findings: Findings, criu: tuple[int, ...] = (), machine: Machine | 
 def copied_databases(needs: Needs, apart: tuple[str, ...], over_home: bool) -> Iterator[Check]:
     """Refuse each SQLite database that would get another inode number.
 
-    `apart`: the places whose files are copied.  `over_home`: the job would see its home's files through a mount.
+    `apart`: the scratch directories that are copied.  `over_home`: the job would see its home's files through a mount.
     """
     row = row_of("sqlite_copy")
     for path in needs.databases:
@@ -174,7 +174,7 @@ def _needed(file: OpenFile, before: NeededFile | None) -> NeededFile:
 
 
 def still(before: Needs | None, now: Needs) -> Needs:
-    """Reduce `now` to the files that were also needed `before`; unchanged if there was no earlier look.
+    """Return a job's needs `now` with only the files that the check `before` also found, if there was one.
 
     Other files are short-lived: they would be renamed or deleted by the time another node checks for them.
     """

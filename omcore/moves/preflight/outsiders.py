@@ -29,7 +29,10 @@ class _Holder(NamedTuple):
 
 
 def of_deleted(written: Mapping[File, bool], root: int) -> Iterator[tuple[int, str]]:
-    """Yield PID and path of outsiders sharing a deleted file that a side can write; `written` says if the job can."""
+    """Yield PID and path for each process outside the job that shares a deleted file which it or the job can write.
+
+    `written` maps the job's deleted files to whether the job can write them.
+    """
     for one in _holders(lambda link: link.endswith(procfs.DELETED), root) if written else ():
         if not one.in_pod and one.file in written and (written[one.file] or one.flags & os.O_ACCMODE):
             yield one.pid, one.name
@@ -54,7 +57,7 @@ def of_locks(locked: Mapping[str, str], root: int) -> Iterator[tuple[int, str]]:
 
 
 def of_pipes(pipes: set[tuple[File, str]], root: int) -> Iterator[tuple[str, int, str]]:
-    """Yield the key of a refusal, a process and the name for each of these named pipes that a move would break."""
+    """Yield (preflight table key, PID, path) for each of these named pipes that a move would break."""
     links = {link for _, link in pipes}
     ends: dict[File, list[_Holder]] = {file: [] for file, _ in pipes}
     for one in _holders(lambda link: link in links, root) if pipes else ():

@@ -50,7 +50,7 @@ def holds(pid: int, parent: int, status: Mapping[str, str], usual: Mapping[str, 
 
 
 def settings(status: Mapping[str, str], usual: Mapping[str, str]) -> Iterator[str]:
-    """Yield keys for the lines of a status in which a process differs from the one that started the job.
+    """Yield a preflight table key for each line of /proc/PID/status that differs from that of the job's starter.
 
     Purely numeric lines are treated as statistics, so that newer kernels can add more of them.
     """

@@ -1,4 +1,4 @@
-"""The preflight checks of source and destination as one call each, so that the helper can run them as a user.
+"""The preflight checks of source and destination as one call each, so that a subprocess can run them as a user.
 
 A system engine runs them as the job's owner, so that they reveal nothing that the owner may not see.
 """

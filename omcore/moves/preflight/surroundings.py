@@ -337,7 +337,7 @@ def neighbours(pid: int, part: bool) -> list[int]:
 
 
 def _in_pod(pid: int, skip: tuple[int, ...] = ()) -> list[int]:
-    """Return all processes of the pod that this one is in, without the trees of `skip` and of senders of parts."""
+    """Return the processes in the pod of `pid`, without the trees of `skip` and of omview's that send parts away."""
     while (
         (now := stat(pid)) is not None and now.ppid and procfs.status_or_empty(pid).get("NSpid", "1").split()[-1] != "1"
     ):
@@ -390,7 +390,7 @@ def _holders(
 
 
 def identify(pid: int) -> Surroundings:
-    """Return only a process's name, uids and executable, which needs no helper; raises OSError."""
+    """Return only a process's name, uids and executable, without switching to its user; raises OSError."""
     return Surroundings(pid, name=_name(pid), uids=_uids(pid), exe=_link(f"/proc/{pid}/exe"))
 
 

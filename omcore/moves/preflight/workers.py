@@ -116,7 +116,7 @@ def in_its_job(findings: Findings, may_share_memory: bool) -> Iterator[Check]:
 
 
 def outsiders(what: str, shared: dict[Key, Shared], member: int, job: list[int]) -> Iterator[Check]:
-    """Yield a refusal for each outside process that maps memory which would be replaced only inside the job."""
+    """Yield a refusal for each process outside the job that maps `shared` memory, which a worker would unshare."""
     for pid, _ in find_sharers(shared, set(job)) if shared else ():
         if procfs.state(pid) not in "ZX" and not _is_in_pod_of(member, pid):
             yield _no("shared_memory", f"{_who(member)} shares {what} with {_who(pid)}, outside its job", _WHOLE)

@@ -1,4 +1,4 @@
-"""What a participant answers from its record where the table has no transition."""
+"""Answers messages for which a source, destination or runner has no transition, from its stored record of the job."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ def answer(p: ParticipantCore, sender: NodeId, message: Message) -> None:
 
 
 def answer_later(p: ParticipantCore, sender: NodeId, message: Message) -> bool:
-    """Answer a home of a newer generation than the record's: this node holds nothing of its epochs."""
+    """If the sender took the job over after our record was written, reply that no copy is here and return True."""
     r = p.record
     if r is None or message.epoch.generation <= r.generation or isinstance(message, Prepare):
         return False
@@ -67,7 +67,7 @@ def answer_later(p: ParticipantCore, sender: NodeId, message: Message) -> bool:
 
 
 def _runner_asked(p: ParticipantCore, r: Record, sender: NodeId, message: Message) -> bool:
-    """Answer home's sessionless PROBE of the runner.  An ended job repeats ENDED anyway."""
+    """Answer a home that asks, outside any move, whether the job runs here.  An ended job repeats ENDED anyway."""
     runner = p.state in (CopyState.RUNNING, CopyState.ENDED)
     if not (runner and isinstance(message, Probe) and message.session is None and message.epoch == r.epoch):
         return False
@@ -77,7 +77,7 @@ def _runner_asked(p: ParticipantCore, r: Record, sender: NodeId, message: Messag
 
 
 def _has_copy(p: ParticipantCore, r: Record, message: Message) -> bool:
-    """Return whether this node has a copy that the answer to this question must not deny."""
+    """Return whether this node has a copy of the job that makes NOCOPY a false answer to this message."""
     if p.state in (CopyState.ENDED, CopyState.RUNNING) and isinstance(message, (Probe, Freeze, Abort)):
         return True
     same = p.state in AS_DEST and r.session == message.session
@@ -101,7 +101,7 @@ def _answer_open(p: ParticipantCore, r: Record, sender: NodeId, message: Message
 
 
 def _answer_stone(p: ParticipantCore, sender: NodeId, message: Message, fate: Fate, same_session: bool) -> None:
-    """Answer a question from a tombstone.  RESUMED and UNDONE are sent only once the copy runs."""
+    """Answer a question about a finished move from its stored outcome.  RESUMED and UNDONE wait until the job runs."""
     job, epoch, session = p.job, message.epoch, message.session
     dest_asked = isinstance(message, DEST_ASKED)
     source_asked = isinstance(message, SOURCE_ASKED)
@@ -122,7 +122,7 @@ def _answer_stone(p: ParticipantCore, sender: NodeId, message: Message, fate: Fa
 
 
 def _answer_winner(p: ParticipantCore, sender: NodeId, message: Resumed | Undone) -> None:
-    """Confirm RESUMED or UNDONE if nothing of that epoch is left here.  The move's winner ignores them."""
+    """Acknowledge RESUMED or UNDONE if nothing of that move is left here.  The node that resumed ignores them."""
     r = p.record
     if r and r.move is not None and r.move <= message.epoch and p.state is not CopyState.GONE:
         return

@@ -73,7 +73,7 @@ def voice(p: ParticipantCore, r: Record) -> list[tuple[NodeId, Message]]:
 
 
 def prepare(p: ParticipantCore, sender: NodeId, message: Prepare) -> None:
-    """Accept an invitation above the highest epoch seen, if at most an older stopped copy is here."""
+    """Accept PREPARE for a move newer than any seen, if this node has at most an older stopped copy of the job."""
     r = p.record
     if r is not None:
         if not may_invite(r, sender, message):
@@ -205,7 +205,7 @@ def reclaimed_early(p: ParticipantCore, sender: NodeId, message: Reclaim) -> Non
 
 
 def sealed(p: ParticipantCore, event: StreamSealed) -> None:
-    """INVITED: the images are complete and the source has voted, so restore, or enter HELD if they hold locks."""
+    """INVITED: all images and the source's consent have arrived, so restore, or enter HELD if they hold file locks."""
     r = p.held
     if event.session != r.session or r.move is None:
         return
@@ -228,7 +228,7 @@ def source_killed(p: ParticipantCore, sender: NodeId, message: Killed | NoCopy) 
 
 
 def restored(p: ParticipantCore, event: RestoreDone) -> None:
-    """RESTORING: enter READY now that the copy is restored and stopped.  `voice` sends the vote."""
+    """RESTORING: enter READY now that the copy is restored and stopped.  `voice` reports that to the home."""
     r = p.held
     if event.pod == r.pod:
         p.write(replace(r, state=CopyState.READY))
@@ -272,7 +272,7 @@ def ready_died(p: ParticipantCore, event: CopyDied | JobExited) -> None:
 
 
 def go(p: ParticipantCore, sender: NodeId, message: Go) -> None:
-    """READY: on GO, record the grant (syncing it first if promised) and resume.  RESUMED follows once it runs."""
+    """READY: on GO, record the permission to run (synced with `grant_sync`) and resume.  RESUMED follows later."""
     r = p.held
     if not _ours(p, message) or r.move is None:
         _foreign(p, sender, message)
@@ -284,7 +284,7 @@ def go(p: ParticipantCore, sender: NodeId, message: Go) -> None:
 
 
 def noted(p: ParticipantCore, event: GrantNoted) -> None:
-    """Handle the grant's sync in any state.  If READY, resume on success and void the move on failure."""
+    """Handle the result of syncing GO to disk, in any state.  If READY, resume on success and give up on failure."""
     if event.epoch != p.granting:
         return
     p.granting = None

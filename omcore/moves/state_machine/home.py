@@ -15,7 +15,7 @@ from omcore.types import NodeId
 
 
 class Home(HomeCore):
-    """The authority of one job.  First input: Opened(journal).
+    """The state machine that decides where one job runs.  Its first input must be Opened(journal).
 
     While a journal write is being synced, messages are ignored (all are repeated), requests are remembered.
     """
@@ -104,7 +104,7 @@ class Home(HomeCore):
             act(self)
 
     def voice(self) -> list[tuple[NodeId, Message]]:
-        """Return the messages that home repeats: those for leftovers and those of its current state."""
+        """Return the messages that home repeats: those of its current state, and reminders to delete old copies."""
         if self.journal is None or self.state is HomeState.OPENING:
             return []
         said = home_end.leftover_words(self)

@@ -79,7 +79,7 @@ class HomeCore(Machine):
 
     @property
     def move(self) -> Move:
-        """The open move, where the state says that there is one."""
+        """The move in progress.  Use this only in states that have one."""
         if self.book.move is None:
             raise LocalProtocolError(f"no open move in {self.state}")
         return self.book.move

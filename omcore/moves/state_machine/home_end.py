@@ -70,7 +70,7 @@ def confirmed(h: HomeCore, sender: NodeId, message: Retired | Discarded | Clean)
 
 
 def ended(h: HomeCore, sender: NodeId, message: Ended) -> None:
-    """Handle ENDED from the runner, or from the source under m + 1: await the last output, then close."""
+    """Handle ENDED from the runner, or from a source that rolled back: await the last output, then close the job."""
     if h.state is HomeState.CLOSED and not hopeful(h):
         h.send(sender, EndedAck(job=h.job, epoch=message.epoch))
     elif ended_by_runner(h, sender, message.epoch):
@@ -82,7 +82,7 @@ def ended(h: HomeCore, sender: NodeId, message: Ended) -> None:
 
 
 def ended_by_runner(h: HomeCore, sender: NodeId, epoch: Epoch) -> bool:
-    """Return whether an end under `epoch` can be the job's end."""
+    """Return whether `sender` may report the job's end under `epoch`: as its runner, or as a source that resumed."""
     book, move = h.book, h.book.move
     if h.state is HomeState.OPENING:
         return False

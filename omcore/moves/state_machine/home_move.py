@@ -1,4 +1,4 @@
-"""What home does in a plain move, from the request to the last leftover."""
+"""Home's transitions in an ordinary move, from the request until the obsolete copy is deleted."""
 
 from __future__ import annotations
 
@@ -172,7 +172,7 @@ def _refusal(h: HomeCore, event: MoveRequested) -> str:
 
 
 def _start(h: HomeCore, event: MoveRequested) -> None:
-    """Begin a move by writing J1, which uses up the epoch m whatever the outcome."""
+    """Begin a move by writing it to the journal (J1), which uses up its epoch whatever the outcome."""
     book = h.book
     last = book.last + 2
     m = Epoch(book.generation, last)
@@ -183,7 +183,7 @@ def _start(h: HomeCore, event: MoveRequested) -> None:
 
 
 def begun(h: HomeCore, ok: bool) -> None:
-    """Invite the destination once J1 is durable."""
+    """Ask the destination to prepare, once the start of the move (J1) is on disk."""
     if ok:
         h.become(HomeState.PREPARING)
         asked_s = h.request.max_freeze_s if h.request else None
@@ -246,7 +246,7 @@ def prepared(h: HomeCore, sender: NodeId, message: Prepared) -> None:
 
 
 def freeze_noted(h: HomeCore, ok: bool) -> None:
-    """Tell the source to freeze once J2 is durable."""
+    """Tell the source to freeze the job, once the destination's session (J2) is on disk."""
     if not ok:
         h.fail(h.disk_error, "look at home's disk")
         _cancel_prepared(h)
@@ -292,7 +292,7 @@ def _close_request(h: HomeCore, epoch: Epoch, ok: bool, reason: str, hint: str) 
 
 
 def ready(h: HomeCore, sender: NodeId, message: Ready) -> None:
-    """FREEZING: commit the move (J3) on the destination's vote."""
+    """FREEZING: commit the move (J3) when the destination reports that the job is restored."""
     h._stop(Timer.READY)
     move = h.move
     h.emit(Progress(h.job, move.epoch, Step.COMMIT))
@@ -319,14 +319,14 @@ def voided(h: HomeCore, sender: NodeId, message: Voided) -> None:
 
 
 def ready_late(h: HomeCore) -> None:
-    """FREEZING: roll back when the vote is late, unless the source is gone and only the destination has the job."""
+    """FREEZING: roll back when READY is late, unless the source is gone and only the destination has the job."""
     if not h.source_gone:
         h.fail("the destination did not become ready in time", "check that node and the network, then try again")
         h.become(HomeState.UNDOING)
 
 
 def undone(h: HomeCore, sender: NodeId, message: Undone) -> None:
-    """Finish a rollback: the source runs the job under m + 1."""
+    """Finish a rollback: the source runs the job again, under the epoch that follows the move's."""
     if h.reason == STREAM_CUT and message.reason not in ("", ABORTED):
         h.reason = ""  # the source cut it, and the destination's report has overtaken the cause
     h.fail(message.reason or "taken back", message.hint, message.code)

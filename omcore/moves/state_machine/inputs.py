@@ -59,7 +59,7 @@ class CancelRequested(msgspec.Struct, frozen=True):
 
 
 class AllOutputDelivered(msgspec.Struct, frozen=True):
-    """The terminal's side has everything up to the totals that AwaitOutput named."""
+    """The job's terminal has received all output of the ended job, up to the byte counts in AwaitOutput."""
 
 
 class CheckRunner(msgspec.Struct, frozen=True):
@@ -91,7 +91,7 @@ class TakeOver(msgspec.Struct, frozen=True):
 
 
 class HomeClaimed(msgspec.Struct, frozen=True):
-    """The journal of ClaimHome reached the disk (`ok`), certainly did not (`nothing`), or may have."""
+    """The journal for a takeover reached the disk (`ok`), certainly did not (`nothing`), or may have."""
 
     ok: bool
     error: str = ""
@@ -147,14 +147,14 @@ class PodPrepared(msgspec.Struct, frozen=True):
 
 
 class GrantNoted(msgspec.Struct, frozen=True):
-    """The note of SyncGrant reached the disk (`ok`), or it is unknown whether it did."""
+    """The destination's permission to run the job reached its disk (`ok`), or it is unknown whether it did."""
 
     epoch: Epoch
     ok: bool
 
 
 class PodFailed(msgspec.Struct, frozen=True):
-    """No room, no CRIU, no pod: the invitation cannot be accepted."""
+    """The destination cannot accept the move: it lacks room or CRIU, or could not create the pod."""
 
     session: bytes
     reason: str

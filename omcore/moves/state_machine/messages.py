@@ -13,7 +13,7 @@ from omcore.types import JobId, NodeId
 
 
 class Envelope(msgspec.Struct, frozen=True, kw_only=True):
-    """What every message carries; `session` is what the dest drew for this move, None where it is not known."""
+    """The fields of every message.  `session` is the destination's random ID for this move, or None if unknown."""
 
     job: JobId
     epoch: Epoch
@@ -35,7 +35,7 @@ class Prepare(Envelope, frozen=True, kw_only=True):
 
 
 class Prepared(Envelope, frozen=True, kw_only=True):
-    """dest -> home: invitation accepted, session drawn."""
+    """dest -> home: the move is accepted, under a new random session ID."""
 
     address: str
     key: bytes  # one-time key of the image stream
@@ -55,13 +55,13 @@ class Freeze(Envelope, frozen=True, kw_only=True):
 
 
 class Ready(Envelope, frozen=True, kw_only=True):
-    """dest -> home: restored and stopped; the dest's vote."""
+    """dest -> home: the job is restored and stopped, so the move can be committed."""
 
     timings: tuple[float, ...] = ()
 
 
 class Go(Envelope, frozen=True, kw_only=True):
-    """home -> dest: the grant; resume."""
+    """home -> dest: the move is committed; resume the job.  Also called the grant."""
 
 
 class Resumed(Envelope, frozen=True, kw_only=True):
@@ -99,7 +99,7 @@ class Undone(Envelope, frozen=True, kw_only=True):
 
 
 class Reclaim(Envelope, frozen=True, kw_only=True):
-    """source or home -> dest: withdraw your vote; READY becomes VOID."""
+    """source or home -> dest: give up the move and never run this copy; READY becomes VOID."""
 
     why: str = ""
 
@@ -134,7 +134,7 @@ class Discarded(Envelope, frozen=True, kw_only=True):
 
 
 class Clean(Envelope, frozen=True, kw_only=True):
-    """loser -> home: held nothing of this epoch."""
+    """source or dest -> home: the job resumed elsewhere, and this node had nothing of that move to delete."""
 
 
 class Probe(Envelope, frozen=True, kw_only=True):

@@ -25,7 +25,7 @@ class WriteRecord(msgspec.Struct, frozen=True):
 
 
 class ForgetRecord(msgspec.Struct, frozen=True):
-    """The tombstones are an hour old: delete the record and this machine."""
+    """Delete the job's record and this state machine; the stored outcomes of its moves are an hour old."""
 
     job: JobId
 
@@ -82,7 +82,7 @@ class StartShip(msgspec.Struct, frozen=True):
 
 
 class SendSeal(msgspec.Struct, frozen=True):
-    """Send the seal on the open stream.  From here on a broken stream is not reported."""
+    """Send the image stream's last frame, the source's consent to the move.  A later break is not reported."""
 
     job: JobId
     epoch: Epoch
@@ -130,7 +130,7 @@ class SyncGrant(msgspec.Struct, frozen=True):
 
 
 class ClaimHome(msgspec.Struct, frozen=True):
-    """J5: write this journal as the job's home, with fdatasync; feed HomeClaimed."""
+    """Write and fdatasync this journal to take over as the job's home (J5); feed HomeClaimed."""
 
     journal: Journal
 
@@ -144,7 +144,7 @@ class ClaimFailed(msgspec.Struct, frozen=True):
 
 
 class BecomeHome(msgspec.Struct, frozen=True):
-    """J5 is durable and the record names this node: begin a home machine with this journal, in place of any other."""
+    """The takeover is on disk and in the record: start a `Home` with this journal, in place of any other."""
 
     journal: Journal
 

@@ -68,7 +68,7 @@ class ParticipantCore(Machine):
 
     @property
     def held(self) -> Record:
-        """The record, where the table says there must be one."""
+        """This node's record of the job.  Use this only in states that have one."""
         if self.record is None:
             raise LocalProtocolError(f"no record of {self.job}")
         return self.record
@@ -103,7 +103,7 @@ class ParticipantCore(Machine):
         self.emit(WriteRecord(record))
 
     def confirm(self, sender: NodeId, message: Message, said: Message) -> None:
-        """Confirm to the known home, and to a sender without a session, which may be a new home."""
+        """Send the reply `said` to the job's home, and to a sender that named no session, which may be a new home."""
         self.send(self.held.authority, said)
         if message.session is None:
             self.send(sender, said)

@@ -30,7 +30,7 @@ def short(text: str) -> str:
 
 
 class Epoch(NamedTuple):
-    """Orders the rights to run a job.  An even number is a move; the next odd one is its rollback."""
+    """A counter that shows which copy of a job is newer.  An even number is a move; the next one is its rollback."""
 
     generation: int
     number: int
@@ -80,7 +80,7 @@ class End(msgspec.Struct, frozen=True):
     attested: bool = False
 
     def cut(self) -> End:
-        """Return this end truncated to the size of a legitimate one."""
+        """Return this report of a job's end with oversized fields truncated."""
         return replace(self, totals=self.totals[:4], text=short(self.text))
 
 
@@ -116,7 +116,7 @@ class Fate(StrEnum):
 
 
 class Tombstone(msgspec.Struct, frozen=True):
-    """An epoch that ended on this node, and with whom."""
+    """The stored outcome of a finished move on this node, with the node at its other end."""
 
     epoch: Epoch
     fate: Fate
@@ -188,7 +188,7 @@ class Move(msgspec.Struct, frozen=True):
 
 
 class Duty(StrEnum):
-    """What the loser of a finished move still has to confirm."""
+    """The cleanup that a node must still confirm after the job resumed elsewhere."""
 
     RETIRE = "retire"  # the source: told RESUMED
     DISCARD = "discard"  # the dest: told UNDONE
@@ -196,7 +196,7 @@ class Duty(StrEnum):
 
 
 class Leftover(msgspec.Struct, frozen=True):
-    """A loser that has not yet confirmed that it deleted what it held of `epoch`."""
+    """A node that has not yet confirmed that it deleted its obsolete copy from the move `epoch`."""
 
     epoch: Epoch
     node: NodeId

@@ -78,7 +78,7 @@ def voice(p: ParticipantCore, r: Record) -> list[tuple[NodeId, Message]]:
 
 
 def freeze(p: ParticipantCore, sender: NodeId, message: Freeze) -> None:
-    """RUNNING: stop and dump, for an epoch above ours; one that we undid is answered from its tombstone."""
+    """RUNNING: stop and dump the job for a new move.  For a move that was rolled back, repeat its outcome."""
     r = p.held
     if not r.resumed or message.epoch <= r.epoch or r.fate(message.epoch):
         answer(p, sender, message)
@@ -147,7 +147,7 @@ def shipped(p: ParticipantCore, event: ShipDone) -> None:
 
 
 def undo(p: ParticipantCore, reason: str, hint: str = "", code: str = "") -> None:
-    """FROZEN, or SEALED when permitted: resume the job under m + 1.  UNDONE is sent once it runs."""
+    """FROZEN, or SEALED when permitted: roll back and resume under the next epoch.  UNDONE is sent once it runs."""
     r = p.held
     if r.move is None:
         return
@@ -175,7 +175,7 @@ def undo(p: ParticipantCore, reason: str, hint: str = "", code: str = "") -> Non
 
 
 def let_go(p: ParticipantCore) -> None:
-    """Perform the resume that the record announces; after a restart it is performed again."""
+    """Resume the job, or restore it from local images if its record says so.  Repeated after an engine restart."""
     r = p.held
     if r.move is None:
         return
@@ -221,7 +221,7 @@ def held_there(p: ParticipantCore, sender: NodeId, message: Held) -> None:
 
 
 def not_parked(p: ParticipantCore, event: NotParked) -> None:
-    """SEALED: the copy here may not be killed, so ask the dest to give the move back."""
+    """SEALED: ask the destination to give up, because the images could not be parked and our copy must survive."""
     if event.epoch == p.held.move and not p.held.killed:
         p.reclaiming, p.why_back = True, bounded(event.reason)
 
@@ -273,7 +273,7 @@ def rebuild_again(p: ParticipantCore) -> None:
 
 
 def resumed(p: ParticipantCore, event: ResumeDone) -> None:
-    """RUNNING: the copy really runs; tell the loser and home, then delete what is no longer needed."""
+    """RUNNING: the job has resumed; tell the home and the move's other node, then delete the images."""
     r = p.held
     if r.resumed or r.move is None or event.pod != r.pod or r.rebuild:
         return

@@ -68,5 +68,5 @@ def restart_quiet(p: ParticipantCore, facts: Facts) -> None:
 
 
 def part_record(record: Record) -> Record:
-    """Return the record of a part whose process has become its deputy: an undo that was open must use its images."""
+    """Update the record of a part that a deputy has replaced, so that a pending rollback restores from images."""
     return replace(record, rebuild=True) if record.state is CopyState.RUNNING and not record.resumed else record

@@ -45,9 +45,9 @@ MAY = (CopyState.RUNNING, CopyState.ENDED)
 
 
 def receivers(message: Message, generation: int | None) -> tuple[bool, bool]:
-    """Return which machines of one job on one node get a message: (home, participant).
+    """Return whether a message goes to the job's `Home` on this node, and whether it goes to its `Participant`.
 
-    `generation`: that of the home machine there, None where there is none.  What is asked under a lower one is answered
+    `generation` is that of the `Home`, or None if there is none.  A request from a former home's generation is answered
     by that home and never reaches the participant, which may have been rebooted and would say "no copy".
     """
     asks = isinstance(message, (*FROM_AUTHORITY, Reclaim, Held))
@@ -77,7 +77,7 @@ def claim(p: ParticipantCore, journal: Journal) -> None:
 
 
 def heir_journal(r: Record, me: NodeId) -> Journal:
-    """Return the new home's first journal, with its leftovers reconstructed from the record's tombstones."""
+    """Return a new home's first journal, with pending cleanups reconstructed from the outcomes of earlier moves."""
     generation = r.generation + 1
     before = former(r.before, r.authority, me)
     top = Epoch(generation, 0)

@@ -50,7 +50,7 @@ class Ahead:
         self.left = self.spared = 0
 
     def run(self, directory: int, within_s: float, left_s: float, most_bytes: int) -> int:
-        """Copy until what is left takes `left_s` to send; returns the store's size or 0.  Raises TransferError."""
+        """Copy memory until the rest takes `left_s` to send; return the page file's size or 0; raises TransferError."""
         flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW | os.O_CLOEXEC
         store, why = os.open(protocol.STORE, flags, 0o600, dir_fd=directory), ""
         try:
@@ -109,7 +109,7 @@ class Ahead:
             raise _Plain(why if answer["all"] else "it has no large private memory")
 
     def _copy(self, runs: list[protocol.Run], memories: dict[int, int], store: int, until: float) -> list[protocol.Run]:
-        """Copy the runs of a round; returns those that were unmapped meanwhile, or for which no time was left."""
+        """Copy one round's page ranges; return those that were unmapped meanwhile, or for which no time was left."""
         unread: list[protocol.Run] = []
         look_at = time.monotonic() + _LOOK_S
         for number, batch in enumerate(protocol.batches(runs, CHUNK)):

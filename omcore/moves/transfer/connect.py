@@ -65,9 +65,9 @@ def _back_key(secret: bytes) -> bytes:
 def wait_for_caller(
     listener: socket.socket, transfer: bytes, secret: bytes, wait_s: float, lines: Lines
 ) -> tuple[socket.socket, Frames]:
-    """Return the first caller that knows the transfer and its key; strangers occupy a slot for five seconds.
+    """Return the first connection that proves the transfer's ID and key; others are dropped within five seconds.
 
-    `lines` may name an address to call back.
+    `lines` holds the engine's messages, which may name an address that this end should connect to.
     """
     deadline = time.monotonic() + wait_s
     callers: dict[socket.socket, tuple[float, bytearray]] = {}

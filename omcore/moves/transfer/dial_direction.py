@@ -60,7 +60,7 @@ class Way:
         return connection
 
     async def call(self, address: str, token: bytes) -> socket.socket:
-        """Dial the other node, which waits in `called`; raises `Refused`, OSError."""
+        """Connect to a node that cannot reach us, and send the `token` that it awaits; raises `Refused`, OSError."""
         self.check_is_at(address)
         loop, (host, port) = asyncio.get_running_loop(), split_address(address)
         with socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET) as connection:

@@ -72,12 +72,12 @@ class Writer:
         self.total = 0
 
     def grow(self, name: object) -> None:
-        """Write the next bytes to this file, until `grown`.  Raises TransferError."""
+        """Start receiving a file that CRIU is still writing; `grown` ends it.  Raises TransferError."""
         self._open(check_name(name), large=True)
         self._left, self.growing = self._max_bytes - self.total, True
 
     def grown(self, size: int) -> None:
-        """Check the size of the growing file, which is complete.  Raises TransferError."""
+        """Check the final size of a file that was sent while CRIU wrote it.  Raises TransferError."""
         if self._size != size:
             raise TransferError("a file does not have the announced size")
         self._finish()

@@ -25,7 +25,7 @@ _POPULATE_WRITE = 23  # MADV_POPULATE_WRITE, Linux 5.14
 
 
 def at_hand(buddies: str = free_pages.BUDDIES) -> int:
-    """Return the free bytes in small pieces; a virtual machine may have given larger ones back to its host."""
+    """Return the bytes of free memory in small blocks; a virtual machine may have given larger ones to its host."""
     return free_pages.small_and_huge(buddies)[0]
 
 
@@ -37,7 +37,7 @@ class Ballast:
         self._owed = 0
 
     def take(self, size: int, seconds: float, anyway: bool = False) -> None:
-        """Allocate up to `size` bytes in at most this many seconds; nothing if plenty is at hand."""
+        """Allocate up to `size` bytes within `seconds`; nothing if twice that is readily free, unless `anyway`."""
         if not anyway and at_hand() >= 2 * size:
             return
         end = time.monotonic() + seconds
@@ -113,7 +113,7 @@ class Room:
             self._taking.join(seconds)
 
     def become(self, directory: int, name: str) -> int:
-        """Turn the file into this image; return its descriptor.  Raises FileExistsError."""
+        """Link the preallocated file into `directory` as `name`; return a descriptor.  Raises FileExistsError."""
         # Never through a link that lies there: the kernel does not follow the new name.
         os.link(f"/proc/self/fd/{self._fd}", name, dst_dir_fd=directory, follow_symlinks=True)
         with self._unused:
@@ -121,7 +121,7 @@ class Room:
         return os.dup(self._fd)
 
     def cut(self, size: int) -> None:
-        """Set the final size, and release the rest."""
+        """Truncate the preallocated file to the image's final size."""
         self._enough.set()
         self._taking.join()
         os.ftruncate(self._fd, size)

@@ -16,7 +16,7 @@ def hopeless(left: float, whole: float) -> bool:
 
 
 def enough(rounds: int, copied: float, left: float, fits: float) -> bool:
-    """Return whether to freeze after a round of `copied` bytes: what is `left` fits, or more would not help."""
+    """Return whether to stop copying ahead: the bytes `left` fit in the freeze, or more rounds would not help."""
     return left <= fits or left > _SHRINKS * copied or rounds >= MOST_ROUNDS
 
 

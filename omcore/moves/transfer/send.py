@@ -135,7 +135,7 @@ class Outgoing:
         self.progress.tell(self.total)
 
     def send(self, chunk: memoryview) -> None:
-        """Send one chunk without counting it."""
+        """Send one chunk within the rate limit, without adding it to the transfer's byte count."""
         packed = self._packer.pack(chunk, time.monotonic)
         kind, body = (DATA, chunk) if packed is None else (PACKED, packed)
         if (wait := self._rate.take(len(body), time.monotonic())) > 0:
@@ -221,7 +221,7 @@ def open_below(directory: int, path: str) -> int:
 
 
 def send_files(outgoing: Outgoing, opened: list[tuple[str, int]], early: dict[str, int]) -> None:
-    """Send all of these open files that were not sent early."""
+    """Send the `opened` files, except those in `early`, which were sent while CRIU wrote them."""
     left = []
     for name, fd in opened:
         info = os.fstat(fd)

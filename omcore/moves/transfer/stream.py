@@ -226,7 +226,7 @@ class ImageSender:
     async def ahead(
         self, within_s: float, left_s: float, most_bytes: int, report: Callable[[CopiedAhead], None]
     ) -> str:
-        """Before `watch`: copy the memory of the running job, whose pod must listen already; returns why not, or ""."""
+        """Copy memory ahead; return why that was given up, or "".  Call before `watch`, once the pod listens."""
         await self._worker.tell({"ahead": True, "within_s": within_s, "left_s": left_s, "most_bytes": most_bytes})
         while True:
             said = await self._worker.expect("round")
@@ -239,9 +239,9 @@ class ImageSender:
         await self._worker.tell({"watch": True})
 
     async def go(self, files: Sequence[str | tuple[str, str]], extra: bytes = b"") -> Sent:
-        """Send these files of the directory, or each (name, path below the root); all but the seal.
+        """Send files, each a name in the directory or (name, path below the root), but not the last frame (seal).
 
-        `extra` goes into the seal unless that names its own.
+        `extra` is the seal's payload, unless `seal` is given another.
         """
         await self._worker.tell({"files": list(files), "extra": base64.b64encode(extra).decode()})
         said = await self._worker.expect("sent")

@@ -1,4 +1,4 @@
-"""The rows for descriptors other than sockets: files, devices, locks, and objects of the kernel."""
+"""Lists whether a move carries, loses or refuses each kind of open file, device, lock and kernel object."""
 
 from __future__ import annotations
 

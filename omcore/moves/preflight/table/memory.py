@@ -1,4 +1,4 @@
-"""The preflight table's rows for memory: kinds of mappings, and the VmFlags of /proc/PID/smaps."""
+"""Lists whether a move carries, loses or refuses each kind of mapping, and each of the VmFlags of /proc/PID/smaps."""
 
 from __future__ import annotations
 

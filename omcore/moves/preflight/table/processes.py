@@ -1,4 +1,4 @@
-"""The rows for processes and threads: their tree, rights, timers, scheduling and settings."""
+"""Lists what a move carries, loses or refuses of processes and threads: tree, rights, timers, scheduling, settings."""
 
 from __future__ import annotations
 

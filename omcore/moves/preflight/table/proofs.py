@@ -1,4 +1,4 @@
-"""Short names for the tests that rows cite."""
+"""Builds the IDs of the tests that the preflight table cites as evidence for what a move carries, loses or refuses."""
 
 from __future__ import annotations
 

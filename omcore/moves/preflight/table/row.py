@@ -28,7 +28,7 @@ class Fate(StrEnum):
 
 
 class Row(msgspec.Struct, frozen=True):
-    """One thing that a process can hold."""
+    """An entry of the preflight table: a resource that a process can hold, and what a move does with it."""
 
     keys: tuple[str, ...]
     fate: Fate

@@ -1,4 +1,4 @@
-"""The rows for sockets: families, types and protocols, states of TCP, and what waits in their queues."""
+"""Lists whether a move carries, loses or refuses sockets, by family, type, protocol, TCP state and queued data."""
 
 from __future__ import annotations
 
