@@ -75,7 +75,7 @@ class Client:
         return (await self._one(requests.AskHistory(), requests.Histories)).series
 
     async def past(self, span_s: float, columns: int, age_s: float = 0.0, figures: bool = False) -> PastView:
-        """Return the last `span_s` seconds in columns, as this engine recorded them."""
+        """Return the cluster's recorded metrics and events over `span_s` seconds, divided into `columns` steps."""
         return await self._one(requests.AskPast(span_s, columns, age_s, figures), PastView)
 
     async def then(self, nodes: tuple[int, ...], age_s: float, span_s: float) -> requests.ThenSeen:
@@ -210,7 +210,7 @@ class Client:
         return watch(self.snapshot, jobs)
 
     async def wait(self, job: JobId) -> JobView:
-        """Return a job or list when it has ended."""
+        """Wait until a job or list has ended, and return its final state."""
         async for found in self.watch(job):
             last = found[job]
         return last
@@ -283,11 +283,11 @@ class Client:
         return (await self._one(requests.Resolve(job, choice, node), requests.Text)).text
 
     async def carry(self, job: JobId, word: str, said: str = "") -> str:
-        """Apply "void", "voided" or "drop" to a job's stopped copy on this node; return a message."""
+        """Settle a job in doubt on this node alone, with the words of `requests.Carry`; return a message."""
         return (await self._one(requests.Carry(job, word, said), requests.Text)).text
 
     def stopped(self) -> AsyncIterator[StoppedView]:
-        """Yield the stopped copies on this node, then those on each other node as it replies."""
+        """Yield the frozen copies of jobs that await a decision: this node's, then each other node's as it replies."""
         return self._items(requests.AskStopped(), StoppedView)
 
     async def adopt(
@@ -389,7 +389,7 @@ class Client:
         return (await self._one(requests.RotateKey(node), requests.Text)).text
 
     async def accept_key(self, fingerprint: str) -> str:
-        """Decide between two rival new cluster keys; return a message."""
+        """Choose between two conflicting rotations of the cluster key by fingerprint; return a message."""
         return (await self._one(requests.AcceptKey(fingerprint), requests.Text)).text
 
     async def export_key(self, passphrase: str) -> bytes:

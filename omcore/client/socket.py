@@ -52,7 +52,7 @@ class Stream:
         return item
 
     def send(self, message: object) -> None:
-        """Send a further frame under this request."""
+        """Send the engine another message, such as terminal input, as part of this request."""
         self._client.write(self._number, message)
 
     async def drain(self) -> None:
@@ -116,7 +116,7 @@ class SocketClient(Client):
                 stream.inbox.put_nowait(gone)
 
     def write(self, number: int, message: object) -> None:
-        """Queue one frame under a request."""
+        """Queue a message for the engine, tagged with the number of its request."""
         if not self._gone:
             self._writer.write(frame(number, message))
 
@@ -133,7 +133,7 @@ class SocketClient(Client):
         return stream is not None
 
     def open(self, message: object) -> Stream:
-        """Begin a request; raises `EngineUnreachable` when the engine is gone."""
+        """Send a request and return the stream of its replies; raises `EngineUnreachable` if the engine is gone."""
         if self._looking and type(message) not in requests.LOOKING:
             raise Refused("This omview may only look.", "It was started with --look.")
         if self._gone:
@@ -153,7 +153,7 @@ class SocketClient(Client):
             stream.cancel()
 
     def run(self, spec: RunSpec) -> Stream:
-        """Start a job: `Attached` first, then its terminal unless `spec.detach`."""
+        """Start a job.  The stream yields `Attached`, then the job's terminal traffic unless `spec.detach` is set."""
         return self.open(requests.Run(spec))
 
     async def submit(
@@ -181,7 +181,7 @@ class SocketClient(Client):
         return peer_pid(self._writer.get_extra_info("socket"))
 
     async def close(self) -> None:
-        """See `Client.close`."""
+        """Close the connection; the engine and its jobs keep running."""
         self._task.cancel()
         self._writer.close()
         with contextlib.suppress(asyncio.CancelledError, ConnectionError):

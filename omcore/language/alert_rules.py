@@ -35,7 +35,7 @@ _FOR = re.compile(r"(?:^|(.*)\s)for\s+(\d[\d.]*\s*[a-zA-Z]*)", re.DOTALL)
 
 
 class Rule(msgspec.Struct, frozen=True):
-    """A parsed rule, with the test for the kind of thing that it is about."""
+    """A parsed alert rule, with its filter compiled for nodes, jobs or processes."""
 
     text: str
     about: About
@@ -87,7 +87,7 @@ def _split_duration(condition: str) -> tuple[str, float]:
 
 
 class AlertSubject(msgspec.Struct, frozen=True, eq=False):
-    """A node, job or process.  It stays the same thing when its name changes, and a job also when it moves."""
+    """The node, job or process that an alert is about.  Equality ignores its name and the node where a job runs."""
 
     job: JobId | Literal[""]
     pid: int
@@ -110,7 +110,7 @@ class AlertSubject(msgspec.Struct, frozen=True, eq=False):
 
 
 class Watch:
-    """The things that match one rule: since when, and for which of them the rule has fired."""
+    """Tracks which nodes, jobs or processes match one alert rule, since when, and for which it has fired."""
 
     def __init__(self, rule: Rule) -> None:
         self.rule = rule
@@ -122,7 +122,7 @@ class Watch:
     def judge(
         self, holding: Iterable[AlertSubject], now: float
     ) -> tuple[tuple[AlertSubject, ...], tuple[AlertSubject, ...]]:
-        """Take in what matches now.  Returns the things for which the rule fires, and those due for another move."""
+        """Record the rule's current matches; return those for which it fires, and those due for another move."""
         if now - self._looked > GAP_S:
             self._since = {thing: now if thing not in self._fired else at for thing, at in self._since.items()}
         self._looked = now
@@ -145,7 +145,7 @@ class Watch:
         return new, again
 
     def holding(self) -> tuple[tuple[AlertSubject, float, bool], ...]:
-        """Return each matching thing, since when it matches, and whether that is long enough."""
+        """Return each match of the rule, since when it has matched, and whether that is long enough to fire."""
         return tuple((thing, at, thing in self._fired) for thing, at in self._since.items() if thing not in self._calm)
 
 

@@ -113,7 +113,7 @@ def _told(get: Callable[[LoadSample], float | None], unit: str = "") -> Number[N
 
 
 def _gauged(get: Callable[[Gauges], float | None], unit: str = "") -> Number[NodeView]:
-    """Make a field of one of the node's gauges."""
+    """Make a filter field from one of a node's `Gauges`, the metrics that are polled instead of gossiped."""
     return Number(lambda node: get(node.gauges) if node.gauges else None, unit)
 
 

@@ -22,7 +22,7 @@ HINT = "only LIST|any, not LIST|none, priority -9..9, max-moves N|any, hint cpu|
 
 
 def changed(wishes: JobWishes, words: Sequence[str], nodes: Mapping[str, int]) -> JobWishes:
-    """Return a job's settings after these words.  `nodes` are the names of all nodes, and their numbers as words.
+    """Return a job's settings with the arguments of `omview job` applied.  `nodes` maps names and digits to numbers.
 
     Raises `UsageError` for unknown words and nodes, and for settings that leave no node at all.
     """

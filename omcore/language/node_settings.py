@@ -33,7 +33,7 @@ _DAY = 24 * 60
 
 
 def changed(settings: NodeSettings, words: Sequence[str]) -> NodeSettings:
-    """Return a node's settings after these words.  Raises `UsageError` for unknown words and contradictions."""
+    """Return a node's settings with the arguments applied.  Raises `UsageError` for unknown or contradictory ones."""
     if len(words) > MOST_WORDS or any(len(word) > MOST_CHARS for word in words):
         raise UsageError("The list of settings is too long.", HINT)
     wishes: dict[str, str] = {}

@@ -48,7 +48,7 @@ class Number(msgspec.Struct, Generic[T], frozen=True):
 
 
 class Vocabulary(msgspec.Struct, Generic[T], frozen=True):
-    """The fields and flags of one kind of thing.  A text field may have several values, for example two names."""
+    """The fields and flags for filtering nodes, jobs or processes.  A text field may have several values."""
 
     numbers: Mapping[str, Number[T]]
     texts: Mapping[str, Callable[[T], str | tuple[str, ...]]]
@@ -62,7 +62,7 @@ class Vocabulary(msgspec.Struct, Generic[T], frozen=True):
 
 
 def parse(text: str, words: Vocabulary[T]) -> Test[T] | None:
-    """Return the test for a filter; None for an empty one.
+    """Compile a filter expression into a predicate; None if it is empty.
 
     Raises `UsageError` that names the wrong word and says what is expected.
     """

@@ -31,7 +31,7 @@ _LAST = ("fi", "done", "esac", "}")
 
 
 class Unfinished(ValueError):
-    """A command that does not end, or the rest of one that did not begin; `line` counts from 1."""
+    """A shell command is unterminated, or continues one that was never opened; `line` counts from 1."""
 
     def __init__(self, line: int, what: str) -> None:
         super().__init__(f"line {line}: {what}")
@@ -113,7 +113,7 @@ class _Scanner:
                 first, needs_more = self._after_first_word(token, at)
 
     def _after_operator(self, operator: str, at: int, first: bool) -> tuple[bool, str]:
-        """Return whether a command starts next, and what still needs one."""
+        """Read what an operator opens; return whether a command may start next, and the token requiring one, or ""."""
         if operator in ("<<", "<<-"):
             word, _ = self._token()
             last = _QUOTING.sub(lambda found: found[1] or found[2] or found[3] or "", word)
@@ -126,7 +126,7 @@ class _Scanner:
         return operator[0] not in "<>", operator if operator in ("&&", "||", "|", "|&") else ""
 
     def _after_first_word(self, word: str, at: int) -> tuple[bool, str]:
-        """Return whether a command starts next, and what still needs one."""
+        """Read what a first word opens; return whether a command may start next, and the token requiring one, or ""."""
         if word in ("for", "select", "function") and self._token()[0] == "(":  # its name; or bash's `for ((`
             self._list(")", at)
         if word in _CLOSERS:
@@ -172,7 +172,7 @@ class _Scanner:
             self._quoted(sign, in_quotes=False)
 
     def _up_to(self, plain: re.Pattern[str]) -> str:
-        """Skip what has no meaning here; return the next character, "" at the end of the text."""
+        """Skip ordinary characters and return the next special one; "" at the end of the text."""
         self._at = _skip(plain, self._text, self._at)
         return self._text[self._at : self._at + 1]
 

@@ -31,7 +31,7 @@ class ProposedMove(msgspec.Struct, frozen=True):
 
 
 class RebalanceView(msgspec.Struct, frozen=True):
-    """All moves that would help now, in order, and what is true before and after them."""
+    """The moves that would improve the balance now, in order, with the nodes' loads before and after them."""
 
     moves: tuple[ProposedMove, ...]
     loads: tuple[tuple[int, float, float], ...]  # node number, load before, load after
@@ -85,12 +85,12 @@ class DrainView(msgspec.Struct, frozen=True):
 
     @property
     def staying(self) -> tuple[DrainRow, ...]:
-        """The jobs that are not where they should be, and not on their way."""
+        """The jobs that the drain cannot or may not move."""
         return tuple(row for row in self.rows if row.state is Leaving.STAYS)
 
     @property
     def unseen(self) -> tuple[DrainRow, ...]:
-        """The jobs that left, and may not run where they went."""
+        """The jobs that left the node but were not seen running on another."""
         return tuple(row for row in self.rows if row.unseen)
 
 
@@ -117,7 +117,7 @@ class Price(msgspec.Struct, frozen=True):
 
 
 class Considered(msgspec.Struct, frozen=True):
-    """One node as it was seen when a decision was made."""
+    """A candidate destination as the balancer saw it, with its verdict."""
 
     node: int
     load: float

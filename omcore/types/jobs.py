@@ -41,16 +41,16 @@ class Movable(StrEnum):
 
 
 class Choice(msgspec.Struct, frozen=True):
-    """One way to settle a doubt: the word for `omview resolve`, and what it means."""
+    """One way to resolve a job in doubt: the argument of `omview resolve`, and its meaning."""
 
     word: str
     meaning: str
 
 
 class DoubtView(msgspec.Struct, frozen=True):
-    """A move that only a person can settle (`waits` False), or what waits for a silent node (`waits` True).
+    """Why a job is in doubt.  With `waits` it waits for a node that is not responding; else the user must decide.
 
-    `unheard_s` is of a job that does not move: the node where it runs may be gone, and the job with it.
+    `unheard_s` is set for a job that was not moving: its runner has been silent that long, so it may be lost.
     """
 
     text: str  # what happened, and who holds what

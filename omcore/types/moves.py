@@ -123,7 +123,7 @@ class MoveResult(msgspec.Struct, frozen=True):
 
 
 class Forecast(msgspec.Struct, frozen=True):
-    """What a move to one node would do, for the dialog; asks nothing of the job."""
+    """The predicted outcome of a move to one node, for the migrate dialog; computed without disturbing the job."""
 
     node: int
     ok: bool
@@ -143,7 +143,7 @@ class Forecast(msgspec.Struct, frozen=True):
 
 
 class Verdict(StrEnum):
-    """The whole answer to "can it move?"."""
+    """The overall result of the checks on whether a job can move."""
 
     YES = "yes"
     LOSS = "yes with loss"
@@ -151,7 +151,7 @@ class Verdict(StrEnum):
 
 
 class Check(msgspec.Struct, frozen=True):
-    """One line under "can it move?"."""
+    """The result of one check on whether a job can move."""
 
     ok: bool  # False with `fatal` False: worth knowing
     fatal: bool

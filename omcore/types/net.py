@@ -79,7 +79,7 @@ class NetView(msgspec.Struct, frozen=True):
 
 
 class BoardRow(msgspec.Struct, frozen=True):
-    """What one node knows of another."""
+    """One entry of a node's load board: its latest knowledge of another node."""
 
     node: int
     state: NodeState

@@ -173,7 +173,7 @@ class NodeSettings(msgspec.Struct, frozen=True):
 
     @property
     def takes_part(self) -> bool:
-        """Whether jobs come and leave automatically."""
+        """Whether the balancer moves jobs to and from this node."""
         return not (self.quiet or self.drain or self.isolated)
 
     @property
@@ -267,7 +267,7 @@ class Machine(msgspec.Struct, frozen=True):
 
 
 class MatrixNode(msgspec.Struct, frozen=True):
-    """One row and column of a `MatrixView`; with an `error` it did not say what it is."""
+    """A node in the table of which nodes can exchange jobs; `error` is set if it did not report its properties."""
 
     number: int
     name: str
@@ -293,7 +293,7 @@ class MatrixView(msgspec.Struct, frozen=True):
 
 
 class Place(msgspec.Struct, frozen=True):
-    """A node as a place to start something."""
+    """A candidate node on which to start a job."""
 
     node: int
     name: str

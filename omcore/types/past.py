@@ -9,7 +9,7 @@ from omcore.types.moves import MoveView
 
 
 class EventView(msgspec.Struct, frozen=True):
-    """Something that happened, for the list "Now" and the log."""
+    """A cluster event, such as a move or a lost node, for the app's "Now" list and the log."""
 
     serial: int
     age_s: float
@@ -28,7 +28,7 @@ class Series(msgspec.Struct, frozen=True):
 
 
 class PastEvent(msgspec.Struct, frozen=True):
-    """Something that happened, by the engine's clock (Unix seconds)."""
+    """A recorded cluster event; `at` is in Unix seconds by the engine's clock."""
 
     at: float
     kind: str
@@ -38,7 +38,7 @@ class PastEvent(msgspec.Struct, frozen=True):
 
 
 class PastSeries(msgspec.Struct, frozen=True):
-    """The highest load of one node in each column; None where it was not heard.  The rest only if asked for: means."""
+    """A node's peak load in each time step, None without a report.  The other metrics are means, sent on request."""
 
     node: int
     loads: tuple[float | None, ...]
@@ -67,7 +67,7 @@ class NodeThen(msgspec.Struct, frozen=True):
 
 
 class PastView(msgspec.Struct, frozen=True):
-    """Hours or days in columns, oldest first, as this engine saw them; None is a gap."""
+    """The cluster's history over hours or days as this engine saw it: a value per step, oldest first; None is a gap."""
 
     start: float  # of the first column, Unix seconds
     step_s: float

@@ -32,7 +32,7 @@ class ProcView(msgspec.Struct, frozen=True):
 
 
 class ProcDelta(msgspec.Struct, frozen=True):
-    """A difference of process lists; `full` says: forget all you had of these nodes first."""
+    """Changes to nodes' process lists; with `full` they replace all earlier rows of these nodes."""
 
     nodes: tuple[int, ...]  # which nodes this speaks of
     changed: tuple[ProcView, ...] = ()

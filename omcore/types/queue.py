@@ -53,7 +53,7 @@ class Resources(msgspec.Struct, frozen=True):
 
 
 class QueueView(msgspec.Struct, frozen=True):
-    """The counts of a list.  A single job that has not started has one task."""
+    """The number of a list's tasks in each state.  A single job that has not started counts as one task."""
 
     is_list: bool
     waiting: Count = 0

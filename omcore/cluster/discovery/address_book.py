@@ -40,7 +40,7 @@ class AddressBook:
         return tuple(dict.fromkeys(address for address in every if not _is_numeric(address)))
 
     def resolved(self, name: str, addresses: Sequence[str]) -> bool:
-        """Store the addresses of one of `names`; True if they changed."""
+        """Store the addresses that a host name resolved to; return True if they changed."""
         news = tuple(dict.fromkeys(addresses))
         if self._found.get(name) == news:
             return False
@@ -71,7 +71,7 @@ class AddressBook:
         return tuple(dict.fromkeys((*known, *(static[turn:] + static[:turn])[:MAX_TRIED])))
 
     def _unclaimed(self, infos: Mapping[NodeId, NodeInfo]) -> tuple[str, ...]:
-        """Return the addresses of list and map that no member has named as its own."""
+        """Return the addresses from the peer list and openmosix.map that no member has reported as its own."""
         claimed = {address for info in infos.values() if info.serial for address in info.addresses}
         every = (*self._peers, *(address for some in self._mapped.values() for address in some))
         return tuple(dict.fromkeys(address for address in self._numeric(every) if address not in claimed))

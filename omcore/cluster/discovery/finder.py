@@ -56,7 +56,7 @@ class Finder:
             self._lan.update(situation)
 
     async def seek(self, invitation: NodeId, listening: tuple[str, ...], but: tuple[str, ...]) -> tuple[str, ...]:
-        """Return where on the local network the node with this invitation is, other than at `but`; () if not found."""
+        """Return the LAN addresses, except those in `but`, of the node that issued an invitation; () if not found."""
         return await self._lan.seek(invitation, listening, SEEK_S, but) if self._lan else ()
 
     def work(self) -> tuple[Coroutine[Any, Any, None], ...]:

@@ -40,7 +40,7 @@ Found = Callable[[NodeId, tuple[str, ...]], None]
 
 
 class Situation(msgspec.Struct, frozen=True):
-    """What to announce, and whom to look for."""
+    """What this node announces by multicast DNS, and which nodes it looks for."""
 
     listening: tuple[str, ...] = ()
     members: frozenset[NodeId] = frozenset()  # others than oneself
@@ -118,7 +118,7 @@ class Lan:
             await self._stop()
 
     async def _step(self) -> float:
-        """Do what is due; return the seconds until there may be more."""
+        """Bring the multicast DNS announcement up to date; return the seconds until the next check."""
         now = self._situation
         wanted = now.social or bool(self._sought and now.listening)
         if self._mdns is not None and (not wanted or self._mdns.listening != now.listening):
@@ -211,7 +211,7 @@ class _Mdns:
         return mdns
 
     async def say(self, text: dict[str, str] | None) -> None:
-        """Announce this text; None ends the announcement."""
+        """Publish this TXT record by multicast DNS; None withdraws it."""
         if text is None:
             if self._said is not None:
                 self._saying = await self._zeroconf.async_unregister_service(self._said)
@@ -357,7 +357,7 @@ class Near:
 
 
 class _Filter(asyncio.DatagramProtocol):
-    """Passes only packets of near senders on to zeroconf's protocol (RFC 6762, section 11)."""
+    """Passes a packet on to zeroconf only if its sender is on a local network (RFC 6762, section 11)."""
 
     def __init__(self, inner: Any, near: Near) -> None:
         self._inner = inner

@@ -21,13 +21,13 @@ _CLOCK_SKEW = (0, -1, 1)  # hours
 
 
 def mark(key: NodeId, hour: int, label: str) -> str:
-    """Return the mark of a key in this hour (counted from 1970) under this label, in hexadecimal."""
+    """Return the hex hash by which a node announces itself: of its key, the hour since 1970 and a random label."""
     data = hour.to_bytes(8, "big") + label.encode()
     return hashlib.blake2b(data, digest_size=MARK_LENGTH // 2, key=bytes.fromhex(key), person=PERSON).hexdigest()
 
 
 class Recogniser:
-    """Finds the key behind a mark, among known keys.  `now` is wall-clock seconds."""
+    """Finds which known public key produced the hash in a LAN announcement.  `now` is wall-clock seconds."""
 
     def __init__(self) -> None:
         self._keys: tuple[NodeId, ...] = ()
@@ -39,7 +39,7 @@ class Recogniser:
         self._keys = tuple(keys)
 
     def find(self, found: str, label: str, now: float) -> NodeId | None:
-        """Return the key that made this mark within the last hour; None for a stranger's, or if too many marks come."""
+        """Return the key that produced an announced hash within the last hour; None if unknown or rate-limited."""
         if len(found) != MARK_LENGTH or not 0 < len(label) <= MAX_LABEL:
             return None
         cost = len(self._keys) * len(_CLOCK_SKEW)

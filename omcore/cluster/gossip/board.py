@@ -79,7 +79,7 @@ class Board:
 
     @property
     def window(self) -> int:
-        """Entries per message, W; with a window by age, how many that is on average."""
+        """The number of load entries per gossip message (W); an average if they are selected by age."""
         n, config = len(self._cast), self._config
         if config.window_age_s and n > 1:
             return max(1, min(n, round(formulas.entries_within(n, config.window_age_s / config.interval_s))))
@@ -127,7 +127,7 @@ class Board:
     def fill(
         self, cast: MemberNumbers, born_ms: array[int], serials: array[int], sample: LoadSample, next_s: float
     ) -> None:
-        """Start with these entries, one column each, in the order of the cast.  Only the simulator uses this.
+        """Preload the board from arrays in the order of the member numbers `cast`.  Only the simulator uses this.
 
         Call it once, instead of `set_members` and before the clock is read.  The next message goes out at `next_s`.
         """
@@ -150,14 +150,14 @@ class Board:
             self._last_load = sample.load
 
     def urge(self, number: int) -> None:
-        """Send this node's own entry before all others until every node has it."""
+        """Mark a node's load entry as urgent, so that it goes first in enough messages to reach every node."""
         slot = self._cast.slots.get(number)
         if slot is None:
             raise LocalProtocolError(f"node {number} is not on the board")
         self._urgent[slot] = formulas.urgent_sends(len(self._cast))
 
     def tick(self, now: float) -> list[Output]:
-        """Send the window to one node if it is time: once per interval."""
+        """Send the newest load entries to one other node, once per gossip interval."""
         t = self._time(now)
         interval = self._config.interval_s
         if self._next == -inf:
@@ -170,7 +170,7 @@ class Board:
         return self._send(self._target, t, spend=True)
 
     def failed(self, number: int, now: float) -> list[Output]:
-        """Choose another node at once, because a connection or message to `number` failed."""
+        """Gossip to another node at once, because a connection or message to node `number` failed."""
         t = self._time(now)
         if number != self._target or self._resends >= RESENDS:
             return []
@@ -180,7 +180,7 @@ class Board:
         return self._send(self._target, t, spend=False)
 
     def pull(self, number: int) -> list[Output]:
-        """Ask `number` for its window: after joining, or when a partition healed."""
+        """Ask node `number` for its newest load entries, after joining or when a network partition has healed."""
         return [Send(number, codec.pack_pull())]
 
     def receive(self, data: bytes, sender: int, now: float) -> list[Output]:
@@ -249,7 +249,7 @@ class Board:
         return [Send(to, data)]
 
     def _choose(self, now: int, spend: bool) -> tuple[Sequence[int], int, bool]:
-        """Return the slots to send, how many after the own one are urgent, and whether the own one is urgent."""
+        """Return the indexes of the entries to send, how many of other nodes are urgent, and whether ours is."""
         size, born, own = self._most, self._born, self._own
         oldest = now - self._keep_ms()
         if self._config.window_age_s:

@@ -62,17 +62,17 @@ class Clock:
         return stalled
 
     def peek(self, now: float) -> float:
-        """Return the inner time at `now` without advancing the clock."""
+        """Return this clock's time, which excludes stalls, at the caller's time `now`, without advancing it."""
         return self.t + max(0.0, now - self._seen) if self.started else now
 
     def outer(self, t: float) -> float:
-        """Return the caller's time at which inner time `t` comes; minus infinity before the first reading."""
+        """Convert this clock's time `t` to the caller's time; minus infinity before the first reading."""
         behind = 0.0 if self.unread_since is None else BEHIND_MOST_S
         return self._seen + self._hold + max(0.0, t - self.t) + behind if self.started else self.t
 
 
 class Timers:
-    """Calls that are due at inner times.  Each call checks by itself whether it is still wanted."""
+    """Callbacks scheduled in the time of a `Clock`.  Each callback must check whether it is still needed."""
 
     __slots__ = ("_count", "_heap")
 
@@ -81,12 +81,12 @@ class Timers:
         self._count = count()
 
     def at(self, when: float, call: Callable[[int], None], key: int = 0) -> None:
-        """Have `call(key)` made when inner time reaches `when`."""
+        """Schedule `call(key)` for the time `when`."""
         heapq.heappush(self._heap, (when, next(self._count), call, key))
 
     @property
     def next(self) -> float:
-        """Inner time of the earliest call; infinity when there is none."""
+        """The time of the earliest scheduled callback; infinity if there is none."""
         return self._heap[0][0] if self._heap else float("inf")
 
     def run(self, t: float) -> None:

@@ -57,7 +57,7 @@ _COLUMNS = (
 
 
 class Window(msgspec.Struct, frozen=True):
-    """A checked message, a column each; entries 1..urgent are urgent."""
+    """A validated message of load entries, with one sequence per field; entries 1 to `urgent` are urgent."""
 
     ages_ms: Sequence[int]
     numbers: Sequence[int]
@@ -166,12 +166,12 @@ def split_figures(window: Window) -> Iterator[bytes]:
 
 
 def pack_pull() -> bytes:
-    """Encode a request for the receiver's window."""
+    """Encode a request for the receiver's newest load entries."""
     return HEAD.pack(KIND, PULL, 0, 0)
 
 
 def unpack_message(data: bytes, sender: int) -> Window | None:
-    """Check one message as a whole; None is a pull.  Raises RemoteProtocolError for anything amiss."""
+    """Validate and decode a load message; None if it is a request for entries.  Raises RemoteProtocolError."""
     if len(data) < HEAD.size:
         raise RemoteProtocolError(f"board: {len(data)} bytes")
     kind, type_, count, urgent = HEAD.unpack_from(data)

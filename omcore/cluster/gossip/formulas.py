@@ -25,14 +25,14 @@ def window_size(n: int, low: int = 32, high: int = 512) -> int:
 
 
 def entries_within(n: int, age: float) -> float:
-    """X(T): entries a node holds that are at most `age` u old, itself included (2009)."""
+    """X(T): how many load entries of a node, with its own, are at most `age` gossip intervals old (Amar 2009)."""
     _need(n, 1)
     growth = exp(n * age / (n - 1))
     return n * growth / (n - 1 + growth)
 
 
 def age_limit(n: int, window: int) -> float:
-    """T(W): the age limit, in u, that lets through as many entries as a fixed window of W < n (2009)."""
+    """T(W): the age, in gossip intervals, below which a node holds W < n load entries (Amar 2009)."""
     _need(n, window)
     if window >= n:
         raise ValueError(f"{window=} must be less than {n=}")
@@ -40,25 +40,25 @@ def age_limit(n: int, window: int) -> float:
 
 
 def published_window_age(n: int, window: int) -> float:
-    """A_w: average age in u of the entries inside the window (2009)."""
+    """A_w: the average age, in gossip intervals, of the load entries in one message (Amar 2009)."""
     limit = age_limit(n, window)
     growth = exp(n * limit / (n - 1))
     return limit - (n - 1) / entries_within(n, limit) * (log(n - 1 + growth) - log(n))
 
 
 def published_average_age(n: int, window: int) -> float:
-    """A_v: average age in u of the whole vector (2009); good only for W <= 0.2 n, up to 20 % high above."""
+    """A_v: a board's average age in gossip intervals (Amar 2009); good for W <= 0.2 n, up to 20 % high above."""
     hit = 1 - (1 - 1 / (n - 1)) ** entries_within(n, age_limit(n, window))
     return float(1 / hit) + published_window_age(n, window)
 
 
 def published_greatest_age(n: int, window: int) -> float:
-    """A_max: expected age in u of the oldest entry at a node (2009)."""
+    """A_max: the expected age, in gossip intervals, of a node's oldest load entry (Amar 2009)."""
     return -(log(n) + EULER) / (entries_within(n, age_limit(n, window)) * log(1 - 1 / (n - 1)))
 
 
 def entries_up_to(n: int, window: int, age: float) -> float:
-    """N(<=t): entries at most `age` u old, for ages beyond the window's own limit T(W) (2009)."""
+    """N(<=t): how many load entries are at most `age` gossip intervals old, for ages above T(W) (Amar 2009)."""
     limit = age_limit(n, window)
     if age <= limit:
         raise ValueError(f"{age=} must be over {limit=}")
@@ -73,7 +73,7 @@ def ode_average_age(n: int, window: float) -> float:
 
 
 def average_age(n: int, window: int) -> float:
-    """A_fit: average age in u with a fixed window W: the figure to expect.
+    """A_fit: the expected average age of load entries, in gossip intervals, with W entries per message.
 
     Error <= 0.2 % for n >= 1024, 0.5 % at n=128, -2..-4 % at n=16.  Own derivation, fitted to simulation.
     """
@@ -82,14 +82,14 @@ def average_age(n: int, window: int) -> float:
 
 
 def greatest_age(n: int, window: int) -> float:
-    """A_max_fit: expected age in u of a node's oldest entry; within 3 % for W <= 0.6 n (own fit)."""
+    """A_max_fit: the expected age of a node's oldest entry, in intervals; within 3 % for W <= 0.6 n (own fit)."""
     inside = entries_within(n, age_limit(n, window))
     tail = age_limit(n, window) + (log(n - inside) + EULER) * (n - 1) / inside
     return (published_greatest_age(n, window) + tail) / 2
 
 
 def spread_time(n: int) -> float:
-    """2 ln n: u until an urgent item is known everywhere, nodes unsynchronised (simulated; the authors' constant)."""
+    """2 ln n: gossip intervals until urgent news reaches all unsynchronised nodes (simulated; Amar's constant)."""
     return 2 * log(n)
 
 

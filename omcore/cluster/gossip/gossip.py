@@ -65,7 +65,7 @@ class Gossip:
         self.members.unread(since)
 
     def tick(self, now: float) -> list[Output]:
-        """Do what is due; nothing before `deadline`."""
+        """Return the gossip messages and events that are due; there are none before `deadline`."""
         return self.board.tick(now) + self.members.tick(now)
 
     def receive(self, data: bytes, sender: int, now: float) -> list[Output]:

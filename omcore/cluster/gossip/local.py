@@ -36,18 +36,18 @@ class Local:
 
     @property
     def patience(self) -> int:
-        """The factor by which waiting times grow with bad health."""
+        """The factor by which timeouts grow while this node misses replies that other nodes receive."""
         return 1 + self.health
 
     def ail(self, by: int) -> None:
-        """Change the health by this amount; negative is better."""
+        """Add `by` to this node's estimate of its own unreliability (`health`), within 0 to `health_max`."""
         self.health = max(0, min(self.config.health_max, self.health + by))
 
     def emit(self, output: Output) -> None:
-        """Add an output, to be returned at the end of the call."""
+        """Queue an outgoing message or an event for the engine."""
         self._outputs.append(output)
 
     def collect(self) -> list[Output]:
-        """Return the outputs since the last call, in order."""
+        """Return and clear the queued messages and events, in order."""
         outputs, self._outputs = self._outputs, []
         return outputs

@@ -31,7 +31,7 @@ class MemberNumbers:
 
 
 def cast_with(me: int, numbers: Iterable[int] | MemberNumbers) -> MemberNumbers:
-    """Return the cast of these numbers and `me`; an equal one that exists already is reused."""
+    """Return `numbers` plus `me` as `MemberNumbers`, reusing the argument if it already is that."""
     if isinstance(numbers, MemberNumbers) and me in numbers:
         return numbers
     return MemberNumbers((me, *(numbers.numbers if isinstance(numbers, MemberNumbers) else numbers)))

@@ -58,12 +58,12 @@ class Members:
 
     @property
     def health(self) -> int:
-        """From 0 (well) to `health_max`: how much this node doubts itself, and so waits before it accuses."""
+        """This node's estimate of its own unreliability, 0 to `health_max`; higher values delay suspecting others."""
         return self._local.health
 
     @property
     def incarnation(self) -> int:
-        """This node's own incarnation."""
+        """This node's incarnation: a counter that it raises to refute reports of its failure."""
         return self._local.incarnation
 
     @property
@@ -113,7 +113,7 @@ class Members:
         self._local.clock.unread_since = since
 
     def tick(self, now: float) -> list[Output]:
-        """Do what is due now."""
+        """Run the probes and timeouts that are due; return the resulting messages and events."""
         self._advance(now)
         self._run()
         return self._local.collect()
@@ -175,7 +175,7 @@ class Members:
             self._sync.start()
 
     def _insist(self, now: float) -> None:
-        """Say that this node runs, because it was so late that others may suspect it."""
+        """Announce that this node is alive, after a stall so long that others may suspect it of having failed."""
         if 0 <= now - self._insisted < INSIST_PAUSE_S or self._local.leaving:
             return
         self._insisted = now

@@ -37,7 +37,7 @@ class Kind(IntEnum):
 
 
 class Status(IntEnum):
-    """What can be claimed of a node.  At equal incarnations the greater one wins."""
+    """A node's reported liveness.  Of two reports with the same incarnation number, the greater status wins."""
 
     ALIVE = 1
     SUSPECT = 2
@@ -58,7 +58,7 @@ _BODIES = {
 
 
 class Record(msgspec.Struct, frozen=True):
-    """One claim about a node.  `by` made it, which matters for suspicions only."""
+    """A report that a node is alive, suspected, dead or gone.  The reporter, `by`, matters only for suspicions."""
 
     status: Status
     number: int

@@ -10,7 +10,7 @@ PASSENGERS = 64  # per message: 832 bytes
 
 
 class News:
-    """The waiting news, one piece per node.  The piece sent least often goes first."""
+    """Liveness reports that wait to be gossiped, one per node.  The one sent least often goes first."""
 
     __slots__ = ("_pieces",)
 
@@ -21,7 +21,7 @@ class News:
         return len(self._pieces)
 
     def put(self, record: Record, times: int) -> None:
-        """Send this piece `times` times; it replaces older news of the same node."""
+        """Queue a liveness report to be sent `times` times, replacing any older one about the same node."""
         self._pieces[record.number] = (0, times, record)
 
     def drop(self, number: int) -> None:

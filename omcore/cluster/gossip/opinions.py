@@ -46,7 +46,7 @@ class Member:
 
 
 class Opinions:
-    """The table of members: applies claims, and spreads the news that follows from them.
+    """The liveness of each member: applies other nodes' reports, and gossips the resulting changes.
 
     A member gets a row of its own when it is first changed; until then all share `_initial`.  So a table of ten
     thousand nodes of which nothing was heard costs nothing.
@@ -107,7 +107,7 @@ class Opinions:
     # --- claims ---------------------------------------------------------------------------------------------
 
     def apply(self, record: Record) -> None:
-        """Apply one claim that came with a message."""
+        """Update the member table with one received report of a node's liveness."""
         if record.number == self._local.me:
             self.about_me(record)
         elif record.status is Status.ALIVE:
@@ -120,7 +120,7 @@ class Opinions:
             self.left(record.number, record.incarnation)
 
     def about_me(self, record: Record) -> None:
-        """Contradict a claim about this node, unless it is just leaving."""
+        """Refute a report that this node is not alive, unless it is leaving."""
         mine = self._local.incarnation
         beaten = record.incarnation > mine or (record.incarnation == mine and record.status is not Status.ALIVE)
         if self._local.leaving or not beaten or record.incarnation + 1 >= INCARNATION_LIMIT:
@@ -220,14 +220,14 @@ class Opinions:
     # --- talking --------------------------------------------------------------------------------------------
 
     def send(self, to: int, kind: Kind, a: int = 0, b: int = 0, records: Sequence[Record] | None = None) -> None:
-        """Send one message, with `records` as its content, else with news and what is believed of its target."""
+        """Send a message with `records`; by default with the queued liveness reports and our view of the receiver."""
         if records is None:
             records = self._buddy(to) + self._news.take(but=to)
         message = Message(kind, self._local.incarnation, a, b, tuple(records))
         self._local.emit(Send(to, pack(message)))
 
     def spread(self, status: Status, number: int, incarnation: int, by: int | None = None) -> None:
-        """Queue a claim about a node for gossip."""
+        """Queue a report of a node's liveness for gossip."""
         local = self._local
         record = Record(status, number, incarnation, local.me if by is None else by)
         self._news.put(record, retransmits(self.roster.running, local.config))

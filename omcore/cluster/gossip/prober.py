@@ -47,7 +47,7 @@ class Prober:
         self._eager = START_ROUNDS
 
     def failed(self, number: int) -> None:
-        """Ask others about `number` without waiting, because the transport could not reach it."""
+        """Have other nodes ping node `number` at once, because the transport could not reach it."""
         member = self._opinions.find(number)
         open_ = next((seq for seq, probe in self._probes.items() if probe.target == number), None)
         if member is None or member.status is not Status.ALIVE:
@@ -65,7 +65,7 @@ class Prober:
         self._opinions.send(number, Kind.PING, self._next(), records=records)
 
     def heard(self, number: int) -> None:
-        """Take a message from `number` as a sign of life; if it is not believed alive, let it say so itself."""
+        """Ping a node that sent a message although it is believed down, so that it can declare itself alive."""
         member = self._opinions.find(number)
         if member is None or member.status in (Status.ALIVE, Status.SUSPECT):
             return
@@ -96,7 +96,7 @@ class Prober:
             self._opinions.send(relay[0], Kind.ACK, relay[1])
 
     def nacked(self, sender: int, sequence: int) -> None:
-        """Note that a node we asked for help is there, without an answer yet: so our own connection works."""
+        """Record that a node pinging on our behalf has no answer yet, which shows that our own network works."""
         probe = self._probes.get(sequence)
         if probe is not None and sender in probe.helpers:
             probe.nacked.add(sender)

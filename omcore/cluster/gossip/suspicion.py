@@ -1,4 +1,4 @@
-"""How long a suspected node has to object: Lifeguard's shrinking timer (arXiv 1707.00788, memberlist)."""
+"""The timeout before a suspected node is declared dead: Lifeguard's shrinking timer (arXiv 1707.00788, memberlist)."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ def retransmits(running: int, config: GossipConfig) -> int:
 
 
 class Suspicion:
-    """The time a suspected node has to object: long while one node alone suspects it, shorter with each that agrees.
+    """The timeout before a suspected node is declared dead; it shrinks with each further node that suspects it.
 
     `deadline` = start + max - (max - least) * ln(c + 1) / ln(k + 1) after c of k independent confirmations.
     """

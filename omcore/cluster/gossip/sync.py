@@ -23,7 +23,7 @@ PULL_PAUSE_S = 5.0  # after one set of pages; whom we meet meanwhile would tell 
 
 
 class Sync:
-    """The pages that this node sends, and those that it asks for."""
+    """Reconciles the table of members' liveness with other nodes, one page (range of node numbers) at a time."""
 
     def __init__(self, local: Local, opinions: Opinions, prober: Prober) -> None:
         self._local = local
@@ -37,7 +37,7 @@ class Sync:
         opinions.on_met = self.met
 
     def start(self) -> None:
-        """Start sending digests, at a random phase."""
+        """Start sending pages of the member table to random nodes periodically, after a random delay."""
         self._local.timers.at(self._local.t + self._local.rng.random() * self._local.config.digest_s, self._digest)
 
     def met(self, number: int) -> None:
@@ -47,7 +47,7 @@ class Sync:
             self._pull()
 
     def digest_came(self, sender: int, message: Message) -> None:
-        """Compare a page, and answer with what this node knows better."""
+        """Merge a page of another node's member table, and reply with the rows for which ours is newer."""
         self._merge(message.records)
         theirs = {record.number: (record.incarnation, record.status) for record in message.records}
         better = [
@@ -60,7 +60,7 @@ class Sync:
             self._opinions.send(sender, Kind.PAGE, message.a, message.b, better)
 
     def page_came(self, sender: int, message: Message) -> None:
-        """Store an answer, and ask for the next page if there is one."""
+        """Merge a page of the member table that came as a reply; if fetching the whole table, request the next."""
         self._merge(message.records)
         if sender == self._peer and message.a == self._low:
             if message.b >= LAST:
@@ -70,7 +70,7 @@ class Sync:
                 self._pull()
 
     def pull_came(self, sender: int, message: Message) -> None:
-        """Send the page that begins at the requested number."""
+        """Reply with the page of the member table that begins at the requested node number."""
         low, high, records = self._page(message.a)
         self._opinions.send(sender, Kind.PAGE, low, high, records)
 
@@ -127,7 +127,7 @@ class Sync:
         self._ask(self._low)
 
     def _ask(self, low: int) -> None:
-        """Ask for the page at `low`, at most PULL_TRIES times until it comes."""
+        """Request the member table's page that begins at node number `low`, trying up to PULL_TRIES times."""
         if self._peer is None or low != self._low:
             return
         if self._tries >= PULL_TRIES:

@@ -98,7 +98,7 @@ class Guard:
         return taken
 
     def drop(self, sender: NodeId, why: Verdict, now: float, honest: bool = False) -> None:
-        """Count a dropped message; after twenty in a minute the key is cut off."""
+        """Count a dropped message; after twenty in a minute its sender is temporarily banned."""
         self.dropped[sender, why] += 1
         self.on_drop(sender, why)
         if honest or why not in _BAD:
@@ -111,16 +111,16 @@ class Guard:
             self.on_cut(sender)
 
     def is_cut(self, node: NodeId, now: float) -> bool:
-        """True if the node is cut off now."""
+        """Return True if the node is currently banned for sending bad messages."""
         key = self._keys.get(node)
         return key is not None and now < key.cut_until
 
     def next_end(self, now: float) -> float | None:
-        """Return when the next node is let in again; None if none is cut off."""
+        """Return the time at which the next ban of a node ends; None if no node is banned."""
         return min((key.cut_until for key in self._keys.values() if now < key.cut_until), default=None)
 
     def keep(self, members: Iterable[NodeId]) -> None:
-        """Forget all keys but these, because the roster changed."""
+        """Discard the rate limit and ban state of all nodes but these, after a roster change."""
         wanted = set(members)
         for node in self._keys.keys() - wanted:
             del self._keys[node]

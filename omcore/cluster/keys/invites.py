@@ -34,7 +34,7 @@ _Key = Annotated[str, msgspec.Meta(pattern="^[0-9a-f]{64}$")]
 
 
 class Join(msgspec.Struct, frozen=True, tag="join", array_like=True):
-    """The only message an invitation key may send."""
+    """A new node's request to join: the only message accepted from the one-time key of a token."""
 
     proto: int
     node_key: _Key
@@ -44,7 +44,7 @@ class Join(msgspec.Struct, frozen=True, tag="join", array_like=True):
 
 
 class Joined(msgspec.Struct, frozen=True, tag="joined", array_like=True):
-    """Admitted: the newcomer's own entry, the cluster's key, and as much of the roster as one message holds."""
+    """The reply to a successful join: the new node's pass, the public cluster key, and as much roster as fits."""
 
     entry: bytes
     cluster_public: bytes  # the first one: it names the cluster

@@ -18,7 +18,7 @@ _MAX_REJECTED = 64
 
 
 class _Stored(msgspec.Struct, frozen=True):
-    """The file `turns`."""
+    """The contents of the file `turns`, which records the rotations of the cluster key."""
 
     chain: tuple[bytes, ...]
     before: tuple[bytes, ...]
@@ -47,26 +47,26 @@ class Rotation:
 
     @property
     def epoch(self) -> int:
-        """How often the key was replaced."""
+        """The number of times that the cluster key has been rotated."""
         return len(self._chain)
 
     @property
     def oldest(self) -> int:
-        """The oldest epoch whose entries count."""
+        """The number (epoch) of the oldest cluster key whose roster entries are still valid."""
         return self.epoch - 1 if self.open else self.epoch
 
     @property
     def choice(self) -> tuple[Turn, ...]:
-        """The two conflicting turns that the user must choose between; empty if there is no conflict."""
+        """The two conflicting key rotations that the user must choose between; empty if there is no conflict."""
         return () if self.rival is None else (self._chain[self.rival.epoch - 1], self.rival)
 
     def export(self) -> bytes:
-        """Serialize all turns, including a rival one."""
+        """Serialize all rotations of the cluster key, including a conflicting one."""
         turns = (*self._chain, *((self.rival,) if self.rival else ()))
         return b"".join(turn.raw for turn in turns)
 
     def merge(self, data: bytes, roster: bytes, now: float) -> bool:
-        """Merge turns and return True if any was new; `roster` is the exported roster from before them."""
+        """Merge key rotations and return True if any was new; `roster` is the exported roster from before them."""
         news = False
         for turn in sorted(parse_turns(data), key=lambda turn: turn.epoch):
             known = turn.raw in self._rejected or any(turn.raw == other.raw for other in (*self._chain, *self.choice))
@@ -87,7 +87,7 @@ class Rotation:
         self.open, self.opened = True, now
 
     def accept(self, word: str, now: float) -> tuple[Turn, bytes | None]:
-        """Resolve a conflict by fingerprint; return the chosen turn and the roster to roll back to, if any."""
+        """Choose one of two conflicting key rotations; return it and the roster to roll back to, if any."""
         wanted = "".join(char for char in word.upper() if char.isalnum())
         for turn in self.choice:
             if wanted == turn.fingerprint.replace("-", ""):
@@ -122,7 +122,7 @@ class Rotation:
         replace_private(directory / TURNS, msgspec.msgpack.encode(stored))
 
     def load(self, directory: Path) -> None:
-        """Read the file; every turn is verified again. Raises NotTrusted."""
+        """Read the stored key rotations, and verify each again.  Raises NotTrusted."""
         path = directory / TURNS
         try:
             stored = msgspec.msgpack.decode(read_private(path, _MAX_BYTES), type=_Stored)

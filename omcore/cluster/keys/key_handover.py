@@ -23,7 +23,7 @@ _SIGNATURE_BYTES = 64
 
 
 class Turn(msgspec.Struct, frozen=True):
-    """A parsed turn; `raw` is what travels, `issued` whole wall-clock seconds."""
+    """The record of a cluster key rotation; `raw` is its wire form, `issued` whole wall-clock seconds."""
 
     cluster: bytes
     old: bytes
@@ -39,7 +39,7 @@ class Turn(msgspec.Struct, frozen=True):
 
 
 def sign_turn(old: ClusterKey, new: ClusterKey, cluster: bytes, epoch: int, now: float) -> Turn:
-    """Hand over from `old` to `new`; `epoch` is the new one."""
+    """Return the record that cluster key `new` replaces `old`, signed by both; `epoch` numbers the new key."""
     from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
     body = _BODY.pack(_MAGIC, cluster, short_id(old.public), new.public, epoch, int(now))
@@ -48,7 +48,7 @@ def sign_turn(old: ClusterKey, new: ClusterKey, cluster: bytes, epoch: int, now:
 
 
 def parse_turn(raw: bytes) -> Turn:
-    """Parse a turn without verifying its signatures.  Raises RemoteProtocolError."""
+    """Parse the record of a cluster key rotation without verifying its signatures.  Raises RemoteProtocolError."""
     if len(raw) != TURN_BYTES:
         raise RemoteProtocolError(f"a turn has {TURN_BYTES} bytes, not {len(raw)}")
     magic, cluster, old, new, epoch, issued = _BODY.unpack_from(raw)
@@ -58,14 +58,14 @@ def parse_turn(raw: bytes) -> Turn:
 
 
 def parse_turns(data: bytes) -> list[Turn]:
-    """Parse concatenated turns.  Raises RemoteProtocolError."""
+    """Parse concatenated records of cluster key rotations.  Raises RemoteProtocolError."""
     if len(data) % TURN_BYTES or len(data) > MAX_TURNS * TURN_BYTES:
         raise RemoteProtocolError(f"turns of {len(data)} bytes in all")
     return [parse_turn(data[start : start + TURN_BYTES]) for start in range(0, len(data), TURN_BYTES)]
 
 
 def verify_turn(turn: Turn, cluster: bytes, old_public: bytes) -> None:
-    """Verify that both the old and the new key signed a turn.  Raises NotTrusted if not."""
+    """Verify that both the old and the new cluster key signed a rotation record.  Raises NotTrusted if not."""
     from cryptography.exceptions import InvalidSignature
     from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 

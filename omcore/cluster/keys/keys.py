@@ -52,7 +52,7 @@ class ClusterKey(msgspec.Struct, frozen=True):
 
 
 def node_id(public: bytes) -> NodeId:
-    """Return the name of the node with this 32-byte public key. Raises ValueError for another length."""
+    """Return the node id for a 32-byte public key: its hex digits.  Raises ValueError for another length."""
     if len(public) != KEY_BYTES:
         raise ValueError(f"a public key has {KEY_BYTES} bytes, not {len(public)}")
     return NodeId(public.hex())

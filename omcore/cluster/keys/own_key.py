@@ -28,7 +28,7 @@ _KEY_DIGITS = 64
 
 
 def prepare(directory: Path) -> NodeKey:
-    """Create the next key, or return the one that exists already."""
+    """Return the key that is to replace this node's key, creating and storing it if necessary."""
     place = private_directory(directory / NEXT)
     try:
         return load_node_key(place)
@@ -37,7 +37,7 @@ def prepare(directory: Path) -> NodeKey:
 
 
 def drop(directory: Path) -> None:
-    """Delete the next key, because the change does not happen."""
+    """Delete this node's pending replacement key and its marker files."""
     for name in (NODE_KEY, _ASKED, _GO):
         (directory / NEXT / name).unlink(missing_ok=True)
 
@@ -46,14 +46,14 @@ def drop(directory: Path) -> None:
 
 
 def ask(directory: Path) -> NodeKey:
-    """Return the next key, to be signed by a keyholder.  It is kept from now on until the answer is known."""
+    """Return this node's replacement key for a keyholder to sign, and mark it to be kept until the answer is known."""
     key = prepare(directory)
     replace_private(directory / NEXT / _ASKED, b"")
     return key
 
 
 def asked_for(directory: Path) -> NodeKey | None:
-    """Return the key that a keyholder was asked to sign.  Raises NotTrusted."""
+    """Return this node's replacement key if a keyholder was asked to sign it, else None.  Raises NotTrusted."""
     try:
         return load_node_key(directory / NEXT) if (directory / NEXT / _ASKED).exists() else None
     except FileNotFoundError:
@@ -61,13 +61,13 @@ def asked_for(directory: Path) -> NodeKey | None:
 
 
 def take(directory: Path) -> None:
-    """Replace the old key, because the saved roster has the new one."""
+    """Install the pending replacement key as this node's key.  In a rotation, the saved roster must already have it."""
     (directory / NEXT / NODE_KEY).replace(directory / NODE_KEY)
     drop(directory)
 
 
 def take_signed(directory: Path) -> None:
-    """Finish a replacement at the start, if a crash came just before `take`."""
+    """At startup, install this node's replacement key if a crash came after the roster was saved with it."""
     try:
         new, old, roster = asked_for(directory), load_node_key(directory), Roster.load(directory)
     except FileNotFoundError:
@@ -80,12 +80,12 @@ def take_signed(directory: Path) -> None:
 
 
 def note_name(directory: Path, name: NodeId) -> None:
-    """Note that this node has another name than `name` in its new cluster; the next start of the engine applies it."""
+    """Store `name` as this node's former id after joining a cluster; the next engine start updates its records."""
     replace_private(directory / _NAME, name.encode())
 
 
 def renamed(directory: Path) -> tuple[NodeId, NodeId] | None:
-    """Return (old, new) if files still use the old name, else None."""
+    """Return this node's (old, new) ids if stored records still use the old one, else None."""
     try:
         old = read_private(directory / _NAME, _KEY_DIGITS).decode("ascii", "replace")
     except FileNotFoundError:
@@ -94,7 +94,7 @@ def renamed(directory: Path) -> tuple[NodeId, NodeId] | None:
 
 
 def drop_name(directory: Path) -> None:
-    """Note that all files use the new name."""
+    """Delete the note of this node's former id, once all stored records use the new one."""
     (directory / _NAME).unlink()
 
 
@@ -102,12 +102,12 @@ def drop_name(directory: Path) -> None:
 
 
 def commit(directory: Path) -> None:
-    """Note that this node leaves; the next start of the engine finishes it."""
+    """Record on disk that this node is leaving its cluster; the next start of the engine completes that."""
     replace_private(directory / NEXT / _GO, b"")
 
 
 def pending(directory: Path) -> tuple[NodeId, NodeId] | None:
-    """Return (old, new) if leaving must be finished, else None."""
+    """Return this node's (old, new) ids if it has yet to finish leaving its cluster, else None."""
     if not (directory / NEXT / _GO).exists():
         return None
     try:
@@ -122,7 +122,7 @@ def pending(directory: Path) -> tuple[NodeId, NodeId] | None:
 
 
 def finish(directory: Path) -> None:
-    """Forget the cluster, and replace the old key."""
+    """Finish leaving a cluster: delete its keys, roster and invitations, and install this node's new key."""
     for name in (CLUSTER_KEY, NEXT_CLUSTER_KEY, INVITES, TURNS, VERIFIED, ROSTER):
         (directory / name).unlink(missing_ok=True)
     take(directory)

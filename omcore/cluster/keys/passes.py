@@ -36,7 +36,7 @@ class Role(IntEnum):
 
 
 class Entry(msgspec.Struct, frozen=True):
-    """A parsed entry; `raw` is what travels. Times are whole wall-clock seconds; `expires` 0: never."""
+    """A node's pass or removal; `raw` is its wire form.  Times are whole wall-clock seconds; `expires` 0: never."""
 
     gone: bool
     cluster: bytes
@@ -79,7 +79,7 @@ def cluster_id(first_public: bytes) -> bytes:
 
 
 def sign(key: ClusterKey, cluster: bytes, grant: Grant) -> Entry:
-    """Make an entry. Costs 37 us after the first, which imports `cryptography` (8.8 MiB)."""
+    """Sign a node's pass or removal.  Takes 37 us after the first call, which imports `cryptography` (8.8 MiB)."""
     from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
     magic = _REMOVES if grant.gone else _ADMITS

@@ -42,7 +42,7 @@ def provision(directories: Sequence[Path], now: float) -> tuple[NodeId, ...]:
 
 
 def pack_seat(roster: Roster, node: NodeId) -> bytes:
-    """Return what a machine reads that joins over ssh: key changes, its own entry, and as many others as fit."""
+    """Return the bundle for a machine that joins over ssh: key rotations, its pass, and as much roster as fits."""
     entry = roster.entry(node)
     own = entry.raw if entry else b""
     turns = roster.rotation.export()

@@ -77,12 +77,12 @@ class Roster:
 
     @property
     def first_public(self) -> bytes:
-        """The key that the cluster is named by."""
+        """The cluster's first public key, from which its id is derived."""
         return self.rotation.publics[0]
 
     @property
     def cluster_public(self) -> bytes:
-        """The key that signs now."""
+        """The public half of the current cluster key."""
         return self.rotation.publics[-1]
 
     def name(self, key: NodeId) -> NodeId:
@@ -129,12 +129,12 @@ class Roster:
 
     @property
     def epoch(self) -> int:
-        """How often the cluster key was replaced."""
+        """The number of times that the cluster key has been rotated."""
         return self.rotation.epoch
 
     @property
     def open(self) -> bool:
-        """Whether entries of the epoch before count as well."""
+        """Whether a key rotation is unfinished, so that entries signed with the previous key are still valid."""
         return self.rotation.open
 
     @property
@@ -165,7 +165,7 @@ class Roster:
     def merge(self, data: bytes) -> tuple[Entry, ...]:
         """Merge entries from any source, all or none; return those that changed the roster.
 
-        Entries of a closed epoch are ignored, and so are all entries while two turns conflict.
+        Entries signed with a retired cluster key are ignored, and so are all entries while two key rotations conflict.
         Only entries that would change something are verified. Raises RemoteProtocolError for bad bytes, NotTrusted
         for an entry the cluster key did not sign or that is of another cluster; then nothing has changed.
         """
@@ -194,9 +194,9 @@ class Roster:
     # -- turns of the cluster key
 
     def merge_turns(self, data: bytes, now: float) -> bool:
-        """Merge key rotations; return True if any was new.  Two different turns to one epoch freeze the roster.
+        """Merge key rotations; return True if any was new.  Two conflicting rotations block all roster changes.
 
-        Raises RemoteProtocolError or NotTrusted for anything but a turn of this cluster's key.
+        Raises RemoteProtocolError or NotTrusted for anything but a rotation of this cluster's key.
         """
         with self._changing:  # a turn that arrives from two nodes at once must not conflict with itself
             news = self.rotation.merge(data, self.export(), now)
@@ -227,9 +227,9 @@ class Roster:
             return True
 
     def accept_turn(self, word: str, now: float) -> Turn:
-        """Choose between two conflicting turns by the new key's fingerprint.  Raises UsageError.
+        """Choose between two conflicting cluster key rotations by the new key's fingerprint.  Raises UsageError.
 
-        Choosing the turn that this node did not follow rolls the entries back to before the conflict.
+        Choosing the rotation that this node did not follow rolls the entries back to before the conflict.
         """
         turn, before = self.rotation.accept(word, now)
         if before is not None:
@@ -334,7 +334,7 @@ class Roster:
     def _until(self, now: float, before: int = 0) -> int:
         """Return when a pass signed now expires; never earlier than `before`, whatever this node's clock says.
 
-        The cluster's newest signature is a clock, too: one that is at most a day ahead of ours is believed.
+        The lifetime counts from the roster's newest signature if that is ahead of our clock, by at most a day.
         """
         if not self.life_s:
             return 0

@@ -33,7 +33,7 @@ class Head(msgspec.Struct, frozen=True):
 
 
 def sign_head(key: ClusterKey, head: Head) -> Head:
-    """Return a copy of the roster head, signed with the cluster key."""
+    """Return a copy of a roster summary, signed with the cluster key."""
     from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
     flags = CLOSED if head.closed else 0
@@ -42,7 +42,7 @@ def sign_head(key: ClusterKey, head: Head) -> Head:
 
 
 def parse_head(raw: bytes) -> Head:
-    """Parse a roster head without verifying its signature.  Raises RemoteProtocolError."""
+    """Parse a keyholder's signed summary of the roster, without verifying it.  Raises RemoteProtocolError."""
     if len(raw) != HEAD_BYTES:
         raise RemoteProtocolError(f"a roster head has {HEAD_BYTES} bytes, not {len(raw)}")
     magic, cluster, epoch, flags, serial, count, digest, time = _BODY.unpack_from(raw)
@@ -52,7 +52,7 @@ def parse_head(raw: bytes) -> Head:
 
 
 def verify_head(head: Head, public: bytes) -> None:
-    """Verify that the cluster key signed a roster head.  Raises NotTrusted if not."""
+    """Verify that the cluster key signed a summary of the roster.  Raises NotTrusted if not."""
     from cryptography.exceptions import InvalidSignature
     from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 

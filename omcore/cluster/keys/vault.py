@@ -151,7 +151,7 @@ def encrypt(file: IO[bytes], sizes: Sizes, chunks: Iterable[bytes], key: bytes, 
 
 
 def load_images(file_path: Path, images: Path, key: bytes, whose: str) -> None:
-    """Put the images back into an empty directory.  Blocking; raises OSError, or NotTrusted where anything was altered.
+    """Decrypt stored images into an empty directory.  Blocking; raises OSError, or NotTrusted if they were altered.
 
     After an error the directory is incomplete, and the caller must delete it.
     """
@@ -185,14 +185,14 @@ def decrypt(
 
 
 def lay_out(chunks: Iterable[tuple[str, bytes]], images: Path) -> None:
-    """Write what `decrypt` yields into a directory."""
+    """Write decrypted (image name, chunk) pairs to image files in a directory."""
     for name, own in groupby(chunks, lambda one: one[0]):
         with new_image(images, name) as image:
             image.writelines(data for _, data in own)
 
 
 def new_image(images: Path, name: str) -> IO[bytes]:
-    """Create an image; raises OSError, or NotTrusted for a name that no image has."""
+    """Create an image file; raises OSError, or NotTrusted if the name is not valid for an image."""
     if not _IMAGE.fullmatch(name):
         raise NotTrusted("the parked images are damaged")
     return open(images / name, "xb", opener=_private)

@@ -19,7 +19,7 @@ SHARE_S = 5.0
 
 
 class ClusterKeyRotation:
-    """The node's part in changes of the cluster key."""
+    """Rotates the cluster key, and resolves conflicts between rotations."""
 
     def __init__(self, context: Context, signers: Signers, news: RosterNews) -> None:
         self._context = context

@@ -1,4 +1,4 @@
-"""A starting engine whose state was copied from a machine that still runs: a cloned disk, or a shared home."""
+"""Keeps an engine from starting with the state of one that still runs: a cloned disk, or a shared home directory."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def lock_state(directory: Path) -> int:
 
 
 def unlock_state(lock: int) -> None:
-    """Free the lock.  To close it would not do: a child that is just being started shares it until its exec."""
+    """Unlock the state directory.  Closing is not enough: a newly forked child shares the lock until its exec."""
     fcntl.flock(lock, fcntl.LOCK_UN)
     os.close(lock)
 

@@ -19,7 +19,7 @@ class Greeting:
     """Greets members periodically, and new members at once."""
 
     def __init__(self, context: Context, head: Callable[[], bytes]) -> None:
-        """`head` returns the newest signed roster head; see `RosterFreshness`."""
+        """`head` returns the newest summary of the roster that a keyholder has signed."""
         self._context = context
         self._head = head
         self._greeted: dict[NodeId, float] = {}

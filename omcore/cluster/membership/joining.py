@@ -32,7 +32,7 @@ log = logging.getLogger(__name__)
 
 
 class Joining:
-    """Both ends of an invitation."""
+    """Handles joining with a token, on both the inviting and the joining node."""
 
     def __init__(
         self,
@@ -116,7 +116,7 @@ class Joining:
         return done
 
     async def _ask_inviter(self, token: Token) -> str:
-        """Become a member; returns the address that answered."""
+        """Join the cluster through the node that issued the token; return the address at which it answered."""
         context, addresses = self._context, self._listening.addresses
         return await join(context.state, token, context.info.name, __version__, addresses, time.time())
 
@@ -155,7 +155,7 @@ class Joining:
             self._answer_join(packet, question, answer)
 
     async def _join_signed(self, packet: Any, question: Join, need: NeedsKeyholder) -> None:
-        """Have a keyholder sign, then answer."""
+        """Have a keyholder sign a joining node's pass, then reply to that node."""
         state, me = self._context.state, self._context.me
         answer: Joined | JoinRefused = JoinRefused("the keyholder did not admit this node")
         try:

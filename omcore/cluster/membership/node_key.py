@@ -44,7 +44,7 @@ class NodeKeyRenewal:
         greeting: Greeting,
         numbered: Callable[[], None],
     ) -> None:
-        """`numbered`: tells the others what has changed of this node."""
+        """`numbered` is called to announce this node's changed details to the other members."""
         self._context = context
         self._transport = transport
         self._listening = listening
@@ -70,7 +70,7 @@ class NodeKeyRenewal:
     # -- ourselves
 
     async def rotate(self) -> str:
-        """Take a new key: listen under it, have it signed, tell everybody; the old one ends after a minute."""
+        """Rotate this node's key: listen with a new one, have it signed, announce it; the old one lasts a minute."""
         context = self._context
         if self._busy:
             raise UsageError("This node's key was replaced a moment ago.", "Try again in a minute.")

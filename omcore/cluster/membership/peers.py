@@ -17,7 +17,7 @@ OVERLAP_S = 60.0
 
 
 class Peers:
-    """Keeps the transport in step with roster, addresses and guard."""
+    """Updates the transport's peers when the roster, members' addresses or bans change."""
 
     def __init__(
         self, context: Context, transport: Transport, guard: Guard, finder: Finder, listening: Listening

@@ -46,7 +46,7 @@ class RosterFreshness:
 
     @property
     def head(self) -> bytes:
-        """The newest signed roster head, to forward to other members."""
+        """The newest roster summary that a keyholder has signed, to forward to other members."""
         return self._head.raw if self._head else b""
 
     @property
@@ -68,7 +68,7 @@ class RosterFreshness:
         return 0 <= away_s <= RECENT_S
 
     def heard(self, sender: NodeId, digest: bytes, head: bytes) -> None:
-        """Record a Hello's roster digest and head.  Raises RemoteProtocolError for a malformed or forged head."""
+        """Record a member's roster digest and signed summary.  Raises RemoteProtocolError if malformed or forged."""
         self._told[sender] = digest
         if head and (self._head is None or head != self._head.raw):
             self._head_came(sender, parse_head(head))
@@ -109,7 +109,7 @@ class RosterFreshness:
         self._count_head()
 
     def _count_head(self) -> None:
-        """Confirm the roster if it matches the newest head; after a start, the head must also be recent."""
+        """Confirm the roster if it matches the newest signed summary, which after a start must also be recent."""
         context = self._context
         roster = context.state.roster
         if self._head is None or self._head.epoch != roster.epoch or self._head.digest != roster.digest():
@@ -124,7 +124,7 @@ class RosterFreshness:
     # -- once a second
 
     def tick(self, now: float) -> None:
-        """Sign a head every minute, finish a key rotation that all nodes have seen, and update the marker file."""
+        """Sign a roster summary every minute, finish a key rotation that all have seen, and update the marker file."""
         context = self._context
         roster = context.state.roster
         others = len(roster.members(time.time())) > 1

@@ -83,7 +83,7 @@ class SshJoin:
         return requests.Admitted(bundle, context.me, self._listening.addresses[:MAX_ADDRESSES])
 
     async def take(self, message: requests.TakeSeat) -> str:
-        """Become a member of the cluster in the bundle, and greet who admitted us."""
+        """Join the cluster whose roster came over ssh, and greet the node that admitted this one."""
         context = self._context
         if len(message.bundle) > MAX_SEAT_BYTES or len(message.addresses) > MAX_ADDRESSES:
             raise UsageError("The membership bundle is too big.")

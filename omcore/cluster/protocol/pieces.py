@@ -31,12 +31,12 @@ _HEAD = struct.Struct("<IQB")
 
 
 def pack(fd: int, offset: int, flag: int = MORE, data: bytes = b"") -> bytes:
-    """Return a piece as bytes."""
+    """Encode one message about a job's descriptor above 2: descriptor, offset, flag and data."""
     return _HEAD.pack(fd, offset, flag) + data
 
 
 def unpack(piece: bytes) -> tuple[int, int, int, bytes] | None:
-    """Return descriptor, offset, flag and data; None if these bytes are not a piece."""
+    """Decode a message into descriptor, offset, flag and data; None if it is malformed."""
     if not _HEAD.size <= len(piece) <= _HEAD.size + MOST_DATA:
         return None
     fd, offset, flag = _HEAD.unpack_from(piece)

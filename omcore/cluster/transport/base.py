@@ -68,7 +68,7 @@ class Transport(Protocol):
     on_failed: Callable[[Failure], None] | None  # called on the loop; the engine may send elsewhere
 
     async def start(self, listen: Sequence[str] = ()) -> tuple[str, ...]:
-        """Begin; returns the bound "host:port"s. An empty `listen` opens no port."""
+        """Start the transport and return the bound "host:port" addresses.  An empty `listen` opens no port."""
         ...
 
     async def listen(self, addresses: Sequence[str]) -> tuple[str, ...]:
@@ -123,11 +123,11 @@ class Transport(Protocol):
         ...
 
     def reply(self, packet: Packet, data: bytes, *, cut: bool = False) -> bool:
-        """Answer on the connection an *invitation* packet came by; with `cut` it ends 0.2 s later."""
+        """Reply to a joining node on the connection that its packet came by; `cut` closes that 0.2 s later."""
         ...
 
     def cut(self, packet: Packet) -> None:
-        """End the connection an invitation packet came by, without an answer."""
+        """Close the connection that a joining node's packet came by, without a reply."""
         ...
 
     @property

@@ -62,7 +62,7 @@ class Peer(msgspec.Struct):
 
     @property
     def one_way(self) -> bool:
-        """True if it cannot be dialled, and is reached by its own connection."""
+        """True if the member accepts no connection from us, and is reached over the one that it opened."""
         return self.closed and self.back is not None
 
     def same(self, other: Peer) -> bool:

@@ -17,7 +17,7 @@ MAX_INBOUND = 256
 
 
 class Inbound:
-    """The descriptors by which members' messages came, the one silent longest first.
+    """The descriptors of members' incoming connections, least recently used first.
 
     They belong to libzmq and may be closed or reused at any time; nothing is held open.  `plain` formats an address as
     packets do.
@@ -30,7 +30,7 @@ class Inbound:
         self._hosts: OrderedDict[int, str] = OrderedDict()
 
     def heard(self, fd: int, host: str) -> None:
-        """Note a message from `host` by this descriptor."""
+        """Record a message from `host` on `fd`, and shut down the longest idle connections beyond the limit."""
         if fd in self._hosts:
             self._hosts.move_to_end(fd)
         self._hosts[fd] = host

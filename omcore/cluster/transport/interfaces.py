@@ -40,7 +40,7 @@ class InterfaceWatch:
         self._netlink.close()
 
     async def changed(self) -> None:
-        """Return when something may have changed since the last return."""
+        """Wait until the network interfaces or their addresses may have changed since the previous call."""
         await self._changed.wait()
         self._changed.clear()
 

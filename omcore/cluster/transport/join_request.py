@@ -85,7 +85,7 @@ def _wait(address: str, dealer: zmq.Socket[bytes], monitor: zmq.Socket[bytes], d
 
 
 def _unreachable(address: str, text: str) -> PeerUnreachable:
-    """Return the error with a reason that libzmq does not name: a firewall behaves unlike a machine without omview."""
+    """Return the error for a failed connection, telling a firewall from a host without omview, as libzmq does not."""
     try:
         with socket.create_connection(split_address(address), timeout=WHY_S):
             return PeerUnreachable(f"{address}: {text}", "is it omview, and the token for this cluster?")

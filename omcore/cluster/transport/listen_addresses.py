@@ -55,7 +55,7 @@ class Listening:
         self._set(await self._transport.listen(wanted))
 
     async def follow(self) -> None:
-        """Adapt to the interfaces as long as the engine runs."""
+        """Update the listening addresses whenever the network interfaces change, as long as the engine runs."""
         try:
             async with InterfaceWatch() as watch:
                 while True:
@@ -78,7 +78,7 @@ class Listening:
             log.warning("interfaces not followed error=%s", error)
 
     async def adapt(self) -> None:
-        """Close what is gone, open what is new, and tell the other nodes."""
+        """Stop listening on addresses that are gone, listen on new ones, and tell the other nodes."""
         if not self._needed:
             return
         wanted = {_host(address): address for address in self._wanted()}

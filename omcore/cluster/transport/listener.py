@@ -20,7 +20,7 @@ _PORTS_TRIED = 14
 
 
 class Listener:
-    """A listener.  `bound` are its "host:port"s; `number` distinguishes it from the other."""
+    """A listening socket.  `bound` are its "host:port"s; `number` tells the two apart during a key rotation."""
 
     def __init__(self, context: Context, key: NodeKey, number: int) -> None:
         self.key = key

@@ -42,7 +42,7 @@ _FREED_TRIES, _FREED_S = 40, 0.05
 
 
 class ZmqTransport:
-    """See `base.Transport`. `clock` (monotonic seconds) and `rng` are for the pauses between dials."""
+    """The `Transport` over ZeroMQ.  `clock` (monotonic seconds) and `rng` time the pauses between dials."""
 
     def __init__(
         self, key: NodeKey, clock: Callable[[], float] = time.monotonic, rng: random.Random | None = None
@@ -67,7 +67,7 @@ class ZmqTransport:
 
     @property
     def on_failed(self) -> Callable[[Failure], None] | None:
-        """See `Transport.on_failed`."""
+        """The callback for a connection to a member that failed or ended."""
         return self._dials.on_failed
 
     @on_failed.setter
@@ -77,7 +77,7 @@ class ZmqTransport:
     # --- beginning and end
 
     async def start(self, listen: Sequence[str] = ()) -> tuple[str, ...]:
-        """Begin on this loop; see `Transport.start`."""
+        """Start the transport on the running event loop, and return the bound addresses."""
         self._loop = asyncio.get_running_loop()
         self._watch_listener(self._listeners[0])
         return await self.listen(listen)
@@ -235,7 +235,7 @@ class ZmqTransport:
     # --- sending
 
     def send(self, to: NodeId, data: bytes) -> bool:
-        """See `Transport.send`. Raises ValueError for more than `MAX_PACKET_BYTES`."""
+        """Queue a packet without blocking; False if it is not sent.  Raises ValueError above `MAX_PACKET_BYTES`."""
         if len(data) > MAX_PACKET_BYTES:
             raise ValueError(f"a packet of {len(data)} bytes; at most {MAX_PACKET_BYTES}")
         peer, dial = self._dials.peers.get(to), self._dials.reach(to)
@@ -291,7 +291,7 @@ class ZmqTransport:
 
     @property
     def unread_since(self) -> float | None:
-        """See `Transport.unread_since`."""
+        """The monotonic time since which packets have been waiting unread; None if none are."""
         if self._closed or not self._readable():
             return None
         if self._busy_since is None:
@@ -299,7 +299,7 @@ class ZmqTransport:
         return self._busy_since
 
     async def receive(self) -> Packet:
-        """See `Transport.receive`."""
+        """Wait for the next packet.  Raises TransportError once the transport is closed."""
         while True:
             if self._taken >= _BURST:
                 self._taken = 0
@@ -368,7 +368,7 @@ class ZmqTransport:
         return self._counted(Packet(sender, body.bytes, address, invitation=True, route=route))
 
     def _accept_back(self, node: NodeId, dial: Dial, frames: list[bytes]) -> Packet | None:
-        """Take a message that came by a connection of ours: the handshake proved the key that we dialled."""
+        """Accept a message from an outgoing connection, whose handshake has already authenticated the sender."""
         if len(frames) != 1 or self._names.get(dial.keys[1]) != node:
             self.stats.dropped += 1
             self._tally.of(node).drop(Drop.MALFORMED)
@@ -397,7 +397,7 @@ class ZmqTransport:
             shut(self._guests.popitem(last=False)[1])
 
     def reply(self, packet: Packet, data: bytes, *, cut: bool = False) -> bool:
-        """See `Transport.reply`."""
+        """Reply to a joining node on the connection that its packet came by; `cut` then closes that."""
         listener = self._listener(int.from_bytes(packet.route[:4], "big"))
         if not packet.invitation or self._closed or listener is None:
             return False
@@ -412,7 +412,7 @@ class ZmqTransport:
         return True
 
     def cut(self, packet: Packet) -> None:
-        """See `Transport.cut`."""
+        """Close the connection that a joining node's packet came by, without a reply."""
         connection = self._guests.pop(packet.route, None)
         if connection:
             shut(connection)

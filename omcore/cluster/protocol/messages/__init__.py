@@ -67,7 +67,7 @@ class Row(msgspec.Struct, frozen=True):
 
 
 class Gossip:
-    """Placeholder type for raw gossip bytes.  `gossip.look_only` filters those from read-only members."""
+    """Placeholder type for raw gossip bytes.  `gossip.read_only_members` filters those from read-only members."""
 
 
 GOSSIP_KIND = 0

@@ -27,7 +27,7 @@ class Authority(msgspec.Struct, frozen=True):
 
 
 class Base(msgspec.Struct, frozen=True):
-    """A whole archive, to which later ones add what has changed; the fields are those of its `Manifest`."""
+    """A full checkpoint archive on which incremental ones build; the fields are those of its `Manifest`."""
 
     serial: Serial
     key: _Key
@@ -64,7 +64,7 @@ class Manifest(msgspec.Struct, frozen=True):
 
     @property
     def whole(self) -> Base:
-        """The whole archive that this checkpoint needs: its base, or its own."""
+        """The full archive that this checkpoint needs: its base if it is incremental, else its own."""
         return self.base or Base(self.serial, self.key, self.zstd, self.size_bytes, self.image_bytes)
 
     def __repr__(self) -> str:
@@ -151,7 +151,7 @@ class SendCheckpoint(msgspec.Struct, frozen=True):
 
 
 class CheckpointNews(msgspec.Struct, frozen=True):
-    """From home: end copies of earlier generations; of the checkpoints up to `last` keep only these."""
+    """From home: end a job's copies from earlier generations, and delete checkpoints up to `last` except `keep`."""
 
     by: Authority
     keep: tuple[Serial, ...]
@@ -160,7 +160,7 @@ class CheckpointNews(msgspec.Struct, frozen=True):
 
 
 class PrepareRestart(msgspec.Struct, frozen=True):
-    """From home to a keeper: unpack this checkpoint, and touch nothing else.  `Said` names a session."""
+    """From home to a keeper: only unpack this checkpoint.  The `Said` reply has the session for `RestartNow`."""
 
     by: Authority
     serial: Serial

@@ -84,14 +84,14 @@ class Wished(msgspec.Struct, frozen=True):
 
 
 class Stranded(msgspec.Struct, frozen=True):
-    """From runner to home, once a second: the job waits for an instruction that its processor lacks."""
+    """From runner to home, once a second: the job is held up by a CPU instruction that the runner lacks."""
 
     job: JobId
     history: str  # of `omcore.host.processor.history`
 
 
 class AskNetwork(msgspec.Struct, frozen=True):
-    """To the home of a `--net home` job: how does its pod here reach its network?"""
+    """Asks the home of a `--net home` job for the endpoint and resolver files that the job's pod needs."""
 
     job: JobId
 
@@ -106,7 +106,7 @@ class Network(msgspec.Struct, frozen=True):
 
 
 class CallForDoor(msgspec.Struct, frozen=True):
-    """To a job's home, which cannot be dialled: dial this "host:port", and send the token.  Answered by `Nothing`."""
+    """Asks a job's home that accepts no connections to connect to `address` and send `token`.  Reply: `Nothing`."""
 
     job: JobId
     address: str

@@ -121,7 +121,7 @@ class TakeFiles(msgspec.Struct, frozen=True):
 
 
 class FilesDoor(msgspec.Struct, frozen=True):
-    """Answer to `TakeFiles`: the names that are lacking; `busy`: they are on their way, ask again."""
+    """Answer to `TakeFiles`: the missing files and where to send them; `busy`: they are in transit, so ask again."""
 
     lacking: tuple[str, ...] = ()
     busy: bool = False
@@ -163,7 +163,7 @@ class FilesSent(msgspec.Struct, frozen=True):
 
 
 class ParkImages(msgspec.Struct, frozen=True):
-    """To a job's home, from the source of this move: put these images on your disk; asked until it is done."""
+    """From a move's source: asks the job's home to store the job's images on its disk.  Repeated until done."""
 
     job: JobId
     generation: int
@@ -172,7 +172,7 @@ class ParkImages(msgspec.Struct, frozen=True):
 
 
 class ParkDoor(msgspec.Struct, frozen=True):
-    """Answer to `ParkImages`: they are on the disk, or send them here; neither: not yet."""
+    """Answer to `ParkImages`: `done` if the images are on disk, else the `address` for them; neither: ask again."""
 
     done: bool = False
     address: str = ""
@@ -209,7 +209,7 @@ class AskRoom(msgspec.Struct, frozen=True):
 
 
 class Room(msgspec.Struct, frozen=True):
-    """Answer to `AskRoom`: "" is a yes; `load`: of the answering node now, with what it has promised."""
+    """Answer to `AskRoom`: granted if `refusal` is empty.  `load` is the node's own, including promised jobs."""
 
     load: float
     refusal: str = ""
@@ -263,7 +263,7 @@ class AskCriuLog(msgspec.Struct, frozen=True):
 
 
 class CriuLog(msgspec.Struct, frozen=True):
-    """Answer to `AskCriuLog`; no text: that did not happen, or long ago."""
+    """Answer to `AskCriuLog`; `text` is empty if CRIU has not failed on this job here recently."""
 
     text: str = ""
     age_s: float = 0.0

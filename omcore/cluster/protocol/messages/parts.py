@@ -14,7 +14,7 @@ MOST_PARTS = 500
 
 
 class ExaminePart(msgspec.Struct, frozen=True):
-    """Could this process leave its job?  `pid` is its number in the job, or on the runner."""
+    """Asks a runner whether a process could move apart from its job.  `pid` is its PID in the job or on the runner."""
 
     job: JobId
     pid: int
@@ -31,7 +31,7 @@ class PartExamined(msgspec.Struct, frozen=True):
 
 
 class BeginPart(msgspec.Struct, frozen=True):
-    """Hold this process of `job` as the job `part`, so that it can be moved.  It runs on meanwhile."""
+    """Asks a runner to register a process of `job` as the job `part`, so that it can move.  It keeps running."""
 
     job: JobId
     pid: int
@@ -76,7 +76,7 @@ class DeputyBytes(msgspec.Struct, frozen=True):
 class JoinCalls(msgspec.Struct, frozen=True):
     """Connect the worker `part` with its deputy in `job`.  The job's runner asks the home, which asks the worker's.
 
-    `secret`: a token and a key.  `address`: where the job's runner listens; "": the worker's runner shall.
+    `secret`: a token and a key.  `address`: where the job's runner listens; "" asks the worker's runner to listen.
     """
 
     job: JobId
@@ -94,9 +94,9 @@ class CallsJoined(msgspec.Struct, frozen=True):
 
 
 class Recall(msgspec.Struct, frozen=True):
-    """From a worker's runner to its home: the worker needs its job's node for this path.
+    """From a worker's runner to its home: the worker must return to its job's node to use `path`.
 
-    `vital`: it would fail without.  `obstacle`: it is there already, and cannot have the job's files for this reason.
+    `vital`: it would fail otherwise.  `obstacle`: why it cannot use the job's files although it is on that node.
     `memory`: `path` describes shared memory instead.
     """
 
@@ -108,6 +108,6 @@ class Recall(msgspec.Struct, frozen=True):
 
 
 class Recalled(msgspec.Struct, frozen=True):
-    """Answer to `Recall`.  Unless it `waits`, the worker makes its call where it is."""
+    """Answer to `Recall`.  Unless `waits` is set, the worker makes its system call on its current node."""
 
     waits: bool

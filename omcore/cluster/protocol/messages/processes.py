@@ -53,7 +53,7 @@ class ReniceHere(msgspec.Struct, frozen=True):
 
 
 class ReadOutput(msgspec.Struct, frozen=True):
-    """To a job's home: `requests.AskOutput` of this actor.  The answer is a `JobOutput`."""
+    """Asks a job's home for the job's output on behalf of the user `actor`; answered by a `JobOutput`."""
 
     job: JobId
     offsets: tuple[int, int, int]

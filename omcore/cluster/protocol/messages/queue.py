@@ -35,14 +35,14 @@ class Reserved(msgspec.Struct, frozen=True):
 
 
 class Unreserve(msgspec.Struct, frozen=True):
-    """From a home: this job will not come, or nothing waits under this ticket any more.  It is not answered."""
+    """From a home: cancel a job's reservation, or give up a place (`ticket`) in the node's queue.  No reply."""
 
     job: JobId = JobId("")
     ticket: int = 0
 
 
 class RoomFree(msgspec.Struct, frozen=True):
-    """To a home: it is this ticket's turn.  It is not answered."""
+    """Tells a home that its place (`ticket`) in the sender's queue for resources has come up.  No reply."""
 
     ticket: int
 

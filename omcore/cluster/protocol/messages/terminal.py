@@ -60,14 +60,14 @@ class StreamClose(msgspec.Struct, frozen=True):
 
 
 class PieceOut(msgspec.Struct, frozen=True):
-    """A piece of `omcore.cluster.protocol.pieces`, from a job's runner to its home."""
+    """Output or a read request on one of a job's descriptors above 2, from runner to home; see `protocol.pieces`."""
 
     job: JobId
     data: bytes
 
 
 class PieceIn(msgspec.Struct, frozen=True):
-    """The reply to a `PieceOut`, from home to runner."""
+    """Input or an acknowledgement for one of a job's descriptors above 2, from home to runner; answers `PieceOut`."""
 
     job: JobId
     data: bytes

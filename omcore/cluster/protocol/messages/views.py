@@ -23,7 +23,7 @@ class AskBoard(msgspec.Struct, frozen=True):
 
 
 class BoardRows(msgspec.Struct, frozen=True):
-    """Answer to `AskBoard`: columns, ten thousand nodes fit.  An age of -1: never heard; loads are hundredths."""
+    """A node's load board, by column so that 10,000 nodes fit.  Loads are in hundredths; age -1: never heard from."""
 
     numbers: tuple[int, ...]
     states: bytes  # one each, index into `NodeState`

@@ -61,7 +61,7 @@ class Leave(msgspec.Struct, frozen=True):
 
 
 class AskKeys(msgspec.Struct, frozen=True):
-    """Send one `KeysView`; `member` names a node whose fingerprint it shall hold, too."""
+    """Request the state of the cluster's keys as one `KeysView`, with the fingerprint of `member` if one is named."""
 
     member: str = ""
 
@@ -79,7 +79,7 @@ class AcceptKey(msgspec.Struct, frozen=True):
 
 
 class AskSecurity(msgspec.Struct, frozen=True):
-    """Send one `SecurityView`."""
+    """Request what the engine permits, where it listens and what it has refused, as one `SecurityView`."""
 
 
 class ExportKey(msgspec.Struct, frozen=True):
@@ -92,7 +92,7 @@ class ExportKey(msgspec.Struct, frozen=True):
 
 
 class Sealed(msgspec.Struct, frozen=True):
-    """The content of a backup file."""
+    """A backup of the cluster key, encrypted with a passphrase."""
 
     data: bytes
 

@@ -8,7 +8,7 @@ from omcore.types import NO_CHOICE, DecisionView, Files, JobId, MoveChoice, Move
 
 
 class AskPlan(msgspec.Struct, frozen=True):
-    """Send one `MovePlan`."""
+    """Ask where a job could move and what would happen; answers one `MovePlan`."""
 
     job: JobId
     choice: MoveChoice = NO_CHOICE
@@ -65,7 +65,7 @@ class MovePart(msgspec.Struct, frozen=True):
 
 
 class AskPart(msgspec.Struct, frozen=True):
-    """Send one `MovePlan` for a process of a job that would leave it."""
+    """Ask what moving one process apart from its job would do; answers one `MovePlan`."""
 
     job: JobId
     pid: int
@@ -90,9 +90,10 @@ class Resolve(msgspec.Struct, frozen=True):
 
 
 class Carry(msgspec.Struct, frozen=True):
-    """Apply "void", "voided" or "drop" to the stopped copy on *this* node; answers one `Text`.
+    """Settle a job in doubt by acting on its frozen copy on *this* node; answers one `Text`.
 
-    `said`: with "voided", the confirmation code from the destination.
+    "void" gives up the destination's copy and returns a confirmation code.  "voided", with that code in `said`,
+    resumes the job on the source.  "drop" deletes the copy on either node.
     """
 
     job: JobId
@@ -101,7 +102,7 @@ class Carry(msgspec.Struct, frozen=True):
 
 
 class AskStopped(msgspec.Struct, frozen=True):
-    """Send the `StoppedView` of this node, then those of all others, as they come."""
+    """Request the frozen copies of jobs that await a decision: one `StoppedView` per node, this node's first."""
 
 
 class AskCriuLog(msgspec.Struct, frozen=True):
@@ -111,7 +112,7 @@ class AskCriuLog(msgspec.Struct, frozen=True):
 
 
 class AskRebalance(msgspec.Struct, frozen=True):
-    """Send one `RebalanceView`: all moves that would help now."""
+    """Request all moves that would improve the load balance now, as one `RebalanceView`."""
 
 
 class AskDecisions(msgspec.Struct, frozen=True):

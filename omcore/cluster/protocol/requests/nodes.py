@@ -26,7 +26,7 @@ class Drain(msgspec.Struct, frozen=True):
 
 
 class AskMatrix(msgspec.Struct, frozen=True):
-    """Send one `MatrixView` for these node numbers; none named: all."""
+    """Ask between which of these nodes (default: all) jobs can move; answers one `MatrixView`."""
 
     nodes: tuple[int, ...] = ()
 
@@ -45,7 +45,7 @@ class Places(msgspec.Struct, frozen=True):
 
 
 class AskLocal(msgspec.Struct, frozen=True):
-    """Send one `Local`.  Without `jobs` it has only the nodes, and no other node is asked."""
+    """Request the nodes and this node's move costs as one `Local`.  Only with `jobs` are other nodes asked."""
 
     jobs: bool = False
 
@@ -71,7 +71,7 @@ class NodeMap(msgspec.Struct, frozen=True):
 
 
 class SetMap(msgspec.Struct, frozen=True):
-    """Use this map until the engine ends."""
+    """Use this openmosix.map until the engine stops."""
 
     map: NodeMap
 
@@ -83,7 +83,7 @@ class AskBoards(msgspec.Struct, frozen=True):
 
 
 class AskNet(msgspec.Struct, frozen=True):
-    """Send one `NetView`; `ways`: and try whether others get through to this node, which takes seconds."""
+    """Request traffic counters as one `NetView`; `ways` also tests if others reach this node, which takes seconds."""
 
     ways: bool = False
 
@@ -93,7 +93,7 @@ class Stop(msgspec.Struct, frozen=True):
 
 
 class AskMovesOf(msgspec.Struct, frozen=True):
-    """Send one `MovesCounted` for the jobs that were started with this program."""
+    """Count the successful and failed moves of jobs started with this program; answers one `MovesCounted`."""
 
     program: str
 

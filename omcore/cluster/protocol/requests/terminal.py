@@ -35,7 +35,7 @@ class ServeDescriptors(msgspec.Struct, frozen=True):
 
 
 class Piece(msgspec.Struct, frozen=True):
-    """A piece of `omcore.cluster.protocol.pieces`."""
+    """A chunk of traffic on a job's descriptors above 2 (see `protocol.pieces`), or of a submitted list's commands."""
 
     data: bytes
 
