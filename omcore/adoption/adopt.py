@@ -300,7 +300,7 @@ class Adoptions:
         )
 
     async def _worker(self, undo: contextlib.AsyncExitStack) -> asyncio.subprocess.Process:
-        """Start the worker that installs the deputy, early enough to keep its startup out of the freeze."""
+        """Start `replace_program.py`, which installs the deputy, early enough to keep its startup out of the freeze."""
         words = (sys.executable, "-I", "-S", str(STANDALONE), "adoption.replace_program")
         worker = await asyncio.create_subprocess_exec(
             *words, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL
@@ -391,7 +391,7 @@ class Adoptions:
 
 
 def _has_committed(worker: asyncio.subprocess.Process, surroundings: Surroundings, job: JobId) -> bool:
-    """Kill the worker, then return whether the deputy is in place.  Blocking."""
+    """Kill the `replace_program.py` process, then return whether the program has become its deputy.  Blocking."""
     if worker.returncode is None:
         with contextlib.suppress(ProcessLookupError):
             os.kill(worker.pid, signal.SIGKILL)  # the kernel lets go of what it held

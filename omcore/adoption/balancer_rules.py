@@ -41,7 +41,7 @@ def why_stays(surroundings: Surroundings, checks: Iterable[Check], cpu_s: float)
 
 
 def why_worker_stays(transfers: int, size: int, cpu_s: float, unrest: float) -> str:
-    """Return why a worker must stay, judging by its transfers, their bytes and its CPU time; "" if it may move.
+    """Return why a worker must stay, comparing its reads and writes (count, bytes) with its CPU time; "" if it may go.
 
     `unrest`: the activity of its semaphores, as measured by `moves/preflight/workers.py`.
     """

@@ -330,7 +330,7 @@ def _take_foreground(fd: int) -> None:
 
 
 def _noted(number: int, frame: object) -> None:
-    """Do nothing: the signal number arrives through the wake-up pipe."""
+    """Handle a signal by doing nothing: its number arrives through the wake-up pipe."""
 
 
 def _say(text: str) -> None:
@@ -385,7 +385,7 @@ def main(words: list[str]) -> None:
 
 
 def _restart() -> NoReturn:
-    """Execute the deputy again in this process; it then prints what nobody has seen yet."""
+    """Execute the deputy again in this process; it then prints the job's output that has not been shown yet."""
     _signal.pthread_sigmask(_signal.SIG_BLOCK, range(1, 65))
     time.sleep(_MOST_PAUSE_S)
     os.execv(sys.orig_argv[0], sys.orig_argv)

@@ -218,6 +218,6 @@ def is_deputy_in_place(pid: int, start: int, job: JobId) -> bool:
 
 
 def part_behind(pid: int) -> JobId | None:
-    """Return the part whose deputy this process says it is."""
+    """Return the id of the part that a deputy stands in for, as claimed by the command line of this PID."""
     words = (read_bytes(f"/proc/{pid}/cmdline", 256) or b"").decode(errors="replace").split("\0")
     return JobId(words[1]) if len(words) > 1 and words[0] == SMALL and valid_job_id(words[1]) else None

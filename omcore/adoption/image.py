@@ -86,7 +86,7 @@ def signals(images: Path, pid: int) -> list[int]:
 
 
 def relay_state(surroundings: Surroundings) -> dict[str, object]:
-    """Return the relay state for the standard streams of an adopted process."""
+    """Describe an adopted process's standard streams and terminal for the shim that will relay them in its pod."""
     return outsider.streams_at_rest(list(surroundings.tty_fds), names(surroundings), _terminal(surroundings))
 
 

@@ -33,7 +33,7 @@ def note(surroundings: Surroundings) -> None:
 
 
 def obstacles(surroundings: Surroundings) -> Iterator[Check]:
-    """Yield the reasons why the process's shared regions cannot be paged."""
+    """Yield the reasons why memory that the process shares with its job cannot be shared between nodes."""
     fresh = {which for which in surroundings.regions if not regions.is_paged(which[0])}
     with contextlib.suppress(OSError):  # the shim looks again
         job = workers.job_of(surroundings.pid) if fresh else []

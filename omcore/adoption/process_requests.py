@@ -50,7 +50,7 @@ class ProcessRequests:
         return MovePlan(JobId(""), key.node, 0, (), checks, pid=key.pid)
 
     async def _adopt(self, caller: Caller, request: requests.Adopt) -> object:
-        """Move a process: the whole job for a root or deputy, a part for other job processes, else by adoption."""
+        """Move a PID: its whole job if it is a root or deputy, as a part if it is within a job, else by adoption."""
         pid, asker, allow = request.pid, caller.channel.pid, request.allow_unknown
         job = await self._job_of(pid)
         if job is not None and self._is_part(pid):

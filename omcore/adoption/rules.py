@@ -144,7 +144,7 @@ def _contained(path: str) -> bool:
 
 
 def replaceable(surroundings: Surroundings, findings: Findings) -> Iterator[Check]:
-    """Yield what prevents a deputy from replacing the process, or two copies from existing briefly."""
+    """Yield why a deputy cannot replace the process, or why its restored copy cannot briefly exist beside it."""
     who = clean(f"{surroundings.name} {surroundings.pid}", 60)
     if surroundings.state in "Tt":
         yield Check.refusal("stopped", f"{who} is stopped", "Resume it first: fg, or kill -CONT")

@@ -32,7 +32,7 @@ from omcore.types import Check, replace
 
 
 class Inspection(msgspec.Struct, frozen=True):
-    """A process's surroundings and the obstacles to replacing it.  `seen` is None if it is not a live program."""
+    """What a process shares with others, and the obstacles to its adoption.  `seen` is None unless it is alive."""
 
     standing: Surroundings
     checks: tuple[Check, ...] = ()

@@ -108,7 +108,7 @@ def destroying(record: Any, when: str) -> None:
 
 
 def side_of(record: Any) -> str:
-    """Return the fault point prefix for the action that a record announces."""
+    """Return the fault point prefix, such as "dest.go", for the step of a move that a job's record stands for."""
     state = record.state.value
     if state in _STATES:
         return _STATES[state]

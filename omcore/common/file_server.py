@@ -47,7 +47,7 @@ class _Worker:
 
     @property
     def left_s(self) -> float:
-        """How long the loop may still wait."""
+        """How many more seconds the event loop may wait for the file server."""
         return WAIT_S if self.last.done() else max(0.0, self.began + WAIT_S - time.monotonic())
 
     def submit(self, work: Callable[[], T]) -> Future[T]:
@@ -114,7 +114,7 @@ async def answers(within_s: float) -> None:
 
 
 def bounded(work: Callable[P, T]) -> Callable[P, T]:
-    """Make file work raise `Stalled` instead of hanging."""
+    """Decorate a function so that it raises `Stalled` instead of blocking the event loop on a hung file server."""
 
     @functools.wraps(work)
     def call(*args: P.args, **kwargs: P.kwargs) -> T:
@@ -130,7 +130,7 @@ def bounded(work: Callable[P, T]) -> Callable[P, T]:
 
 
 def deferred(work: Callable[P, object]) -> Callable[P, None]:
-    """Make file work happen later instead of hanging.  Its error is then lost, so the caller must not depend on it."""
+    """Decorate a function so that it is queued while the file server hangs.  Any error that it raises is then lost."""
 
     @functools.wraps(work)
     def call(*args: P.args, **kwargs: P.kwargs) -> None:

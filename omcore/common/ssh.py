@@ -164,7 +164,7 @@ class Session(msgspec.Struct):
 
 
 async def _closed(writer: asyncio.StreamWriter | None) -> None:
-    """Take the error of a pipe that ssh has not read; Python 3.11.2 would print it with a traceback."""
+    """Retrieve the exception of a pipe that ssh has not read, or Python 3.11.2 would print it with a traceback."""
     if writer is not None:
         with contextlib.suppress(OSError):
             await writer.wait_closed()

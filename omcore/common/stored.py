@@ -35,7 +35,7 @@ def encode(value: object) -> bytes:
 
 
 def decode(data: bytes, kind: type[T]) -> T:
-    """Return what `encode` wrote.  Raises Unreadable."""
+    """Parse versioned JSON written by `encode`.  Raises Unreadable if it is damaged or too new."""
     try:
         if msgspec.json.decode(data, type=_Mark).format > FORMAT:
             raise Unreadable(NEWER)
@@ -79,7 +79,7 @@ def put_aside(path: Path, reason: str) -> None:
 
 
 def warnings(directory: Path) -> tuple[str, ...]:
-    """Return a sentence for each file that was put aside, until somebody deletes it."""
+    """Return a warning for each file that was renamed as damaged or too new, until somebody deletes it."""
     try:
         names = sorted(os.listdir(directory))
     except OSError:

@@ -48,7 +48,7 @@ def decode(data: bytes) -> str:
 
 
 def _with_newlines(text: str) -> str:
-    """Turn each lone CR into a newline, unless it is between quotes in a file of other lines: `tr -d '^M'`."""
+    """Turn each lone CR into LF, except a quoted one, as in `tr -d '^M'`, in a file that has other line endings."""
     if "\n" not in text.rstrip():
         return _LONE_CR.sub("\n", text)
     if not _LONE_CR.search(text):

@@ -63,7 +63,7 @@ class Seat:
         self._line = line
 
     def write(self, message: object) -> None:
-        """Queue a message; the terminal's window bounds what is outstanding."""
+        """Queue a message for the deputy; the terminal's flow control limits how much can be queued."""
         self._line.write(message)
 
 
@@ -77,7 +77,7 @@ class Attach:
         sessions: Sessions,
         home_name: Callable[[JobId], str],
     ) -> None:
-        """`start`: see `Queue.run`."""
+        """`start` starts or queues a job; it returns None, having answered the caller, if the job has not started."""
         self._context = jobs.context
         self._jobs = jobs
         self._start = start

@@ -69,7 +69,7 @@ class JobEvents(Protocol):
         ...
 
     def scratch(self, job: JobId, terms: Scratch | None) -> Scratch | None:
-        """Return how the job's scratch files are moved, combining home's terms with local findings."""
+        """Return how the job's temporary files are moved, from the move's options and what this node has found."""
         ...
 
     async def clear_pod(self, job: JobId) -> None:

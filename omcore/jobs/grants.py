@@ -1,4 +1,4 @@
-"""An on-disk log of the moves granted to this node, which shows after a reboot whether a job ran here.
+"""An on-disk log of grants (a home's permissions to resume a job here), which shows after a reboot whether it ran.
 
 Normally a grant is logged after the job resumes, and only improves the description of a job in doubt.  With
 `grant_sync`, the node logs a promise when it is invited, and the grant before the job resumes.  A promise without a

@@ -36,7 +36,7 @@ MOST_FORGOTTEN = 10_000
 
 
 class Queued(Protocol):
-    """A list, or a job that has not started; see `omcore.scheduling.queue`."""
+    """A queued list of tasks, or a job that has not started; see `omcore.scheduling.queue`."""
 
     @property
     def name(self) -> str: ...
@@ -131,7 +131,7 @@ class Jobs(JobContext):
         return [home] if whole is None else [home, *self.ancestry(whole)]
 
     def locker(self, home: HomeJob) -> str | None:
-        """Return the name of the job whose lock holds this one: its own, or one of which it is a part."""
+        """Return the name of the locked job that forbids moving this one: itself, or one of which it is a part."""
         return next((one.meta.name for one in self.ancestry(home) if one.meta.locked), None)
 
     def names(self) -> set[str]:

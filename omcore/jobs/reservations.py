@@ -81,7 +81,7 @@ class Reservations:
         return sorted(lower, key=lambda one: known(one[0]).priority)
 
     def movable(self, usage: Usage) -> list[tuple[JobId, Resources]]:
-        """Return the jobs that may be asked to make way, the smallest first: those that the queue has started."""
+        """Return the jobs that may be moved to free resources, the smallest first: those that the queue has started."""
         jobs = self._jobs
         found = [(job, claim.request) for job, claim in usage.claims.items() if claim.request.cores and not claim.gpus]
         found = [one for one in found if jobs.running_pod(one[0]) and jobs.settings.is_known(one[0])]
@@ -138,7 +138,7 @@ class Reservations:
         self.admission.grants[job] = Grant(claim, home, self._context.now() + GRANT_S * self._context.patience(home))
 
     def release(self, home: NodeId, told: Unreserve) -> None:
-        """Forget a grant or a waiting request of that home."""
+        """Cancel a reservation that `home` was granted here, or is still waiting for."""
         if (grant := self.admission.grants.get(told.job)) and grant.home == home:
             del self.admission.grants[told.job]
         self.admission.wants.pop((home, told.ticket), None)
@@ -147,7 +147,7 @@ class Reservations:
     # -- jobs come and go
 
     def admit(self, job: JobId, home: NodeId, spec: RunSpec) -> RunSpec:
-        """Let a job start on its grant, and give it its GPUs.  Raises `Refused` or OSError."""
+        """Let a job start on the resources reserved for it, and assign its GPUs.  Raises `Refused` or OSError."""
         if spec.queue is None:
             return spec
         grant = self.admission.grants.get(job)
@@ -186,7 +186,7 @@ class Reservations:
             self._grant(job, home, Claim(terms.user, request))
 
     def settled(self, job: JobId) -> None:
-        """Release the grant of a job that has started here, ended or left."""
+        """Drop the provisional reservation of a job that has started here, ended or left."""
         self.admission.grants.pop(job, None)
         self._claims.pop(job, None)
         self._call_soon()

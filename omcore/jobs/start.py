@@ -57,7 +57,7 @@ MAX_LAUNCH_BYTES = MAX_PEER_BYTES - 4096
 
 
 class Granted(NamedTuple):
-    """A node has reserved `RunSpec.queue` for this job."""
+    """A job's id, and the node that has reserved the resources that it requests in `RunSpec.queue`."""
 
     job: JobId
     node: NodeId
@@ -66,7 +66,7 @@ class Granted(NamedTuple):
 
 
 class Checked(NamedTuple):
-    """What a valid `RunSpec` asks for."""
+    """The validated options of a request to start a job."""
 
     network: NetworkOptions
     wishes: JobWishes
@@ -101,7 +101,7 @@ class JobStarter:
         return Actor(uid, user_name(uid))
 
     def check(self, spec: RunSpec, actor: Actor, gid: int, wishes: JobWishes | None = None) -> Checked:
-        """Make the checks that do not depend on the node; raises `OmError`."""
+        """Validate a request to start a job, as far as that does not depend on the node; raises `OmError`."""
         network = network_options_for(spec, self._context.config.net)
         if spec.checkpoints:
             check_checkpoints(self._jobs, spec.checkpoints, network)
@@ -142,7 +142,7 @@ class JobStarter:
             raise
 
     async def _choose(self, spec: RunSpec, actor: Actor, wishes: JobWishes) -> Granted:
-        """Find the node for a job that does not wait, and reserve its memory; raises `OmError` when none is left."""
+        """Choose the node for a job that is not queued, and reserve its memory; raises `OmError` if none accepts it."""
         job, left = new_job_id(), wishes
         while self._reserves(node := self._place(spec.on, spec.mem_bytes, left)) and spec.queue:
             with contextlib.suppress(PeerUnreachable):

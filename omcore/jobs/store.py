@@ -86,7 +86,7 @@ class Meta(msgspec.Struct, frozen=True):
 
     @property
     def task_of(self) -> JobId:
-        """The list of which it is a task, or ""."""
+        """The queued list of tasks to which this job belongs, or ""."""
         return self.entry if self.entry != self.id else JobId("")
 
 
@@ -313,7 +313,7 @@ class RecordStore:
             replace_file(path, pack(epoch), sync=False)
 
     def parks(self, job: JobId) -> Epoch | None:
-        """Return the move whose images are to be parked at home, if any."""
+        """Return the move whose images home must have on its disk before the copy here is killed, if any."""
         try:
             return Epoch(*unpack((self.root / job / PARKS).read_bytes(), tuple[int, int]))
         except FileNotFoundError:

@@ -25,7 +25,7 @@ class UsageMeter:
         """The roots of the jobs that slept when they were last measured."""
 
     def turn(self, now: float) -> None:
-        """Once a second, take jobs out of `resting` if they have woken or are due for a periodic measurement."""
+        """Once a second, resume measuring the sleeping jobs that have woken or are due for a periodic measurement."""
         self._turn += 1
         sleeps, turn = self._host.trees.sleeps, self._turn
         self.resting = {job: pid for job, pid in self.resting.items() if (turn + pid) % _RESTING_TURNS and sleeps(pid)}

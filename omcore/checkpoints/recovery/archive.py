@@ -1,7 +1,7 @@
 """The images of a checkpoint in one file: compressed and encrypted once, by the runner, for all keepers.  Blocking.
 
-A whole archive holds the digests of all blocks, and then the images.  One with a base holds a plan, and then the blocks
-that the base lacks: see `changes.py`.
+A full archive holds the digests of all blocks, and then the images.  An incremental one holds a block map, and then the
+blocks that its base, the last full archive, lacks: see `changes.py`.
 """
 
 from __future__ import annotations
@@ -66,13 +66,13 @@ def prepare_to_write() -> None:
 
 
 def path_of(directory: int) -> Path:
-    """Return a path for an open directory, which may have no other."""
+    """Return the /proc/self/fd path of an open directory, which may not be reachable by any other path."""
     return Path(f"/proc/self/fd/{directory}")
 
 
 @bounded
 def free_bytes(disk: Path | int) -> int:
-    """Return how much checkpoints may take of the disk that has this directory or descriptor."""
+    """Return how many bytes checkpoints may use on the disk that holds this directory or descriptor."""
     info = os.statvfs(disk)
     return info.f_bavail * info.f_frsize - SPARE_BYTES
 
@@ -90,7 +90,7 @@ def need_room(disk: Path | int, size: int, room_bytes: int) -> None:
 def write(packing: Packing, directory: int, to: int, base: int = -1) -> Manifest:
     """Write and sync a checkpoint's archive, consuming the images.  Raises OSError.
 
-    The manifest keeps its base only if that has most of the blocks.
+    The archive is incremental only if its base has most of the blocks; otherwise the returned manifest names no base.
     """
     images, manifest = path_of(directory), packing.manifest
     sizes, known = vault.sizes_of(images), b""
@@ -164,7 +164,7 @@ def is_whole(fd: int, job: str, of: Manifest | Base) -> bool:
 
 
 def _first(name: str, chunks: Iterator[tuple[str, bytes]]) -> bytes:
-    """Take the first image off the chunks; empty if it has another name."""
+    """Consume an archive's leading (image name, data) chunks and return their data; b"" if they are not `name`."""
     return b"".join(chunk for _, chunk in takewhile(lambda one: one[0] == name, chunks))
 
 

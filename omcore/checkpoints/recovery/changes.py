@@ -42,7 +42,7 @@ def blocks(chunks: Iterable[bytes]) -> Iterator[memoryview]:
 
 
 def digests(chunks: Iterable[bytes], base: bytes = b"") -> bytes:
-    """Return a key, and the digests of all blocks under it.  The key is that of the base's digests, or a new one."""
+    """Return a hash key followed by each block's keyed digest.  Reuse the key of `base`, an earlier result, if any."""
     key = base[:_KEY] if len(base) >= _KEY else secrets.token_bytes(_KEY)
     digest = keyed_digest(key)
     return key + b"".join(b"".join(map(digest, blocks([chunk]))) for chunk in chunks)
@@ -60,7 +60,7 @@ def compare(sizes: Sizes, now: bytes, base: bytes) -> Plan:
 
 
 def changed(plan: Plan, chunks: Iterable[bytes]) -> Iterator[bytes]:
-    """Yield what is new in each chunk of the images."""
+    """Yield, for each chunk of the images, the blocks that the last full checkpoint lacks."""
     sources = iter(plan.sources)
     for chunk in chunks:
         if new := [block for block in blocks([chunk]) if next(sources) >= plan.old]:
@@ -68,7 +68,7 @@ def changed(plan: Plan, chunks: Iterable[bytes]) -> Iterator[bytes]:
 
 
 def assemble(plan: Plan, chunks: Iterable[bytes], images: Path, most_bytes: int) -> None:
-    """Make the images from the chunks of the base and the new ones.  Raises OSError or NotTrusted."""
+    """Rebuild the images from the last full checkpoint and the blocks added since.  Raises OSError or NotTrusted."""
     starts = [0, *accumulate(-(-size // BLOCK) for _, size in plan.sizes)]
     if starts[-1] != len(plan.sources) or sum(size for _, size in plan.sizes) > most_bytes:
         raise NotTrusted("the archive holds more than it announces")

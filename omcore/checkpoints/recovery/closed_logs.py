@@ -1,7 +1,7 @@
 """Notices the files that a job writes and closes again, as `echo >> log` does.  Blocking.
 
 In the freeze `record` notes those that it may have written.  Afterwards `of_the_job` keeps those whose names it knows.
-At a restart `closed_changes.py` tells which of them are in the way.
+At a restart `closed_changes.py` tells which of them would affect the restarted job.
 """
 
 from __future__ import annotations
@@ -31,10 +31,10 @@ _WORD = re.compile(r"""[^\0\s"'<>|&;()=]+""")
 
 
 class Candidates:
-    """The closed files of the job's user that have changed since it began, while the job is frozen."""
+    """Finds, while a job is frozen, its user's closed files that have changed since the job began."""
 
     def __init__(self, root: str, pids: Sequence[int], since_ns: int, local: bool) -> None:
-        """Set up the search; `root` is the path of the job's root directory.  For `local`, see `stamp_of`."""
+        """`root` is the path of the job's root directory.  `local` is False if its files are served by its home."""
         self._root = root
         self._pids = pids
         self._since_ns = since_ns
@@ -60,7 +60,7 @@ class Candidates:
         return found
 
     def programs(self) -> tuple[str, ...]:
-        """Return the job's own programs: a name that is compiled in is in no image."""
+        """Return the job's own executables, to be searched for file names: a compiled-in name is in no CRIU image."""
         found = set()
         for pid in self._pids:
             with contextlib.suppress(OSError):  # a zombie
@@ -68,7 +68,7 @@ class Candidates:
         return tuple(sorted(path for path in found if not path.startswith(SYSTEM)))
 
     def _look(self, path: str, users: set[int]) -> int | None:
-        """Note a file in `sizes`; return its time if it is a candidate."""
+        """Record a file in `sizes`; return its mtime in ns if it is the user's and has changed since the job began."""
         try:
             info = os.lstat(self._root + path)
         except OSError as error:
@@ -101,7 +101,7 @@ class Candidates:
                         yield self._resolved(path)
 
     def _resolved(self, path: str) -> str:
-        """Return a path without links or dots above its last name; `os.path.realpath` would leave the job's root."""
+        """Resolve links and dots in a path's directory part; `os.path.realpath` would leave the job's root."""
         directory, name = os.path.split(path)
         try:
             fd = os.open(self._root + directory, os.O_PATH | os.O_DIRECTORY)
@@ -157,7 +157,7 @@ def _way_to(path: str, searched: Collection[str]) -> tuple[str, ...]:
 
 
 def _given(pid: int) -> set[bytes]:
-    """Return the arguments and the environment of the job's first process; those of `sleep 1` would mislead."""
+    """Return the arguments and environment of the job's first process only; a child like `sleep 1` would mislead."""
     try:
         arguments, environment = (procfs.read(pid, name).split(b"\0") for name in ("cmdline", "environ"))
     except OSError:  # it has ended

@@ -29,7 +29,7 @@ class Directories:
         self.closed: list[Saved] = []
 
     def record(self, held: Iterable[str], files: set[str], since_ns: int) -> None:
-        """Record what the job holds, and the directories above that and above its files.  It began at `since_ns`."""
+        """Record the paths that the job holds, and all ancestors of those and of `files`.  `since_ns`: its start."""
         held = set(held)
         for path in held.union(*map(above, held | files)):
             self._note(path, path in held)
@@ -95,7 +95,7 @@ class Directories:
 
 
 def is_shared(directory: str, nodes: dict[str, Node]) -> bool:
-    """Return whether this node shares the directory that the job saw, or the location where it was."""
+    """Return whether a recorded directory, or an ancestor on the same volume, is the same here as where the job ran."""
     if (own := nodes.get(directory)) is None:
         return False
     volume = own.identity.rpartition(" ")[0]

@@ -1,6 +1,6 @@
 """Plans the steps that return a job's files to their state at a checkpoint, or explains why it cannot.  Blocking.
 
-It touches nothing.  Only `first_written` needs the images, so a listing can do without them.
+It changes nothing.  Only `first_written` needs CRIU's images, so checkpoints can be listed without unpacking them.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ Action = Literal["rename", "make", "create", "cut", "replace", "remove", "chmod"
 
 
 class Step(NamedTuple):
-    """One rollback action on one path.  "make" creates a `Node`, and "create" a regular file."""
+    """One rollback action on one path.  "make" creates a directory, named pipe or link, and "create" a regular file."""
 
     action: Action
     file: Saved
@@ -54,7 +54,7 @@ class Step(NamedTuple):
 
     @property
     def start(self) -> int:
-        """The bytes before this offset stay as they are."""
+        """The file offset from which this step changes data; earlier bytes stay as they are."""
         return self.file.size if self.action == "cut" else 0
 
 
@@ -116,7 +116,7 @@ class Planner:
         return steps
 
     def now(self, path: str) -> str:
-        """Return where a path is before anything is renamed."""
+        """Return the current name of a path, before the planned renames are carried out."""
         top = next((one for one in (path, *above(path)) if one in self._moved), None)
         return path if top is None else self._moved[top] + path.removeprefix(top)
 
@@ -389,7 +389,7 @@ class Planner:
             raise Refused(f"{name} is another file here.", "Move it away, or choose another node with --on.")
 
     def with_owners(self, step: Step) -> Step:
-        """Return the step with what the checkpoint knows of the owners on its paths."""
+        """Add to a step the owners that the components of its paths had at the checkpoint."""
         nodes, file = self._saved.nodes, step.file
         owners = {path: nodes[path].stamp.uid for path in (*above(file.path), *above(step.source)) if path in nodes}
         return step._replace(owners=owners | {file.path: file.stamp.uid if file.stamp else -1})

@@ -1,6 +1,6 @@
-"""Does one step of `file_plan.py` to a file, or undoes it.  Blocking; all raise OSError.
+"""Applies or undoes one step of rolling a job's files back to a checkpoint.  Blocking; all raise OSError.
 
-Another user may have taken a name since the plan was made, so each step reaches its file through a `Spot`.
+Another user may have taken a name since the plan was made, so each step walks its path safely, with a `Spot`.
 """
 
 from __future__ import annotations
@@ -50,7 +50,7 @@ def finish(step: Step, stamp: Stamp) -> None:
 
 
 def change(step: Step, images: Path) -> None:
-    """Create, cut, replace or remove a file."""
+    """Create, truncate, replace or remove a file, as a rollback step demands."""
     file = step.file
     with _spot(step, make=step.action == "create") as spot:
         if step.action == "remove":
@@ -100,7 +100,7 @@ def set_aside(step: Step, kept: Path, aside: Path) -> None:
 
 
 def renew(step: Step) -> None:
-    """Replace a file by a copy of itself, unless it would lose another name, or its owner."""
+    """Give a file a new inode by replacing it with a copy, unless it has other hard links or would change owner."""
     with _spot(step) as spot, contextlib.suppress(PermissionError), contextlib.ExitStack() as unless_done:
         with _plain(spot) as old:
             if old.info.st_nlink > 1:
@@ -118,7 +118,7 @@ def renew(step: Step) -> None:
 
 @contextlib.contextmanager
 def _spot(step: Step, path: str = "", make: bool = False) -> Iterator[Spot]:
-    """Open a step's path as a `Spot`, adding the full path to errors from descriptor-relative calls."""
+    """Open the directory of a step's path without following links, and put the full path into any OSError."""
     try:
         with Spot(path or step.file.path, make=make, top="/", trusts=step.trusts) as spot:
             yield spot

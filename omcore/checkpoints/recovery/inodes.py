@@ -28,7 +28,7 @@ def born_ns(path: str) -> int:
 
 
 def stamp_of(path: str, info: os.stat_result, local: bool) -> Stamp:
-    """Return a file's `Stamp`.  `local` is False for home's files on a guest, whose inodes and ctimes are fake."""
+    """Return a file's inode metadata.  `local` is False for files served by home, whose inodes and ctimes are fake."""
     if not local:
         return Stamp(info.st_mode, info.st_mtime_ns)
     born = born_ns(path) if stat.S_ISDIR(info.st_mode) or info.st_nlink == 1 else 0

@@ -48,7 +48,7 @@ class InputLog:
         return start >= end or (self.start <= start and end <= self.end)
 
     def after(self, taken: int, again: bool) -> Iterator[tuple[int, bytes]]:
-        """Yield the input chunks in the window after offset `taken`; with `again`, include those already sent."""
+        """Yield (offset, data) for up to `WINDOW` bytes of input after `taken`; `again` includes those already sent."""
         end = min(self.end, taken + WINDOW)
         for offset in range(max(self.start, taken, 0 if again else self._sent), end, CHUNK):
             yield offset, bytes(self._data[offset - self.start : min(offset + CHUNK, end) - self.start])

@@ -78,7 +78,7 @@ class Keeper:
         return max(found, key=lambda one: (one.generation, one.status is not None), default=None)
 
     def obey(self, sender: NodeId, by: Authority) -> None:
-        """Note that the sender is the home of a job that has not ended.  Raises `Refused` or OSError."""
+        """Record the sender as the job's home.  Raises `Refused` if the job has ended or has another, or OSError."""
         known = self.known(by.job)
         if known is not None and (not _has_authority(sender, by, known) or _ended(by, known)):
             text = f"{self._context.info.name} knows that the job has ended, or has another home."
@@ -86,7 +86,7 @@ class Keeper:
         self.write(by.job, Note(by.token, by.generation, sender))
 
     def write(self, job: JobId, note: Note) -> None:
-        """Store a job's note if it has changed; raises OSError."""
+        """Store what this node knows of a job's home and generation, if that has changed; raises OSError."""
         if note != self.store.note(job):
             self.store.write_note(job, note)
 
@@ -155,7 +155,7 @@ class Keeper:
         return {node: next(iter(told.jobs), None) for node, told in answers.told.items()}
 
     async def look(self, told: Mapping[NodeId, Standings], question: messages.AskStandings) -> dict[NodeId, Standings]:
-        """Ask the keepers again with a `Look`, which needs a longer timeout than the first survey."""
+        """Ask the keepers in `told` again, now to check the job's files for a restart, which needs a longer timeout."""
         keepers = [node for node, one in told.items() if any(standing.kept for standing in one.jobs)]
         answers = await self._context.ask_all(keepers, question, Standings, LOOK_S)
         late = {node: Standings(tuple(map(_unchecked, told[node].jobs))) for node in keepers}
@@ -213,7 +213,7 @@ class Keeper:
     # -- checkpoints
 
     async def room(self, owner: UserRunner) -> int:
-        """Return how many more bytes of checkpoints this owner's share of the disk takes."""
+        """Return how many more bytes of checkpoints fit into this owner's share of the disk."""
         if owner.account is None:
             return sys.maxsize
         own = await aside_bytes(self._jobs, owner)
@@ -247,7 +247,7 @@ class Keeper:
             await asyncio.to_thread(shutil.rmtree, place, True)
 
     async def keep(self, home: NodeId, order: messages.KeepCheckpoint) -> None:
-        """Fetch a checkpoint.  Home takes any; others only one from which they could run the job."""
+        """Fetch and store a checkpoint.  A node other than the job's home does so only if it could restore it."""
         await self._once((home, order.by, order.manifest.serial), lambda: self._keep(home, order))
 
     async def _keep(self, home: NodeId, order: messages.KeepCheckpoint) -> None:

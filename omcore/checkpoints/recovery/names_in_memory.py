@@ -1,7 +1,7 @@
 """Searches a job's saved memory for file names.  Blocking.
 
-That is the only sign of who writes a closed file.  A name that is missed may give a wrong result, and one too many only
-a question, so a name that could not be searched for counts as found.
+That is the only sign of who writes a closed file.  A missed name may give a wrong result, but a false match only
+a question to the user, so a name that could not be searched for counts as found.
 """
 
 from __future__ import annotations
@@ -33,9 +33,9 @@ LENGTH_SUFFIX = ".length"
 
 
 def mentioned(names: Sequence[str], sources: Sequence[Path], given: Collection[bytes] | None = ()) -> set[str]:
-    """Return the names that occur in these files, or may; the first are searched for first.
+    """Return the file names that occur in `sources`, or could not be searched for; earlier names have priority.
 
-    `given`: see `fitting`.  With None, a name that the job would have to put together does not count.
+    `given`: the job's arguments and environment, to fill in templates such as `run$1.log`; None ignores templates.
     """
     groups: dict[bytes, list[bytes]] = {}
     for name in map(os.fsencode, names):
@@ -130,7 +130,7 @@ def _is_directory_entry(chunk: bytes, at: int, name: bytes) -> bool:
 
 
 def _python_hash(chunk: bytes, at: int, name: bytes) -> int | None:
-    """Return the hash of the CPython `str` that has its text here; -1 if it was never in a set, as a listing is."""
+    """Return the cached hash of the CPython `str` whose text is at `at`, or None; -1 if it was never put in a set."""
     for header in (24, 32):  # from its length on: since Python 3.12, and before
         if at >= header:
             length, hashed = struct.unpack_from("=qq", chunk, at - header)
@@ -149,7 +149,7 @@ def _size(path: Path) -> int:
 
 
 def _chunks(sources: Sequence[Path]) -> Iterator[tuple[bytes, int, int]]:
-    """Yield pieces that overlap, each with the range that no other one has."""
+    """Read files in overlapping chunks; yield each with the start and end of the range that it alone accounts for."""
     for path in sources:
         with contextlib.suppress(FileNotFoundError, PermissionError), open(path, "rb", buffering=0) as file:
             for offset in range(0, size := _size(path), CHUNK):

@@ -82,7 +82,7 @@ class Found(msgspec.Struct, frozen=True):
 
 
 class Volumes(msgspec.Struct, frozen=True):
-    """Directories that must be the very ones that the job saw."""
+    """The identities of directories that a restarting node must share with the job; equal names are not enough."""
 
     identities: dict[str, str]
     nodes: dict[str, Node]
@@ -191,7 +191,7 @@ class OpenFiles:
         self.found = self._with_directories({path for path in held if not self._outside(path) and path != "/"})
 
     def note_sockets(self, names: Iterable[str]) -> None:
-        """Note those names of the job's unix sockets that still lead to one."""
+        """Record the paths to which the job's unix sockets are bound, if a socket file still exists there."""
         bound = (path for path in names if not self._outside(path) and Path(self._root + path).is_socket())
         self.found = replace(self.found, sockets=tuple(bound))
 
@@ -283,7 +283,7 @@ def _mount_of(path: str) -> str:
 
 
 def writers(paths: Iterable[str], beside: Iterable[int] = ()) -> dict[str, int]:
-    """Return those of the files that a process of this node has open for writing, outside the pods of `beside`."""
+    """Map each of `paths` that a local process has open for writing to its PID; skip the pods of the PIDs `beside`."""
     wanted, found = set(paths), {}
     pods = set()
     for pid in beside if wanted else ():

@@ -90,7 +90,7 @@ class Orders:
         ]
 
     def _why_not(self, keepers: dict[NodeId, messages.Kept]) -> str:
-        """Return the reason of one keeper, preferably of one where a restart can still succeed; and one warning."""
+        """Return one keeper's warning and one's reason against a restart, preferring a reason that can be overcome."""
         said = sorted(keepers.items(), key=lambda one: "omview restore" not in one[1].why_not)
         warnings = [one for one in said if one[1].why_not.startswith(IF_LOST)]
         refusals = [one for one in said if _refuses(one[1])]

@@ -68,7 +68,7 @@ def _has_disk(jobs: Jobs, owner: UserRunner) -> bool:
 
 
 def stops(jobs: Jobs, check: Check, owner: UserRunner) -> bool:
-    """Return whether a check is fatal for this owner's checkpoints."""
+    """Return whether this preflight result rules out checkpoints for a job of this owner."""
     return check.fatal and not (check.code in IN_MEMORY and _has_disk(jobs, owner))
 
 
@@ -100,6 +100,6 @@ def aside_of(jobs: Jobs, owner: UserRunner) -> Path:
 
 
 async def aside_bytes(jobs: Jobs, owner: UserRunner) -> int:
-    """Return how many bytes restarts have set aside for a user of a system engine."""
+    """Return the size of the data that restarts removed from a user's files and kept, on a system engine."""
     path = jobs.context.paths.data / ASIDE / str(owner.account.uid) if owner.account else None
     return await owner.do(bytes_below, str(path)) if path and path.exists() else 0

@@ -60,7 +60,7 @@ class Protected:
     """A job with checkpoints, at its home; `taking.py` and `restart.py` act on it, one at a time."""
 
     def __init__(self, jobs: Jobs, home: HomeJob, policy: CheckpointPolicy) -> None:
-        """Load the job's ledger; raises OSError or OmError if it cannot be read."""
+        """Load the home's record of the job's checkpoints; raises OSError or OmError if it cannot be read."""
         self.home, self.policy = home, policy
         self._context = jobs.context
         self._shared = jobs.permissions.system
@@ -102,7 +102,7 @@ class Protected:
         return self.home.given_up and not self.lost
 
     def write(self, ledger: Ledger) -> None:
-        """Write and sync the ledger if it has changed; raises OSError."""
+        """Write and sync the home's record of the job's checkpoints, if it has changed; raises OSError."""
         if ledger != self.ledger:
             write_synced(self._path, pack(ledger))
             self.ledger = ledger

@@ -130,7 +130,7 @@ class Restarter:
     async def _foresee(
         self, job: Protected, request: Restore, choice: Choice, manifest: Manifest, survey: verdict.Survey
     ) -> None:
-        """Raise if each node that would be asked to run the job keeps the checkpoint, and would refuse."""
+        """Raise `Refused` early if all candidate runners store the checkpoint and say that they cannot restore it."""
         nodes = self._candidates(job, request, manifest, survey)
         if not nodes or not choice.keepers.keys() >= set(nodes):
             return
@@ -210,7 +210,7 @@ class Restarter:
     async def _commit(
         self, job: Protected, was: Journal, node: NodeId, silent: tuple[NodeId, ...], no_input: bool
     ) -> None:
-        """Write the next generation into the journal, unless the job has turned up since it `was` judged."""
+        """Journal the restart on `node`; raises `Refused` if the job has reappeared since the journal state `was`."""
         context, home = self._context, job.home
         if home.end is None and home.hearing.silent_s is not None:
             home.feed(inputs.Attested(home.runner))

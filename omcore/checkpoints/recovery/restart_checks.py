@@ -54,7 +54,7 @@ class Prospects:
         return ""
 
     async def now(self, entry: Entry, home: NodeId, owner: UserRunner, look: Look) -> str:
-        """Return why a restart would be refused at this moment, and what helps; or "", or see `IF_LOST`."""
+        """Return why a restart would be refused now, with a hint, or "".  A mere warning starts with `IF_LOST`."""
         try:
             await self.check_node(entry.manifest, home, owner, look)
             changed = await self._check_files(entry, owner, look, _list_of(entry.manifest))
@@ -68,7 +68,7 @@ class Prospects:
     async def check_node(
         self, manifest: Manifest, home: NodeId, owner: UserRunner, look: Look, unasked: bool = False
     ) -> None:
-        """Raise `Refused` if the job lacks something here that no restart puts back."""
+        """Raise `Refused` if this node lacks something that the job needs and that a restart does not restore."""
         if manifest.zstd and not compression.known():
             raise Refused("it lacks the Python package zstandard.", "Install omview[zstd] there.")
         saved = _list_of(manifest)

@@ -43,7 +43,7 @@ MOST_NAMED = 50
 
 
 class Session(NamedTuple):
-    """A restart that is prepared."""
+    """A restart from a checkpoint that this node has prepared as the job's new runner."""
 
     home: NodeId
     copy: LocalCopy
@@ -228,7 +228,7 @@ def report(outcome: rollback.Outcome, aside: str) -> str:
 
 
 def some(paths: Sequence[str]) -> str:
-    """Name the first few files."""
+    """Format the first few of these file names for a message."""
     names = ", ".join(clean(Path(path).name, 40) for path in paths[:4])
     return f"{names} and more" if paths[4:] else names
 

@@ -54,7 +54,7 @@ def foresee(question: Foresight) -> str:
 
 
 def check(restart: Restart) -> None:
-    """Raise if the files cannot be put back; touch nothing."""
+    """Raise if the job's files cannot be rolled back to the checkpoint; change nothing."""
     Planner(restart, _list_of(restart)).plan()
 
 

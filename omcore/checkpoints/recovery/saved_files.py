@@ -81,7 +81,7 @@ class SavedFiles(msgspec.Struct, frozen=True):
 
 
 def summary(saved: SavedFiles) -> bytes:
-    """Pack as much of the list as a message has room for."""
+    """Serialize a checkpoint's file list, shortened to fit a message; b"" if it cannot be made to fit."""
     saved = replace(saved, searched=(), sizes={}, programs=())
     most = max(len(saved.files), len(saved.inputs or ()), len(saved.nodes), len(saved.closed), len(saved.logs))
     most = max(most, len(saved.sockets))
@@ -125,7 +125,7 @@ def open_unnoticed(path: str) -> FileIO:
 
 
 def tail_of(fd: int, size: int, length: int = TAIL_BYTES) -> bytes:
-    """Return a digest of what is just before `size`: it tells a log that has grown from one that was rotated."""
+    """Return a digest of a file's bytes just before offset `size`, to tell a grown log from a rotated one."""
     return hashlib.sha256(os.pread(fd, min(size, length), max(0, size - length))).digest()
 
 

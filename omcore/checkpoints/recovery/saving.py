@@ -47,7 +47,7 @@ WHOLE_EVERY = 6  # so a base that a disk has spoilt is not relied on for long
 
 
 class Cut(NamedTuple):
-    """The moment of a checkpoint; see `Manifest`."""
+    """What is recorded when a job is frozen for a checkpoint: time, duration, stream offsets and open files."""
 
     at: float
     freeze_s: float
@@ -120,7 +120,7 @@ class Saver:
             await asyncio.to_thread(_delete, Images(fd, path))
 
     def _base(self, new: Manifest, place: Path) -> Base | None:
-        """Link the last whole archive into the place of a new one, if that may build on it."""
+        """Hard-link the last full archive into `place` as the base of an incremental one; None if it is unsuitable."""
         store = self._keeper.store
         if not (entries := store.of(new.job)):
             return None

@@ -24,7 +24,7 @@ class Spares:
     def __init__(
         self, pid: int, since_ns: int, images: Path, number: int, copied_bytes: int, read_bytes: int = 0
     ) -> None:
-        """The job began at `since_ns`.  Copies are numbered from `number` on.  `read_bytes` is for digests alone."""
+        """`since_ns`: the job's start.  `number`: of the first copy.  `read_bytes`: the budget for digests alone."""
         self._root = f"/proc/{pid}/root"
         self._since_ns = since_ns
         self._images = images

@@ -123,7 +123,7 @@ class Store:
         return [serial for serial, entry in self.of(job).items() if entry.manifest.whole == whole]
 
     def link_base(self, job: JobId, base: Base, place: Path) -> bool:
-        """Give a new checkpoint its base; False if that is not here, or the file system has no hard links."""
+        """Hard-link the full archive that a new checkpoint builds on; False if it is missing or cannot be linked."""
         for serial in self.users_of(job, base):
             path = self.place(job, serial) / files_of(self.of(job)[serial].manifest)[-1]
             with contextlib.suppress(OSError):
@@ -174,7 +174,7 @@ class Store:
 
 
 def files_of(manifest: Manifest) -> tuple[str, ...]:
-    """Return the names of a checkpoint's archives; the whole one is last."""
+    """Return the file names of a checkpoint's archives: the incremental one, if any, and then the full one."""
     return (ARCHIVE, BASE) if manifest.base else (ARCHIVE,)
 
 

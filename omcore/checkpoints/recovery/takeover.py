@@ -83,7 +83,7 @@ class KeeperTakeover:
         return plan
 
     def _judge(self, survey: verdict.Survey, last: Standing, name: str) -> tuple[NodeId, ...]:
-        """Return the nodes for which a person must vouch: the job may have moved to any since its checkpoint."""
+        """Return the silent nodes that a user must confirm are off: the job may have moved to any of them."""
         context = self._context
         found = verdict.judge(survey, last.generation, (last.home, *self._keeper.workers()))
         if found.status is not None:
@@ -120,7 +120,7 @@ class KeeperTakeover:
 
 
 def ledger_of(survey: verdict.Survey, silent: Iterable[NodeId]) -> Ledger:
-    """Return the first ledger of a new home, from what the keepers say.  Any `silent` node may be one, too."""
+    """Build a new home's record of checkpoints from the keepers' replies.  `silent` nodes count as keepers, too."""
     counted = tuple(
         Counted(serial, time.time() - min(kept.age_s for kept in keepers.values()), tuple(keepers))
         for serial, keepers in verdict.keepers(survey).items()

@@ -111,7 +111,7 @@ class Taker:
         return warning
 
     async def _enlist(self, job: Protected, node: NodeId) -> None:
-        """Note a node as a keeper before it gets anything, if it knows of checkpoints: an older engine stays silent."""
+        """Record a node as a keeper before sending it data; raises `PeerUnreachable` if it is silent or too old."""
         now = self._context.now()
         if now < self._mute.get(node, 0.0) or not await self._keeper.survey(job.home.id, [node]):
             if stalled():

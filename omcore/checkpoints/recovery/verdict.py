@@ -33,7 +33,7 @@ def judge(survey: Survey, generation: int, must_answer: Iterable[NodeId]) -> Ver
 
 
 def latest(survey: Survey) -> Standing | None:
-    """Return the most up-to-date reply in a survey."""
+    """Return the most up-to-date of the nodes' replies about a job."""
     return max(filter(None, survey.values()), key=lambda one: (one.generation, one.status is not None), default=None)
 
 

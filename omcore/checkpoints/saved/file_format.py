@@ -41,7 +41,7 @@ _Count = Annotated[int, msgspec.Meta(ge=0, le=1 << 60)]
 
 
 class Member(msgspec.Struct, frozen=True):
-    """An image, or a program or library under its absolute path."""
+    """An entry in a saved job's file: a CRIU image, or a program or library under its absolute path."""
 
     name: str
     start: _Count
@@ -191,7 +191,7 @@ class SavedFile:
                 raise ImageRefused(f"{self._name} is damaged.", _OLDER_COPY)
 
     def lay_out(self, images: Path) -> None:
-        """Put the images into an empty directory."""
+        """Unpack the saved job's CRIU images into an empty directory."""
         for part in range(len(self.label.parts)):
             images_of(images, part + 1).mkdir(0o700)
         for member in self.label.images:
@@ -212,14 +212,14 @@ class SavedFile:
         return True
 
     def pieces(self, member: Member) -> Iterator[bytes]:
-        """Yield the content of a member."""
+        """Yield the content of one image or library of the file, in chunks."""
         end = member.start + member.size
         for at in range(member.start, end, _PIECE):
             yield os.pread(self.fd, min(_PIECE, end - at), at)
 
 
 def view_of(label: Label, size: int) -> SavedView:
-    """Return what front ends are told of a file of this size."""
+    """Describe a saved job's file for the front ends, given its metadata and size."""
     about = checked_about(unpack(label.about, About))
     return SavedView(
         job=label.job,

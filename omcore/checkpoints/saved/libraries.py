@@ -66,7 +66,7 @@ def _is_in_place(saved: SavedFile, member: Member) -> bool:
 
 
 def unpack_into(store: FileStore, saved: SavedFile, files: dict[ShippedFile, Member], in_use: Iterable[str]) -> None:
-    """Put these files into the store; raises OSError or `OmError`."""
+    """Extract these libraries of a saved job into the store of shipped files; raises OSError or `OmError`."""
     if not (lacking := store.lacking(files)):
         return
     store.make_room(lacking, {*in_use, *(file.name for file in files)})

@@ -17,12 +17,12 @@ from omcore.errors import Refused
 
 
 def mark_of(path: Path) -> Path:
-    """Return the path of a file's mark."""
+    """Return the path of FILE.resumed for a saved job's FILE."""
     return path.with_name(path.name + ".resumed")
 
 
 def resumed(saved: SavedFile) -> str:
-    """Return where and when this very save was resumed, or ""."""
+    """Return where and when the saved job was resumed, or "".  An earlier file of the same name does not count."""
     with contextlib.suppress(FileNotFoundError), open(mark_of(saved.path), encoding="utf-8", errors="replace") as mark:
         key, _, when = mark.read(1000).partition("\n")
         if key in ("", saved.label.key.hex()):
@@ -38,7 +38,7 @@ def check(saved: SavedFile) -> None:
 
 
 def claim(saved: SavedFile, node: str, again: bool) -> bool:
-    """Write the mark, and return whether the file had none.  Raises OSError, and without `again` as `check` does."""
+    """Create FILE.resumed and return whether it is new.  Raises OSError, or `Refused` on a repeat without `again`."""
     text = f"{saved.label.key.hex()}\non {node} at {time.strftime('%F %T')}\n"
     try:
         with open(mark_of(saved.path), "x", encoding="utf-8") as mark:

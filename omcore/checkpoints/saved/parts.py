@@ -74,7 +74,7 @@ def check_files(pid: int, in_image: Iterable[str], images: Path) -> None:
 
 
 def write_down(jobs: Jobs, saved: SavedPart, record: Record, of: Meta, images: Path) -> Meta:
-    """Make the home of a resumed part; raises OSError.  It is `launching` until it runs."""
+    """Register a resumed part at this home, with its pending output and signals, as `launching`; raises OSError."""
     about = checked_about(unpack(saved.about, About))
     name = f"{of.name}/{saved.deputy}"
     meta = Meta(record.job, name, about.command, of.user, of.uid, about.cwd, time.time() - about.age_s, about.tty)

@@ -38,7 +38,7 @@ from omcore.types import JobId, ShippedFile, replace
 
 
 class Choices(NamedTuple):
-    """What the user allows; see `omcore.cluster.protocol.requests.Restore`."""
+    """The user's options for files that have changed since the save: `--as-is` and `--put-back`."""
 
     command: str  # with which to try again
     as_is: bool
@@ -181,14 +181,14 @@ class FileRestorer:
 
 
 def forget(jobs: Jobs, job: JobId) -> None:
-    """Remove the home of a job that has not resumed after all."""
+    """Remove a job from this home's registry and disk after it has failed to resume."""
     if job in jobs.homes:
         jobs.forget_home(jobs.homes[job])
     jobs.homes_store.forget(job)
 
 
 def _lay_out(saved: SavedFile, images: Path, mounted: set[str], rested: bool) -> SavedFiles:
-    """Return the list of the job's files.  Those that are mounted in its pod need not be put back."""
+    """Unpack the images and list the job's files.  Those that are mounted in its pod need no rollback."""
     saved.lay_out(images)
     tmp_files.mark_missing(images, saved.label.places)
     listed = unpack((images / LIST).read_bytes(), SavedFiles)
@@ -200,7 +200,7 @@ def _lay_out(saved: SavedFile, images: Path, mounted: set[str], rested: bool) ->
 
 
 def _ours_and_slurms(saved: SavedFile, listed: SavedFiles) -> tuple[str, ...]:
-    """Return paths that change without the job, which knows their names if it has listed its directory."""
+    """Return omview's and Slurm's files near the job, which could be taken for its own if it listed their directory."""
     found = {str(marks.mark_of(saved.path)), f"{saved.path}.set-aside"}
     for directory in map(Path, listed.searched):
         found.update(str(path.parent) for path in directory.glob("*/job.omview"))

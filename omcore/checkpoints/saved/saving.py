@@ -124,7 +124,7 @@ class FileSaver:
                 self._connect_again(pieces)
 
     def _connect_again(self, pieces: list[Piece]) -> None:
-        """Let the parts and their deputies talk, now that they run."""
+        """Reconnect the job's parts to their deputies, once they run again after a save."""
         for piece in pieces if pieces[1:] else ():
             piece.copy.checkpoint, piece.home.terminal.saving = None, False
             if self._jobs.running_pod(piece.home.id):
@@ -239,7 +239,7 @@ class FileSaver:
         )
 
     async def _make_lasting(self, home: HomeJob) -> None:
-        """Bring to the disk what a suspended job needs after a power failure.  Its image lacks acknowledged output."""
+        """Sync a suspended job's metadata and output logs against a power failure; its image lacks that output."""
         home.write_down(replace(home.meta, lasting=True))
         await asyncio.to_thread(home.terminal.sync, dict.fromkeys(home.terminal.logs, 0))
         await asyncio.to_thread(sync_path, self._jobs.homes_store.root)

@@ -1,8 +1,8 @@
 """Decides which closed files in /tmp, /var/tmp and /dev/shm are saved with a job, and which are put back.  Blocking.
 
 A save takes all files that the user has written there since the job began, because Linux does not record who wrote a
-file.  After a reboot, or on another machine, all of them are put back.  In the very same /tmp somebody has deleted a
-missing one, so it comes back only if the job knows its name.
+file.  After a reboot, or on another machine, all of them are put back.  Otherwise a missing file must have been
+deleted by somebody, so it is put back only if the job uses it or has its name in memory.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Relays `omcore.cluster.protocol.pieces` between a job's runner and the `omview run` that serves its descriptors."""
+"""Relays the data of a job's descriptors above 2 between its runner and the `omview run` that holds them."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ class DescriptorRelay:
         self._missed_since: float | None = None
 
     def from_runner(self, piece: bytes, now: float) -> None:
-        """Pass a piece on, or answer that nobody is left to take it."""
+        """Forward descriptor data from the runner to `omview run`; if that has gone, have the runner end them all."""
         if self._waiting is not None:
             with contextlib.suppress(asyncio.QueueFull):
                 self._waiting.put_nowait(piece)

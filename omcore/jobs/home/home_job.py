@@ -428,7 +428,7 @@ class HomeJob(HomeJobState):
         return farewell(self.end, self.context.cluster.name(self.runner)) if self.end else ""
 
     def _end_note(self) -> str:
-        """Return `farewell` for job listings, with the remaining options."""
+        """Return the note for job listings on why the job's output ended, with the command to salvage it, if any."""
         if self.suspended == FOR_ROOM and self.note:  # says what it waits for
             return self.note
         parked = f"; its images are parked here: omview resolve {self.meta.name} salvage"

@@ -61,7 +61,7 @@ class MoveProgress(msgspec.Struct):
 
     @property
     def bytes_sent(self) -> int:
-        """Bytes of the images and of all rounds before them."""
+        """The bytes sent so far: the images, and the memory that was copied ahead of the freeze."""
         return self.bytes_total + (self.ahead.bytes_done if self.ahead else 0)
 
     @property

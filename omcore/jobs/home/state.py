@@ -51,10 +51,10 @@ class Checkpoints(Protocol):
         """Set `HomeJobState.ended` if the end in the journal is also final for attached terminals."""
 
     def took_input(self, taken: int, again: bool) -> None:
-        """Give a restarted job the input that it had taken before; `again`: its runner is new."""
+        """Replay to a restarted job the input that it read after its checkpoint; `again`: resend it to a new runner."""
 
     def close(self, end: End) -> None:
-        """Give a lost job its final end."""
+        """Record the final exit status of a lost job."""
 
 
 class HomeJobState(ABC):
@@ -198,7 +198,7 @@ class HomeJobState(ABC):
     # -- parked images
 
     def parking_place(self, epoch: Epoch) -> Path:
-        """Return the path at which the images of a move are parked."""
+        """Return the path at which the home keeps ("parks") a move's images on disk, in case the job is lost."""
         return self._jobs.homes_store.root / self.id / f"{PARKED}{epoch.generation}.{epoch.number}"
 
     @bounded

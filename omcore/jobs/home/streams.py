@@ -226,7 +226,7 @@ class HomeStreams:
             self.tell_runner(StreamClose(self._home.id, stream))
 
     def ask_soon(self) -> None:
-        """Ask the runner at the next tick: it is back, perhaps without the job."""
+        """Query the job's runner at the next tick: it responds again, but may have lost the job."""
         self._urgent = True
 
     def tick(self, now: float) -> None:

@@ -45,7 +45,7 @@ class Viewer(Protocol):
 
 
 class _Seat:
-    """What one viewer was sent and has written."""
+    """The stream offsets up to which one attached deputy was sent output, and has written it."""
 
     def __init__(self, viewer: Viewer, sent: dict[str, int]) -> None:
         self.viewer = viewer
@@ -140,7 +140,7 @@ class Terminal:
 
     @property
     def shown(self) -> dict[str, int]:
-        """How far each stream has been written by a deputy, also before it was rewound."""
+        """The highest offset of each stream that a deputy has ever written, even if the stream was rewound since."""
         return {name: max(seen, self._seen_before[name]) for name, seen in self._seen.items()}
 
     def _take_back(self, seat: _Seat, stream: str) -> None:
@@ -195,7 +195,7 @@ class Terminal:
         return {name: log.end for name, log in self.logs.items() if log.end > self._synced[name]}
 
     def pressing(self) -> bool:
-        """Return whether the job may soon have to wait for the disk."""
+        """Return whether so much output awaits a sync that the job may soon block on writing."""
         return any(end - self._synced[name] >= WINDOW // 2 for name, end in self.unsynced().items())
 
     def sync(self, ends: dict[str, int]) -> None:
@@ -306,7 +306,7 @@ class Terminal:
         )
 
     def want(self, offset: int, size: int) -> None:
-        """Note that a part waits for up to `size` bytes of an input that it shares, having got all before `offset`."""
+        """Note that a part, having read up to `offset`, waits for up to `size` bytes of its shared standard input."""
         wanted = offset, max(0, min(size, CHUNK))
         if wanted != self._wanted:
             self._wanted = wanted
@@ -401,12 +401,12 @@ class Terminal:
 
     @property
     def waiting(self) -> bool:
-        """Whether something typed or a signal has not been taken yet."""
+        """Whether the runner has yet to acknowledge some input or a signal."""
         return bool(self._pending or self._signals)
 
     @property
     def signalled(self) -> bool:
-        """Whether a signal has not been taken yet."""
+        """Whether the runner has yet to acknowledge a signal."""
         return bool(self._signals or self._early)
 
     def close(self) -> None:

@@ -1,4 +1,4 @@
-"""Copy ahead at the node that runs a job: what it would gain, and the rounds before a freeze."""
+"""Sends a running job's memory ahead of its freeze, in rounds, and estimates how much that would gain."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ _kernel_can = functools.cache(written_pages.available)
 
 
 def has_room(jobs: JobContext, rss_bytes: int, copies: int = 0) -> bool:
-    """Return whether a page store, plus half for the last dump, fits here beside `copies` copies of the job."""
+    """Return whether the memory copied ahead, plus half for the final dump, fits beside `copies` copies of the job."""
     try:
         free = shutil.disk_usage(jobs.images).free
     except OSError:
@@ -132,7 +132,7 @@ class CopyAhead:
         return not why
 
     def stop(self) -> None:
-        """Stop waiting for the rounds; they end with the stream."""
+        """Stop waiting for the copy-ahead rounds; they end when the image stream is closed."""
         if self._rounds is not None:
             self._rounds.cancel()
             self._rounds = None

@@ -136,7 +136,7 @@ class Destination:
         return account
 
     def _invited(self, session: bytes) -> bool:
-        """Return whether the invitation of this session is still valid."""
+        """Return whether the home's request to receive the job in this session is still valid."""
         return self._copy.record is not None and self._copy.record.session == session
 
     async def _take_files(self, terms: MoveTerms, account: Account | None) -> None:

@@ -18,7 +18,7 @@ class Ending:
         self.signals = 0  # the number of the last signal that came when no process was left to take it
 
     def signalled(self, number: int, signum: int, taken: int) -> bool:
-        """Record a signal; `taken` is the pod's count.  Return True if it is handled here instead of by the pod."""
+        """Record a signal for the job; return True if it is handled here, not by the pod, which has applied `taken`."""
         self.killed |= signum == signal.SIGKILL
         if not self.waits or number <= taken:
             return False

@@ -32,7 +32,7 @@ def outline(root: int) -> frozenset[object]:
 
 
 class SecondLook:
-    """Rechecks one job after its freeze, unless its outline is unchanged since it passed preflight."""
+    """Rechecks a frozen job, unless its threads, descriptors and mapped files are as when it passed preflight."""
 
     def __init__(self, jobs: JobContext, job: JobId) -> None:
         self._jobs, self._job = jobs, job
@@ -40,13 +40,13 @@ class SecondLook:
         self._had_unknown = False  # then it moves only because a person has allowed that
 
     def note(self, before: frozenset[object], checks: Iterable[Check]) -> None:
-        """Note the result of preflight, with the outline from just before it."""
+        """Record the result of preflight, with the job's threads, descriptors and mapped files from just before it."""
         fatal = [check for check in checks if check.fatal]
         self._passed = None if first_obstacle(fatal, allow_unknown=True) else before
         self._had_unknown = bool(fatal) and self._passed is not None
 
     async def check(self, root: int) -> None:
-        """Raise `CheckpointFailed` if the frozen job has come to hold something that it would lose."""
+        """Raise `CheckpointFailed` if the frozen job has acquired something since preflight that a move would lose."""
         if await asyncio.to_thread(outline, root) == self._passed:
             return
         jobs = self._jobs

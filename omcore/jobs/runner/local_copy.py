@@ -135,8 +135,8 @@ class LocalCopy(CopyPods):
     ) -> None:
         """Start a job from the image of a local process.  On OmError or OSError that process is unchanged.
 
-        `replace_it` replaces the process with its deputy; from then on the program can run only in the pod.  For
-        `as_is`, see `last_copy` of `Pod.restore`.
+        `replace_it` replaces the process with its deputy; from then on the program can run only in the pod.  With
+        `as_is`, a restored copy that differs from the original is kept instead of refused.
         """
         await self.pods[record.pod].restore(images, RESTORE_S * self._context.patience(), last_copy=as_is)
         self.take_restored(record)
@@ -321,7 +321,7 @@ class LocalCopy(CopyPods):
             self.feed(inputs.CopyDied(epoch, "it could not be resumed", untouched))
 
     def _untouched(self, epoch: Epoch) -> bool:
-        """Return whether this pod is dead and died stopped, as it was dumped."""
+        """Return whether the pod of this epoch died while still frozen, so that the job never ran on after its dump."""
         return certainly_held(self._jobs.records.directory(self.id, epoch))
 
     async def _join_network(self, pod: Pod) -> None:

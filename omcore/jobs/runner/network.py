@@ -1,4 +1,4 @@
-"""The network of a `--net home` job on its runner: what its pods need of the home, and the orders for their carriers.
+"""Connects a `--net home` job's pods to its home, each by a carrier: a tunnel for the frames of its tap device.
 
 For any other job the methods here do nothing.
 """
@@ -46,9 +46,9 @@ class RunnerNetwork:
         return self._jobs.records.network(self._id).at_home
 
     async def prepare(self, home: NodeId | None, needed: bool) -> TapSpec | None:
-        """Return what a new pod needs for its tap.
+        """Return the settings for a new pod's tap device, with the resolv.conf and hosts files of the job's home.
 
-        Raises `OmError` if the network is `needed`.  A job that has no other copy is better off running without.
+        A failure raises `OmError` if the network is `needed`.  A job with no other copy had better run without it.
         """
         if not self._at_home:
             return None
@@ -62,7 +62,7 @@ class RunnerNetwork:
         return TapSpec(self._jobs.records.network(self._id).home_ports, offered.small_windows, files)
 
     async def attach(self, pod: Pod, home: NodeId | None, needed: bool) -> None:
-        """Give a new pod a carrier, which is silent until `join`; raises `OmError` if the network is `needed`."""
+        """Give a new pod its tunnel to home, idle until `join`; a failure raises `OmError` if that is `needed`."""
         if not self._at_home:
             return
         try:
@@ -74,7 +74,7 @@ class RunnerNetwork:
                 raise PodError(f"{text}: {error.text}", error.hint or cluster.opening(home)) from error
 
     async def join(self, pod: Pod, home: NodeId) -> None:
-        """Let frames reach this pod.  Idempotent.  A broken connection is repaired in the background."""
+        """Start this pod's network traffic.  Idempotent.  A broken connection is repaired in the background."""
         if not self._at_home:
             return
         self._checked = self._context.now()
@@ -84,7 +84,7 @@ class RunnerNetwork:
             self._context.spawn(self._mend(pod, home))
 
     def due(self, now: float) -> bool:
-        """Return True if it is time to `join` again, which finds out whether the carrier still works."""
+        """Return True if it is time to `join` again, which tests whether the tunnel to the job's home still works."""
         return self._checked is not None and now - self._checked > CHECK_S
 
     async def cut(self, pod: Pod, patience: float) -> None:
@@ -93,7 +93,7 @@ class RunnerNetwork:
             await self._tell(orders.Cut(_name(pod), patience))
 
     async def leave(self, pod: Pod) -> None:
-        """Deliver the job's last frames, after its dump; raises `OmError`."""
+        """Deliver the last network frames that the job sent, after its dump; raises `OmError`."""
         if self._at_home:
             await self._tell(orders.Leave(_name(pod)))
 
@@ -115,7 +115,7 @@ class RunnerNetwork:
         self._offered = offered
 
     async def _connect(self, pod: Pod, home: NodeId | None) -> None:
-        """Connect the pod's carrier to the home in either direction, starting with the one that last worked."""
+        """Connect the pod's tunnel to the home in either direction, starting with the one that last worked."""
         endpoint = self._offered.door if self._offered else None
         if endpoint is None or home is None:
             await self._carry(pod, endpoint)
@@ -149,7 +149,7 @@ class RunnerNetwork:
 
 
 def _name(pod: Pod) -> str:
-    """Name a pod for its relay.  The directory alone would not do: a pod that died is made again in the same one."""
+    """Return a pod's name in the network relay.  It has the shim's PID, since a dead pod's directory is reused."""
     return f"{pod.directory.parent.name}/{pod.directory.name}/{pod.shim_pid}"
 
 

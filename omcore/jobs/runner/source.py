@@ -209,7 +209,7 @@ class Source:
             await self._copy.second_look.check(pod.root_pid)
 
     async def seal(self) -> None:
-        """Send the seal that ends the image stream, which is the source's vote."""
+        """Send the seal that ends the image stream, by which the source agrees to commit the move."""
         record = self._copy.record
         if self._sender is None or record is None or record.move is None:
             return
