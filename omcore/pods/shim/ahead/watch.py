@@ -18,11 +18,8 @@ Protected = tuple[list[tuple[int, int, int]], Spans, Spans]
 
 def userfaultfd_of(pid: int) -> int:
     """Return a new userfaultfd for the memory of a held process, which keeps none; raises OSError or SeizeError."""
-    agent = Agent(pid, pid)
-    try:
+    with Agent(pid, pid) as agent:
         faults = processes.borrow(pid, agent.open("userfaultfd", written_pages.OPEN_FLAGS))
-    finally:
-        agent.leave()
     if faults < 0:
         raise ptrace.SeizeError(f"process {pid} does not hand over its descriptor")
     return faults

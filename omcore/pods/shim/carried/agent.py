@@ -59,7 +59,7 @@ class CallFailed(SeizeError):
 
 
 class Agent:
-    """Runs system calls inside one held process; `leave` restores its state."""
+    """Runs system calls inside one held process; `leave`, or the end of a `with`, restores its state."""
 
     def __init__(self, pid: int, tid: int) -> None:
         self.pid, self._tid = pid, tid
@@ -87,6 +87,12 @@ class Agent:
         if found < 0:
             raise SeizeError("no system call instruction was found in its memory")
         return start + found
+
+    def __enter__(self) -> Agent:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.leave()
 
     def call(self, name: str, *arguments: int) -> int:
         """Run one system call in the process and return its result; raises SeizeError if it fails."""

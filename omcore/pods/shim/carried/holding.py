@@ -15,11 +15,8 @@ def have_it_call(thread: int, name: str, *arguments: int) -> int:
     """Run a system call in one thread of a stopped process, leaving it stopped.  Raises SeizeError."""
 
     def call(thread: int) -> int:
-        agent = Agent(thread, thread)
-        try:
+        with Agent(thread, thread) as agent:
             return agent.call(name, *arguments)
-        finally:
-            agent.leave()
 
     return while_held(thread, call)
 

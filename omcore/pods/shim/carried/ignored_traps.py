@@ -44,8 +44,5 @@ def _has(pid: int, field: str) -> bool:
 
 
 def _ignore(pid: int) -> int:
-    agent = Agent(pid, pid)
-    try:
+    with Agent(pid, pid) as agent:
         return agent.call("rt_sigaction", _SIGTRAP, agent.argument(_IGNORE), 0, 8)
-    finally:
-        agent.leave()

@@ -119,11 +119,8 @@ def _inside(rings: list[Ring], work: Callable[[Agent, list[Ring]], None]) -> Non
         ptrace.hold(pid)
         try:
             stops.arrive(pid)
-            agent = Agent(pid, pid)
-            try:
+            with Agent(pid, pid) as agent:
                 work(agent, [ring for ring in rings if ring.pid == pid])
-            finally:
-                agent.leave()
         finally:
             ptrace.let_go(pid)
         stops.wait_until_stopped(pid)

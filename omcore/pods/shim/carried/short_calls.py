@@ -125,11 +125,8 @@ def _take_room(thread: int, size: int) -> int:
         if mark == _MARK and used + size <= _ROOM:
             poke(thread, start, _HEAD.pack(_MARK, used + size))
             return start + int(used)
-    agent = Agent(thread, thread)
-    try:
+    with Agent(thread, thread) as agent:
         start = agent.map(0, _ROOM, _READ_EXECUTE, PRIVATE_ANONYMOUS, 2**64 - 1, 0)
         poke(thread, start, _HEAD.pack(_MARK, _HEAD.size + size))
         agent.keep(start, _ROOM)
-    finally:
-        agent.leave()
     return start + _HEAD.size

@@ -98,11 +98,8 @@ def _replace(holder: int, fd: int, flags: int, pid: int) -> None:
     file, passer = os.open(f"/proc/{pid}/stat", os.O_RDONLY | os.O_CLOEXEC), DescriptorPasser()
 
     def work(thread: int) -> int:
-        agent = Agent(thread, thread)
-        try:
+        with Agent(thread, thread) as agent:
             agent.replace(agent.take(passer, [file])[0], fd, flags)
-        finally:
-            agent.leave()
         return 0
 
     try:

@@ -66,10 +66,7 @@ def _is_set(status: dict[str, str], number: int) -> bool:
 
 
 def _sigaction(thread: int, number: int, new: bytes = b"") -> bytes:
-    agent = Agent(thread, thread)
-    try:
+    with Agent(thread, thread) as agent:
         place = agent.argument(new.ljust(_ACTION_BYTES, b"\0"))
         agent.call("rt_sigaction", number, place if new else 0, place, 8)
         return agent.read(place, _ACTION_BYTES)
-    finally:
-        agent.leave()

@@ -102,10 +102,8 @@ def _word(memory: Memory, address: int) -> int:
 def _new_slots(pid: int, count: int) -> range:
     if count <= 0:
         return range(0)
-    agent, size = Agent(pid, pid), count * _SLOT_BYTES
-    try:
+    size = count * _SLOT_BYTES
+    with Agent(pid, pid) as agent:
         start = agent.map(0, size, _READ_WRITE, PRIVATE_ANONYMOUS, 2**64 - 1, 0)
         agent.keep(start, size)
-    finally:
-        agent.leave()
     return range(start, start + size, _SLOT_BYTES)

@@ -356,11 +356,8 @@ def _reset_options(thread: int) -> None:
 
 
 def _allow_cpuid(thread: int, allowed: bool) -> None:
-    agent = Agent(thread, thread)
-    try:
+    with Agent(thread, thread) as agent:
         agent.call("arch_prctl", cpuid.ARCH_SET_CPUID, int(allowed))
-    finally:
-        agent.leave()
 
 
 def _log(error: Exception) -> None:
