@@ -273,7 +273,7 @@ async def connect_or_start(*, here: bool = False) -> SocketClient:
 
 
 async def connect_or_stay() -> tuple[SocketClient, str]:
-    """Connect to or start an engine that should outlive this login; also return why it will not, or "".
+    """Connect to or start an engine that should survive logout.  Also return a warning if it will not, else "".
 
     An engine of another release that `omview add` installed here is stopped first, and ours takes over its jobs.
     """

@@ -23,7 +23,7 @@ ASK_S = 5.0
 
 
 class Running(NamedTuple):
-    """An engine as the kernel shows it."""
+    """A running engine's socket, PID and command line, and whether systemd started it."""
 
     socket: Path
     pid: int
@@ -35,7 +35,7 @@ class Running(NamedTuple):
         return "--system" in self.words
 
     def given(self, option: str) -> tuple[str, ...]:
-        """Return the values with which the engine got an option."""
+        """Return the values of an option on the engine's command line."""
         words = [part for word in self.words for part in word.split("=", 1)]
         return tuple(value for name, value in zip(words, words[1:], strict=False) if name == option)
 

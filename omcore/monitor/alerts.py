@@ -209,7 +209,7 @@ class Alerting:
         self._tell(rule, things, f"locked {names}")
 
     async def _move(self, rule: Rule, things: Sequence[AlertSubject]) -> None:
-        """Make the move that helps most, if the balancer would make one, too."""
+        """Move the job, of those an alert concerns, that improves the balance most, if the balancer's rules allow."""
         overview, now = self._overview, self._context.now()
         jobs = overview.jobs()
         move = self._best_of(overview.nodes(jobs), jobs, {job.id for job in self._affected_jobs(things)})
@@ -266,7 +266,7 @@ class Alerting:
         )
 
     async def tried(self, text: str, sight: Sight) -> RuleView:
-        """Return what a rule would mean: what it matches now, and when it would have fired in the last day.
+        """Dry-run an alert rule: return what it matches now, and when it would have fired in the last day.
 
         Nothing is changed.  The history has only load, CPU, memory, jobs and guests of nodes.
         """

@@ -79,7 +79,7 @@ class BusiestPrograms:
         await asyncio.to_thread(write)
 
     async def here(self, asked: messages.AskThen, eye: Eye | None) -> NodeThen:
-        """Return this node's busiest programs of a time, as the asking user may see them."""
+        """Return this node's busiest programs during a period, as far as the asking user may see them."""
         until = time.time() - min(max(asked.age_s, 0.0), KEEP_S)
         span_s = min(max(asked.span_s, 60.0), KEEP_S)
         programs = await asyncio.to_thread(self._past.busiest, until, span_s)

@@ -154,7 +154,7 @@ class Diagnostics:
 
 
 def opened(answer: messages.BoardRows) -> tuple[BoardRow, ...]:
-    """Unpack the columns of an answer into rows; raises `RemoteProtocolError` if they make no sense."""
+    """Convert another node's load board from columns to rows; raises `RemoteProtocolError` if it is invalid."""
     n = len(answer.numbers)
     if not n == len(answer.states) == len(answer.ages_ms) == len(answer.loads):
         raise RemoteProtocolError("columns of different lengths")

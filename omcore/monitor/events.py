@@ -48,7 +48,7 @@ create index if not exists line_kind on line (node, move, serial);
 
 
 class LogLine(msgspec.Struct, frozen=True):
-    """An event, an ended move or a decision; the age of `what` means nothing."""
+    """A logged event, finished move or balancer decision.  Its time is `at`; ignore the age inside `what`."""
 
     node: int
     serial: int
@@ -90,17 +90,17 @@ class EventFile(Database):
         return {}
 
     def own_after(self, serial: int, count: int) -> list[LogLine]:
-        """Return this node's next lines, oldest first."""
+        """Return this node's log lines after a given serial number, oldest first."""
         return self._lines("node = ? and serial > ? order by serial limit ?", OWN, serial, count)
 
     def latest(self, count: int, kind: Kind, until: float = math.inf, job: str = "") -> list[LogLine]:
-        """Return the newest lines of all nodes up to a time; with `job` only those of which `is_about` holds."""
+        """Return the newest log lines of all nodes up to a time; with `job`, only those about that job."""
         where = "move = ? and at <= ? and instr(what, ?) order by at desc limit ?"  # spares decoding most others
         lines = self._lines(where, kind, until, job.encode(errors="replace"), MOST_LINES[kind] if job else count)
         return [line for line in lines if is_about(line.what, job)][:count]
 
     def between(self, start: float, until: float) -> list[PastEvent]:
-        """Return the events of a time, newest first."""
+        """Return the events between two Unix times, newest first."""
         lines = self._lines("move = 0 and at between ? and ? order by at desc limit ?", start, until, TOLD_EVENTS)
         return [
             PastEvent(one.at, one.what.kind, one.what.subject, one.what.text, one.node)

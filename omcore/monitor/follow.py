@@ -34,7 +34,7 @@ class Follow:
         journal: Journal,
         best: Callable[[Sequence[NodeView], Sequence[JobView]], ProposedMove | None],
     ) -> None:
-        """`best`: the move that helps most, see `Rebalancing`."""
+        """`best` returns the move that would improve the cluster's balance most."""
         self._context = context
         self._overview = overview
         self._alerts = alerts

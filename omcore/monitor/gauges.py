@@ -18,7 +18,7 @@ LOOK_S = 10.0  # a client counts as watching for this long after its last reques
 
 
 class Gauging:
-    """Keeps `latest` fresh.  Nothing waits for a reading, so a driver that hangs stops these figures only."""
+    """Measures GPUs, disks and programs into `latest`.  Nothing waits for it, so a hung driver blocks nothing else."""
 
     def __init__(self, context: Context, roots: Callable[[], Mapping[int, JobId]]) -> None:
         self._context, self._roots = context, roots

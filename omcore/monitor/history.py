@@ -85,7 +85,7 @@ class HistoryFile(Database):
     def read(
         self, until: float, span_s: float, columns: int, figures: bool = False, unwritten: Sequence[PastEvent] = ()
     ) -> PastView:
-        """Return `span_s` seconds up to `until` in at most this many columns: of loads the highest, else the mean.
+        """Return the history of `span_s` up to `until` in at most `columns` time slots: peak loads, else means.
 
         With `figures` return all stored figures of each node, not only loads.
         `unwritten` are events since the last whole minute, oldest first; they may have been written meanwhile.
@@ -261,7 +261,7 @@ def _in_columns(
 
 
 def _with_gpus(past: PastView, rows: Iterable[tuple[int, bytes]]) -> PastView:
-    """Add the mean use of the GPUs in each column, for the nodes that have some."""
+    """Add the mean GPU use in each time slot to a history, for the nodes that have GPUs."""
     columns = len(past.mem_percent)
     found: dict[int, dict[int, list[int]]] = {}
     for at, blob in rows:
@@ -272,13 +272,13 @@ def _with_gpus(past: PastView, rows: Iterable[tuple[int, bytes]]) -> PastView:
 
 
 def _means(columns: Iterable[list[tuple[int, ...]]]) -> tuple[tuple[float | None, ...], ...]:
-    """Return the mean of each figure in each column; nothing if means were not requested."""
+    """Return the mean of each of a node's metrics in each time slot; empty series if there are no slots."""
     columns = list(columns)
     return tuple(tuple(_mean([row[which] for row in column]) for column in columns) for which in range(4))
 
 
 def _busiest(minutes: list[tuple[PastProgram, ...]]) -> tuple[PastProgram, ...]:
-    """Return the mean of each program over some minutes."""
+    """Return each program's mean usage over several minutes of the history."""
     found: dict[tuple[JobId | None, str, str], list[PastProgram]] = {}
     for programs in minutes:
         for one in programs:

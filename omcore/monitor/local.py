@@ -1,4 +1,4 @@
-"""The cluster as seen from this machine's processes: the board at once, and which PID belongs to which job."""
+"""Gives local programs this node's load board, without delay, and says which PID belongs to which job."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from omcore.types.balance import Price
 
 
 class LocalView:
-    """Answers `AskLocal`.  `stand_ins` returns the attached processes and deputies, each with its job."""
+    """Answers queries about local jobs.  `stand_ins` maps the PIDs of attached commands and deputies to their jobs."""
 
     def __init__(self, jobs: Jobs, overview: Overview, stand_ins: Callable[[], dict[int, JobId]]) -> None:
         self._jobs = jobs

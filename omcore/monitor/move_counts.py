@@ -1,4 +1,4 @@
-"""How often each program moved and failed to move.  A job's home counts; a question goes to all nodes."""
+"""How often each program moved or failed to move.  Each home counts for its jobs; queries add up all nodes."""
 
 from __future__ import annotations
 

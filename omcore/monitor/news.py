@@ -38,7 +38,7 @@ TEXT_LIMIT = 400
 
 
 class News:
-    """Fills `context.gauges` and the journal."""
+    """Polls the nodes for GPU, disk and program metrics (`context.gauges`) and for new lines of the cluster's log."""
 
     def __init__(
         self,
@@ -61,7 +61,7 @@ class News:
         return Handlers(nodes={messages.AskNews: self._answer})
 
     def tick(self, now: float) -> None:
-        """Measure, write, and ask the node whose turn it is; called once a second."""
+        """Update local metrics, flush the cluster's log, and poll the next node; called once a second."""
         self._gauging.tick(now)
         self._journal.tick()
         self._keep(self._context.me, self._own())

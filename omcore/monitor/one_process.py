@@ -13,7 +13,7 @@ ANSWER_S = 5.0
 
 
 class OneProcess:
-    """Asks the node of a process, and answers for processes here."""
+    """Forwards requests about a process to its node, and carries out those about local processes."""
 
     def __init__(self, context: Context, permissions: Permissions) -> None:
         self._context = context

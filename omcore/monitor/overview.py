@@ -197,7 +197,7 @@ class Overview:
             return ()
 
     def nodes(self, jobs: Iterable[JobView] = ()) -> tuple[NodeView, ...]:
-        """See `node_views`."""
+        """Return a view of each node, sorted by number."""
         return node_views(self._context, jobs)
 
 

@@ -33,7 +33,7 @@ FRESH_S = 1.5
 
 
 class Sensor(Protocol):
-    """The source of this node's own list."""
+    """The source of this node's process list."""
 
     def scan(self) -> tuple[tuple[ProcView, ...], tuple[ProcKey, ...]]:
         """Return changed and ended processes."""
@@ -45,7 +45,7 @@ class Sensor(Protocol):
 
 
 class Follower:
-    """One front end that follows lists; collects differences until it takes them."""
+    """A front end's subscription to process lists, which buffers changes until they are sent."""
 
     def __init__(self, nodes: frozenset[int], eye: Eye | None = None, own: int = 0) -> None:
         """`eye` filters the rows of the node `own` for this user."""
@@ -58,7 +58,7 @@ class Follower:
         self.ready = asyncio.Event()
 
     def add(self, node: int, changed: Iterable[ProcView], gone: Iterable[ProcKey], full: bool) -> None:
-        """Add a difference; `full` replaces what was collected of that node."""
+        """Buffer a node's changed and ended processes; with `full` they replace all that is buffered for it."""
         if full:
             self._changed = {key: row for key, row in self._changed.items() if key.node != node}
             self._gone = {key for key in self._gone if key.node != node}
@@ -74,7 +74,7 @@ class Follower:
             self.ready.set()
 
     def take(self) -> list[ProcDelta]:
-        """Return what was collected: full lists first, then one difference for all other nodes."""
+        """Return and clear the buffered changes: complete process lists first, then one delta for all other nodes."""
         self.ready.clear()
         deltas = []
         for node in sorted(self._full):
@@ -90,10 +90,10 @@ class Follower:
 
 
 class _Served:
-    """Another node that follows our list."""
+    """Another node's subscription to this node's process list."""
 
     def __init__(self, watch: int, until: float, have: int) -> None:
-        """`have`: the follower's last page, maybe from before our restart.  It drops lower numbers as repeats."""
+        """`have` is the subscriber's last page number, maybe from before our restart; it drops lower ones."""
         self.watch = watch
         self.until = until
         self.serial = max(0, min(have, 2**62))
@@ -102,7 +102,7 @@ class _Served:
 
 
 class _Watched:
-    """Another node whose list we follow."""
+    """This node's subscription to another node's process list."""
 
     def __init__(self, watch: int) -> None:
         self.watch = watch
@@ -113,7 +113,7 @@ class _Watched:
 
 
 class ProcessLists:
-    """All followed lists.  Call `tick` once a second, pass in the messages, iterate `follow` for a front end."""
+    """All subscriptions to process lists.  Call `tick` once a second, pass in messages, and iterate `follow`."""
 
     def __init__(
         self,
@@ -148,11 +148,11 @@ class ProcessLists:
 
     @property
     def busy(self) -> bool:
-        """Return True if anybody follows any list."""
+        """Return True if anybody subscribes to a process list."""
         return bool(self._followers or self._served)
 
     async def follow(self, nodes: tuple[int, ...], once: bool, eye: Eye | None = None) -> AsyncIterator[ProcDelta]:
-        """Yield differences for a front end; `once` ends after each node sent its full list or was too slow.
+        """Yield changes to process lists; with `once`, stop when each node has sent its full list or timed out.
 
         `eye` filters this node's own rows for the user.
         """
@@ -192,7 +192,7 @@ class ProcessLists:
             self._rest()
 
     async def tick(self, now: float) -> None:
-        """Scan if anybody follows our list, renew our requests, and drop followers that are gone."""
+        """Scan local processes if anybody subscribes, renew our subscriptions, and drop subscribers that are gone."""
         for node in [node for node, served in self._served.items() if served.until < now]:
             del self._served[node]
         self._rest()
@@ -201,7 +201,7 @@ class ProcessLists:
             await self.scan(now)
 
     def _rest(self) -> None:
-        """Drop lists that nobody follows; they would be outdated the next time."""
+        """Drop the process lists without subscribers; they would be outdated when next needed."""
         wanted = self._wanted()
         for number in [number for number in self._watched if number not in wanted]:
             del self._watched[number]
@@ -226,7 +226,7 @@ class ProcessLists:
                 self._send(node, WatchProcesses(watched.watch, watched.have))
 
     async def scan(self, now: float, fresh_s: float = 0.0) -> None:
-        """Scan once, unless the list is younger than `fresh_s`, and pass the difference on to all followers."""
+        """Scan local processes, unless done within `fresh_s`, and send the changes to all subscribers."""
         async with for_all(self._scanning):
             if now - self._scanned < fresh_s:
                 return
@@ -254,7 +254,7 @@ class ProcessLists:
             self._send(node, Processes(served.watch, served.serial, delta, index + 1 < len(pages)))
 
     def watched_by(self, sender: NodeId, message: WatchProcesses, now: float) -> bool:
-        """Note that another node follows our list; True if it has just begun, then call `begin`."""
+        """Record a node's subscription to our process list.  Return True if it is new; then call `begin`."""
         served = self._served.get(sender)
         if served is None or served.watch != message.watch:
             self._served[sender] = _Served(message.watch, now + EXPIRE_S, message.have)
@@ -273,7 +273,7 @@ class ProcessLists:
             self._page(node, served, (), ())
 
     def page(self, sender: NodeId, message: Processes) -> None:
-        """Take a page of a followed list; rows that name another node than the sender are dropped."""
+        """Process a page of another node's process list, dropping rows that name any node but the sender."""
         number = next((number for number, node in self._members().items() if node == sender), None)
         watched = self._watched.get(number) if number is not None else None
         if number is None or watched is None or watched.watch != message.watch:

@@ -158,7 +158,7 @@ class Sessions:
         self._seats.pop(pid, None)
 
     def _jobs_in(self, view: SessionView) -> dict[int, JobView]:
-        """Return by PID the jobs whose terminals are in this session; only their stand-ins run here."""
+        """Return the jobs whose terminal is in this login session, by the PID of their attached command or deputy."""
         found: dict[int, JobId] = {}
         for pid in self._sensor.members.get(view.key, frozenset()):
             if job := self._seats.get(pid) or self._deputies.job_of(pid):
@@ -167,7 +167,7 @@ class Sessions:
         return {pid: jobs[job] for pid, job in found.items() if job in jobs}
 
     def _as_jobs(self, view: SessionView) -> SessionView:
-        """Replace each stand-in by the job's own program, and say where it runs."""
+        """Return a login session with each attached command or deputy shown as its job's command and node."""
         deputies = self._jobs_in(view)
         if not deputies:
             return view

@@ -1,6 +1,6 @@
 """The read-only stand-in for an engine that front ends connect to with `omview --agentless`.
 
-    Elsewhere.door = Onlooker(("ana@ash", "birch")).door
+    Elsewhere.door = AgentlessEngine(("ana@ash", "birch")).door
 
 From then on `omcore.client.connect` leads here.  Machines are watched until `close`, or as long as the event loop of
 the first connection lives.
@@ -47,7 +47,7 @@ class AgentlessEngine:
         self._events: deque[tuple[int, float, str, str, str]] = deque(maxlen=KEPT_EVENTS)
 
     async def door(self) -> socket.socket:
-        """Return a new connection that this object answers."""
+        """Return a socket that is connected to this object, which speaks the protocol of the control socket."""
         if self._loop is not asyncio.get_running_loop():
             self._begin()
         near, far = socket.socketpair()

@@ -49,7 +49,7 @@ NONSENSE = (ValueError, KeyError, IndexError, OverflowError)
 
 
 class Machine:
-    """A machine watched over ssh at `host`.  `tell` gets events: "lost" with the reason, "back", "session"."""
+    """A machine watched over ssh at `host`.  Calls `tell` with events: "lost" (and why), "back" and "session"."""
 
     def __init__(self, number: int, host: str, name: str, tell: Callable[[str, str], None]) -> None:
         self.number, self.host, self.name = number, host, clean(name, NODE_LIMIT)

@@ -33,7 +33,7 @@ class Machine(msgspec.Struct, frozen=True):
 
 
 def machine(lines: Iterable[str]) -> Machine:
-    """Parse the answer to `machine`."""
+    """Parse the fixed facts about a machine, which `there.sh` prints for the question `machine`."""
     told = dict(line.partition(" ")[::2] for line in lines)
     return Machine(
         cores=_between(1, int(told["cores"]), MOST_CORES),
@@ -45,7 +45,7 @@ def machine(lines: Iterable[str]) -> Machine:
 
 
 def texts(lines: Iterable[str]) -> dict[str, str]:
-    """Return files by path, from lines that each begin with a path."""
+    """Parse "PATH:TEXT" lines, and return the text of each file by its path."""
     found: dict[str, list[str]] = {}
     for line in lines:
         path, colon, text = line.partition(":")
@@ -55,7 +55,7 @@ def texts(lines: Iterable[str]) -> dict[str, str]:
 
 
 def bounded(sample: LoadSample) -> LoadSample:
-    """Return the sample if all its values are in range; otherwise raise ValueError."""
+    """Return a load sample if all its values are in range; otherwise raise ValueError."""
     figures = [getattr(sample, name) for name in LoadSample.__struct_fields__]
     if not all(figure is None or 0 <= figure < MOST_NUMBER for figure in figures):
         raise ValueError("a load value is out of range")
@@ -63,7 +63,7 @@ def bounded(sample: LoadSample) -> LoadSample:
 
 
 def processes(lines: Iterable[str], page_bytes: int) -> dict[int, Stat]:
-    """Parse the answer to `processes` by PID; sizes are in pages of this machine."""
+    """Parse the process list from `there.sh` into a stat for each PID; sizes are in the local machine's pages."""
     found: dict[int, Stat] = {}
     for path, text in texts(lines).items():
         one = parse_stat(text.encode(errors="surrogateescape"))
@@ -83,7 +83,7 @@ class Names(msgspec.Struct, frozen=True):
 
 
 def names(lines: Iterable[str]) -> Names:
-    """Parse the answer to `names`."""
+    """Parse the users and command lines of processes, as `there.sh` prints them."""
     told = Names()
     for path, text in texts(lines).items():
         pid = _pid(path)
@@ -97,7 +97,7 @@ def names(lines: Iterable[str]) -> Names:
 
 
 class ToldHost(msgspec.Struct):
-    """A host as its answers describe it (see `omcore.host.sensors.sessions.Host`)."""
+    """A remote machine's processes and logins, from `there.sh`.  Implements `omcore.host.sensors.sessions.Host`."""
 
     stats: dict[int, Stat]
     known: Names
@@ -111,7 +111,7 @@ class ToldHost(msgspec.Struct):
     now: int = 0
 
     def hear(self, lines: Iterable[str]) -> None:
-        """Parse and store the answer to `logins`."""
+        """Parse and store what `there.sh` prints about the machine's logins."""
         for line in lines:
             path, _, text = line.partition(":")
             first, _, rest = line.partition(" ")
@@ -129,48 +129,48 @@ class ToldHost(msgspec.Struct):
                 self.hosts |= parse_who(rest[:400])
 
     def processes(self) -> dict[int, Stat]:
-        """See `Host`."""
+        """Return the stat of each process, by PID."""
         return self.stats
 
     def uid(self, pid: int) -> int | None:
-        """See `Host`."""
+        """Return the owner of a process; None if unknown."""
         return self.known.uids.get(pid)
 
     def user(self, uid: int) -> str:
-        """See `Host`."""
+        """Return a user's name, or else the UID as text."""
         return self.known.users.get(uid, str(uid))
 
     def words(self, pid: int) -> bytes:
-        """See `Host`."""
+        """Return the command line of a process; b"" if unknown."""
         return self.known.words.get(pid, b"")
 
     def connections(self) -> Mapping[int, Connection]:
-        """See `Host`."""
+        """Return the established TCP connections by the inode of their socket."""
         return dict(parse_sockets(self.rows, self.order))
 
     def sockets(self, pid: int) -> Iterable[int]:
-        """See `Host`."""
+        """Return the inodes of the sockets of a process."""
         return self.held.get(pid, ())
 
     def told(self, pid: int) -> str:
-        """See `Host`."""
+        """Return SSH_CONNECTION from the environment of a process; "" if unknown."""
         return self.came.get(pid, "")
 
     def logins(self) -> Mapping[str, str]:
-        """See `Host`."""
+        """Return the remote host of each terminal, according to the login records."""
         return self.hosts
 
     def idle_s(self, tty: str) -> float | None:
-        """See `Host`."""
+        """Return the seconds since a terminal was last read from; None if unknown."""
         return float(max(0, self.now - self.typed[tty])) if tty in self.typed else None
 
     def uptime_s(self) -> float:
-        """See `Host`."""
+        """Return the seconds since the machine booted."""
         return self.up_s
 
 
 def of_logins(stats: Mapping[int, Stat]) -> tuple[set[int], set[int]]:
-    """Return what must be known to find logins: processes to name, and processes whose connections matter."""
+    """Return the PIDs to query to find login sessions: for their user and command line, and for their sockets."""
     holders = {pid for pid, one in stats.items() if one.comm in LOGINS}
     leaders = {pid for pid, one in stats.items() if one.ppid in holders}
     clients = {pid for pid, one in stats.items() if one.comm == "ssh"}

@@ -76,7 +76,7 @@ class DeputyServer:
         self.tunnels.received(sender, piece)
 
     def _has_room(self, whole: HomeJob) -> bool:
-        """Return whether a job may open a tunnel.  Each part gets two: a killed engine's counts until it times out."""
+        """Return whether a job may open a deputy tunnel.  Two per part: a killed engine's tunnel must time out."""
         uid, homes = whole.meta.uid, self._jobs.homes.values()
         parts = sum(bool(home.meta.part_of and home.meta.uid == uid and home.terminal.awaited) for home in homes)
         spare = sum(end.user == uid for end in self.tunnels.open.values()) - parts
@@ -113,7 +113,7 @@ class DeputyServer:
             self._writers.discard(writer)
 
     async def _serve_part(self, sock: socket.socket, whole: JobId) -> None:
-        """Serve a deputy that is inside the job `whole`, wherever that runs."""
+        """Serve the deputy of a part.  It runs inside `whole`, the job that the part has left, on any node."""
         reader, writer = await asyncio.open_unix_connection(sock=sock)
         with _serving(writer):
             line = _PartConnection(reader, writer)
@@ -146,7 +146,7 @@ class DeputyServer:
 
 @contextlib.contextmanager
 def _serving(writer: asyncio.StreamWriter) -> Iterator[None]:
-    """Hang up on a deputy afterwards, however its connection ends."""
+    """Close a deputy's connection when the block ends, for whatever reason."""
     try:
         yield
     except (ConnectionError, TimeoutError, asyncio.CancelledError):

@@ -105,7 +105,7 @@ class JobManager:
         reachability: Reachability,
         place: Callable[[str, int, JobWishes], NodeId],
     ) -> None:
-        """`place`: see `JobStarter`."""
+        """`place` returns a new job's node: the one that the user named, or the best for its memory and rules."""
         self._context = context
         self._reachability = reachability
         self._closed = False

@@ -304,7 +304,7 @@ class Node(Components):
     # -- packets
 
     def _post(self, node: NodeId, message: object) -> None:
-        """Send a message of the peer table to a node, ourselves included; it may be lost."""
+        """Send a message to a node, possibly this one, without a guarantee of delivery."""
         if node == self.me:
             asyncio.get_running_loop().call_soon(self._dispatch, node, message)
         elif self.cluster.cannot_hear(node, message):

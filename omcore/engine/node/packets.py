@@ -67,7 +67,7 @@ class Packets:
                 log.exception("packet failed from=%s", self._context.cluster.name(packet.sender))
 
     def _take(self, sender: NodeId, data: bytes) -> None:
-        """Check a member's message with the guard, then decode and dispatch it."""
+        """Check that a member may send this kind of message now, then decode and dispatch it."""
         if self._context.cluster.other_version(sender) and data[:1] != HELLO:
             self._transport.dropped(sender, Drop.VERSION)
             return

@@ -43,7 +43,7 @@ _LOADED_LATE = (
 
 
 def places_on_servers(paths: Paths) -> list[str]:
-    """Return the engine's directories on the network.  If its code is there, load now what it would import later."""
+    """Return the engine's directories on network mounts.  If its code is on one, do its lazy imports now."""
     mounts = NetworkMounts()
     state, code = (
         [path for path in map(os.path.realpath, places) if mounts.kind_at(path)]

@@ -113,7 +113,7 @@ class Cluster:
             del self.infos[node]
 
     def reached(self, node: NodeId, addresses: tuple[str, ...]) -> None:
-        """Store the address of a member that has not introduced itself: it joined from there, or we joined it there."""
+        """Store the addresses at which a member was seen during a join, unless it has announced its own."""
         old = self.infos.get(node)
         good = tuple(address for address in addresses if len(address) <= 80 and address.isprintable())
         if old is None or old.serial or not good:
@@ -129,7 +129,7 @@ class Cluster:
         self.numbers[me.number] = me.id
 
     def learn(self, info: NodeInfo, itself: bool = False) -> bool:
-        """Store a node's info of another member, or of `itself`; True if it was new.
+        """Store a member's description, and return True if it was new.  `itself`: it came from that member.
 
         A node's own report always counts, since its clock may have been set back.  Relayed ones must be newer.
         """
@@ -151,14 +151,14 @@ class Cluster:
         return True
 
     def other_version(self, node: NodeId) -> str:
-        """Return a sentence if a node is over one step of the protocol away; "" if not, as far as is known."""
+        """Return an error text if a node's protocol version is known to differ from ours by more than one, or ""."""
         info = self.infos.get(node)
         if info is None or not info.proto or understands(info.proto):
             return ""
         return f"{self.name(node)} speaks version {info.proto} of the protocol, this node {PROTO}."
 
     def cannot_hear(self, node: NodeId, message: object) -> str:
-        """Return a sentence if this message must not be sent to a node; "" if it may."""
+        """Return an error text if a node's version of omview cannot understand this message, else ""."""
         info = self.infos.get(node)
         if info is not None and info.version == "0.1.0" and PEER.number(type(message)) not in FIRST_KINDS:
             return too_old(self.name(node), info.version)
@@ -220,7 +220,7 @@ class Cluster:
         return max(ours, key=lambda own: max((len(os.path.commonprefix([own, other])) for other in theirs), default=0))
 
     def opening(self, node: NodeId) -> str:
-        """Return how to open a node's ports for the cluster; a command if its firewall is known."""
+        """Return advice on opening a node's ports to the cluster; a shell command if its firewall is known."""
         info = self.infos.get(node)
         if info is None:
             return ""
@@ -243,7 +243,7 @@ class Cluster:
         return tuple(Series(number, 1.0, tuple(values)) for number, values in sorted(self._history.items()))
 
     def event(self, kind: str, subject: str, text: str) -> None:
-        """Add an event for the list "Now"."""
+        """Add an event to the recent events, which the app shows under "Now"."""
         self._serial += 1
         event = EventView(self._serial, 0.0, kind, subject, text)
         self._events.append((time.monotonic(), event))

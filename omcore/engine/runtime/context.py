@@ -88,7 +88,7 @@ class Context:
         return asyncio.get_running_loop().time()
 
     def post(self, node: NodeId, message: object) -> None:
-        """Send a message of the peer table to a node, ourselves included; it may be lost."""
+        """Send a message to a node, possibly this one, without a guarantee of delivery."""
         self._post(node, message)
 
     def changed(self) -> None:

@@ -111,7 +111,7 @@ class Channel:
         await self._inbox.put((message, size))
 
     def end(self) -> None:
-        """Return the request's resources to the user's share."""
+        """Stop counting this request and its memory against the user's limits."""
         self.share.requests -= 1
         self._hold(-self._held_bytes)
         while not self._inbox.empty():  # the connection may wait for room in it
@@ -226,7 +226,7 @@ class ControlServer:
             writer.close()
 
     def _share_of(self, uid: int) -> Share:
-        """Return a user's share.  It outlives their connections until their rate limit has recovered."""
+        """Return a user's resource counters, which outlive their connections until their rate limit has recovered."""
         now = asyncio.get_running_loop().time()
         self._shares = {
             user: one for user, one in self._shares.items() if one.writers or one.requests or not one.pace.is_full(now)

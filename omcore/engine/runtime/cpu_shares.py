@@ -58,17 +58,17 @@ class CpuShare:
 
     @property
     def over(self) -> bool:
-        """Whether the user has used up their share.  Waiting for a move does not count: pods are still served."""
+        """Whether the user has used up their CPU share.  Being paused for a move does not count: pods are served."""
         return bool(self._debt_s() or (self.waiting and not self._held_s()))
 
     def use(self, seconds: float = 0.0) -> float:
-        """Count some work; returns the part of the engine's time that the user has had lately."""
+        """Charge CPU seconds to the user, and return the fraction of the engine's time that they have used lately."""
         now, (part, then) = time.monotonic(), self._used
         self._used = part * math.exp((then - now) / LATELY_S) + seconds / LATELY_S, now
         return self._used[0]
 
     def hold(self, move: Hashable) -> None:
-        """Start no work until this move is released, or for `WAY_S`."""
+        """Pause this user's work in favour of another user's move, until `release` or for `WAY_S` at most."""
         if (now := time.monotonic()) >= self._held_until + BETWEEN_S:
             self._held_until, self._moves = now + WAY_S, set()
         self._moves.add(move)
@@ -133,7 +133,7 @@ class CpuShare:
 
     @types.coroutine
     def run(self, work: Coroutine[Any, Any, T]) -> Generator[Any, None, T]:
-        """Await a coroutine, each step in the user's turn; those under `working_for(None)` do not wait."""
+        """Await a coroutine, throttling each step to the user's CPU share, except under `working_for(None)`."""
         thrown: BaseException | None = None
         while True:
             if thrown is None and asking.get() and (self.waiting or self._wait_s()):

@@ -10,7 +10,7 @@ from omcore.types import JobView, LoadSample, NodeId, NodeInfo, NodeState, NodeV
 
 
 def node_views(context: Context, jobs: Iterable[JobView] = ()) -> tuple[NodeView, ...]:
-    """Return all nodes by number; `jobs` are counted if they are locked."""
+    """Return a view of each node, sorted by number.  `jobs` is used only to count each node's locked jobs."""
     locked = Counter(job.node for job in jobs if job.locked)
     names = context.cluster.names()
     seen = {number: (state, sample, age) for number, state, sample, age in context.gossip.view(context.now())}

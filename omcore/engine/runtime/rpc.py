@@ -51,7 +51,7 @@ class Calls:
     ) -> T:
         """Return a node's answer; raises its error, or `PeerUnreachable` after `timeout` seconds.
 
-        Slow nodes get more time.  The hint of a `foreign` node's error says whose it is.
+        Slow nodes get more time.  With `foreign`, the hint in an error is prefixed with the node that gave it.
         """
         if why := self._hopeless(node, question):
             raise PeerUnreachable(why, UPDATE)

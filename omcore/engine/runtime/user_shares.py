@@ -100,7 +100,7 @@ def decoded_bytes(message: object) -> int:
 
 @contextmanager
 def working_for(user: int | None) -> Iterator[None]:
-    """Count this block's questions to other nodes as that user's; None: as nobody's."""
+    """Charge this block's calls to other nodes to a user's rate limit; with None, to nobody's."""
     held = [] if user is None else [user]
     token = asking.set(held)
     try:
@@ -112,7 +112,7 @@ def working_for(user: int | None) -> Iterator[None]:
 
 @asynccontextmanager
 async def for_all(lock: asyncio.Lock) -> AsyncIterator[None]:
-    """Hold a lock that all users need: whoever has it must not wait for one user's turn."""
+    """Hold a lock that all users need, with per-user throttling off so that the holder cannot delay the others."""
     with working_for(None):
         async with lock:
             yield

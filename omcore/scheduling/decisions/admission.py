@@ -1,4 +1,4 @@
-"""Which of the waiting requests a node grants next.  Pure.
+"""Decides which waiting request for cores, memory or GPUs a node grants next.  Pure.
 
 The user who holds the smallest share of the node goes first.  One user's requests go by priority, and then by how long
 they have waited.  A request that does not fit is passed by those that do, unless it `holds`: then whatever becomes
@@ -33,7 +33,7 @@ class Claim(msgspec.Struct, frozen=True):
 
 
 class Grant(msgspec.Struct, frozen=True):
-    """A claim whose job has not arrived yet."""
+    """Resources reserved for a job that has not arrived yet."""
 
     claim: Claim
     home: NodeId
@@ -100,7 +100,7 @@ class Admission:
         return found
 
     def call(self, usage: Usage, now: float, within_s: float) -> list[Ticket]:
-        """Return the tickets that now fit, so their homes can be notified.  They expire after `within_s`."""
+        """Return the waiting requests that now fit, so their homes can be notified.  They expire after `within_s`."""
         called = []
         for ticket, lack in self.lacks(usage).items():
             want = self.wants[ticket]
@@ -121,7 +121,7 @@ class Admission:
 
 
 def enough(lack: Resources, candidates: Iterable[tuple[JobId, Resources]]) -> list[JobId]:
-    """Return the first candidates that together free `lack`, without needless ones; empty if they cannot."""
+    """Return the first jobs whose eviction frees the resources `lack`, minus needless ones; [] if all are too few."""
     chosen: dict[JobId, Resources] = {}
     total = NOTHING
     for job, request in candidates:

@@ -35,7 +35,7 @@ SAY_AGAIN_S = 60.0  # interval before repeating the same reason why no job can l
 
 
 class _Leaving(msgspec.Struct):
-    """A job for which another node was asked, or that is on its way there."""
+    """A job that has been offered to another node, or is moving there."""
 
     wish: MoveProposal
     offer: Offer
@@ -322,7 +322,7 @@ class Balancer:
     def _why_none(
         self, here: Here, nodes: list[Seen], jobs: list[Candidate], every: Sequence[Candidate], now: float
     ) -> list[Output]:
-        """Report why no job can leave although one should: at first, and now and then."""
+        """Report why no job can leave this overloaded node; the same reason is repeated only after `SAY_AGAIN_S`."""
         usher = rules.is_short(here, 0, self.config)
         others = [node.load for node in nodes if node.open]
         least = min(others, default=0.0)  # if no node takes guests, compare with an idle one

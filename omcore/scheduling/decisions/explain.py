@@ -1,4 +1,4 @@
-"""Explains to people why this job was chosen and not another.  It decides nothing."""
+"""Explains to users why the balancer chose one job and not another.  It decides nothing."""
 
 from __future__ import annotations
 

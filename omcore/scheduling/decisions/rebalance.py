@@ -106,7 +106,7 @@ def _best(
 
 
 def _dest(now: dict[int, PlannedNode], wish: rules.MoveProposal) -> int:
-    """Choose the destination: for memory the rule's first, for load the node that will be least loaded with the job."""
+    """Choose a move's destination: the first proposed if memory is short, else the least loaded with the job added."""
     if wish.rule is Rule.USHER:
         return wish.options[0].number
     return min(wish.options, key=lambda one: (one.load + wish.job.load / now[one.number].capacity, one.number)).number

@@ -59,7 +59,7 @@ class Reservations:
         self._held.pop(job, None)
 
     def pass_figure(self) -> None:
-        """Note that a new load figure was measured."""
+        """Count a load measurement towards releasing the reservations of guests that have arrived."""
         for job, held in list(self._held.items()):
             if held.settle is not None:
                 held.settle -= 1

@@ -55,7 +55,7 @@ def is_short(here: Here, coming_free_bytes: int, config: BalanceConfig) -> bool:
 def by_memory(
     here: Here, coming_free_bytes: int, jobs: Iterable[Candidate], seen: Sequence[Seen], config: BalanceConfig
 ) -> MoveProposal | None:
-    """Return the smallest job that makes enough room, or the largest that fits anywhere; low priorities first."""
+    """Propose a move to free memory: the smallest job that suffices, or the largest that fits; low priority first."""
     total, free = here.mem_total_bytes, here.mem_free_bytes + coming_free_bytes
     need = max(config.usher_until * total - free, LEAST_NEED * total)
     able = [
@@ -151,7 +151,7 @@ def has_room(node: Seen | Here, rss_bytes: int, config: BalanceConfig) -> bool:
 def considered(
     job: Candidate, seen: Sequence[Seen], options: Sequence[Seen], why_not: Callable[[Seen], Thought]
 ) -> tuple[Considered, ...]:
-    """Return the verdict about every node for this job, for people."""
+    """Return for each node whether it could take this job, or why not, for display."""
     good = {node.number for node in options}
     found = []
     for node in seen:

@@ -80,7 +80,7 @@ class BusyProcesses:
         return next((one for one in self._known.values() if one.id == candidate), None)
 
     def beside(self, jobs: list[Candidate], now: float) -> list[Candidate]:
-        """Return the jobs and the single processes.  The load of one that can leave does not count in its job."""
+        """Return jobs and single processes as balancer candidates.  A movable process's load is taken off its job."""
         before, self._known = self._known, {key: one for key, one in self._known.items() if one.leaving}
 
         def candidate(unit: Unit, job: Candidate | None) -> Candidate:
@@ -111,7 +111,7 @@ class BusyProcesses:
         return found
 
     def _new(self, job: Candidate) -> Candidate:
-        """Hold a new job back while it is not known whether it will have busy children."""
+        """Keep the balancer from moving a new job while it is not known whether it will have busy children."""
         if len(tree(self._jobs.copies[job.id].root_pid())) > 1:
             return replace(job, scattered=True)
         if job.load > 0 and job.cpu_s < START_CPU_S * self._context.patience():
@@ -164,7 +164,7 @@ class BusyProcesses:
         return why or balancer_rules.why_stays(look.standing, look.checks, one.unit.cpu_s)
 
     def _why_worker_stays(self, one: Process, standing: Surroundings) -> str:
-        """Return why a worker stays, or "".  The first count may mislead: a new interpreter reads hundreds of files."""
+        """Return why a worker's I/O rules out a move, or "".  Distrusts the first sample: startup reads many files."""
         (transfers, size), cpu_s, first = standing.io, one.unit.cpu_s, one.counted is None
         before = one.counted or (0, 0, 0.0)
         one.counted = transfers, size, cpu_s

@@ -103,7 +103,7 @@ class DrainPlan:
                 departed.jobs[one.job] = sent
 
     def hold_for_files(self, going: Iterable[LeavingJob]) -> list[LeavingJob]:
-        """Return the jobs that have ended here but whose files or exit status are not home; until then they wait."""
+        """Make a drain wait for ended jobs whose files or exit status have not reached their home; return them."""
         waiting = []
         for one in going:
             copy = self._jobs.copies.get(one.job)

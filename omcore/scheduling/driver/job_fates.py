@@ -58,7 +58,7 @@ def summary(view: DrainView) -> str:
 
 
 def is_farewell(text: str) -> bool:
-    """Return True if a job's end message was produced by `farewell`."""
+    """Return True if a job's end message says that it could not leave before a shutdown."""
     return text.startswith("ended as ") and " went down" in text
 
 

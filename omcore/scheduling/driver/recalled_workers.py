@@ -31,7 +31,7 @@ TRIES = 3
 
 
 class Stay(msgspec.Struct):
-    """One worker's returns to this node."""
+    """Why and until when a worker that was recalled to its job's node must stay there."""
 
     why: str = ""
     until: float = 0.0
@@ -108,7 +108,7 @@ class RecalledWorkers:
     # -- the home
 
     async def answer(self, sender: NodeId, question: Recall) -> Recalled:
-        """Move the worker, or say whether it is to wait; raises OmError."""
+        """Move a worker to its job's node at its runner's request, or say whether it must wait; raises OmError."""
         worker, path = self._jobs.home_of(question.worker), clean(question.path, 200)
         if worker.runner != sender or not worker.meta.part_of:
             raise Refused("That worker does not run there.")

@@ -39,7 +39,7 @@ MOST_TRIED = 8  # nodes, for a job that does not wait
 
 
 class Demand(NamedTuple):
-    """What a job waits for."""
+    """The resources and placement that a queued job needs."""
 
     actor: Actor
     request: Resources
@@ -49,7 +49,7 @@ class Demand(NamedTuple):
 
 
 class Waiter(ABC):
-    """One or more jobs that wait.  In a line, the one that has waited longest `since` its last start is next."""
+    """One or more queued jobs.  Among equal demands, the one that has waited longest `since` its last start is next."""
 
     def __init__(self, now: float) -> None:
         self.since = now
@@ -75,7 +75,7 @@ class Waiter(ABC):
 
 
 class WaitingLine:
-    """The waiters that share one demand, and the nodes' answers to that demand."""
+    """The queued jobs with the same resource and placement needs, and the nodes' answers to their request."""
 
     def __init__(self, demand: Demand, ticket: int, since: float) -> None:
         self.demand, self.ticket, self.since = demand, ticket, since
@@ -88,7 +88,7 @@ class WaitingLine:
 
 
 class Dispatcher:
-    """Finds room for all waiters of this home."""
+    """Reserves resources on the nodes for all queued jobs of this home."""
 
     def __init__(self, jobs: Jobs, settings: JobSettings, waiters: Callable[[], Iterable[Waiter]]) -> None:
         self._jobs, self._context, self._settings, self._waiters = jobs, jobs.context, settings, waiters
@@ -160,7 +160,7 @@ class Dispatcher:
     # -- lines
 
     def changed(self) -> None:
-        """Note that a waiter has come or gone, or has another demand or count."""
+        """Note that a queue entry was added or removed, or that its needs or number of waiting jobs changed."""
         if not self._grouping:
             self._grouping = True
             asyncio.get_running_loop().call_soon(self._group)
@@ -188,7 +188,7 @@ class Dispatcher:
                 self._lines[demand].waiters = groups[demand]
 
     def called(self, node: NodeId, ticket: int) -> None:
-        """Handle a node's notice that it has room for this ticket."""
+        """Handle a node's notice that it now has the resources for a waiting request."""
         if line := next((one for one in self._lines.values() if one.ticket == ticket), None):
             line.due.pop(node, None)
             line.woken.set()
@@ -233,7 +233,7 @@ class Dispatcher:
             self.changed()
 
     def _hold(self, line: WaitingLine) -> bool:
-        """Choose one more node that keeps room for this line, if that is due."""
+        """Choose one more node to save up freed resources for these queued jobs, if they have waited long enough."""
         lacks = {node: one.lack for node, one in line.answers.items() if one.lack is not None and node in self._open}
         line.holders &= lacks.keys()
         if (nearest := min(lacks.keys() - line.holders, key=lacks.__getitem__, default=None)) is None:
@@ -246,7 +246,7 @@ class Dispatcher:
         return True
 
     async def _start(self, waiter: Waiter, job: JobId, node: NodeId, starting: Coroutine[Any, Any, None]) -> None:
-        """Start a job.  Back off from a node that fails, e.g. for a missing directory, or it would use up the list."""
+        """Start a queued job.  Back off from a node that fails (e.g. no such directory), or all tasks would fail."""
         try:
             if node != self._context.me:
                 await asyncio.sleep(self._paces[node].take(self._context.now()))

@@ -26,7 +26,7 @@ HEAD_START_S = 60.0  # over jobs that have not begun
 
 
 class Displaced:
-    """Answers `MakeWay`, and puts the jobs that it has suspended back into the queue."""
+    """Handles nodes' requests to evict a job, and puts the jobs that it has suspended back into the queue."""
 
     def __init__(self, jobs: Jobs, dispatcher: Dispatcher, suspensions: Suspensions, migrator: Migrator) -> None:
         self._jobs, self._context = jobs, jobs.context
@@ -116,7 +116,7 @@ class Suspended(Waiter):
 
     @contextlib.asynccontextmanager
     async def _keeping(self, job: JobId, node: NodeId) -> AsyncIterator[None]:
-        """Keep renewing a grant, which would expire while a large job is read from disk."""
+        """Keep renewing a reservation, which would expire while a large job is read from disk."""
         context, demand = self._home.context, self.demand
 
         async def renew() -> None:

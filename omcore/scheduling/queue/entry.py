@@ -32,7 +32,7 @@ DISK_S = 2.0
 
 
 class Shared(NamedTuple):
-    """What all entries of a queue work with."""
+    """The engine components and callbacks that all entries of a queue share."""
 
     jobs: Jobs
     settings: JobSettings

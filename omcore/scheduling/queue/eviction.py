@@ -25,7 +25,7 @@ class Evictions:
         self._failed: dict[MakeWay, tuple[float, float]] = {}  # when to ask again, and after how long
 
     def tick(self, now: float) -> None:
-        """Evict jobs for the first holding request for which enough can be freed; called once a second."""
+        """Evict jobs for the first request that this node saves up resources for and can satisfy; once a second."""
         self._failed = {asked: when for asked, when in self._failed.items() if self._jobs.running_pod(asked.job)}
         admission, settings = self._reservations.admission, self._context.settings
         if self._leaving or admission.grants or not self._could_help():

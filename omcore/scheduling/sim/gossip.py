@@ -118,7 +118,7 @@ class Report(msgspec.Struct, frozen=True):
 
 
 def predicted(n: int, window: int, loss: float = 0.0) -> Expected:
-    """Return the ages by A_fit and A_max_fit.  With a full window the oldest is log2 n (simulated: +0.0 to 0.35)."""
+    """Predict mean and greatest board entry age by our fit; log2 n for a full window (simulated: +0.0 to 0.35)."""
     window, scale = min(window, n), 1 / (1 - loss)
     greatest = (
         log2(n) + 0.2 if window == n else formulas.greatest_age(n, window) if n > 2 and window <= 0.6 * n else None
@@ -127,7 +127,7 @@ def predicted(n: int, window: int, loss: float = 0.0) -> Expected:
 
 
 def published(n: int, window: int, loss: float = 0.0) -> Expected:
-    """Return the ages by A_v and A_max of 2009, which hold for W <= 0.2 n and do not cover a full window."""
+    """Predict mean and greatest board entry age by Amar et al. (2009); valid for W <= 0.2 n, not a full window."""
     if window >= n or n < 3:
         return Expected(None, None)
     scale = 1 / (1 - loss)
@@ -190,7 +190,7 @@ class _Run:
             self.net.run(self.net.t + for_s / steps)
 
     def _judge(self) -> list[tuple[float, int, Output]]:
-        """Count the false verdicts among the events so far, and hand back the others."""
+        """Count the events that wrongly call a node suspected or lost, and return those that do so rightly."""
         right = []
         part = self.net.part
         for event in self.net.events:

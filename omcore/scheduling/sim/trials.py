@@ -14,7 +14,7 @@ LOOK_S = 0.05
 
 
 class Spread(msgspec.Struct, frozen=True):
-    """Seconds until each urgent item was everywhere, and how many nodes it never reached while it was urgent."""
+    """The seconds that each urgent gossip update took to reach all nodes, and how many it missed while urgent."""
 
     took_s: tuple[float, ...]
     missed: int

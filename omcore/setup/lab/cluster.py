@@ -24,7 +24,7 @@ COVERED = ("/tmp", "/run", "/dev/shm")  # each host has its own
 
 
 class Plan(msgspec.Struct, frozen=True):
-    """The specification of a lab for its keeper, holder and hosts; passed as JSON."""
+    """The specification of a lab, passed as JSON to the processes that build and run it."""
 
     name: str
     directory: str
@@ -136,7 +136,7 @@ def engine_socket(env: Mapping[str, str]) -> str:
 
 
 def kept_directories(plan: Plan) -> tuple[str, ...]:
-    """Return the directories below `COVERED` that a host must still see: our code, Python, CRIU, HOME, the cwd."""
+    """Return the directories that a lab host's private mounts must not hide: our code, Python, CRIU, HOME, the cwd."""
     criu = plan.environ.get("OMVIEW_CRIU", "")
     wanted = [
         sys.prefix,

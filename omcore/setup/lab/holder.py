@@ -26,7 +26,7 @@ _STAGE = "stage"
 
 
 def hold(plan: Plan, status: LabStatus, channel: socket.socket) -> NoReturn:
-    """Make the switch and the hosts, then reap until the keeper goes. Called in the child that is PID 1."""
+    """Run as the lab's PID 1: create the bridge and the hosts, then reap children until the parent (keeper) exits."""
     signal.signal(signal.SIGTERM, signal.SIG_DFL)  # the keeper's; ignored by the kernel for a PID 1
     code = 1
     try:

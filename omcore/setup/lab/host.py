@@ -32,7 +32,7 @@ _MODES = {"/tmp": "mode=1777", "/run": "mode=0755", "/dev/shm": "mode=1777"}
 
 
 def live(plan: Plan, number: int, channel: socket.socket, holder: socket.socket) -> NoReturn:
-    """Run as a host's PID 1 until the lab ends.  `channel` leads to the keeper, `holder` to the holder."""
+    """Run as a host's PID 1 until the lab ends.  `holder` is a socket to the lab's PID 1, `channel` to its parent."""
     try:
         holder.send(b"1")
         _close_all_but(channel.fileno(), holder.fileno())

@@ -36,7 +36,7 @@ from omcore.types import replace
 
 
 class Keeper:
-    """One lab's keeper; `run` returns when nothing of the lab is left."""
+    """The process that supervises a lab from outside its namespaces; `run` returns when nothing of the lab is left."""
 
     def __init__(self, plan: Plan, control: socket.socket) -> None:
         self._plan = plan

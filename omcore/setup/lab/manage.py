@@ -146,7 +146,7 @@ def _cacheable(directory: str) -> str:
 
 
 def _start_keeper(directory: Path, lock: int) -> tuple[socket.socket, int]:
-    """Start the keeper in a new session; return our end of its control socket, and its log."""
+    """Start the lab's supervisor (keeper) in a new session; return our end of its control socket, and its log."""
     ours, theirs = socket.socketpair()
     log = os.open(directory / _KEEPER_LOG, os.O_RDWR | os.O_CREAT | os.O_APPEND | os.O_CLOEXEC, 0o600)
     code = Path(omcore.__file__).parents[1]
@@ -165,7 +165,7 @@ def _start_keeper(directory: Path, lock: int) -> tuple[socket.socket, int]:
 
 
 def _order(control: socket.socket, plan: Plan, log: int) -> None:
-    """Hand the plan to the keeper and wait for its reply. Raises LabError."""
+    """Send the lab's specification to its supervisor (keeper) and wait for the reply.  Raises LabError."""
     control.settimeout(_UP_SECONDS)
     try:
         control.sendall(json.dumps(msgspec.to_builtins(plan)).encode() + b"\n")
@@ -212,7 +212,7 @@ def _stop(directory: Path) -> None:
 
 
 def _end_process(pid: int, number: signal.Signals) -> None:
-    """Send keeper or holder a signal, and wait a while for its end."""
+    """Signal the lab's supervisor (keeper) or PID 1 (holder), and wait a while for it to exit."""
     try:
         fd = os.pidfd_open(pid)
     except OSError:  # gone, or never there: pid 0

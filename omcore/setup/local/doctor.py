@@ -99,7 +99,7 @@ def mend(say: Say, paths: Paths | None = None) -> None:
 
 
 def _wants_criu() -> bool:
-    """Test if a CRIU of our own would help.  `--files home` cannot use the system's, however new."""
+    """Test if omview should install its own CRIU.  `--files home` cannot use the system's, however new."""
     criu = find_criu()
     return criu is None or criu.version < MINIMUM or not (prefix_of(criu) or os.environ.get("OMVIEW_CRIU"))
 
@@ -250,7 +250,7 @@ def place_lines(paths: Paths, in_use: Paths | None = None) -> Lines:
 
 
 def aside_lines(paths: Paths) -> Lines:
-    """Say how much restarts have set aside, as far as this user may see it: nothing deletes that automatically."""
+    """Report how much data, visible to this user, job restarts have cut from files and kept; nothing deletes it."""
     shared = paths.data / ASIDE
     for top in (paths.state / ASIDE, shared / str(os.geteuid()) if os.geteuid() else shared):
         size = 0

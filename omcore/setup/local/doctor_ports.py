@@ -41,7 +41,7 @@ def port_lines(places: Paths) -> Iterator[DoctorLine]:
 
 
 def _told(firewall: str, ports: str) -> DoctorLine:
-    """Report ports when no other node can tell."""
+    """Return a finding about the engine's ports from the local firewall alone, when no other node can test them."""
     if not firewall:
         return DoctorLine("ok", "ports", f"TCP {ports} must be open to the other machines, once there are some")
     if lets_in(firewall, ports):

@@ -48,7 +48,7 @@ async def _move(criu: Criu, place: Path) -> None:
 
 
 def _enter_as_user() -> None:
-    """Make the namespaces of a pod as an ordinary user, and by our Python: policies spare root, and go by program."""
+    """Create a pod's namespaces as an ordinary user with our Python: security policies exempt root and vary by path."""
     if os.geteuid() == 0:
         become(NOBODY, NOBODY, groups=None)
     syscalls.unshare(syscalls.CLONE_NEWUSER)

@@ -172,7 +172,7 @@ def need_time(length_s: float) -> None:
 
 
 def _hosts(unit: Path) -> set[str] | None:
-    """See `hosts_of`; None if there is no unit."""
+    """Return the machine IDs that a unit file is limited to (empty: no limit); None if the file does not exist."""
     refresh([str(unit)])
     return hosts_of(unit.read_text(errors="replace")) if unit.exists() else None
 

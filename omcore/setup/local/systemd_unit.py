@@ -115,7 +115,7 @@ def with_subgroup(unit: str, name: str) -> str:
 
 
 def hosts_of(unit: str) -> set[str]:
-    """Return the machine IDs on which a unit starts; none: it starts on every host that has this home."""
+    """Return the machine IDs on which a unit starts; empty if it starts on all that share the home directory."""
     return {line.removeprefix(_HOST) for line in unit.splitlines() if line.startswith(_HOST)}
 
 

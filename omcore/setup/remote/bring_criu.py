@@ -70,7 +70,7 @@ async def _fetch(say: Say) -> None:
 
 
 async def equip(session: Session, supply: Supply, say: Say) -> None:
-    """Answer `omview seat --equip`.  A failure is reported, but does not keep the machine out of the cluster."""
+    """Send CRIU to the machine being added if it has none.  A failure is reported, but the machine still joins."""
     await supply.stock(say)
     talk = InstallerSession(session, say)
     machine = (await talk.answer(LOGIN_S)).get("lacks")

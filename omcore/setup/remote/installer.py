@@ -58,18 +58,18 @@ def data_home() -> Path:
 
 
 def release_of(imprint: str) -> Path:
-    """Return the directory of this code for this Python; machines that share a home may differ in theirs."""
+    """Return a release's directory.  It is per Python and architecture, as machines may share a home directory."""
     kind = f"{sys.implementation.name}{sys.version_info[0]}.{sys.version_info[1]}-{platform.machine()}"
     return data_home() / "releases" / f"{imprint[:16]}-{kind}"
 
 
 def program_of(release: Path) -> str:
-    """Return the omview of a complete release; "" if it is incomplete."""
+    """Return the path of the `omview` program in a release directory; "" if the installation is incomplete."""
     return str(release / "bin/omview") if (release / MARK).is_file() else ""
 
 
 def found(imprint: str) -> str:
-    """Return an installed omview with equal files; "" if there is none."""
+    """Return the path of an installed omview whose files have the checksum `imprint`; "" if there is none."""
     if own := program_of(release_of(imprint)):
         return own
     path = os.environ.get("PATH", os.defpath) + f":{Path.home()}/.local/bin:/usr/local/bin"
@@ -116,7 +116,7 @@ def alone(releases: Path) -> Iterator[None]:
 
 
 def install(source: BinaryIO, order: dict[str, Any]) -> str:
-    """Make a release of the wheels that follow; return the program's path.
+    """Install the wheels that the other side sends next in a new release directory; return the program's path.
 
     Raises Fault after any error, and leaves nothing behind.  All announced bytes are read first, so that the dialogue
     can continue after a Fault.
@@ -142,7 +142,7 @@ def install(source: BinaryIO, order: dict[str, Any]) -> str:
 
 
 def taken(source: BinaryIO, entry: dict[str, Any]) -> tuple[str, bytes]:
-    """Read one wheel, and check it against its announcement."""
+    """Read one wheel, check it against the announced SHA-256, and return its name and bytes."""
     name, size = str(entry["name"]), int(entry["size"])
     if not WHEEL.fullmatch(name) or not 0 < size <= MAX_WHEEL_BYTES:
         raise SystemExit("invalid wheel name or size")
@@ -175,7 +175,7 @@ def build(release: Path, wheels: list[tuple[str, bytes]], registry: bool) -> Non
 
 
 def copy_for_apparmor(python: Path) -> None:
-    """Make this link a copy where only a program with a profile may make user namespaces.
+    """Replace the symlink `python` by a copy if AppArmor allows user namespaces only to programs with a profile.
 
     AppArmor follows links, and the profile that `omview doctor` prints names this path in all releases.
     """
