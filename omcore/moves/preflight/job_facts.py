@@ -32,7 +32,6 @@ class MappedFile(msgspec.Struct, frozen=True):
     path: str
     size: int  # -1: could not be read
     mode: int
-    dev_inode: str  # "fd:01 4711" as in /proc/PID/maps
     build_id: str = ""  # hexadecimal, ELF files only
     mtime_ns: int = 0
 

@@ -12,7 +12,6 @@ import struct
 import sys
 import termios
 from collections.abc import Iterator
-from pathlib import Path
 
 from omcore.host.linux import procfs, syscalls
 from omcore.host.linux.proc import read_bytes
@@ -93,7 +92,7 @@ def _groups(pid: int) -> Iterator[tuple[int, tuple[int, bytes]]]:
 
 def _table(pid: int, name: str) -> list[bytes]:
     try:
-        return Path(f"/proc/{pid}/net/{name}").read_bytes().splitlines()
+        return procfs.read(pid, f"net/{name}").splitlines()
     except FileNotFoundError:
         return []  # a kernel without this protocol
 

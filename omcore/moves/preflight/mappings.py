@@ -110,8 +110,8 @@ class Mappings:
             try:
                 s = os.stat(inside)
             except OSError:
-                found.append(MappedFile(path, -1, 0, key))
+                found.append(MappedFile(path, -1, 0))
                 continue
             build = build_id(inside, s, partial(leased, key.replace(" ", ":"))) if code else ""
-            found.append(MappedFile(path, s.st_size, s.st_mode, key, build, s.st_mtime_ns))
+            found.append(MappedFile(path, s.st_size, s.st_mode, build, s.st_mtime_ns))
         return found

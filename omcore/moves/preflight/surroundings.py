@@ -440,8 +440,6 @@ def _uids(pid: int) -> tuple[int, ...]:
 
 def _device(number: int) -> int:
     """Convert `tty_nr` of /proc/PID/stat to a device number; 0 means no terminal."""
-    if not number:
-        return 0
     return os.makedev((number >> 8) & 0xFFF, (number & 0xFF) | ((number >> 12) & 0xFFF00))
 
 
