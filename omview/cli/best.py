@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import click
 
-from omcore.client import Client
 from omcore.types import Place
 from omview.cli.connect import with_client
 from omview.cli.listing import as_json
@@ -31,11 +30,7 @@ def best(mem: int, count: int, as_json: bool) -> int:
     The best node is the one on which one more CPU-bound job would run fastest. Ties go to this node, or else to a
     random one. The exit status is 1 if no node accepts a job.
     """
-
-    async def look(client: Client) -> tuple[Place, ...]:
-        return await client.best(mem, count)
-
-    found = with_client(look)
+    found = with_client(lambda client: client.best(mem, count))
     if as_json:
         print_json([_fields(place) for place in found])
     else:

@@ -6,7 +6,6 @@ from collections.abc import Iterable
 
 import click
 
-from omcore.client import Client
 from omcore.types import Drop, LinkState, NetView, PeerNet
 from omview import format as fmt
 from omview.cli.connect import with_client
@@ -43,11 +42,7 @@ def net(as_json: bool) -> None:
     known address). SENT and CAME are bytes sent and received, and MESSAGES counts both directions. HEARD is the time
     since the last message. FAILED counts failed attempts and closed connections.
     """
-
-    async def look(client: Client) -> NetView:
-        return await client.net()
-
-    view = with_client(look)
+    view = with_client(lambda client: client.net())
     if as_json:
         print_json(net_fields(view))
     else:

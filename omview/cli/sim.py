@@ -35,6 +35,22 @@ MOST_RECORDING_BYTES = 512 << 20
 
 Row = tuple[str, float | None, float | None, float | None]
 
+policy_option = click.option(
+    "--policy",
+    type=click.Choice([policy.value for policy in Policy]),
+    default=Policy.BALANCE.value,
+    show_default=True,
+    help="Policy that places and moves the jobs.",
+)
+margin_option = click.option(
+    "--margin",
+    type=float,
+    default=1.3,
+    show_default=True,
+    metavar="M",
+    help="Load difference that a move requires, in jobs.",
+)
+
 
 @click.group()
 def sim() -> None:
@@ -95,21 +111,8 @@ def gossip(
 @click.option("--speeds", default="1", show_default=True, metavar="S,..", help="Speeds of the nodes, in turn.")
 @click.option("--cores", type=float, default=1.0, show_default=True, metavar="C", help="Cores of each node.")
 @click.option("--mem", type=int, default=64, show_default=True, metavar="MB", help="Memory of a job.")
-@click.option(
-    "--policy",
-    type=click.Choice([policy.value for policy in Policy]),
-    default=Policy.BALANCE.value,
-    show_default=True,
-    help="Policy that places and moves the jobs.",
-)
-@click.option(
-    "--margin",
-    type=float,
-    default=1.3,
-    show_default=True,
-    metavar="M",
-    help="Load difference that a move requires, in jobs.",
-)
+@policy_option
+@margin_option
 @click.option("--seed", type=int, default=1, show_default=True, metavar="S", help="Random seed.")
 @click.option("--json", "as_json", is_flag=True, help="Print JSON (fields: omview help json).")
 def balance(
@@ -159,21 +162,8 @@ def balance(
 
 @sim.command("replay")
 @click.argument("file")
-@click.option(
-    "--policy",
-    type=click.Choice([policy.value for policy in Policy]),
-    default=Policy.BALANCE.value,
-    show_default=True,
-    help="Policy that places and moves the jobs.",
-)
-@click.option(
-    "--margin",
-    type=float,
-    default=1.3,
-    show_default=True,
-    metavar="M",
-    help="Load difference that a move requires, in jobs.",
-)
+@policy_option
+@margin_option
 @click.option("--seed", type=int, default=1, show_default=True, metavar="S", help="Random seed.")
 @click.option("--json", "as_json", is_flag=True, help="Print JSON (fields: omview help json).")
 def replay_file(file: str, policy: str, margin: float, seed: int, as_json: bool) -> None:

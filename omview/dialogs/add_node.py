@@ -37,8 +37,7 @@ class AddDialog(Confirm):
         sheet.ink(
             3, 1, [("Add ", "text b"), (fmt.cut_middle(self.host, 40), "move b"), (" to your cluster?", "text b")]
         )
-        for row, line in enumerate(fmt.wrap(TEXT, sheet.width - 7, 4), 3):
-            sheet.put(3, row, line, "text")
+        sheet.paragraph(3, 3, TEXT, sheet.width - 7, 4)
         buttons(sheet, sheet.height - 3, self.leave, "Add it", on_no=self.on_no)
 
 
@@ -70,13 +69,9 @@ class NameDialog(TypedDialog[str]):
         width = sheet.width - 6
         sheet.put(3, 1, "Add a machine over ssh", "text b")
         shown = self.text if fmt.cells(self.text) < width - 10 else "…" + self.text[-(width - 12) :]
-        x = sheet.ink(3, 3, [("machine  ", "muted"), (shown, "text b")])
-        sheet.fill(x, 3, 1, 1, "accent")
-        if not self.text:
-            sheet.put(x + 2, 3, EXAMPLE, "faint")
+        self.draw_input(sheet, 3, ("machine  ", "muted"), shown, (EXAMPLE, "faint"))
         sheet.put(3, 4, "─" * width, "line")
-        for row, line in enumerate(fmt.wrap(self.error or LOGIN, width, 3), 5):
-            sheet.put(3, row, line, "busy" if self.error else "muted")
+        sheet.paragraph(3, 5, self.error or LOGIN, width, 3, "busy" if self.error else "muted")
         draw_keys(sheet, (("enter", "continue"), ("esc", "clear, close")))
 
 

@@ -27,6 +27,5 @@ class AdoptDialog(Confirm):
         name, pid = fmt.cut_middle(self.proc.name, 30), fmt.pid_suffix(self.proc.key.pid)
         sheet.ink(3, 1, [("Make ", "text b"), (name, "move b"), (pid, "faint"), (" a job?", "text b")])
         sheet.put(3, 2, fmt.cut_middle(self.proc.command, sheet.width - 7), "muted")
-        for row, line in enumerate(fmt.wrap(WHAT, sheet.width - 7, 4)):
-            sheet.put(3, 4 + row, line, "text")
+        sheet.paragraph(3, 4, WHAT, sheet.width - 7, 4)
         buttons(sheet, sheet.height - 3, "Cancel", "Adopt it", on_no=self.on_no)

@@ -69,10 +69,7 @@ class AlertDialog(ScrolledDialog):
         width = sheet.width - 6
         sheet.put(3, 1, "Alert rules", "text b")
         sheet.right(sheet.width - 3, 1, [("stored in config.toml; active even when the app is closed", "faint")])
-        x = sheet.ink(3, 3, [("try  ", "muted"), (self.text[-(width - 8) :], "text b")])
-        sheet.fill(x, 3, 1, 1, "accent")
-        if not self.text:
-            sheet.put(x + 2, 3, EXAMPLE, "faint")
+        self.draw_input(sheet, 3, ("try  ", "muted"), self.text[-(width - 8) :], (EXAMPLE, "faint"))
         sheet.put(3, 4, "─" * width, "line")
         self.draw_lines(sheet, 5, self._lines(width))
         draw_keys(sheet, (("enter", "test (dry run)"), ("ctrl+y", "copy for config.toml"), ("esc", "close")))

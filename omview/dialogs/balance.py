@@ -28,6 +28,5 @@ class BalanceDialog(Confirm):
             f"{fmt.count(self.nodes, 'node')} will balance the load." if self.on else "No node will balance any more."
         )
         sheet.put(3, 1, title, "text b")
-        for row, line in enumerate(fmt.wrap(BEGINS if self.on else ENDS, sheet.width - 7, 4)):
-            sheet.put(3, 3 + row, line, "text")
+        sheet.paragraph(3, 3, BEGINS if self.on else ENDS, sheet.width - 7, 4)
         buttons(sheet, sheet.height - 3, "Cancel", "Balance" if self.on else "Turn off", on_no=self.on_no)

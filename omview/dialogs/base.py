@@ -91,6 +91,10 @@ class Dialog(ModalScreen[Answer], Generic[Answer]):
         """Redraw the dialog for the new window size."""
         self.call_after_refresh(self.redraw)
 
+    def action_close(self) -> None:
+        """Close the dialog with the result None."""
+        self.dismiss(None)
+
     def action_shot(self) -> None:
         """Save a screenshot. Its toast becomes visible when the dialog closes."""
         self.om.save_shot()
@@ -194,8 +198,7 @@ class ConfirmAction(Confirm):
 
     def draw(self, sheet: Sheet) -> None:
         sheet.ink(3, 1, [(f"{self.verb} ", "text b"), (fmt.cut_middle(self.label, 30), "move b"), ("?", "text b")])
-        for y, line in enumerate(fmt.wrap(self.effect, sheet.width - 6, 3), 3):
-            sheet.put(3, y, line, "text")
+        sheet.paragraph(3, 3, self.effect, sheet.width - 6, 3)
         buttons(sheet, sheet.height - 3, "Cancel", f"Yes, {self.verb.lower()} it", on_no=self.on_no)
 
 

@@ -28,10 +28,6 @@ class ColumnsDialog(Dialog[None]):
         self.hidden, self._changed = hidden, changed
         self.at = 0
 
-    def action_close(self) -> None:
-        """Close; the changes are made already."""
-        self.dismiss(None)
-
     def action_choose(self, step: int) -> None:
         """Go to the column above or below."""
         self.at = max(0, min(len(CHOICES) - 1, self.at + step))

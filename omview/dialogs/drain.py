@@ -212,6 +212,5 @@ class UndrainDialog(Confirm):
 
     def draw(self, sheet: Sheet) -> None:
         sheet.put(3, 1, f"Undrain {self.node.name}?", "text b")
-        for y, line in enumerate(fmt.wrap(f"{self.back} New jobs and guests may come again.", sheet.width - 7, 4), 3):
-            sheet.put(3, y, line, "text")
+        sheet.paragraph(3, 3, f"{self.back} New jobs and guests may come again.", sheet.width - 7, 4)
         buttons(sheet, sheet.height - 3, "Cancel", "Yes, undrain", on_no=self.on_no)

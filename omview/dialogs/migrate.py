@@ -196,10 +196,7 @@ class MigrateDialog(Question[tuple[int, MoveChoice]]):
         y = self._targets(sheet, y + 3, self.plan)
         y = self._draw_options(sheet, y, self.plan) + 1
         if self.no_target:
-            for line in fmt.wrap(self.no_target, sheet.width - 6, 3):
-                sheet.put(3, y, line, "busy")
-                y += 1
-            y += 1
+            y = sheet.paragraph(3, y, self.no_target, sheet.width - 6, 3, "busy") + 1
         elif self.target is not None:
             y = self._timeline(sheet, y, self.target) + (1 if roomy or sheet.height >= 24 else 0)
         bottom = sheet.height - 3
@@ -208,9 +205,7 @@ class MigrateDialog(Question[tuple[int, MoveChoice]]):
                 break
             sign, spec = ("✓", "accent") if check.ok else ("×", "bad") if check.fatal else ("!", "busy b")
             sheet.put(3, y, sign, spec)
-            for line in fmt.wrap(_words(check), sheet.width - 8, max(1, min(3, bottom - y))):
-                sheet.put(5, y, line, "text")
-                y += 1
+            y = sheet.paragraph(5, y, _words(check), sheet.width - 8, max(1, min(3, bottom - y)))
         if self.target is not None and not self.asking:
             buttons(sheet, bottom, "Cancel", "Yes, move it", on_no=self.on_no)
         else:

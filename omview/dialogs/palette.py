@@ -52,10 +52,9 @@ class Palette(ChosenDialog[Offer]):
 
     def draw(self, sheet: Sheet) -> None:
         hits = self.hits
-        x = sheet.ink(3, 1, [("› ", "accent b"), (fmt.cut(self.text, sheet.width - 24), "text b")])
-        sheet.fill(x, 1, 1, 1, "accent")
-        if not self.text:
-            sheet.put(x + 2, 1, "type what you want to do", "faint")
+        self.draw_input(
+            sheet, 1, ("› ", "accent b"), fmt.cut(self.text, sheet.width - 24), ("type what you want to do", "faint")
+        )
         sheet.right(sheet.width - 3, 1, [(f"{len(hits)} of {len(self.all)}", "muted")])
         sheet.put(3, 2, "─" * (sheet.width - 6), "line")
         for row, index in enumerate(self.seen(sheet.height - 6)):

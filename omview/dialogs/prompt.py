@@ -40,10 +40,6 @@ class Prompt(TypedDialog[Answer], Generic[Answer]):
     def draw(self, sheet: Sheet) -> None:
         width = sheet.width - 6
         sheet.put(3, 1, fmt.cut(self._question, width), "text b")
-        x = sheet.ink(3, 3, [("› ", "accent b"), (fmt.cut_middle(self.text, width - 3), "text b")])
-        sheet.fill(x, 3, 1, 1, "accent")
-        if not self.text:
-            sheet.put(x + 2, 3, self._usual, "muted")
-        for y, line in enumerate(fmt.wrap(self._error or self._about, width, 2), 5):
-            sheet.put(3, y, line, "busy" if self._error else "muted")
+        self.draw_input(sheet, 3, ("› ", "accent b"), fmt.cut_middle(self.text, width - 3), (self._usual, "muted"))
+        sheet.paragraph(3, 5, self._error or self._about, width, 2, "busy" if self._error else "muted")
         draw_keys(sheet, (("enter", self._verb), ("esc", "clear, close")))

@@ -44,6 +44,5 @@ class QuitDialog(Confirm):
     def draw(self, sheet: Sheet) -> None:
         for index, (title, text) in enumerate(self.reasons):
             sheet.put(3, 1 + 6 * index, fmt.cut(title, sheet.width - 7), "text b")
-            for y, line in enumerate(fmt.wrap(text, sheet.width - 7, 3), 3 + 6 * index):
-                sheet.put(3, y, line, "text")
+            sheet.paragraph(3, 3 + 6 * index, text, sheet.width - 7, 3)
         buttons(sheet, sheet.height - 3, "Cancel", "Quit", on_no=self.on_no)

@@ -62,10 +62,7 @@ class DecideDialog(Question[str]):
             what = " may be lost"
         head: Ink = [(fmt.cut_middle(job_label(self.job), 24), "move b"), (what, "text b"), (".", "text b")]
         sheet.ink(3, 1, head)
-        y = 3
-        for line in fmt.wrap(f"{doubt.text}.", width, 4):
-            sheet.put(3, y, line, "text")
-            y += 1
+        y = sheet.paragraph(3, 3, f"{doubt.text}.", width, 4)
         where = node_name(self.view, doubt.holder)
         facts = [f"runs on {where}" if doubt.runs else f"stopped copy on {where}"]
         if doubt.cut_age_s is not None:

@@ -42,8 +42,7 @@ class HomeNetDialog(Confirm):
     WIDTH, HEIGHT = 76, 10
 
     def draw(self, sheet: Sheet) -> None:
-        for y, line in enumerate(fmt.wrap(net_consent.RISK, sheet.width - 7, 3), 1):
-            sheet.put(3, y, line, "text")
+        sheet.paragraph(3, 1, net_consent.RISK, sheet.width - 7, 3)
         sheet.put(3, 4, net_consent.QUESTION, "text b")
         buttons(sheet, sheet.height - 3, "Cancel", "Yes, start it", on_no=self.on_no)
 
@@ -160,14 +159,10 @@ class RunDialog(ChosenDialog[None]):
         sheet.put(3, 1, "Run a new job", "text b")
         sheet.right(sheet.width - 3, 1, [(f"a job with its home on {fmt.cut_middle(self.home, 20)}", "faint")])
         shown = self.text if fmt.cells(self.text) < width - 10 else "…" + self.text[-(width - 12) :]
-        x = sheet.ink(3, 3, [("command  ", "muted"), (shown, "text b")])
-        sheet.fill(x, 3, 1, 1, "accent")
-        if not self.text:
-            sheet.put(x + 2, 3, EXAMPLE, "faint")
+        self.draw_input(sheet, 3, ("command  ", "muted"), shown, (EXAMPLE, "faint"))
         sheet.put(3, 4, "─" * width, "line")
         text, spec = self._said()
-        for row, line in enumerate(fmt.wrap(text, width, 2), 5):
-            sheet.put(3, row, line, spec)
+        sheet.paragraph(3, 5, text, width, 2, spec)
         net = f"home, ports {' '.join(port.word for port in self.ports)}" if self.ports else NETS[self.net]
         sheet.ink(3, 7, [("network  ", "muted"), (fmt.cut(net, width - 9), "text b" if self.net else "faint")])
         sheet.hit(3, 7, width, 1, "key", "ctrl+k")

@@ -63,10 +63,7 @@ class ViewsDialog(ChosenDialog[str]):
     def draw(self, sheet: Sheet) -> None:
         names = self.names
         sheet.put(3, 1, "Saved views", "text b")
-        x = sheet.ink(3, 3, [("name  ", "muted"), (self.text, "text b")])
-        sheet.fill(x, 3, 1, 1, "accent")
-        if not self.text:
-            sheet.put(x + 2, 3, "type a new name to save the current view", "faint")
+        self.draw_input(sheet, 3, ("name  ", "muted"), self.text, ("type a new name to save the current view", "faint"))
         for row, index in enumerate(self.seen(sheet.height - 8)):
             y, name = 5 + row, names[index]
             view = self.om.memory.views[name]

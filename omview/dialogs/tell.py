@@ -42,10 +42,6 @@ class TellDialog(Dialog[str | None]):
         entry.focus()
         super().on_mount()
 
-    def action_close(self) -> None:
-        """Close the dialog without sending the message."""
-        self.dismiss(None)
-
     @on(Input.Submitted, "#entry")
     def submitted(self, event: Input.Submitted) -> None:
         """Close the dialog and return the typed message."""

@@ -46,6 +46,13 @@ class TypedDialog(Dialog[Answer | None], Generic[Answer]):
         event.stop()
         self._type(self.text + "".join(char if char.isprintable() else " " for char in event.text.rstrip()))
 
+    def draw_input(self, sheet: Sheet, y: int, prompt: tuple[str, str], shown: str, hint: tuple[str, str]) -> None:
+        """Draw the input line: `prompt`, the visible part of the text, the cursor, and `hint` if nothing is typed."""
+        x = sheet.ink(3, y, [prompt, (shown, "text b")])
+        sheet.fill(x, y, 1, 1, "accent")
+        if not self.text:
+            sheet.put(x + 2, y, *hint)
+
     def action_erase(self) -> None:
         """Delete the last character."""
         self._type(self.text[:-1])

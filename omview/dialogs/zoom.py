@@ -61,10 +61,6 @@ class ZoomDialog(Dialog[None]):
         super().on_mount()
         self.set_interval(1.0, self.redraw)
 
-    def action_close(self) -> None:
-        """Close the chart."""
-        self.dismiss(None)
-
     def action_step(self, step: int) -> None:
         """Highlight the previous or next node."""
         view = self.om.view

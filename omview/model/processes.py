@@ -11,7 +11,7 @@ import msgspec
 from omcore.errors import UsageError
 from omcore.language.fields import Seen
 from omcore.language.query import Vocabulary, parse
-from omcore.types import ClusterView, JobId, JobState, ProcDelta, ProcKey, ProcView
+from omcore.types import ClusterView, JobId, JobState, JobView, ProcDelta, ProcKey, ProcView
 from omview import format as fmt
 from omview.commands import key_for
 from omview.model.cluster import doubt_word, job_label, job_sign, live_jobs, movable, restorable_jobs
@@ -68,24 +68,29 @@ def without_process(view: ClusterView, only: int | None) -> list[ProcView]:
     return doubtful(view, only) + (away_from(view, only) if only is not None else [])
 
 
+def _placeholder(job: JobView, node: int, state: str, remark: str) -> ProcView:
+    """Return a table row for a job that has no process on `node`. `remark` follows its name as the command."""
+    return ProcView(
+        key=ProcKey(node, 0, int(job.id[:12], 16)),
+        ppid=0,
+        user=job.user,
+        state=state,
+        cpu_percent=0.0,
+        rss_bytes=0,
+        cpu_time_s=0.0,
+        threads=0,
+        name=job_label(job),
+        command=f"{job_label(job)} {remark}",
+        job=job.id,
+        root=True,
+    )
+
+
 def away_from(view: ClusterView, node: int) -> list[ProcView]:
     """Return rows for the jobs of one node that run elsewhere."""
     names = {each.number: each.name for each in view.nodes}
     return [
-        ProcView(
-            key=ProcKey(node, 0, int(job.id[:12], 16)),
-            ppid=0,
-            user=job.user,
-            state="S",
-            cpu_percent=0.0,
-            rss_bytes=0,
-            cpu_time_s=0.0,
-            threads=0,
-            name=job_label(job),
-            command=f"{job_label(job)} → {names.get(job.node, job.node)}",
-            job=job.id,
-            root=True,
-        )
+        _placeholder(job, node, "S", f"→ {names.get(job.node, job.node)}")
         for job in live_jobs(view)
         if job.home == node != job.node and job.state is not JobState.DOUBT
     ]
@@ -97,20 +102,7 @@ def doubtful(view: ClusterView, only: int | None) -> list[ProcView]:
     decides, restores = f"{key_for('job.decide')} decides", f"{key_for('job.restore')} restores it"
     suspended = f"is suspended: {key_for('job.suspend')} resumes it"
     return [
-        ProcView(
-            key=ProcKey(node, 0, int(job.id[:12], 16)),
-            ppid=0,
-            user=job.user,
-            state="T",
-            cpu_percent=0.0,
-            rss_bytes=0,
-            cpu_time_s=0.0,
-            threads=0,
-            name=job_label(job),
-            command=f"{job_label(job)} {suspended if job.suspended else trouble}",
-            job=job.id,
-            root=True,
-        )
+        _placeholder(job, node, "T", suspended if job.suspended else trouble)
         for job in live_jobs(view)
         if job in saved or job.suspended or (job.state is JobState.DOUBT and job.doubt is not None)
         for node, word in [(job.doubt.holder, doubt_word(job.doubt)) if job.doubt else (job.node, "is lost")]

@@ -58,8 +58,7 @@ class CheckpointsDialog(Question[int]):
             sheet.hit(2, y, width + 2, 1, "checkpoint", index)
             text = row(one.number, fmt.age(one.age_s), fmt.size(one.size_bytes), " ".join(one.kept_on))
             sheet.put(3, y, fmt.cut(text, width), "text")
-        for y, line in enumerate(fmt.wrap(clean(self._note(), 400), width, 2), sheet.height - 5):
-            sheet.put(3, y, line, "muted")
+        sheet.paragraph(3, sheet.height - 5, clean(self._note(), 400), width, 2, "muted")
         draw_keys(sheet, [("↑↓", "select"), *[("enter", "restore …")] * self.lost, ("esc", "close")])
 
     def _note(self) -> str:

@@ -154,9 +154,6 @@ class DecisionScreen(FilteredScreen, LogScreen):
             self.key = self._entries[self._at].key
             self.redraw()
 
-    def action_right(self, cells: int) -> None:
-        """Do nothing; the list has one column."""
-
     def clicked(self, hit: Hit, count: int) -> None:
         if hit[0] == "entry":
             self.key = str(hit[1])

@@ -174,9 +174,6 @@ class JobScreen(FilteredScreen):
         self._at = max(0, min(len(self._jobs) - 1, self._at + lines))
         self.redraw()
 
-    def action_right(self, cells: int) -> None:
-        """Do nothing; the cursor moves up and down only."""
-
     def action_page(self, pages: int) -> None:
         """Move the cursor by a page."""
         self.action_down(pages * max(1, self._room - 1))

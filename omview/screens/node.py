@@ -189,10 +189,7 @@ class NodeScreen(PollingScreen):
 
     def _lists(self, sheet: Sheet, x: int, y: int, width: int, bottom: int, node: NodeView, look: DrawContext) -> None:
         if node.state is NodeState.LOST and not look.past:
-            for text in fmt.wrap(lost_words(node, look), width, 4):
-                sheet.put(x, y, text, "bad")
-                y += 1
-            y += 1
+            y = sheet.paragraph(x, y, lost_words(node, look), width, 4, "bad") + 1
         seen, job = None if self._hidden(look) else self.seen, self.job_at_cursor()
         charted = {area.hit[1] for area in sheet.areas if area.hit[0] == "chart"}
         every = [] if self._hidden(look) else hard.every(node, self.hardware or HardwareView())

@@ -105,10 +105,6 @@ class OutputDialog(Dialog[JobView | None]):
         if self._hit is not None:
             self._top = self._hit - 2
 
-    def action_close(self) -> None:
-        """Close the output pager."""
-        self.dismiss(None)
-
     def action_attach(self) -> None:
         """Close the pager and attach to the job's terminal."""
         if (job := self._live_job()) is not None:

@@ -142,8 +142,7 @@ class PointingScreen(PictureScreen):
         """Move the cursor down."""
 
     def action_right(self, cells: int) -> None:
-        """Move the cursor sideways, or down in lists of one column."""
-        self.action_down(cells)
+        """Move the cursor sideways, on screens where it can."""
 
     def action_page(self, pages: int) -> None:
         """Move the cursor by a page."""

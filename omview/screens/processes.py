@@ -256,9 +256,6 @@ class ProcessScreen(FilteredScreen):
         self.list.move(lines, self.om.clock())
         self.redraw()
 
-    def action_right(self, cells: int) -> None:
-        """Do nothing; the cursor moves up and down only."""
-
     def action_page(self, pages: int) -> None:
         """Move the cursor by a page."""
         self.action_down(pages * max(1, self.list.room - 1))

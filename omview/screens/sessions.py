@@ -198,9 +198,6 @@ class SessionScreen(FilteredScreen, PollingScreen):
             self.key = flat[max(0, min(len(flat) - 1, self._index(flat) + lines))].session.key
             self.redraw()
 
-    def action_right(self, cells: int) -> None:
-        """Do nothing; the cursor moves up and down only."""
-
     def clicked(self, hit: Hit, count: int) -> None:
         if hit[0] == "session" and isinstance(hit[1], ProcKey):
             self.key = hit[1]

@@ -37,9 +37,7 @@ def draw_answer(sheet: Sheet, x: int, y: int, width: int, height: int, entry: En
     sheet.title(x, y, width, fmt.cut(question(entry, look.view), width - 12), [(fmt.clock(entry.at), "muted")])
     roomy = height > 16
     y += 2 if roomy else 1
-    for line in fmt.wrap(answer(entry, look.view), width, 4 if height > 10 else 2):
-        sheet.put(x, y, line, "text")
-        y += 1
+    y = sheet.paragraph(x, y, answer(entry, look.view), width, 4 if height > 10 else 2)
     blank = 1 if roomy else 0
     parts = _parts(sheet, x, width, entry, look)
     chosen, room = [], end - y

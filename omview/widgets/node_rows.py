@@ -211,10 +211,7 @@ def detail(sheet: Sheet, y: int, height: int, node: NodeView, look: DrawContext,
     sheet.right(split - 1, y + 1 + chart, [(look.when, "faint")])
     line = y + 1
     if node.state is NodeState.LOST and not look.past:
-        for text in fmt.wrap(lost_words(node, look), width - side - 2, 5):
-            sheet.put(side, line, text, "bad")
-            line += 1
-        line += 1
+        line = sheet.paragraph(side, line, lost_words(node, look), width - side - 2, 5, "bad") + 1
     shown = figures(node, look)[1 if width >= 100 else 2 :] if node.state is not NodeState.LOST else []
     beside = max(1, (width - side) // 24)
     shown = shown[: beside * max(1, (height - 6) // 3)]

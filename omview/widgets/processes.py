@@ -117,8 +117,7 @@ def table(
         sheet.paste(process_table.drawn_row(width - 1, tuple(columns), row, ground, tag), 0, line)
     process_table.scroll_bar(sheet, width - 1, y + 1, room, shown.top, len(shown))
     if not len(shown):
-        for line, text in enumerate(fmt.wrap(_empty(shown, look), width - 6, 3), y + 2):
-            sheet.put(4, line, text, "muted")
+        sheet.paragraph(4, y + 2, _empty(shown, look), width - 6, 3, "muted")
 
 
 def _marked(seen: Seen, marks: Container[object]) -> bool:

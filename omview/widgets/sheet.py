@@ -9,7 +9,7 @@ from functools import lru_cache
 
 import msgspec
 
-from omview.format import cells, crop, cut
+from omview.format import cells, crop, cut, wrap
 
 Hit = tuple[str, object]
 """What a click on an area means: a kind such as "node" or "key", and its value."""
@@ -97,6 +97,13 @@ class Sheet:
         for text, spec in ink:
             x = self.put(x, y, text, spec)
         return x
+
+    def paragraph(self, x: int, y: int, text: str, width: int, limit: int, spec: str = "text") -> int:
+        """Write text wrapped to at most `limit` lines of `width` cells; return the row below it."""
+        for line in wrap(text, width, limit):
+            self.put(x, y, line, spec)
+            y += 1
+        return y
 
     def right(self, end: int, y: int, ink: Ink) -> int:
         """Write so that the last cell is just before column `end`; return the first column used."""
