@@ -40,11 +40,8 @@ class Turn(msgspec.Struct, frozen=True):
 
 def sign_turn(old: ClusterKey, new: ClusterKey, cluster: bytes, epoch: int, now: float) -> Turn:
     """Return the record that cluster key `new` replaces `old`, signed by both; `epoch` numbers the new key."""
-    from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
-
     body = _BODY.pack(_MAGIC, cluster, short_id(old.public), new.public, epoch, int(now))
-    signatures = (Ed25519PrivateKey.from_private_bytes(key.secret).sign(body) for key in (old, new))
-    return parse_turn(body + b"".join(signatures))
+    return parse_turn(body + old.sign(body) + new.sign(body))
 
 
 def parse_turn(raw: bytes) -> Turn:

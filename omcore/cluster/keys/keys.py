@@ -50,6 +50,12 @@ class ClusterKey(msgspec.Struct, frozen=True):
     def __repr__(self) -> str:
         return f"ClusterKey({self.public!r}, ...)"
 
+    def sign(self, body: bytes) -> bytes:
+        """Return the 64-byte signature of `body`."""
+        from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+
+        return Ed25519PrivateKey.from_private_bytes(self.secret).sign(body)
+
 
 def node_id(public: bytes) -> NodeId:
     """Return the node id for a 32-byte public key: its hex digits.  Raises ValueError for another length."""
@@ -143,20 +149,17 @@ def store_next_cluster_key(directory: Path, key: ClusterKey) -> None:
 
 def take_next_cluster_key(directory: Path, public: bytes) -> ClusterKey | None:
     """Install and return the stored next cluster key if it matches `public`; otherwise return None."""
-    try:
-        found, secret = _load(directory / NEXT_CLUSTER_KEY, _CLUSTER_MAGIC)
-    except FileNotFoundError:
-        return None
-    if found != public:
+    key = load_cluster_key(directory, NEXT_CLUSTER_KEY)
+    if key is None or key.public != public:
         return None
     (directory / NEXT_CLUSTER_KEY).replace(directory / CLUSTER_KEY)
-    return ClusterKey(found, secret)
+    return key
 
 
-def load_cluster_key(directory: Path) -> ClusterKey | None:
+def load_cluster_key(directory: Path, name: str = CLUSTER_KEY) -> ClusterKey | None:
     """Return the cluster key if this node holds it. Raises NotTrusted if the file is not to be trusted."""
     try:
-        public, secret = _load(directory / CLUSTER_KEY, _CLUSTER_MAGIC)
+        public, secret = _load(directory / name, _CLUSTER_MAGIC)
     except FileNotFoundError:
         return None
     return ClusterKey(public, secret)

@@ -80,8 +80,6 @@ def cluster_id(first_public: bytes) -> bytes:
 
 def sign(key: ClusterKey, cluster: bytes, grant: Grant) -> Entry:
     """Sign a node's pass or removal.  Takes 37 us after the first call, which imports `cryptography` (8.8 MiB)."""
-    from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
-
     magic = _REMOVES if grant.gone else _ADMITS
     body = _BODY.pack(
         magic,
@@ -96,7 +94,7 @@ def sign(key: ClusterKey, cluster: bytes, grant: Grant) -> Entry:
         grant.expires,
         grant.inviter,
     )
-    return parse(body + Ed25519PrivateKey.from_private_bytes(key.secret).sign(body))
+    return parse(body + key.sign(body))
 
 
 def parse(raw: bytes) -> Entry:

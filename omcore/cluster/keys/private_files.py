@@ -12,16 +12,15 @@ from omcore.common.file_server import bounded
 from omcore.errors import NotTrusted
 
 
-def _owner_problem(path: Path, info: os.stat_result, mode: str) -> NotTrusted | None:
+def _check_private(path: Path, info: os.stat_result, mode: str) -> None:
     quoted = shlex.quote(str(path))
     if info.st_uid != os.geteuid():
-        return NotTrusted(
+        raise NotTrusted(
             f"{path} belongs to another user (uid {info.st_uid})",
             f"if it is yours: chown {os.geteuid()} {quoted} && chmod {mode} {quoted}",
         )
     if info.st_mode & 0o077:
-        return NotTrusted(f"{path} can be used by others (mode {info.st_mode & 0o777:04o})", f"chmod {mode} {quoted}")
-    return None
+        raise NotTrusted(f"{path} can be used by others (mode {info.st_mode & 0o777:04o})", f"chmod {mode} {quoted}")
 
 
 def private_directory(path: Path) -> Path:
@@ -39,9 +38,7 @@ def private_directory(path: Path) -> Path:
     info = path.lstat()
     if not stat.S_ISDIR(info.st_mode):
         raise NotTrusted(f"{path} is not a directory of ours", f"mv {shlex.quote(str(path))} elsewhere")
-    problem = _owner_problem(path, info, "700")
-    if problem:
-        raise problem
+    _check_private(path, info, "700")
     return path
 
 
@@ -69,9 +66,7 @@ def read_private(path: Path, max_bytes: int) -> bytes:
         info = os.fstat(fd)
         if not stat.S_ISREG(info.st_mode):
             raise NotTrusted(f"{path} is not a regular file", f"rm {shlex.quote(str(path))}")
-        problem = _owner_problem(path, info, "600")
-        if problem:
-            raise problem
+        _check_private(path, info, "600")
         if info.st_size > max_bytes:
             raise NotTrusted(f"{path} is too long ({info.st_size} bytes)", "restore it from a backup")
         return file.read(max_bytes)

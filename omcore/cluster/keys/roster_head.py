@@ -34,11 +34,9 @@ class Head(msgspec.Struct, frozen=True):
 
 def sign_head(key: ClusterKey, head: Head) -> Head:
     """Return a copy of a roster summary, signed with the cluster key."""
-    from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
-
     flags = CLOSED if head.closed else 0
     body = _BODY.pack(_MAGIC, head.cluster, head.epoch, flags, head.serial, head.count, head.digest, head.time)
-    return parse_head(body + Ed25519PrivateKey.from_private_bytes(key.secret).sign(body))
+    return parse_head(body + key.sign(body))
 
 
 def parse_head(raw: bytes) -> Head:

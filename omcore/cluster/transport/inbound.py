@@ -13,6 +13,8 @@ import socket
 from collections import OrderedDict
 from collections.abc import Callable
 
+from omcore.cluster.transport.sockets import shut
+
 MAX_INBOUND = 256
 
 
@@ -38,9 +40,7 @@ class Inbound:
             old, old_host = self._hosts.popitem(last=False)
             connection = self._dup_if_open(old, old_host)
             if connection:
-                with connection, contextlib.suppress(OSError):
-                    # Shut down our duplicate; closing libzmq's own descriptor would crash it.
-                    connection.shutdown(socket.SHUT_RDWR)
+                shut(connection)
 
     def count(self) -> int:
         """Return how many connections are open now."""
