@@ -55,7 +55,7 @@ class Stdio(msgspec.Struct, frozen=True):
 
 
 def find_criu(environ: Mapping[str, str] | None = None, private: Path | None = None) -> Criu | None:
-    """Return the first working CRIU: $OMVIEW_CRIU (a program, or a prefix with root/), the user's, the system's.
+    """Return the first working CRIU of: $OMVIEW_CRIU (a program or `get_criu` directory), the user's, the system's.
 
     `private` overrides the directory of the user's.  Runs `criu --version` once per candidate (10 ms).
     If $OMVIEW_CRIU is set but does not work, the result is None rather than another CRIU.
@@ -77,7 +77,7 @@ def _candidates(env: Mapping[str, str], private: Path) -> Iterator[tuple[str, ..
 
 
 def _command(place: Path) -> tuple[str, ...]:
-    """Return the command for the CRIU at a path: a prefix runs through its own loader, a program directly."""
+    """Return the command for the CRIU at a path; one that `get_criu` installed runs through its own dynamic loader."""
     if place.is_dir():
         return prefix_command(place)
     prefix = place.parents[3] if len(place.parents) > 3 and place.parts[-4:-1] == ("root", "usr", "sbin") else None
@@ -136,7 +136,7 @@ def probe_argv(criu: Criu, unprivileged: bool) -> list[str]:
 
 
 def dump_argv(criu: Criu, root: int, key: str, unprivileged: bool, tcp: str = "", freezer: str = "") -> list[str]:
-    """Return the command that dumps the tree at `root`, a PID in the pod.  `key`: its pty's, or ""; `tcp`: see `TCP`.
+    """Return the command that dumps the tree at `root`, a PID in the pod.  `key`, `tcp`: as in `Stdio`.
 
     With `freezer`, a cgroup in which the tree is frozen, most pages stay behind: this criu serves them afterwards.
     """

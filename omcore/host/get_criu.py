@@ -89,14 +89,14 @@ def get_passt(prefix: Path, say: Say = lambda _line: None) -> None:
 
 
 def _elsewhere() -> str:
-    """Return how a machine without a Debian mirror gets CRIU."""
+    """Return a hint on installing CRIU on a machine without a Debian mirror."""
     if tools := remedies.debian_tools():
         return f"{tools}; then: omview doctor --fix"
     return f"{remedies.install('criu')}; if that is older than 4.2, {BY_HAND}"
 
 
 def prefix_command(prefix: Path, name: str = "usr/sbin/criu") -> tuple[str, ...]:
-    """Return the command that runs a program with this prefix's loader and libraries; () if any is missing."""
+    """Return the command that runs a program installed in `prefix` with the libc there; () if either is missing."""
     root = prefix / "root"
     program = root / name
     libraries = sorted(root.glob("usr/lib/*/libc.so.6"))
@@ -164,7 +164,7 @@ def workshop(target: Path) -> Iterator[Path]:
 
 
 def settle(scratch: Path, target: Path) -> None:
-    """Replace the target by the new tree, `criu` in the scratch directory."""
+    """Replace the CRIU installation at `target` with the new one, `criu` in the scratch directory."""
     if target.exists():
         target.rename(scratch / "old")  # goes with the scratch directory
     (scratch / "criu").rename(target)

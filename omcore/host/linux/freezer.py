@@ -207,7 +207,7 @@ def _outer(place: Path) -> Path:
 
 
 def _outside(place: Path) -> Path:
-    """Return the cgroup that the processes were in."""
+    """Return the cgroup that the processes were in before they were moved to the freezer cgroup `place`."""
     return _outer(place).parent
 
 

@@ -132,7 +132,7 @@ class State:
             memory[:] = self.requests
 
     def _count_up(self, fd: int, memory: mmap.mmap) -> None:
-        """Submit empty requests: kernel and program each keep a private count, and the two must agree."""
+        """Advance a new ring's request count to the saved one with no-ops: it must match the program's own count."""
         shape = self.shape
         for start in range(0, self._count, shape.entries):
             end = min(self._count, start + shape.entries)

@@ -248,17 +248,17 @@ def dying(pid: int, status: int) -> bool:
 
 
 def new_child(pid: int, status: int) -> int:
-    """Return the process that a stopped, watched child has just made, 0 if that is not why it stopped."""
+    """Return the PID that a tracee has just forked, or 0 if its wait status is not a fork event."""
     return message(pid) if status >> 16 in _EVENT_BIRTH else 0
 
 
 def newborn(status: int) -> bool:
-    """Return whether a wait status is the first stop of a process that a watched child has created."""
+    """Return whether a wait status is the initial ptrace stop of a process that a tracee has forked."""
     return status >> 16 == _EVENT_STOP
 
 
 def signalled(status: int) -> bool:
-    """Return whether a watched child has stopped because it is about to get a signal."""
+    """Return whether a tracee's wait status is a signal-delivery-stop."""
     return status >> 16 == 0
 
 

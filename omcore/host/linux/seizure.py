@@ -107,7 +107,7 @@ class Seizure:
         self.late: list[int] = []  # signals that cannot be blocked and came meanwhile: sent again at the end
 
     def take(self, freeze: str) -> None:
-        """Seize every thread while frozen, thaw, and wait until all have stopped; raises SeizeError or OSError."""
+        """Seize every thread of the frozen tree, thaw its cgroup, and await the stops; raises SeizeError, OSError."""
 
         def thaw() -> None:
             with open(freeze, "w", encoding="ascii") as file:

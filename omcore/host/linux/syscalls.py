@@ -250,7 +250,7 @@ def watch_children() -> int:
 
 
 def heard(fd: int) -> bool:
-    """Read the descriptor of `watch_children`; True if it reported a shutdown (`lingering.ALL_ENDS`).
+    """Read the signalfd of `watch_children`; True if it held the signal that announces a shutdown (SIGURG).
 
     The sender of a shutdown is outside the pod, so its PID is 0 here.  A signal from the job carries a real PID.
     """

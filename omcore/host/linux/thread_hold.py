@@ -94,7 +94,7 @@ class ThreadHold:
             release_process(pid, held[pid])
 
     def _forget_replaced(self) -> bool:
-        """Forget each first thread whose ID an exec() has given to another; True if there was one."""
+        """Forget each held main thread whose ID another thread has taken by exec(); True if there was one."""
         replaced = [pid for pid in set(self.threads.values()) if pid in self.threads and not _has_arrived(pid)]
         for pid in replaced:
             del self.threads[pid]
@@ -172,7 +172,7 @@ def has_signal_to_take(pid: int) -> bool:
 
 
 def _has_arrived(thread: int) -> bool:
-    """Return whether a thread is stopped for us, and we have already waited for that stop."""
+    """Return whether a thread is in a ptrace stop whose wait status we have already collected."""
     try:
         news = _WALL | os.WSTOPPED | os.WNOHANG | os.WNOWAIT
         return procfs.state(thread) == "t" and os.waitid(os.P_PID, thread, news) is None

@@ -46,22 +46,22 @@ def available() -> bool:
 
 
 def enable(faults: int) -> None:
-    """Make a fresh userfaultfd an asynchronous one; raises OSError."""
+    """Enable asynchronous write protection on a new userfaultfd, so that writers never block; raises OSError."""
     fcntl.ioctl(faults, _API, struct.pack("3Q", _VERSION, _ASYNCHRONOUS, 0))
 
 
 def watch(faults: int, start: int, end: int) -> None:
-    """Allow `scan` to protect the pages of a mapping; raises OSError."""
+    """Register a mapping with the userfaultfd, so that `scan` can track writes to its pages; raises OSError."""
     fcntl.ioctl(faults, _REGISTER, struct.pack("4Q", start, end - start, _MODE_PROTECT, 0))
 
 
 def unprotect(faults: int, start: int, end: int) -> None:
-    """Make watched pages count as written; raises OSError."""
+    """Remove userfaultfd write protection from a range, so that `scan` reports it as written; raises OSError."""
     fcntl.ioctl(faults, _PROTECT, struct.pack("3Q", start, end - start, 0))
 
 
 def expect(faults: int, mappings: list[tuple[int, int]]) -> None:
-    """Allow `place` in these mappings, by a fresh userfaultfd; raises OSError."""
+    """Register mappings with a new userfaultfd, so that `place` can fill their missing pages; raises OSError."""
     fcntl.ioctl(faults, _API, struct.pack("3Q", _VERSION, 0, 0))
     for start, end in mappings:
         fcntl.ioctl(faults, _REGISTER, struct.pack("4Q", start, end - start, _MODE_MISSING, 0))
@@ -74,7 +74,7 @@ def place(faults: int, address: int, ours: int, length: int) -> bool:
 
 
 def is_watched(pagemap: int, address: int) -> bool:
-    """Return whether the mapping at this address is watched; raises OSError."""
+    """Return whether the mapping at this address is registered for write tracking; raises OSError."""
     return bool(_scan(pagemap, address, address + PAGE, 0, (0, WATCHED, 0, WATCHED)))
 
 

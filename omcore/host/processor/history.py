@@ -9,7 +9,7 @@ MOST_KINDS = _MOST_FAULTS = 32
 
 
 class History:
-    """A job's processor history.  `mode`: from `run --processor`.  `shown`: the features CPUID reports in "common"."""
+    """The processors a job has run on.  `mode`: from `run --processor`.  `shown`: CPUID's features in mode "common"."""
 
     def __init__(self, first: Kind, mode: str = "auto", shown: int = 0) -> None:
         self.mode, self.shown = mode, shown
@@ -45,7 +45,7 @@ class History:
         self.last, self.waits_at = kind, 0
 
     def fail(self, address: int) -> bool:
-        """Note that the instruction at this address has faulted; True if another kind may be able to run it."""
+        """Record an illegal instruction at this address; True if another kind of processor may be able to run it."""
         if (address, self.last) not in self.faults:
             self.faults = [*self.faults, (address, self.last)][-_MOST_FAULTS:]
         return bool(self._candidates(address))
@@ -62,7 +62,7 @@ class History:
         return kind.features & ~self.shown if self.mode == "common" else 0
 
     def rescued_by(self, kind: Kind) -> bool:
-        """Return whether the job waits for an instruction that this processor may have."""
+        """Return whether the job is stopped at an illegal instruction that this processor may support."""
         return bool(self.waits_at) and any(map(kind.covers, self._candidates(self.waits_at)))
 
     def barred_from(self, kind: Kind) -> bool:

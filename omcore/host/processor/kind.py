@@ -47,7 +47,7 @@ class Kind:
 
     @property
     def in_frames(self) -> int:
-        """The components of a signal frame; the kernel adds the tiles of AMX only for a thread that uses them."""
+        """The xsave components in a signal frame; the kernel adds the AMX tiles only for a thread that uses them."""
         return 0b11 | sum(1 << component for component in self.layout if component != TILES)
 
     @property

@@ -54,9 +54,9 @@ def local_mounts(mountinfo: bytes) -> Iterator[str]:
 
 
 def full_in(past: Sequence[tuple[float, int]]) -> float | None:
-    """Return the seconds until nothing is free, from (time, free bytes).
+    """Forecast the seconds until a disk is full from (time, free bytes) readings; None without a clear trend.
 
-    The slower half of the time counts, so one large file that was copied once forecasts nothing.
+    Uses the lower fill rate of the two halves of the period, so that copying one large file causes no forecast.
     """
     (start, first), (middle, between), (end, last) = past[0], past[len(past) // 2], past[-1]
     if end - start < LEAST_S or not start < middle < end:

@@ -32,7 +32,7 @@ class GpuSensor:
     """Reads all cards.  Figures that come from counters are unknown at the first reading."""
 
     def __init__(self, root: str = "/") -> None:
-        """`root`: where `proc` and `sys` are."""
+        """`root` is the directory that contains `proc` and `sys`."""
         self._root = Path(root)
         self._nvidia: _Nvidia | None = None
         self.nvidia_processes: dict[int, tuple[int, int]] = {}

@@ -20,7 +20,7 @@ class CoreSensor:
     """How busy each core was since the last reading."""
 
     def __init__(self, root: str = "/") -> None:
-        """`root`: where `proc` is."""
+        """`root` is the directory that contains `proc`."""
         self._path = Path(root, "proc/stat")
         self._ticks: list[tuple[int, int]] = []
 
@@ -44,7 +44,7 @@ class DiskSensor:
     """Measures the combined read and write rates of all disks."""
 
     def __init__(self, root: str = "/") -> None:
-        """`root`: where `proc` and `sys` are."""
+        """`root` is the directory that contains `proc` and `sys`."""
         self._path = Path(root, "proc/diskstats")
         self._disks = {Path(path).parent.name for path in glob(f"{root}/sys/block/*/device")}  # no loops, no volumes
         self._moved: tuple[int, int] | None = None

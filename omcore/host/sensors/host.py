@@ -47,7 +47,7 @@ class HostSensor:
             os.close(self._files.popitem()[1])
 
     def tick(self) -> None:
-        """Count the waiting tasks between two samples, in 4 us.  Optional; ten calls a second make `load` steadier."""
+        """Sample the number of tasks that wait for a CPU, in 4 us.  Optional; ten calls a second steady `load`."""
         if self.limits.cpu == "machine":
             running = int(self._read("/proc/loadavg").split()[3].partition("/")[0]) - _OURSELVES
             self._waiting.append(max(0.0, running - self.limits.cores))

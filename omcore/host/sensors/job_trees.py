@@ -31,7 +31,7 @@ class JobTrees:
         self._turn = 0
 
     def update(self, roots: Collection[int]) -> None:
-        """Read what may have changed, and forget other roots; once a second."""
+        """Reread the process trees that may have changed, and drop those of unlisted jobs.  Called once a second."""
         self._turn += 1
         self._trees = {root: self._trees.get(root) or _Tree() for root in roots}
         for root, known in self._trees.items():

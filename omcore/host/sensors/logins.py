@@ -28,7 +28,7 @@ def parse_who(text: str) -> dict[str, str]:
 
 @lru_cache(maxsize=1)
 def _by_who(logins: tuple[str, ...]) -> dict[str, str]:
-    """Ask `who`, but only when `logins` have changed."""
+    """Return the remote host of each terminal according to who(1); `logins` serves only as the cache key."""
     try:
         return parse_who(subprocess.check_output(["who"], text=True, errors="replace", timeout=WHO_S))
     except (OSError, subprocess.SubprocessError):

@@ -23,7 +23,7 @@ _LIMIT = re.compile(r" {2,}")
 
 
 def look_inside(pid: int) -> tuple[ProcSection, ...]:
-    """Return the sections in the order in which they are shown, without empty ones."""
+    """Return the details of a process (files, sockets, limits and so on) as non-empty sections in display order."""
     links = _descriptors(pid)
     found = (
         ("Place", _place(pid)),

@@ -32,7 +32,7 @@ _UNITS = {"KiB": 1 << 10, "MiB": 1 << 20}
 
 
 class Traffic(msgspec.Struct, frozen=True):
-    """The figures of one process, as in `ProcView`."""
+    """The disk, network and GPU usage of one process, with the field names of `ProcView`."""
 
     disk_bps: int | None = 0
     net_bps: int | None = 0
@@ -121,7 +121,7 @@ def _list_descriptors(pid: int, one: _Known, now: float) -> None:
 
 
 def _on_cards(pid: int, one: _Known, now: float) -> tuple[int, int]:
-    """Return how busy the process kept its busiest engine of a GPU, in percent, and its bytes there."""
+    """Return a process's utilisation of its busiest GPU engine, in percent, and its bytes of video memory."""
     texts = [(read_bytes(f"/proc/{pid}/fdinfo/{name}") or b"").decode("ascii", "replace") for name in one.cards]
     last = one.engines
     one.engines, size = drm_counters(texts, now)

@@ -278,7 +278,7 @@ class SessionSensor:
         )
 
     def _line_of(self, pid: int, sockets: Mapping[int, Connection]) -> Connection | None:
-        """Return the connection that a process holds."""
+        """Return the first established TCP connection that a process has open, or None."""
         return next((sockets[inode] for inode in self.host.sockets(pid) if inode in sockets), None)
 
     def _command(self, pid: int, one: Stat) -> str:
@@ -326,7 +326,7 @@ def _is_holder(pid: int, tree: _Tree) -> bool:
 
 
 def _front(first: Stat, tree: _Tree, members: Iterable[tuple[int, int]]) -> int:
-    """Return the process that leads the foreground of the terminal, or the first one."""
+    """Return the leader of a session's foreground group, else that group's lowest PID, else the session's first."""
     found = [pid for pid, _ in members]
     group = [pid for pid in found if tree.stats[pid].group == first.front]
     return first.front if first.front in group else min(group, default=found[0] if found else 0)

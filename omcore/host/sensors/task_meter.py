@@ -133,7 +133,7 @@ class TaskMeter:
 
 
 def _slice(items: list[int], turn: int, most: int) -> list[int]:
-    """Return at most `most` of the items, another part each turn."""
+    """Return a window of at most `most` items, which rotates through the list as `turn` grows."""
     if most <= 0 or len(items) <= most:
         return items if most > 0 else []
     first = turn * most % len(items)

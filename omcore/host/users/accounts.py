@@ -55,7 +55,7 @@ def _subordinates(path: Path, _changed: int) -> list[tuple[str, range]]:
 
 
 def known(actor: Actor) -> Known:
-    """Return what the database says about a user of another node."""
+    """Look up the name and uid of another node's user in the local user database, to check that they match."""
     uid, name, shell = None, None, ""
     with contextlib.suppress(KeyError, ValueError):
         uid = pwd.getpwnam(actor.name).pw_uid if actor.name else None

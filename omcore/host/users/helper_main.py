@@ -97,7 +97,7 @@ def _read(task: dict[str, Any], _: list[int]) -> dict[str, Any]:
 
 
 def _who(task: dict[str, Any], _: list[int]) -> dict[str, Any]:
-    """Return what the kernel says of a child that has become a user, for the doctor and the tests."""
+    """Switch to the user and return /proc/self/status, so that `omview doctor` and tests can check the credentials."""
     _switch_user(task)
     return {"status": os.fsdecode(procfs.read("self", "status"))}
 
@@ -140,7 +140,7 @@ def _limit(task: dict[str, Any]) -> None:
 
 
 def _map(pid: int, who: list[Any]) -> None:
-    """Write the maps of a new user namespace: its owner, and a line for each of their groups.
+    """Write uid_map and gid_map of a new user namespace, mapping its owner and each of their groups to themselves.
 
     The kernel wants the writer to be the owner of these files, and to have the right to change ids.
     """

@@ -24,7 +24,7 @@ def write_file(path: str, data: bytes) -> None:
 
 
 def _is_trusted(info: os.stat_result) -> bool:
-    """Nobody else can have put it there: only root makes devices, and a second name may be anybody's work."""
+    """Return whether no other user can have planted a file: a device, or ours or root's without another hard link."""
     single = info.st_nlink == 1 or stat.S_ISDIR(info.st_mode)
     return stat.S_ISCHR(info.st_mode) or (info.st_uid in (0, os.geteuid()) and single)
 

@@ -46,13 +46,13 @@ class Permissions:
         self._whole_helper = Helper(whole=True) if system else None
 
     def close(self) -> None:
-        """End the helpers."""
+        """Stop the helper processes that act as users."""
         for one in (self.helper, self._whole_helper):
             if one is not None:
                 one.close()
 
     def as_user(self, account: Account | None) -> UserRunner:
-        """Return an object that runs steps as this user; None: as the engine itself."""
+        """Return an object that calls functions with this user's rights; None means the engine's own rights."""
         return UserRunner(self._whole_helper, account)
 
     def actor(self, uid: int) -> Actor:

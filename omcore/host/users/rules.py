@@ -34,7 +34,7 @@ class ProcessAction(Enum):
 
 
 class Question(Enum):
-    """What the kernel is asked about a user and a process."""
+    """The kind of access to a process that a permission check tests."""
 
     KILL = "kill"  # may the user signal it?
     READ = "read"  # may the user read its memory? (ptrace read access; unlike KILL, denied for a set-uid program)
@@ -65,7 +65,7 @@ def ruling(action: ProcessAction, pid: int, error: int) -> OmError | None:
 
 
 class Known(msgspec.Struct, frozen=True):
-    """What this node's user database says about an actor; None: nothing."""
+    """The local passwd data for the name and uid of another node's user; None where there is no entry."""
 
     uid: int | None  # the local uid for the actor's name
     name: str | None  # the local name for the actor's uid

@@ -44,7 +44,7 @@ class Sight(msgspec.Struct, frozen=True):
 
     @property
     def eye(self) -> Eye | None:
-        """The filter for rows of processes."""
+        """The filter that removes from a process list what this user may not see."""
         return eye_of(self.user, self.hides, self.names)
 
     def jobs(self, jobs: Iterable[JobView]) -> tuple[JobView, ...]:

@@ -416,7 +416,7 @@ class PodConnection:
         self._write(frames.frame(frames.K_ACK, frames.OUT.pack(frames.STREAMS.index(stream), offset)))
 
     def signal(self, seq: int, signum: int, alone: bool = False) -> None:
-        """Send a signal to the root `alone` or to its group, SIGKILL to all of the job; only the next number counts."""
+        """Signal the job's root `alone` or its group (SIGKILL: the whole job).  Ignored if `seq` is out of order."""
         signum |= frames.ALONE if alone and self.knows_workers else 0
         self._write(frames.frame(frames.K_SIGNAL, frames.SIGNAL.pack(seq, signum)))
 
@@ -425,7 +425,7 @@ class PodConnection:
         self._write(frames.frame(frames.K_CLOSE, frames.OUT.pack(frames.STREAMS.index(stream), 0)))
 
     def answer_piece(self, piece: bytes) -> None:
-        """Pass on what `omview run` says about the job's descriptors above 2."""
+        """Forward to the shim a reply of `omview run`: input or an acknowledgement for a descriptor above 2."""
         self._write(frames.frame(frames.K_PIECE, piece))
 
     def resize(self, rows: int, cols: int) -> None:

@@ -1,4 +1,4 @@
-"""A control group in which any number of processes weigh as much as one for each core.  Blocking.
+"""A cgroup that caps the total CPU weight of any number of processes at that of one process per core.  Blocking.
 
 It is made below the engine's own group, which an ordinary user can do in a service or a scope of systemd.  Giving the
 engine a heavier group instead would be simpler, but below a CPU quota Linux can starve such a group altogether.
@@ -38,7 +38,7 @@ def make(cores: float) -> bool:
 
 
 def sort(inside: Set[int], outside: Set[int]) -> None:
-    """Put processes into the group and take others out.  One that is in some third group stays there."""
+    """Move `inside` from the engine's cgroup to the weight-capped one, and `outside` back; skip those in neither."""
     with contextlib.suppress(OSError, LookupError):
         around, version = group_of("cpu")
         members = _threads(place := around / CROWD_GROUP, version)

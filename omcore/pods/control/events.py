@@ -21,7 +21,7 @@ class OutputEof(msgspec.Struct, frozen=True):
 
 
 class Piece(msgspec.Struct, frozen=True):
-    """A piece of `omcore.cluster.protocol.pieces`, for `omview run`."""
+    """Output or a request for input on a job's descriptor above 2, for `omview run`; see `protocol/pieces.py`."""
 
     data: bytes
 
@@ -33,7 +33,7 @@ class Taken(msgspec.Struct, frozen=True):
 
 
 class SignalTaken(msgspec.Struct, frozen=True):
-    """Signals up to this number were applied."""
+    """The shim has sent the job all signals up to this sequence number."""
 
     seq: int
 
@@ -49,7 +49,7 @@ class Continued(msgspec.Struct, frozen=True):
 
 
 class Ended(msgspec.Struct, frozen=True):
-    """The root ended; all output was handed over.  `status`: exit code, or minus the signal."""
+    """The job's root process has exited and all output was delivered.  `status`: exit code, or minus the signal."""
 
     status: int
     totals: dict[str, int]

@@ -47,7 +47,7 @@ class Departure:
     async def begin(
         cls, pod: Pod, pid: int, patience: float = 1.0, worker: bool = False, memory: bool = False
     ) -> Departure:
-        """Have the shim fork a sender for the part whose root has this host PID.  Raises PodError."""
+        """Have the shim fork the process that saves the part whose root has this host PID.  Raises PodError."""
         if pod.fetching:
             raise PodError("its job's memory is still arriving here", "Try again in a moment.")
         inner = inner_pid(pid)

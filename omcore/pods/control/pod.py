@@ -147,7 +147,7 @@ class Pod(PodConnection):
         return self.root_pid
 
     async def configure(self, address: str, gateway: str) -> None:
-        """Give the link that was put into this empty pod its address; raises PodError."""
+        """Set the IP address of the network interface that was moved into this empty pod; raises PodError."""
         answer = await self._call("address", address=address, gateway=gateway)
         if not answer["ok"]:
             raise PodError(f"the job's address cannot be set: {answer['text']}", answer["hint"])
@@ -207,7 +207,7 @@ class Pod(PodConnection):
         await self._simple("pause", seconds=seconds)
 
     async def memory(self, count: str = "") -> tuple[int, int]:
-        """Return the bytes that can be copied ahead and, for `count` "touched", those used since "anew"."""
+        """Return the bytes that can be copied ahead and, for `count` "touched", those used since a call with "anew"."""
         answer = await self._simple("memory", count=count)
         return int(answer["bytes"]), int(answer["touched"])
 
@@ -231,8 +231,8 @@ class Pod(PodConnection):
         `timeout` in seconds > 0; `tcp` says what becomes of connections (`omcore.host.criu.TCP`).  With
         `freezer`, the cgroup in which the caller has frozen the job, the dump is lazy: most pages stay here, and go
         over the page stream that must have come to the pod already; until then the pod must live.
-        `ahead`: rounds have put a store into `images`, whose pages need not be saved again.
-        `verify`: the fingerprint covers all of its memory.
+        `ahead`: `images` already holds pages that were copied ahead, which need not be saved again.
+        `verify`: record enough to compare all of the job's memory after the restore.
         `scratch`: which temporary files move with the job; None if the destination accepts none.  Raises
         CheckpointFailed, in which case the job keeps running unchanged or has ended.
         """
@@ -253,13 +253,13 @@ class Pod(PodConnection):
         return DumpReport(answer["bytes"], answer["tasks"], answer["criu_s"] / 1e6, answer["cut_s"] / 1e6)
 
     async def calls(self) -> socket.socket:
-        """Return the socket on which a worker's calls come from now on.  Raises OmError or OSError."""
+        """Return a new socket for the system calls that a worker forwards to its job.  Raises OmError or OSError."""
         if not (handed := await self._handed_over("calls", 1)):
             raise PodError("its pod did not return a socket")
         return socket.socket(fileno=handed[0])
 
     async def need(self) -> tuple[str, bool, bool]:
-        """Return why this worker needs its job's node (or ""), whether that is vital, and whether it is memory."""
+        """Return why this worker should move to its job's node (or ""), whether it must, and whether for memory."""
         answer = await self._simple("need")
         return clean(str(answer.get("path", "")), 200), answer.get("vital") is True, answer.get("memory") is True
 
@@ -268,7 +268,7 @@ class Pod(PodConnection):
         await self._simple("waive", vital=vital)
 
     async def borrow(self, job: str, lender: Pod) -> None:
-        """Give this worker the /tmp of its job, which runs in that pod; raises OmError or OSError."""
+        """Mount in this worker's pod the /tmp of its job, which runs in the pod `lender`; raises OmError or OSError."""
         handed = await lender._handed_over("lend", 1 + len(PLACES))
         try:
             async with self._side_line() as sock:
@@ -279,11 +279,11 @@ class Pod(PodConnection):
                 os.close(fd)
 
     async def give_back(self) -> None:
-        """Undo `borrow`; raises OmError while the worker holds something there."""
+        """Unmount the job's /tmp from this worker's pod; raises OmError while the worker has something open there."""
         await self._simple("give_back")
 
     async def part(self, inner: int, worker: bool = False, memory: bool = False) -> None:
-        """Have the shim send off one process, over a connection that is already open; see `part.py`."""
+        """Have the shim start moving one process out of the job as a part, over an open connection; see `part.py`."""
         answer = await self._call("part", root=inner, worker=worker, memory=memory)
         if not answer["ok"]:
             raise PodError(answer["text"], answer["hint"])
@@ -337,7 +337,7 @@ class Pod(PodConnection):
         return float(answer["criu_s"]) / 1e6
 
     async def bring(self, images: Path) -> int:
-        """Write the private scratch files of an ended job into this directory; return their bytes, or 0 for no news.
+        """Save an ended job's private temporary files in this directory; return their size, or 0 if none changed.
 
         Raises CheckpointFailed.
         """

@@ -86,7 +86,7 @@ def is_alive(directory: Path) -> bool:
 
 
 def certainly_held(directory: Path) -> bool:
-    """Test if a dead pod's copy was stopped after a dump, and nothing of it has run since."""
+    """Return whether the pod is dead and its lock file shows that the job never resumed there after its dump."""
     if is_alive(directory):
         return False
     try:

@@ -28,7 +28,7 @@ class Callers:
 
     @property
     def sifting(self) -> bool:
-        """True while every frame of passt must be shown to `passes`."""
+        """True while incoming SYNs may have to be delayed, so that every frame from passt must go through `passes`."""
         return self._closed or self._old_bytes > 0 or bool(self._kept)
 
     def close(self, since: float) -> None:

@@ -1,4 +1,4 @@
-"""The carrier of one pod: it moves frames between the pod's tap and the job's gateway, and cuts them for a move.
+"""A pod's carrier forwards Ethernet frames between its tap and the job's home, and cuts the traffic for a move.
 
 The order of the cut loses no frame, so no connection waits for a retransmission afterwards:
 
@@ -76,7 +76,7 @@ class Carrier:
             self._keep_dialling()
 
     async def join(self) -> None:
-        """Let frames pass both ways."""
+        """Start forwarding Ethernet frames in both directions between the pod and the job's home."""
         async with self._turn:
             self._speaks = self._hears = True
             self._closing = []

@@ -79,7 +79,7 @@ class Gateway:
         self._lines[line] = ticket
 
     def settle(self, node: NodeId) -> None:
-        """Shut out all other nodes; they may only finish connections that the job closed there."""
+        """Revoke access to the job's network for all nodes but `node`, except to finish connections closed there."""
         shut = [self.tickets.pop(other) for other in set(self.tickets) - {node}]
         for line, ticket in self._lines.items():
             if ticket in shut and line is not self._runner and line in self._closing.values():

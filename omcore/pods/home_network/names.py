@@ -44,7 +44,7 @@ def resolv_conf(etc: Path = ETC) -> bytes:
 
 
 def hosts(etc: Path = ETC) -> bytes:
-    """Return this machine's hosts file, or its beginning."""
+    """Return this machine's /etc/hosts, truncated if it is too large."""
     return b"".join(_lines(etc / "hosts"))
 
 

@@ -32,7 +32,7 @@ class Open(msgspec.Struct, frozen=True, tag=True):
 
 
 class Admit(msgspec.Struct, frozen=True, tag=True):
-    """Let a node's carrier in, at this address and the first free port; the reply has the ticket."""
+    """Let a node connect to a job's gateway, at `host` and the first free port; the reply has its access ticket."""
 
     job: JobId
     node: NodeId
@@ -41,7 +41,7 @@ class Admit(msgspec.Struct, frozen=True, tag=True):
 
 
 class Settle(msgspec.Struct, frozen=True, tag=True):
-    """Revoke the tickets of all nodes except the one that runs the job."""
+    """Revoke access to a job's gateway for all nodes except the one that runs the job."""
 
     job: JobId
     node: NodeId
@@ -77,7 +77,7 @@ class Greet(msgspec.Struct, frozen=True, tag=True):
 
 
 class Join(msgspec.Struct, frozen=True, tag=True):
-    """Let frames pass: the job runs in this pod."""
+    """Start forwarding a job's network traffic to and from this pod, where it now runs."""
 
     pod: str
 

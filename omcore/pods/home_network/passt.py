@@ -81,7 +81,7 @@ class Passt:
             raise Refused(f"passt does not start: {self._why}.", _FIX)
 
     def send(self, frames: bytes | memoryview) -> None:
-        """Pass whole frames on.  This never waits: passt may itself be waiting for us to read."""
+        """Send complete Ethernet frames to passt.  Never blocks: passt may itself be waiting for us to read."""
         if len(self._stream.unsent) < _MOST_UNSENT:
             self._stream.write(frames)
 

@@ -20,7 +20,7 @@ _NEVER = (
 
 
 class Rules:
-    """The rules of one job; `allow` holds the words of `net_allow`."""
+    """The destinations that one job may connect to; `allow` holds the entries of the setting `net_allow`."""
 
     def __init__(self, allow: Iterable[str], home_ports: Iterable[int], name_servers: Iterable[str]) -> None:
         self._allow = [allow_rule(word) for word in allow]

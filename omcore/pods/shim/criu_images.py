@@ -1,4 +1,4 @@
-"""Reads and edits CRIU's image files, and the relay state that is stored with them."""
+"""Reads and edits CRIU's image files and relay.img, in which the shim saves the state that CRIU does not."""
 
 from __future__ import annotations
 
@@ -25,12 +25,12 @@ Fields = list[tuple[int, int | bytes]]
 
 
 def write_relay(images: int, state: dict[str, Any]) -> None:
-    """Put the relay state among the images."""
+    """Write relay.img, the job's streams and other state that CRIU does not save, into the image directory."""
     write(images, RELAY, pack(state))
 
 
 def read_relay(images: int) -> dict[str, Any]:
-    """Read the relay state from the images; raises OSError or ValueError."""
+    """Read relay.img, the job's streams and other state that CRIU does not save; raises OSError or ValueError."""
     data = read(images, RELAY)
     state = unpack(data)
     if not isinstance(state, dict) or state.get("version") not in (1, 2, 3, 4, 5, 6, 7):
@@ -39,7 +39,7 @@ def read_relay(images: int) -> dict[str, Any]:
 
 
 def rows(value: Any, length: int) -> list[list[int]]:
-    """Check that a value of a relay state is rows of `length` unsigned 64-bit numbers; raises ValueError."""
+    """Check that a value from relay.img is a list of rows of `length` unsigned 64-bit numbers; raises ValueError."""
     good = isinstance(value, list) and all(
         isinstance(row, list) and len(row) == length and all(type(one) is int and 0 <= one < 1 << 64 for one in row)
         for row in value
@@ -216,7 +216,7 @@ def read(images: int, name: str, tail: int = 0) -> bytes:
 
 
 def write(images: int, name: str, data: bytes) -> None:
-    """Make a file among the images."""
+    """Write a file in the image directory."""
     flags = os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_NOFOLLOW | os.O_CLOEXEC
     with open(os.open(name, flags, 0o600, dir_fd=images), "wb") as file:
         os.fchmod(file.fileno(), 0o640)  # for an engine of root's group without a right to read what is not its own

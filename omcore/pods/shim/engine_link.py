@@ -41,7 +41,7 @@ class EngineConnection:
         self._waiting += frames.frame(frames.K_REPLY, frames.pack(answer))
 
     def greet(self, state: dict[str, Any]) -> None:
-        """Queue the whole state, the first frame of all."""
+        """Queue the first message to a newly connected engine: the pod's complete state."""
         self._waiting += frames.frame(frames.K_STATE, frames.pack(state))
         self._told_taken = state["taken"]
         self._told_signals = state["signals"]
@@ -49,17 +49,17 @@ class EngineConnection:
         self.ready = True
 
     def tell_whole(self) -> None:
-        """Queue the news that the job's memory is all here."""
+        """Queue a message that all of the job's memory has arrived after a lazy move."""
         self._waiting += frames.frame(frames.K_WHOLE)
 
     def tell_history(self, history: History | None) -> None:
-        """Queue the news that the job waits for an instruction, or no longer does."""
+        """Queue a message that the job is, or is no longer, stopped at an instruction that this processor lacks."""
         if self.ready and history and history.waits_at != self._told_waits_at and len(self._waiting) < frames.WINDOW:
             self._told_waits_at = history.waits_at
             self._waiting += frames.frame(frames.K_HISTORY, str(history).encode())
 
     def queue_piece(self, piece: bytes) -> None:
-        """Queue a piece for `omview run`; while the engine does not read, it is dropped, and repeated later."""
+        """Queue a message for `omview run` about a descriptor above 2; if the engine lags, drop it, as it is resent."""
         if len(self._waiting) < frames.WINDOW:
             self._waiting += frames.frame(frames.K_PIECE, piece)
 

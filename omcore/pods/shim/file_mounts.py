@@ -1,4 +1,4 @@
-"""Mounts a job's shipped files inside its pod: over files of the same name, or into covered directories.
+"""Bind-mounts a job's shipped files in its pod: over files of the same name, or in directories covered by a tmpfs.
 
 `omcore.moves.files.placement` decides which and where.  Contents are opened before the masks hide the store.  These
 mounts come after all others, so that covered directories show those too.
@@ -47,7 +47,7 @@ class Files:
 
 
 def _cover(path: str, targets: set[str]) -> None:
-    """Mount a memory file system on a directory, and in it all that was there but for the `targets`."""
+    """Mount a tmpfs over a directory, and bind-mount its original entries into it, except for the `targets`."""
     old = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC)
     entries = [(name, os.lstat(f"/proc/self/fd/{old}/{name}")) for name in os.listdir(old)]
     syscalls.mount("omview-files", path, "tmpfs", syscalls.MS_NOSUID | syscalls.MS_NODEV, "mode=755,size=4m")
@@ -59,7 +59,7 @@ def _cover(path: str, targets: set[str]) -> None:
 
 
 def show_entry(source: str, info: os.stat_result, here: str) -> None:
-    """Make a new name that shows a file, a directory with its mounts, or a symbolic link."""
+    """Make `source` appear at the new path `here`: by a recursive bind mount, or as a copy of a symbolic link."""
     if stat.S_ISLNK(info.st_mode):
         os.symlink(os.readlink(source), here)
         return
@@ -85,7 +85,7 @@ def _touch(path: str) -> None:
 
 
 def cover(files: dict[str, bytes]) -> None:
-    """Show the job these contents at these paths, such as /etc/resolv.conf."""
+    """Mount files with these contents over paths in the pod, such as /etc/resolv.conf."""
     place, before = "/run/omview/covers", os.umask(0o022)
     os.makedirs(place)
     # On a file system of their own they are not among the job's files in /run, which move with it.
@@ -104,6 +104,6 @@ def cover(files: dict[str, bytes]) -> None:
 
 
 def read_only(path: str) -> None:
-    """Make a mount of ours read-only, keeping what the kernel has locked of it."""
+    """Remount a bind mount read-only, keeping the mount flags that the kernel has locked."""
     flags = os.statvfs(path).f_flag & _KEPT | syscalls.MS_RDONLY | syscalls.MS_NOSUID | syscalls.MS_NODEV
     syscalls.mount("none", path, flags=syscalls.MS_REMOUNT | syscalls.MS_BIND | flags)

@@ -31,7 +31,7 @@ _FIRST_S, _MOST_S = 0.001, 0.25  # between checks; a recent reader is likely to 
 
 
 class Demand:
-    """Keeps `wanted` of a relay's input up to date."""
+    """Polls whether a part is blocked reading its standard input, and records for how many bytes in `Input.wanted`."""
 
     def __init__(self) -> None:
         self._taken = -1

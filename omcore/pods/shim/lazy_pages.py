@@ -177,7 +177,7 @@ def _hold(daemon: int, pidfd: int, held: list[int]) -> list[int]:
 
 
 def _kill_all() -> None:
-    """Kill all but PID 1 and ourselves, and hold on until they are gone."""
+    """Kill every process in the pod except PID 1 and the caller, and wait until they are gone."""
     until = time.monotonic() + _DYING_S
     while time.monotonic() < until:
         try:

@@ -15,7 +15,7 @@ def look(pids: list[int]) -> list[list[int]]:
 
 
 def give(rows: list[list[int]]) -> None:
-    """Restore soft limits as far as possible; the comparison judges the result.  Raises OSError."""
+    """Restore soft resource limits as far as possible; they are compared with the original's later.  Raises OSError."""
     now = {(pid, number): pair for pid in {row[0] for row in rows} for number, *pair in procfs.limits(pid)}
     for pid, number, wanted in rows:
         soft, hard = now.get((pid, number), (0, 0))

@@ -50,7 +50,7 @@ class Loop:
     # -- the loop
 
     def run(self) -> None:
-        """Serve until killed; returns only from an empty pod that nobody wants."""
+        """Run the shim's main loop until killed; returns only if the pod stays empty with no engine connected."""
         pod, job = self._pod, self._job
         while True:
             if self._pause.until:
@@ -96,7 +96,7 @@ class Loop:
         return relay.channels if relay and relay.channels.open and self._job.phase in ("running", "ended") else None
 
     def _look_at_channels(self) -> int | None:
-        """Queue the pieces that are due; return the milliseconds until there is more to do, None for no limit."""
+        """Queue the due messages about descriptors above 2; return the milliseconds until the next are due, or None."""
         if (channels := self._serving()) is None:
             return None
         send = self._engine.link.queue_piece if self._engine.link and self._engine.link.ready else None

@@ -178,7 +178,7 @@ def _await_maps(said: int, heard: int) -> None:
 
 
 def _mounts(masks: list[str], uid: int, services: Iterable[str]) -> None:
-    """Mount the pod's own /proc, a /run that is empty but for these services, and empty read-only masks."""
+    """Mount a private /proc, a /run with only the `services` directories, and an empty read-only tmpfs on `masks`."""
     kept = [(path, os.open(path, os.O_PATH | os.O_CLOEXEC)) for path in services if os.path.isdir(path)]
     hidden = [os.open(path, os.O_PATH | os.O_CLOEXEC) for path in masks if os.path.isdir(path)]
     for fd in hidden:

@@ -23,7 +23,7 @@ _ROUTE = struct.Struct("L16s16s16sHhLLhPLLH")  # struct rtentry of <linux/route.
 
 
 def configure(address: str, gateway: str) -> None:
-    """Give the link this address and nothing beside it, and send everything by the gateway at its other end."""
+    """Give the pod's interface this single address, and a default route through the gateway at its other end."""
     fd = syscalls.open_socket(_AF_INET, _SOCK_DGRAM_CLOEXEC)
     try:
         _interface(fd, _SIOCSIFADDR, _name(address))

@@ -1,6 +1,6 @@
 """Converts the images of a part or an adopted process into images that a pod can restore.
 
-Three things differ: sessions and groups lead out of the tree, the terminal is another's, and no relay had its streams.
+Unlike a job, such a tree has session and group leaders outside it, a foreign terminal, and streams that no shim held.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ def join_pod(images: int, root: int, session: int, group: int) -> None:
 
 
 def streams_at_rest(tty: list[int], names: list[int | str], pty: list[object] | None) -> dict[str, object]:
-    """Return a relay state with no data in flight; buffered data stays behind with the deputy.
+    """Return the stream state for relay.img with empty buffers; buffered data stays behind with the deputy.
 
     `tty`: the streams that are the terminal.  `names`: CRIU's names of those that pipes replace, otherwise 0.
     """

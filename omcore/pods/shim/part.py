@@ -79,7 +79,7 @@ def send_off(
     history: str,
     shared: Shared | None,
 ) -> int:
-    """Fork a sender for the process `root`, which serves the engine's calls on `line`; return its PID.
+    """Fork a process that saves the part at `root`, serving the engine's calls on the socket `line`; return its PID.
 
     `shared`: what a worker shares with its job; None for other parts.
     """
@@ -142,7 +142,7 @@ def _await_work(pids: list[int]) -> None:
 
 
 def _forget_stops(hold: ThreadHold, asleep: list[int], waits: interrupted_calls.Waits, news: ChildNews) -> None:
-    """Remove what held threads would notice of their children, or of themselves, having been stopped."""
+    """Hide from the traced threads that they or their children were stopped."""
     for tid, pid in hold.threads.items():
         try:
             stops.forget_held(tid, pid, asleep, waits, news)
@@ -245,7 +245,7 @@ class Departure:
         return found
 
     def _dump(self, call: dict[str, Any], images: int, parent: int) -> float:
-        """Run criu; returns for how many seconds the parent was held."""
+        """Dump the part with criu; returns for how many seconds the part's parent was stopped."""
         found = self._found()
         self.carried.collect(found, interrupted_calls.Waits((task.pid for task in found), self.clock), self.usual)
         self.carried.prepare_images(images, found)

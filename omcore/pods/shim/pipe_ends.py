@@ -12,9 +12,9 @@ OPEN, CLOSED, NOT_YET = "open", "closed", "not opened yet"
 
 
 def other_end(file: int) -> str:
-    """Return the state of the other end of a named pipe; raises OSError.
+    """Return whether the other end of a named pipe is OPEN, CLOSED or NOT_YET opened; raises OSError.
 
-    A reader hears only of writers that have closed since it came.  So with unread bytes, NOT_YET looks like OPEN.
+    A reader gets POLLHUP only for writers that closed after its open().  So with unread bytes, NOT_YET looks like OPEN.
     """
     watcher = select.poll()
     watcher.register(file, select.POLLIN)

@@ -29,12 +29,12 @@ OURS = {1}
 
 
 def tasks() -> list[Task]:
-    """Return every process of the pod except `OURS`, including zombies."""
+    """Return the stat of each of the job's processes, including zombies; the shim and its helpers are left out."""
     return procfs.stats(pids())
 
 
 def pids() -> list[int]:
-    """Return the PIDs of all processes of the pod except `OURS`."""
+    """Return the PIDs of the job's processes: all in the pod except the shim and its helpers."""
     return [pid for pid in procfs.pids() if pid not in OURS]
 
 
@@ -265,7 +265,7 @@ def keep_only(*wanted: int) -> None:
 
 
 def start_own(name: str, given: list[int], work: Callable[[], None]) -> int:
-    """Let a fork of PID 1 do some work, and return its PID.  These descriptors become its own."""
+    """Fork a helper of the shim that calls `work`, and return its PID.  The `given` descriptors pass to the helper."""
     if pid := os.fork():
         for fd in given:
             os.close(fd)
@@ -290,7 +290,7 @@ def all_stopped() -> bool:
 
 
 def kill_job() -> None:
-    """Kill all in the pod but `OURS`.  One that forks just now may leave a child."""
+    """Send SIGKILL to all of the job's processes.  One that is forking may leave a child."""
     for pid in pids():
         try:
             os.kill(pid, 9)

@@ -84,7 +84,7 @@ class Reader:
         return {name: value for name, value in found.items() if value != defaults.get(name)}
 
     def facts(self, fd: int) -> dict[str, str]:
-        """Return the options to compare: those that the original has changed, or all comparable ones of the copy."""
+        """Return socket options for verifying a move: the original's changed ones, or the copy's comparable ones."""
         sock = _socket.socket(fileno=fd)
         try:
             if self._of_copy:
@@ -105,9 +105,9 @@ def look(pids: list[int]) -> list[list[Any]]:
 
 
 def give(rows: list[list[Any]]) -> None:
-    """Set the options that differ; raises ValueError or TypeError for a damaged image.
+    """Apply the saved socket options to a restored job; raises ValueError or TypeError for a damaged image.
 
-    One that fails is left to the comparison, because these images may be the last copy of the job.
+    An option that cannot be set is left for the comparison with the original: the images may be the job's last copy.
     """
     wanted = {(pid, fd): dict(values) for pid, fd, values in rows}
     for pid, fd, sock in processes.borrow_sockets(wanted):

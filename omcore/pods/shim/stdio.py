@@ -24,7 +24,7 @@ resent only a second later."""
 
 
 class Stream:
-    """One output stream: `base` acknowledged, `kept` the bytes after it, `sent` told to the engine that listens."""
+    """One output stream: acknowledged up to offset `base`, sent to the engine up to `sent`, buffered in `kept`."""
 
     def __init__(self, name: str, fd: int) -> None:
         self.name = name
@@ -37,16 +37,16 @@ class Stream:
 
     @property
     def made(self) -> int:
-        """Offset after the last byte the job made and we have."""
+        """The stream offset after the last byte of output that was read from the job."""
         return self.base + len(self.kept)
 
     @property
     def full(self) -> bool:
-        """Whether the window is full: then the job must wait."""
+        """Whether the buffer of unacknowledged output is full, so that the job's writes must wait."""
         return len(self.kept) >= WINDOW
 
     def read(self, limit: int = WINDOW) -> bool:
-        """Take one piece from the job, keeping at most `limit`; False when there is none now.  Closes at the end."""
+        """Read the job's output once, buffering at most `limit` bytes; False if there is none now.  Closes at EOF."""
         try:
             data = os.read(self.fd, min(MAX_DATA, limit - len(self.kept)))
         except BlockingIOError:
@@ -66,7 +66,7 @@ class Stream:
             self.fd = -1
 
     def acknowledge(self, offset: int) -> None:
-        """Forget what is before `offset`; an offset beyond what was sent is ignored."""
+        """Discard the buffered output before `offset`; an offset beyond what was sent is ignored."""
         if self.base < offset <= self.sent:
             del self.kept[: offset - self.base]
             self.base = offset
@@ -99,7 +99,7 @@ class Input:
         return self.taken + len(self.queue)
 
     def accept(self, offset: int, data: bytes) -> None:
-        """Queue what continues the stream: overlap is cut, a gap ignored, what is beyond `MOST_QUEUED` dropped."""
+        """Queue input for the job, dropping bytes already received, data after a gap, and any beyond `MOST_QUEUED`."""
         skip = self.received - offset
         if 0 <= skip < len(data):
             self.queue += data[skip : skip + max(0, MOST_QUEUED - len(self.queue))]
@@ -126,13 +126,13 @@ class Input:
             self.finish()
 
     def finish(self) -> None:
-        """Close the pipe when all is written; a pty has no half to close."""
+        """Close the job's input pipe once all input is written; a pty cannot be half-closed, and stays open."""
         if self.taken == self.eof_at and not self.is_pty and self.fd >= 0:
             os.close(self.fd)
             self.fd = -1
 
     def pull_back(self, pty: Pty | None) -> None:
-        """Take back what the stopped job has not read."""
+        """Read the unread input back out of the stopped job's pipe or pty, so that it can be saved."""
         if self.is_pty and pty:
             self.unread = pty.pull_back()
             return
@@ -242,7 +242,7 @@ class Relay:
             stream.kept += os.fsencode(text + ("\r\n" if stream.name == "tty" else "\n"))
 
     def drain(self) -> None:
-        """Read all that the stopped job has written, window or not."""
+        """Read all output of the stopped job, even beyond the usual buffer limit."""
         for stream in self.streams.values():
             while stream.fd >= 0 and stream.read(1 << 30):
                 pass

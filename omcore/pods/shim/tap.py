@@ -1,4 +1,4 @@
-"""The inside of a network that lives at home (`omcore/pods/home_network/`): a tap and its routes.
+"""Sets up the tap device and routes in the pod of a `--net home` job; see `omcore/pods/home_network/`.
 
 Every pod of every such job gets the same addresses, because each job has a gateway of its own.
 """
@@ -52,7 +52,7 @@ def own_socket_table() -> None:
     """Enter a network namespace with a small table of TCP sockets, where the kernel can (6.1).
 
     A move lists the pod's sockets while the job is frozen; in the machine's table that takes 10 ms.  The size is a
-    setting of the namespace before, so the caller must be in a new one already.
+    sysctl of the namespace that is left, so the caller must be in a new one already.
     """
     try:
         _set({"ipv4/tcp_child_ehash_entries": "8192"})

@@ -87,7 +87,7 @@ class Pty:
             self.set_foreground(foreground)
 
     def push_back(self, data: bytes) -> None:
-        """Type the input that `pull_back` took again."""
+        """Put the unread input that `pull_back` removed back into the terminal's input queue."""
         retype(self.master, self.slave, data)
 
 

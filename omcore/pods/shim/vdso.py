@@ -50,7 +50,7 @@ class Vdso:
 
 
 def without_proxy(pid: int, mappings: list[procfs.Mapping]) -> list[procfs.Mapping]:
-    """Return the mappings of a stopped process, except the code and data of a proxy; raises OSError."""
+    """Return a stopped process's mappings, except for an old vDSO and its data that CRIU has kept; raises OSError."""
     if not any(one.permissions == "r-xp" and not one.path for one in mappings):
         return mappings
     proxy = Vdso(pid, mappings).proxy

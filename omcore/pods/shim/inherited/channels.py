@@ -28,7 +28,7 @@ _NEVER = float("inf")
 
 
 class Channel:
-    """One pipe.  `offset` is how far the other side has written the output, or how far the job has read the input."""
+    """The pipe for one descriptor above 2.  `offset`: the bytes that `omview run` has written, or the job has read."""
 
     def __init__(self, number: int, offset: int = 0) -> None:
         self.number = number
@@ -45,7 +45,7 @@ class Channel:
         self.fd, self.job_end, self.inode = ours, theirs, os.fstat(ours).st_ino
 
     def hurry(self) -> None:
-        """Send the next piece without delay."""
+        """Make this pipe's next message to `omview run` due immediately."""
         self.due, self.pause = 0.0, _REPEAT_S
 
     def close(self) -> None:
@@ -83,15 +83,15 @@ class Output(Channel):
         return _NEVER
 
     def waits(self, ended: bool) -> bool:
-        """Return whether there is a piece to send."""
+        """Return whether this pipe has a message to send to `omview run`."""
         return bool(self.kept) or self.fd < 0
 
     def owes(self) -> bool:
-        """Return whether the end of the job has to wait for an answer."""
+        """Return whether the pipe is open or has unacknowledged output, which delays reporting the job's exit."""
         return bool(self.kept) or self.fd >= 0
 
     def piece(self, ended: bool) -> bytes:
-        """Return the next piece, cut at the end of a line if possible: other jobs may write to the same file."""
+        """Return the next output message, cut at a line's end if possible: other jobs may write to the same file."""
         size = len(self.kept)
         if size > pieces.MOST_DATA:
             size = self.kept.rfind(b"\n", 0, pieces.MOST_DATA) + 1 or pieces.MOST_DATA
@@ -157,15 +157,15 @@ class Input(Channel):
         return now + min(max(_LOOK_S, (now - self.fed_at) / 8), _LOOK_MOST_S)
 
     def waits(self, ended: bool) -> bool:
-        """Return whether there is a piece to send."""
+        """Return whether this pipe has a message to send to `omview run`."""
         return self.owes() if ended else not self.kept
 
     def owes(self) -> bool:
-        """Return whether the end of the job has to wait for an answer."""
+        """Return whether `omview run` has yet to acknowledge how much the job read, which delays reporting its exit."""
         return self.offset > self.confirmed
 
     def piece(self, ended: bool) -> bytes:
-        """Ask for more, or tell how much the job has read in all."""
+        """Return a message that asks `omview run` for more input or, if the job has `ended`, says how much it read."""
         return pieces.pack(self.number, self.offset, pieces.END if ended else pieces.MORE)
 
     def answered(self, offset: int, flag: int, data: bytes, ended: bool) -> None:
@@ -206,7 +206,7 @@ class Channels:
         return channel
 
     def all(self) -> list[Channel]:
-        """Return the pipes that a restore makes again."""
+        """Return the open and the broken pipes, all of which a restore must recreate."""
         return [*self.open.values(), *self._broken]
 
     def watched(self) -> dict[int, int]:
@@ -220,7 +220,7 @@ class Channels:
                 channel.serve()
 
     def look(self, ended: bool, killed: bool, send: Callable[[bytes], None] | None) -> int | None:
-        """Send the pieces that are due; return the milliseconds until the next look, None if there is to be none."""
+        """Send `omview run` the messages that are due; return the milliseconds until the next call, or None."""
         now = time.monotonic()
         if ended and killed:
             self._give_up = min(self._give_up, now + _KILLED_S)
@@ -240,7 +240,7 @@ class Channels:
         return None if first == _NEVER else int((first - now) * 1000) + 1
 
     def answered(self, piece: bytes, ended: bool) -> None:
-        """Take an answer of `omview run`."""
+        """Handle a reply from `omview run`: input for one of the pipes, or an acknowledgement of its output."""
         fd, offset, flag, data = pieces.unpack(piece) or (-1, 0, 0, b"")
         for channel in list(self.open.values()):
             if fd == pieces.ALL and flag == pieces.MORE:

@@ -226,7 +226,7 @@ class Dumper:
             self._freezer.hold()  # now, while its images are on their way
 
     def _cut(self, work: CriuRun) -> int:
-        """Correct the images of the stopped job and write its relay state; returns the size of all images."""
+        """Correct CRIU's images of the stopped job and add relay.img; returns the size of all images."""
         relay = self._job.relay
         if relay is None:
             raise ValueError("no job")
@@ -281,7 +281,7 @@ class Dumper:
 
 
 def _is_move(call: dict[str, Any]) -> bool:
-    """Return whether a dump is for a move.  That of a checkpoint carries no start time of the job."""
+    """Return whether a dump request is for a move; a checkpoint's request lacks the job's start time."""
     return bool(call["scratch"] and call["scratch"]["since"])
 
 

@@ -36,13 +36,13 @@ class Files:
         return self._host.open(call["images"], os.O_RDONLY | os.O_DIRECTORY)
 
     def before_start(self, run: dict[str, Any]) -> None:
-        """Look up again the network paths in a command that was typed on another node."""
+        """Refresh cached attributes of the paths on network file systems in a command submitted on another node."""
         if self.scratch.apart:
             self._named = used.by_command(run["cwd"], run["command"], NetworkMounts())
             refresh(self._named)
 
     def watch_directories(self) -> None:
-        """Begin to learn what changes around the job on network file systems."""
+        """Start watching for changes in the directories that the job uses on network file systems."""
         mounts = NetworkMounts()
         self.watch.add(used.by_processes(processes.pids(), mounts), mounts)
 
@@ -57,13 +57,13 @@ class Files:
             network_paths.save(images, living, self.watch.changed() if moves else [], same_files=moves)
 
     def load_network_paths(self, images: int, same_files: bool, outsider: bool) -> None:
-        """Look up again the network paths that an arriving job has used or changed."""
+        """Refresh cached attributes of the paths on network file systems that an arriving job has used or changed."""
         changed, self._named = network_paths.load(images, same_files=same_files)
         # Those of a part are dated before its pod: its parent knows them, and need not be told at its end.
         self.watch.note(changed, self._made_at - 2 * SKEW_S if outsider else time.time())
 
     def after_resume(self) -> None:
-        """Watch the network paths that a job from another node has used."""
+        """Watch for changes to the paths on network file systems that the job used on its previous node."""
         if self._named and self.scratch.apart:
             self.watch.add(self._named, NetworkMounts())
 

@@ -1,4 +1,4 @@
-"""Stops a job, keeps what is taken out of it meanwhile, and puts all of that back when the job resumes."""
+"""Stops and resumes a job, and meanwhile holds the state removed for the dump, such as io_urings and terminal data."""
 
 from __future__ import annotations
 
@@ -83,7 +83,7 @@ class Freezer:
         waits.confirm()
 
     def while_stopped(self, work: Callable[[], None]) -> None:
-        """Stop the job as for a dump, and resume it as after one that was refused."""
+        """Stop the job, call `work`, and resume the job; no images are written."""
         waits = Waits(processes.pids(), self._job.clock())
         self.carried, self._stopped_by_us = CarriedState(self._job.root, self._userns), True
         self.carried.collect(processes.tasks(), waits, self.usual)
@@ -122,12 +122,12 @@ class Freezer:
     # -- for a dump
 
     def begin_dump(self, lazy: bool, verify: bool) -> None:
-        """Start a new carried state for a dump."""
+        """Reset the record of the job's state that CRIU does not save, before a dump."""
         self.reads_clocks |= bool(self.carried.memory.reading_clocks)
         self.carried = CarriedState(self._job.root, self._userns, lazy, verify)
 
     def collect(self, found: list[processes.Task], waits: Waits) -> None:
-        """Collect the carried state, including settings that this node could not give to the job."""
+        """Record the job's state that CRIU does not save, including thread settings that this node could not apply."""
         self.carried.collect(found, waits, self.usual)
         self._missing.add(self.carried.settings)
 
@@ -154,7 +154,7 @@ class Freezer:
         return kept
 
     def save(self, found: list[processes.Task], inner_tcp: bool) -> dict[str, Any]:
-        """Return the entries of the relay state for what is taken out of the job."""
+        """Return the relay.img entries for the job's io_urings, internal TCP connections and unread terminal data."""
         return {
             "rings": self._rings.save(),
             "loopback": loopback.save(found, self._borrowed) if inner_tcp else [],
@@ -164,11 +164,11 @@ class Freezer:
     # -- for a restore
 
     def begin_restore(self, root: int) -> None:
-        """Start a new carried state for a restore."""
+        """Reset the record of the job's state that CRIU does not save, before a restore."""
         self.carried = CarriedState(root, self._userns)
 
     def reconnect(self, saved: dict[str, Any], found: list[processes.Task]) -> None:
-        """Give the job what CRIU has left out; raises OSError, ValueError or TypeError."""
+        """Recreate a restored job's internal TCP connections and io_urings; raises OSError, ValueError or TypeError."""
         if saved.get("tcp") == "inner" and "loopback" not in saved:
             raise ValueError("it was started by an older omview, which cannot save the connections inside it")
         if saved.get("tcp") in ("inner", "close"):
@@ -179,7 +179,7 @@ class Freezer:
             raise ValueError(f"io_uring: {error}") from error
 
     def load(self, images: int, saved: dict[str, Any], found: list[processes.Task]) -> None:
-        """Give a restored copy its carried state, and keep what it gets only when it resumes."""
+        """Apply the state that CRIU does not save to a restored job; unread terminal data is kept until it resumes."""
         self.carried.memory.give(images, saved, [task.pid for task in found])
         self.carried.load(saved, self._job.clock())
         self.carried.give(self._missing)
@@ -201,7 +201,7 @@ class Freezer:
         self._job.phase = "running"
 
     def undo_failed_dump(self, criu_resumed: bool) -> None:
-        """Resume the job after a dump without images.  `criu_resumed`: CRIU has taken back its own stops."""
+        """Resume the job after a dump that wrote no images.  `criu_resumed`: CRIU has resumed what it had stopped."""
         self._mend()  # needed if CRIU was killed before it could undo its own changes
         if not criu_resumed or self._stopped_by_us:
             self._take_back_stops()

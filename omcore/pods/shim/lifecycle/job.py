@@ -21,7 +21,7 @@ _MAX_WAITING_SIGNALS = 256
 
 
 class Job:
-    """A job's processes, and the three services that they may need in order to run: tracer, pages and forwarder."""
+    """A job's processes and their optional helpers: the tracer, lazy page transfer and system call forwarder."""
 
     def __init__(self, tracer: Tracer, pages: Pages) -> None:
         self.tracer, self.pages, self.forwarder = tracer, pages, Forwarder()

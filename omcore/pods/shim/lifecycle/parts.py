@@ -55,7 +55,7 @@ class Parts:
             raise Refused(text, "Try again when that worker has closed the file, or has ended.")
 
     def send_off(self, call: dict[str, Any]) -> None:
-        """Begin to send a process of the job off alone, with all below it: see `part.py`."""
+        """Start moving one process of the job, with its descendants, to another node as a part; see `part.py`."""
         if self._job.pages.fetching:
             raise Refused("its memory is still arriving here", "Try again in a moment.")
         if self._hardening.home:
@@ -103,7 +103,7 @@ class Parts:
             raise Refused(str(lost)) from lost
 
     def _pause_tracer(self) -> None:
-        """Pause the tracer so that the sender of a part can trace it; `sender_ended` ends the pause."""
+        """Stop tracing the job, so that the fork that saves a part can attach to it; `sender_ended` traces it again."""
         if self._job.tracer.traced:
             self._freezer.hold_traced(waits := Waits(processes.pids(), self._job.clock()))
             stops.all_wait_on(self._job.tracer.threads, waits)
@@ -114,7 +114,7 @@ class Parts:
                 raise Refused(str(error), "Move all of the job.") from error
 
     def sender_ended(self, pid: int) -> None:
-        """Forget a sender that has exited; after the last one, trace the job again."""
+        """Handle the exit of a fork that saved a part; after the last one, trace the job again."""
         self.senders -= {pid}
         if self._job.tracer.wanted and self._job.phase == "running" and not self.senders:
             self._job.tracer.take_rest()
@@ -126,7 +126,7 @@ class Parts:
         self._engine.succeed(call)
 
     def tend_memory(self) -> int | None:
-        """End the paging of shared memory when that is due; return the milliseconds until the next look."""
+        """Return job and workers from paged to ordinary shared memory when due; return the ms until the next call."""
         link = self._job.forwarder.places.link if self._job.forwarder.pages and self._job.last_status is None else -1
         if link < 0 and not self._memory.paged:
             return None
@@ -142,7 +142,7 @@ class Parts:
         return _TEND_MS
 
     def root_ended(self) -> None:
-        """End memory paging after the root's exit, which losing the keeper may have caused.  /dev/shm outlives it."""
+        """Stop paging memory to workers at the job's exit, which a dead page server may have caused; /dev/shm stays."""
         if not self._memory.paged:
             return
         try:

@@ -1,4 +1,4 @@
-"""A pause of the job for the sake of the machine's owner."""
+"""Tracks a pause of the job, during which it is frozen so that the machine's owner can use the machine."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ _WHILE_PAUSED = ("pause", "system_v", "memory", "deputies")
 
 
 class Pause:
-    """The deadline of a pause, and the frames that wait for its end.  The first such frame ends it early."""
+    """The deadline of a job's pause, and the engine's messages deferred to its end.  The first one ends it early."""
 
     def __init__(self) -> None:
         self.until = 0.0  # 0: no pause is requested
@@ -26,13 +26,13 @@ class Pause:
         return 0 if self._deferred else max(0, int((self.until - time.monotonic()) * 1000))
 
     def defer(self, kind: int, payload: bytes) -> bool:
-        """Keep a frame that needs a running job, or follows one that does; returns False for any other."""
+        """Defer an engine's message that needs a running job, or follows one that does; returns False for any other."""
         if self._deferred or (self.until and _needs_the_job(kind, payload)):
             self._deferred.append((kind, payload))
         return bool(self._deferred)
 
     def end(self) -> list[tuple[int, bytes]]:
-        """End the pause, and return the deferred frames."""
+        """End the job's pause, and return the engine's messages that were deferred during it."""
         deferred, self._deferred, self.until, self.in_effect = self._deferred, [], 0.0, False
         return deferred
 

@@ -265,7 +265,7 @@ class Restorer:
             self._copy_failed(work, f"after criu: {error}", "")
 
     def _copy_failed(self, work: CriuRun, text: str, hint: str) -> None:
-        """Answer that CRIU has made a copy which cannot be used.  After a rehearsal that rolls the move back."""
+        """Tell the engine that the restored copy is unusable.  After a trial restore, that rolls the move back."""
         rehearsed = work.call.get("rehearsal", False)
         self._engine.fail(work.call, text, hint, differs=rehearsed, momentary=False)
 

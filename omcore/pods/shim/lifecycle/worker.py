@@ -25,7 +25,7 @@ class WorkerCalls:
         self._engine, self._freezer, self._userns = engine, freezer, userns
 
     def connect(self, call: dict[str, Any]) -> None:
-        """Give the engine the socket on which this worker's calls come from now on."""
+        """Give the engine a new socket that delivers the system calls which this worker forwards to its job."""
         if not self._forwarder.pid:
             raise Refused("it is not a worker")
         with open(self._pages.stream(), "wb") as stream, open(self._forwarder.new_line(), "wb") as line:
@@ -33,16 +33,16 @@ class WorkerCalls:
         self._engine.succeed(call)
 
     def need(self, call: dict[str, Any]) -> None:
-        """Report whether a held-back call needs the worker to be on its job's node."""
+        """Report whether the worker is blocked in a system call that can only be made on its job's node."""
         self._engine.succeed(call, **self._forwarder.ask(server.NEED))
 
     def waive(self, call: dict[str, Any]) -> None:
-        """Tell the forwarding server to stop holding calls back for a move to the job's node."""
+        """Let system calls that cannot be forwarded run here, instead of waiting for a move to the job's node."""
         self._forwarder.ask(server.WAIVE_ALL if call["vital"] else server.WAIVE)
         self._engine.succeed(call)
 
     def borrow(self, call: dict[str, Any]) -> None:
-        """Mount the temporary directories that the worker's job has lent."""
+        """Mount the job's temporary directories in the pod of its worker, which is on the same node."""
         with open(self._pages.stream(), "wb") as stream:
             os.set_blocking(stream.fileno(), False)
             handed = syscalls.receive_fds(stream.fileno(), places.MOST_DESCRIPTORS)
@@ -59,6 +59,6 @@ class WorkerCalls:
         self._engine.succeed(call)
 
     def give_back(self, call: dict[str, Any]) -> None:
-        """Unmount the borrowed directories."""
+        """Unmount the job's temporary directories from the worker's pod."""
         self._freezer.change_worker(self._forwarder.places.give_back)
         self._engine.succeed(call)
