@@ -25,8 +25,8 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any, NoReturn
 
-_AF_UNIX, _SOCK_STREAM, _SOCK_NONBLOCK = 1, 1, 0o4000
-_INT, _KILL, _CHLD, _CONT, _STOP, _TSTP, _WINCH = 2, 9, 17, 18, 19, 20, 28
+_AF_UNIX, _SOCK_STREAM = 1, 1
+_KILL, _CHLD, _CONT, _STOP, _TSTP, _WINCH = 9, 17, 18, 19, 20, 28
 _FAULTS = (4, 5, 6, 7, 8, 11, 13, 21, 22, 31)  # ILL TRAP ABRT BUS FPE SEGV PIPE TTIN TTOU SYS: never forwarded
 FORWARDED = tuple(n for n in range(1, 65) if n not in (_KILL, _STOP, _CHLD, _CONT, _WINCH, 32, 33, *_FAULTS))
 _LOOK_S, _PATIENCE_S = 0.2, 3.0

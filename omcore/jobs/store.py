@@ -14,6 +14,7 @@ import secrets
 import shutil
 from collections.abc import Iterator
 from pathlib import Path
+from typing import TypeVar
 
 import msgspec
 
@@ -48,6 +49,9 @@ GPUS = "gpus"
 INCARNATION = "incarnation"
 GONE = ".gone"
 _JOB_ID = re.compile("[0-9a-f]{32}")
+
+T = TypeVar("T")
+D = TypeVar("D")
 
 
 class Meta(msgspec.Struct, frozen=True):
@@ -237,20 +241,16 @@ class RecordStore:
 
     def whole_images(self, job: JobId) -> tuple[int, int] | None:
         """Return the epoch of the job's newest complete images, if any.  The relay state is written last."""
-        whole = (path for path in self.image_root.glob(f"{job}-*") if (path / RELAY).exists())
-        names = (path.name.rpartition("-")[2].partition(".") for path in whole)
-        return max(((int(a), int(b)) for a, _, b in names if a.isdecimal() and b.isdecimal()), default=None)
+        return max(self._image_epochs(job, complete=True), default=None)
 
     def put_away_pieces(self, job: JobId) -> list[Path]:
         """Rename a job's incomplete images.  The caller deletes the returned paths."""
-        pieces = [path for path in self.image_root.glob(f"{job}-*") if not (path / RELAY).exists()]
-        gone = []
-        for path in pieces:
-            _, _, name = path.name.rpartition("-")
-            generation, _, number = name.partition(".")
-            if generation.isdecimal() and number.isdecimal():
-                gone += [away for away in [self.put_away_images(job, (int(generation), int(number)))] if away]
-        return gone
+        return [path for epoch in self._image_epochs(job, complete=False) if (path := self.put_away_images(job, epoch))]
+
+    def _image_epochs(self, job: JobId, complete: bool) -> list[tuple[int, int]]:
+        paths = (path for path in self.image_root.glob(f"{job}-*") if (path / RELAY).exists() == complete)
+        names = (path.name.rpartition("-")[2].partition(".") for path in paths)
+        return [(int(a), int(b)) for a, _, b in names if a.isdecimal() and b.isdecimal()]
 
     def drop_pod(self, job: JobId, epoch: tuple[int, int]) -> None:
         """Forget one pod's socket and lock."""
@@ -287,22 +287,15 @@ class RecordStore:
 
     def write(self, record: Record) -> None:
         """Replace the job's record; no sync: it dies with the node, as its pod does."""
-        directory = self.root / record.job
-        directory.mkdir(mode=0o700, exist_ok=True)
-        replace_file(directory / RECORD, pack(record), sync=False)
+        _write_packed(self.root / record.job / RECORD, record)
 
     def write_network(self, job: JobId, network: NetworkOptions) -> None:
         """Store the job's network options for its pods on this node; raises OSError."""
-        directory = self.root / job
-        directory.mkdir(mode=0o700, exist_ok=True)
-        replace_file(directory / TIES, pack(network), sync=False)
+        _write_packed(self.root / job / TIES, network)
 
     def network(self, job: JobId) -> NetworkOptions:
         """Return the job's network options; the defaults if none were written."""
-        try:
-            return unpack((self.root / job / TIES).read_bytes(), NetworkOptions)
-        except FileNotFoundError:
-            return NetworkOptions()
+        return _read_packed(self.root / job / TIES, NetworkOptions, NetworkOptions())
 
     def write_parks(self, job: JobId, epoch: Epoch | None) -> None:
         """Note the move whose images home must have on its disk before the copy here is killed; raises OSError."""
@@ -325,15 +318,11 @@ class RecordStore:
         if account is None:
             path.unlink(missing_ok=True)
         else:
-            path.parent.mkdir(mode=0o700, exist_ok=True)
-            replace_file(path, pack(account), sync=False)
+            _write_packed(path, account)
 
     def owner(self, job: JobId) -> Account | None:
         """Return the account that runs the job here, or None for the engine's own."""
-        try:
-            return unpack((self.root / job / OWNER).read_bytes(), Account)
-        except FileNotFoundError:
-            return None
+        return _read_packed(self.root / job / OWNER, Account, None)
 
     def user_directory(self, account: Account) -> Path:
         """Return the directory in which a user's pods share CRIU's kernel probe, until the next engine start."""
@@ -341,9 +330,7 @@ class RecordStore:
 
     def write_about(self, job: JobId, about: About) -> None:
         """Store a guest's description; raises OSError."""
-        directory = self.root / job
-        directory.mkdir(mode=0o700, exist_ok=True)
-        replace_file(directory / ABOUT, pack(about), sync=False)
+        _write_packed(self.root / job / ABOUT, about)
 
     def about(self, job: JobId) -> About:
         """Return a guest's description; empty if it cannot be read."""
@@ -354,31 +341,23 @@ class RecordStore:
 
     def write_gpus(self, job: JobId, gpus: tuple[str, ...]) -> None:
         """Store which GPUs are assigned to a job; raises OSError."""
-        (self.root / job).mkdir(mode=0o700, exist_ok=True)
-        replace_file(self.root / job / GPUS, pack(gpus), sync=False)
+        _write_packed(self.root / job / GPUS, gpus)
 
     def gpus(self, job: JobId) -> tuple[str, ...]:
         """Return the GPUs assigned to a job."""
-        try:
-            return unpack((self.root / job / GPUS).read_bytes(), tuple[str, ...])
-        except FileNotFoundError:
-            return ()
+        return _read_packed(self.root / job / GPUS, tuple[str, ...], ())
 
     def write_files(self, job: JobId, files: PodFiles) -> None:
         """Store which files were shipped with a guest, or remove the entry if there are none."""
         path = self.root / job / FILES
         if files.names or files.home or files.apart:
-            path.parent.mkdir(mode=0o700, exist_ok=True)
-            replace_file(path, pack(files), sync=False)
+            _write_packed(path, files)
         else:
             path.unlink(missing_ok=True)
 
     def files(self, job: JobId) -> PodFiles:
         """Return the files that came along with a guest."""
-        try:
-            return unpack((self.root / job / FILES).read_bytes(), PodFiles)
-        except FileNotFoundError:
-            return PodFiles()
+        return _read_packed(self.root / job / FILES, PodFiles, PodFiles())
 
     def load(self) -> Iterator[Record]:
         """Yield every readable job record on this node."""
@@ -391,6 +370,18 @@ class RecordStore:
     def drop(self, job: JobId) -> None:
         """Forget a job that has left for good."""
         shutil.rmtree(self.root / job, ignore_errors=True)
+
+
+def _write_packed(path: Path, value: object) -> None:
+    path.parent.mkdir(mode=0o700, exist_ok=True)
+    replace_file(path, pack(value), sync=False)
+
+
+def _read_packed(path: Path, kind: type[T], if_missing: D) -> T | D:
+    try:
+        return unpack(path.read_bytes(), kind)
+    except FileNotFoundError:
+        return if_missing
 
 
 def volatile_directory(runtime: Path, images: Path) -> Path:
