@@ -44,25 +44,23 @@ HELLO_S = 30.0
 CREDENTIALS = struct.Struct("3i")
 
 
+def _credentials(sock: socket.socket) -> tuple[int, ...]:
+    return CREDENTIALS.unpack(sock.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, CREDENTIALS.size))
+
+
 def peer_uid(sock: socket.socket) -> int:
     """Return the user at the other end of a unix socket, as of the moment it connected."""
-    raw = sock.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, CREDENTIALS.size)
-    uid: int = CREDENTIALS.unpack(raw)[1]
-    return uid
+    return _credentials(sock)[1]
 
 
 def peer_gid(sock: socket.socket) -> int:
     """Return the group at the other end, as of the moment it connected."""
-    raw = sock.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, CREDENTIALS.size)
-    gid: int = CREDENTIALS.unpack(raw)[2]
-    return gid
+    return _credentials(sock)[2]
 
 
 def peer_pid(sock: socket.socket) -> int:
     """Return the PID at the other end, as of the moment it listened or connected; not for authentication."""
-    raw = sock.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, CREDENTIALS.size)
-    pid: int = CREDENTIALS.unpack(raw)[0]
-    return pid
+    return _credentials(sock)[0]
 
 
 def frame(request: int, message: object) -> bytes:
@@ -174,8 +172,7 @@ class ControlServer:
                 f"Another engine already answers on {self._path}.",
                 "Use it: `omview` connects automatically. Or end it first: omview serve --stop",
             )
-        with contextlib.suppress(FileNotFoundError):
-            self._path.unlink()
+        self._path.unlink(missing_ok=True)
         sock = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
         mask = os.umask(0o111 if self._everybody else 0o177)
         try:

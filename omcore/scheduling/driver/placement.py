@@ -13,7 +13,7 @@ from omcore.language.job_settings import may_go
 from omcore.scheduling.decisions.config import BalanceConfig
 from omcore.scheduling.decisions.facts import Seen
 from omcore.scheduling.decisions.start_nodes import places
-from omcore.scheduling.driver.seen_nodes import seen_nodes
+from omcore.scheduling.driver.seen_nodes import seen_node, seen_nodes
 from omcore.types import JobWishes, NodeId, Place, replace
 
 BEST = "best"
@@ -82,16 +82,5 @@ class Placement:
         return places(nodes, self._context.info.number, mem_bytes, self._config, self._rng)
 
     def _here(self) -> Seen:
-        context, sample = self._context, self._context.sample
-        closed = context.settings.drain
-        return Seen(
-            number=context.info.number,
-            load=sample.load / sample.speed,
-            age_s=0.0,
-            cores=sample.cores,
-            speed=sample.speed,
-            mem_total_bytes=sample.mem_total_bytes,
-            mem_free_bytes=max(0, sample.mem_total_bytes - sample.mem_used_bytes),
-            open=not closed,
-            why_not="it is drained" if closed else "",
-        )
+        context = self._context
+        return seen_node(context.info.number, context.sample, 0.0, "it is drained" if context.settings.drain else "")

@@ -7,7 +7,8 @@ from random import Random
 from omcore.engine.runtime.context import Context
 from omcore.engine.runtime.node_views import no_guests
 from omcore.scheduling.decisions import Seen
-from omcore.types import NodeState
+from omcore.types import LoadSample, NodeState
+from omcore.types.balance import Price
 
 
 def seen_nodes(context: Context, most: int | None = None, rng: Random | None = None) -> tuple[Seen, ...]:
@@ -26,18 +27,21 @@ def seen_nodes(context: Context, most: int | None = None, rng: Random | None = N
             why_not = f"it is {state.value}"
         elif info.settings.quiet:
             why_not = "it takes no part in balancing (quiet)"
-        found.append(
-            Seen(
-                number=number,
-                load=sample.load / sample.speed,
-                age_s=age_s,
-                cores=sample.cores,
-                speed=sample.speed,
-                mem_total_bytes=sample.mem_total_bytes,
-                mem_free_bytes=max(0, sample.mem_total_bytes - sample.mem_used_bytes),
-                open=not why_not,
-                why_not=why_not,
-                price=prices.get(number),
-            )
-        )
+        found.append(seen_node(number, sample, age_s, why_not, prices.get(number)))
     return tuple(found)
+
+
+def seen_node(number: int, sample: LoadSample, age_s: float, why_not: str, price: Price | None = None) -> Seen:
+    """Describe a node by its load report.  `why_not` says why it takes no jobs; "" if it does."""
+    return Seen(
+        number=number,
+        load=sample.load / sample.speed,
+        age_s=age_s,
+        cores=sample.cores,
+        speed=sample.speed,
+        mem_total_bytes=sample.mem_total_bytes,
+        mem_free_bytes=max(0, sample.mem_total_bytes - sample.mem_used_bytes),
+        open=not why_not,
+        why_not=why_not,
+        price=price,
+    )

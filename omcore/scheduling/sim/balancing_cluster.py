@@ -113,7 +113,6 @@ class BalanceSim:
         self._count = count()
         self._ends: list[int] = [0] * n  # which plan of a node's next end is valid
         self._open = 0  # jobs that are not done
-        self._travelling: dict[JobId, Work] = {}
         self._old: list[list[tuple[float, tuple[Seen, ...]]]] = [[] for _ in range(n)]
         self._warm_s = WARM_S + 4 * n / self.boards[0].window
 

@@ -16,6 +16,7 @@ from contextlib import suppress
 import msgspec
 
 from omcore.host.linux import cgroups
+from omcore.setup.lab.plumbing import write_setting
 
 PERIOD_US = 20_000  # short, so that a host that used up its share waits 20 ms at most, not 100
 Limits = dict[str, float | int | None]
@@ -110,7 +111,7 @@ def remove(root: str) -> bool:
     deadline = time.monotonic() + _REMOVE_SECONDS
     while os.path.isdir(root):
         with suppress(OSError):
-            _write(root, "cgroup.kill", "1")
+            write_setting(root, "cgroup.kill", "1")
         try:
             for directory, _, _ in os.walk(root, topdown=False):
                 os.rmdir(directory)
@@ -150,7 +151,7 @@ def _switch_on(directory: str, limits: Limits) -> None:
     with open(os.path.join(directory, "cgroup.subtree_control"), encoding="ascii") as file:
         missing = sorted(set(limits) - set(file.read().split()))
     if missing:
-        _write(directory, "cgroup.subtree_control", " ".join(f"+{name}" for name in missing))
+        write_setting(directory, "cgroup.subtree_control", " ".join(f"+{name}" for name in missing))
 
 
 def _limit(group: str, version: int, limits: Limits) -> None:
@@ -158,12 +159,12 @@ def _limit(group: str, version: int, limits: Limits) -> None:
     if cpu is not None:
         quota = max(1000, round(cpu * PERIOD_US))  # the kernel takes no less than 1 ms
         if version == 2:
-            _write(group, "cpu.max", f"{quota} {PERIOD_US}")
+            write_setting(group, "cpu.max", f"{quota} {PERIOD_US}")
         else:
-            _write(group, "cpu.cfs_period_us", str(PERIOD_US))
-            _write(group, "cpu.cfs_quota_us", str(quota))
+            write_setting(group, "cpu.cfs_period_us", str(PERIOD_US))
+            write_setting(group, "cpu.cfs_quota_us", str(quota))
     if memory is not None:
-        _write(group, "memory.max" if version == 2 else "memory.limit_in_bytes", str(int(memory)))
+        write_setting(group, "memory.max" if version == 2 else "memory.limit_in_bytes", str(int(memory)))
 
 
 def _controllers_v2(root: str) -> frozenset[str]:
@@ -172,11 +173,3 @@ def _controllers_v2(root: str) -> frozenset[str]:
             return frozenset(file.read().split())
     except OSError:
         return frozenset()
-
-
-def _write(directory: str, name: str, text: str) -> None:
-    fd = os.open(os.path.join(directory, name), os.O_WRONLY)
-    try:
-        os.write(fd, text.encode())
-    finally:
-        os.close(fd)

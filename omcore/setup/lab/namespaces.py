@@ -7,6 +7,7 @@ import os
 
 from omcore.common import remedies
 from omcore.host.linux import procfs, syscalls
+from omcore.setup.lab.plumbing import write_setting
 
 _CAP_NET_ADMIN = 12
 _CAP_SYS_ADMIN = 21
@@ -16,7 +17,7 @@ def shift_uptime(seconds: int) -> bool:
     """Add to the uptime that the children of this process see; False if the kernel does not allow it."""
     try:
         syscalls.unshare(syscalls.CLONE_NEWTIME)
-        _write("/proc/self/timens_offsets", f"monotonic {seconds} 0\nboottime {seconds} 0\n")
+        write_setting("/proc/self", "timens_offsets", f"monotonic {seconds} 0\nboottime {seconds} 0\n")
     except OSError:  # no time namespaces, or a container whose root may not make them
         return False
     return True
@@ -46,9 +47,9 @@ def enter_user_namespace(inside_uid: int, inside_gid: int) -> None:
     """
     uid, gid = os.geteuid(), os.getegid()
     syscalls.unshare(syscalls.CLONE_NEWUSER)
-    _write("/proc/self/setgroups", "deny")  # or the kernel refuses the group map of an ordinary user
-    _write("/proc/self/uid_map", f"{inside_uid} {uid} 1")
-    _write("/proc/self/gid_map", f"{inside_gid} {gid} 1")
+    write_setting("/proc/self", "setgroups", "deny")  # or the kernel refuses the group map of an ordinary user
+    write_setting("/proc/self", "uid_map", f"{inside_uid} {uid} 1")
+    write_setting("/proc/self", "gid_map", f"{inside_gid} {gid} 1")
 
 
 def why_no_user_namespaces() -> tuple[str, str]:
@@ -56,11 +57,3 @@ def why_no_user_namespaces() -> tuple[str, str]:
     if (found := remedies.user_namespaces()) is not None:
         return found
     return "the kernel or this container forbids them", "run the lab as root, or outside the container"
-
-
-def _write(path: str, text: str) -> None:
-    fd = os.open(path, os.O_WRONLY)
-    try:
-        os.write(fd, text.encode())
-    finally:
-        os.close(fd)

@@ -30,7 +30,7 @@ from omcore.moves.files.home_mount import prefix_of
 from omcore.pods.shim.forwarding import fuse
 from omcore.setup.local.doctor_network import network_lines, wants_passt
 from omcore.setup.local.doctor_ports import port_lines
-from omcore.setup.local.doctor_security import memory_lines
+from omcore.setup.local.doctor_security import memory_lines, read_or_empty
 from omcore.setup.local.doctor_site import account_lines, sharing_lines, site_lines
 from omcore.setup.local.doctor_trial import why_no_move
 from omcore.setup.local.node_map import map_lines
@@ -176,7 +176,7 @@ def cgroup_lines(proc: Path = PROC, mount: Path = Path("/sys/fs/cgroup"), run: P
     unified = (mount / "cgroup.controllers").exists()
     hybrid = (mount / "unified/cgroup.controllers").exists()
     kind = "v2" if unified else "v1 and v2" if hybrid else "v1" if mount.is_dir() else "none"
-    own = cgroups.parse_memberships(_read(proc / "self/cgroup")).get("", "/")
+    own = cgroups.parse_memberships(read_or_empty(proc / "self/cgroup").strip()).get("", "/")
     home = (mount if unified else mount / "unified") / own.lstrip("/")
     if os.access(home, os.W_OK) and home.is_dir():
         yield _ok("cgroup", f"{kind}, delegated to you")
@@ -208,7 +208,7 @@ def image_lines(paths: Paths, own: bool = True) -> Lines:
 
 def ptrace_lines(proc: Path = PROC) -> Lines:
     """Check that Yama lets CRIU trace programs of the same user."""
-    scope = _read(proc / "sys/kernel/yama/ptrace_scope") or "0"
+    scope = read_or_empty(proc / "sys/kernel/yama/ptrace_scope").strip() or "0"
     if scope == "3":
         fix = "as root: remove kernel.yama.ptrace_scope=3 from /etc/sysctl.conf and /etc/sysctl.d, and reboot"
         yield _bad("ptrace", "switched off until the next boot: nothing can be moved", fix)
@@ -326,13 +326,6 @@ def _complaint(done: subprocess.CompletedProcess[str] | None) -> str:
     lines = [line.strip() for line in (done.stderr + done.stdout).splitlines() if line.strip()]
     errors = [line for line in lines if "Error" in line or "rror:" in line] or lines or ["it failed without a message"]
     return re.sub(r"^\(?\d+\.\d+\)?\s*|^(Error|Warn)\s*\([^)]*\):\s*", "", errors[-1])[:160]
-
-
-def _read(path: Path) -> str:
-    try:
-        return path.read_text(errors="replace").strip()
-    except OSError:
-        return ""
 
 
 def _which(name: str) -> str | None:

@@ -258,14 +258,14 @@ def file_lines(places: Paths) -> Lines:
 
 def memory_lines(proc: Path = PROC, block: Path = BLOCK) -> Lines:
     """Report whether images of programs may reach a disk unencrypted, and how fast they are encrypted for sending."""
-    swaps = [line.split()[0] for line in _read(proc / "swaps").splitlines()[1:] if line.split()]
+    swaps = [line.split()[0] for line in read_or_empty(proc / "swaps").splitlines()[1:] if line.split()]
     plain = [name for name in swaps if not (name.startswith("/dev/") and _is_safe(block / Path(name).name))]
     if plain:
         fix = "encrypt the swap, or: swapoff -a"
         yield DoctorLine("warn", "swap", f"{', '.join(plain)}: images may be swapped out in clear", fix)
     else:
         yield DoctorLine("ok", "swap", "none" if not swaps else f"{', '.join(swaps)}: in memory or encrypted")
-    flags = _read(proc / "cpuinfo")
+    flags = read_or_empty(proc / "cpuinfo")
     if " aes" in flags:
         yield DoctorLine("ok", "AES", "in the processor")
     elif flags:
@@ -274,7 +274,7 @@ def memory_lines(proc: Path = PROC, block: Path = BLOCK) -> Lines:
 
 def _is_safe(device: Path) -> bool:
     """Return whether a block device, or every device below it, is in memory or encrypted; plain LVM is neither."""
-    if device.name.startswith("zram") or _read(device / "dm/uuid").startswith(("CRYPT-LUKS", "CRYPT-PLAIN")):
+    if device.name.startswith("zram") or read_or_empty(device / "dm/uuid").startswith(("CRYPT-LUKS", "CRYPT-PLAIN")):
         return True
     below = list(device.glob("slaves/*"))
     return bool(below) and all(map(_is_safe, below))
@@ -282,7 +282,7 @@ def _is_safe(device: Path) -> bool:
 
 def kernel_lines(proc: Path = PROC) -> Lines:
     """Report what the kernel lets ordinary programs try, guests included."""
-    if proc_hides(_read(proc / "self/mountinfo")):
+    if proc_hides(read_or_empty(proc / "self/mountinfo")):
         yield DoctorLine("ok", "/proc", "users see their own processes only (hidepid)")
     else:
         yield DoctorLine("ok", "/proc", "every local user sees all command lines: keep secrets out of them")
@@ -291,7 +291,7 @@ def kernel_lines(proc: Path = PROC) -> Lines:
         ("kernel.io_uring_disabled", "io_uring"),
     )
     for name, what in switches:
-        value = _read(proc / "sys" / name.replace(".", "/")).strip()
+        value = read_or_empty(proc / "sys" / name.replace(".", "/")).strip()
         if value in ("1", "2"):
             yield DoctorLine("ok", what, "closed to ordinary programs")
         elif value:
@@ -299,7 +299,8 @@ def kernel_lines(proc: Path = PROC) -> Lines:
             yield DoctorLine("warn", what, text, remedies.sysctl(name, 2))
 
 
-def _read(path: Path) -> str:
+def read_or_empty(path: Path) -> str:
+    """Return the text of a file; "" if it cannot be read."""
     try:
         return path.read_text(errors="replace")
     except OSError:
