@@ -7,7 +7,7 @@ import re
 import shutil
 import subprocess
 import tempfile
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
 
 import msgspec
@@ -15,7 +15,7 @@ import msgspec
 from omcore.cluster.protocol.frames import IMAGES_FD, JOB_FDS, PAGES_FD, STATUS_FD, TTY_FD
 from omcore.common.paths import find_paths
 from omcore.errors import IN_A_MOMENT, OTHER_FILES
-from omcore.host.get_criu import MINIMUM, prefix_command
+from omcore.host.get_criu import MINIMUM, prefix_command, version
 
 SAME_VERSION = "Install the same version on both nodes."
 SAME_FILES = "Have the same files on both nodes: same system, shared home."
@@ -87,18 +87,6 @@ def _command(place: Path) -> tuple[str, ...]:
 def _try(command: tuple[str, ...]) -> Criu | None:
     found = version(command)
     return Criu(command, found) if found else None
-
-
-def version(command: Sequence[str]) -> tuple[int, ...]:
-    """Return the version that `criu --version` prints; () if it does not run."""
-    if not command:
-        return ()
-    try:
-        done = subprocess.run([*command, "--version"], capture_output=True, text=True, timeout=20, check=False)
-    except (OSError, subprocess.TimeoutExpired):
-        return ()
-    found = re.search(r"^Version: (\d+(?:\.\d+)*)", done.stdout, re.MULTILINE)
-    return tuple(int(part) for part in found[1].split(".")) if found and done.returncode == 0 else ()
 
 
 def check(criu: Criu) -> list[str]:

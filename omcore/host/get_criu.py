@@ -111,14 +111,18 @@ def prefix_command(prefix: Path, name: str = "usr/sbin/criu") -> tuple[str, ...]
 
 def prefix_version(prefix: Path) -> tuple[int, ...]:
     """Return the version of the CRIU under this prefix, (4, 2, 1); () when there is none that runs."""
-    command = prefix_command(prefix)
+    return version(prefix_command(prefix))
+
+
+def version(command: tuple[str, ...]) -> tuple[int, ...]:
+    """Return the version that `criu --version` prints; () if it does not run."""
     if not command:
         return ()
     try:
         done = subprocess.run([*command, "--version"], capture_output=True, text=True, timeout=20, check=False)
     except (OSError, subprocess.TimeoutExpired):
         return ()
-    found = re.search(r"Version: (\d+(?:\.\d+)*)", done.stdout)
+    found = re.search(r"^Version: (\d+(?:\.\d+)*)", done.stdout, re.MULTILINE)
     return tuple(int(part) for part in found[1].split(".")) if found and done.returncode == 0 else ()
 
 

@@ -154,7 +154,6 @@ def _read(fd: int, size: int, offset: int) -> bytes:
 
 def _name(task: str) -> bytes:
     try:
-        with open(f"/proc/{task}/comm", "rb") as file:
-            return file.read().rstrip(b"\n")
+        return procfs.read(task, "comm").rstrip(b"\n")
     except (FileNotFoundError, ProcessLookupError):
         return b""

@@ -7,7 +7,6 @@ A process may vanish between any two calls: then readers return None or an empty
 from __future__ import annotations
 
 import os
-import pwd
 import time
 from collections.abc import Iterable
 from functools import lru_cache
@@ -15,6 +14,7 @@ from functools import lru_cache
 import msgspec
 
 from omcore.common.text import USER_LIMIT, clean
+from omcore.host.linux.user_name import user_name
 
 TICKS_PER_S: int = os.sysconf("SC_CLK_TCK")
 PAGE_BYTES: int = os.sysconf("SC_PAGE_SIZE")
@@ -101,11 +101,7 @@ def owner(pid: int) -> str:
 
 @lru_cache(1024)
 def _user(uid: int) -> str:
-    try:
-        name = pwd.getpwuid(uid).pw_name
-    except KeyError:
-        name = str(uid)
-    return clean(name, USER_LIMIT)
+    return clean(user_name(uid), USER_LIMIT)
 
 
 def task_ids(pid: int) -> list[int]:

@@ -10,7 +10,8 @@ import re
 from collections.abc import Iterable, Iterator
 
 from omcore.common.text import clean
-from omcore.host.linux.proc import read_bytes, stat
+from omcore.host.linux import procfs
+from omcore.host.linux.proc import read_bytes, stat, task_ids
 from omcore.host.linux.sockets import SocketReader
 from omcore.types import ProcSection
 
@@ -24,7 +25,7 @@ _LIMIT = re.compile(r" {2,}")
 
 def look_inside(pid: int) -> tuple[ProcSection, ...]:
     """Return the details of a process (files, sockets, limits and so on) as non-empty sections in display order."""
-    links = _descriptors(pid)
+    links = sorted((fd, path) for _, fd, path in procfs.descriptors([pid]))
     found = (
         ("Place", _place(pid)),
         ("Files", (f"{fd:>4}  {path}" for fd, path in links if not _SOCKET.fullmatch(path))),
@@ -57,14 +58,6 @@ def _place(pid: int) -> Iterator[str]:
         yield f"{'cgroup':<10} {line.split(':', 2)[-1]}"
 
 
-def _descriptors(pid: int) -> list[tuple[int, str]]:
-    try:
-        names = sorted(int(name) for name in os.listdir(f"/proc/{pid}/fd"))
-    except OSError:
-        return []
-    return [(fd, path) for fd in names if (path := _link(f"/proc/{pid}/fd/{fd}"))]
-
-
 def _sockets(pid: int, links: list[tuple[int, str]]) -> Iterator[str]:
     inodes = {int(match[1]): (pid, fd, "") for fd, path in links if (match := _SOCKET.fullmatch(path))}
     if not inodes:
@@ -79,11 +72,7 @@ def _sockets(pid: int, links: list[tuple[int, str]]) -> Iterator[str]:
 
 
 def _threads(pid: int) -> Iterator[str]:
-    try:
-        tasks = sorted(int(name) for name in os.listdir(f"/proc/{pid}/task"))
-    except OSError:
-        return
-    for task in tasks:
+    for task in sorted(task_ids(pid)):
         if (now := stat(task)) is not None:
             yield f"{task:>7}  {now.state}  {now.comm}"
 

@@ -90,8 +90,7 @@ def _pass_lines(terminal: int) -> None:
 
 def _blocked_on(thread: int) -> tuple[list[int], int]:
     """Return the descriptors from which a thread waits to read, and how many bytes; raises OSError."""
-    with open(f"/proc/{thread}/syscall", "rb") as file:
-        words = file.read().split()
+    words = procfs.read(thread, "syscall").split()
     kind = _KINDS.get(int(words[0])) if len(words) > 3 else None
     if kind is None or procfs.state(thread) != "S":
         return [], 0

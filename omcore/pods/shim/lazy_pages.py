@@ -184,12 +184,6 @@ def _kill_all() -> None:
             os.kill(-1, 9)
         except ProcessLookupError:
             return
-        if not any(
-            _lives(name) for name in os.listdir("/proc") if name.isdigit() and int(name) not in (1, os.getpid())
-        ):
+        if all(procfs.state(pid) in "ZX" for pid in procfs.pids() if pid not in (1, os.getpid())):
             return
         time.sleep(0.01)
-
-
-def _lives(pid: str) -> bool:
-    return procfs.state(int(pid)) not in "ZX"

@@ -207,11 +207,7 @@ def numbers(found: list[Task]) -> list[int]:
     """Return all IDs that must be free to restore these tasks: PIDs, thread IDs, groups and sessions."""
     used: set[int] = set()
     for task in found:
-        used.update((task.pid, task.pgid, task.sid))
-        try:
-            used.update(int(name) for name in os.listdir(f"/proc/{task.pid}/task"))
-        except (FileNotFoundError, ProcessLookupError):
-            continue
+        used.update((task.pid, task.pgid, task.sid), procfs.threads(task.pid))
     return sorted(used - {0, 1})
 
 
