@@ -1,20 +1,27 @@
-"""Order of the whole suite when it runs in parallel; who started it and how busy the machine is must not matter."""
+"""Fixtures that several folders share, and the order of the suite when it runs in parallel."""
 
 from __future__ import annotations
 
 import compileall
 import gc
+import shutil
 import signal
 import subprocess
 import sys
-from collections.abc import Generator, Iterator
+import tempfile
+from collections.abc import AsyncIterator, Generator, Iterator
 from contextlib import suppress
+from pathlib import Path
 
 import hypothesis
 import pytest
 
+from omcore.checkpoints.saved import tmp_files
+from omcore.common.paths import SHARED_MEMORY
+from omcore.pods.shim.scratch.files import PLACES
 from tests.e2e.kit import Cluster
-from tests.io.enginekit import VIEW_S
+from tests.io.enginekit import VIEW_S, Engine
+from tests.pipes import wide_pipes
 
 hypothesis.settings.register_profile(
     "house", derandomize=True, deadline=None, suppress_health_check=[hypothesis.HealthCheck.too_slow]
@@ -74,3 +81,65 @@ def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, pytest.TestR
         with suppress(AssertionError, OSError, subprocess.TimeoutExpired):
             labs[0].end_jobs()
     return report
+
+
+@pytest.fixture
+async def root() -> AsyncIterator[Path]:
+    made = Path(tempfile.mkdtemp(prefix="omtwo", dir=SHARED_MEMORY))
+    yield made
+    shutil.rmtree(made)
+
+
+@pytest.fixture
+async def ash(root: Path) -> AsyncIterator[Engine]:
+    engine = await Engine.start(root, "ash", "127.0.0.1")
+    yield engine
+    await engine.end()
+
+
+@pytest.fixture
+async def birch(root: Path) -> AsyncIterator[Engine]:
+    engine = await Engine.start(root, "birch", "127.0.0.2")
+    yield engine
+    await engine.end()
+
+
+@pytest.fixture
+async def cedar(root: Path) -> AsyncIterator[Engine]:
+    engine = await Engine.start(root, "cedar", "127.0.0.3")
+    yield engine
+    await engine.end()
+
+
+@pytest.fixture(scope="session")
+def big_pipes() -> Iterator[None]:
+    """Pipes as wide as lazy moves need them; skipped where that cannot be."""
+    with wide_pipes() as reason:
+        if reason:
+            pytest.skip(reason)
+        yield
+
+
+@pytest.fixture
+def work() -> Iterator[Path]:
+    """Not in /tmp, which has rules of its own."""
+    with tempfile.TemporaryDirectory(prefix=".omview-test-", dir=Path.home()) as made:
+        yield Path(made).resolve()
+
+
+@pytest.fixture
+def only_when_asked(monkeypatch: pytest.MonkeyPatch) -> None:
+    for module in ("protected", "supervisor"):
+        monkeypatch.setattr(f"omcore.checkpoints.recovery.{module}.FIRST_S", 3600.0)
+
+
+@pytest.fixture
+def without_files_of_other_tests(monkeypatch):
+    """Those run beside these as the same user, and their new files would be saved too."""
+
+    def choose(job, real=tmp_files.choose):
+        left_out, size = real(job)
+        tops = (top for place in PLACES for top in Path(place).iterdir())
+        return [*left_out, *(str(top) for top in tops if not top.name.startswith("of-saved-"))], size
+
+    monkeypatch.setattr(tmp_files, "choose", choose)

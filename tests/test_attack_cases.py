@@ -1,6 +1,6 @@
 """Every attack case has a test that names it.
 
-With the words `SECURITY case N`, or `Attack case N`.  `python -m tests.test_attack_cases` prints which is where.
+With the words `attack case N`.  `python -m tests.test_attack_cases` prints which is where.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ def places() -> dict[int, list[str]]:
     found: dict[int, list[str]] = {}
     for path in sorted(TESTS.rglob("*.py")):
         for number, line in enumerate(path.read_text().splitlines(), 1):
-            for case in re.findall(r"(?:SECURITY|Attack) (?:section 14, )?cases? ((?:\d+(?:, | and )?)+)", line):
+            for case in re.findall(r"[Aa]ttack cases? ((?:\d+(?:, | and )?)+)", line):
                 for word in re.findall(r"\d+", case):
                     found.setdefault(int(word), []).append(f"{path.relative_to(TESTS)}:{number}")
     return found

@@ -137,7 +137,7 @@ def test_nothing_turns_foreign_bytes_into_code() -> None:
         "os.system(text)",
     ],
 )
-def test_the_ban_catches_what_it_bans(line: str) -> None:  # SECURITY case 44
+def test_the_ban_catches_what_it_bans(line: str) -> None:  # attack case 44
     assert banned(ast.parse(line))
 
 

@@ -32,7 +32,7 @@ POINTS = (
     "dest.void.before_record", "dest.void.after_record", "dest.void.before_send",
     "dest.delete.before_kill", "dest.delete.before_delete", "dest.delete.after_record", "dest.discard.before_send",
 )  # fmt: skip
-"""Where a fault may strike: the names of HANDOFF section 15 that our drivers have, and some more of the same kind."""
+"""Where a fault may strike: the fault points of the drivers."""
 
 TAKEOVER = ("home.takeover.before_sync", "home.takeover.after_sync")
 """Reached where somebody takes a job over."""

@@ -5,8 +5,6 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Callable
 from typing import Any
 
-import pytest
-
 from omcore.client import Client
 from omcore.cluster.protocol.requests import Attached, Decisions, SessionsSeen, ThenSeen
 from omcore.errors import OmError
@@ -54,7 +52,6 @@ from omcore.types import (
     StoppedView,
     replace,
 )
-from omview.cli.root import run_cli
 
 GIB = 1 << 30
 WORKER = JobId("aa11" + "0" * 28)
@@ -293,24 +290,3 @@ class Said:
 
 
 Omview = Callable[..., Said]
-
-
-@pytest.fixture
-def client(monkeypatch: pytest.MonkeyPatch) -> FakeClient:
-    fake = FakeClient()
-
-    async def connect() -> FakeClient:
-        return fake
-
-    monkeypatch.setattr("omcore.client.connect", connect)
-    return fake
-
-
-@pytest.fixture
-def omview(capsys: pytest.CaptureFixture[str]) -> Omview:
-    def call(*words: str) -> Said:
-        code = run_cli(words)
-        out, err = capsys.readouterr()
-        return Said(code, out, err)
-
-    return call

@@ -6,10 +6,8 @@ import json
 
 from omcore.errors import NotMovable
 from omcore.types import Check, JobId, MovePlan, MoveResult
-from tests.cli.fake import WORKER, FakeClient, Omview, client, omview
+from tests.cli.fake import WORKER, FakeClient, Omview
 from tests.cli.test_can_move import FINE, TRACED, target
-
-__all__ = ["client", "omview"]
 
 
 def process(*checks: Check) -> MovePlan:

@@ -6,9 +6,7 @@ import json
 
 from omcore.types import Check, Forecast, JobId, Machine, MatrixCell, MatrixNode, MatrixView, MovePlan
 from omview.cli.matrix import matrix_lines
-from tests.cli.fake import WORKER, FakeClient, Omview, client, omview
-
-__all__ = ["client", "omview"]
+from tests.cli.fake import WORKER, FakeClient, Omview
 
 FINE = Check(True, False, "tree", "sleep 42: 1 process")
 UDP = Check(False, False, "datagrams", "Datagrams are lost", loss=True)

@@ -164,7 +164,7 @@ def test_what_is_too_long_goes_on_below_in_its_column() -> None:
     assert output.table_lines(columns, [["12:00", what]], None, colour=False)[1] == f"12:00  {what}"
 
 
-def test_json_holds_no_control_byte(capsys: pytest.CaptureFixture[str]) -> None:  # SECURITY case 34
+def test_json_holds_no_control_byte(capsys: pytest.CaptureFixture[str]) -> None:  # attack case 34
     output.print_json(["\x1b[31m\x7f\x9b\n"])
     printed = capsys.readouterr().out
     assert json.loads(printed) == ["\x1b[31m\x7f\x9b\n"]

@@ -88,7 +88,7 @@ def typed(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Iterator[None]:
         yield
 
 
-def test_a_token_as_an_argument_is_refused_with_the_reason(omview: Omview) -> None:  # SECURITY case 8
+def test_a_token_as_an_argument_is_refused_with_the_reason(omview: Omview) -> None:  # attack case 8
     said = omview("join", "omv1.abcdefgh")
     assert said.code == 1
     assert "could be read by every user" in said.err

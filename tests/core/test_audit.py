@@ -25,7 +25,7 @@ def test_only_its_owner_reads_it_whatever_the_mode_was(tmp_path: Path) -> None:
     assert (tmp_path / AUDIT).stat().st_mode & 0o777 == 0o600
 
 
-def test_hostile_text_is_one_harmless_line(tmp_path: Path) -> None:  # SECURITY case 34
+def test_hostile_text_is_one_harmless_line(tmp_path: Path) -> None:  # attack case 34
     Audit(tmp_path).note("joined", node='\x1b[2J\n{"event": "forged"}\u202e\x9b\x7f' + "x" * 10_000)
     data = (tmp_path / AUDIT).read_bytes()
     assert data.count(b"\n") == 1

@@ -635,7 +635,7 @@ def test_an_invitation_with_figures_that_cannot_be_is_dropped(more: dict[str, An
 
 
 def test_the_grant_of_a_node_that_is_not_the_authority_is_dropped() -> None:
-    """SECURITY case 14, a forged commit: the restored copy goes on only at the word of the home in its record."""
+    """Attack case 14, a forged commit: the restored copy goes on only at the word of the home in its record."""
     room = Room()
     room.tell_home(MoveRequested(D))
     while room.parts[D].state is not CopyState.READY:
@@ -650,7 +650,7 @@ def test_the_grant_of_a_node_that_is_not_the_authority_is_dropped() -> None:
 
 
 def test_a_past_epoch_changes_nothing() -> None:
-    """SECURITY case 15: all that belonged to a move that is over, said once more by those who said it."""
+    """Attack case 15: all that belonged to a move that is over, said once more by those who said it."""
     room = Room()
     room.move()
     old = [o for o in room.seen if isinstance(o, Send)]

@@ -1,4 +1,4 @@
-"""Which words are host names, and how ssh is called; SECURITY case 35."""
+"""Which words are host names, and how ssh is called; attack case 35."""
 
 from __future__ import annotations
 

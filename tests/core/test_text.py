@@ -29,7 +29,7 @@ def test_ordinary_text_stays_as_it_is() -> None:
         ("\u2028", "\\u2028"),
     ],
 )
-def test_controls_become_visible(raw: str, shown: str) -> None:  # SECURITY case 34
+def test_controls_become_visible(raw: str, shown: str) -> None:  # attack case 34
     assert clean(raw, 64) == shown
 
 

@@ -43,7 +43,7 @@ def test_what_is_not_in_the_table_is_said_by_nobody(guard: Guard, kind: type | N
         messages.StreamIn, handoff.Prepare, handoff.Freeze, handoff.Go, handoff.Ended, handoff.Drop,
     ],
 )  # fmt: skip
-def test_a_look_member_orders_nothing(guard: Guard, kind: type) -> None:  # SECURITY case 14
+def test_a_look_member_orders_nothing(guard: Guard, kind: type) -> None:  # attack case 14
     assert guard.judge(LOOKER, kind, 0.0) is Verdict.ROLE
     assert guard.judge(STRANGER, kind, 0.0) is Verdict.ROLE
     assert guard.judge(WORKER, kind, 0.0) is Verdict.OK
@@ -62,7 +62,7 @@ def test_a_node_that_shares_figures_only_obeys_nobody_and_cuts_nobody() -> None:
     assert not guard.is_cut(WORKER, 0.0)
 
 
-def test_nothing_new_is_obeyed_while_the_roster_may_be_old(guard: Guard) -> None:  # SECURITY case 13
+def test_nothing_new_is_obeyed_while_the_roster_may_be_old(guard: Guard) -> None:  # attack case 13
     guard.sure = False
     new: list[type] = [messages.Launch, messages.SignalHere, messages.Forward, handoff.Prepare, messages.CheckNeeds]
     assert {guard.judge(WORKER, kind, 0.0) for kind in new} == {Verdict.UNSURE}

@@ -211,7 +211,7 @@ def test_over_ssh_the_turns_come_along(tmp_path: Path, keys: list[ClusterKey]) -
     assert open_state(tmp_path / "b", NOW).roster.digest() == holder.roster.digest()
 
 
-# -- two turns: SECURITY case 17
+# -- two turns: attack case 17
 
 
 @pytest.fixture

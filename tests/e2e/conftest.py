@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import shlex
 import shutil
+import sys
 import tempfile
 import uuid
 from collections.abc import Iterator
@@ -10,14 +12,24 @@ from pathlib import Path
 
 import pytest
 
+from omcore.common.paths import find_paths
 from omcore.errors import LabError
 from omcore.host.criu import find_criu
+from omcore.moves.files.home_mount import sftp_server
+from omcore.pods.home_network.requirements import find_passt, tun_checks
 from omcore.setup import lab
+from tests.covering import cover
+from tests.e2e.filekit import PLACE, READER
 from tests.e2e.kit import TICKER, Cluster
+from tests.e2e.netkit import Scene
 
 
 @pytest.fixture(scope="session")
 def shared() -> Iterator[Path]:
+    yield from shared_directory()
+
+
+def shared_directory() -> Iterator[Path]:
     """A directory that all hosts see: not below /tmp, which each host has for itself."""
     directory = Path(tempfile.mkdtemp(prefix=".omview-test-", dir=Path.home()))
     (directory / "ticker.py").write_text(TICKER)
@@ -48,3 +60,51 @@ def lab_of_three(shared: Path, cached: str = "") -> Iterator[Cluster]:
     finally:
         made.close()
         lab.down(name)
+
+
+@pytest.fixture
+def scene(cluster: Cluster) -> Iterator[Scene]:
+    for check in tun_checks():
+        pytest.skip(check.text)
+    if find_passt(find_paths().criu, find_criu()) is None:
+        pytest.skip("no passt: make criu")
+    with Scene(cluster) as made:
+        yield made
+
+
+@pytest.fixture
+def distribution(cluster: Cluster) -> Iterator[str]:
+    """A Python and its data that node1 alone has in /opt, which is empty and its own on each node; a path in there."""
+    (cluster.shared / "reader.py").write_text(READER)
+    for node in ("node1", "node2", "node3"):
+        done = cluster.on(node, "sh", "-c", cover("/opt"))
+        if done.returncode:
+            pytest.skip(f"hosts may not mount here: {done.stderr}")
+    python = Path(sys.executable).resolve()
+    script = f"mkdir {PLACE} && cp {python} {PLACE}/python && head -c 3000000 /dev/urandom > {PLACE}/data"
+    assert cluster.on("node1", "sh", "-c", script).returncode == 0
+    yield PLACE
+    for node in ("node1", "node2", "node3"):
+        cluster.on(node, "umount", "-l", "/opt")
+
+
+@pytest.fixture
+def served(distribution: str) -> str:
+    if shutil.which("sshfs") is None or not sftp_server():
+        pytest.skip("no sshfs or no sftp-server: make apt")
+    return distribution
+
+
+@pytest.fixture
+def cannot_restore(cluster: Cluster) -> Iterator[None]:
+    """node2 has a CRIU that does everything but restore."""
+    real = find_criu()
+    assert real is not None
+    script = cluster.shared / "half" / "criu"
+    script.parent.mkdir(exist_ok=True)
+    words = shlex.join(real.command)
+    script.write_text(f'#!/bin/sh\ncase " $* " in *" restore "*) exit 1;; esac\nexec {words} "$@"\n')
+    script.chmod(0o755)
+    cluster.restart("node2", f"OMVIEW_CRIU={script}")
+    yield
+    cluster.restart("node2")

@@ -8,16 +8,11 @@ import subprocess
 import sys
 import time
 import uuid
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
-import pytest
-
-from omcore.common.paths import find_paths
-from omcore.host.criu import find_criu
-from omcore.pods.home_network.requirements import find_passt, tun_checks
 from omcore.setup.lab.cluster import host_address
 from tests.e2e.kit import SECONDS, Cluster, finish
 
@@ -80,16 +75,6 @@ class Scene(ExitStack):
         """Let the clients of `traffic.py` end; this one must have seen no fault."""
         Path(self.stop).touch()
         return dict(json.loads(ended_well(client).splitlines()[-1]))
-
-
-@pytest.fixture
-def scene(cluster: Cluster) -> Iterator[Scene]:
-    for check in tun_checks():
-        pytest.skip(check.text)
-    if find_passt(find_paths().criu, find_criu()) is None:
-        pytest.skip("no passt: make criu")
-    with Scene(cluster) as made:
-        yield made
 
 
 def hear(process: Process, word: str) -> str:

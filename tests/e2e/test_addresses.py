@@ -11,9 +11,7 @@ from collections.abc import Iterator
 import pytest
 
 from tests.e2e.kit import SECONDS, Cluster, counted, finish
-from tests.e2e.test_refusals import cannot_restore, refused
-
-__all__ = ["cannot_restore"]
+from tests.e2e.test_refusals import refused
 
 pytestmark = [
     pytest.mark.lab,

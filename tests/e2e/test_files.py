@@ -5,53 +5,16 @@ from __future__ import annotations
 import json
 import shutil
 import subprocess
-import sys
 import time
-from collections.abc import Iterator
-from pathlib import Path
 
 import pytest
 
 from omcore.host.criu import find_criu
-from omcore.moves.files.home_mount import sftp_server
-from tests.covering import cover
+from tests.e2e.filekit import PLACE
 from tests.e2e.kit import Cluster, counted, finish
 from tests.e2e.test_refusals import refused
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.slow]
-
-PLACE = "/opt/omview-test"
-READER = """
-import mmap, os, sys, time, zlib
-file = open(sys.argv[2], "rb")
-data = mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ)
-whole, number = zlib.crc32(data[:]), 0
-while not os.path.exists(sys.argv[1]):
-    assert zlib.crc32(data[:]) == whole and len(file.read()) == (len(data) if number == 0 else 0)
-    print(number, flush=True)
-    number += 1
-    time.sleep(0.02)
-file.seek(0)
-assert zlib.crc32(file.read()) == whole
-sys.exit(5)
-"""
-"""Holds a file open and mapped, and reads it again and again."""
-
-
-@pytest.fixture
-def distribution(cluster: Cluster) -> Iterator[str]:
-    """A Python and its data that node1 alone has in /opt, which is empty and its own on each node; a path in there."""
-    (cluster.shared / "reader.py").write_text(READER)
-    for node in ("node1", "node2", "node3"):
-        done = cluster.on(node, "sh", "-c", cover("/opt"))
-        if done.returncode:
-            pytest.skip(f"hosts may not mount here: {done.stderr}")
-    python = Path(sys.executable).resolve()
-    script = f"mkdir {PLACE} && cp {python} {PLACE}/python && head -c 3000000 /dev/urandom > {PLACE}/data"
-    assert cluster.on("node1", "sh", "-c", script).returncode == 0
-    yield PLACE
-    for node in ("node1", "node2", "node3"):
-        cluster.on(node, "umount", "-l", "/opt")
 
 
 def reader(cluster: Cluster, name: str, *options: str) -> subprocess.Popen[bytes]:
@@ -161,13 +124,6 @@ while read word; do
 done
 exit 9
 """
-
-
-@pytest.fixture
-def served(distribution: str) -> str:
-    if shutil.which("sshfs") is None or not sftp_server():
-        pytest.skip("no sshfs or no sftp-server: make apt")
-    return distribution
 
 
 def wait_for(cluster: Cluster, job: str, *words: str) -> None:

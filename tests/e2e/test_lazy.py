@@ -8,9 +8,7 @@ import time
 import pytest
 
 from tests.e2e.kit import Cluster, finish
-from tests.io.test_pod_lazy import BIG, big_pipes
-
-__all__ = ["big_pipes"]
+from tests.io.test_pod_lazy import BIG
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.slow, pytest.mark.usefixtures("big_pipes")]
 

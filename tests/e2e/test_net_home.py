@@ -11,10 +11,8 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from tests.e2e.kit import Screen
-from tests.e2e.netkit import GUEST, HOME, SERVER, TRAFFIC, Scene, ended_well, eventually, hear, say, scene
-from tests.e2e.test_refusals import cannot_restore, refused
-
-__all__ = ["cannot_restore", "scene"]
+from tests.e2e.netkit import GUEST, HOME, SERVER, TRAFFIC, Scene, ended_well, eventually, hear, say
+from tests.e2e.test_refusals import refused
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.slow]
 

@@ -13,24 +13,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.e2e.netkit import (
-    GUEST,
-    HOME,
-    SERVER,
-    TOUR,
-    TRAFFIC,
-    Process,
-    Scene,
-    ended_well,
-    eventually,
-    hear,
-    say,
-    scene,
-)
+from tests.e2e.netkit import GUEST, HOME, SERVER, TOUR, TRAFFIC, Process, Scene, ended_well, eventually, hear, say
 from tests.io.sshkit import SSHD
-from tests.io.test_pod_lazy import big_pipes
-
-__all__ = ["big_pipes", "scene"]
 
 pytestmark = [
     pytest.mark.lab,

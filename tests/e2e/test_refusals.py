@@ -4,13 +4,11 @@ from __future__ import annotations
 
 import json
 import os
-import shlex
 import subprocess
 from collections.abc import Iterator
 
 import pytest
 
-from omcore.host.criu import find_criu
 from tests.covering import cover
 from tests.e2e.kit import Cluster, counted, finish
 
@@ -184,21 +182,6 @@ def test_a_destination_without_criu_or_with_an_old_one(cluster: Cluster, ticker:
     finally:
         cluster.restart("node3")
     cluster.migrate(ticker, "node3")
-
-
-@pytest.fixture
-def cannot_restore(cluster: Cluster) -> Iterator[None]:
-    """node2 has a CRIU that does everything but restore."""
-    real = find_criu()
-    assert real is not None
-    script = cluster.shared / "half" / "criu"
-    script.parent.mkdir(exist_ok=True)
-    words = shlex.join(real.command)
-    script.write_text(f'#!/bin/sh\ncase " $* " in *" restore "*) exit 1;; esac\nexec {words} "$@"\n')
-    script.chmod(0o755)
-    cluster.restart("node2", f"OMVIEW_CRIU={script}")
-    yield
-    cluster.restart("node2")
 
 
 @pytest.mark.usefixtures("cannot_restore")

@@ -4,34 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import os
 import socket
 from collections.abc import AsyncIterator, Callable
 from pathlib import Path
-
-import pytest
 
 from omcore.moves.transfer.frames import HELLO, STREAM, TO_DEST, Frames
 from omcore.moves.transfer.stream import ImageReceiver, Ticket
 
 ROOM = 64 << 20
-
-
-@pytest.fixture
-def source(tmp_path: Path) -> Path:
-    path = tmp_path / "source"
-    path.mkdir(mode=0o700)
-    (path / "pages-1.img").write_bytes(os.urandom(3_000_001))
-    (path / "core-7.img").write_bytes(b"core")
-    (path / "empty.img").write_bytes(b"")
-    return path
-
-
-@pytest.fixture
-def dest(tmp_path: Path) -> Path:
-    path = tmp_path / "dest"
-    path.mkdir(mode=0o700)
-    return path
 
 
 FILES = ("empty.img", "core-7.img", "pages-1.img")

@@ -5,8 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 import shutil
-import tempfile
-from collections.abc import AsyncIterator, Callable, Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
@@ -18,7 +17,7 @@ from omcore.client import SocketClient, Stream, connect
 from omcore.cluster.protocol import requests
 from omcore.cluster.protocol.codec import to_json
 from omcore.common.audit import Value, read_audit
-from omcore.common.paths import SHARED_MEMORY, Paths, make_private
+from omcore.common.paths import Paths, make_private
 from omcore.config import Config, GossipSettings
 from omcore.engine.node.node import Node
 from omcore.host.sensors import speed
@@ -128,34 +127,6 @@ class Engine:
                 and all(node.state is NodeState.UP for node in view.nodes)
             )
         )
-
-
-@pytest.fixture
-async def root() -> AsyncIterator[Path]:
-    made = Path(tempfile.mkdtemp(prefix="omtwo", dir=SHARED_MEMORY))
-    yield made
-    shutil.rmtree(made)
-
-
-@pytest.fixture
-async def ash(root: Path) -> AsyncIterator[Engine]:
-    engine = await Engine.start(root, "ash", "127.0.0.1")
-    yield engine
-    await engine.end()
-
-
-@pytest.fixture
-async def birch(root: Path) -> AsyncIterator[Engine]:
-    engine = await Engine.start(root, "birch", "127.0.0.2")
-    yield engine
-    await engine.end()
-
-
-@pytest.fixture
-async def cedar(root: Path) -> AsyncIterator[Engine]:
-    engine = await Engine.start(root, "cedar", "127.0.0.3")
-    yield engine
-    await engine.end()
 
 
 def told(view: ClusterView | None) -> str:

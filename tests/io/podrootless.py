@@ -63,7 +63,7 @@ def said(job: Job, lines: int) -> Callable[[], object]:
 
 
 async def breaking_out() -> None:
-    """SECURITY case 29: a job tries all it can against its pod, before the first hop and after each of two."""
+    """Attack case 29: a job tries all it can against its pod, before the first hop and after each of two."""
     async with home() as here:
         secret = here.path / "secret"
         secret.mkdir()
@@ -186,7 +186,7 @@ async def privileges() -> None:
 
 
 async def doctored() -> None:
-    """SECURITY case 23, in a user namespace: more tasks than the manifest names, another group, what CRIU refuses."""
+    """Attack case 23, in a user namespace: more tasks than the manifest names, another group, what CRIU refuses."""
     async with home() as here:
         for how in ("extra task", "gid", "capability", "root"):
             job = await here.start(["sh", "-c", "read x; echo $x; exit 6"])

@@ -1,4 +1,4 @@
-"""What `test_promises.py` plays: ana and bob type commands on three nodes, each scene in a world of its own.
+"""What `test_security_promises.py` plays: ana and bob type commands on three nodes, each scene in a world of its own.
 
 The client is used where there is no verb: for keys of the app, and for requests that no command would send.
 """

@@ -1,4 +1,4 @@
-"""`omview add` through a real sshd on the loopback, with keys that the test makes; SECURITY sections 6 and 8."""
+"""`omview add` through a real sshd on the loopback, with keys that the test makes."""
 
 from __future__ import annotations
 
@@ -16,10 +16,8 @@ from omcore.errors import OmError, UsageError
 from omcore.host.criu import find_criu
 from omview import ssh_join
 from omview.cli import add
-from tests.io.addkit import MARKS, OMVIEW, There, admit, begin, mine, there
-from tests.io.enginekit import Engine, ash, birch, cedar, meet, root, seen
-
-__all__ = ["ash", "birch", "cedar", "mine", "root", "there"]  # fixtures
+from tests.io.addkit import MARKS, OMVIEW, There, admit, begin
+from tests.io.enginekit import Engine, meet, seen
 
 pytestmark = MARKS
 
@@ -27,7 +25,7 @@ pytestmark = MARKS
 async def test_a_machine_is_admitted_over_ssh_and_no_secret_crosses(
     mine: Engine, there: There, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """SECURITY case 41, the part about add."""
+    """Attack case 41, the part about add."""
     assert await admit() == "cedar: it is now node 2 of this cluster."
     lacks_criu = find_criu(there.env) is None
     assert ("cedar: it has no CRIU, so no job can come to it" in capsys.readouterr().err) is lacks_criu

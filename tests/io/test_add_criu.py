@@ -12,10 +12,8 @@ from omcore.host.criu import find_criu
 from omcore.host.get_criu import MINIMUM, prefix_version
 from omcore.setup.remote import bring_criu
 from omcore.setup.remote.bring_criu import Parcel
-from tests.io.addkit import MARKS, OMVIEW, There, admit, begin, mine, there
-from tests.io.enginekit import Engine, ash, root
-
-__all__ = ["ash", "mine", "root", "there"]  # fixtures
+from tests.io.addkit import MARKS, OMVIEW, There, admit, begin
+from tests.io.enginekit import Engine
 
 pytestmark = [
     pytest.mark.long,

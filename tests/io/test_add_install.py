@@ -5,7 +5,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import functools
 import io
 import json
 import os
@@ -27,15 +26,12 @@ from omcore.setup.remote import installer as away
 from omcore.setup.remote import wheels
 from omview import ssh_join
 from omview.app import OmView
-from tests.io.addkit import MARKS, OMVIEW, There, admit, elsewhere, mine, there
-from tests.io.enginekit import Engine, ash, root
+from tests.io.addkit import MARKS, OMVIEW, There, admit, elsewhere
+from tests.io.enginekit import Engine
 from tests.view.test_app import shows, until
-
-__all__ = ["ash", "mine", "root", "there"]  # fixtures
 
 DONE = "cedar: it is now node 2 of this cluster."
 PYTHON = "/usr/bin/python3"
-OWN, DEPENDENCIES = functools.cache(wheels.own_wheel), functools.cache(wheels.own_dependencies)
 
 
 def fits() -> bool:
@@ -53,6 +49,7 @@ pytestmark = [
     pytest.mark.long,
     *MARKS,
     pytest.mark.skipif(not fits(), reason="the system's Python is of another kind than ours"),
+    pytest.mark.usefixtures("packed_once"),
 ]
 
 
@@ -70,13 +67,6 @@ def runs(*words: str | Path, env: dict[str, str] | None = None) -> bool:
 
 def stop(there: There) -> None:
     subprocess.run([OMVIEW, "serve", "--stop"], env=elsewhere(there.env), capture_output=True, check=False)
-
-
-@pytest.fixture(autouse=True)
-def _packed_once(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Wheels are made once, not for each test."""
-    monkeypatch.setattr(wheels, "own_wheel", OWN)
-    monkeypatch.setattr(wheels, "own_dependencies", DEPENDENCIES)
 
 
 @pytest.fixture(autouse=True)

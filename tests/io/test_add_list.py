@@ -11,10 +11,8 @@ from omcore.common import ssh
 from omcore.errors import UsageError
 from omview.cli import add_list as addlist
 from omview.cli.add_list import add_list, read_hosts
-from tests.io.addkit import MARKS, OMVIEW, There, there
-from tests.io.enginekit import Engine, ash, root
-
-__all__ = ["ash", "root", "there"]  # fixtures
+from tests.io.addkit import MARKS, OMVIEW, There
+from tests.io.enginekit import Engine
 
 pytestmark = MARKS
 

@@ -19,11 +19,8 @@ import pytest
 from omcore.common.ssh import Session
 from omcore.setup.remote.install import bring, command
 from tests.io.addkit import MARKS, PRIVSEP, SSHD
-from tests.io.enginekit import root
-from tests.io.test_add_install import _packed_once, fits
+from tests.io.test_add_install import fits
 from tests.io.userkit import criu_for_all
-
-__all__ = ["_packed_once", "root"]  # fixtures
 
 pytestmark = [
     pytest.mark.long,
@@ -31,6 +28,7 @@ pytestmark = [
     pytest.mark.criu,
     pytest.mark.skipif(os.geteuid() != 0 or shutil.which("useradd") is None, reason="only root makes users"),
     pytest.mark.skipif(not fits(), reason="the system's Python is of another kind than ours"),
+    pytest.mark.usefixtures("packed_once"),
 ]
 
 OMVIEW = ".local/bin/omview"

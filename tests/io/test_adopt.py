@@ -10,7 +10,6 @@ import re
 import signal
 import socket
 import sys
-from collections.abc import AsyncIterator
 from pathlib import Path
 
 import pytest
@@ -22,10 +21,7 @@ from omcore.errors import CheckpointFailed, NotMovable, Refused
 from omcore.host.linux import procfs, ptrace, seizure, systemd
 from omcore.types import JobState
 from tests.io.adoptkit import Shell, asking, is_deputy, maps_of, no_group_left, parent_of, pss_bytes
-from tests.io.enginekit import Engine, ash, birch, pair, root, seen, until
-
-__all__ = ["ash", "birch", "root"]
-
+from tests.io.enginekit import Engine, pair, seen, until
 
 pytestmark = [
     pytest.mark.criu,
@@ -110,13 +106,6 @@ while True:
 """Answers each datagram from where it came, from a socket with a far end, and from one that has no port yet."""
 INNER = "PS1='in> ' bash --norc --noprofile -i -c 'echo me=$$; exec bash --norc --noprofile -i'"
 MOST_DEPUTY_BYTES = 8 << 20
-
-
-@pytest.fixture
-async def shell(root: Path) -> AsyncIterator[Shell]:
-    made = Shell(root)
-    yield made
-    made.close()
 
 
 async def adopted(engine: Engine, pid: int, to: str) -> None:

@@ -5,12 +5,14 @@ from __future__ import annotations
 import os
 from pathlib import Path
 
+from tests.io import test_adopt
 from tests.io.adoptkit import Shell
-from tests.io.enginekit import Engine, ash, birch, pair, root
+from tests.io.enginekit import Engine, pair
 from tests.io.podkit import PYTHON
-from tests.io.test_adopt import adopted, pytestmark, shell
+from tests.io.test_adopt import adopted
 
-__all__ = ["ash", "birch", "pytestmark", "root", "shell"]
+pytestmark = test_adopt.pytestmark
+
 
 PROGRAM = """
 import ctypes, os, select, struct, subprocess, threading

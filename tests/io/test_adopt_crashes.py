@@ -20,9 +20,6 @@ from omcore.errors import OmError
 from omcore.host.linux import freezer
 from omcore.types import JobState
 from tests.io.adoptkit import Shell, asking, is_deputy, no_group_left
-from tests.io.enginekit import root
-
-__all__ = ["root"]
 
 pytestmark = [
     pytest.mark.criu,

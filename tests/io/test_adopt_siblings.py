@@ -14,9 +14,7 @@ import pytest
 from omcore.adoption.deputy_output import Sink
 from omcore.errors import NotMovable
 from tests.io.adoptkit import Shell, is_deputy
-from tests.io.enginekit import Engine, ash, birch, pair, root, until
-
-__all__ = ["ash", "birch", "root"]
+from tests.io.enginekit import Engine, pair, until
 
 pytestmark = [
     pytest.mark.criu,

@@ -15,9 +15,7 @@ from omcore.errors import NotMovable
 from tests.e2e.kit import Screen
 from tests.io import sshkit
 from tests.io.adoptkit import asking, is_deputy, parent_of
-from tests.io.enginekit import Engine, ash, birch, pair, root, seen
-
-__all__ = ["ash", "birch", "root"]
+from tests.io.enginekit import Engine, pair, seen
 
 pytestmark = [
     pytest.mark.long,

@@ -11,11 +11,10 @@ from omcore.errors import ConfigError, UsageError
 from omcore.language.alert_rules import Watch
 from omcore.monitor.alerts import configured_rules
 from omcore.types import ClusterView, RuleView
-from tests.io.enginekit import Engine, ash, attached, birch, pair, root, spec, until
+from tests.io.enginekit import Engine, attached, pair, spec, until
 from tests.io.test_balancing import BUSY, told
 
 pytestmark = pytest.mark.xdist_group("engines")
-__all__ = ["ash", "birch", "root"]
 
 
 def ruled(engine: Engine, *rules: str, act: bool = False) -> None:

@@ -1,4 +1,4 @@
-"""Attack cases 6, 12 and 41 of SECURITY section 14 at the size in which they are written there."""
+"""Attack cases 6, 12 and 41 at full size."""
 
 from __future__ import annotations
 
@@ -23,10 +23,8 @@ from omcore.cluster.keys.tokens import split_address
 from omcore.cluster.transport.zmq_transport import ZmqTransport
 from omcore.common.paths import SHARED_MEMORY, find_paths
 from omcore.types import NodeId, NodeState
-from tests.io.enginekit import WAIT_S, Engine, ash, root, until
+from tests.io.enginekit import WAIT_S, Engine, until
 from tests.trees import contents_below
-
-__all__ = ["ash", "root"]  # fixtures
 
 pytestmark = [
     pytest.mark.long,
@@ -52,7 +50,7 @@ def many_files() -> Iterator[int]:
 
 
 async def test_two_thousand_idle_strangers(many_files: int) -> None:
-    """SECURITY case 6: members get in, and all strangers are dropped.  `make bench` measures how soon."""
+    """Attack case 6: members get in, and all strangers are dropped.  `make bench` measures how soon."""
     if many_files < STRANGERS:
         pytest.skip(f"the hard limit of descriptors allows {many_files} connections, not {STRANGERS}")
     server = generate_node_key()
@@ -101,7 +99,7 @@ async def sixteen(root: Path) -> AsyncIterator[tuple[list[Engine], Path]]:
 
 
 async def test_a_forgotten_node_that_streams_is_refused_by_all_sixteen(sixteen: tuple[list[Engine], Path]) -> None:
-    """SECURITY case 12: refused by all, while it sends to all of them; dialling again is answered 400."""
+    """Attack case 12: refused by all, while it sends to all of them; dialling again is answered 400."""
     engines, state = sixteen
     for engine in engines:
         await engine.until(lambda view: sum(node.state is NodeState.UP for node in view.nodes) >= NODES - 1)
@@ -185,7 +183,7 @@ def in_memory(pid: int, secrets: list[bytes]) -> list[bool]:
 
 
 async def test_the_cluster_key_is_nowhere_but_at_keyholders(root: Path, ash: Engine) -> None:
-    """SECURITY case 41: disk, memory and traffic of a node that joined, after the join and after a rotation."""
+    """Attack case 41: disk, memory and traffic of a node that joined, after the join and after a rotation."""
     place = root / "far"
     env = {"HOME": str(place), "XDG_RUNTIME_DIR": str(place / "run")}
     env |= {f"XDG_{name}_HOME": str(place / name.lower()) for name in ("STATE", "CONFIG", "DATA")}

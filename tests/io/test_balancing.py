@@ -9,10 +9,9 @@ from omcore.cluster.protocol import messages
 from omcore.errors import MigrationError, Refused
 from omcore.monitor.events import Kind
 from omcore.types import Actor, JobId, LoadSample, Rule, Thought, replace
-from tests.io.enginekit import Engine, ash, attached, birch, pair, root, spec, until
+from tests.io.enginekit import Engine, attached, pair, spec, until
 
 pytestmark = pytest.mark.xdist_group("engines")
-__all__ = ["ash", "birch", "root"]
 
 BUSY = ("/bin/sh", "-c", "while :; do :; done")
 

@@ -14,11 +14,10 @@ from omcore.scheduling.decisions import Candidate
 from omcore.scheduling.driver import busy_processes
 from omcore.scheduling.driver.busy_processes import old_enough
 from omcore.types import replace
-from tests.io.enginekit import Engine, ash, attached, birch, cedar, meet, root, spec, until
+from tests.io.enginekit import Engine, attached, meet, spec, until
 from tests.io.test_balancing import balanced
 
 pytestmark = [pytest.mark.criu, pytest.mark.slow]
-__all__ = ["ash", "birch", "cedar", "root"]
 
 SCRIPT = """
 cd $1

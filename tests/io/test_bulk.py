@@ -14,9 +14,7 @@ from omcore.errors import TransportError
 from omcore.moves.transfer.frames import READY
 from omcore.moves.transfer.stream import Arrived, ImageReceiver, ImageSender, Sent, Ticket, new_ticket, reserve_bytes
 from omcore.types import Account
-from tests.io.bulkkit import FILES, ROOM, Peer, dest, names, proc, receiving, source, until
-
-__all__ = ["dest", "source"]
+from tests.io.bulkkit import FILES, ROOM, Peer, names, proc, receiving, until
 
 
 def fill(directory: Path, account: Account) -> None:
@@ -134,7 +132,7 @@ async def test_cancelled_destination_deletes_and_the_source_is_told(source: Path
 
 
 async def test_source_with_another_key_or_transfer_is_not_heard(source: Path, dest: Path) -> None:
-    """SECURITY case 25: a foreign id, a wrong key."""
+    """Attack case 25: a foreign id, a wrong key."""
     ticket = new_ticket()
     async with receiving(dest, ticket) as (receiver, port):
         for wrong in (Ticket(ticket.transfer, bytes(32)), Ticket(bytes(16), ticket.key)):
@@ -149,7 +147,7 @@ async def test_source_with_another_key_or_transfer_is_not_heard(source: Path, de
 
 
 async def test_strangers_at_the_port_do_not_keep_the_source_out(source: Path, dest: Path) -> None:
-    """SECURITY case 26."""
+    """Attack case 26."""
     ticket = new_ticket()
     async with receiving(dest, ticket) as (receiver, port):
         with contextlib.ExitStack() as stack:
@@ -193,7 +191,7 @@ async def test_source_is_told_when_nothing_answers(source: Path) -> None:
 
 
 async def test_planted_symlink_is_not_followed(source: Path, dest: Path, tmp_path: Path) -> None:
-    """SECURITY case 27."""
+    """Attack case 27."""
     victim = tmp_path / "victim"
     victim.write_bytes(b"precious")
     (dest / "pages-1.img").symlink_to(victim)

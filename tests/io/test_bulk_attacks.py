@@ -10,9 +10,7 @@ from omcore.errors import TransportError
 from omcore.moves.transfer.frames import DATA, END, GROWING, GROWN, MANIFEST, PACKED, TransferError
 from omcore.moves.transfer.image_files import MAX_FILES, check_manifest
 from omcore.moves.transfer.stream import new_ticket
-from tests.io.bulkkit import ROOM, Attack, Peer, dest, names, receiving, source
-
-__all__ = ["dest", "source"]
+from tests.io.bulkkit import ROOM, Attack, Peer, names, receiving
 
 MANIFEST_OK = b'[["pages-1.img", 8]]'
 
@@ -69,7 +67,7 @@ def huge_frame(peer: Peer) -> None:
     ids=lambda attack: attack.__name__,
 )
 async def test_spoilt_stream_is_refused_and_leaves_nothing(dest: Path, attack: Attack) -> None:
-    """SECURITY case 25."""
+    """Attack case 25."""
     ticket = new_ticket()
     async with receiving(dest, ticket) as (receiver, port):
         peer = await asyncio.to_thread(Peer, port, ticket)
@@ -118,13 +116,13 @@ BAD_MANIFESTS = [
 
 @pytest.mark.parametrize("manifest", BAD_MANIFESTS, ids=range(len(BAD_MANIFESTS)))
 def test_bad_manifest_is_refused(manifest: bytes) -> None:
-    """SECURITY case 24."""
+    """Attack case 24."""
     with pytest.raises(TransferError):
         check_manifest(manifest, ROOM)
 
 
 async def test_bad_manifest_writes_nothing(dest: Path) -> None:
-    """SECURITY case 24: before anything is written."""
+    """Attack case 24: before anything is written."""
     ticket = new_ticket()
     async with receiving(dest, ticket) as (receiver, port):
         peer = await asyncio.to_thread(Peer, port, ticket)

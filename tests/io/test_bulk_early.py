@@ -11,9 +11,7 @@ from omcore.errors import TransportError
 from omcore.moves.transfer.memory import SMALL
 from omcore.moves.transfer.stream import ImageReceiver, ImageSender, new_ticket
 from omcore.moves.transfer.workers import ForkServer
-from tests.io.bulkkit import FILES, ROOM, append, dest, names, proc, receiving, sizes, source, until
-
-__all__ = ["dest", "source"]
+from tests.io.bulkkit import FILES, ROOM, append, names, proc, receiving, sizes, until
 
 
 async def test_pages_go_while_they_are_written(source: Path, dest: Path) -> None:

@@ -13,9 +13,7 @@ import zstandard
 from omcore.moves.transfer.compression import NAME, Packer, Unpacker
 from omcore.moves.transfer.frames import CHUNK, MAX_DATA, TransferError
 from omcore.moves.transfer.stream import ImageReceiver, ImageSender, new_ticket
-from tests.io.bulkkit import FILES, ROOM, dest, source
-
-__all__ = ["dest", "source"]
+from tests.io.bulkkit import FILES, ROOM
 
 WORDS = random.Random(1).randbytes(1000) * (CHUNK // 1000)
 

@@ -15,9 +15,7 @@ from omcore.host.criu import find_criu
 from omcore.moves.driver import forecast
 from omcore.moves.preflight import steps
 from omcore.types import JobId, Movable, MovePlan, Verdict, verdict
-from tests.io.enginekit import Engine, ash, attached, birch, ended, pair, root, spec
-
-__all__ = ["ash", "birch", "root"]
+from tests.io.enginekit import Engine, attached, ended, pair, spec
 
 pytestmark = [pytest.mark.criu, pytest.mark.skipif(find_criu() is None, reason="no CRIU")]
 

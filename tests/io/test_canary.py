@@ -12,11 +12,9 @@ import pytest
 from omcore.errors import CheckpointFailed, MigrationError, PodError, TransportError
 from omcore.moves.transfer.stream import ImageReceiver, ImageSender
 from omcore.pods.control.pod import Pod
-from tests.io.enginekit import Engine, ash, attached, birch, pair, root, spec, until
+from tests.io.enginekit import Engine, attached, pair, spec, until
 from tests.io.podkit import CRIU
 from tests.trees import files_below
-
-__all__ = ["ash", "birch", "root"]
 
 pytestmark = [pytest.mark.criu, pytest.mark.skipif(CRIU is None, reason="no CRIU")]
 
@@ -96,7 +94,7 @@ def traces(canary: bytes, *engines: Engine) -> list[Path]:
 async def test_failed_move_leaves_no_trace_of_memory(
     ash: Engine, birch: Engine, breaking: Break, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """SECURITY case 28."""
+    """Attack case 28."""
     await pair(ash, birch)
     seed = secrets.token_hex(24).encode()
     # What is looked for stands in the job's memory only, not in its command line.

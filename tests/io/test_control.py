@@ -137,7 +137,7 @@ async def test_a_socket_that_nobody_answers_on_is_replaced(directory: Path) -> N
 
 @pytest.mark.skipif(os.getuid() != 0, reason="needs another uid")
 async def test_a_path_squatted_by_another_user_is_refused(directory: Path) -> None:
-    """SECURITY case 32: the kernel says who bound it."""
+    """Attack case 32: the kernel says who bound it."""
     os.chmod(directory, 0o777)
     path = directory / "engine.sock"
     ready, told = os.pipe()
@@ -310,7 +310,7 @@ async def test_when_the_engine_goes_everybody_who_waits_is_told(directory: Path,
     await client.close()
 
 
-# -- SECURITY case 33
+# -- attack case 33
 
 
 ATTACKS = {

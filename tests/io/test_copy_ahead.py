@@ -19,12 +19,10 @@ from omcore.host.linux import written_pages
 from omcore.moves.driver.preflight import Preflight
 from omcore.pods.control.pod import Pod
 from omcore.types import MoveResult, Pace, RunSpec, replace
-from tests.io.enginekit import Engine, ash, attached, birch, pair, root, spec, until
+from tests.io.enginekit import Engine, attached, pair, spec, until
 from tests.io.podkit import CRIU
 from tests.io.systemkit import ANA, as_user, in_own_world, job_spec, system_engines
 from tests.trees import files_below
-
-__all__ = ["ash", "birch", "root"]
 
 pytestmark = [
     pytest.mark.criu,

@@ -1,4 +1,4 @@
-"""Engines that die in the middle of a move, as HANDOFF section 10 has it; real pods, real CRIU."""
+"""Engines that die in the middle of a move; real pods, real CRIU."""
 
 from __future__ import annotations
 
@@ -19,10 +19,8 @@ from omcore.moves.state_machine.records import CopyState
 from omcore.moves.transfer.stream import ImageReceiver
 from omcore.pods.control.pod import Pod
 from omcore.types import JobId
-from tests.io.enginekit import Engine, ash, attached, birch, ended, heard, pair, root, spec, until
+from tests.io.enginekit import Engine, attached, ended, heard, pair, spec, until
 from tests.io.podkit import CRIU
-
-__all__ = ["ash", "birch", "root"]
 
 pytestmark = [
     pytest.mark.slow,
@@ -142,7 +140,7 @@ async def test_an_invitation_that_is_taken_back_leaves_no_pod(
 async def test_a_doctored_image_is_refused_written_down_and_the_source_goes_on(
     ash: Engine, birch: Engine, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """SECURITY case 23, between engines."""
+    """Attack case 23, between engines."""
     await pair(ash, birch)
     stream = ash.client.run(spec("sh", "-c", "read x; exit $x"))
     job = await attached(stream)

@@ -12,9 +12,7 @@ from omcore.common.paths import SHARED_MEMORY
 from omcore.engine.node import node as engine
 from omcore.host.criu import find_criu
 from omcore.types import Movable, RunSpec
-from tests.io.enginekit import Engine, attached, meet, root
-
-__all__ = ["root"]  # fixtures
+from tests.io.enginekit import Engine, attached, meet
 
 pytestmark = [
     pytest.mark.criu,

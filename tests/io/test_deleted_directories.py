@@ -5,9 +5,7 @@ import sys
 
 import pytest
 
-from tests.io.enginekit import ash, attached, birch, pair, root, spec, until
-
-__all__ = ["ash", "birch", "root"]
+from tests.io.enginekit import attached, pair, spec, until
 
 PROGRAM = """
 import os, shutil, sys, time

@@ -126,7 +126,7 @@ async def test_it_ends_when_told_to_in_the_very_moment_of_a_change() -> None:
 
 
 async def test_no_two_starts_announce_anything_alike_and_nothing_says_who_it_is(ear: Ear) -> None:
-    """SECURITY case 40; the addresses are those that the packet's own header shows."""
+    """Attack case 40; the addresses are those that the packet's own header shows."""
     me, other, invitation = keys(3)
     now = time.time()
     heard = []

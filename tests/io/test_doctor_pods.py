@@ -1,4 +1,4 @@
-"""The doctor's look at running pods, at privileges and at versions; SECURITY case 43."""
+"""The doctor's look at running pods, at privileges and at versions; attack case 43."""
 
 from __future__ import annotations
 
@@ -13,9 +13,7 @@ from omcore.host.criu import Criu
 from omcore.setup.local import doctor_pods as doctor
 from omcore.setup.local.doctor_security import security_lines
 from omcore.types import DoctorLine
-from tests.io.enginekit import Engine, ash, attached, root, spec
-
-__all__ = ["ash", "root"]  # fixtures
+from tests.io.enginekit import Engine, attached, spec
 
 
 @pytest.mark.slow
@@ -89,7 +87,7 @@ def test_an_ordinary_users_pod_must_be_shut_in(tmp_path: Path) -> None:
 def test_an_engine_has_the_privileges_that_are_written_down(
     tmp_path: Path, kind: str, uid: int, mask: int, level: str | None
 ) -> None:
-    """SECURITY case 43, its first half; that the documented set is enough is tried in `test_system.py`."""
+    """Attack case 43, its first half; that the documented set is enough is tried in `test_system.py`."""
     process(tmp_path, "5", f"CapEff:\t{mask:016x}\n")
     assert [line.level for line in doctor.capability_lines(kind, 5, uid, tmp_path)] == ([level] if level else [])
     assert [line.level for line in doctor.capability_lines(kind, 6, uid, tmp_path)] == ["warn"]

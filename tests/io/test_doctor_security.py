@@ -15,9 +15,7 @@ from omcore.common.paths import SHARED_MEMORY, Paths, filesystem
 from omcore.setup.local import doctor_security as doctor
 from omcore.setup.local.doctor_security import security_lines
 from omcore.types import DoctorLine, Dropped, Keyholder, KeysView, NodeId, SecurityView, replace
-from tests.io.enginekit import Engine, ash, birch, root
-
-__all__ = ["ash", "birch", "root"]  # fixtures
+from tests.io.enginekit import Engine
 
 VIEW = SecurityView(NodeId("a" * 64), "user", (), "work", "members", True, 0, ())
 ASH, BIRCH = Keyholder("ash", "AAAA", True), Keyholder("birch", "BBBB", True, me=True)
@@ -169,14 +167,14 @@ def test_swap_in_clear_is_told(tmp_path: Path, swaps: str, level: str) -> None:
     assert [line.level for line in doctor.memory_lines(tmp_path, tmp_path)] == [level, "ok"]
 
 
-def test_an_old_libzmq_is_bad(monkeypatch: pytest.MonkeyPatch) -> None:  # SECURITY case 43, its second half
+def test_an_old_libzmq_is_bad(monkeypatch: pytest.MonkeyPatch) -> None:  # attack case 43, its second half
     for version, curve in (((4, 3, 4), True), ((4, 3, 5), False)):
         monkeypatch.setattr(doctor, "library", lambda version=version, curve=curve: (version, curve))
         assert worst(list(doctor.library_lines())) == {("bad", "libzmq")}
 
 
 def test_the_doctor_tries_whether_libzmq_refuses_by_default(monkeypatch: pytest.MonkeyPatch) -> None:
-    """SECURITY case 3."""
+    """Attack case 3."""
     assert [line.level for line in doctor.library_lines()] == ["ok"]
     monkeypatch.setattr("omcore.cluster.transport.sockets.ZAP_ENFORCE_DOMAIN", zmq.IPV6)  # an option that is set anyway
     assert worst(list(doctor.library_lines())) == {("warn", "libzmq")}

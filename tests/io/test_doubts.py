@@ -18,9 +18,7 @@ from omcore.jobs.home.home_job import HomeJob
 from omcore.moves.state_machine import HomeState, messages
 from omcore.moves.state_machine.records import CopyState, How
 from omcore.types import JobId, JobState, NodeId
-from tests.io.enginekit import Engine, ash, attached, birch, cedar, meet, pair, root, spec, until
-
-__all__ = ["ash", "birch", "cedar", "root"]
+from tests.io.enginekit import Engine, attached, meet, pair, spec, until
 
 pytestmark = [
     pytest.mark.slow,

@@ -14,10 +14,9 @@ from omcore.moves.state_machine.inputs import Received
 from omcore.moves.state_machine.records import CopyState
 from omcore.scheduling.driver import drain_plan
 from omcore.types import DrainView, JobId, Leaving, MoveResult, NodeId, replace
-from tests.io.enginekit import Engine, ash, attached, birch, cedar, meet, pair, root, spec, until
+from tests.io.enginekit import Engine, attached, meet, pair, spec, until
 
 pytestmark = pytest.mark.xdist_group("engines")
-__all__ = ["ash", "birch", "cedar", "root"]
 
 SLEEP = ("/bin/sleep", "1000")
 

@@ -13,10 +13,9 @@ from omcore.client import SocketClient, connect
 from omcore.errors import Refused, UsageError
 from omcore.types import RunSpec
 from omview.cli.run_each import Each, read_commands
-from tests.io.enginekit import Engine, ash, attached, birch, pair, root, spec, until
+from tests.io.enginekit import Engine, attached, pair, spec, until
 
 pytestmark = pytest.mark.xdist_group("engines")
-__all__ = ["ash", "birch", "root"]
 
 
 def each(lines: list[str], at_once: int = 2, on: str = "") -> Each:

@@ -12,10 +12,8 @@ from omcore.engine.node.deputy_server import SPARE_CONNECTIONS
 from omcore.moves.parts.deputy_listeners import UNANSWERED
 from omcore.moves.parts.tunnel import PAUSE_S, Tunnels
 from omcore.pods.shim.scratch.files import DEPUTIES_SOCKET
-from tests.io.enginekit import ash, attached, birch, pair, root, spec, until
+from tests.io.enginekit import attached, pair, spec, until
 from tests.io.test_parts import job
-
-__all__ = ["ash", "birch", "root"]
 
 
 def open_below(place):

@@ -10,9 +10,7 @@ import pytest
 
 from omcore.cluster.protocol import messages, requests
 from omcore.common.paths import SHARED_MEMORY
-from tests.io.enginekit import Engine, ash, attached, birch, ended, pair, root, spec, until
-
-__all__ = ["ash", "birch", "root"]
+from tests.io.enginekit import Engine, attached, ended, pair, spec, until
 
 pytestmark = [
     pytest.mark.slow,

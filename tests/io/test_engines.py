@@ -17,10 +17,8 @@ from omcore.engine.node.gossip_loop import GossipLoop
 from omcore.engine.node.node import Node
 from omcore.errors import ConfigError, OmError, PeerUnreachable, UsageError
 from omcore.types import NodeId, NodeState
-from tests.io.enginekit import Engine, ash, birch, root
+from tests.io.enginekit import Engine
 from tests.memory_transport import MemoryNetwork, MemoryTransport
-
-__all__ = ["ash", "birch", "root"]
 
 pytestmark = [
     pytest.mark.slow,

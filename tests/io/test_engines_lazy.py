@@ -16,12 +16,10 @@ from omcore.host.criu import find_criu
 from omcore.host.linux import freezer
 from omcore.moves.state_machine.records import CopyState
 from omcore.types import JobId, JobState, MoveResult, replace
-from tests.io.enginekit import Engine, ash, attached, birch, ended, pair, root, spec, until
+from tests.io.enginekit import Engine, attached, ended, pair, spec, until
 from tests.io.podkit import PYTHON
 from tests.io.test_engines_tcp import told
-from tests.io.test_pod_lazy import BIG, big_pipes
-
-__all__ = ["ash", "big_pipes", "birch", "root"]
+from tests.io.test_pod_lazy import BIG
 
 pytestmark = [
     pytest.mark.slow,

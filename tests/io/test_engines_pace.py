@@ -7,11 +7,9 @@ import pytest
 
 from omcore.errors import MigrationError, UsageError
 from omcore.types import JobId, Pace
-from tests.io.enginekit import Engine, ash, attached, birch, pair, root, spec
+from tests.io.enginekit import Engine, attached, pair, spec
 from tests.io.podkit import CRIU
 from tests.trees import files_below
-
-__all__ = ["ash", "birch", "root"]
 
 pytestmark = [pytest.mark.criu, pytest.mark.skipif(CRIU is None, reason="no CRIU")]
 HOLDER = "import os; data = os.urandom(6 << 20); print('up', flush=True); __import__('time').sleep(1000)"

@@ -13,11 +13,9 @@ from omcore.common.paths import SHARED_MEMORY
 from omcore.errors import NotMovable, UsageError
 from omcore.host.criu import find_criu
 from omcore.types import replace
-from tests.io.enginekit import Engine, ash, attached, birch, ended, pair, root, spec
+from tests.io.enginekit import Engine, attached, ended, pair, spec
 from tests.io.podkit import PYTHON
 from tests.io.test_pod_tcp import ASK_OUTSIDE, TALK_TO_ITSELF
-
-__all__ = ["ash", "birch", "root"]
 
 pytestmark = [
     pytest.mark.slow,

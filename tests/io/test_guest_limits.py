@@ -1,4 +1,4 @@
-"""Guests that want everything: SECURITY case 30.  The machine that took them in stays usable."""
+"""Guests that want everything: attack case 30.  The machine that took them in stays usable."""
 
 from __future__ import annotations
 
@@ -15,10 +15,8 @@ from omcore.errors import MigrationError, PodError
 from omcore.moves.state_machine.records import FIRST
 from omcore.pods.control import limits
 from omcore.types import JobId
-from tests.io.enginekit import Engine, ash, attached, birch, pair, root, spec, until
+from tests.io.enginekit import Engine, attached, pair, spec, until
 from tests.io.test_doubts import Reader
-
-__all__ = ["ash", "birch", "root"]
 
 TASKS, MEMORY = 40, 96 << 20
 

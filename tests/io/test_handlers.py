@@ -4,9 +4,7 @@ from __future__ import annotations
 
 from omcore.cluster.protocol import messages, requests
 from omcore.moves.state_machine import messages as handoff
-from tests.io.enginekit import Engine, ash, root
-
-__all__ = ["ash", "root"]
+from tests.io.enginekit import Engine
 
 NOT_ASKED = {messages.AskOwner, handoff.Ask}
 """Said without a `Call`, as all that goes between the two ends of a job."""

@@ -14,9 +14,7 @@ from omcore.host.sensors.hardware import CoreSensor, DiskSensor, HardwareSensor
 from omcore.host.sensors.limits import Limits
 from omcore.monitor.hardware import PAST_STEP_S, PAST_STEPS, Hardware, checked
 from omcore.types import HardwareView, LoadSample, PastFigures, replace
-from tests.io.enginekit import Engine, ash, birch, pair, root
-
-__all__ = ["ash", "birch", "root"]  # fixtures
+from tests.io.enginekit import Engine, pair
 
 WHOLE = Limits("machine", "machine", 2.0, 2**34)
 

@@ -11,12 +11,11 @@ import pytest
 
 from omcore.cluster.protocol import messages
 from omcore.errors import NotMovable
-from tests.io.enginekit import WAIT_S, ash, birch, pair, root, until
+from tests.io.enginekit import WAIT_S, pair, until
 from tests.io.systemkit import ANA, in_own_world, omview, system_engines
 from tests.io.userkit import as_nobody
 
 pytestmark = pytest.mark.xdist_group("engines")
-__all__ = ["ash", "birch", "root"]
 
 LINES = 150_000
 COPY = """

@@ -21,11 +21,9 @@ from omcore.moves.transfer.stream import ImageSender
 from omcore.pods.control.pod import Pod
 from omcore.pods.shim import criu_images
 from omcore.types import JobId, replace
-from tests.io.enginekit import Engine, ash, attached, birch, pair, root, spec, until
+from tests.io.enginekit import Engine, attached, pair, spec, until
 from tests.io.proof import change_umask
 from tests.io.test_doubts import Reader, counting, deaf_to, state_at
-
-__all__ = ["ash", "birch", "root"]
 
 pytestmark = [
     pytest.mark.slow,

@@ -13,9 +13,7 @@ from omcore.common.paths import SHARED_MEMORY
 from omcore.engine.runtime.control_socket import Channel
 from omcore.engine.runtime.handlers import Caller
 from omcore.types import Actor, JobId
-from tests.io.enginekit import Engine, ash, attached, ended, root, spec, until
-
-__all__ = ["ash", "root"]
+from tests.io.enginekit import Engine, attached, ended, spec, until
 
 pytestmark = [
     pytest.mark.slow,

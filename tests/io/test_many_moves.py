@@ -13,10 +13,8 @@ from omcore.jobs.guests import MOVES_IN
 from omcore.jobs.home.progress import MoveProgress
 from omcore.moves.driver.queue import Queue
 from omcore.types import JobId, NodeId, Pace, Step, replace
-from tests.io.enginekit import Engine, ash, attached, birch, pair, root, spec, until
+from tests.io.enginekit import Engine, attached, pair, spec, until
 from tests.io.podkit import CRIU
-
-__all__ = ["ash", "birch", "root"]
 
 JOBS = MOVES_IN + 2
 

@@ -1,4 +1,4 @@
-"""Members say what is not theirs to say, or too much of it (SECURITY section 14, cases 14 and 42)."""
+"""Members say what is not theirs to say, or too much of it (attack cases 14 and 42)."""
 
 from __future__ import annotations
 
@@ -14,9 +14,7 @@ from omcore.moves.state_machine import messages as handoff
 from omcore.moves.state_machine.journal import PAYLOAD_LIMIT
 from omcore.moves.state_machine.records import FIRST, Duty, End, Epoch, How, first_journal
 from omcore.types import JobId, NodeId
-from tests.io.enginekit import Engine, ash, attached, birch, ended, heard, pair, root, spec, until
-
-__all__ = ["ash", "birch", "root"]
+from tests.io.enginekit import Engine, attached, ended, heard, pair, spec, until
 
 pytestmark = [
     pytest.mark.slow,

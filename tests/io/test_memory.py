@@ -15,16 +15,13 @@ from omcore.host.linux import procfs
 from omcore.pods.shim.carried.memory import contents, nameless
 from omcore.pods.shim.carried.memory.calls import Helpers, Inside
 from tests.io import memorykit, test_parts, test_pod_lazy
-from tests.io.enginekit import ash, birch, pair, root, until
+from tests.io.enginekit import pair, until
 from tests.io.memorykit import FILES, MUTEXES, TOOLS
 from tests.io.podkit import CRIU, PYTHON
-from tests.io.test_adopt import adopted, shell
+from tests.io.test_adopt import adopted
 from tests.io.test_adopt import pytestmark as adopting
-from tests.io.test_pod_lazy import big_pipes
 from tests.io.test_pod_rootless import AS_USER, run_as_user
 from tests.io.userkit import as_nobody
-
-__all__ = ["ash", "big_pipes", "birch", "root", "shell"]
 
 LONG = pytest.mark.long
 SCENES = {

@@ -21,11 +21,9 @@ from omcore.errors import OmError
 from omcore.pods.home_network import connection
 from omcore.pods.home_network.requirements import find_passt, tun_checks
 from omcore.types import HomeDoor, JobId, RunSpec, replace
-from tests.io.enginekit import WAIT_S, Engine, ash, attached, birch, pair, root, spec
+from tests.io.enginekit import WAIT_S, Engine, attached, pair, spec
 from tests.io.podkit import CRIU
 from tests.io.systemkit import ANA, BOB, as_user, in_own_world, system_engines
-
-__all__ = ["ash", "birch", "root"]
 
 pytestmark = [
     pytest.mark.criu,

@@ -11,9 +11,7 @@ from omcore.cluster.protocol.codec import PROTO
 from omcore.common.paths import SHARED_MEMORY
 from omcore.errors import PeerUnreachable
 from omcore.types import Drop, NodeState, replace
-from tests.io.enginekit import Engine, ash, birch, pair, root, until
-
-__all__ = ["ash", "birch", "root"]
+from tests.io.enginekit import Engine, pair, until
 
 pytestmark = [
     pytest.mark.slow,

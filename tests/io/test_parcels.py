@@ -26,9 +26,7 @@ from omcore.errors import NotMovable, OmError, Refused, RemoteProtocolError, Tra
 from omcore.moves.driver.file_transfer import COMING_MOST, REMEMBERED
 from omcore.moves.transfer.stream import ImageReceiver, ImageSender, Ticket
 from omcore.types import HomeDoor, JobId, ShippedFile, replace
-from tests.io.enginekit import Engine, ash, birch, cedar, meet, pair, root, spec, until
-
-__all__ = ["ash", "birch", "cedar", "root"]
+from tests.io.enginekit import Engine, meet, pair, spec, until
 
 JOB = JobId("5" * 32)
 ENDPOINT = HomeDoor("127.0.0.1", 4711, b"d" * 16, b"k" * 32)

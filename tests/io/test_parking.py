@@ -21,10 +21,8 @@ from omcore.moves.state_machine import messages
 from omcore.moves.state_machine.records import CopyState, How
 from omcore.moves.transfer.workers import Worker
 from omcore.types import JobId
-from tests.io.enginekit import Engine, ash, attached, birch, cedar, meet, pair, root, spec, until
+from tests.io.enginekit import Engine, attached, meet, pair, spec, until
 from tests.io.test_doubts import Reader, deaf_to, state_at
-
-__all__ = ["ash", "birch", "cedar", "root"]
 
 pytestmark = [
     pytest.mark.slow,

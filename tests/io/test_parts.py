@@ -27,11 +27,9 @@ from omcore.pods.control.part import Departure, inner_pid
 from omcore.pods.control.pod import Pod
 from omcore.types import JobId
 from tests.io.adoptkit import parent_of, pss_bytes
-from tests.io.enginekit import Engine, ash, attached, birch, cedar, meet, pair, root, seen, spec, until
+from tests.io.enginekit import Engine, attached, meet, pair, seen, spec, until
 from tests.io.test_killed_copies import spoil_rehearsals
 from tests.io.userkit import as_nobody
-
-__all__ = ["ash", "birch", "cedar", "root"]
 
 pytestmark = [pytest.mark.criu, pytest.mark.slow]
 

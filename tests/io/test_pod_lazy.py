@@ -6,7 +6,6 @@ import asyncio
 import functools
 import os
 import socket
-from collections.abc import Iterator
 
 import pytest
 
@@ -15,22 +14,12 @@ from omcore.moves.transfer.stream import ImageReceiver, ImageSender, new_ticket
 from omcore.pods.control.pod import Pod
 from omcore.types import JobId
 from tests.io.podkit import CRIU, PYTHON, Home, Job, home
-from tests.pipes import wide_pipes
 
 pytestmark = [
     pytest.mark.criu,
     pytest.mark.usefixtures("big_pipes"),
     pytest.mark.skipif(CRIU is None, reason="no CRIU"),
 ]
-
-
-@pytest.fixture(scope="session")
-def big_pipes() -> Iterator[None]:
-    """Pipes as wide as lazy moves need them; skipped where that cannot be."""
-    with wide_pipes() as reason:
-        if reason:
-            pytest.skip(reason)
-        yield
 
 
 BIG = """

@@ -337,7 +337,7 @@ def doctored(images: Path, how: str) -> None:
     "how", ["uid", "gid", "groups", "capabilities", "no_new_privs", "extra task", "task gone", "no manifest"]
 )
 async def test_a_doctored_image_is_refused_and_the_source_goes_on(how: str) -> None:
-    """SECURITY case 23: who the restored tasks are and what they may is compared with the manifest, all of it."""
+    """Attack case 23: who the restored tasks are and what they may is compared with the manifest, all of it."""
     async with home() as here:
         job = await here.start(["sh", "-c", "read x; echo $x; exit 12"])
         images = here.images()

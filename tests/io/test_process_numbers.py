@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from omcore.common.paths import SHARED_MEMORY
-from tests.io.enginekit import Engine, ash, root
+from tests.io.enginekit import Engine
 from tests.io.podkit import CRIU
 from tests.io.podrootless import numbered
 from tests.io.test_each import each, run
@@ -17,7 +17,6 @@ pytestmark = [
     pytest.mark.slow,
     pytest.mark.skipif(not os.access(SHARED_MEMORY, os.W_OK), reason="images need a tmpfs"),
 ]
-__all__ = ["ash", "root"]
 
 
 async def test_scripts_side_by_side_that_name_files_after_their_process_keep_their_data(

@@ -10,12 +10,11 @@ import pytest
 
 from tests.io import process_state as scenes
 from tests.io.adoptkit import Shell
-from tests.io.enginekit import Engine, ash, birch, pair, root, until
-from tests.io.test_adopt import adopted, shell
+from tests.io.enginekit import Engine, pair, until
+from tests.io.test_adopt import adopted
 from tests.io.test_adopt import pytestmark as can_adopt
 from tests.io.test_parts import job
 
-__all__ = ["ash", "birch", "root", "shell"]
 pytestmark = [*can_adopt, pytest.mark.long]
 
 ONCE = """

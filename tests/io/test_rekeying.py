@@ -1,4 +1,4 @@
-"""A node gets another key while jobs, guests and links go on (SECURITY section 6, rotation)."""
+"""A node gets another key while jobs, guests and links go on."""
 
 from __future__ import annotations
 
@@ -19,9 +19,7 @@ from omcore.common.paths import SHARED_MEMORY
 from omcore.engine.node.node import Node
 from omcore.errors import NotTrusted, OmError, PeerUnreachable, UsageError
 from omcore.types import NodeId, replace
-from tests.io.enginekit import Engine, ash, attached, birch, cedar, ended, meet, root, seen, spec
-
-__all__ = ["ash", "birch", "cedar", "root"]  # fixtures
+from tests.io.enginekit import Engine, attached, ended, meet, seen, spec
 
 pytestmark = [
     pytest.mark.slow,

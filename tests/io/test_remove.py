@@ -11,10 +11,8 @@ from omcore.common.paths import find_paths
 from omcore.errors import EngineUnreachable, OmError, UsageError
 from omcore.types import JobState
 from omview.cli import remove
-from tests.io.addkit import MARKS, OMVIEW, There, admit, begin, mine, there
-from tests.io.enginekit import Engine, ash, attached, root, spec
-
-__all__ = ["ash", "mine", "root", "there"]  # fixtures
+from tests.io.addkit import MARKS, OMVIEW, There, admit, begin
+from tests.io.enginekit import Engine, attached, spec
 
 pytestmark = MARKS
 

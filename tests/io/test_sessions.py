@@ -21,10 +21,8 @@ from omcore.types import Connection, SessionView, replace
 from omview.model.sessions import paths
 from tests.io import sshkit
 from tests.io.addkit import OMVIEW
-from tests.io.enginekit import Engine, ash, birch, pair, root
+from tests.io.enginekit import Engine, pair
 from tests.io.sshkit import Sshd
-
-__all__ = ["ash", "birch", "root"]  # fixtures
 
 pytestmark = [
     pytest.mark.slow,

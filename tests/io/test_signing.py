@@ -1,4 +1,4 @@
-"""Membership by a keyholder: members ask it to sign, leave, and share its key (SECURITY sections 5 and 6)."""
+"""Membership by a keyholder: members ask it to sign, leave, and share its key."""
 
 from __future__ import annotations
 
@@ -12,10 +12,8 @@ from omcore.cluster.protocol import messages
 from omcore.common.paths import SHARED_MEMORY
 from omcore.errors import NotTrusted, OmError, PeerUnreachable, UsageError
 from omcore.types import ClusterView, NodeId
-from tests.io.enginekit import Engine, ash, birch, cedar, meet, root, seen
+from tests.io.enginekit import Engine, meet, seen
 from tests.trees import contents_below
-
-__all__ = ["ash", "birch", "cedar", "root"]  # fixtures
 
 pytestmark = [
     pytest.mark.slow,
@@ -157,7 +155,7 @@ async def test_a_shared_key_signs_and_only_keyholders_share_it(ash: Engine, birc
     secret = (ash.places.state / CLUSTER_KEY).read_bytes()[40:72]
     contents = list(contents_below(cedar.places.state))
     assert contents
-    assert all(secret not in content for content in contents)  # SECURITY case 41
+    assert all(secret not in content for content in contents)  # attack case 41
 
 
 @pytest.mark.long

@@ -7,10 +7,9 @@ import pytest
 
 from omcore.engine.node import job_manager, node
 from omcore.host.sensors import job_trees
-from tests.io.enginekit import ash, attached, birch, pair, root, spec, until
+from tests.io.enginekit import attached, pair, spec, until
 
 pytestmark = pytest.mark.xdist_group("engines")
-__all__ = ["ash", "birch", "root"]
 
 SLEEPER = "trap 'while :; do :; done' USR1; (trap '' USR1; sleep 999) & wait"
 

@@ -16,9 +16,7 @@ from omcore.jobs import start as starting
 from omcore.jobs.runner.local_copy import LocalCopy
 from omcore.moves.state_machine import messages as handoff
 from omcore.types import JobState
-from tests.io.enginekit import Engine, ash, attached, birch, heard, pair, root, spec, until
-
-__all__ = ["ash", "birch", "root"]
+from tests.io.enginekit import Engine, attached, heard, pair, spec, until
 
 pytestmark = [
     pytest.mark.slow,

@@ -1,7 +1,5 @@
 """Stored files that are damaged, newer or copied: the engine says so, and destroys nothing."""
 
-# ruff: noqa: F811
-
 from __future__ import annotations
 
 import shutil
@@ -16,7 +14,7 @@ from omcore.errors import ConfigError, OmError, UsageError
 from omcore.monitor.history import FILE, Figures, HistoryFile
 from omcore.types import JobId, JobState, replace
 from omview.saved_layouts import Memory, View
-from tests.io.enginekit import Engine, ash, attached, birch, ended, meet, root, spec, until  # noqa: F401
+from tests.io.enginekit import Engine, attached, ended, meet, spec, until
 
 
 async def finished(engine: Engine, batch: bool = False) -> JobId:

@@ -12,9 +12,7 @@ from omcore.cluster.protocol import messages, requests
 from omcore.common.paths import SHARED_MEMORY
 from omcore.jobs.home.terminal import Terminal
 from omcore.types import NodeId
-from tests.io.enginekit import Engine, ash, attached, birch, heard, pair, root, spec, until
-
-__all__ = ["ash", "birch", "root"]
+from tests.io.enginekit import Engine, attached, heard, pair, spec, until
 
 pytestmark = [
     pytest.mark.slow,

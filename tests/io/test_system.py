@@ -43,13 +43,13 @@ def test_an_engine_that_starts_anew_finds_its_users_jobs() -> None:
 
 
 def test_nobody_else_signals_moves_locks_or_reads_a_users_job() -> None:
-    """SECURITY case 20."""
+    """Attack case 20."""
     in_own_world(SCENES, "attacks_on_a_users_job")
 
 
 @pytest.mark.long
 def test_another_nodes_word_counts_for_users_that_are_the_same_here() -> None:
-    """SECURITY case 18."""
+    """Attack case 18."""
     in_own_world(SCENES, "words_for_users_that_do_not_count")
 
 
@@ -60,7 +60,7 @@ def test_a_destination_without_that_user_refuses_beforehand() -> None:
 
 @pytest.mark.long
 def test_a_node_may_not_order_a_job_to_itself() -> None:
-    """SECURITY case 19, `remote_pull`."""
+    """Attack case 19, `remote_pull`."""
     in_own_world(SCENES, "a_node_may_not_order_a_job_to_itself")
 
 
@@ -75,13 +75,13 @@ def test_only_root_may_serve_all() -> None:
 
 @pytest.mark.long
 def test_four_capabilities_are_enough() -> None:
-    """SECURITY case 43: what the unit gives, and the doctor means, is what the engine needs."""
+    """Attack case 43: what the unit gives, and the doctor means, is what the engine needs."""
     in_own_world(SCENES, "with_the_privileges_of_the_unit", limited=True)
 
 
 @pytest.mark.long
 def test_where_proc_hides_others_so_does_the_engine() -> None:
-    """SECURITY case 22, its second half."""
+    """Attack case 22, its second half."""
     in_own_world(SCENES, "others_processes_are_seen_as_proc_shows_them", hidepid=True)
 
 

@@ -19,11 +19,9 @@ from omcore.moves.preflight.preflight import examine, judge
 from omcore.moves.preflight.steps import Look
 from omcore.types import Movable
 from tests.io import holdings
-from tests.io.enginekit import ash, attached, birch, pair, root, spec, until
+from tests.io.enginekit import attached, pair, spec, until
 from tests.io.podkit import CRIU, home
 from tests.io.test_pod_rootless import AS_USER, run_as_user
-
-__all__ = ["ash", "birch", "root"]
 
 pytestmark = [pytest.mark.criu, pytest.mark.skipif(CRIU is None, reason="no CRIU")]
 

@@ -16,10 +16,8 @@ from omcore.jobs.store import JournalFile
 from omcore.moves.state_machine import HomeState
 from omcore.moves.state_machine.records import Epoch, How
 from omcore.types import JobId, JobState, NodeState
-from tests.io.enginekit import Engine, ash, attached, birch, cedar, meet, pair, root, seen, spec, until
+from tests.io.enginekit import Engine, attached, meet, pair, seen, spec, until
 from tests.io.test_doubts import COUNT, Reader
-
-__all__ = ["ash", "birch", "cedar", "root"]
 
 pytestmark = [
     pytest.mark.slow,

@@ -1,4 +1,4 @@
-"""Attack cases of SECURITY section 14 against whole engines, the numbers in the tests' first lines.
+"""Attack cases against whole engines, the numbers in the tests' first lines.
 
 `tests/test_attack_cases.py` says where which case is.
 """
@@ -30,9 +30,7 @@ from omcore.moves.state_machine.inputs import Received
 from omcore.moves.state_machine.records import CopyState, End, Epoch, How
 from omcore.types import Actor, NodeInfo, RunSpec
 from tests.core.test_handoff_sequences import JOB, D, Room, S
-from tests.io.enginekit import Engine, ash, birch, cedar, meet, root
-
-__all__ = ["ash", "birch", "cedar", "root"]  # fixtures
+from tests.io.enginekit import Engine, meet
 
 pytestmark = [
     pytest.mark.slow,
@@ -44,7 +42,7 @@ pytestmark = [
 
 
 async def test_idle_strangers_keep_nobody_out_and_are_dropped() -> None:
-    """SECURITY case 6, with 400 connections: a member gets in, and all strangers are dropped."""
+    """Attack case 6, with 400 connections: a member gets in, and all strangers are dropped."""
     server, member = generate_node_key(), generate_node_key()
     there, here = ZmqTransport(server), ZmqTransport(member)
     (address,) = await there.start(["127.0.0.1:0"])
@@ -67,7 +65,7 @@ async def test_idle_strangers_keep_nobody_out_and_are_dropped() -> None:
 
 
 def test_without_descriptors_the_own_figures_go_on() -> None:
-    """SECURITY case 6, its second half: strangers may use up all descriptors, not those held open since the start."""
+    """Attack case 6, its second half: strangers may use up all descriptors, not those held open since the start."""
     sensor = HostSensor()
     sensor.sample(1.0, [], [])
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
@@ -87,7 +85,7 @@ def test_without_descriptors_the_own_figures_go_on() -> None:
 async def test_a_token_that_another_used_is_refused_and_the_inviter_hears_of_it(
     ash: Engine, birch: Engine, cedar: Engine
 ) -> None:
-    """SECURITY case 7: the alarm."""
+    """Attack case 7: the alarm."""
     token = await ash.client.invite()
     await birch.client.join(token)
     with pytest.raises(NotTrusted, match="used by another node"):
@@ -102,7 +100,7 @@ async def test_a_token_that_another_used_is_refused_and_the_inviter_hears_of_it(
 
 
 async def test_a_member_that_passes_on_forged_entries_is_refused_and_counted(ash: Engine, birch: Engine) -> None:
-    """SECURITY case 11."""
+    """Attack case 11."""
     await meet(ash, birch)
     roster = ash.node.state.roster
     before = roster.digest()
@@ -121,7 +119,7 @@ async def test_a_member_that_passes_on_forged_entries_is_refused_and_counted(ash
 
 
 def test_for_a_job_that_is_not_its_a_member_moves_ends_and_starts_nothing() -> None:
-    """SECURITY case 14: D is neither the job's home nor its peer; only PREPARE could make it one, and not here."""
+    """Attack case 14: D is neither the job's home nor its peer; only PREPARE could make it one, and not here."""
     epoch, session = Epoch(0, 2), b"s" * 16
     common: dict[str, Any] = {"job": JOB, "epoch": epoch, "session": session}
     told: dict[type, dict[str, Any]] = {
@@ -147,7 +145,7 @@ def test_for_a_job_that_is_not_its_a_member_moves_ends_and_starts_nothing() -> N
 async def test_a_member_types_into_and_signals_no_job_that_is_not_its(
     ash: Engine, birch: Engine, cedar: Engine
 ) -> None:
-    """SECURITY case 14, streams: only the job's home types and signals, only its owner speaks for it."""
+    """Attack case 14, streams: only the job's home types and signals, only its owner speaks for it."""
     await meet(ash, birch, cedar)
     spec = RunSpec(("sleep", "600"), "/", (), detach=True, name="sleep", on="birch")
     job = await ash.node.jobs.starting.run(spec, Actor(os.getuid()), os.getgid())
@@ -179,7 +177,7 @@ async def test_a_member_types_into_and_signals_no_job_that_is_not_its(
 
 
 async def test_a_member_speaks_for_nobody_else(ash: Engine, birch: Engine, cedar: Engine) -> None:
-    """SECURITY case 16: what it says of a third one is hearsay, of itself bounded; nonsense is counted."""
+    """Attack case 16: what it says of a third one is hearsay, of itself bounded; nonsense is counted."""
     await meet(ash, birch, cedar)
     number = ash.node.cluster.number(cedar.node.me)
     before = ash.node.cluster.infos[cedar.node.me]
@@ -202,7 +200,7 @@ async def test_a_member_speaks_for_nobody_else(ash: Engine, birch: Engine, cedar
 
 @pytest.mark.long
 async def test_spoilt_messages_of_every_kind_change_nothing(ash: Engine, birch: Engine) -> None:
-    """SECURITY case 42: an engine that is told nonsense stays as it was, and goes on."""
+    """Attack case 42: an engine that is told nonsense stays as it was, and goes on."""
     await meet(ash, birch)
     node, rng = ash.node, random.Random(42)
     node.guard.on_cut = lambda key: None
@@ -231,7 +229,7 @@ async def test_spoilt_messages_of_every_kind_change_nothing(ash: Engine, birch: 
 
 @pytest.mark.long
 async def test_one_key_at_two_places_is_said_and_the_later_one_stops(ash: Engine, birch: Engine) -> None:
-    """SECURITY case 38: ash has heard birch, and then another engine under birch's key."""
+    """Attack case 38: ash has heard birch, and then another engine under birch's key."""
     await meet(ash, birch)
     twin = NodeInfo(birch.node.me, 2, "birch", ("127.0.0.9:1",), serial=birch.node.info.serial + 5)
     mine = birch.node.info
@@ -249,7 +247,7 @@ async def test_one_key_at_two_places_is_said_and_the_later_one_stops(ash: Engine
 async def test_a_machine_with_public_addresses_only_asks(
     root: Path, ash: Engine, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """SECURITY case 39, its last part."""
+    """Attack case 39, its last part."""
     from omcore.cluster.transport import listen_addresses
 
     monkeypatch.setattr(listen_addresses, "default_listen", lambda port: ())

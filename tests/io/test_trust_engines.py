@@ -1,4 +1,4 @@
-"""Rights, bounds and the audit log between real engines (SECURITY sections 7, 12, 13)."""
+"""Rights, bounds and the audit log between real engines."""
 
 from __future__ import annotations
 
@@ -16,9 +16,7 @@ from omcore.errors import NotTrusted
 from omcore.moves.state_machine.messages import Go
 from omcore.moves.state_machine.records import FIRST
 from omcore.types import JobId, ProcKey
-from tests.io.enginekit import Engine, ash, birch, root
-
-__all__ = ["ash", "birch", "root"]  # fixtures
+from tests.io.enginekit import Engine
 
 pytestmark = [
     pytest.mark.slow,
@@ -38,7 +36,7 @@ def started(pid: int) -> int:
 
 
 async def test_a_look_member_sees_figures_and_orders_nothing(ash: Engine, birch: Engine) -> None:
-    """SECURITY case 14, its second half."""
+    """Attack case 14, its second half."""
     await meet(ash, birch, look=True)
     view = await birch.names("ash", "birch")
     assert all(node.sample.mem_total_bytes for node in view.nodes)

@@ -1,7 +1,5 @@
 """Engines of another version, and machines that are set up in unusual ways."""
 
-# ruff: noqa: F811
-
 from __future__ import annotations
 
 import json
@@ -16,44 +14,44 @@ from omcore.common import ssh
 from omcore.engine.runtime.peer_text import marked
 from omcore.host.linux.memory import available_bytes
 from omcore.types import Check
-from tests.io.test_host import OMVIEW, There, cedar, there  # noqa: F401
+from tests.io.hostkit import OMVIEW, Remote
 
 
-def omview(there: There, *words: str, **env: str) -> str:
-    done = subprocess.run([OMVIEW, *words], env=there.env | env, stdin=subprocess.DEVNULL, capture_output=True)
+def omview(remote: Remote, *words: str, **env: str) -> str:
+    done = subprocess.run([OMVIEW, *words], env=remote.env | env, stdin=subprocess.DEVNULL, capture_output=True)
     return (done.stdout + done.stderr).decode("latin-1")
 
 
 @pytest.mark.long
 @pytest.mark.slow
 @pytest.mark.parametrize("change", ["omcore.__version__ = '0.0.9'", "omcore.cluster.protocol.codec.PROTO = 4"])
-def test_an_old_engine_is_named_and_replaced_and_its_job_goes_on(cedar: There, change: str) -> None:
-    omview(cedar, "run", "-d", "--", "sleep", "100")
-    (before,) = json.loads(omview(cedar, "jobs", "--json"))
-    omview(cedar, "serve", "--stop")
+def test_an_old_engine_is_named_and_replaced_and_its_job_goes_on(remote_engine: Remote, change: str) -> None:
+    omview(remote_engine, "run", "-d", "--", "sleep", "100")
+    (before,) = json.loads(omview(remote_engine, "jobs", "--json"))
+    omview(remote_engine, "serve", "--stop")
     code = f"import omcore.cluster.protocol.codec; {change}; from omview.__main__ import main; main()"
-    with subprocess.Popen([sys.executable, "-c", code, "serve", "--name=elm"], env=cedar.env) as old:
+    with subprocess.Popen([sys.executable, "-c", code, "serve", "--name=elm"], env=remote_engine.env) as old:
         try:
-            while "No engine" in (said := omview(cedar, "nodes")):
+            while "No engine" in (said := omview(remote_engine, "nodes")):
                 assert old.poll() is None
             assert "omview serve --restart" in said
-            assert "runs now" in omview(cedar, "serve", "--restart")
+            assert "runs now" in omview(remote_engine, "serve", "--restart")
             assert old.wait() == 0
-            assert "--restart" not in omview(cedar, "nodes")
-            while not (after := json.loads(omview(cedar, "jobs", "--json"))[0])["pid"]:  # not measured yet
+            assert "--restart" not in omview(remote_engine, "nodes")
+            while not (after := json.loads(omview(remote_engine, "jobs", "--json"))[0])["pid"]:  # not measured yet
                 assert after["name"] == "sleep"
             assert (after["pid"], after["node"]) == (before["pid"], "elm")
         finally:
-            omview(cedar, "kill", "sleep")
+            omview(remote_engine, "kill", "sleep")
             old.kill()
 
 
-def test_a_login_may_print_and_nothing_crashes_there(cedar: There) -> None:
-    script = cedar.place / "bin/ssh"
+def test_a_login_may_print_and_nothing_crashes_there(remote_engine: Remote) -> None:
+    script = remote_engine.place / "bin/ssh"
     script.write_text(script.read_text().replace("exec env", "printf Welcome; exec env"))
-    assert json.loads(cedar.omview("nodes", "--json").stdout)[0]["name"] == "cedar"
-    assert not list(cedar.place.rglob("crash.log"))
-    assert json.loads(omview(cedar, "--agentless", "cedar", "nodes", "--json"))[0]["state"] == "up"
+    assert json.loads(remote_engine.omview("nodes", "--json").stdout)[0]["name"] == "cedar"
+    assert not list(remote_engine.place.rglob("crash.log"))
+    assert json.loads(omview(remote_engine, "--agentless", "cedar", "nodes", "--json"))[0]["state"] == "up"
 
 
 def test_a_remote_command_in_the_ssh_config_gives_way(tmp_path: Path) -> None:
@@ -62,13 +60,13 @@ def test_a_remote_command_in_the_ssh_config_gives_way(tmp_path: Path) -> None:
     assert b"tmux" not in subprocess.check_output([*only_print, *ssh.options()[1:], "127.0.0.1", "true"])
 
 
-def test_a_foreign_library_on_pythonpath_is_not_ours_but_the_jobs(cedar: There, tmp_path: Path) -> None:
+def test_a_foreign_library_on_pythonpath_is_not_ours_but_the_jobs(remote_engine: Remote, tmp_path: Path) -> None:
     (tmp_path / "click.py").touch()
-    assert omview(cedar, "run", "printenv", "PYTHONPATH", PYTHONPATH=str(tmp_path)) == f"{tmp_path}\n"
+    assert omview(remote_engine, "run", "printenv", "PYTHONPATH", PYTHONPATH=str(tmp_path)) == f"{tmp_path}\n"
 
 
-def test_signs_that_latin_1_lacks_are_replaced(cedar: There) -> None:
-    assert omview(cedar, "can-move", "--name", "é→", PYTHONIOENCODING="latin-1").startswith("unknown: é>")
+def test_signs_that_latin_1_lacks_are_replaced(remote_engine: Remote) -> None:
+    assert omview(remote_engine, "can-move", "--name", "é→", PYTHONIOENCODING="latin-1").startswith("unknown: é>")
 
 
 def test_caches_are_available_on_old_kernels_and_with_zfs() -> None:

@@ -1,4 +1,4 @@
-"""What one user may take of the control socket of an engine that serves all.  SECURITY case 33."""
+"""What one user may take of the control socket of an engine that serves all.  Attack case 33."""
 
 from __future__ import annotations
 

@@ -28,11 +28,6 @@ def build(place, *options):
     return str(place / "program")
 
 
-@pytest.fixture(scope="session")
-def program(tmp_path_factory):
-    return build(tmp_path_factory.mktemp("processors"))
-
-
 def is_traced(pod):
     return int(procfs.status(pod.root_pid)["TracerPid"]) == pod.shim_pid
 

@@ -14,9 +14,8 @@ from omcore.host.processor.rules import Unfit
 from omcore.pods.shim.carried import stops
 from omcore.pods.shim.processor import registers
 from tests.io.podkit import HERE, RICHER, home
-from tests.processors.kit import MARKS, build, is_traced, program
+from tests.processors.kit import MARKS, build, is_traced
 
-__all__ = ["program"]
 pytestmark = MARKS
 
 

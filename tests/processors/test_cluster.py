@@ -14,12 +14,11 @@ from omcore.types import BY_PROCESSOR, Step, replace
 from omview.cli.decisions import _requested_move_line
 from omview.cli.matrix import matrix_lines
 from omview.ssh_join import other_processor
-from tests.io.enginekit import Engine, attached, ended, pair, root, spec, until
+from tests.io.enginekit import Engine, attached, ended, pair, spec, until
 from tests.io.podkit import HERE, RICHER
 from tests.io.test_balancing import BUSY, balanced
-from tests.processors.kit import FAULTING, MARKS, is_traced, program
+from tests.processors.kit import FAULTING, MARKS, is_traced
 
-__all__ = ["program", "root"]
 pytestmark = [*MARKS, pytest.mark.slow]
 
 

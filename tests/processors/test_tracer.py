@@ -15,11 +15,10 @@ from tests.io.enginekit import until
 from tests.io.podkit import HERE, RICHER, home, traced_history
 from tests.io.test_pod_rootless import AS_USER, ROOT
 from tests.io.userkit import as_nobody
-from tests.processors.kit import FAULTING, MARKS, build, is_traced, program, teach
+from tests.processors.kit import FAULTING, MARKS, build, is_traced, teach
 from tests.processors.test_arrival import result, waiting
 from tests.tiers import long_except
 
-__all__ = ["program"]
 pytestmark = MARKS
 
 

@@ -1,4 +1,8 @@
-from tests.io.enginekit import ash, birch, cedar, root
-from tests.recovery.kit import only_when_asked, work
+"""Fixtures of the checkpoint tests."""
 
-__all__ = ["ash", "birch", "cedar", "only_when_asked", "root", "work"]
+import pytest
+
+
+@pytest.fixture(autouse=True)
+def _only_when_asked(only_when_asked):
+    """Applies to every test in this folder."""

@@ -5,12 +5,8 @@ from __future__ import annotations
 import asyncio
 import shutil
 import sys
-import tempfile
-from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
-
-import pytest
 
 from omcore.checkpoints.recovery.protected import Protected
 from omcore.client import Stream
@@ -27,19 +23,6 @@ print("ready", flush=True)
 for line in sys.stdin:
     print(eval(line), flush=True)
 """
-
-
-@pytest.fixture
-def work() -> Iterator[Path]:
-    """Not in /tmp, which has rules of its own."""
-    with tempfile.TemporaryDirectory(prefix=".omview-test-", dir=Path.home()) as made:
-        yield Path(made).resolve()
-
-
-@pytest.fixture(autouse=True)
-def only_when_asked(monkeypatch: pytest.MonkeyPatch) -> None:
-    for module in ("protected", "supervisor"):
-        monkeypatch.setattr(f"omcore.checkpoints.recovery.{module}.FIRST_S", 3600.0)
 
 
 async def power_off(engine: Engine) -> None:

@@ -5,9 +5,6 @@ import os
 import pytest
 
 from omcore.checkpoints.recovery.store import NOTE, Note
-from tests.io.enginekit import ash, root
-
-__all__ = ["ash", "root"]
 
 
 @pytest.mark.slow

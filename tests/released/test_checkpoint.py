@@ -8,11 +8,9 @@ import time
 
 import pytest
 
-from tests.e2e.conftest import shared
 from tests.e2e.kit import OMVIEW, SECONDS
-from tests.released.test_mixed_cluster import LATEST, install, mixed
+from tests.released.test_mixed_cluster import LATEST, install
 
-__all__ = ["mixed", "shared"]
 pytestmark = [pytest.mark.lab, pytest.mark.slow, pytest.mark.xdist_group("mixed")]
 
 PROGRAM = """

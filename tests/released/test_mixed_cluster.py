@@ -4,23 +4,13 @@ from __future__ import annotations
 
 import subprocess
 import time
-from collections.abc import Iterator
-from pathlib import Path
 
 import pytest
 
-from tests.e2e.conftest import lab_of_three, shared
 from tests.e2e.kit import SECONDS, Cluster, counted, finish
 from tests.released.unpack import FIRST, LATEST, unpack
 
-__all__ = ["shared"]
 pytestmark = [pytest.mark.lab, pytest.mark.slow, pytest.mark.xdist_group("mixed")]
-
-
-@pytest.fixture
-def mixed(shared: Path) -> Iterator[Cluster]:
-    """A lab for each test, because they replace its engines."""
-    yield from lab_of_three(shared)
 
 
 def install(mixed: Cluster, commit: str) -> tuple[str, ...]:

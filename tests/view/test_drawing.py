@@ -37,7 +37,7 @@ def test_wide_characters_take_two_cells() -> None:
 
 
 def test_marks_share_a_cell_and_control_characters_never_reach_it() -> None:
-    # SECURITY case 34
+    # attack case 34
     sheet = Sheet(8, 2)
     sheet.put(0, 0, "e\u0301日\u0301x")
     assert sheet.chars[0][:5] == ["e\u0301", "日\u0301", "", "x", " "]

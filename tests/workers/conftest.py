@@ -1,4 +1,4 @@
-"""Three engines on this machine, and a program in C."""
+"""A program in C for the tests of shared memory."""
 
 import os
 import subprocess
@@ -8,10 +8,7 @@ from pathlib import Path
 import pytest
 
 from omcore.pods.shim.scratch.files import place_of
-from tests.io.enginekit import ash, birch, cedar, root
 from tests.workers.kit import PROGRAMS
-
-__all__ = ["ash", "birch", "cedar", "root"]
 
 
 @pytest.fixture

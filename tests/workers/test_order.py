@@ -8,7 +8,7 @@ from tests.workers.kit import MARKS, build_in, job
 pytestmark = [*MARKS, pytest.mark.long]
 
 _ASKS = "        call.then = then\n"
-FAULTS = {  # lines that are added to `Line.ask`
+FAULTS = {  # lines that are added to `CallConnection.ask`
     "store_buffering": """
         if call.number in (1, 1001, 1003):
             self._waiting += self.__dict__.pop("held", [])

@@ -76,7 +76,7 @@ def own_errno(actor: Actor, act: Callable[[], object]) -> int:
 
 
 async def test_a_process_is_its_users_and_nobody_elses(acting: Permissions) -> None:
-    """SECURITY case 20: same errno as kill(2) or open(2)."""
+    """Attack case 20: same errno as kill(2) or open(2)."""
     with sleeper(ANA) as child:
         start = procfs.start_of(child.pid)
         for action in ProcessAction:
@@ -117,7 +117,7 @@ async def test_root_signals_what_may_not_be_read_as_its_user(acting: Permissions
 
 
 async def test_a_set_uid_program_may_be_killed_but_not_moved(acting: Permissions, tmp_path: Path) -> None:
-    """SECURITY case 21: who started it may signal it, as kill(2) says; its memory is not his."""
+    """Attack case 21: who started it may signal it, as kill(2) says; its memory is not his."""
     place = Path("/dev/shm") / f"omacting-{os.getpid()}"
     place.mkdir(mode=0o755)
     try:
@@ -142,7 +142,7 @@ def wait_for_name(pid: int, name: str) -> None:
 
 
 async def test_a_pid_that_was_used_again_is_not_signalled(acting: Permissions) -> None:
-    """SECURITY case 22, its first half: the start time that was seen is part of the name."""
+    """Attack case 22, its first half: the start time that was seen is part of the name."""
     with sleeper(ANA) as child:
         with pytest.raises(UsageError, match="has ended"):
             await acting.signal(ANA, child.pid, procfs.start_of(child.pid) - 1, signal.SIGKILL)

@@ -12,9 +12,7 @@ from omcore.common.paths import SHARED_MEMORY
 from omcore.engine.node.node import Node
 from omcore.errors import ConfigError, PeerUnreachable
 from omcore.moves.driver import to_home
-from tests.io.enginekit import Engine, ash, attached, birch, ended, pair, root, spec
-
-__all__ = ["ash", "birch", "root"]
+from tests.io.enginekit import Engine, attached, ended, pair, spec
 
 pytestmark = [
     pytest.mark.slow,

@@ -9,9 +9,7 @@ import pytest
 from omcore.cluster.protocol.messages import AskMachine, CallBack, MachineTold, Nothing
 from omcore.errors import Refused
 from omcore.types import NodeId
-from tests.io.enginekit import Engine, ash, birch, pair, root
-
-__all__ = ["ash", "birch", "root"]
+from tests.io.enginekit import Engine, pair
 
 
 async def test_a_port_of_the_one_that_asks_is_dialled_and_no_other(ash: Engine, birch: Engine) -> None:

@@ -8,10 +8,8 @@ from omcore.cluster.protocol.requests import Migrate
 from omcore.errors import OTHER_FILES, MigrationError
 from omcore.pods.control.pod import Pod
 from omcore.types import Files
-from tests.io.enginekit import Engine, ash, attached, birch, pair, root, spec, until
+from tests.io.enginekit import Engine, attached, pair, spec, until
 from tests.io.podkit import CRIU
-
-__all__ = ["ash", "birch", "root"]
 
 pytestmark = [pytest.mark.long, pytest.mark.criu, pytest.mark.skipif(CRIU is None, reason="no CRIU")]
 

@@ -1,4 +1,4 @@
-"""Passes that run out, between real engines (SECURITY section 6, `pass_days`)."""
+"""Passes that run out, between real engines (`pass_days`)."""
 
 from __future__ import annotations
 
@@ -12,9 +12,7 @@ from omcore.cluster.membership import pass_renewal
 from omcore.cluster.protocol.messages import TakeEntries
 from omcore.common.paths import SHARED_MEMORY
 from omcore.errors import OmError
-from tests.io.enginekit import Engine, ash, birch, cedar, meet, root, seen
-
-__all__ = ["ash", "birch", "cedar", "root"]  # fixtures
+from tests.io.enginekit import Engine, meet, seen
 
 pytestmark = [
     pytest.mark.slow,

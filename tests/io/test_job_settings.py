@@ -7,11 +7,10 @@ import pytest
 from omcore.cluster.protocol.requests import Migrate
 from omcore.errors import Refused, UsageError
 from omcore.types import JobWishes, RunSpec, replace
-from tests.io.enginekit import Engine, ash, attached, birch, cedar, meet, pair, root, seen, spec, until
+from tests.io.enginekit import Engine, attached, meet, pair, seen, spec, until
 from tests.io.test_balancing import BUSY, balanced
 
 pytestmark = pytest.mark.xdist_group("engines")
-__all__ = ["ash", "birch", "cedar", "root"]
 
 SLEEP = ("/bin/sleep", "1000")
 

@@ -64,13 +64,13 @@ def test_command_lines_stay_on_their_node() -> None:
 
 @pytest.mark.long
 def test_a_node_may_not_order_a_job_to_a_friend() -> None:
-    """SECURITY case 19."""
+    """Attack case 19."""
     in_own_world(SCENES, "a_friend_gets_no_job_either")
 
 
 @pytest.mark.long
 def test_refusals_and_deeds_are_logged() -> None:
-    """SECURITY case 20: nobody looks into another's process."""
+    """Attack case 20: nobody looks into another's process."""
     in_own_world(SCENES, "refusals_and_deeds_are_logged")
 
 

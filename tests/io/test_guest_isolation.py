@@ -1,4 +1,4 @@
-"""SECURITY case 31 (its engine part): a guest finds no socket, no key and no stray descriptor of its host's engine."""
+"""Attack case 31 (its engine part): a guest finds no socket, no key and no stray descriptor of its host's engine."""
 
 from __future__ import annotations
 
@@ -11,9 +11,7 @@ from omcore.cluster.protocol import requests
 from omcore.common.paths import Paths
 from omcore.config import Config
 from omcore.host.criu import find_criu
-from tests.io.enginekit import Engine, ash, attached, birch, ended, pair, root, spec
-
-__all__ = ["ash", "birch", "root"]
+from tests.io.enginekit import Engine, attached, ended, pair, spec
 
 pytestmark = [pytest.mark.criu, pytest.mark.skipif(find_criu() is None, reason="no CRIU")]
 

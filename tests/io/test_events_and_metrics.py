@@ -40,11 +40,10 @@ from omcore.types import (
     replace,
 )
 from tests import demo
-from tests.io.enginekit import Engine, ash, attached, birch, meet, root, spec, until
+from tests.io.enginekit import Engine, attached, meet, spec, until
 from tests.io.test_gauges import AMD, card
 
 pytestmark = pytest.mark.xdist_group("engines")
-__all__ = ["ash", "birch", "root"]
 
 DOCS = Path(__file__).parents[2] / "docs"
 parsed: Callable[[str], Iterable[Metric]] = text_string_to_metric_families

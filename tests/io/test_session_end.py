@@ -16,7 +16,7 @@ from typing import Any
 
 import pytest
 
-from tests.io.test_host import OMVIEW, places
+from tests.io.hostkit import OMVIEW, places
 
 
 class Machine:

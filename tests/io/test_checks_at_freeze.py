@@ -8,13 +8,15 @@ import pytest
 
 from omcore.errors import OmError
 from omcore.pods.control.pod import Pod
-from tests.io.enginekit import ash, birch, pair, root, until
+from tests.io.enginekit import pair, until
 from tests.io.podkit import CRIU
-from tests.recovery.kit import Job, only_when_asked, work
+from tests.recovery.kit import Job
 
-__all__ = ["ash", "birch", "only_when_asked", "root", "work"]
-
-pytestmark = [pytest.mark.criu, pytest.mark.skipif(CRIU is None, reason="no CRIU")]
+pytestmark = [
+    pytest.mark.criu,
+    pytest.mark.skipif(CRIU is None, reason="no CRIU"),
+    pytest.mark.usefixtures("only_when_asked"),
+]
 
 LATE = """
 import ctypes, fcntl, mmap, signal, threading

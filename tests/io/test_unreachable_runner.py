@@ -18,11 +18,9 @@ from omcore.moves.state_machine import HomeState, messages
 from omcore.moves.state_machine.records import CopyState, How
 from omcore.types import JobState, JobView
 from tests.io import enginekit
-from tests.io.enginekit import Engine, ash, birch, cedar, meet, pair, root, until
+from tests.io.enginekit import Engine, meet, pair, until
 from tests.io.test_doubts import Reader, counting, deaf_to, state_at
 from tests.io.test_takeover import guest, lost
-
-__all__ = ["ash", "birch", "cedar", "root"]
 
 pytestmark = [
     pytest.mark.slow,

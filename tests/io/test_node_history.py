@@ -11,9 +11,7 @@ from omcore.common.paths import SHARED_MEMORY
 from omcore.errors import RemoteProtocolError
 from omcore.monitor.busiest import checked
 from omcore.types import NodeThen, PastProgram, replace
-from tests.io.enginekit import Engine, ash, birch, pair, root
-
-__all__ = ["ash", "birch", "root"]  # fixtures
+from tests.io.enginekit import Engine, pair
 
 GCC = PastProgram("gcc", "ana", 80.0, 100)
 

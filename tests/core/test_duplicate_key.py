@@ -1,4 +1,4 @@
-"""One key at two places (SECURITY case 38): told apart from a restart, and only the later one gives way."""
+"""One key at two places (attack case 38): told apart from a restart, and only the later one gives way."""
 
 from __future__ import annotations
 

@@ -17,12 +17,11 @@ from omcore.jobs import end_all
 from omcore.moves.driver.migrate import Migrator
 from omcore.scheduling.driver import shutdown
 from omcore.types import JobId, JobState, Leaving, MoveResult, replace
-from tests.io.enginekit import Engine, ash, attached, birch, cedar, meet, pair, root, spec, until
+from tests.io.enginekit import Engine, attached, meet, pair, spec, until
 from tests.io.test_draining import drained, owner, started, states
 from tests.io.test_takeover import lost
 
 pytestmark = pytest.mark.xdist_group("engines")
-__all__ = ["ash", "birch", "cedar", "root"]
 
 
 @pytest.fixture(autouse=True)

@@ -19,11 +19,9 @@ from omcore.jobs.runner.source import Source
 from omcore.moves.state_machine.records import CopyState
 from omcore.moves.transfer.stream import ImageSender
 from omcore.types import JobId, Step
-from tests.io.enginekit import Engine, ash, attached, birch, ended, pair, root, spec, until
+from tests.io.enginekit import Engine, attached, ended, pair, spec, until
 from tests.io.podkit import CRIU
 from tests.io.test_crashes import lives, until_state
-
-__all__ = ["ash", "birch", "root"]
 
 pytestmark = [
     pytest.mark.slow,

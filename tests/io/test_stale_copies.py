@@ -9,9 +9,7 @@ import pytest
 from omcore.common.paths import SHARED_MEMORY
 from omcore.moves.state_machine.records import Duty, Epoch
 from omcore.types import NodeId, replace
-from tests.io.enginekit import Engine, ash, attached, birch, ended, pair, root, spec, until
-
-__all__ = ["ash", "birch", "root"]
+from tests.io.enginekit import Engine, attached, ended, pair, spec, until
 
 pytestmark = [
     pytest.mark.slow,

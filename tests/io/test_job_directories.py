@@ -9,9 +9,7 @@ import pytest
 
 from omcore.cluster.protocol import requests
 from omcore.common.paths import SHARED_MEMORY
-from tests.io.enginekit import Engine, ash, attached, ended, root, spec
-
-__all__ = ["ash", "root"]
+from tests.io.enginekit import Engine, attached, ended, spec
 
 pytestmark = [
     pytest.mark.slow,

@@ -6,11 +6,10 @@ import pytest
 
 from omcore.errors import MigrationError, Refused, UsageError
 from omcore.types import NodeSettings, NodeState
-from tests.io.enginekit import Engine, ash, attached, birch, pair, root, seen, spec, until
+from tests.io.enginekit import Engine, attached, pair, seen, spec, until
 from tests.io.test_balancing import BUSY, balanced
 
 pytestmark = pytest.mark.xdist_group("engines")
-__all__ = ["ash", "birch", "root"]
 
 SLEEP = ("/bin/sleep", "1000")
 

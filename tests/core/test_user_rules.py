@@ -48,7 +48,7 @@ def test_a_user_from_a_directory_may_have_a_large_number() -> None:
 
 
 def test_every_other_one_is_refused_with_its_reason() -> None:
-    """SECURITY case 18."""
+    """Attack case 18."""
     assert why(ANA, listed=False) == "birch does not act for users of ash: it is not among its homes."
     assert why(Actor(0, "root"), Known(0, "root")) == "birch does not act for root of ash."
     www = Known(33, "www-data", "/bin/sh", HERE.shells)

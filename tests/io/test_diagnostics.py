@@ -13,9 +13,8 @@ from omcore.errors import RemoteProtocolError
 from omcore.monitor import diagnostics
 from omcore.monitor.diagnostics import opened
 from omcore.types import Drop, LinkState, NodeId, NodeInfo, NodeState, replace
-from tests.io.enginekit import Engine, ash, birch, root
+from tests.io.enginekit import Engine
 
-__all__ = ["ash", "birch", "root"]
 pytestmark = pytest.mark.slow
 
 

@@ -19,7 +19,7 @@ from tests.io.systemkit import ANA, LIMITED, as_child, credentials, in_own_world
 @pytest.mark.slow
 @pytest.mark.skipif(os.geteuid() != 0 or not os.path.exists("/dev/fuse"), reason="needs root and FUSE")
 def test_users_read_and_root_writes() -> None:
-    in_own_world("tests.io.test_hpc_of_all", "scene", "/run", "/var/lib", "/var/cache", "/dev/shm")
+    in_own_world("tests.io.test_system_hpc", "scene", "/run", "/var/lib", "/var/cache", "/dev/shm")
 
 
 def scene() -> None:

@@ -1,4 +1,4 @@
-"""Other keys between real engines: rotation, rival keys, heads, and a start with an old roster (SECURITY section 6)."""
+"""Other keys between real engines: rotation, rival keys, heads, and a start with an old roster."""
 
 from __future__ import annotations
 
@@ -18,10 +18,8 @@ from omcore.common.paths import SHARED_MEMORY
 from omcore.engine.node.node import Node
 from omcore.errors import NotTrusted, RemoteProtocolError, UsageError
 from omcore.types import ClusterView, ProcKey
-from tests.io.enginekit import Engine, ash, birch, cedar, meet, root, seen
+from tests.io.enginekit import Engine, meet, seen
 from tests.trees import contents_below
-
-__all__ = ["ash", "birch", "cedar", "root"]  # fixtures
 
 pytestmark = [
     pytest.mark.slow,
@@ -48,7 +46,7 @@ async def test_a_new_cluster_key_without_a_pause(ash: Engine, birch: Engine, ced
         await engine.names("ash", "birch", "cedar")
         await seen(engine, lambda engine=engine: not engine.node.state.roster.open)  # type: ignore[misc]
         assert (await engine.client.keys()).cluster == after.cluster
-    for content in contents_below(cedar.places.state):  # SECURITY case 41
+    for content in contents_below(cedar.places.state):  # attack case 41
         assert old not in content
         assert secret(ash) not in content
     await birch.client.forget_node("cedar")
@@ -56,7 +54,7 @@ async def test_a_new_cluster_key_without_a_pause(ash: Engine, birch: Engine, ced
 
 
 async def test_a_keyholder_is_forgotten_after_a_rotation(ash: Engine, birch: Engine, cedar: Engine) -> None:
-    """SECURITY case 17, its second half."""
+    """Attack case 17, its second half."""
     await meet(ash, birch, cedar)
     await ash.client.share_key("birch")
     await cedar.client.forget_node("birch")
@@ -72,7 +70,7 @@ async def test_a_keyholder_is_forgotten_after_a_rotation(ash: Engine, birch: Eng
 
 
 async def test_two_new_cluster_keys_freeze_everything_until_a_person_decides(ash: Engine, birch: Engine) -> None:
-    """SECURITY case 17."""
+    """Attack case 17."""
     await meet(ash, birch)
     stolen = ash.node.state.cluster_key()
     assert stolen is not None
@@ -149,7 +147,7 @@ async def test_a_keyholder_says_each_minute_what_the_roster_is(ash: Engine, birc
 async def test_a_node_that_slept_obeys_nobody_before_it_has_heard_of_removals(
     ash: Engine, birch: Engine, cedar: Engine
 ) -> None:
-    """SECURITY case 13: cedar was forgotten while birch slept, and is the first that birch meets."""
+    """Attack case 13: cedar was forgotten while birch slept, and is the first that birch meets."""
     await meet(ash, birch, cedar)
     await birch.client.close()
     await birch.node.close()

@@ -6,10 +6,9 @@ import pytest
 
 from omcore.errors import UsageError
 from omcore.types import ProcKey, replace
-from tests.io.enginekit import Engine, ash, attached, birch, pair, root, spec
+from tests.io.enginekit import Engine, attached, pair, spec
 
 pytestmark = pytest.mark.xdist_group("engines")
-__all__ = ["ash", "birch", "root"]
 
 
 async def test_a_process_is_looked_into_from_another_node(ash: Engine, birch: Engine) -> None:
