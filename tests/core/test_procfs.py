@@ -1,5 +1,6 @@
 """The parser of /proc, against the running kernel and against names that were chosen to confuse it."""
 
+import fcntl
 import mmap
 import os
 import subprocess
@@ -7,7 +8,7 @@ import sys
 
 import pytest
 
-from omcore.host.linux import procfs
+from omcore.host.linux import proc, procfs
 
 RENAMES = (
     "import ctypes, os, sys; ctypes.CDLL(None).prctl(15, os.fsencode(sys.argv[1]), 0, 0, 0); print(flush=True); input()"
@@ -58,3 +59,12 @@ def test_what_is_no_stat_line_is_refused():
     for data in (b"", b"1 (a) R 0", b"1 a R" + b" 0" * 50):
         with pytest.raises(ValueError, match="not a stat line"):
             procfs.Stat(data)
+
+
+def test_lists_of_more_than_a_page_are_read_to_their_end(tmp_path):
+    with open(tmp_path / "locked", "w") as file:
+        for at in range(300):
+            fcntl.lockf(file, fcntl.LOCK_EX, 1, 2 * at)
+        ours = [row for row in proc.lock_rows() if row[5].endswith(f":{os.fstat(file.fileno()).st_ino}")]
+        assert len(ours) > 250  # the list shifts between pages when other programs lock or unlock
+        assert len(proc.read_bytes("/proc/locks", 5000)) == 5000

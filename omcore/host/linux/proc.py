@@ -22,6 +22,7 @@ CROWD_GROUP = "omview-jobs"
 
 _CPUCLOCK_SCHED = 2  # clock_getcpuclockid(3): all threads together
 _MOST_TASKS_OF_A_TREE = 4096  # a fork bomb must not stall the engine
+_PAGE = 4096
 
 
 class Stat(msgspec.Struct, frozen=True):
@@ -46,13 +47,18 @@ class Stat(msgspec.Struct, frozen=True):
 
 
 def read_bytes(path: str, size: int = 8192) -> bytes | None:
-    """Return the first `size` bytes of a small file of /proc; None when it is gone or may not be read."""
+    """Return the first `size` bytes of a file of /proc; None when it is gone or may not be read."""
     try:
         fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
     except OSError:
         return None
     try:
-        return os.read(fd, size)
+        if size <= _PAGE:
+            return os.read(fd, size)
+        data = bytearray()  # of a list such as locks, children or mountinfo, one read() returns only a page
+        while len(data) < size and (piece := os.read(fd, min(size - len(data), 16 * _PAGE))):
+            data += piece
+        return bytes(data)
     except OSError:
         return None
     finally:
