@@ -22,6 +22,7 @@ from pathlib import Path
 
 from omcore.common.text import clean
 from omcore.host.criu import Criu, last_errors
+from omcore.host.forking.client import STANDALONE
 from omcore.host.get_criu import MINIMUM
 from omcore.host.processor.history import History, history_of, new_history
 from omcore.host.processor.kind import kind_of
@@ -33,10 +34,6 @@ MAX_CPUINFO = 4096
 _ELSEWHERE = "Choose a node of the same architecture."
 NO_ANSWER = "CRIU could not be asked"
 _SAME_CPU = "Choose a node with the same kind of processor."
-_IN_USER_NAMESPACE = (
-    f"import os, sys; sys.path.insert(0, {str(Path(__file__).parents[3])!r}); from omcore.host.linux import "
-    "namespaces; namespaces.enter_user_namespace(0, 0); os.execvp(sys.argv[1], sys.argv[1:])"
-)
 _IMAGE = "cpuinfo.img"
 _MOST_CACHED = 128
 _SECONDS = 20
@@ -214,7 +211,7 @@ def _in_user_namespace() -> tuple[str, ...]:
     all users may be installed where the user for whom it asks cannot read it.
     """
     if os.access(sys.executable, os.X_OK) and os.access(__file__, os.R_OK):
-        return (sys.executable, "-I", "-c", _IN_USER_NAMESPACE)
+        return (sys.executable, "-I", "-S", str(STANDALONE), "users.namespace")
     return ("unshare", "--user", "--map-root-user")
 
 

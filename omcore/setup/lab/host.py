@@ -13,6 +13,7 @@ from typing import NoReturn
 from omcore.common.paths import find_paths
 from omcore.errors import OmError
 from omcore.host.linux import syscalls
+from omcore.host.users.namespace import enter_user_namespace
 from omcore.setup.lab import cached_view
 from omcore.setup.lab import namespaces as ns
 from omcore.setup.lab.cluster import (
@@ -42,7 +43,7 @@ def live(plan: Plan, number: int, channel: socket.socket, holder: socket.socket)
             holder.close()
             if plan.rootless:
                 # an ordinary user in the host too: the caps of the lab's user namespace end at the next exec
-                ns.enter_user_namespace(plan.uid, plan.gid)
+                enter_user_namespace(plan.uid, plan.gid)
             report(channel, kind="init", number=number)
             _reap(_start_engine(plan, number, channel), number, channel)
     except OmError as error:

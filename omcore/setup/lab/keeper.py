@@ -26,6 +26,7 @@ import msgspec
 
 from omcore.host.linux import syscalls
 from omcore.host.linux.procfs import start_of
+from omcore.host.users.namespace import enter_user_namespace
 from omcore.setup.lab import cgroups, record
 from omcore.setup.lab import namespaces as ns
 from omcore.setup.lab.cluster import Plan, host_address, host_name
@@ -87,7 +88,7 @@ class Keeper:
         ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         ours.setsockopt(socket.SOL_SOCKET, socket.SO_PASSCRED, 1)  # the kernel tells pids in our own numbers
         if plan.rootless:
-            ns.enter_user_namespace(0, 0)
+            enter_user_namespace(0, 0)
         syscalls.unshare(syscalls.CLONE_NEWPID)
         self._pid_of_holder = os.fork()
         if self._pid_of_holder == 0:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import ctypes
-import os
 
 from omcore.common import remedies
 from omcore.host.linux import procfs, syscalls
@@ -38,18 +37,6 @@ def name_process(name: str, arguments: str = "") -> None:
 def may_administer() -> bool:
     """Return whether this process can create namespaces and network links without a user namespace, as real root."""
     return procfs.is_capable(_CAP_SYS_ADMIN, _CAP_NET_ADMIN)
-
-
-def enter_user_namespace(inside_uid: int, inside_gid: int) -> None:
-    """Enter a new user namespace with this UID and GID, holding all capabilities until exec.
-
-    Raises OSError (EPERM, ENOSPC) where the machine forbids it.
-    """
-    uid, gid = os.geteuid(), os.getegid()
-    syscalls.unshare(syscalls.CLONE_NEWUSER)
-    write_setting("/proc/self", "setgroups", "deny")  # or the kernel refuses the group map of an ordinary user
-    write_setting("/proc/self", "uid_map", f"{inside_uid} {uid} 1")
-    write_setting("/proc/self", "gid_map", f"{inside_gid} {gid} 1")
 
 
 def why_no_user_namespaces() -> tuple[str, str]:
