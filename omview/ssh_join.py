@@ -32,7 +32,7 @@ if TYPE_CHECKING:
 # What the other side prints, each at the beginning of a line.
 GREETING = "omview-seat 1 "  # then its public key
 NOTE = "omview-note "
-IDS = "omview-ids "  # then uid and gid of the user whose programs it can run; an engine of all users prints none
+IDS = "omview-ids "  # then uid and gid of the user whose programs it can run; an engine for all users prints none
 NO_CRIU = "no-criu"
 
 GREETED = re.compile(GREETING.encode() + rb"([0-9a-f]{64})\n?")
@@ -133,7 +133,7 @@ def _compare(uid: int, gid: int, say: Say) -> None:
     if (uid, gid) != mine:
         say(
             f"your programs cannot move there: you are user {uid}, group {gid} there, and {mine[0]}, {mine[1]} here. "
-            "Give the user the same numbers, or run an engine of all users there: omview service install"
+            "Give the user the same numbers, or run an engine for all users there: omview service install"
         )
 
 

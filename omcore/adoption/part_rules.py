@@ -22,7 +22,7 @@ STOPPED = "stopped"
 _OWN_INPUT = "Start it with an input of its own, for example < /dev/null"
 _OWN_FILE = "Give each process a file of its own, or move all of the job."
 _OWN_LOG = "Move all of the job. If no other process appends to that file: omview migrate --allow-unknown"
-_TOGETHER = "Close it in the one or the other, or move all of the job."
+_TOGETHER = "Close it in one of them, or move all of the job."
 
 
 def may_leave(surroundings: Surroundings, findings: Findings, arch: str) -> Iterator[Check]:
@@ -36,7 +36,7 @@ def may_leave(surroundings: Surroundings, findings: Findings, arch: str) -> Iter
         yield Check.refusal(STOPPED, f"{who} is stopped", "Resume it first: fg, or kill -CONT")
     if surroundings.bits32:
         yield Check.refusal(
-            "bits32", f"{who} is a program of 32 bits, which a deputy cannot replace", "Move all of the job."
+            "bits32", f"{who} is a 32-bit program, which a deputy cannot replace", "Move all of the job."
         )
     if surroundings.split_session:
         text = f"{who} has begun a session of its own, and has a child that is still in the job's"
@@ -45,7 +45,7 @@ def may_leave(surroundings: Surroundings, findings: Findings, arch: str) -> Iter
         text = f"{who} filters its system calls (seccomp), which may forbid what is needed"
         yield Check.refusal("seccomp", text, "Move all of the job.")
     if any(task.name == DEPUTY for task in findings.tasks):
-        text = f"{who} has processes below it that run elsewhere"
+        text = f"{who} has descendants that run elsewhere"
         yield Check.refusal("parts_away", text, "Move all of the job, or wait until they have ended.")
     for held in findings.sharers[:1]:
         text = f"{who} shares memory with {clean(held.owner, 40)}: {clean(held.thing, 80)}"

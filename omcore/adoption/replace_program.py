@@ -26,7 +26,7 @@ def seize(task: dict[str, Any]) -> str:
     """Replace the program.  Return "", or the error after which the tree was left unchanged but thawed."""
     machine = MACHINES.get(os.uname().machine)
     if machine is None:
-        return f"this kind of processor is not known: {os.uname().machine}"
+        return f"this processor architecture is not supported: {os.uname().machine}"
     hold = Seizure(task["root"], task["pids"], task["uid"])
     exits = Exits()
     try:

@@ -39,7 +39,7 @@ class Adopter(msgspec.Struct, frozen=True):
     lacks: tuple[str, ...] = ()  # required capabilities that are missing
     group_path: str = ""  # of its own control group
     asker: int = 0  # the process that asked; 0: not known
-    system: bool = False  # it is the engine of all users
+    system: bool = False  # it is the engine for all users
     has_deputy: bool = True  # the process's owner can run one
 
 
@@ -54,7 +54,7 @@ def guard(surroundings: Surroundings, adopter: Adopter, container: bool = False)
         )
         return
     if surroundings.kernel:
-        yield Check.refusal("kernel", f"{who} is a thread of the kernel", "Name an ordinary process.")
+        yield Check.refusal("kernel", f"{who} is a kernel thread", "Name an ordinary process.")
         return
     if not surroundings.alive:
         yield Check.refusal("gone", f"There is no process {pid}", "PIDs are those of this machine.")
@@ -91,7 +91,7 @@ def _owner(surroundings: Surroundings, adopter: Adopter, who: str) -> Iterator[C
         yield Check.refusal("other_user", text, "Wait until they have ended, or name a program without them.")
     elif not adopter.system and owner != adopter.uid:
         text = f"{who} is a program of {_user(owner)}, and this engine is that of {_user(adopter.uid)}"
-        yield Check.refusal("other_user", text, "The engine of all users adopts it: omview serve --system")
+        yield Check.refusal("other_user", text, "The engine for all users adopts it: omview serve --system")
     if not adopter.has_deputy:
         text = f"{_user(owner)} cannot run Python here, which the deputy needs"
         yield Check.refusal("no_python", text, "Install the system package python3.")
@@ -115,7 +115,7 @@ def _engine_obstacles(adopter: Adopter) -> Iterator[tuple[str, str, str]]:
 def _infrastructure(surroundings: Surroundings, adopter: Adopter, who: str) -> Iterator[Check]:
     """Refuse omview's own processes, the caller's ancestors and the SSH server."""
     if adopter.pid in surroundings.pids:
-        what = "is this engine" if surroundings.pid == adopter.pid else "has this engine below it"
+        what = "is this engine" if surroundings.pid == adopter.pid else "is an ancestor of this engine"
         yield Check.refusal("engine", f"{who} {what}", "It cannot move itself.")
     elif adopter.asker in surroundings.pids:
         yield Check.refusal("asker", f"{who} includes this omview command", "Ask from another terminal.")
@@ -149,7 +149,7 @@ def replaceable(surroundings: Surroundings, findings: Findings) -> Iterator[Chec
     if surroundings.state in "Tt":
         yield Check.refusal("stopped", f"{who} is stopped", "Resume it first: fg, or kill -CONT")
     if surroundings.bits32:
-        yield Check.refusal("bits32", f"{who} is a program of 32 bits, which a deputy cannot replace", _AS_JOB)
+        yield Check.refusal("bits32", f"{who} is a 32-bit program, which a deputy cannot replace", _AS_JOB)
     if surroundings.low_code:
         yield Check.refusal(
             "low_code", f"{who} has a file mapped as code below its program, where CRIU would write", _AS_JOB

@@ -48,8 +48,8 @@ def _ratio(percent: float | None) -> float | None:
 def _of_node(node: NodeView) -> Iterator[Sample]:
     labels, sample = {"node": node.name}, node.sample
     heard = node.age_s is not None and node.state is not NodeState.LOST
-    yield "node_up", "1 while the node is heard.", heard, labels
-    yield "node_age_seconds", "Age of the node's figures.", node.age_s, labels
+    yield "node_up", "1 while the node responds.", heard, labels
+    yield "node_age_seconds", "Age of the node's metrics.", node.age_s, labels
     yield "node_drained", "1 while the node is drained.", node.info.settings.drain, labels
     yield "node_reclaimed", "1 while `lend` keeps guests away.", node.info.settings.reclaimed, labels
     if not heard:

@@ -135,7 +135,7 @@ class SocketClient(Client):
     def open(self, message: object) -> Stream:
         """Send a request and return the stream of its replies; raises `EngineUnreachable` if the engine is gone."""
         if self._looking and type(message) not in requests.LOOKING:
-            raise Refused("This omview may only look.", "It was started with --look.")
+            raise Refused("This omview is read-only.", "It was started with --look.")
         if self._gone:
             raise EngineUnreachable("The engine does not answer.", "omview serve --daemon")
         number, self._next = self._next, self._next + 1

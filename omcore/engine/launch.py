@@ -57,7 +57,7 @@ def places_of(system: bool) -> paths.Paths:
     if not system:
         return paths.find_paths()
     if os.geteuid():
-        raise ConfigError("Only root can run the engine of all users.", "sudo omview serve --system")
+        raise ConfigError("Only root can run the engine for all users.", "sudo omview serve --system")
     return paths.system_paths()
 
 
@@ -68,7 +68,7 @@ def settings(name: str = "", listen: tuple[str, ...] = (), system: bool = False)
         raise ConfigError("A job cannot reach the engine.", "Run this command outside of the job.")
     if not system and places.socket == paths.system_socket() and _answers(places.socket):
         # Root's own engine would take its directory away from the users.
-        text = "The engine of all users already answers here, where root's own would."
+        text = "The engine for all users already answers here, where root's own would."
         raise ConfigError(text, "Use it: `omview` connects automatically. Or set XDG_RUNTIME_DIR.")
     config = load_config(places.config)
     if name:

@@ -14,7 +14,7 @@ LEAST_S, MOST_S = 1.0, 30 * 86400.0
 
 
 def check_checkpoints(jobs: JobContext, policy: CheckpointPolicy, network: NetworkOptions) -> None:
-    """Raise `UsageError` or `Refused` unless such a job can have checkpoints at this home."""
+    """Raise `UsageError` or `Refused` unless a new job's options allow checkpoints on this node."""
     if not LEAST_S <= policy.every_s <= MOST_S:
         raise UsageError("The interval must be from one second to 30 days.", "For example: --checkpoint 10m")
     if not 1 <= policy.keep <= MOST_KEPT:

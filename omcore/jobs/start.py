@@ -223,8 +223,8 @@ class JobStarter:
         except PeerUnreachable as error:
             # The job may be running.  Its runner is asked later, and confirms or denies it.
             home.launching = False
-            hint = "If it started all the same, it shows up in: omview jobs"
-            raise PeerUnreachable(f"{error.text.rstrip('.')}: nobody knows whether the job started.", hint) from error
+            hint = "If it did start, it shows up in: omview jobs"
+            raise PeerUnreachable(f"{error.text.rstrip('.')}: the job may or may not have started.", hint) from error
         except Exception:
             self._networks.ended(home)
             home.close()

@@ -230,7 +230,7 @@ def test_what_systemd_complains_of_is_one_sentence(
     assert "systemctl --user restart omview.service failed: Job for omview.service failed." in capsys.readouterr().err
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="only root installs the engine of all users")
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root installs the engine for all users")
 def test_root_installs_the_engine_of_all_users_from_where_only_root_writes(
     systemd: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

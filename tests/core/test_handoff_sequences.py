@@ -619,7 +619,7 @@ def test_an_epoch_that_cannot_be_changes_nothing(epoch: tuple[int, int]) -> None
     room.tell(D, Received(H, Prepare(job=JOB, epoch=far, source=S, token=TOKEN), b"f" * 16))
     room.tell_home(Received(D, Superseded(job=JOB, epoch=far, authority=D, token=TOKEN)))
     dropped = [o for o in room.seen if isinstance(o, Dropped)]
-    assert [o.reason for o in dropped] == ["an epoch that cannot be"] * 4
+    assert [o.reason for o in dropped] == ["an invalid epoch"] * 4
     assert room.said == []
     room.move()
     assert room.runs_at(D, 2)

@@ -122,7 +122,7 @@ def test_a_node_that_nobody_can_dial_takes_part(cluster: Cluster, served: str, w
     shipped = reader(cluster, "behind")
     moved(cluster, "behind", "node2", "--files", "ship")
     assert cluster.jobs()["behind"]["node"] == "node2"
-    assert "so node2 does the dialling" in cluster.omview("node2", "doctor").stdout
+    assert "so node2 opens the connections" in cluster.omview("node2", "doctor").stdout
     ended(cluster, "behind", shipped)
 
 

@@ -368,7 +368,7 @@ def faces_find_the_system_engine() -> None:
         assert stat.S_IMODE(os.stat("/var/lib/omview").st_mode) == 0o700
         again = subprocess.run([*serve, "--daemon"], capture_output=True, text=True, check=False)
         assert again.returncode == 1
-        assert "The engine of all users already answers here" in again.stderr
+        assert "The engine for all users already answers here" in again.stderr
         assert stat.S_IMODE(os.stat("/run/omview").st_mode) == 0o755
         assert as_child(credentials(ANA), lambda: asyncio.run(a_nap())) == 0
         doctor_finds_all_well()  # and loads what the children, who cannot read the library, need for it
@@ -427,7 +427,7 @@ def only_root_may_serve_all() -> None:
 
 
 def raise_as(uid: int) -> None:
-    """Become the user for good and ask where the engine of all users keeps things."""
+    """Become the user for good and ask where the engine for all users keeps things."""
     os.setresuid(uid, uid, uid)
     places_of(system=True)
 

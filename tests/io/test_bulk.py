@@ -178,7 +178,7 @@ async def test_a_worker_whose_engine_was_killed_before_it_heard_all_ends(dest: P
 async def test_nobody_calls(dest: Path) -> None:
     receiver = ImageReceiver(dest, new_ticket(), ROOM, wait_s=0.2)
     await receiver.start()
-    with pytest.raises(TransportError, match="nobody called"):
+    with pytest.raises(TransportError, match="no connection arrived"):
         await receiver.connected()
     await receiver.close()
 

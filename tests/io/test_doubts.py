@@ -279,7 +279,7 @@ async def test_a_person_carries_the_words_of_a_home_that_is_gone(
         await birch.client.carry(home.id, "voided", "0" * 12)
     assert state_at(birch, home.id) is CopyState.SEALED
     assert await birch.client.carry(home.id, "voided", word) == "The job has resumed on this node, from the freeze."
-    with pytest.raises(MigrationError, match="a person said"):
+    with pytest.raises(MigrationError, match="user confirmed"):
         await moving
     (root / "stop").touch()
     assert (await reader.ended()).status == 5

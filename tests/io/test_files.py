@@ -88,7 +88,7 @@ def _huge(tree: Path) -> str:
         (_fifo, "not a regular file"),
         (_socket, "not a regular file"),
         (_setuid, "setuid"),
-        (_huge, "too big"),
+        (_huge, "size limit"),
         (lambda _: "/bin", "not a regular file"),
         (lambda _: "/gone", "cannot be read"),
         (lambda _: "/bin/../secret", "absolute path"),

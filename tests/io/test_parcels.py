@@ -128,7 +128,7 @@ async def test_a_wrong_key_another_name_and_a_sender_that_never_comes(
     assert kept(birch) == []
     monkeypatch.setattr("omcore.moves.transfer.transfers.ImageReceiver", functools.partial(ImageReceiver, wait_s=1.0))
     await door(ash, birch, TOOL)  # and nobody calls: after that time, as a rule ten seconds, it is shut
-    with pytest.raises(TransportError, match="nobody called"):
+    with pytest.raises(TransportError, match="no connection arrived"):
         await until_shut(ash, birch)
     assert kept(birch) == []
 

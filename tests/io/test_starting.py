@@ -77,7 +77,7 @@ async def test_a_job_whose_start_is_not_answered_is_found_again(
 
     birch.node.calls._send = lossy
     stream = ash.client.run(spec("sleep", "60", on="birch"))
-    with pytest.raises(PeerUnreachable, match="nobody knows"):
+    with pytest.raises(PeerUnreachable, match="may not have started"):
         await attached(stream)
     (job,) = ash.node.jobs.homes
     await ash.until(lambda view: bool(view.jobs) and view.jobs[0].state is JobState.RUNNING)
@@ -93,7 +93,7 @@ async def test_a_job_that_never_started_is_lost_not_there_for_ever(
     received = birch.node.calls.received
     monkeypatch.setattr(birch.node.calls, "received", lambda sender, message: None)
     stream = ash.client.run(spec("sleep", "60", on="birch"))
-    with pytest.raises(PeerUnreachable, match="nobody knows"):
+    with pytest.raises(PeerUnreachable, match="may not have started"):
         await attached(stream)
     monkeypatch.setattr(birch.node.calls, "received", received)
     await ash.until(lambda view: bool(view.jobs) and view.jobs[0].state is JobState.LOST)

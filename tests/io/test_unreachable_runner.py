@@ -129,7 +129,7 @@ async def test_who_knows_that_the_node_is_off_is_believed_until_it_turns_up(
     await shown(ash, JobState.DOUBT)
     assert (await ash.client.resolve(home.id, "off", "birch")).startswith(f"{home.meta.name} is lost")
     ended = await reader.ended()
-    assert (ended.status, ended.text) == (None, "lost: a person says that birch is off or was rebooted")
+    assert (ended.status, ended.text) == (None, "lost: the user confirmed that birch is off or was rebooted")
     assert (await shown(ash, JobState.LOST)).note == ended.text
     await birch.reopen()
     await shown(ash, JobState.RUNNING)

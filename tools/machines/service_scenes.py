@@ -56,7 +56,7 @@ def limits(first: Machine, second: Machine) -> None:
         until("the job can come home", lambda: ana.tries("migrate guest home")[0] == 0)
     ana.say("kill guest")
     for user in (ana, root):
-        assert "the one of all users" in (said := user.say("doctor")), said
+        assert "the one for all users" in (said := user.say("doctor")), said
 
 
 def classic(first: Machine, second: Machine) -> None:

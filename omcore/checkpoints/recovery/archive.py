@@ -150,7 +150,7 @@ def read(unpacking: Unpacking, archive: int, base: int = -1) -> str:
             changes.assemble(plan, both(manifest.base), images, manifest.image_bytes)
     except (NotTrusted, RemoteProtocolError):
         return suspect
-    (images / RELAY).chmod(0o640)  # an engine of all users reads it by root's group
+    (images / RELAY).chmod(0o640)  # an engine for all users reads it by root's group
     return ""
 
 

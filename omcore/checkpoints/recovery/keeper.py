@@ -140,7 +140,7 @@ class Keeper:
             for serial, one in self.store.of(job).items()
         )
         if not trusted(self._jobs, asker, about.uid):  # the reasons name its files
-            kept = tuple(replace(one, why_not=one.why_not and "its home is told why not") for one in kept)
+            kept = tuple(replace(one, why_not=one.why_not and "the reason is shown at its home") for one in kept)
         holds = job in self.claiming or holds_copy(self._jobs.copies.get(job))
         return Standing(job, note.generation, note.home, about.name, kept, note.status, holds)
 

@@ -138,7 +138,7 @@ class Orders:
         if isinstance(request, Restore) and request.on not in ("", "home"):
             node = cluster.find(request.on)
             if node != self._context.me and not permissions.may_pull(node, cluster.number(node)):
-                text = f"{cluster.name(sender)} may not order that a job is restored on {cluster.name(node)}."
+                text = f"{cluster.name(sender)} may not request a restore on {cluster.name(node)}."
                 raise Refused(text, f"Leave out --on, or run this on {self._context.info.name}.")
             request = replace(request, on=node)
         return messages.Forwarded(CONTROL.encode(await self._execute(request, actor)))

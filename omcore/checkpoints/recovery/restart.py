@@ -150,7 +150,7 @@ class Restarter:
         if job.over:
             raise UsageError(f"{name} has ended here, and cannot be restored.", "See: omview jobs --all")
         if not job.lost and home.hearing.silent_s is None:
-            state = "has a move open" if home.moving else f"runs on {context.cluster.name(home.runner)}"
+            state = "has an unfinished move" if home.moving else f"runs on {context.cluster.name(home.runner)}"
             raise Refused(f"{name} {state}: only a lost job is restored.", "See: omview jobs")
         keepers = {node for node in job.ledger.keepers if context.cluster.number(node)}
         must_answer = {context.me, home.runner} | (keepers - job.confirmed)

@@ -70,7 +70,9 @@ class KeeperTakeover:
         choice = choose(verdict.keepers(survey), request.number)
         if not request.on and all(kept.why_not for kept in choice.keepers.values()):
             why = next(iter(choice.keepers.values())).why_not
-            raise Refused(f"No keeper can run {ours.name}: {why}.", "It resumes when its home is back.")
+            raise Refused(
+                f"No node with its checkpoint can run {ours.name}: {why}.", "It resumes when its home is back."
+            )
         ages = (context.gossip.board.age(context.cluster.number(node), context.now()) or 0.0 for node in silent)
         idle_s = min(ages, default=0.0)
         text = f"{context.info.name} becomes the home of {ours.name}, which resumes from {choice.cost(idle_s)}."
@@ -108,7 +110,7 @@ class KeeperTakeover:
         generation = last.generation + LEAP + context.info.number % 1024
         before = () if last.home == context.me else (last.home,)
         depose = tuple(Leftover(Epoch(generation, 0), node, Duty.DEPOSE) for node in before)
-        end = End(How.LOST, text=f"a person says that {context.cluster.name(last.home)} is off")
+        end = End(How.LOST, text=f"the user confirmed that {context.cluster.name(last.home)} is off")
         journal = Journal(meta.id, generation, context.me, Epoch(generation, 1), 0, token, None, depose)
         self._keeper.write(meta.id, Note(token, generation, context.me))
         if (old := jobs.homes.pop(meta.id, None)) is not None:  # this node was its home once

@@ -311,5 +311,5 @@ def _commit(whole: Path, path: Path) -> int:
 def check_own_engine(jobs: Jobs) -> None:
     """Raise `Refused` in an engine for all users: it would read and write the user's files as root."""
     if jobs.permissions.system:
-        text = "The engine of all users cannot save, suspend or resume jobs."
+        text = "The engine for all users cannot save, suspend or resume jobs."
         raise Refused(text, "Run the job under an engine of your own: omview serve --daemon")

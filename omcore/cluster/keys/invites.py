@@ -236,7 +236,7 @@ def accept_joined(token: Token, answer: bytes, me: NodeId, now: float) -> Roster
     if isinstance(joined, JoinRefused):
         raise NotTrusted(f"Not admitted: {joined.text}", joined.hint and f"the inviter says: {joined.hint}")
     if len(joined.cluster_public) != 32 or cluster_id(joined.cluster_public) != token.cluster:
-        raise NotTrusted("Another cluster answered than the one the token names", "ask for a new token")
+        raise NotTrusted("The cluster that answered is not the one in the token", "ask for a new token")
     entry = parse(joined.entry)
     if entry.node != me or entry.gone:
         raise NotTrusted("The answer admits another node, not this one")
@@ -245,5 +245,5 @@ def accept_joined(token: Token, answer: bytes, me: NodeId, now: float) -> Roster
     roster.merge(joined.roster)
     roster.merge(joined.entry)
     if roster.entry(me) is None or roster.entry(me) != entry:
-        raise NotTrusted("The roster that came does not admit this node")
+        raise NotTrusted("The received roster does not admit this node")
     return roster

@@ -302,7 +302,8 @@ class ClusterSigner:
                 "limit", node=context.cluster.name(sender), key=context.audit.key(sender), what="invites"
             )
             raise UsageError(
-                f"{context.info.name} signs for its own owner only.", "Run it on a keyholder: omview key show"
+                f"{context.info.name} does not admit or remove nodes on behalf of others.",
+                "Run it on a keyholder: omview key show",
             )
         self._count(sender, self._asked)
 

@@ -39,10 +39,10 @@ class FrontEnds:
             return  # read-only
         who = requests.who_may(type(request))
         if self._permissions.system and actor.uid != ROOT and who is requests.Who.ROOT:
-            text = f"Only root may do that: this is the engine of all users of {self._context.info.name}."
+            text = f"Only root may do that: this is the engine for all users of {self._context.info.name}."
             raise Refused(text, "Run it with sudo; or run an engine of your own: omview serve --daemon")
         if sandbox and not (who is requests.Who.ANYBODY and type(request) in requests.LOOKING):
-            text = f"This program {sandbox}, so the engine of all users gives it read-only access."
+            text = f"This program {sandbox}, so the engine for all users gives it read-only access."
             raise Refused(text, "Run the command in an ordinary login.")
         if isinstance(request, requests.Run | requests.SubmitList | requests.Adopt):
             self._permissions.check_runs(actor)

@@ -56,7 +56,7 @@ class Context:
         post: Callable[[NodeId, object], None],
         answer: Answerer,
     ) -> None:
-        self.kind = kind  # "user", or "system": the engine of all users
+        self.kind = kind  # "user", or "system": the engine for all users
         self.config = config
         self.paths = paths
         self.me = state.me  # constant: a node restarts when its ID changes

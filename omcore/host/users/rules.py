@@ -123,7 +123,7 @@ def why_not_run(actor: Actor, known: Known, users: tuple[str, ...]) -> Refused |
         return None
     who = clean(actor.name, USER_LIMIT) or str(actor.uid)
     return Refused(
-        f"The engine of all users runs programs for people with a login shell, and {who} is not one.",
+        f"The engine for all users runs programs for people with a login shell, and {who} is not one.",
         f'root can allow it with users = ["{who}"] in /etc/omview/config.toml, from the engine\'s next start.',
     )
 

@@ -75,7 +75,7 @@ FIGURES = Sight(hides=True)
 
 def withheld(reason: str) -> str:
     """Return a placeholder for the reason why a job cannot move, since that names its files and processes."""
-    return reason and "its owner is told why: omview can-move"
+    return reason and "its owner can see why: omview can-move"
 
 
 def proc_hides(mountinfo: str) -> bool:

@@ -20,7 +20,7 @@ def doubt_view(doubt: Doubt, name: Name, number: Number, cut_age_s: float | None
     holder, gone = name(doubt.holder), name(doubt.gone)
     drop = Choice("drop", "the stopped copy is deleted and the job given up")
     if doubt.kind == 1:
-        ran = "it certainly ran there" if doubt.ran == "yes" else "nobody knows whether it ran there"
+        ran = "it certainly ran there" if doubt.ran == "yes" else "it may have run there"
         text = (
             f"{gone} was handed the job and lost it: it was rebooted, or the copy there was killed; {ran}. "
             f"{holder} still has it, as it was at the freeze"

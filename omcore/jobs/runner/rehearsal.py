@@ -36,7 +36,7 @@ async def rehearse(
     records, context, needed = jobs.records, jobs.context, copy.part is not None and copy.part.worker
     if max(rss_bytes, jobs.usage.rss_bytes(copy.id)) > jobs.room():
         if needed:
-            raise CheckpointFailed("there is too little memory here to try its images", "End something here.")
+            raise CheckpointFailed("there is too little memory here for a trial restore", "End something here.")
         log.info("no rehearsal job=%s reason=memory", copy.id[:8])
         return
     pod = None

@@ -40,5 +40,5 @@ def outlook(examined: Examined, answer: NeedsChecked, dest: str, learned: Learne
     speed = min(rate for rate in (BYTES_PER_S / math.exp(learned.total.size), limit, examined.rate) if rate > 0)
     foreseen = rounds.foresee(whole, use.hot_bytes, use.bytes_per_s, speed)
     if foreseen is None:
-        return Outlook(True, why_not="it goes through its memory faster than that can be sent")
+        return Outlook(True, why_not="it touches its memory faster than that can be sent")
     return Outlook(True, foreseen[0], whole - foreseen[1])

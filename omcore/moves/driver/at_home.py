@@ -136,7 +136,7 @@ class AtHome:
         if not 1 <= signum <= 64:
             raise UsageError(f"There is no signal {signum}.")
         if not home.signal(signum):
-            hint = "It gets them when its move is over, or its node is back; SIGKILL is always taken."
+            hint = "It gets them when its move is over, or its node is back; SIGKILL is always accepted."
             raise Refused(f"{home.meta.name} has {MOST_SIGNALS} signals waiting for it.", hint)
         if signum == signal.SIGKILL and (home.doubt is not None or home.hearing.silent_s is not None):
             said = await self._resolver.resolve(job, "drop")  # no copy would take the signal

@@ -157,6 +157,6 @@ class Reachability:
         if through is None:
             return Check.passed("not_tried", f"{name} did not report a result")
         if back:
-            text = f"{name} does not get through to {context.info.name}, so {context.info.name} does the dialling"
+            text = f"{name} does not get through to {context.info.name}, so {context.info.name} opens the connections"
             return Check.warning("one_way", text, context.cluster.opening(context.me))
         return Check.passed("port_open", f"{name} gets through") if through else self._check(caller, port)

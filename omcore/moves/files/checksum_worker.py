@@ -72,7 +72,7 @@ def summed(root: str, path: str, room: int) -> tuple[str, int, int, str]:
         if stat.S_IMODE(info.st_mode) & ~0o777:
             raise Unfit(path, "is a setuid program")
         if info.st_size > room:
-            raise Unfit(path, "makes the parcel too big")
+            raise Unfit(path, "exceeds the size limit for shipped files")
         digest = hashlib.blake2b(digest_size=DIGEST_BYTES, person=PERSON)
         done = 0
         while data := file.read(_CHUNK):

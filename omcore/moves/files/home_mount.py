@@ -51,7 +51,7 @@ def mount_checks(criu: Criu | None) -> tuple[Check, ...]:
             Check.refusal("sshfs_missing", "There is no sshfs on this node", f"There, {remedies.install('sshfs')}")
         )
     if not os.access("/dev/fuse", os.R_OK | os.W_OK):
-        text = "This node may not mount in user space: /dev/fuse is missing or not allowed"
+        text = "This node cannot use FUSE: /dev/fuse is missing or not allowed"
         checks.append(Check.refusal("fuse_missing", text, "As root there: modprobe fuse"))
     if criu is not None and not prefix_of(criu):
         text = "The CRIU of this node is the system's, which is not seen from home's files"

@@ -118,7 +118,7 @@ class FileStore:
                 os.chmod(place, file.mode)
                 os.rename(place, self.path(file))
         except OSError as error:
-            raise TransportError(f"the files that came cannot be kept: {error.strerror}") from error
+            raise TransportError(f"the received files cannot be stored: {error.strerror}") from error
         finally:
             self.discard(directory)
 

@@ -118,9 +118,9 @@ class PartRunner:
 
     def _why_no_worker(self, known: bool, history: str) -> str:
         if not known:
-            return "a live one needs x86-64, and a job that this version of omview has started"
+            return "a live /tmp needs x86-64, and a job that this version of omview has started"
         if not fuse.may_mount():
-            return f"a live one needs /dev/fuse on {self._context.info.name}"
+            return f"a live /tmp needs /dev/fuse on {self._context.info.name}"
         return "its job is traced" if (met := history_of(history)) and met.hidden(met.last) else ""
 
     def _pod(self, job: JobId, asker: NodeId) -> Pod:

@@ -107,7 +107,7 @@ def _kernels(source: Machine, dest: Machine) -> Iterator[Check]:
     """Check the page size and time namespaces, which CRIU's images do not record."""
     ours, theirs = dest.page_bytes, source.page_bytes
     if ours and theirs and ours != theirs:
-        text = f"Memory comes in pages of {ours >> 10} KiB here, and of {theirs >> 10} KiB there"
+        text = f"Memory has pages of {ours >> 10} KiB here, and of {theirs >> 10} KiB there"
         yield Check.refusal("page_size", text, "Boot the kernel with the same page size on both.")
     if not dest.keeps_clocks:
         text = "The kernel here has no time namespaces: timers based on uptime would hang or fire early"

@@ -92,7 +92,7 @@ def prepare(p: ParticipantCore, sender: NodeId, message: Prepare) -> None:
         p.drop(sender, message, "no random bytes, or no other node")
         return
     if not 0 <= message.rss_bytes <= MOST_RSS_BYTES or len(message.token) != 16:
-        p.drop(sender, message, "a size or a token that cannot be")
+        p.drop(sender, message, "an invalid size or token")
         return
     invited = Record(
         job=p.job,
@@ -320,7 +320,7 @@ def probed(p: ParticipantCore, sender: NodeId, message: Probe) -> None:
     """READY, RESTORING, VOID: answer a PROBE.  If home abandoned a salvage, also record that it is over."""
     r = p.held
     if r.move is not None and message.session == r.session and message.epoch > r.move:
-        p.write(replace(r, state=CopyState.VOID, move=message.epoch, reason="salvage was broken off"))
+        p.write(replace(r, state=CopyState.VOID, move=message.epoch, reason="the salvage was interrupted"))
         p.emit(KillPod(p.job, r.pod))
     r = p.held
     if r.state is CopyState.VOID and r.move == message.epoch and r.session == message.session:

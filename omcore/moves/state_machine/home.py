@@ -44,7 +44,7 @@ class Home(HomeCore):
             self.drop(sender, message, "another job")
             return
         if not plausible(message.epoch, Epoch(self.book.generation, self.book.last)):
-            self.drop(sender, message, "an epoch that cannot be")
+            self.drop(sender, message, "an invalid epoch")
             return
         if self.state is HomeState.OPENING or takeover.outdated_asks(self, sender, message):
             return

@@ -202,7 +202,7 @@ def attested(h: HomeCore, event: Attested) -> None:
         return
     if h.state is HomeState.IDLE and event.node == h.book.owner:
         h.attested = True
-        lost(h, f"a person says that {home_end.ITS_NODE} is off or was rebooted")
+        lost(h, f"the user confirmed that {home_end.ITS_NODE} is off or was rebooted")
     elif h.book.move is not None:
         h.attested = True
         said = NoCopy(job=h.job, epoch=h.move.epoch, session=h.move.session, answers="attested")

@@ -153,7 +153,7 @@ def requested(h: HomeCore, event: MoveRequested) -> None:
         _start(h, event)
     else:
         if h.waiting is not None:
-            h.emit(home_end.not_begun(h, h.waiting, "a later request took its place"))
+            h.emit(home_end.not_begun(h, h.waiting, "a later request replaced it"))
         h.waiting = event
 
 
@@ -311,7 +311,7 @@ def committed(h: HomeCore, ok: bool) -> None:
 
 def voided(h: HomeCore, sender: NodeId, message: Voided) -> None:
     """FREEZING, UNSURE: roll back, because the destination voided the move before any GO."""
-    h.fail(message.reason or "the destination gave it back", message.hint, message.code)
+    h.fail(message.reason or "the destination rolled the move back", message.hint, message.code)
     if h.source_gone:
         home_doubt.source_lost(h, images=message.images)
     else:
@@ -388,7 +388,9 @@ def _won(h: HomeCore, retired: bool) -> None:
 
 def voided_late(h: HomeCore, sender: NodeId, message: Voided) -> None:
     """COMMITTED: roll back, because the destination voided the move before it acted on GO."""
-    home_doubt.given_back(h, message.reason or "the destination gave it back", message.hint, images=message.images)
+    home_doubt.given_back(
+        h, message.reason or "the destination rolled the move back", message.hint, images=message.images
+    )
 
 
 def grant_late(h: HomeCore) -> None:

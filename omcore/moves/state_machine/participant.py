@@ -49,7 +49,7 @@ class Participant(ParticipantCore):
             self.drop(sender, message, "another job")
             return
         if not plausible(message.epoch, self._highest()):
-            self.drop(sender, message, "an epoch that cannot be")
+            self.drop(sender, message, "an invalid epoch")
             return
         roles = table.SENDERS.get(type(message))
         if roles is None:

@@ -67,7 +67,7 @@ def voice(p: ParticipantCore, r: Record) -> list[tuple[NodeId, Message]]:
     if r.state is CopyState.SEALED and r.move and r.peer:
         said.append((r.authority, status(p, r.move, r.session)))
         if p.reclaiming or p.aborted:
-            why = p.why_back or "home is silent"
+            why = p.why_back or "its home is not responding"
             said.append((r.peer, Reclaim(job=p.job, epoch=r.move, session=r.session, why=why)))
     elif r.state is CopyState.ENDED and r.end:
         said.append((r.authority, Ended(job=p.job, epoch=r.epoch, end=r.end)))
@@ -203,7 +203,7 @@ def undo_frozen(p: ParticipantCore, sender: NodeId, message: Abort | Voided) -> 
     elif isinstance(message, Abort):
         undo(p, ABORTED)
     elif message.session == r.session and sender == r.peer:
-        undo(p, message.reason or "the destination gave it back", message.hint, message.code)
+        undo(p, message.reason or "the destination rolled the move back", message.hint, message.code)
     else:
         p.drop(sender, message, "another session")
 
@@ -389,7 +389,7 @@ def carried(p: ParticipantCore, event: Carried) -> None:
     """SEALED: roll back or delete the copy at the user's request, while home is unavailable."""
     r = p.held
     if event.word is Carry.VOIDED and event.session in (None, r.session):
-        undo(p, "a person said that the destination gave it back")
+        undo(p, "the user confirmed that the destination rolled the move back")
     elif event.word is Carry.DROP:
         _discard(p, r)
 

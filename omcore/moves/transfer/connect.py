@@ -115,7 +115,7 @@ def wait_for_caller(
                 drop(caller)
         for caller in tuple(callers):
             drop(caller)
-    raise TransferError(f"nobody called within {wait_s:g} s")
+    raise TransferError(f"no connection arrived within {wait_s:g} s")
 
 
 def _hear(caller: socket.socket, said: bytearray, transfer: bytes) -> bool:

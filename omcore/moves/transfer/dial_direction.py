@@ -54,7 +54,7 @@ class Way:
                     connection = await caller_with(token, listener, _CALLERS)
         except OSError as error:
             raise PeerUnreachable(
-                "its call does not arrive", self._context.cluster.opening(self._context.me)
+                "its connection does not arrive", self._context.cluster.opening(self._context.me)
             ) from error
         self.closed = True
         return connection

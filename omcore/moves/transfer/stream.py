@@ -271,7 +271,7 @@ class ImageSender:
         return sent
 
     async def close(self) -> None:
-        """End the worker; without a seal the destination then deletes what it got."""
+        """End the sending process; without a seal the destination then deletes what it got."""
         self._cancelled = True
         await self._worker.stop()
 

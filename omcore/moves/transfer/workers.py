@@ -172,7 +172,7 @@ async def _start_task(line: WorkerConnection, task: dict[str, Any]) -> WorkerCon
         await line.tell(task)
         report = await line.hear()
         if report["event"] != "began":
-            raise TransportError(report.get("text", "the transfer worker is out of step"))
+            raise TransportError(report.get("text", "the transfer worker sent an unexpected reply"))
         line.pid, line.account = int(report["pid"]), task["account"]
         if line.pidfd < 0:
             with contextlib.suppress(OSError):

@@ -172,7 +172,7 @@ class Relay:
 
 def _connection(descriptors: list[int]) -> socket.socket:
     if not descriptors:  # the kernel drops them when we have too many
-        raise ConnectionError("no connection came with the order")
+        raise ConnectionError("no connection came with the request")
     sock = socket.socket(fileno=descriptors[0])
     sock.setblocking(False)
     return sock

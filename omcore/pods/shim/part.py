@@ -341,7 +341,7 @@ class Departure:
         """Replace the part with its deputy.  On failure the part is unchanged and still held."""
         machine = ptrace.MACHINES.get(os.uname().machine)
         if machine is None:
-            raise Refused(f"this kind of processor is not known: {os.uname().machine}")
+            raise Refused(f"this processor architecture is not supported: {os.uname().machine}")
         if not self.held.threads:
             raise Refused("it has not been saved")
         if self.shared or not os.path.exists(DEPUTY):  # the deputy of an older omview makes no calls

@@ -13,7 +13,7 @@ _MOST_FILES, _MOST_BYTES = 64, 1 << 20
 
 
 def included() -> dict[str, bytes]:
-    """Return the included files that ssh accepts outside a pod.  Call it while their owners can still be told."""
+    """Return the included files that ssh accepts outside a pod.  Call it before a user namespace hides owners."""
     found: dict[str, bytes] = {}
     waiting = _includes(_of_root(f"{_FOLDER}/ssh_config") or b"")
     while waiting and len(found) < _MOST_FILES:

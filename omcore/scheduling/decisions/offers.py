@@ -13,10 +13,10 @@ class Refusal(StrEnum):
     """Why a node does not take a guest."""
 
     BLOCKED = "it takes no guests"
-    FULL = "enough guests are on their way to it"
+    FULL = "enough guests are already arriving"
     LOAD = "its load is too high"
     MEMORY = "it has too little memory"
-    LIMIT = "it has as many guests as it may"
+    LIMIT = "it has reached its guest limit"
     USER = "it takes no jobs of that user from there"
     SILENT = "it did not answer"
 

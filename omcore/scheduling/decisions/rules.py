@@ -187,7 +187,7 @@ def why_stays(here: Here, job: Candidate, config: BalanceConfig, *, usher: bool)
     if here.stay or (here.lstay and not job.guest):
         return "this node keeps it (stay)" if here.stay else "this node keeps its own jobs (lstay)"
     if job.moves_left == 0:
-        return "it moved as often this hour as its owner allows"
+        return "it has reached its limit of moves per hour"
     if not usher and job.scattered:
         return "its busy processes can go one by one"
     if not usher and job.near_files:

@@ -208,7 +208,7 @@ def _stop(directory: Path) -> None:
         if record.wait_until_gone(directory, _GRACE_SECONDS):
             return
     if not record.wait_until_gone(directory, _DOWN_SECONDS):
-        raise LabError(f"the lab will not end; its processes hold {directory}", "try again in a moment")
+        raise LabError(f"the lab did not shut down; its processes hold {directory}", "try again in a moment")
 
 
 def _end_process(pid: int, number: signal.Signals) -> None:

@@ -242,7 +242,7 @@ def place_lines(paths: Paths, in_use: Paths | None = None) -> Lines:
         if stat.S_IMODE(os.lstat(key).st_mode) & 0o077:
             yield _bad("files", f"{key} can be read by others", f"chmod 600 {key}")
     if service is not None:
-        yield _ok("engine", f"the one of all users; its socket is {service.socket}")
+        yield _ok("engine", f"the one for all users; its socket is {service.socket}")
     elif paths.socket.exists():
         yield _ok("engine", f"its socket is {paths.socket}")
     else:

@@ -262,7 +262,7 @@ def memory_lines(proc: Path = PROC, block: Path = BLOCK) -> Lines:
     plain = [name for name in swaps if not (name.startswith("/dev/") and _is_safe(block / Path(name).name))]
     if plain:
         fix = "encrypt the swap, or: swapoff -a"
-        yield DoctorLine("warn", "swap", f"{', '.join(plain)}: images may be swapped out in clear", fix)
+        yield DoctorLine("warn", "swap", f"{', '.join(plain)}: images may be swapped out unencrypted", fix)
     else:
         yield DoctorLine("ok", "swap", "none" if not swaps else f"{', '.join(swaps)}: in memory or encrypted")
     flags = read_or_empty(proc / "cpuinfo")

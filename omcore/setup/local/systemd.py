@@ -56,7 +56,7 @@ class Service:
     def __init__(self, system: bool) -> None:
         self.system = system
         if system and os.geteuid():
-            raise UsageError("Only root can install the engine of all users.", "sudo omview service ...")
+            raise UsageError("Only root can install the engine for all users.", "sudo omview service ...")
         self.unit = (SYSTEM_UNITS if system else _user_units()) / NAME
 
     def text(self) -> str:
@@ -79,7 +79,7 @@ class Service:
         self._systemctl("daemon-reload")
         self._systemctl("enable", NAME)
         self._systemctl("restart", NAME)
-        whose = "The engine of all users of this machine" if self.system else "Your engine"
+        whose = "The engine for all users of this machine" if self.system else "Your engine"
         said = [f"{whose} runs as a service ({self.unit}).", "Jobs keep running when it is restarted."]
         if not self.system and not _lingers():
             said.append("It ends with your last login here, unless you run: loginctl enable-linger")

@@ -37,7 +37,7 @@ def proc() -> None:
 
 @proc.command()
 @click.argument("directory", metavar="DIR", required=False)
-@click.option("--system", is_flag=True, help="As root: for the engine of all users, at /run/omview/hpc; all may read.")
+@click.option("--system", is_flag=True, help="As root: for the engine for all users, at /run/omview/hpc; all may read.")
 def mount(directory: str | None, system: bool) -> None:
     """Show nodes/ID/load, admin/stay, PID/goto and the others in DIR, until the engine ends.
 

@@ -276,7 +276,7 @@ ROWS = (
     lost(
         "inotify_unread",
         "unread inotify events",
-        "{owner} has not read yet which files changed (inotify), and these events are lost",
+        "{owner} has not yet read which files changed (inotify), and these events are lost",
         "Move it when it has read them.",
         loss("inotify_unread"),
     ),

@@ -71,7 +71,7 @@ ROWS = (
     ),
     refused(
         "sysv",
-        "System V memory of the machine, in a process that is no job",
+        "System V memory of the machine, in a process that is not a job",
         "{owner} uses System V shared memory of the whole machine",
         "Run it as a job of its own.",
         WORDS_ONLY,

@@ -107,7 +107,7 @@ ROWS = (
     refused(
         "tcp_reset",
         "an unread error of a broken connection",
-        "{owner} has not read yet why one of its TCP connections broke",
+        "{owner} has not yet read why one of its TCP connections broke",
         IN_A_MOMENT,
         refusal("tcp_reset"),
     ),
@@ -135,7 +135,7 @@ ROWS = (
     refused(
         "netlink_unread",
         "unread netlink messages",
-        "{owner} has not read yet what the kernel told it (netlink)",
+        "{owner} has not yet read what the kernel told it (netlink)",
         IN_A_MOMENT,
         refusal("netlink_unread"),
     ),
@@ -163,7 +163,7 @@ ROWS = (
     refused(
         "unix_unread",
         "unread messages with the sender's credentials",
-        "{owner} has not read yet messages that say who sent them ({thing})",
+        "{owner} has not yet read messages that say who sent them ({thing})",
         IN_A_MOMENT,
         refusal("unix_unread"),
     ),
@@ -220,7 +220,7 @@ ROWS = (
     lost(
         "unix_reset",
         "an unread reset of a unix connection",
-        "{owner} has not read yet that a unix connection was reset, and reads a clean end instead",
+        "{owner} has not yet read that a unix connection was reset, and reads a clean end instead",
         "Move it when it has read that.",
         loss("unix_reset"),
     ),

@@ -116,7 +116,7 @@ def save_finished(found: list[tcp.Connection]) -> list[list[Any]]:
             if _events(sock, select.POLLERR) and closed_by_move(sock):
                 continue  # `restore` resets it again
             if _events(sock, select.POLLERR):  # only reading it would show which, and that clears it
-                raise InFlux("it has not read yet why one of its TCP connections broke")
+                raise InFlux("it has not yet read why one of its TCP connections broke")
             name = tcp.plain(sock.getsockname())
             rows.append([[one.pid, one.fd, *name, sock.getsockopt(*_REUSEPORT), one.reuse, _peek(sock, borrowed)]])
     finally:

@@ -84,6 +84,6 @@ class Files:
             self.watch.note(network_paths.load(images)[0], time.time())
             self._engine.succeed(call, told=scratch.bring(images))
         except (ValueError, KeyError, TypeError) as error:
-            raise Refused(f"its files came damaged: {error}") from error
+            raise Refused(f"its files arrived damaged: {error}") from error
         finally:
             os.close(images)

@@ -232,7 +232,7 @@ class Restorer:
             relay.pty.set_foreground(saved["relay"]["pty"][4])
         if work.call["fetch"] and not job.pages.begin():
             self._clear()
-            self._engine.fail(work.call, "its memory stopped coming", "Try again.")
+            self._engine.fail(work.call, "the transfer of its memory stalled", "Try again.")
             return
         self._freezer.load(work.images, saved, found)
         if not self._proven(work, comparison, found):

@@ -8,7 +8,7 @@ from omcore.host.linux import procfs
 from omcore.pods.shim import elf
 
 _SANITIZERS = ("libasan.so", "liblsan.so", "libclang_rt.asan", "__lsan_")  # the search for leaks traces the process
-_SANITIZED, _32_BITS = "is built with a sanitizer", "is a program of 32 bits"
+_SANITIZED, _32_BITS = "is built with a sanitizer", "is a 32-bit program"
 _MOST_CACHED = 1024
 
 _known: dict[tuple[int, ...], str] = {}

@@ -56,7 +56,7 @@ class Lookups:
             print(f"a lookup is left to CRIU: {error}", file=sys.stderr, flush=True)
 
     def _is_ours(self, process: str) -> bool:
-        """Return whether `process` is in the tree.  The first match scans the tree, which CRIU has stopped by then."""
+        """Return whether `process` is in the tree.  The stopped tree is scanned when CRIU first asks about it."""
         if not process.isdigit():
             return False
         if not self._tree:
