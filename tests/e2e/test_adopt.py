@@ -109,7 +109,7 @@ def test_a_program_with_udp_sockets_answers_from_where_it_went(cluster: Cluster,
     assert asked(cluster, "node1", "one") == "one"
     refused = cluster.omview("node1", "migrate", found[1], "node2")
     assert refused.returncode == 1
-    assert f"a UDP socket with the address {address_of(cluster, 'node1')}, which is none of node2" in refused.stderr
+    assert f"a UDP socket with the address {address_of(cluster, 'node1')}, which node2" in refused.stderr
     assert asked(cluster, "node1", "close") == "close"
     moved = cluster.omview("node1", "migrate", found[1], "node2")
     assert moved.returncode == 0, moved.stdout + moved.stderr

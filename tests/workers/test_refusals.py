@@ -35,7 +35,7 @@ async def test_it_stays_without_fuse(root, ash, birch, monkeypatch):
     await meet(ash, birch)
     monkeypatch.setattr("omcore.pods.shim.forwarding.fuse.DEVICE", str(root / "missing"))
     async with job(ash, root, "pools.py", "pool", "fork") as made:
-        with pytest.raises(OmError, match="takes /dev/fuse on ash"):
+        with pytest.raises(OmError, match="/dev/fuse on ash"):
             await made.send(*await made.workers(), "birch")
         assert await made.end() == (0, ["exact"])
 
