@@ -79,7 +79,7 @@ async def test_what_waits_unread_is_bounded_for_each_user_and_given_back(served:
     [
         ((requests.Follow(), requests.Input(0, b"x")), "does not belong"),
         ((requests.AskAlerts("x" * 100_000),), "a frame of"),
-        ((requests.Run(RunSpec(("xy",) * 300_000, "/", ())),), "more waits"),
+        ((requests.Run(RunSpec(("xy",) * 300_000, "/", ())),), "memory limit"),
     ],
 )
 async def test_what_no_request_needs_is_hung_up_on(served: Served, said: tuple[object, ...], why: str) -> None:

@@ -152,7 +152,7 @@ async def who_gets_them() -> None:
         assert not (cedar.places.state / "checkpoints").exists()
         assert [len(json.loads(await omview(birch, uid, "checkpoints", "--json"))) for uid in (ANA, BOB)] == [1, 0]
         await omview(cedar, ANA, "checkpoint", "sim", fails="not among its homes")
-        await omview(birch, ANA, "restore", "sim", "--on", "birch", fails="may not order")
+        await omview(birch, ANA, "restore", "sim", "--on", "birch", fails="may not request")
 
         by, manifest = job.protected.by, ash.node.jobs.recovery.keeper.store.of(job.id)[0, 1].manifest
         send = messages.SendCheckpoint(by, manifest.serial)
