@@ -48,7 +48,7 @@ class Choice(msgspec.Struct, frozen=True):
 
 
 class DoubtView(msgspec.Struct, frozen=True):
-    """Why a job is in doubt.  With `waits` it waits for a node that is not responding; else the user must decide.
+    """Why a job's fate is unknown.  With `waits` a node must respond first; otherwise it needs `omview resolve`.
 
     `unheard_s` is set for a job that was not moving: its runner has been silent that long, so it may be lost.
     """

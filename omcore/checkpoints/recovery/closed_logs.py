@@ -1,6 +1,6 @@
 """Notices the files that a job writes and closes again, as `echo >> log` does.  Blocking.
 
-In the freeze `record` notes those that it may have written.  Afterwards `of_the_job` keeps those whose names it knows.
+During the freeze, `record` lists candidates.  `of_the_job` keeps those named in the job's memory or programs.
 At a restart `closed_changes.py` tells which of them would affect the restarted job.
 """
 

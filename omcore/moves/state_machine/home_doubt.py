@@ -150,7 +150,7 @@ def over(h: HomeCore, move: Move) -> None:
 
 
 def decided(h: HomeCore, event: Decision) -> None:
-    """Apply the user's decision, which takes effect when the holder confirms it."""
+    """Apply a choice of `omview resolve`; it takes effect when the node with the job's copy confirms it."""
     if h.syncing is not None:
         return
     if h.state is HomeState.CLOSED and event.choice == "drop":

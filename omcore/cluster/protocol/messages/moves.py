@@ -38,7 +38,7 @@ class Examine(msgspec.Struct, frozen=True):
 
 
 class MemoryUse(msgspec.Struct, frozen=True):
-    """A job's memory that can be copied ahead.  The job touches `hot_bytes` constantly, and `bytes_per_s` besides."""
+    """How much memory can be copied ahead, how much is in constant use, and how fast the rest is touched."""
 
     private_bytes: Amount = 0
     hot_bytes: Amount = 0
