@@ -52,9 +52,10 @@ def look(images: int, pids: list[int]) -> list[Reader]:
         return []
     pipes: dict[tuple[int, int], list[Reader | None]] = {}
     for pid, fd, target in procfs.descriptors(pids):
-        if not target.startswith("/") or not stat.S_ISFIFO((about := os.stat(f"/proc/{pid}/fd/{fd}")).st_mode):
+        if not target.startswith("/") or target.startswith("/proc/"):  # stat() may fail there for an ended process
             continue
-        pipes.setdefault((about.st_dev, about.st_ino), []).append(_waiting(pid, fd))
+        if stat.S_ISFIFO((about := os.stat(f"/proc/{pid}/fd/{fd}")).st_mode):
+            pipes.setdefault((about.st_dev, about.st_ino), []).append(_waiting(pid, fd))
     return [reader for readers in pipes.values() if all(readers) for reader in readers if reader]
 
 
