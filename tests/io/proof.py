@@ -205,7 +205,7 @@ async def uncarried():
             assert "inode number that SQLite expects" in error.text, error.text
             os.rename(kept, path)
             assert await says(job, 4) == "1"
-            assert "senders of the unread" in (await refused(job, lambda _: None)).text
+            assert "sender's name cannot be carried; it must read" in (await refused(job, lambda _: None)).text
             assert await says(job, 5) == "True"
             assert "FLOCK" in (await refused(job, lambda _: None)).text
             assert await says(job, 6) == "1"

@@ -243,4 +243,8 @@ ROWS = (
     unseen(
         "an empty message at the end of others in a unix socket", "It is gone. Any other empty one rolls the move back."
     ),
+    unseen(
+        "the name of the sender of an unread unix datagram, if the sending socket is bound",
+        "The [comparison](moving.md#the-comparison) rolls the move back. Try again when the job has read the datagram.",
+    ),
 )

@@ -138,6 +138,8 @@ def describe(difference: Difference) -> str:
         return f"{who} would be {'missing' if difference.old or difference.before == 'there' else 'new'}"
     if "absent" in (difference.before, difference.after):
         return f"{who} would {'lose' if difference.after == 'absent' else 'gain'} the {difference.fact}"
+    if difference.fact == "senders of the unread messages":
+        return f"{who} has an unread unix datagram, whose sender's name cannot be carried; it must read that first"
     before, after = _differing_parts(difference.before, difference.after)
     return f"the {difference.fact} of {who} would change from {before} to {after}"
 
