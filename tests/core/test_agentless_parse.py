@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
+from unittest.mock import AsyncMock
 
 import pytest
 from hypothesis import given
 from hypothesis.strategies import binary, integers, lists, sampled_from, text
 
-from omcore.engine.agentless import parse
+from omcore.engine.agentless import machine, parse
 from omcore.engine.agentless.machine import NONSENSE, Gauge, Rows
 from omcore.engine.agentless.parse import Machine, Names, ToldHost
+from omcore.errors import PeerUnreachable
 from omcore.host.linux.proc import PAGE_BYTES
 from omcore.host.sensors.sessions import SessionSensor
 from omcore.types import Connection
@@ -162,3 +165,23 @@ def test_whatever_is_said_it_is_understood_or_refused(lines: list[str]) -> None:
     ):
         with contextlib.suppress(*NONSENSE):
             read(lines)
+
+
+def test_a_process_gets_its_new_name_after_exec() -> None:
+    rows = Rows(3)
+    rows.update(parse.processes([line(7, "sh")], 4096), Names(), 10.0)
+    changed, _ = rows.update(parse.processes([line(7, "sleep")], 4096), Names(), 12.0)
+    assert [row.name for row in changed] == ["sleep"]
+
+
+async def test_a_machine_that_came_back_is_reported_lost_again(monkeypatch: pytest.MonkeyPatch) -> None:
+    cut, events = PeerUnreachable("The connection was cut."), []
+    login = AsyncMock()
+    login.ask.side_effect = [[], LOAD, cut, cut, [], LOAD, cut, asyncio.CancelledError]
+    monkeypatch.setattr(machine.Login, "open", AsyncMock(return_value=login))
+    monkeypatch.setattr(parse, "machine", lambda _: FACTS)
+    monkeypatch.setattr(machine, "AGAIN_S", (0.0, 0.0))
+    monkeypatch.setattr(machine, "SOON_S", 0.0)
+    with pytest.raises(asyncio.CancelledError):
+        await machine.Machine(1, "ash", "ash", lambda kind, _: events.append(kind)).run()
+    assert events == ["lost", "back", "lost"]

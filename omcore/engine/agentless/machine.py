@@ -70,15 +70,15 @@ class Machine:
         """Watch the machine until cancelled.  After an interruption it is tried again, at growing intervals."""
         pause = AGAIN_S[0]
         while True:
-            before, told_of = self._heard_at, self._trouble
+            before, reported = self._heard_at, self._trouble
             try:
                 await self._watch()
             except OmError as error:
                 self._trouble = clean(". ".join(part.strip(" .") for part in (error.text, error.hint) if part), 300)
             self.tried.set()
             if self._heard_at > before:
-                pause = AGAIN_S[0]
-            if self._trouble != told_of:
+                pause, reported = AGAIN_S[0], ""
+            if self._trouble != reported:
                 self._tell("lost", self._trouble)
             await asyncio.sleep(pause * random.uniform(0.7, 1.0))  # jitter, so that machines do not reconnect together
             pause = min(2 * pause, AGAIN_S[1])
@@ -252,7 +252,7 @@ class Rows:
                 used = one.utime + one.stime - before[0].utime - before[0].stime
                 view = before[1]
                 cpu = max(0.0, 100.0 * used / TICKS_PER_S / span)
-                if differs(view, one, cpu):
+                if one.comm != before[0].comm or differs(view, one, cpu):
                     view = replace(row_of(view.key, one, cpu), user=view.user, command=view.command)
             if pid in names.uids:
                 view = _named(view, names)
