@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import os
+import shlex
 import shutil
 import socket
 import subprocess
+import sys
 from pathlib import Path
 
 import pytest
@@ -275,3 +277,9 @@ def test_hosts_with_one_home_have_the_service_each_for_itself(systemd, monkeypat
     assert "disable" not in systemd.read_text()
     assert on("birch", "remove") == 0
     assert not unit.exists()
+
+
+def test_a_users_service_imports_nothing_from_the_home_directory(tmp_path: Path) -> None:
+    (tmp_path / "omview.py").write_text("raise SystemExit(7)\n")
+    words = [*shlex.split(command_line(sys.executable, system=False)), "--help"]
+    assert subprocess.run(words, cwd=tmp_path, capture_output=True, check=False).returncode == 0

@@ -135,8 +135,9 @@ def _commands(python: str, system: bool) -> dict[str, str]:
     return {"command": command_line(python, system), "drain": drain}
 
 
-def _omview(python: str, system: bool, *verb: str) -> str:
-    return quoted([python, *(["-I"] if system else []), "-c", "from omview.__main__ import main; main()", *verb])
+def _omview(python: str, system: bool, *words: str) -> str:
+    # A user's service starts in the home directory, whose Python files must not hide our modules.
+    return quoted([python, "-I" if system else "-P", "-c", "from omview.__main__ import main; main()", *words])
 
 
 def quoted(words: Sequence[str]) -> str:
