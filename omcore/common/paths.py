@@ -201,12 +201,12 @@ def filesystem(path: Path, mounts: Path = MOUNTS) -> str:
     target = os.path.realpath(path)
     best, kind = "", ""
     try:
-        lines = mounts.read_text(errors="surrogateescape").splitlines()
+        lines = os.fsdecode(mounts.read_bytes()).split("\n")  # the kernel does not escape other line separators
     except OSError:
         return ""
-    for line in lines:
+    for line in filter(None, lines):
         fields, _, tail = line.partition(" - ")
-        point = _unescape(fields.split()[4])
+        point = _unescape(fields.split(" ")[4])
         inside = target == point or target.startswith(point.rstrip("/") + "/")
         if inside and len(point) >= len(best):  # a later mount on the same point hides the earlier one
             best, kind = point, tail.split()[0]

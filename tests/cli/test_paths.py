@@ -104,3 +104,10 @@ def test_images_are_never_put_on_a_disk(tmp_path: Path, monkeypatch: pytest.Monk
     monkeypatch.setattr("omcore.common.paths.is_tmpfs", lambda _path: False)
     with pytest.raises(ConfigError, match="must not touch a disk"):
         make_images(find_paths({"HOME": str(tmp_path), "XDG_RUNTIME_DIR": str(tmp_path)}))
+
+
+@pytest.mark.parametrize("point", ["/m\rx", "/m\fx", "/m\u2028x", "/m\u00a0x"])
+def test_a_mount_point_may_contain_unescaped_white_space(point: str, tmp_path: Path) -> None:
+    mounts = tmp_path / "mountinfo"
+    mounts.write_text(f"1 0 8:1 / / rw - ext4 /dev/a rw\n2 1 0:5 / {point} rw - tmpfs tmpfs rw\n")
+    assert [is_tmpfs(Path(path), mounts) for path in ("/m", point)] == [False, True]

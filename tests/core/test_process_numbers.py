@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import os
 from random import Random
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from omcore.host.linux.process_numbers import LOWEST, choose_first, share
+from omcore.host.linux.process_numbers import LOWEST, choose_first, limit, share
 
 
 @given(st.lists(st.integers(1, 2**23), max_size=200), st.integers(0, 99))
@@ -36,3 +38,9 @@ def test_no_two_nodes_begin_a_job_with_the_same_number(nodes: int, below: int) -
     assert shares[-1][1] == below
     assert all(low < high for low, high in shares)
     assert all(one[1] == other[0] for one, other in zip(shares, shares[1:], strict=False))
+
+
+@pytest.mark.parametrize("release", ["6.16.3-1-amd64", "6.16-amd64", "6.16+unreleased-amd64"])
+def test_the_kernel_release_may_have_any_suffix(release: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(os, "uname", lambda: os.uname_result(("Linux", "ash", release, "#1", "x86_64")))
+    assert limit() == 2**22

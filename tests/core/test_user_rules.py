@@ -83,3 +83,9 @@ def test_a_list_of_nodes_names_them_by_number_or_key_and_not_by_name() -> None:
     assert listed((key[:16].upper(),), key, 3)
     assert not listed((key[:15], "ash", ""), key, 3)
     assert not listed((), key, 3)
+
+
+def test_the_hint_for_a_user_without_a_name_has_a_placeholder() -> None:
+    refusal = why_not_actor(Actor(1001), Known(None, None), "birch", "ash", True)
+    assert refusal is not None
+    assert refusal.hint.endswith("useradd -u 1001 NAME")

@@ -97,7 +97,7 @@ def why_not_actor(actor: Actor, known: Known, node: str, sender: str, listed: bo
     if known.name is None and known.uid is None:
         return Refused(
             f"{node} has no user {who} with the number {actor.uid}.",
-            f"Create the user there, with the same ID: useradd -u {actor.uid} {shlex.quote(name) or 'NAME'}",
+            f"Create the user there, with the same ID: useradd -u {actor.uid} {shlex.quote(name or 'NAME')}",
         )
     if known.uid != actor.uid or known.name != actor.name:
         return Refused(
