@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from typing import Any
+from unittest import mock
 
 import pytest
 
@@ -101,7 +102,8 @@ async def test_a_job_comes_back_though_the_end_of_its_move_was_not_heard(ash: En
         raise PeerUnreachable("ash does not answer.")
 
     ash.node.answers.nodes[AskMove] = unanswered
-    await drained(birch, "birch", "drain")
+    with mock.patch.object(drain_plan.DrainPlan, "has_arrived", return_value=False):  # the home stays silent
+        await drained(birch, "birch", "drain")
     assert (owner(ash, gone), owner(ash, stays)) == ("ash", "birch")
     await birch.again()
     await birch.names("ash", "birch")
@@ -293,3 +295,18 @@ async def test_what_was_moved_since_is_not_brought_back(ash: Engine, birch: Engi
     views = await drained(ash, "birch", "undrain")
     assert [(row.state, row.why) for row in views[-1].rows] == [(Leaving.STAYS, "it has been moved since")]
     assert owner(ash, job) == other
+
+
+async def test_a_job_has_left_though_the_reply_to_its_move_was_lost(ash: Engine, birch: Engine) -> None:
+    await pair(ash, birch)
+    job = await started(ash, on="birch")
+    copy = birch.node.jobs.copies[job]
+    move: Any = ash.node.answers.nodes[AskMove]
+
+    async def unanswered(sender: NodeId, question: AskMove) -> None:
+        await move(sender, question)
+        await until(lambda: copy.record is None or copy.record.state is CopyState.GONE)
+        raise PeerUnreachable("ash does not answer.")
+
+    ash.node.answers.nodes[AskMove] = unanswered
+    assert states((await drained(birch, "birch", "drain"))[-1]) == {job: Leaving.LEFT}

@@ -368,13 +368,12 @@ class Draining:
                 question = messages.AskMove(one.job, dest, why, one.choice, one.most_freeze_s)
                 await context.ask(one.home, question, messages.Nothing, MOVE_S)
         except OmError as error:
-            one.why, one.hint = error.text.rstrip("."), error.hint
-            one.refused.add(context.cluster.number(dest))
-            one.dest = None
-            one.state = Leaving.WAITS
-            if not one.back and one.job not in self._jobs.copies:
-                one.state = Leaving.ENDED
-            return
+            if one.back or not await self._plan.has_arrived(one, dest):  # otherwise only the reply was lost
+                one.why, one.hint = error.text.rstrip("."), error.hint
+                one.refused.add(context.cluster.number(dest))
+                one.dest = None
+                one.state = Leaving.WAITS if one.back or one.job in self._jobs.copies else Leaving.ENDED
+                return
         finally:
             context.changed()
         one.state, one.why, one.total_s = Leaving.LEFT, "", context.now() - started

@@ -21,7 +21,7 @@ from omcore.scheduling.decisions.drain import Leaver, spread
 from omcore.scheduling.driver.departed_jobs import Departed
 from omcore.scheduling.driver.leaving_job import LeavingJob
 from omcore.scheduling.driver.seen_nodes import seen_nodes
-from omcore.types import Actor, JobId, Leaving, MovePlan
+from omcore.types import Actor, JobId, Leaving, MovePlan, NodeId
 
 PLAN_S = 15.0
 PLANS_AT_ONCE = 8
@@ -101,6 +101,18 @@ class DrainPlan:
         for one in asked:
             if not one.silent and (sent := departed.sent.pop(one.job, None)) and one.plan is not None:
                 departed.jobs[one.job] = sent
+
+    async def has_arrived(self, one: LeavingJob, dest: NodeId) -> bool:
+        """Return True if no copy of a job is left on this node, and the job's home confirms that it is on `dest`."""
+        context, copy = self._context, self._jobs.copies.get(one.job)
+        if copy is not None and copy.record is not None and copy.record.state is not CopyState.GONE:
+            return False
+        if one.home != context.me and not context.is_up(one.home):
+            return False
+        try:
+            return (await self._home_plan(one)).source == context.cluster.number(dest)
+        except OmError:
+            return False
 
     def hold_for_files(self, going: Iterable[LeavingJob]) -> list[LeavingJob]:
         """Make a drain wait for ended jobs whose files or exit status have not reached their home; return them."""
