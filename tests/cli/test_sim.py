@@ -66,3 +66,14 @@ def test_bad_input_is_one_sentence_and_a_hint(words: list[str], text: str, omvie
     said = omview("sim", "gossip", *words)
     assert (said.code, said.out) == (2, "")
     assert said.err.splitlines() == [f"omview: {text}", "  hint: omview sim gossip --help"]
+
+
+def test_two_nodes_cannot_be_split(omview: Omview) -> None:
+    said = omview("sim", "gossip", "-n", "2", "--rounds", "2", "--split", "4")
+    assert said.code == 2
+    assert "--split needs at least 3 nodes" in said.err
+
+
+def test_busy_counts_all_cores_and_their_speed(omview: Omview) -> None:
+    words = "sim balance --nodes 2 --cores 4 --speeds 2 --jobs 400 --length 8 --busy 0.5 --policy static --json"
+    assert json.loads(omview(*words.split()).out)["makespan"] == pytest.approx(400, rel=0.2)

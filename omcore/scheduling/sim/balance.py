@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from random import Random
+from statistics import fmean
 
 import msgspec
 
@@ -72,18 +73,22 @@ def simulate_balance(plan: BalancePlan, say: Say = lambda what, part: None) -> B
     )
 
 
+def _machines(plan: BalancePlan) -> list[Machine]:
+    return [Machine(plan.cores, plan.speeds[at % len(plan.speeds)]) for at in range(plan.nodes)]
+
+
 def _jobs(plan: BalancePlan) -> list[Job]:
     rng, length = Random(plan.seed), lengths(plan.length)
     if plan.busy:
-        return arriving(plan.jobs, length, plan.born_on, plan.nodes, plan.busy, rng, lambda rng: plan.rss_bytes)
+        capacity = fmean(machine.cores * machine.speed for machine in _machines(plan))
+        busy = plan.busy * capacity  # `arriving` assumes that each node has one core of speed 1
+        return arriving(plan.jobs, length, plan.born_on, plan.nodes, busy, rng, lambda rng: plan.rss_bytes)
     return together(plan.jobs, length, plan.born_on, plan.nodes, rng, plan.rss_bytes)
 
 
 def _run(plan: BalancePlan, policy: Policy, jobs: list[Job], say: Say) -> Outcome:
-    speeds = plan.speeds
-    machines = [Machine(plan.cores, speeds[at % len(speeds)]) for at in range(plan.nodes)]
     config = BalanceConfig(margin=plan.margin, bandwidth=plan.bandwidth)
-    sim = BalanceSim(machines, policy=policy, config=config, seed=plan.seed)
+    sim = BalanceSim(_machines(plan), policy=policy, config=config, seed=plan.seed)
     last = max(job.born_s for job in jobs)
     sim.watch = lambda t, sim: say(f"{policy.value}: {t:.0f} s", min(1.0, t / last) if last else 0.0)
     return sim.run([replace(job) for job in jobs])

@@ -57,6 +57,8 @@ class Plan(msgspec.Struct, frozen=True):
         within("--split", self.split_s, 0.0, MOST_SPLIT_S)
         if self.dead and self.nodes - self.crashes < 2:
             raise UsageError(f"--dead {self.dead:g} leaves fewer than 2 of {self.nodes} nodes.")
+        if self.split_s and self.nodes - self.crashes < 3:
+            raise UsageError("--split needs at least 3 nodes that do not crash.")
 
     @property
     def crashes(self) -> int:
