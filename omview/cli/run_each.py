@@ -189,6 +189,10 @@ class Each:
             async with asyncio.TaskGroup() as group:
                 for number in range(at_once):
                     group.create_task(self._work(clients[number // per_connection], courier))
+        except ExceptionGroup as errors:
+            if all(isinstance(error, BrokenPipeError) for error in errors.exceptions):  # as with `| head`
+                raise errors.exceptions[0] from None
+            raise
         finally:
             loop.remove_signal_handler(signal.SIGINT)
             progress.show()

@@ -119,3 +119,12 @@ async def test_the_best_node_is_where_there_is_room_and_what_was_placed_counts_a
         await ash.client.best(-1, 1)
     job = await attached(ash.client.run(spec("/bin/sleep", "1000", on="best", detach=True)))
     assert ash.node.jobs.homes[job].runner == ash.node.me
+
+
+async def test_a_reader_that_leaves_is_no_internal_error(ash: Engine, monkeypatch: pytest.MonkeyPatch) -> None:
+    def broken(*_: object) -> None:
+        raise BrokenPipeError
+
+    monkeypatch.setattr(Each, "_write", broken)
+    with pytest.raises(BrokenPipeError):
+        await run(ash, each(["echo a"]))
