@@ -7,12 +7,11 @@ import click
 from omcore.client import Client
 from omcore.common.text import clean
 from omcore.errors import OmError
-from omcore.language.hostlist import expand
 from omcore.types import ClusterView, DrainRow, DrainView, Leaving, replace
 from omview import format as fmt
 from omview.cli.connect import close_stream, first_view, with_client
 from omview.cli.drain_to_disk import DrainToDisk
-from omview.cli.find import find_node, find_nodes, node_name
+from omview.cli.find import find_node, find_nodes, is_node_list, node_name
 from omview.cli.listing import as_json
 from omview.cli.output import Cell, Column, print_json, print_table
 from omview.cli.sizes import seconds
@@ -51,7 +50,7 @@ def undrain(node: str, as_json: bool) -> int:
 def carry_out(where: str, what: str, as_json: bool) -> int:
     """Run expel, bring, isolate or rejoin on a node, or on each node of a list in turn. Return 1 if any failed."""
     view = with_client(first_view)
-    if any(node.name == where for node in view.nodes) or (where != "all" and list(expand(where)) == [where]):
+    if not is_node_list(view, where):
         return _carry_out(where, what, 0.0, as_json)
     results: list[tuple[int, Json]] = []
     for node in find_nodes(view, where):

@@ -96,6 +96,11 @@ def find_nodes(view: ClusterView, words: str) -> list[NodeView]:
     return [find_node(view, word) for word in expand(words)]
 
 
+def is_node_list(view: ClusterView, words: str) -> bool:
+    """Return True if an argument is `all` or a list such as `gpu[1-4],birch`, rather than one node's name or number."""
+    return all(node.name != words for node in view.nodes) and (words == "all" or list(expand(words)) != [words])
+
+
 def _near(word: str, known: Iterable[str]) -> str:
     near = difflib.get_close_matches(word, list(known), n=1, cutoff=0.5)
     return f"did you mean {near[0]}?" if near else ""

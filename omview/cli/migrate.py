@@ -121,7 +121,7 @@ def migrate(
     if cancel and (tcp or files or paced or lazy is not None or park or allow_unknown or container or dry_run):
         raise click.UsageError("--cancel cannot be used with other options.")
     if cancel:
-        click.echo(with_client(lambda client: _cancel(client, job)))
+        with_client(lambda client: _cancel(client, job, as_json))
         return 0
     pace = Pace(_rate(limit), compress or "", not no_ahead, freeze_s or 0.0, verify)
     choice = MoveChoice(files, tcp or "", lazy)
@@ -233,9 +233,13 @@ def move_fields(name: str, result: MoveResult) -> Json:
     return fields
 
 
-async def _cancel(client: Client, word: str) -> str:
-    view = await view_with(client, word)
-    return await client.cancel_move(find_job(view, word).id)
+async def _cancel(client: Client, word: str, as_json: bool) -> None:
+    job = find_job(await view_with(client, word), word).id
+    result = await client.cancel_move(job)
+    if as_json:
+        print_json({"job": job, "result": result})
+    else:
+        click.echo(result)
 
 
 def _rate(text: str | None) -> int:

@@ -11,7 +11,7 @@ from omcore.errors import OmError, UsageError
 from omcore.types import NodeView
 from omview.cli.connect import first_view, with_client
 from omview.cli.drain import carry_out
-from omview.cli.find import find_node, find_nodes
+from omview.cli.find import find_node, find_nodes, is_node_list
 from omview.cli.listing import as_json, settings_fields
 from omview.cli.output import print_json
 from omview.json_text import Json
@@ -68,7 +68,7 @@ def node(node: str, words: tuple[str, ...], as_json: bool) -> int:
         return carry_out(node, words[0], as_json)
 
     if words:
-        return with_client(partial(_change, node, words))
+        return with_client(partial(_change, node, words, as_json))
     found = find_node(with_client(first_view), node)
     if as_json:
         print_json(_fields(found))
@@ -78,17 +78,26 @@ def node(node: str, words: tuple[str, ...], as_json: bool) -> int:
     return 0
 
 
-async def _change(where: str, words: tuple[str, ...], client: Client) -> int:
+async def _change(where: str, words: tuple[str, ...], as_json: bool, client: Client) -> int:
     """Apply settings to each node in the list `where`. Return 1 if any node failed."""
     view, failed = await first_view(client), 0
+    reports: list[Json] = []
     for found in find_nodes(view, where):
         try:
-            click.echo(await client.set_node(str(found.number), words))
+            result = await client.set_node(str(found.number), words)
         except UsageError:  # a setting that is invalid for one node is invalid for all
             raise
         except OmError as error:
             failed += 1
             click.echo(f"omview: {found.name}: {error.text}", err=True)
+        else:
+            reports.append({"name": found.name, "number": found.number, "result": result})
+            if not as_json:
+                click.echo(result)
+    if as_json and is_node_list(view, where):
+        print_json(reports)
+    elif as_json and reports:
+        print_json(reports[0])
     return min(failed, 1)
 
 

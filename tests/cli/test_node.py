@@ -107,3 +107,9 @@ def test_a_node_that_refuses_an_action_stops_no_other(
     said = omview("node", "all", "expel", "--json")
     assert (said.code, said.err) == (1, "omview: birch: Only root may do that.\n")
     assert [one["node"] for one in json.loads(said.out)] == ["1", "3"]
+
+
+def test_a_change_is_reported_as_json(client: FakeClient, omview: Omview) -> None:
+    birch = {"name": "birch", "number": 2, "result": "2: stay on"}
+    assert json.loads(omview("node", "birch", "stay", "on", "--json").out) == birch
+    assert json.loads(omview("node", "ash,birch", "stay", "on", "--json").out)[1:] == [birch]

@@ -202,6 +202,8 @@ def test_words_that_do_not_go_together_are_wrong_usage(
 def test_a_move_is_cancelled(client: FakeClient, omview: Omview) -> None:
     assert omview("migrate", "--cancel", "worker").out == "worker stays on birch.\n"
     assert client.told == [("cancel", WORKER)]
+    said = omview("migrate", "--cancel", "worker", "--json")
+    assert json.loads(said.out) == {"job": WORKER, "result": "worker stays on birch."}
     assert omview("migrate", "--cancel", "worker", "birch").code == 2
     assert omview("migrate", "--cancel", "--lazy", "worker").code == 2
     assert omview("migrate", "--cancel", "--limit", "5M", "worker").code == 2
