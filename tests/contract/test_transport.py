@@ -12,7 +12,6 @@ from omcore.cluster.keys.keys import generate_node_key
 from omcore.cluster.transport import dials
 from omcore.cluster.transport.base import MAX_PACKET_BYTES, Failure, Transport
 from omcore.cluster.transport.inbound import Inbound
-from omcore.cluster.transport.sockets import plain_host
 from omcore.cluster.transport.zmq_transport import ZmqTransport
 from omcore.errors import TransportError
 from omcore.types import Drop, LinkState, NodeId
@@ -503,7 +502,7 @@ async def test_what_comes_in_stays_bounded_too_and_may_come_again() -> None:
 
 
 async def test_a_descriptor_that_is_something_else_now_is_left_alone() -> None:
-    inbound = Inbound(plain_host, most=1)
+    inbound = Inbound(most=1)
     left, right = socket.socketpair()
     with left, right, socket.create_server(("127.0.0.1", 0)) as server:
         port = server.getsockname()[1]

@@ -312,7 +312,7 @@ class Dials:
 
     def _pause(self, peer: Peer, failure: Failure) -> None:
         peer.failures += 1
-        longest = min(REDIAL_S[1], REDIAL_S[0] * 2.0**peer.failures)
+        longest = min(REDIAL_S[1], REDIAL_S[0] * 2.0 ** min(peer.failures, 32))  # 2.0**1024 overflows
         peer.not_before = self._clock() + self._rng.uniform(REDIAL_S[0], longest)
         if self.on_failed and (failure.refused or not peer.one_way):
             self.on_failed(failure)

@@ -7,13 +7,9 @@ when it has something to send.  libzmq does not tell who is connected; messages 
 
 from __future__ import annotations
 
-import contextlib
-import os
-import socket
 from collections import OrderedDict
-from collections.abc import Callable
 
-from omcore.cluster.transport.sockets import shut
+from omcore.cluster.transport.sockets import dup_connection, shut
 
 MAX_INBOUND = 256
 
@@ -21,14 +17,12 @@ MAX_INBOUND = 256
 class Inbound:
     """The descriptors of members' incoming connections, least recently used first.
 
-    They belong to libzmq and may be closed or reused at any time; nothing is held open.  `plain` formats an address as
-    packets do.
+    They belong to libzmq and may be closed or reused at any time; nothing is held open.
     """
 
-    def __init__(self, plain: Callable[[str], str], most: int = MAX_INBOUND) -> None:
+    def __init__(self, most: int = MAX_INBOUND) -> None:
         self.most = most
         self.ports: frozenset[int] = frozenset()  # those we listen on
-        self._plain = plain
         self._hosts: OrderedDict[int, str] = OrderedDict()
 
     def heard(self, fd: int, host: str) -> None:
@@ -38,29 +32,16 @@ class Inbound:
         self._hosts[fd] = host
         while len(self._hosts) > self.most:
             old, old_host = self._hosts.popitem(last=False)
-            connection = self._dup_if_open(old, old_host)
+            connection = dup_connection(old, old_host, self.ports)
             if connection:
                 shut(connection)
 
     def count(self) -> int:
         """Return how many connections are open now."""
         for fd, host in tuple(self._hosts.items()):
-            connection = self._dup_if_open(fd, host)
+            connection = dup_connection(fd, host, self.ports)
             if connection:
                 connection.close()
             else:
                 del self._hosts[fd]
         return len(self._hosts)
-
-    def _dup_if_open(self, fd: int, host: str) -> socket.socket | None:
-        """Return a copy of the descriptor if it is still a connection from `host` to one of our ports."""
-        try:
-            copy = socket.socket(fileno=os.dup(fd))
-        except OSError:
-            return None
-        with contextlib.suppress(OSError):
-            inet = copy.family in (socket.AF_INET, socket.AF_INET6)
-            if inet and copy.getsockname()[1] in self.ports and self._plain(copy.getpeername()[0]) == host:
-                return copy
-        copy.close()
-        return None

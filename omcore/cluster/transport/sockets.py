@@ -10,6 +10,7 @@ import os
 import socket
 import struct
 import sys
+from collections.abc import Container
 from typing import TypeAlias
 
 import msgspec
@@ -143,26 +144,34 @@ def next_event(monitor: Socket, was_up: bool) -> LinkEvent | None:
     return LinkEvent(False, False, "nothing answers at that address")
 
 
-def connection_of(frame: zmq.Frame, address: str) -> socket.socket | None:
-    """Return a copy of the TCP connection that a frame came by; None if it is gone.
+def dup_connection(fd: int, host: str, ports: Container[int] = range(65536)) -> socket.socket | None:
+    """Duplicate a descriptor of libzmq if it is still a connection from `host` to one of `ports`; else return None.
 
-    libzmq's thread may have closed the descriptor meanwhile, and another file may have its number: hence the
-    comparison.
+    libzmq's thread may have closed the descriptor meanwhile, and any other file may have its number.
     """
     try:
-        connection = socket.socket(fileno=os.dup(int(frame.get(zmq.SRCFD))))
-    except (OSError, zmq.ZMQError):
+        copy = os.dup(fd)
+    except OSError:
         return None
     try:
-        if (
-            connection.family in (socket.AF_INET, socket.AF_INET6)
-            and plain_host(connection.getpeername()[0]) == address
-        ):
+        connection = socket.socket(fileno=copy)
+    except OSError:  # not a socket
+        os.close(copy)
+        return None
+    with contextlib.suppress(OSError):
+        inet = connection.family in (socket.AF_INET, socket.AF_INET6)
+        if inet and connection.getsockname()[1] in ports and plain_host(connection.getpeername()[0]) == host:
             return connection
-    except OSError:
-        pass
     connection.close()
     return None
+
+
+def connection_of(frame: zmq.Frame, address: str) -> socket.socket | None:
+    """Return a duplicate of the TCP connection that a frame came by; None if it is gone."""
+    try:
+        return dup_connection(int(frame.get(zmq.SRCFD)), address)
+    except zmq.ZMQError:
+        return None
 
 
 def shut(connection: socket.socket) -> None:

@@ -61,7 +61,7 @@ class ZmqTransport:
         self._dials = Dials(
             self._context, key, self.stats, self._tally, clock, rng or random.Random(), self.send, self._readable
         )
-        self._inbound = Inbound(plain_host)
+        self._inbound = Inbound()
         self._zap = Zap(self._context, self.stats)
         self._listeners = [Listener(self._context, key, 0)]
 
