@@ -37,12 +37,13 @@ class Stream:
         self._client = client
         self._number = number
         self.inbox: asyncio.Queue[Any] = asyncio.Queue(64)
+        self._failure: requests.Failed | None = None  # follows the replies in the inbox
 
     def __aiter__(self) -> Self:
         return self
 
     async def __anext__(self) -> Any:
-        item = await self.inbox.get()
+        item = self._failure if self._failure and self.inbox.empty() else await self.inbox.get()
         if isinstance(item, requests.Done):
             self._client.forget(self._number)
             raise StopAsyncIteration
@@ -50,6 +51,13 @@ class Stream:
             self._client.forget(self._number)
             raise error_of(item)
         return item
+
+    def _fail(self, failure: requests.Failed) -> None:
+        """End the stream with an error, after the replies that have already arrived."""
+        if self.inbox.full():
+            self._failure = failure
+        else:
+            self.inbox.put_nowait(failure)
 
     def send(self, message: object) -> None:
         """Send the engine another message, such as terminal input, as part of this request."""
@@ -110,10 +118,7 @@ class SocketClient(Client):
             if self.other_version:  # it hangs up on a request that it does not know
                 gone = replace(gone, text="The engine hung up.", hint=self.other_version)
             for stream in self._streams.values():
-                # A full inbox has room again as soon as its reader goes on; the end must not be lost.
-                if stream.inbox.full():
-                    stream.inbox.get_nowait()
-                stream.inbox.put_nowait(gone)
+                stream._fail(gone)
 
     def write(self, number: int, message: object) -> None:
         """Queue a message for the engine, tagged with the number of its request."""

@@ -376,3 +376,17 @@ async def test_connections_are_counted(path: Path, client: SocketClient, monkeyp
         except EngineUnreachable:
             continue
     raise AssertionError("no place became free")
+
+
+async def test_a_slow_reader_gets_all_replies_from_before_the_engine_hung_up() -> None:
+    ours, engine = socket.socketpair()
+    async with SocketClient(*await asyncio.open_unix_connection(sock=ours)) as client:
+        with engine:
+            stream = client.open(requests.Follow())
+            replies = [requests.Text(str(number)) for number in range(stream.inbox.maxsize)]
+            engine.sendall(b"".join(frame(1, reply) for reply in replies))
+            engine.shutdown(socket.SHUT_WR)
+            await client._task
+        assert [await anext(stream) for _ in replies] == replies
+        with pytest.raises(EngineUnreachable):
+            await anext(stream)
