@@ -1,5 +1,7 @@
+import errno
 import os
 from pathlib import Path
+from unittest.mock import patch
 
 import pytest
 
@@ -96,3 +98,9 @@ def test_fingerprint_and_z85() -> None:
     assert from_z85(to_z85(key.id)) == key.id
     groups = fingerprint(key.public).split("-")
     assert [len(group) for group in groups] == [4] * 6 + [2]
+
+
+def test_a_full_disk_leaves_no_temporary_file(home: Path) -> None:
+    with patch("os.fsync", side_effect=OSError(errno.ENOSPC, "full")), pytest.raises(OSError, match="full"):
+        replace_private(home / "roster", b"new")
+    assert list(home.iterdir()) == []
