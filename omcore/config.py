@@ -10,7 +10,7 @@ import ipaddress
 import os
 import re
 import tomllib
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Annotated, Literal
 
@@ -260,24 +260,25 @@ def parse_config(raw: Mapping[str, object], source: str) -> Config:
     except msgspec.ValidationError as error:
         raise _explain(str(error), raw, source) from error
     if 0 < config.move_rate < 64 * 1024:
-        text = f"{source}: move_rate = {config.move_rate} is not allowed"
-        raise ConfigError(text, f"move_rate takes {ALLOWED['move_rate']}")
+        raise _invalid(source, "move_rate", config.move_rate)
     for address in config.listen:
-        _check_address(address, source)
+        if not _parses(ipaddress.ip_address, address.partition("%")[0]):
+            raise _invalid(source, "listen", address, "an address")
     for peer in config.peers:
-        _check_peer(peer, source)
-    if config.metrics:
-        _check_metrics(config.metrics, source)
+        if not _valid_host(peer):
+            hint = 'for example "birch:4632" or "[fd00::5]:4632"'
+            raise ConfigError(f"{source}: peers: peer {peer!r} is not host:port", hint)
+    if config.metrics and not _parses(ipaddress.ip_address, _valid_host(config.metrics)):
+        raise _invalid(source, "metrics", config.metrics)
     first, last = _ends(config.move_ports or "1")
     if not 0 < first <= last < 65536:
-        raise ConfigError(
-            f"{source}: move_ports = {_short(config.move_ports)} is not a range of ports",
-            f"move_ports takes {ALLOWED['move_ports']}",
-        )
+        raise _invalid(source, "move_ports", config.move_ports, "a range of ports")
     for word in config.job_addresses:
-        _check_range(word, source)
+        if not _parses(address_range, word):
+            raise _invalid(source, "job_addresses", word, "an IPv4 address, range or network")
     for word in config.net_allow:
-        _check_rule(word, source)
+        if not _parses(allow_rule, word):
+            raise _invalid(source, "net_allow", word, "an address or network")
     gossip = config.gossip
     if gossip.stale_s < 2 * gossip.interval_s:
         raise ConfigError(
@@ -316,12 +317,10 @@ def _ends(ports: str) -> tuple[int, int]:
     return int(first), int(last or first)
 
 
-def split_peer(peer: str) -> tuple[str, int]:
-    """Return the host and port of "host:port" or "[v6]:port". Raises ConfigError."""
+def _valid_host(peer: str) -> str:
+    """Return the host if a setting is a well-formed "host:port" or "[v6]:port" with a port above 0; else ""."""
     found = re.fullmatch(r"(?:\[([0-9A-Fa-f:.]+)\]|([A-Za-z0-9_.-]+)):(\d{1,5})", peer)
-    if found is None or not 0 < int(found[3]) < 65536:
-        raise ConfigError(f"peer {peer!r} is not host:port", 'for example "birch:4632" or "[fd00::5]:4632"')
-    return found[1] or found[2], int(found[3])
+    return (found[1] or found[2]) if found and 0 < int(found[3]) < 65536 else ""
 
 
 def address_range(word: str) -> tuple[int, int]:
@@ -361,54 +360,20 @@ def _explain(complaint: str, raw: Mapping[str, object], source: str) -> ConfigEr
     value: object = raw
     for part in key.split("."):
         value = value.get(part) if isinstance(value, Mapping) else None
-    return ConfigError(
-        f"{source}: {key} = {_short(value)} is not allowed",
-        f"{key} takes {ALLOWED.get(key, 'something else')}",
-    )
+    return _invalid(source, key, value)
 
 
-def _check_address(address: str, source: str) -> None:
+def _invalid(source: str, key: str, value: object, expected: str = "allowed") -> ConfigError:
+    text = f"{source}: {key} = {_short(value)} is not {expected}"
+    return ConfigError(text, f"{key} takes {ALLOWED.get(key, 'something else')}")
+
+
+def _parses(parse: Callable[[str], object], text: str) -> bool:
     try:
-        ipaddress.ip_address(address.partition("%")[0])
+        parse(text)
     except ValueError:
-        raise ConfigError(
-            f"{source}: listen = {_short(address)} is not an address", f"listen takes {ALLOWED['listen']}"
-        ) from None
-
-
-def _check_peer(peer: str, source: str) -> None:
-    try:
-        split_peer(peer)
-    except ConfigError as error:
-        raise ConfigError(f"{source}: peers: {error.text}", error.hint) from None
-
-
-def _check_metrics(address: str, source: str) -> None:
-    try:
-        ipaddress.ip_address(split_peer(address)[0])
-    except (ConfigError, ValueError):
-        text = f"{source}: metrics = {_short(address)} is not allowed"
-        raise ConfigError(text, f"metrics takes {ALLOWED['metrics']}") from None
-
-
-def _check_range(word: str, source: str) -> None:
-    try:
-        address_range(word)
-    except ValueError:
-        raise ConfigError(
-            f"{source}: job_addresses = {_short(word)} is not an IPv4 address, range or network",
-            f"job_addresses takes {ALLOWED['job_addresses']}",
-        ) from None
-
-
-def _check_rule(word: str, source: str) -> None:
-    try:
-        allow_rule(word)
-    except ValueError:
-        raise ConfigError(
-            f"{source}: net_allow = {_short(word)} is not an address or network",
-            f"net_allow takes {ALLOWED['net_allow']}",
-        ) from None
+        return False
+    return True
 
 
 def _short(value: object) -> str:

@@ -12,7 +12,7 @@ import os
 import re
 import socket
 
-from omcore.config import split_peer
+from omcore.cluster.keys.tokens import split_address
 from omcore.engine.runtime.context import Context
 from omcore.engine.runtime.node_views import node_views
 from omcore.monitor.news import News
@@ -41,7 +41,7 @@ class MetricsServer:
         address = self._context.config.metrics
         try:
             loop = asyncio.get_running_loop()
-            server = await loop.create_server(asyncio.Protocol, *split_peer(address), start_serving=False)
+            server = await loop.create_server(asyncio.Protocol, *split_address(address), start_serving=False)
             with contextlib.closing(server):
                 listeners = [one.dup() for one in server.sockets]
             for listener in listeners:

@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from omcore.config import ALLOWED, Config, GossipSettings, load_config, parse_config, split_peer
+from omcore.config import ALLOWED, Config, GossipSettings, load_config, parse_config
 from omcore.errors import ConfigError
 
 
@@ -117,9 +117,9 @@ def test_any_table_gives_a_config_or_one_line(raw: dict[str, object]) -> None:
     assert all(error.hint and error.text.isprintable() for error in complaints)
 
 
-def test_peers_split_into_host_and_port() -> None:
-    assert split_peer("ash:4820") == ("ash", 4820)
-    assert split_peer("[fd00::5]:1") == ("fd00::5", 1)
+def test_peers_need_host_and_port() -> None:
+    good = ("ash:4820", "[fd00::5]:1")
+    assert parse_config({"peers": good}, "file").peers == good
     for bad in ("ash", "ash:0", "ash:99999", "-oProxy=x:1 2", "[fd00::5]", "a:b:1"):
         with pytest.raises(ConfigError):
-            split_peer(bad)
+            parse_config({"peers": [bad]}, "file")

@@ -2,14 +2,20 @@
 
 from __future__ import annotations
 
+from pathlib import Path
+
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
 from omcore.cluster.discovery.address_book import MAX_HINTS, MAX_TRIED, AddressBook
 from omcore.cluster.discovery.lan import Near, announced, usable
+from omcore.cluster.discovery.map_file import find_map
 from omcore.cluster.discovery.marks import HASHES_S, HOUR_S, Recogniser, mark
 from omcore.cluster.discovery.openmosix import parse_map
 from omcore.cluster.transport.addresses import InterfaceEntry
+from omcore.config import Config
+from omcore.errors import ConfigError
 from omcore.types import NodeId, NodeInfo
 
 NOW = 1_800_000_000.0
@@ -140,3 +146,12 @@ def test_hints_are_few_and_go_with_their_node() -> None:
     assert hints[0] == "10.0.1.19:1"
     book.dialled(infos(), key(1))
     assert book.dialled(infos(info(2)), key(1))[key(2)] == ()
+
+
+def test_a_map_may_hold_an_address_with_a_zone() -> None:
+    assert AddressBook((), parse_map("2 fe80::2%eth0 1", "map"), 4632).names == ()
+
+
+def test_a_map_in_the_home_of_an_unknown_user_is_a_mistake_in_the_settings(tmp_path: Path) -> None:
+    with pytest.raises(ConfigError, match="cannot be read"):
+        find_map(Config(map="~no-such-user/openmosix.map"), tmp_path)

@@ -6,8 +6,7 @@ import ipaddress
 from collections.abc import Mapping, Sequence
 
 from omcore.cluster.discovery.openmosix import MapEntry
-from omcore.cluster.keys.tokens import join_address
-from omcore.config import split_peer
+from omcore.cluster.keys.tokens import join_address, split_address
 from omcore.types import NodeId, NodeInfo
 
 MAX_HINTS = 4  # newest first; forged hints cannot displace a node's self-reported addresses
@@ -86,7 +85,7 @@ class AddressBook:
 
 def _is_numeric(address: str) -> bool:
     try:
-        ipaddress.ip_address(split_peer(address)[0])
+        ipaddress.ip_address(split_address(address)[0])
     except ValueError:
         return False
     return True

@@ -22,7 +22,7 @@ USUAL = (Path("/etc/openmosix.map"), Path("/etc/hpc.map"), Path("/etc/mosix.map"
 def map_path(config: Config, folder: Path) -> Path | None:
     """Return the path of the map in effect; a relative path is resolved against `folder`."""
     if config.map:
-        return folder / Path(config.map).expanduser()
+        return folder / os.path.expanduser(config.map)  # `Path.expanduser` raises for an unknown user
     return next(filter(os.path.isfile, USUAL), None)
 
 

@@ -9,8 +9,7 @@ import socket
 from collections.abc import Callable
 
 from omcore.cluster.discovery.address_book import AddressBook
-from omcore.cluster.keys.tokens import join_address
-from omcore.config import split_peer
+from omcore.cluster.keys.tokens import join_address, split_address
 
 log = logging.getLogger(__name__)
 
@@ -21,7 +20,7 @@ MAX_FOUND = 4  # addresses of one name
 
 async def look_up(name: str) -> tuple[str, ...]:
     """Return each "address:port" behind "name:port"; raises OSError.  A thread waits for the answer, not the loop."""
-    host, port = split_peer(name)
+    host, port = split_address(name)
     found = await asyncio.get_running_loop().getaddrinfo(host, port, type=socket.SOCK_STREAM)
     return tuple(dict.fromkeys(join_address(str(entry[4][0]), port) for entry in found))[:MAX_FOUND]
 
