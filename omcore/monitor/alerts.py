@@ -172,7 +172,7 @@ class Alerting:
         for action in rule.deeds:
             if action == "lock" and new:
                 self._lock(rule, new)
-            elif action == "migrate best" and not self._move_running:
+            elif action == "migrate best":
                 self._context.spawn(self._move(rule, (*new, *again)))
 
     def _tell(self, rule: Rule, things: Sequence[AlertSubject], said: str) -> None:
@@ -210,6 +210,8 @@ class Alerting:
 
     async def _move(self, rule: Rule, things: Sequence[AlertSubject]) -> None:
         """Move the job, of those an alert concerns, that improves the balance most, if the balancer's rules allow."""
+        if self._move_running:
+            return
         overview, now = self._overview, self._context.now()
         jobs = overview.jobs()
         move = self._best_of(overview.nodes(jobs), jobs, {job.id for job in self._affected_jobs(things)})

@@ -86,7 +86,7 @@ class Diagnostics:
 
     def _board(self, key: NodeId, answer: messages.BoardRows) -> BoardView:
         cluster = self._context.cluster
-        n = len(answer.numbers)
+        n, interval_s = len(answer.numbers), self._context.config.gossip.interval_s
         alone = n < 2 or not 1 <= answer.window <= n
         return BoardView(
             node=cluster.number(key),
@@ -94,7 +94,7 @@ class Diagnostics:
             rows=opened(answer),
             window=answer.window,
             stale_after_s=answer.stale_after_s,
-            expected_age_s=None if alone else formulas.average_age(n, answer.window),
+            expected_age_s=None if alone else formulas.average_age(n, answer.window) * interval_s,
         )
 
     def answer(self) -> messages.BoardRows:
