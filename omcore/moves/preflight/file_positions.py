@@ -14,8 +14,6 @@ import msgspec
 
 from omcore.host.linux import kcmp, procfs
 
-_DELETED = " (deleted)"
-
 
 class Position(msgspec.Struct, frozen=True):
     """One descriptor of a regular file."""
@@ -46,7 +44,7 @@ class Position(msgspec.Struct, frozen=True):
     @property
     def key(self) -> str:
         """The name by which CRIU identifies the file in an image."""
-        return (self.path.removesuffix(_DELETED) if self.unlinked else self.path).removeprefix("/")
+        return (self.path.removesuffix(procfs.DELETED) if self.unlinked else self.path).removeprefix("/")
 
 
 class SharedPosition(msgspec.Struct, frozen=True):

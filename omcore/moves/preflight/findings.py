@@ -191,8 +191,8 @@ class _Examination:
         stat = _stat(root)
         found.name = stat.comm
         self._session = self._descriptors.session = stat.session
-        found.weak_root = os.geteuid() == 0 and not _capable(_CAP_SYS_RESOURCE)
-        parent = self._usual = _status(stat.ppid) if stat.ppid else {}
+        found.weak_root = os.geteuid() == 0 and not procfs.is_capable(_CAP_SYS_RESOURCE)
+        parent = self._usual = procfs.status_or_empty(stat.ppid) if stat.ppid else {}
         numbers = parent.get("NSpid", "").split()
         found.in_pod = len(numbers) > 1 and numbers[-1] == "1"
         found.rootless = _in_user_namespace(root)
@@ -224,7 +224,7 @@ class _Examination:
     def _process(self, pid: int) -> None:
         found = self.found
         stat = _stat(pid)
-        status = _status(pid)
+        status = procfs.status_or_empty(pid)
         who = f"{stat.comm} {pid}"
         tracer = int(status.get("TracerPid", "0"))
         found.tasks.append(
@@ -310,10 +310,6 @@ def private_files(pid: int, who: str, mounts: bytes, most: int = 64) -> list[Hel
     return found[:most]
 
 
-def _capable(number: int) -> bool:
-    return bool(int(_status(os.getpid()).get("CapEff", "0"), 16) >> number & 1)
-
-
 def _namespaces(pid: int, kinds: Iterable[str] = _NAMESPACES) -> dict[str, str]:
     spaces = {kind: os.readlink(f"/proc/{pid}/ns/{kind}") for kind in kinds}
     if "pid" in spaces:
@@ -329,19 +325,12 @@ def _stat(pid: int) -> Stat:
 
 def _killed(thread: int) -> bool:
     """Return whether a thread is exiting or was killed; an exiting process may lose its main thread first."""
-    return bool(int(_status(thread).get("SigPnd", "0"), 16) & _SIGKILL) or ends(thread)
-
-
-def _status(pid: int) -> dict[str, str]:
-    try:
-        return procfs.status(pid)
-    except OSError:
-        return {}
+    return bool(int(procfs.status_or_empty(thread).get("SigPnd", "0"), 16) & _SIGKILL) or ends(thread)
 
 
 def _is_shim(pid: int) -> bool:
     """Return whether this is the PID 1 of a pod, which hands the job over to CRIU, or the server of a worker."""
-    status = _status(pid)
+    status = procfs.status_or_empty(pid)
     if status.get("Name") == SERVER:
         return _is_shim(int(status["PPid"]))
     return status.get("Name") == "omview-pod" and status.get("NSpid", "").split()[1:][-1:] == ["1"]

@@ -6,7 +6,6 @@ Nothing here changes or stops a process.
 from __future__ import annotations
 
 import fcntl
-import os
 import socket
 import struct
 import sys
@@ -15,7 +14,8 @@ from collections.abc import Iterator
 
 from omcore.host.linux import procfs, syscalls
 from omcore.host.linux.proc import read_bytes
-from omcore.pods.shim.processes import MOUNTS_NOTE, borrow
+from omcore.pods.shim.carried.descriptors.open_files import Duplicate
+from omcore.pods.shim.processes import MOUNTS_NOTE
 from omcore.pods.shim.scratch.files import PAGED
 
 _MCAST_MSFILTER = 48
@@ -25,26 +25,20 @@ _SELF_MOUNTING = ("nfs", "nfs4", "cifs", "afs", "debugfs")  # the kernel mounts 
 
 def unread_events(pid: int, fd: int) -> bool:
     """Return whether events are queued in an inotify descriptor."""
-    if (copy := borrow(pid, fd)) < 0:
-        return False
     try:
-        return any(fcntl.ioctl(copy, termios.FIONREAD, bytes(4)))
+        with Duplicate(pid, fd) as copy:
+            return copy >= 0 and any(fcntl.ioctl(copy, termios.FIONREAD, bytes(4)))
     except OSError:
         return False  # closed, and its number given to something else
-    finally:
-        os.close(copy)
 
 
 def signals_changes(pid: int, fd: int) -> bool:
     """Return whether an open directory is watched by dnotify, which alone gives a directory an owner for signals."""
-    if (copy := borrow(pid, fd)) < 0:
-        return False
     try:
-        return fcntl.fcntl(copy, fcntl.F_GETOWN) != 0
+        with Duplicate(pid, fd) as copy:
+            return copy >= 0 and fcntl.fcntl(copy, fcntl.F_GETOWN) != 0
     except OSError:
         return False  # opened with O_PATH
-    finally:
-        os.close(copy)
 
 
 def own_mounts(pid: int, mountinfo: bytes) -> list[str]:
@@ -66,16 +60,13 @@ def multicast_groups(pid: int, fd: int) -> list[str]:
 
     The kernel lists groups only by interface, but tells a socket's filter for a group only if it is a member.
     """
-    if (copy := borrow(pid, fd)) < 0:
-        return []
     try:
-        if syscalls.get_option(copy, socket.SOL_SOCKET, socket.SO_PROTOCOL) != socket.IPPROTO_UDP:
-            return []
-        return sorted({socket.inet_ntop(*group) for at, group in _groups(pid) if _is_member(copy, at, *group)})
+        with Duplicate(pid, fd) as copy:
+            if copy < 0 or syscalls.get_option(copy, socket.SOL_SOCKET, socket.SO_PROTOCOL) != socket.IPPROTO_UDP:
+                return []
+            return sorted({socket.inet_ntop(*group) for at, group in _groups(pid) if _is_member(copy, at, *group)})
     except OSError:
         return []
-    finally:
-        os.close(copy)
 
 
 def _groups(pid: int) -> Iterator[tuple[int, tuple[int, bytes]]]:

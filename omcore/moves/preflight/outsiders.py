@@ -13,7 +13,7 @@ from typing import NamedTuple
 from omcore.host.linux import procfs
 from omcore.host.linux.proc import lock_rows, tree
 from omcore.pods.shim import pipe_ends
-from omcore.pods.shim.processes import borrow
+from omcore.pods.shim.carried.descriptors.open_files import borrow_each
 
 File = tuple[int, int]
 """Device and inode."""
@@ -75,11 +75,9 @@ def _lacks_other_end(holders: list[_Holder]) -> bool:
     if {one.flags & os.O_ACCMODE for one in holders} not in ({os.O_RDONLY}, {os.O_WRONLY}):
         return False
     seen = set()
-    for one in holders:
-        if (file := borrow(one.pid, one.fd)) >= 0:
-            with contextlib.suppress(OSError):  # the number has been reused
-                seen.add(pipe_ends.other_end(file))
-            os.close(file)
+    for _, file in borrow_each((one.pid, one.fd) for one in holders):
+        with contextlib.suppress(OSError):  # the number has been reused
+            seen.add(pipe_ends.other_end(file))
     return pipe_ends.OPEN in seen or len(seen) > 1
 
 

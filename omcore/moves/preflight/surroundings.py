@@ -22,6 +22,7 @@ from omcore.host.linux import cgroups, procfs
 from omcore.host.linux.proc import Stat, children, read_bytes, stat, tree
 from omcore.moves.preflight import process_state, script_logs, shared_files
 from omcore.moves.preflight.file_positions import Position, SharedPosition, is_carried, is_shared, position
+from omcore.pods.shim.carried.descriptors.open_files import events
 from omcore.pods.shim.carried.memory import first_code
 
 KERNEL_THREAD = 0x00200000  # PF_KTHREAD
@@ -230,9 +231,7 @@ def stdin_at_eof(pid: int) -> bool:
     except OSError:
         return False
     try:
-        poll = select.poll()
-        poll.register(fd, select.POLLIN)
-        return st.S_ISFIFO(os.fstat(fd).st_mode) and [events for _, events in poll.poll(0)] == [select.POLLHUP]
+        return st.S_ISFIFO(os.fstat(fd).st_mode) and events(fd, select.POLLIN) == select.POLLHUP
     finally:
         os.close(fd)
 
@@ -324,9 +323,7 @@ def _has_other_end(path: str, reads: bool) -> bool:
     except OSError:
         return False
     try:
-        poll = select.poll()
-        poll.register(fd, 0)  # a hang-up or an error is reported all the same
-        return not poll.poll(0)
+        return not events(fd)
     finally:
         os.close(fd)
 

@@ -64,10 +64,10 @@ def candidates(found: list[processes.Task], known: tuple[int, ...] = ()) -> dict
     return dict(sorted(sizes.items(), key=lambda item: -item[1])[: MOST_PROCESSES - len(known)])
 
 
-def touched(pid: int, anew: bool) -> int:
-    """Return the private bytes that a process has accessed since the last reset (`anew`); 0 if it has ended."""
+def touched(pid: int, reset: bool) -> int:
+    """Return the private bytes a process has accessed since the last `reset`; 0 on a reset or if it has ended."""
     try:
-        if anew:
+        if reset:
             with open(f"/proc/{pid}/clear_refs", "w", encoding="utf-8") as file:
                 file.write("2")  # only the accessed bits of anonymous pages; soft-dirty bits stay
             return 0

@@ -16,6 +16,7 @@ import termios
 
 from omcore.host.linux import procfs
 from omcore.pods.shim import processes, terminal
+from omcore.pods.shim.carried.descriptors.open_files import events
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -143,6 +144,4 @@ def _write_all(fd: int, data: bytes) -> None:
 
 
 def _ready(fd: int, event: int, within_ms: int) -> bool:
-    watcher = select.poll()
-    watcher.register(fd, event)
-    return any(events & event for _, events in watcher.poll(within_ms))
+    return bool(events(fd, event, within_ms) & event)

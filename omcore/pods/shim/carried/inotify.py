@@ -123,8 +123,6 @@ def write(images: int, found: dict[Key, str]) -> None:
     """Write the paths of watched inodes into the cache file that CRIU's dump reads."""
     out = bytearray(_MAGIC)
     for (device, inode), path in found.items():
-        name = os.fsencode(path)
-        entry = b"\x08" + criu_images.number(device) + b"\x10" + criu_images.number(inode)
-        entry += b"\x1a" + criu_images.number(len(name)) + name
+        entry = criu_images.message([(1, device), (2, inode), (3, os.fsencode(path))])
         out += len(entry).to_bytes(4, "little") + entry
     criu_images.write(images, _CACHE, bytes(out))

@@ -19,6 +19,7 @@ from omcore.host.linux import syscalls
 from omcore.host.linux.tcp_queues import MOST_UNREAD, RESETTER, closed_by_move, is_loopback, unacknowledged, unread
 from omcore.pods.shim import processes
 from omcore.pods.shim.carried import tcp
+from omcore.pods.shim.carried.descriptors.open_files import events
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -136,9 +137,7 @@ def save_complete(tasks: list[Task]) -> list[list[Any]]:
 
 
 def _events(sock: _socket.socket, wanted: int) -> int:
-    watcher = select.poll()
-    watcher.register(sock, wanted)
-    return sum(events for _, events in watcher.poll(0)) & wanted
+    return events(sock.fileno(), wanted) & wanted
 
 
 def _peek(sock: _socket.socket, borrowed: Borrowed) -> bytes:

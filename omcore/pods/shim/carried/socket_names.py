@@ -129,7 +129,7 @@ def in_the_way(images: int, names: Names) -> Names:
 def check_unbound(paths: list[str], names: Names) -> None:
     """Raise NameTaken if the restore has bound a socket to one of these paths, whose files were set aside."""
     for path in filter(os.path.lexists, paths):
-        if _socket_file(_second(path, names[path])):
+        if _socket_file(_aside(path, names[path])):
             raise NameTaken(f"another program there listens at its socket {path}")
         raise NameTaken(f"another file there has the name of its socket {path}")
 
@@ -142,7 +142,7 @@ def keep(names: Names, also: Names) -> dict[str, int]:
     others = {}
     for path, inode in names.items():
         if ((about := _socket_file(path)) and about.st_ino == inode) or path in also:
-            _try(os.rename, path, _second(path, inode))
+            _try(os.rename, path, _aside(path, inode))
         elif about:
             others[path] = about.st_mode
     return others
@@ -160,19 +160,19 @@ def make_again(names: Names, others: dict[str, int]) -> None:
 def put_back(names: Names) -> None:
     """Rename the socket files that were set aside back to their paths, before the original resumes."""
     for path, inode in names.items():
-        if _is_file_of(_second(path, inode), inode):
-            _try(os.rename, _second(path, inode), path)
+        if _is_file_of(_aside(path, inode), inode):
+            _try(os.rename, _aside(path, inode), path)
 
 
 def forget(names: Names) -> None:
     """Before the copy resumes: delete the socket files that were set aside, where it has new ones."""
     for path, inode in names.items():
-        if os.path.lexists(path) and (about := _socket_file(_second(path, inode))) and about.st_ino == inode:
-            _try(os.unlink, _second(path, inode))
+        if os.path.lexists(path) and (about := _socket_file(_aside(path, inode))) and about.st_ino == inode:
+            _try(os.unlink, _aside(path, inode))
     put_back({path: inode for path, inode in names.items() if not os.path.lexists(path)})
 
 
-def _second(path: str, inode: int) -> str:
+def _aside(path: str, inode: int) -> str:
     return os.path.join(os.path.dirname(path), f".omview-socket-{inode}")
 
 

@@ -45,12 +45,23 @@ class StartTimes(Kind):
         self._saved = tree.saved.get("starts")
 
     def give(self, tree: Tree) -> None:
-        """Show the old times in files that are opened from now on."""
-        give(self._saved)
+        """Show old start times in each /proc/PID/stat opened from now on; raises ValueError, KeyError, TypeError."""
+        if not self._saved:
+            return
+        starts = {row[0]: row[1] for row in criu_images.rows(self._saved["starts"], 2)}
+        try:
+            stat_files.cover(starts)
+        except OSError as error:  # leases may be switched off; that is no reason to lose a checkpoint
+            print(f"its start times cannot be kept: {error}", file=sys.stderr, flush=True)
 
     def before_resume(self, tree: Tree) -> None:
-        """Show the old times in files that are already open."""
-        before_resume(self._saved)
+        """Take over the job's open /proc/PID/stat files: a reader may have been frozen between open() and read()."""
+        if not self._saved:
+            return
+        try:
+            stat_files.take_over_open_files()
+        except (OSError, SeizeError) as error:
+            print(f"an open file shows a new start time: {error}", file=sys.stderr, flush=True)
 
 
 def kept(pids: list[int]) -> bool:
@@ -98,24 +109,3 @@ def prepare(images: int, saved: Any) -> None:
     ((boot,),) = criu_images.rows([[saved["boot"]]], 1)
     clocks.advance_boot_clock(images, time.time_ns() - boot * _SECOND - _SECOND // 10)
     stat_files.start()
-
-
-def give(saved: Any) -> None:
-    """Show the restored, stopped job its old start times; raises ValueError, KeyError or TypeError."""
-    if not saved:
-        return
-    starts = dict(map(tuple, criu_images.rows(saved["starts"], 2)))  # type: ignore[arg-type,var-annotated]
-    try:
-        stat_files.cover(starts)
-    except OSError as error:  # leases may be switched off; that is no reason to lose a checkpoint
-        print(f"its start times cannot be kept: {error}", file=sys.stderr, flush=True)
-
-
-def before_resume(saved: Any) -> None:
-    """Take over the job's open /proc/PID/stat files: a reader may have been frozen between open() and read()."""
-    if not saved:
-        return
-    try:
-        stat_files.take_over_open_files()
-    except (OSError, SeizeError) as error:
-        print(f"an open file shows a new start time: {error}", file=sys.stderr, flush=True)

@@ -24,7 +24,6 @@ from omcore.pods.shim.carried.agent import Agent, DescriptorPasser
 
 PLACE = "/run/omview/stat"
 _REAL = f"{PLACE}/proc"
-_DELETED = " (deleted)"
 _START = 22 - 3  # among the fields behind the name
 _REFRESH_S = 0.1
 _SPARE_FDS = 512
@@ -83,7 +82,7 @@ def _mount_link(pid: int) -> None:
 def take_over_open_files() -> None:
     """Serve the stat files that the stopped job has open, too; raises OSError or SeizeError."""
     kernels = {f"/proc/{pid}/stat": pid for pid in _starts}
-    ours = {f"{PLACE}/{pid}{_DELETED}": pid for pid in _starts}
+    ours = {f"{PLACE}/{pid}{procfs.DELETED}": pid for pid in _starts}
     for holder, fd, target in list(procfs.descriptors(processes.pids())):
         if target in ours:
             file = os.open(f"/proc/{holder}/fd/{fd}", os.O_RDWR | os.O_CLOEXEC)

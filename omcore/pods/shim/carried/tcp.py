@@ -11,7 +11,7 @@ import _socket  # `socket` would load much more into every pod
 import os
 
 from omcore.host.linux import procfs, syscalls
-from omcore.pods.shim import processes
+from omcore.pods.shim.carried.descriptors.open_files import Duplicate, borrow_each
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -47,18 +47,13 @@ class Connection:
 def connections(tasks: Iterable[Task], states: tuple[int, ...] = _CONNECTED) -> list[Connection]:
     """Return the TCP connections of these processes, each socket once."""
     found = []
-    for pid, fd in procfs.sockets(task.pid for task in tasks):
-        borrowed = processes.borrow(pid, fd)
-        if borrowed < 0:
-            continue
+    for (pid, fd), borrowed in borrow_each(procfs.sockets(task.pid for task in tasks)):
         try:
             state = syscalls.get_option(borrowed, _IPPROTO_TCP, _TCP_INFO) & 0xFF
             if state in states:
                 found.append(Connection(pid, fd, state, borrowed))
         except OSError:
             continue  # a socket of another kind
-        finally:
-            os.close(borrowed)
     return found
 
 
@@ -66,11 +61,9 @@ def finished(tasks: Iterable[Task]) -> list[Connection]:
     """Return the TCP sockets that were reset or shut down by both ends.  CRIU treats them as open."""
     found = []
     for one in connections(tasks, (CLOSED,)):
-        borrowed = processes.borrow(one.pid, one.fd)
-        if borrowed >= 0:
-            if syscalls.answers_option(borrowed, _SOL_SOCKET, _SO_PEERNAME, bytes(16)):
+        with Duplicate(one.pid, one.fd) as borrowed:
+            if borrowed >= 0 and syscalls.answers_option(borrowed, _SOL_SOCKET, _SO_PEERNAME, bytes(16)):
                 found.append(one)
-            os.close(borrowed)
     return found
 
 
@@ -98,32 +91,21 @@ def _ends(fd: int) -> tuple[Address, Address] | None:
 def mend(tasks: Iterable[Task], before: list[Connection]) -> None:
     """Take sockets out of the repair mode that a dump left, and restore the options noted in `before`."""
     reuse = {(one.pid, one.fd): one.reuse for one in before}
-    for pid, fd in procfs.sockets(task.pid for task in tasks):
-        borrowed = processes.borrow(pid, fd)
-        if borrowed < 0:
-            continue
+    for (pid, fd), borrowed in borrow_each(procfs.sockets(task.pid for task in tasks)):
         try:
             if syscalls.get_option(borrowed, _IPPROTO_TCP, _TCP_REPAIR):
                 syscalls.set_option(borrowed, _IPPROTO_TCP, _TCP_REPAIR, 0)
                 syscalls.set_option(borrowed, _SOL_SOCKET, _SO_REUSEADDR, reuse.get((pid, fd), 0))
         except OSError:
             continue  # a socket of another kind
-        finally:
-            os.close(borrowed)
 
 
 def broken(before: list[list[int]]) -> int:
     """Count the dumped TCP connections [pid, fd, state] that are gone or in a different state now."""
-    count = 0
-    for pid, fd, state in before:
-        borrowed = processes.borrow(pid, fd)
-        if borrowed < 0:
-            count += 1
-            continue
+    intact = 0
+    for (_, _, state), borrowed in borrow_each(before):
         try:
-            count += syscalls.get_option(borrowed, _IPPROTO_TCP, _TCP_INFO) & 0xFF != state
+            intact += syscalls.get_option(borrowed, _IPPROTO_TCP, _TCP_INFO) & 0xFF == state
         except OSError:
-            count += 1
-        finally:
-            os.close(borrowed)
-    return count
+            continue
+    return len(before) - intact

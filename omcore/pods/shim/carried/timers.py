@@ -7,11 +7,10 @@ resumes, through borrowed descriptors.
 
 from __future__ import annotations
 
-import os
 import time
 
 from omcore.host.linux import procfs, syscalls
-from omcore.pods.shim import processes
+from omcore.pods.shim.carried.descriptors.open_files import borrow_each
 from omcore.pods.shim.carried.kind import Kind, Tree
 
 TYPE_CHECKING = False
@@ -61,10 +60,7 @@ def find(pids: Iterable[int]) -> list[tuple[int, int]]:
 def look(found: Iterable[tuple[int, int]], clock: Clock) -> list[Timer]:
     """Read the state of a stopped job's timers; closed ones are left out."""
     timers = []
-    for pid, number in found:
-        fd = processes.borrow(pid, number)
-        if fd < 0:
-            continue
+    for (pid, number), fd in borrow_each(found):
         try:
             # The kernel counts here what ran out unread, as it does when the program reads it.
             left, every = syscalls.timer(fd)
@@ -75,17 +71,12 @@ def look(found: Iterable[tuple[int, int]], clock: Clock) -> list[Timer]:
             timers.append([pid, number, kind, flags, _now(kind, clock) + left if left else 0, every, ticks])
         except (OSError, KeyError):
             continue
-        finally:
-            os.close(fd)
     return timers
 
 
 def set_again(timers: list[Timer], clock: Clock) -> None:
     """Rearm the timers of a restored job before it resumes."""
-    for pid, number, kind, flags, until, every, ticks in timers:
-        fd = processes.borrow(pid, number)
-        if fd < 0:
-            continue
+    for (_, _, kind, flags, until, every, ticks), fd in borrow_each(timers):
         try:
             if until and flags & _CANCELLED_WHEN_SET:
                 syscalls.set_timer(fd, flags, until, every)
@@ -99,8 +90,6 @@ def set_again(timers: list[Timer], clock: Clock) -> None:
                 syscalls.set_ticks(fd, ticks)
         except OSError:
             continue  # as CRIU made it
-        finally:
-            os.close(fd)
 
 
 def _now(kind: int, clock: Clock) -> int:

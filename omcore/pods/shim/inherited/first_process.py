@@ -9,7 +9,7 @@ import os
 
 from omcore.host.linux import syscalls
 from omcore.host.linux.thread_settings import CPUS, DUMP, IO, OOM, PERSONALITY, SCHEDULER, SLACK, Settings
-from omcore.pods.shim.carried import settings
+from omcore.pods.shim.carried import in_child, settings
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -45,10 +45,7 @@ def _write_to_proc(wanted: Settings) -> None:
 
 def apart(fd: int, descriptors: list[dict[str, Any]]) -> int:
     """Return `fd`, or a close-on-exec copy of it whose number the job does not get."""
-    numbers = {one["number"] for one in descriptors}
-    while fd in numbers:
-        fd = os.dup(fd)
-    return fd
+    return in_child.clear_of(fd, {one["number"] for one in descriptors})
 
 
 def take_descriptors(descriptors: list[dict[str, Any]], channels: Channels, keep: int) -> None:

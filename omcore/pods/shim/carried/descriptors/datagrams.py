@@ -16,6 +16,7 @@ import sys
 from omcore.host.linux import procfs
 from omcore.host.linux.tcp_queues import is_loopback
 from omcore.pods.shim import processes
+from omcore.pods.shim.carried.descriptors.open_files import events
 from omcore.pods.shim.carried.tcp import plain
 
 TYPE_CHECKING = False
@@ -61,9 +62,7 @@ def _is_udp(sock: _socket.socket) -> bool:
 
 def _may_peek(sock: _socket.socket) -> bool:
     """Return whether a socket has data to peek safely: no pending error to consume, no O_ASYNC to signal twice."""
-    watcher = select.poll()
-    watcher.register(sock, select.POLLIN)
-    readable = [events for _, events in watcher.poll(0)] == [select.POLLIN]
+    readable = events(sock.fileno(), select.POLLIN) == select.POLLIN
     return readable and not fcntl.fcntl(sock, fcntl.F_GETFL) & os.O_ASYNC
 
 

@@ -21,6 +21,7 @@ from omcore.host.linux import epoll, kcmp, procfs, syscalls
 from omcore.host.linux.epoll import Entry
 from omcore.pods.shim import criu_images, processes
 from omcore.pods.shim.carried import in_child
+from omcore.pods.shim.carried.descriptors.open_files import events
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -112,9 +113,7 @@ def _level(pid: int, entry: Entry) -> int:
     if fd < 0:
         return 0
     try:
-        watcher = select.poll()
-        watcher.register(fd, entry.events & _ANY)
-        ready = sum(events for _, events in watcher.poll(0))
+        ready = events(fd, entry.events & _ANY)
         if not ready:
             return 0
         mode = os.fstat(fd).st_mode
@@ -196,10 +195,8 @@ def _make_ready(pid: int, number: int, numbers: set[int]) -> Callable[[], object
     if not _link(pid, number).startswith("pipe:"):
         return lambda: None
     end = in_child.clear_of(processes.borrow(pid, number), numbers)
-    watcher = select.poll()
-    watcher.register(end, _ANY)
     try:
-        if watcher.poll(0):
+        if events(end, _ANY):
             return lambda: None
         if fcntl.fcntl(end, fcntl.F_GETFL) & os.O_ACCMODE == os.O_RDONLY:
             both = in_child.clear_of(os.open(f"/proc/self/fd/{end}", os.O_RDWR | os.O_NONBLOCK), numbers)

@@ -12,7 +12,8 @@ import select
 import stat
 
 from omcore.host.linux import procfs
-from omcore.pods.shim import criu_images, processes
+from omcore.pods.shim import criu_images
+from omcore.pods.shim.carried.descriptors.open_files import Duplicate, borrow_each, events
 from omcore.pods.shim.carried.kind import Kind, Tree
 
 SAVED = 4
@@ -61,32 +62,23 @@ def look(images: int, pids: list[int]) -> list[Reader]:
 
 def without_reader(pids: list[int]) -> list[Reader]:
     """Return [PID, fd, blocking, size] for resized pipes without a reader; CRIU saves a size only through a reader."""
+    pipes = {link: (pid, fd) for pid, fd, link in procfs.descriptors(pids) if link.startswith("pipe:")}
     rows = []
-    for pid, fd in {link: (pid, fd) for pid, fd, link in procfs.descriptors(pids) if link[:5] == "pipe:"}.values():
-        if (file := processes.borrow(pid, fd)) < 0:
-            continue
-        try:
-            watcher, size = select.poll(), fcntl.fcntl(file, fcntl.F_GETPIPE_SZ)
-            watcher.register(file, 0)
-            if size != _USUAL_SIZE and any(events & select.POLLERR for _, events in watcher.poll(0)):
-                rows.append([pid, fd, int(os.get_blocking(file)), size])
-        finally:
-            os.close(file)
+    for (pid, fd), file in borrow_each(pipes.values()):
+        size = fcntl.fcntl(file, fcntl.F_GETPIPE_SZ)
+        if size != _USUAL_SIZE and events(file) & select.POLLERR:
+            rows.append([pid, fd, int(os.get_blocking(file)), size])
     return rows
 
 
 def _waiting(pid: int, fd: int) -> Reader | None:
-    file = processes.borrow(pid, fd)
-    if file < 0:
-        return None
-    try:
-        flags, watcher = fcntl.fcntl(file, fcntl.F_GETFL), select.poll()
-        watcher.register(file, select.POLLIN)
-        if flags & (os.O_ACCMODE | os.O_PATH) != os.O_RDONLY or watcher.poll(0):
+    with Duplicate(pid, fd) as file:
+        if file < 0:
+            return None
+        flags = fcntl.fcntl(file, fcntl.F_GETFL)
+        if flags & (os.O_ACCMODE | os.O_PATH) != os.O_RDONLY or events(file, select.POLLIN):
             return None
         return [pid, fd, int(not flags & os.O_NONBLOCK), fcntl.fcntl(file, fcntl.F_GETPIPE_SZ)]
-    finally:
-        os.close(file)
 
 
 def prepare(images: int, readers: list[Reader]) -> None:
@@ -116,11 +108,7 @@ def prepare(images: int, readers: list[Reader]) -> None:
 def give(readers: list[Reader]) -> None:
     """Restore the blocking mode and size of the restored job's pipes; raises OSError."""
     for pid, fd, blocks, size in readers:
-        file = processes.borrow(pid, fd)
-        try:
+        with Duplicate(pid, fd) as file:
             os.set_blocking(file, bool(blocks))
             if fcntl.fcntl(file, fcntl.F_GETPIPE_SZ) != size:
                 fcntl.fcntl(file, fcntl.F_SETPIPE_SZ, min(size, 1 << 30))
-        finally:
-            if file >= 0:
-                os.close(file)

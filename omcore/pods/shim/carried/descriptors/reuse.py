@@ -7,10 +7,9 @@ original.  A server whose old connections lack them cannot listen on its port ag
 from __future__ import annotations
 
 import _socket  # `socket` would load much more into every pod
-import os
 
 from omcore.host.linux import procfs, syscalls
-from omcore.pods.shim import processes
+from omcore.pods.shim.carried.descriptors.open_files import borrow_each
 
 SAVED = 4
 Row = list[int]
@@ -23,29 +22,19 @@ def look(pids: list[int]) -> list[Row]:
     """Return SO_REUSEADDR and SO_REUSEPORT of the TCP and unix sockets of these stopped processes."""
     sockets = {link: (pid, fd) for pid, fd, link in procfs.descriptors(pids) if link.startswith("socket:")}
     rows = []
-    for pid, fd in sockets.values():
-        if (ours := processes.borrow(pid, fd)) < 0:
-            continue
-        try:
-            domain, protocol = (_get(ours, option) for option in (_socket.SO_DOMAIN, _socket.SO_PROTOCOL))
-            if domain == _socket.AF_UNIX or (domain in (_socket.AF_INET, _socket.AF_INET6) and protocol == _TCP):
-                rows.append([pid, fd, *(_get(ours, option) for option in _OPTIONS)])
-        finally:
-            os.close(ours)
+    for (pid, fd), ours in borrow_each(sockets.values()):
+        domain, protocol = (_get(ours, option) for option in (_socket.SO_DOMAIN, _socket.SO_PROTOCOL))
+        if domain == _socket.AF_UNIX or (domain in (_socket.AF_INET, _socket.AF_INET6) and protocol == _TCP):
+            rows.append([pid, fd, *(_get(ours, option) for option in _OPTIONS)])
     return rows
 
 
 def give(rows: list[Row]) -> None:
     """Restore SO_REUSEADDR and SO_REUSEPORT once the sockets have left repair mode; raises OSError."""
-    for pid, fd, *values in rows:
-        if (ours := processes.borrow(pid, fd)) < 0:
-            continue
-        try:
-            for option, value in zip(_OPTIONS, values, strict=True):
-                if _get(ours, option) != value:
-                    syscalls.set_option(ours, _socket.SOL_SOCKET, option, int(value != 0))
-        finally:
-            os.close(ours)
+    for (_, _, *values), ours in borrow_each(rows):
+        for option, value in zip(_OPTIONS, values, strict=True):
+            if _get(ours, option) != value:
+                syscalls.set_option(ours, _socket.SOL_SOCKET, option, int(value != 0))
 
 
 def _get(fd: int, option: int) -> int:

@@ -12,7 +12,7 @@ import stat
 import termios
 
 from omcore.host.linux import procfs, syscalls
-from omcore.pods.shim import processes
+from omcore.pods.shim.carried.descriptors.open_files import Duplicate, events
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -30,22 +30,17 @@ def look(pids: list[int]) -> list[list[Any]]:
         about = os.stat(path := f"/proc/{pid}/fd/{fd}")
         if not stat.S_ISFIFO(about.st_mode) or (pipe := (about.st_dev, about.st_ino)) in rows:
             continue
-        if (file := processes.borrow(pid, fd)) < 0:
-            continue
-        try:
-            if _has_no_reader(file):
+        with Duplicate(pid, fd) as file:
+            if file >= 0 and _has_no_reader(file):
                 size, count = fcntl.fcntl(file, fcntl.F_GETPIPE_SZ), _unread(file)
                 rows[pipe] = [pid, fd, size, _peek(path, size, count) if count else b""]
-        finally:
-            os.close(file)
     return list(rows.values())
 
 
 def give(rows: list[list[Any]]) -> None:
     """Resize and refill the restored job's named pipes that have no reader; raises OSError, ValueError or TypeError."""
     for pid, fd, size, data in rows:
-        file = processes.borrow(pid, fd)
-        try:
+        with Duplicate(pid, fd) as file:
             if not _has_no_reader(file) or _unread(file):
                 continue  # it is still the original's pipe, or another program's: the comparison decides
             if fcntl.fcntl(file, fcntl.F_GETPIPE_SZ) != size:
@@ -54,15 +49,10 @@ def give(rows: list[list[Any]]) -> None:
                 with open(os.open(f"/proc/self/fd/{file}", os.O_RDWR | _AT_ONCE), "wb", buffering=0) as both:
                     if both.write(data) != len(data):
                         raise ValueError("the unread data does not fit into its named pipe")
-        finally:
-            if file >= 0:
-                os.close(file)
 
 
 def _has_no_reader(file: int) -> bool:
-    watcher = select.poll()
-    watcher.register(file, 0)
-    return any(events & select.POLLERR for _, events in watcher.poll(0))
+    return bool(events(file) & select.POLLERR)
 
 
 def _unread(file: int) -> int:

@@ -14,7 +14,7 @@ import stat
 import struct
 
 from omcore.pods.shim import criu_images
-from omcore.pods.shim.carried.memory import nameless, page_images
+from omcore.pods.shim.carried.memory import nameless
 
 _REMAPS = "remap-fpath.img"
 _ORIGINAL, _REMAP, _KIND = 1, 2, 3  # fields of remap_file_path_entry in CRIU's images/remap-file-path.proto
@@ -49,8 +49,8 @@ def correct(images: int, pids: list[int], links: dict[str, str], rootless: bool)
         if _make_ours(images, f"ghost-file-{number:x}.img") and not all(_can_make(_name(one)) for one in entries):
             for entry in entries:
                 _rename(entry, f"/run/{os.path.basename(_name(entry))}")
-    page_images.write_messages(images, _REMAPS, [list(remap.items()) for remap in kept])
-    page_images.write_messages(images, "files.img", [list(entry.items()) for entry in files.values()])
+    criu_images.write_entries(images, _REMAPS, [criu_images.message(remap.items()) for remap in kept])
+    criu_images.write_entries(images, "files.img", [criu_images.message(entry.items()) for entry in files.values()])
 
 
 def _instead_of(link: str, lost: str, pids: list[int]) -> str:

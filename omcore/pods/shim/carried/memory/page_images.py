@@ -51,7 +51,8 @@ class Writer:
         for offset, size in self._runs:
             pages = size // _PAGE
             entries.append([(_OFFSET, offset), (_PAGES_BEFORE_4_2, pages), (_FLAGS, _PRESENT), (_PAGES, pages)])
-        write_messages(self._images, f"pagemap-shmem-{self._shmid}.img", entries, _MAGIC)
+        encoded = b"".join(struct.pack("<I", len(data)) + data for data in map(criu_images.message, entries))
+        criu_images.write(self._images, f"pagemap-shmem-{self._shmid}.img", _MAGIC + encoded)
 
 
 def runs(images: int, shmid: int) -> tuple[str, Iterator[tuple[int, int]]]:
@@ -59,9 +60,3 @@ def runs(images: int, shmid: int) -> tuple[str, Iterator[tuple[int, int]]]:
     head, *entries = map(dict, criu_images.messages(images, f"pagemap-shmem-{shmid}.img"))
     found = ((int(entry[_OFFSET]), int(entry.get(_PAGES) or entry[_PAGES_BEFORE_4_2]) * _PAGE) for entry in entries)
     return f"pages-{int(head[_PAGES_ID])}.img", found
-
-
-def write_messages(images: int, name: str, entries: list[criu_images.Fields], magic: bytes = b"") -> None:
-    """Write an image file with these messages; without `magic` it must exist, and keeps its own."""
-    encoded = b"".join(struct.pack("<I", len(data)) + data for data in map(criu_images.message, entries))
-    criu_images.write(images, name, (magic or criu_images.read(images, name)[: len(_MAGIC)]) + encoded)

@@ -43,7 +43,7 @@ def fill(images: int, mappings: dict[int, list[procfs.Mapping]], lookups: Lookup
                     reading.read(file, helpers)
                 saved[_SIZE] = reading.size
             same |= {entry[_INODE_ID]: saved[_INODE_ID] for entry in entries}
-    page_images.write_messages(images, "memfd.img", [list(entry.items()) for entry in inodes.values()])
+    criu_images.write_entries(images, "memfd.img", [criu_images.message(entry.items()) for entry in inodes.values()])
     if same:
         criu_images.rewrite(
             images, "files.img", lambda field, entry: _joined(entry, same) if field == _MEMFD else entry
