@@ -39,7 +39,7 @@ class Mappings:
         for one in mappings:
             if kind := self._kind(pid, who, one):
                 kinds.add(kind)
-            if kind in ("anonymous", "named", "file", "nameless", "sysv", *_OF_THE_PROGRAM):  # the kernel's have theirs
+            if kind in ("anonymous", "named", "file", "nameless", "sysv", *_OF_THE_PROGRAM):  # not the kernel's own
                 words.setdefault(one.flags, one.path)
                 if one.key and one.permissions[:3] != "--x":  # code that cannot be read gets one from the kernel
                     self._found.hold("protection_key", who)

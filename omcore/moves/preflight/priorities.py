@@ -47,7 +47,7 @@ def missing(asked: Iterable[Asked]) -> Iterator[Check]:
         try:
             text = _lacks(name, value)
         except (ValueError, OverflowError):
-            continue  # of a newer node
+            continue  # a value in a format that only a newer omview knows
         if text:
             yield Check.warning("asked", f"{clean(who, 40)} {text}", loss=True)
 

@@ -1,6 +1,6 @@
 """Preflight checks for a move between different x86-64 processors; "here" in the texts is the destination.
 
-It sees only a running job.  The pod at the destination decides again, by the registers of the frozen one.
+These checks see only a running job.  The pod at the destination decides again, by the frozen job's registers.
 """
 
 from __future__ import annotations

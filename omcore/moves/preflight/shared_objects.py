@@ -16,7 +16,7 @@ WITH_STATE = ("socket", "eventfd", "eventpoll", "timerfd", "inotify")  # pipes h
 
 
 def add_shared_objects(found: Findings, own: Collection[int], others: Iterable[int]) -> None:
-    """Note what the processes `own` have open together with one of `others`; this reads all their descriptors."""
+    """Record sockets, eventfds and the like that `own` processes share with `others`; reads all their descriptors."""
     objects: dict[str, list[tuple[int, int]]] = {}  # by link, which is the same for all eventfds
     for pid, fd, link in procfs.descriptors(own):
         if object_kind(link) in WITH_STATE:

@@ -108,10 +108,10 @@ class Surroundings(msgspec.Struct):
     for_files: bool = False  # it is a worker only to see /tmp live, and its deputy carries its standard streams
     relayed: tuple[int, ...] = ()  # the inodes of a worker's sockets to its job
     may_share_memory: bool = False  # its user has allowed that
-    regions: tuple[tuple[str, int], ...] = ()  # of the memory that it would share from afar
+    regions: tuple[tuple[str, int], ...] = ()  # the shared memory that would be paged from its job's node
     io: tuple[int, int] = (0, 0)  # the reads and writes of its first process so far, and their bytes
     like_parent: bool = False  # it runs the same program
-    unrest: float = 0.0  # of a worker's semaphores: see `workers.py`
+    unrest: float = 0.0  # the fraction of samples in which one of a worker's semaphores had changed
 
     @property
     def tty_fds(self) -> tuple[int, ...]:

@@ -37,7 +37,7 @@ class Store:
         self._map: FileMap | None = None
 
     def close(self) -> None:
-        """Unmap the store.  This is slow, so do not call it during the freeze."""
+        """Unmap `ahead.img`.  This is slow, so do not call it during the freeze."""
         if self._map:
             self._map.close()
         self._map = None

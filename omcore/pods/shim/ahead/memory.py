@@ -47,7 +47,7 @@ def written_unseen(pid: int, mappings: Mappings) -> bool:
 
 
 def candidates(found: list[processes.Task], known: tuple[int, ...] = ()) -> dict[int, int]:
-    """Return the processes that are worth watching, with their private bytes; `known` ones are left out.
+    """Return the processes whose memory is worth copying ahead, with their private bytes, except `known` ones.
 
     Memory that is still shared since a fork is left to CRIU, which restores it shared.
     """

@@ -38,7 +38,7 @@ class Rounds:
         self._top = 0  # of the store
 
     def begin(self, images: int) -> None:
-        """Listen for a worker; raises OSError."""
+        """Listen, in the image directory, for the transfer process that copies memory ahead; raises OSError."""
         self.end()
         self.fd = syscalls.listen_at(f"/proc/self/fd/{images}/{protocol.ROUNDS_SOCKET}")
         self._listens, self.waits = True, Waits()

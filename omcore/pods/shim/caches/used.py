@@ -39,7 +39,7 @@ def by_processes(pids: list[int], mounts: NetworkMounts) -> list[str]:
 
 
 def held(pids: list[int], mounts: NetworkMounts) -> dict[str, int]:
-    """Return the inode of each file that these stopped processes have open or mapped; raises OSError.
+    """Return the inode of each network file that these stopped processes have open or mapped; raises OSError.
 
     Asking for a file's times makes the client flush its writes, so the server has them afterwards.
     """

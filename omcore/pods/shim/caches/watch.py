@@ -46,7 +46,7 @@ class Watch:
         return bool(self._waiting)
 
     def add(self, paths: Iterable[str], mounts: NetworkMounts) -> None:
-        """Watch what is in and below these directories, and then what is beside and below these files."""
+        """Queue directory trees to be watched: each directory in `paths` first, then the parent of each other path."""
         self.mounts = mounts
         for path in paths:
             if os.path.isdir(path):

@@ -1,6 +1,7 @@
 """Injects system calls into processes of the job that are held by ptrace.
 
-Each process is restored afterwards.  It is not single-stepped, because that would reset a SIGTRAP that it ignores.
+Afterwards each process gets its registers and signal mask back.  It is not single-stepped, because that would reset a
+SIGTRAP that it ignores.
 Files are passed to it as descriptors over a socket.
 """
 
@@ -192,7 +193,7 @@ class Agent:
         self._mapped.remove((start, size))
 
     def move(self, start: int, size: int, place: int) -> None:
-        """Move a mapping over another one."""
+        """Move a mapping of the process to the address `place`, replacing whatever is mapped there."""
         self.call("mremap", start, size, size, _MOVE_THERE, place)
 
     def replace_mapping(self, start: int, size: int, place: int) -> None:
@@ -225,7 +226,7 @@ class Agent:
             self.call("munmap", start, size)
         for number in self._opened:
             self.call("close", number)
-        if self._in_call:  # only from a stop like the one that it was found in does it restart an interrupted call
+        if self._in_call:  # the thread restarts an interrupted call only from the kind of stop that we found it in
             ptrace.interrupt(self._tid)
             while self._next_stop(lambda tid: ptrace.ptrace(ptrace.CONT, tid)) >> 16 != _EVENT_STOP:
                 pass

@@ -28,21 +28,21 @@ class SignalMasks(Kind):
         self._masks: list[Mask] = []
 
     def save(self, tree: Tree) -> None:
-        """Save the true masks."""
+        """Save the signal masks of the threads that will be restored with their signals blocked."""
         tree.saved["masks"] = look(tree.tasks)
 
     def before_restore(self, tree: Tree) -> None:
-        """Block the signals in the images."""
+        """Edit the images so that threads which may get a signal early are restored with their signals blocked."""
         self._masks = tree.rows("masks", SAVED)
         block(tree.images, self._masks)
 
     def give(self, tree: Tree) -> None:
-        """Put the true masks back."""
+        """Give the restored threads the signal masks that they had before the dump."""
         unblock(self._masks)
 
 
 def look(found: list[processes.Task]) -> list[Mask]:
-    """Return the signal masks of those dumped processes that may get a signal early; raises OSError."""
+    """Return the signal masks of the processes whose handlers could start during a restore; raises OSError."""
     parents = {task.ppid for task in found if not task.ended}
     return [
         [pid, thread, int(procfs.status(f"{pid}/task/{thread}")["SigBlk"], 16)]

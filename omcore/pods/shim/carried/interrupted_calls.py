@@ -3,7 +3,7 @@
 CRIU restarts most calls itself, but a signal that comes before such a call has begun again would not end it.  And
 poll(), sleeps and a few others would return EINTR without a signal.  Programs take that for an error (tail -f and
 script end), ignore it (perl), or sleep their whole time again (sleep).  So the kernel is made to restart both kinds,
-with the time that they have left.  `short_calls.py` finishes those that are done in part.
+with the time that they have left.  `short_calls.py` finishes the reads and writes that are done in part.
 
 The kernel does not tell when a call began, so that is estimated from when its thread last ran.
 On ARM there is nothing to do: the kernel itself puts a thread back before its call when it stops it there.
@@ -80,7 +80,7 @@ class InterruptedCalls(Kind):
         tree.saved["waits"] = self.waits.save(self._threads)
 
     def load(self, tree: Tree) -> None:
-        """Read the saved calls."""
+        """Load the interrupted system calls and their deadlines from relay.img."""
         self.waits = Waits.load(tree.rows("waits", SAVED), tree.clock)
 
 
@@ -102,7 +102,7 @@ class Waits:
     """The blocking call of each thread of a job, and its deadline by the job's own clock.
 
     A thread that was stopped earlier is in restart_syscall(), which hides the original call: poll(), futex() or a
-    sleep.  `before`, the result of a look a moment ago, says which; or `seen`, from `before_freeze`.
+    sleep.  The call is then looked up in `before`, an earlier `Waits`, or in `seen`, the result of `before_freeze`.
     """
 
     def __init__(
@@ -113,7 +113,7 @@ class Waits:
         self._ends: dict[int, int] = {}
         self._sleeps: dict[int, int] = {}  # how often each had gone to sleep when we looked
         self.clock = clock
-        self.came = False  # these are of the copy that was dumped elsewhere
+        self.came = False  # True if loaded from relay.img, False if read from live threads
         if os.uname().machine == "x86_64" and clock:
             began = _WaitStarts(clock)
             try:

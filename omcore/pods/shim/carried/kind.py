@@ -40,7 +40,7 @@ class Kind:
         """Record what a stop would hide or change; the tree may still be running."""
 
     def prepare_images(self, tree: Tree) -> None:
-        """Do what CRIU needs before it dumps."""
+        """Prepare the processes and the image directory, just before CRIU dumps."""
 
     def look_at_original(self, tree: Tree) -> None:
         """Record what the dump may change in the stopped tree."""
@@ -49,7 +49,7 @@ class Kind:
         """Correct the images that CRIU has written."""
 
     def save(self, tree: Tree) -> None:
-        """Add entries to `tree.saved`."""
+        """After the dump, add this kind's state to `tree.saved`, which is written to relay.img."""
 
     def roll_back(self, tree: Tree) -> None:
         """Undo the changes to the original.  Any earlier step may have failed, or may not have run."""
@@ -104,7 +104,7 @@ class UndoneEntry(Entry):
     """An `Entry` for state that a dump changes in the original: it is read early, and reapplied after a rollback."""
 
     def look_at_original(self, tree: Tree) -> None:
-        """Read the state before it is changed."""
+        """Read this entry's value from the stopped original, before the dump changes it."""
         self._value = self._look(tree)
 
     def save(self, tree: Tree) -> None:
@@ -122,7 +122,7 @@ class Pids(Kind):
         self.pids: list[int] = []
 
     def collect(self, tree: Tree) -> None:
-        """Find the processes."""
+        """Select the PIDs to carry, by calling `find` on the tree."""
         self.pids = self._find(tree)
 
     def save(self, tree: Tree) -> None:

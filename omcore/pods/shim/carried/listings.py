@@ -2,7 +2,7 @@
 
 CRIU restores the position, but that means something only in the very same directory.  In a copy, such as one in another
 node's /tmp, the program would miss some names and get others twice.  So a listing that has ended is put at the end of
-the copy, and one that is under way there fails the restore.
+the copy.  An unfinished listing fails the restore, unless its next names are the same in the copy.
 """
 
 from __future__ import annotations
@@ -42,7 +42,10 @@ def under_way(pid: int, fd: int) -> bool:
 
 
 def go_on(listings: list[Listing]) -> None:
-    """Fit the listings of a restored job to the directories here; raises `ListingMismatch` or OSError."""
+    """Check a restored job's directory positions, and move finished listings to the end of this node's directory.
+
+    Raises `ListingMismatch` if an unfinished listing would continue with other names, or OSError.
+    """
     for pid, fd, directory, names in listings:
         here = _sums(pid, fd)
         if here is None or here[0] == directory or here[1] == names:

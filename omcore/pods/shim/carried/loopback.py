@@ -174,7 +174,8 @@ def _until(done: Callable[[], bool], complaint: str) -> None:
 def restore(tasks: list[Task], pairs: list[list[Any]]) -> None:
     """Reconnect the saved pairs of TCP sockets, which CRIU restored closed.  Raises OSError, ValueError or TypeError.
 
-    The others report a reset.  As CRIU leaves them, a program would take half a download for all of it.
+    All other closed connections are made to report a reset.  CRIU leaves them at a clean end of file, so a program
+    would take half a download for all of it.
     """
     borrowed, saved = Borrowed(), {(end[0], end[1]) for pair in pairs for end in pair[:2]}
     try:

@@ -48,11 +48,11 @@ class ThreadSettings(Kind):
             hold_back_priorities(tree.images, self.wanted, tree.tasks)
 
     def save(self, tree: Tree) -> None:
-        """Save the settings by thread."""
+        """Add each thread's affinity, priorities and similar settings to relay.img."""
         tree.saved["settings"] = {str(thread): values for thread, values in self.wanted.items()}
 
     def load(self, tree: Tree) -> None:
-        """Read the saved settings."""
+        """Load each thread's affinity, priorities and similar settings from relay.img."""
         self.wanted = load(tree.saved.get("settings", {}))
 
 
@@ -69,7 +69,8 @@ def of_tree(pids: Iterable[int], usual: Settings) -> dict[int, Settings]:
 def hold_back_priorities(images: int, found: dict[int, Settings], tasks: Iterable[procfs.Stat]) -> None:
     """Remove main threads' priorities from the images, to be set after the restore; raises OSError or ValueError.
 
-    CRIU sets it before it makes the other threads.  They inherit it, and only root could raise theirs again.
+    CRIU sets the main thread's priority before it creates the other threads.  They would inherit a low priority, and
+    only root could raise it again.
     """
 
     def without(part: int, value: int | bytes) -> int | bytes:

@@ -37,7 +37,7 @@ class NameTaken(ValueError):
 
 
 class SocketNames(Kind):
-    """The files of a tree's unix sockets."""
+    """Keeps a restore from destroying the files at the paths of a tree's unix sockets."""
 
     def __init__(self) -> None:
         self._names: Names = {}
@@ -65,11 +65,11 @@ class SocketNames(Kind):
         make_again(self._names, self._namesakes)
 
     def before_resume(self, tree: Tree) -> None:
-        """Delete the files that the copy has replaced."""
+        """Delete the old socket files that were set aside, now that the copy has bound new ones."""
         forget(self._names)
 
     def roll_back(self, tree: Tree) -> None:
-        """Put back the files that were set aside."""
+        """Rename the socket files that were set aside for the restore back to their paths."""
         put_back(self._names)
 
     drop_copy = roll_back

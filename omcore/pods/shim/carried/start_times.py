@@ -4,8 +4,8 @@ Java and psutil know a process by its PID and its start time.  If that changes t
 longer signal it.  The kernel sets the time at the fork and has no call to change it, and one offset of a time namespace
 cannot fit processes of different ages.  So the pod shows the old times itself (`stat_files.py`).
 
-Such a file is slower than the kernel's and not quite like it.  Therefore only a job that has loaded a known reader gets
-it, or one that asks for it by `SWITCH`.
+Such a file is slower than the kernel's and not quite like it.  Therefore a job gets it only if it has loaded Java,
+psutil or .NET, or has OMVIEW_START_TIMES=1 in its environment.
 """
 
 from __future__ import annotations
@@ -37,11 +37,11 @@ class StartTimes(Kind):
         self._saved: Any = {}
 
     def save(self, tree: Tree) -> None:
-        """Save the times, if the job keeps them."""
+        """Add the start times of the processes to relay.img, if the job is known to read them or asks for that."""
         tree.saved["starts"] = look(tree.root, tree.pids)
 
     def load(self, tree: Tree) -> None:
-        """Read the saved times."""
+        """Load the start times of the processes from relay.img."""
         self._saved = tree.saved.get("starts")
 
     def give(self, tree: Tree) -> None:

@@ -80,7 +80,7 @@ def _mount_link(pid: int) -> None:
 
 
 def take_over_open_files() -> None:
-    """Serve the stat files that the stopped job has open, too; raises OSError or SeizeError."""
+    """Show old start times in the /proc/PID/stat files that the job already has open; raises OSError, SeizeError."""
     kernels = {f"/proc/{pid}/stat": pid for pid in _starts}
     ours = {f"{PLACE}/{pid}{procfs.DELETED}": pid for pid in _starts}
     for holder, fd, target in list(procfs.descriptors(processes.pids())):

@@ -210,7 +210,7 @@ class CarriedState:
             missing.note(thread, settings.give(thread, wanted))
 
     def before_resume(self, clock: Clock) -> None:
-        """Finish socket files, timers and start times at the last moment before the copy resumes."""
+        """Before the copy resumes: delete replaced socket files, rearm timerfds, and fix open /proc/PID/stat files."""
         self._run(Kind.before_resume, clock=clock)
 
     # -- for the code that stops and resumes the tree

@@ -103,15 +103,15 @@ class UserStops(Kind):
         self.pids = processes.stopped_by_user(tree.tasks)
 
     def prepare_images(self, tree: Tree) -> None:
-        """Prepare the stopped processes for CRIU, unless a cgroup holds them."""
+        """Make stops by SIGTTIN or SIGTTOU, which CRIU refuses, look like SIGSTOP; not possible in a frozen cgroup."""
         make_plain([] if tree.frozen else self.pids)
 
     def save(self, tree: Tree) -> None:
-        """Save the PIDs."""
+        """Add the PIDs of the processes that the user had stopped to relay.img."""
         tree.saved["asleep"] = self.pids
 
     def load(self, tree: Tree) -> None:
-        """Read the PIDs."""
+        """Load the PIDs of the processes that the user had stopped from relay.img."""
         self.pids = tree.saved["asleep"]
 
 

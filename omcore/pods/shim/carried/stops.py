@@ -216,7 +216,7 @@ def wait_on(thread: int, waits: interrupted_calls.Waits, frozen: bool = False) -
     elif not frozen and short_calls.is_short(thread, number, arguments, result, pc, rcx):
         try:
             short_calls.finish(thread, number, arguments, now)
-        except (ptrace.SeizeError, OSError) as error:  # it may have no code in memory of its own making
+        except (ptrace.SeizeError, OSError) as error:  # the process may be forbidden to map executable memory
             print(f"a call of thread {thread} stays short: {error}", file=sys.stderr, flush=True)
 
 

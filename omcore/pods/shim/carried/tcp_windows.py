@@ -36,7 +36,8 @@ def keep_open(images: int, inodes: Iterable[int]) -> None:
     """Keep half-closed connections from stalling for seconds after the restore.
 
     CRIU makes up the peer's FIN, and puts the low 16 bits of the socket's own window into it.  For the usual 64 KiB
-    that closes the peer's window.  With one more, data flows, and its acknowledgement brings the true window.
+    that closes the peer's window.  So the saved window is raised by one byte: data flows, and its acknowledgement
+    brings the true window.
     """
 
     def change(numbers: Numbers) -> Numbers:

@@ -36,7 +36,7 @@ class Timers(Kind):
         self._timers: list[Timer] = []
 
     def collect(self, tree: Tree) -> None:
-        """Find the descriptors."""
+        """Find the timerfd descriptors of the tree."""
         self._fds = find(tree.pids)
 
     def save(self, tree: Tree) -> None:
@@ -44,7 +44,7 @@ class Timers(Kind):
         tree.saved["timers"] = look(self._fds, tree.clock)
 
     def load(self, tree: Tree) -> None:
-        """Read the saved timers."""
+        """Load the state of each timerfd from relay.img."""
         self._timers = tree.rows("timers", SAVED)
 
     def before_resume(self, tree: Tree) -> None:
@@ -89,7 +89,7 @@ def set_again(timers: list[Timer], clock: Clock) -> None:
             if ticks:
                 syscalls.set_ticks(fd, ticks)
         except OSError:
-            continue  # as CRIU made it
+            continue  # the timer stays as CRIU has restored it
 
 
 def _now(kind: int, clock: Clock) -> int:

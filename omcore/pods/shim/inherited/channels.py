@@ -307,7 +307,7 @@ class Channels:
                 channel.confirmed = mark
 
     def for_criu(self) -> tuple[dict[int, int], list[str]]:
-        """Return the job's ends by the numbers that they get in a restoring CRIU, and the arguments that name them."""
+        """Return the job's pipe ends by their descriptor numbers in `criu restore`, and its --inherit-fd options."""
         ends, words = {}, []
         for slot, channel in enumerate(self.all(), CHANNEL_FDS):
             ends[slot] = channel.job_end

@@ -1,7 +1,7 @@
 """Checksums of what a process tree holds in files without a name and in memory.
 
 The source chooses what is summed, and the destination sums the same places.  Small files without a name are always
-summed.  Large ones are if omview copies them itself: in an ordinary user's job, those that are mapped but not open.
+summed.  Large ones are if omview copies them itself: in an ordinary user's job, those mapped but not open.
 All other memory is summed only on request, because that takes about as long as copying it.
 """
 
@@ -141,7 +141,7 @@ def _of_file(pid: int, fd: int) -> int:
 
 
 class Memory:
-    """The memory of one stopped process, opened on first use.  `masked`: without what the kernel writes into it."""
+    """The memory of one stopped process, opened on first use.  `masked`: checksums ignore the rseq areas."""
 
     def __init__(self, pid: int, masked: bool) -> None:
         self._pid = pid

@@ -63,7 +63,7 @@ class Surroundings:
     def __init__(self, streams: Collection[str] = (), outsider: int = 0, rehearsal: bool = False) -> None:
         self.streams = streams  # the identities of the pod's pipes and terminal
         self.outsider = outsider  # the root's PID if the original had no pod of its own
-        self.rehearsal = rehearsal  # see `rehearsal.py`
+        self.rehearsal = rehearsal  # a trial restore, without locks and without the bytes in named pipes
         self.relayed: Collection[str] = ()  # the identities of a worker's sockets to its server
 
 

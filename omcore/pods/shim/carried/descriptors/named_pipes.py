@@ -1,7 +1,7 @@
 """Carries a named pipe whose readers wait for the first writer, and the size of a pipe without readers.
 
 CRIU opens each named pipe for writing while it restores it, and the readers then see that a writer has hung up.  So the
-next pod has it open such a pipe as it does a file: for reading only.
+next pod edits the images to make CRIU open such a pipe like a regular file: for reading only.
 """
 
 from __future__ import annotations

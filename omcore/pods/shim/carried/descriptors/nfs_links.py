@@ -23,15 +23,15 @@ class NfsLinks(Kind):
         self._links: list[bytes] = []
 
     def fix_images(self, tree: Tree) -> None:
-        """Rename CRIU's links."""
+        """Give the hard links that CRIU has made to deleted NFS files names that no other dump uses."""
         self._links = make_unique(tree.images)
 
     def before_restore(self, tree: Tree) -> None:
-        """Recreate the links that are missing."""
+        """Recreate the hard links to deleted NFS files that the images name and that no longer exist."""
         self._links = prepare(tree.images)
 
     def roll_back(self, tree: Tree) -> None:
-        """Delete the links."""
+        """Delete the hard links to deleted NFS files that this dump or restore has created."""
         remove(self._links)
 
     drop_copy = roll_back

@@ -3,7 +3,8 @@
 One waits to be accepted by a process that was saved after the caller.  CRIU looks for the listener only among the
 sockets that it has read before the caller's, so listeners come first.
 
-The other has lost both its peer and the file of its name.  CRIU would wait for ever for that name, so it gets none.
+The other has lost both its peer and the file of its name.  CRIU would wait for ever for that file, so the name is
+removed from the image.
 """
 
 from __future__ import annotations

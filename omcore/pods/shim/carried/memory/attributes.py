@@ -2,7 +2,8 @@
 
 The same goes for two rules about a process's later mappings: mlockall(), and that none is both writable and executable.
 
-CRIU itself carries the advice of madvise(), guard regions, and plain locks and rights unless they are `disputed`.
+CRIU itself carries the advice of madvise(), guard regions, and plain locks and rights.  It can get the last two wrong
+in a private mapping that a child has inherited, so they are saved here too (`disputed`).
 """
 
 from __future__ import annotations
@@ -70,7 +71,7 @@ def disputed(mapped: dict[int, list[Mapping]]) -> set[int]:
 def save(images: int, pid: int, mappings: list[Mapping], frozen: bool, in_dispute: set[int]) -> dict[str, Any]:
     """Return the protection keys, seals, names, locks and MDWE flags of a stopped process's memory; usually {}.
 
-    `in_dispute`: the start addresses of mappings whose protection or lock must be saved too; see `disputed`.
+    `in_dispute`: the start addresses of inherited mappings whose protection or lock CRIU may restore wrongly.
     """
     with Helpers(frozen) as helpers:
         allocated = keys.allocated(images, pid, mappings, helpers)

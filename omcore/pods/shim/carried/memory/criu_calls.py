@@ -33,7 +33,10 @@ def filtered(found: list[processes.Task]) -> bool:
 
 
 class CriuCalls:
-    """The trap on the latest CRIU.  Serve it until CRIU exits: a lazy dump continues after the images are complete."""
+    """Intercepts system calls of the CRIU process that was started last.
+
+    Keep calling `serve` until CRIU exits: a lazy dump continues after the images are complete.
+    """
 
     def __init__(self) -> None:
         self.fd = -1  # readable when CRIU waits for `serve`

@@ -34,7 +34,10 @@ class Exits:
         self._calls: list[tuple[int, str, tuple[int, ...]]] = []  # that arm it again: thread, name, arguments
 
     def find(self, mappings: dict[int, list[procfs.Mapping]], images: int | None) -> None:
-        """Find the original's threads to disarm, querying each if `images` is None.  Raises OSError or ValueError."""
+        """Find the original's threads whose exit would write to shared memory; raises OSError or ValueError.
+
+        Without `images`, each thread is made to report its set_tid_address() word itself.
+        """
         for pid, its in mappings.items():
             if shared := [one for one in its if one.shared and "w" in one.permissions]:
                 threads = procfs.threads(pid)
@@ -48,7 +51,10 @@ class Exits:
         return {"robust_lists": self._lists, "exit_words": self._words}
 
     def disarm_original(self, frozen: bool) -> None:
-        """Disarm the original's exit writes, once nothing reads its memory.  `frozen`: it cannot make system calls."""
+        """Keep the original's exit from writing to shared memory; call once nothing reads its memory any more.
+
+        `frozen`: it cannot make system calls, so only its robust lists are emptied.
+        """
         self._emptied = True
         robust_lists.empty(self._lists)
         for thread, word in () if frozen else self._words:
@@ -70,7 +76,7 @@ class Exits:
             self._calls.append((thread, "set_tid_address", (word,)))
 
     def disarm_older(self, pids: list[int]) -> None:
-        """Disarm a restored copy whose images do not list its threads, because an older pod has saved it."""
+        """Empty the robust mutex lists of a restored copy whose images, from an older pod, do not name them."""
         self._lists = robust_lists.in_use(thread for pid in pids for thread in procfs.threads(pid))
         self.disarm_original(frozen=True)
 

@@ -29,7 +29,10 @@ _OWN_INODES = 1 << 62  # for edited lines: CRIU takes over the kind of the mappi
 
 
 class Lookups:
-    """Answers CRIU's file lookups during one dump of the tree below `root`; for `every_key` see `unreadable.find`."""
+    """Answers CRIU's file lookups during one dump of the tree below `root`.
+
+    `every_key`: treat memory with a protection key as unreadable even in a process that seems to have a JIT compiler.
+    """
 
     def __init__(self, root: int, rootless: bool, every_key: bool) -> None:
         self._root, self._rootless, self._every_key = root, rootless, every_key
