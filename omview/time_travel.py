@@ -16,6 +16,7 @@ if TYPE_CHECKING:
     from omview.widgets.draw_context import DrawContext
 
 MINUTE_S = 60.0
+RETRY_S = 2.0  # a failed request redraws the screen, which would ask again at once
 BEFORE, AFTER = 60, 20  # minutes fetched around a moment, so that single steps need no request
 
 
@@ -37,6 +38,7 @@ class Travel:
         self.error = ""
         self._told_at = 0.0
         self._asked = 0.0  # the end of what was asked for last
+        self._failed_at = 0.0
 
     def set(self, at: float | None) -> None:
         """Go to a moment; a minute that is not over yet counts as now."""
@@ -99,7 +101,7 @@ class Travel:
     def _ask(self, at: float) -> None:
         now = self._clock()
         end = min(now, at + AFTER * MINUTE_S)
-        if abs(end - self._asked) < MINUTE_S:
+        if abs(end - self._asked) < MINUTE_S or 0 <= now - self._failed_at < RETRY_S:
             return
         self._asked = end
 
@@ -109,7 +111,7 @@ class Travel:
                 self.past = await self._feed.client.past(span, BEFORE + AFTER, now - end, True)
                 self.error, self._told_at = "", self._clock()
             except OmError as error:
-                self.error, self._asked = error.text, 0.0
+                self.error, self._asked, self._failed_at = error.text, 0.0, self._clock()
             self._redraw()
 
         self._start(fetch())

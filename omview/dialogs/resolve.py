@@ -43,7 +43,7 @@ class DecideDialog(Question[str]):
 
     def on_key(self, event: events.Key) -> None:
         """Select a choice by its digit."""
-        if event.key.isdigit() and 1 <= int(event.key) <= len(self.doubt.choices):
+        if event.key.isdecimal() and 1 <= int(event.key) <= len(self.doubt.choices):
             event.stop()
             self.at = int(event.key) - 1
             self.redraw()

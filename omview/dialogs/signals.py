@@ -71,7 +71,7 @@ class SignalDialog(Question[int]):
 
     def on_key(self, event: events.Key) -> None:
         """Select a signal by the digit of its row."""
-        if event.key.isdigit() and 1 <= int(event.key) <= len(self.signals):
+        if event.key.isdecimal() and 1 <= int(event.key) <= len(self.signals):
             event.stop()
             self.at = int(event.key) - 1
             self.redraw()

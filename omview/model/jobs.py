@@ -7,7 +7,7 @@ from collections import Counter
 from omcore.language.fields import PROCESSES, Seen, root_of
 from omcore.language.query import Number, Vocabulary
 from omcore.language.signals import ending
-from omcore.types import ClusterView, JobId, JobState, JobView, QueueView
+from omcore.types import SAVED_STATUS, ClusterView, JobId, JobState, JobView, QueueView
 from omview import format as fmt
 
 STATES = {
@@ -22,15 +22,21 @@ STATES = {
     "lost": "bad",
     "failed": "bad",
     "cancelled": "muted",
+    "saved": "muted",
     "ended": "muted",
 }
 """The spec of each state, in the order in which they are counted."""
+_GIVEN_UP = "a person gave it up"  # begins the note of a dropped job, whose status 255 is not the program's
 
 
 def state_of(job: JobView) -> str:
     """Return the word in the column `state`, which also tells how a job ended."""
     if job.state is not JobState.ENDED or not job.status:
         return job.state_word
+    if job.status == SAVED_STATUS and job.note.startswith("saved in "):  # a program may exit with that status, too
+        return "saved"
+    if job.note.startswith(_GIVEN_UP):
+        return "cancelled"
     return "cancelled" if job.queue is not None and not job.queue.failed else "failed"
 
 
@@ -95,8 +101,11 @@ def explanation(job: JobView) -> str:
     state = ""
     if job.doubt is not None:
         state = job.doubt.text
+    elif state_of(job) == "saved":
+        return f"It was {job.note}."
     elif job.state is JobState.ENDED:
-        state = f"it ended with {status_words(job.status)}" if job.queue is None else ""
+        exited = job.queue is None and job.status is not None and state_of(job) != "cancelled"
+        state = f"it ended with {status_words(job.status)}" if exited else ""
     elif job.suspended:
         state = f"it is suspended {job.suspended}"
     elif job.frozen and not job.note:

@@ -40,13 +40,10 @@ def written(sheet: Sheet, paint: Paint, spans: Iterable[Span], colours: str | No
 @lru_cache(maxsize=8192)
 def change(before: Style | None, after: Style, system: ColorSystem) -> str:
     """Return the shortest escape sequence from one style to another. None is the terminal's default style."""
-    codes: list[str] = []
-    for name, on, off in _FLAGS:
-        was, now = bool(before and getattr(before, name)), bool(getattr(after, name))
-        if was and not now:
-            codes.append(off)
-        elif now and (not was or (off == "22" and "22" in codes)):
-            codes.append(on)
+    was = {name for name, _, _ in _FLAGS if before and getattr(before, name)}
+    codes = [off for name, _, off in _FLAGS if name in was and not getattr(after, name)]
+    # Flags go on afterwards, because code 22 ends both bold and dim.
+    codes += [on for name, on, off in _FLAGS if getattr(after, name) and (name not in was or off in codes)]
     for foreground in (True, False):
         old = (before.color if foreground else before.bgcolor) if before else None
         new = after.color if foreground else after.bgcolor

@@ -192,6 +192,7 @@ def test_the_pen_says_only_what_changes() -> None:
     assert change(red, blue, ColorSystem.TRUECOLOR) == "\x1b[22;38;2;0;0;255m"
     assert change(red, red, ColorSystem.TRUECOLOR) == ""
     assert change(Style.parse("dim"), Style.parse("bold"), ColorSystem.STANDARD) == "\x1b[22;1m"
+    assert change(Style.parse("bold"), Style.parse("dim"), ColorSystem.STANDARD) == "\x1b[22;2m"
     assert change(Style.parse("bold dim"), Style.parse("bold"), ColorSystem.STANDARD) == "\x1b[22;1m"
     assert change(red, Style.null(), ColorSystem.TRUECOLOR) == "\x1b[22;39;49m"
 

@@ -5,8 +5,11 @@ import signal
 import pytest
 
 from omcore.errors import UsageError
+from omcore.jobs.home.exit_messages import farewell
 from omcore.language.query import parse
-from omcore.types import Gauges, JobState, NodeSettings, QueueView, Resources, replace
+from omcore.moves.state_machine.home_end import GIVEN_UP
+from omcore.moves.state_machine.records import End, How
+from omcore.types import SAVED_STATUS, Gauges, JobState, NodeSettings, QueueView, Resources, replace
 from omview import commands
 from omview.commands import Situation
 from omview.keymap import in_force
@@ -39,6 +42,28 @@ def test_a_list_counts_as_its_tasks():
 def test_a_cancelled_job_has_not_failed():
     job = replace(WAITING, state=JobState.ENDED, status=-15, queue=QueueView(False, cancelled=1))
     assert jobs.state_of(job) == "cancelled"
+
+
+@pytest.mark.parametrize(
+    ("end", "state", "words"),
+    [
+        (End(How.EXITED, 0), "ended", "It ended with status 0."),
+        (End(How.EXITED, SAVED_STATUS), "failed", "It ended with status 75."),
+        (End(How.EXITED, SAVED_STATUS, text="saved in /a.om"), "saved", "It was saved in /a.om."),
+        (End(How.KILLED, -9), "failed", "It ended with SIGKILL."),
+        (End(How.DROPPED, text=GIVEN_UP), "cancelled", f"{GIVEN_UP}."),
+        (End(How.SUPERSEDED), "ended", "birch has taken it over"),
+    ],
+)
+def test_each_kind_of_end_is_named(end, state, words):
+    job = replace(NAMED["tests"], status=None if end.how is How.SUPERSEDED else end.status, note=farewell(end, "birch"))
+    assert jobs.counts(demo.view(jobs=(job,))) == [(state, 1)]
+    assert jobs.explanation(job).startswith(words)
+
+
+async def test_a_superscript_digit_chooses_no_signal():
+    async with running(demo.DemoClient(VIEW), "8", "K", "²") as (app, pilot):
+        await shows(app, pilot, "Yes, send SIGTERM")
 
 
 @pytest.mark.parametrize(

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 from textual import events
 
+from omcore.errors import OmError
 from omcore.types import PastEvent, PastSeries, PastView, replace
 from omview import commands
 from omview.app import OmView
@@ -199,3 +200,17 @@ async def test_before_the_first_record_it_says_since_when_there_is_one() -> None
     )
     async with running(client, "less_than_sign") as (app, pilot):
         await shows(app, pilot, "Nothing recorded before 22 Nov 09:36. History starts when the engine does.")
+
+
+async def test_a_failed_request_for_the_past_is_not_repeated_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
+    client, requests = demo.DemoClient(STILL), []
+
+    async def fail(*arguments: object) -> PastView:
+        requests.append(arguments)
+        assert len(requests) < 5
+        raise OmError("The history cannot be read.")
+
+    monkeypatch.setattr(client, "past", fail)
+    async with running(client, "comma") as (app, pilot):
+        await shows(app, pilot, "The history cannot be read.")
+        assert len(requests) == 1
