@@ -76,11 +76,11 @@ class Audit:
         try:
             if event in CHANGES_RIGHTS:
                 self._append(self._path, data, self._max_bytes)
-                self._append(self._apart(RIGHTS), data, self._max_bytes)
+                self._append(self._separate_file(RIGHTS), data, self._max_bytes)
             elif not source or self._allowed(source, len(data)):
                 self._append(self._path, data, self._max_bytes)
             else:
-                self._append(self._apart(f"{source}.log"), data, self._max_bytes // SMALLER)
+                self._append(self._separate_file(f"{source}.log"), data, self._max_bytes // SMALLER)
             self._broken = False
         except OSError as error:
             if not self._broken:  # once, or a full disk fills the engine's log as well
@@ -105,7 +105,7 @@ class Audit:
             self._used[source] = (used, now)
         return used <= ALLOWANCE_BYTES
 
-    def _apart(self, name: str) -> Path:
+    def _separate_file(self, name: str) -> Path:
         folder = self._path.with_name(APART)
         folder.mkdir(mode=0o700, exist_ok=True)
         return folder / name
@@ -120,9 +120,9 @@ class Audit:
         finally:
             os.close(fd)
         if what.st_size + len(data) >= max_bytes:
-            self._turn(path)
+            self._rotate(path)
 
-    def _turn(self, path: Path) -> None:
+    def _rotate(self, path: Path) -> None:
         for number in range(self._files - 1, 0, -1):
             source = _numbered(path, number - 1)
             with contextlib.suppress(FileNotFoundError):

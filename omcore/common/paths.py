@@ -161,7 +161,9 @@ def make_private_parent(path: Path) -> None:
             path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
         except OSError as error:
             raise ConfigError(f"{path.parent} cannot be made: {error.strerror}", "is its parent yours?") from error
-    _refuse_open_parent(path.parent)
+    mode = os.stat(path.parent).st_mode
+    if mode & 0o002 and not mode & stat.S_ISVTX:
+        raise NotTrusted(f"anybody may replace what is in {path.parent}", f"chmod o-w {path.parent}")
 
 
 def make_public(path: Path, mode: int) -> Path:
@@ -292,12 +294,6 @@ def _images(runtime: Path, uid: int) -> Path:
     if is_tmpfs(SHARED_MEMORY) and os.access(SHARED_MEMORY, os.W_OK):
         return _noted_images(runtime) or SHARED_MEMORY / f"omview-{uid}-{tag}"
     return runtime / "images"
-
-
-def _refuse_open_parent(parent: Path) -> None:
-    mode = os.stat(parent).st_mode
-    if mode & 0o002 and not mode & stat.S_ISVTX:
-        raise NotTrusted(f"anybody may replace what is in {parent}", f"chmod o-w {parent}")
 
 
 def _unescape(field: str) -> str:

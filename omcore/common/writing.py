@@ -1,4 +1,4 @@
-"""Complete writes to a file descriptor.  Standard library only."""
+"""Complete writes to files, and writes to kernel settings.  Standard library only."""
 
 import os
 
@@ -11,3 +11,12 @@ def write_all(fd: int, data: bytes | memoryview, offset: int | None = None) -> N
     view, done = memoryview(data), 0
     while rest := view[done:]:
         done += os.write(fd, rest) if offset is None else os.pwrite(fd, rest, offset + done)
+
+
+def write_setting(directory: str, name: str, text: str) -> None:
+    """Write to an existing file of /proc or of a control group, in a single write()."""
+    fd = os.open(os.path.join(directory, name), os.O_WRONLY)
+    try:
+        os.write(fd, text.encode())
+    finally:
+        os.close(fd)

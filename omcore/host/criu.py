@@ -105,7 +105,7 @@ def check(criu: Criu) -> list[str]:
             [*criu.command, "check", "--no-default-config"], capture_output=True, text=True, cwd=scratch, check=False
         )
     if done.returncode:
-        problems += [sentence for sentence in last_errors(done.stderr + done.stdout)[-3:]]
+        problems += last_errors(done.stderr + done.stdout)[-3:]
     return problems
 
 

@@ -58,7 +58,7 @@ def get_criu(prefix: Path | None = None, say: Say = lambda _line: None) -> Path:
             return target
         for program in ("apt-get", "dpkg-deb"):
             if shutil.which(program) is None:
-                raise NoCriu(f"CRIU comes through apt, and there is no {program} here", _elsewhere())
+                raise NoCriu(f"CRIU comes through apt, and there is no {program} here", _hint_without_mirror())
         mirror = find_mirror()
         for suite in SUITES:
             say(f"getting CRIU from Debian {suite} (about 10 MB) ...")
@@ -88,7 +88,7 @@ def get_passt(prefix: Path, say: Say = lambda _line: None) -> None:
                 (fresh / "root" / name).replace(prefix / "root" / name)
 
 
-def _elsewhere() -> str:
+def _hint_without_mirror() -> str:
     """Return a hint on installing CRIU on a machine without a Debian mirror."""
     if tools := remedies.debian_tools():
         return f"{tools}; then: omview doctor --fix"
@@ -146,7 +146,7 @@ def find_mirror() -> str:
         with suppress(OSError, ValueError):
             found = found or re.search(r'^(?:BaseURI: |DEF_MIRROR=")(https?://\S+/debian)/?"?$', path.read_text(), re.M)
     if found is None:
-        raise NoCriu("apt is not configured with a Debian mirror here", _elsewhere())
+        raise NoCriu("apt is not configured with a Debian mirror here", _hint_without_mirror())
     return found[1]
 
 
@@ -157,7 +157,8 @@ def workshop(target: Path) -> Iterator[Path]:
     Raises NoCriu if the target is the CRIU of another architecture that shares this home directory.
     """
     target.parent.mkdir(parents=True, exist_ok=True)
-    with _alone(target.parent / ".criu.lock"):
+    with open(target.parent / ".criu.lock", "w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
         for left in target.parent.glob(".criu-*"):
             shutil.rmtree(left, ignore_errors=True)
         kinds = _kind(target / "root/usr/sbin/criu"), _kind(Path(sys.executable))
@@ -261,7 +262,7 @@ def _apt_text(*arguments: str) -> str:
 def _unpack(package: Path, root: Path) -> None:
     done = _run(["dpkg-deb", "-x", str(package), str(root)])
     if done.returncode != 0:
-        raise NoCriu(f"{package.name} could not be unpacked: {_last(done.stderr)}", "is there room on the disk?")
+        raise NoCriu(f"{package.name} could not be unpacked: {_first_error(done.stderr)}", "is there room on the disk?")
 
 
 def _run(command: list[str]) -> subprocess.CompletedProcess[str]:
@@ -293,10 +294,10 @@ def _explain(complaint: str) -> NoCriu:
         ("No space left|free space", "make room on that disk"),
     )
     hint = next((hint for words, hint in hints if re.search(words, complaint, re.IGNORECASE)), BY_HAND)
-    return NoCriu(f"apt could not get CRIU: {_last(complaint)}", hint)
+    return NoCriu(f"apt could not get CRIU: {_first_error(complaint)}", hint)
 
 
-def _last(complaint: str) -> str:
+def _first_error(complaint: str) -> str:
     lines = [line.removeprefix("E: ").strip() for line in complaint.splitlines() if line.startswith("E: ")]
     return (lines or complaint.strip().splitlines() or ["no reason given"])[0][:300]
 
@@ -308,14 +309,6 @@ def _codename() -> str:
         return ""
     found = re.search(r"^VERSION_CODENAME=(\w+)$", text, re.MULTILINE)
     return found[1] if found else ""
-
-
-@contextmanager
-def _alone(path: Path) -> Iterator[None]:
-    """Hold an exclusive file lock, which the kernel releases if the process dies."""
-    with open(path, "w") as lock:
-        fcntl.flock(lock, fcntl.LOCK_EX)
-        yield
 
 
 def main() -> int:

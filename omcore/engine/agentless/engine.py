@@ -61,7 +61,7 @@ class AgentlessEngine:
         names = [host.rpartition("@")[2] for host in self._hosts]
         alike = Counter(names)
         self._machines = tuple(
-            Machine(number, host, name if alike[name] == 1 else host, partial(self._happened, name))
+            Machine(number, host, name if alike[name] == 1 else host, partial(self._add_event, name))
             for number, (host, name) in enumerate(zip(self._hosts, names, strict=True), 1)
         )
         for machine in self._machines:
@@ -73,7 +73,7 @@ class AgentlessEngine:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
 
-    def _happened(self, name: str, kind: str, text: str) -> None:
+    def _add_event(self, name: str, kind: str, text: str) -> None:
         self._events.appendleft((next(self._serials), time.monotonic(), kind, name, text))
         self._changed.set()
 
@@ -93,25 +93,23 @@ class AgentlessEngine:
             case requests.AskSessions():
                 await channel.send(await self._sessions(message.node))
             case _:
-                raise Refused("These machines are read-only over ssh: they have no engine.", self._upgrade())
+                raise Refused("These machines are read-only over ssh: they have no engine.", self._add_command())
 
-    def _upgrade(self) -> str:
+    def _add_command(self) -> str:
         return f"omview add {self._hosts[0]}"
 
     async def _follow(self, channel: Channel, once: bool) -> None:
-        await self._first()
+        await self._await_first_answers()
         while True:
             self._changed.clear()
             await channel.send(self._view())
             if once:
                 return
-            try:
+            with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(VIEW_S):
                     await self._changed.wait()
-            except TimeoutError:
-                pass
 
-    async def _first(self) -> None:
+    async def _await_first_answers(self) -> None:
         """Wait for the first answers of all machines, but not for one that is off."""
         tried = [asyncio.ensure_future(machine.tried.wait()) for machine in self._machines]
         try:
@@ -124,13 +122,13 @@ class AgentlessEngine:
 
     def _view(self) -> ClusterView:
         nodes = tuple(machine.view() for machine in self._machines)
-        warning = f"view only, by plain ssh; so that programs can move: {self._upgrade()}"
+        warning = f"view only, by plain ssh; so that programs can move: {self._add_command()}"
         now = time.monotonic()
         events = tuple(EventView(serial, now - at, kind, name, text) for serial, at, kind, name, text in self._events)
         return ClusterView(NodeId(""), 0, "", "agentless", nodes, (), (), events, warnings=(warning,))
 
     async def _lists(self, channel: Channel, numbers: tuple[int, ...]) -> None:
-        await self._first()
+        await self._await_first_answers()
         async with asyncio.TaskGroup() as group:
             for machine in self._machines:
                 if not numbers or machine.number in numbers:
@@ -149,7 +147,7 @@ class AgentlessEngine:
                 await asyncio.sleep(AGAIN_S)
 
     async def _sessions(self, only: int) -> requests.SessionsSeen:
-        await self._first()
+        await self._await_first_answers()
 
         async def asked(machine: Machine) -> tuple[SessionView, ...] | int:
             try:

@@ -61,7 +61,7 @@ class Machine:
         self._sample, self._heard_at = LoadSample(), 0.0
         self._trouble = ""
         self._sessions = SessionSensor()
-        self._comings = SessionTracker()
+        self._session_tracker = SessionTracker()
         self._past: deque[SessionChange] = deque(maxlen=KEPT_EVENTS)
         self._ours: set[Connection] = set()  # our logins; that machine may not know yet that one is cut
         self._reading = asyncio.Lock()
@@ -100,7 +100,7 @@ class Machine:
                     continue
                 if count == 1:
                     self.tried.set()
-                if self._comings.due(gauge.terminals, time.monotonic()):
+                if self._session_tracker.due(gauge.terminals, time.monotonic()):
                     await self._logins(login, facts)
                 await asyncio.sleep(LOAD_S)
         finally:
@@ -127,7 +127,7 @@ class Machine:
 
     # -- queries on behalf of a front end
 
-    def _now(self) -> tuple[Login, parse.Machine]:
+    def _current_login(self) -> tuple[Login, parse.Machine]:
         if self._login is None or self._facts is None:
             raise PeerUnreachable(f"{self.name} does not answer: {self._trouble or 'not yet'}")
         return self._login, self._facts
@@ -137,7 +137,7 @@ class Machine:
 
     async def processes(self) -> AsyncIterator[ProcDelta]:
         """Yield the process list every two seconds, first in full, then as deltas.  Raises OmError if disconnected."""
-        login, facts = self._now()
+        login, facts = self._current_login()
         rows = Rows(self.number)
         full = True
         while True:
@@ -152,7 +152,7 @@ class Machine:
 
     async def sessions(self) -> tuple[SessionView, ...]:
         """Return the machine's login sessions.  Raises OmError if disconnected."""
-        login, facts = self._now()
+        login, facts = self._current_login()
         if not self._sessions.members:  # percentages need two readings
             await self._logins(login, facts)
             await asyncio.sleep(SOON_S)
@@ -161,7 +161,7 @@ class Machine:
     def past(self) -> tuple[SessionEvent, ...]:
         """Return logins and logouts since watching began, newest first."""
         now = time.monotonic()
-        return tuple(coming.event(self.number, now) for coming in reversed(self._past))
+        return tuple(change.event(self.number, now) for change in reversed(self._past))
 
     async def _logins(self, login: Login, facts: parse.Machine) -> tuple[SessionView, ...]:
         """Return the machine's sessions without our own, and report new ones."""
@@ -176,9 +176,9 @@ class Machine:
             self._sessions.host = host
             now = time.monotonic()
             views = tuple(view for view in self._sessions.read(self.number, now) if view.came_by not in self._ours)
-            for coming in self._comings.compare(views, now):
-                self._past.append(coming)
-                self._tell("session", f"{coming.view.user} {coming.words()} (seen from outside)")
+            for change in self._session_tracker.compare(views, now):
+                self._past.append(change)
+                self._tell("session", f"{change.view.user} {change.words()} (seen from outside)")
         return views
 
 

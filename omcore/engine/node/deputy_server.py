@@ -9,7 +9,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
-import os
 import signal
 import socket
 import struct
@@ -22,7 +21,7 @@ from omcore.adoption.deputy_registry import DeputyRegistry
 from omcore.cluster.protocol import frames, requests
 from omcore.cluster.protocol.frames import STREAMS
 from omcore.cluster.protocol.messages import MOST_PARTS, DeputyBytes
-from omcore.engine.runtime.control_socket import peer_pid
+from omcore.engine.runtime.control_socket import bind_socket, peer_pid
 from omcore.errors import RemoteProtocolError
 from omcore.jobs.attach import Attach
 from omcore.jobs.home.home_job import HomeJob
@@ -56,13 +55,7 @@ class DeputyServer:
 
     async def start(self) -> None:
         """Bind the deputies' socket; the engine's lock guarantees that it is not in use."""
-        self._path.unlink(missing_ok=True)
-        sock = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
-        mask = os.umask(0o111 if self._jobs.permissions.system else 0o177)  # deputies run as their users
-        try:
-            sock.bind(str(self._path))
-        finally:
-            os.umask(mask)
+        sock = bind_socket(self._path, self._jobs.permissions.system)  # deputies run as their users
         self._server = await asyncio.start_unix_server(self._serve, sock=sock)
 
     def tunnelled(self, sender: NodeId, piece: DeputyBytes) -> None:

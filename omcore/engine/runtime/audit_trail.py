@@ -86,7 +86,7 @@ class AuditTrail:
         """Log another node's request and its result."""
         match question:
             case messages.Forward() | messages.CheckpointOrder():
-                told = _told(question.request)
+                told = _forwarded_fields(question.request)
             case messages.SignalHere():
                 told = {"what": "signal", "target": f"process {question.key.pid}", "signal": question.signum}
             case messages.ReniceHere():
@@ -118,7 +118,7 @@ class AuditTrail:
     @contextmanager
     def request(self, actor: Actor, message: Any) -> Iterator[None]:
         """Log a local user's request and its result."""
-        told = _words(message)
+        told = _request_fields(message)
         with self._result(
             told, message, lambda refused: _user(actor.uid, refused), actor=_who(actor), via="local", key=""
         ):
@@ -174,14 +174,14 @@ def _who(actor: Actor | None) -> str:
     return f"{clean(actor.name, USER_LIMIT)} ({actor.uid})" if actor.name else f"uid {actor.uid}"
 
 
-def _told(request: bytes, codec: Codec = requests.CONTROL) -> dict[str, str | int] | None:
+def _forwarded_fields(request: bytes, codec: Codec = requests.CONTROL) -> dict[str, str | int] | None:
     try:
-        return _words(codec.decode(request))
+        return _request_fields(codec.decode(request))
     except ProtocolError:
         return {"what": "nonsense", "target": ""}
 
 
-def _words(message: Any) -> dict[str, str | int] | None:
+def _request_fields(message: Any) -> dict[str, str | int] | None:
     """Return the audit fields of a request; None for a query."""
     match message:
         case requests.Migrate():

@@ -259,14 +259,9 @@ class Cluster:
 
     def events(self, now: float) -> tuple[EventView, ...]:
         """Return the events with their ages, newest first."""
-        return tuple(replace(event, age_s=now - at) for at, event in newest(self._events, 50))
+        return tuple(replace(event, age_s=now - at) for at, event in list(reversed(self._events))[:50])
 
 
 def _host(address: str) -> str:
     """Return the host in "host:port" or "[v6]:port"; other nodes sent it, so it may be malformed."""
     return address.rpartition(":")[0].strip("[]")
-
-
-def newest(events: deque[tuple[float, EventView]], count: int) -> list[tuple[float, EventView]]:
-    """Return the newest `count` entries, newest first."""
-    return list(reversed(events))[:count]

@@ -63,6 +63,18 @@ def peer_pid(sock: socket.socket) -> int:
     return _credentials(sock)[0]
 
 
+def bind_socket(path: Path, everybody: bool) -> socket.socket:
+    """Bind a unix socket in place of whatever is at `path`.  Only this user may connect, unless `everybody`."""
+    path.unlink(missing_ok=True)
+    sock = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
+    mask = os.umask(0o111 if everybody else 0o177)
+    try:
+        sock.bind(str(path))
+    finally:
+        os.umask(mask)
+    return sock
+
+
 def frame(request: int, message: object) -> bytes:
     """Encode one message with its header."""
     body = CONTROL.encode(message)
@@ -172,13 +184,7 @@ class ControlServer:
                 f"Another engine already answers on {self._path}.",
                 "Use it: `omview` connects automatically. Or end it first: omview serve --stop",
             )
-        self._path.unlink(missing_ok=True)
-        sock = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
-        mask = os.umask(0o111 if self._everybody else 0o177)
-        try:
-            sock.bind(str(self._path))
-        finally:
-            os.umask(mask)
+        sock = bind_socket(self._path, self._everybody)
         self._server = await asyncio.start_unix_server(self.serve, sock=sock, limit=CHUNK)
 
     async def _answered(self) -> bool:
@@ -193,8 +199,7 @@ class ControlServer:
         """Stop listening, and close all connections."""
         if self._server:
             self._server.close()
-            with contextlib.suppress(FileNotFoundError):
-                self._path.unlink()
+            self._path.unlink(missing_ok=True)
         for writer in tuple(self._writers):
             writer.close()
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import inspect
-from collections.abc import AsyncIterator, Callable, Mapping
+from collections.abc import Callable, Mapping
 from contextlib import aclosing
 from typing import Any, Protocol
 
@@ -75,14 +75,10 @@ class HandlerTable:
         answer = handler(caller, request)
         if inspect.isasyncgen(answer):
             async with aclosing(answer) as items:
-                await _send(caller, items)
+                async for one in items:
+                    await caller.channel.send(one)
         elif (item := await _awaited(answer)) is not None:
             await caller.channel.send(Text(item) if isinstance(item, str) else item)
-
-
-async def _send(caller: Caller, items: AsyncIterator[object]) -> None:
-    async for item in items:
-        await caller.channel.send(item)
 
 
 async def _awaited(answer: object) -> object:

@@ -26,13 +26,12 @@ _USERS = "held"
 
 def why_not_send() -> tuple[str, str]:
     """Return why no job can leave this node lazily, and a hint; ("", "") when it can."""
-    capabilities = _capabilities()
-    if os.geteuid() != 0 or not capabilities >> _CAP_SYS_ADMIN & 1:
+    if os.geteuid() != 0 or not procfs.is_capable(_CAP_SYS_ADMIN):
         return "only an engine run by root can keep a job frozen while its memory is sent", "Move it without --lazy."
     if not _is_mounted():
         return "cgroup v2 is not mounted on this system", "Move it without --lazy."
     largest = int(Path("/proc/sys/fs/pipe-max-size").read_text())
-    if largest < PIPE_BYTES and not capabilities >> _CAP_SYS_RESOURCE & 1:
+    if largest < PIPE_BYTES and not procfs.is_capable(_CAP_SYS_RESOURCE):
         text = f"pipes here hold {largest >> 20} MiB at most, and this engine may not exceed that limit"
         return text, f"As root: sysctl fs.pipe-max-size={PIPE_BYTES}"
     return "", ""
@@ -40,7 +39,7 @@ def why_not_send() -> tuple[str, str]:
 
 def why_not_fetch() -> tuple[str, str]:
     """Return why no job can come to this node lazily, and a hint; ("", "") when it can."""
-    if os.geteuid() != 0 or not _capabilities() >> _CAP_SYS_ADMIN & 1:
+    if os.geteuid() != 0 or not procfs.is_capable(_CAP_SYS_ADMIN):
         return "only an engine run by root can fetch memory after the job resumes", "Move it without --lazy."
     if not os.path.exists("/proc/sys/vm/unprivileged_userfaultfd"):
         return "this kernel has no userfaultfd", "Move it without --lazy."
@@ -137,10 +136,6 @@ def _is_mounted() -> bool:
     return any(mount.kind == "cgroup2" for mount in cgroups.mounts())
 
 
-def _capabilities() -> int:
-    return int(procfs.status("self")["CapEff"], 16)
-
-
 def why_not_hold() -> str:
     """Return why this engine cannot freeze a process tree on the host, or "" if it can."""
     if os.geteuid() != 0:
@@ -152,7 +147,7 @@ def lacking_capabilities(of_root: bool) -> tuple[str, ...]:
     """Return the capabilities this engine lacks to dump and replace a process owned by root or by another user."""
     saving = ("CAP_SYS_ADMIN", _CAP_SYS_ADMIN) if of_root else ("CAP_CHECKPOINT_RESTORE", _CAP_CHECKPOINT_RESTORE)
     needed = (("CAP_SYS_PTRACE", _CAP_SYS_PTRACE), saving)
-    return tuple(name for name, number in needed if not _capabilities() >> number & 1)
+    return tuple(name for name, number in needed if not procfs.is_capable(number))
 
 
 def place_below(pid: int, job: JobId, uid: int) -> Path:

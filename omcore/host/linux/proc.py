@@ -14,6 +14,7 @@ from functools import lru_cache
 import msgspec
 
 from omcore.common.text import USER_LIMIT, clean
+from omcore.host.linux.procfs import read_file
 from omcore.host.linux.user_name import user_name
 
 TICKS_PER_S: int = os.sysconf("SC_CLK_TCK")
@@ -22,7 +23,6 @@ CROWD_GROUP = "omview-jobs"
 
 _CPUCLOCK_SCHED = 2  # clock_getcpuclockid(3): all threads together
 _MOST_TASKS_OF_A_TREE = 4096  # a fork bomb must not stall the engine
-_PAGE = 4096
 
 
 class Stat(msgspec.Struct, frozen=True):
@@ -49,20 +49,9 @@ class Stat(msgspec.Struct, frozen=True):
 def read_bytes(path: str, size: int = 8192) -> bytes | None:
     """Return the first `size` bytes of a file of /proc; None when it is gone or may not be read."""
     try:
-        fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
+        return read_file(path, size)
     except OSError:
         return None
-    try:
-        if size <= _PAGE:
-            return os.read(fd, size)
-        data = bytearray()  # of a list such as locks, children or mountinfo, one read() returns only a page
-        while len(data) < size and (piece := os.read(fd, min(size - len(data), 16 * _PAGE))):
-            data += piece
-        return bytes(data)
-    except OSError:
-        return None
-    finally:
-        os.close(fd)
 
 
 def parse_stat(data: bytes) -> Stat:

@@ -16,16 +16,24 @@ if TYPE_CHECKING:
 DELETED = " (deleted)"
 """What the kernel appends to the path of a file that has lost that name."""
 _FLAGS, _KEY = b"\nVmFlags:", b"\nProtectionKey:"
-_CHUNK = 1 << 16
+_PAGE, _CHUNK = 4096, 1 << 16
 
 
 def read(of: int | str, name: str) -> bytes:
-    """Read all of /proc/OF/NAME; a single read() returns only one page of most files."""
-    fd = os.open(f"/proc/{of}/{name}", os.O_RDONLY | os.O_CLOEXEC)
+    """Read all of /proc/OF/NAME."""
+    return read_file(f"/proc/{of}/{name}")
+
+
+def read_file(path: str, most: int = 1 << 62) -> bytes:
+    """Read up to `most` bytes of a kernel file.  A single read() returns only one page of most of them."""
+    fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
     try:
+        if most <= _PAGE:
+            return os.read(fd, most)
         pieces = []
-        while piece := os.read(fd, _CHUNK):
+        while most and (piece := os.read(fd, min(most, _CHUNK))):
             pieces.append(piece)
+            most -= len(piece)
         return b"".join(pieces)
     finally:
         os.close(fd)

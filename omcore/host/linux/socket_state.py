@@ -2,15 +2,13 @@
 
 from __future__ import annotations
 
-import fcntl
 import select
 import socket
 import struct
-import termios
 from collections.abc import Container
 
 from omcore.host.linux import netlink
-from omcore.host.linux.tcp_queues import closed_by_move
+from omcore.host.linux.tcp_queues import closed_by_move, unacknowledged, unread
 
 _SOCK_DIAG_BY_FAMILY = 20
 _NETLINK_SOCK_DIAG = 4
@@ -33,17 +31,17 @@ def trouble(sock: socket.socket, inode: int, own_net: bool, inodes: Container[in
     try:
         if _option(sock, _SO_ZEROCOPY) or _option(sock, _SO_TIMESTAMPING) & _NUMBERED_STAMPS:
             return "numbered_sends"
-        if sock.type == socket.SOCK_STREAM and _has_event(sock, select.POLLPRI):
+        if sock.type == socket.SOCK_STREAM and has_event(sock, select.POLLPRI):
             return "urgent_data"
         if sock.family == socket.AF_NETLINK:
             groups = sock.getsockopt(_SOL_NETLINK, _NETLINK_LIST_MEMBERSHIPS, 1024)
-            return "netlink_unread" if _unread(sock) else "netlink_groups" if any(groups[_GROUPS_SAVED:]) else ""
+            return "netlink_unread" if _queue_memory(sock) else "netlink_groups" if any(groups[_GROUPS_SAVED:]) else ""
         if sock.family == socket.AF_UNIX:
             if sock.getsockopt(socket.SOL_SOCKET, socket.SO_ACCEPTCONN):
                 return "" if own_net else _of_callers(inode, inodes)
-            if _unsent(sock) and not own_net and peer_inode(inode) == 0:
+            if unacknowledged(sock.fileno()) and not own_net and peer_inode(inode) == 0:
                 return "unix_unaccepted"
-            if _names_senders(sock) and _unread_text(sock):
+            if _names_senders(sock) and unread(sock.fileno()):  # the memory of this queue is charged to the sender
                 return "unix_unread"
             return "unix_reset" if _has_error(sock) else ""
         if sock.family in (socket.AF_INET, socket.AF_INET6) and sock.type == socket.SOCK_DGRAM:
@@ -58,10 +56,11 @@ def trouble(sock: socket.socket, inode: int, own_net: bool, inodes: Container[in
 
 def _has_error(sock: socket.socket) -> bool:
     """Return whether a socket has a pending error, without clearing it as SO_ERROR would."""
-    return _has_event(sock, select.POLLERR)
+    return has_event(sock, select.POLLERR)
 
 
-def _has_event(sock: socket.socket, event: int) -> bool:
+def has_event(sock: socket.socket, event: int) -> bool:
+    """Return whether poll() reports this event for a socket now."""
     poll = select.poll()
     poll.register(sock, event)
     return any(events & event for _, events in poll.poll(0))
@@ -75,18 +74,9 @@ def _option(sock: socket.socket, option: int) -> int:
         return 0
 
 
-def _unread(sock: socket.socket) -> int:
+def _queue_memory(sock: socket.socket) -> int:
     """Return the bytes of memory used by a socket's receive queue."""
     return int(struct.unpack_from("=I", sock.getsockopt(socket.SOL_SOCKET, _SO_MEMINFO, 36))[0])
-
-
-def _unread_text(sock: socket.socket) -> int:
-    """Return a socket's readable bytes; for a unix socket the kernel charges their memory to the sender."""
-    return int(struct.unpack("i", fcntl.ioctl(sock, termios.FIONREAD, bytes(4)))[0])
-
-
-def _unsent(sock: socket.socket) -> int:
-    return int(struct.unpack("i", fcntl.ioctl(sock, termios.TIOCOUTQ, bytes(4)))[0])
 
 
 def _names_senders(sock: socket.socket) -> bool:

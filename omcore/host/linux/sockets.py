@@ -152,9 +152,7 @@ class SocketReader:
 
 def _hung_up(sock: socket.socket) -> bool:
     """Return whether a connection is shut down both ways, as when sssd drops an idle one that its library keeps."""
-    waiting = select.poll()
-    waiting.register(sock, select.POLLHUP)
-    return any(events & select.POLLHUP for _, events in waiting.poll(0))
+    return socket_state.has_event(sock, select.POLLHUP)
 
 
 def _paired(found: list[Sock]) -> list[Sock]:

@@ -26,9 +26,7 @@ class CoreSensor:
 
     def read(self) -> tuple[float, ...]:
         """Return percent per core; nothing the first time, and when a core came or went."""
-        try:
-            lines = self._path.read_text("ascii", "replace").splitlines()
-        except OSError:  # missing in this kernel, or not readable
+        if not (lines := _text(self._path).splitlines()):
             return ()
         last = self._ticks
         self._ticks = [cpu_ticks(line) for line in lines if line[:3] == "cpu" and line[3] != " "]

@@ -77,7 +77,7 @@ class HostSensor:
             load_own=raw_own * part,
             load_guest=raw_guest * part,
             cpu_percent=min(100.0, 100.0 * busy / cores),
-            wait_percent=self._pressure(),
+            wait_percent=self._pressure(self.limits.pressure_path),
             mem_used_bytes=self.memory_used(),
             mem_total_bytes=self.limits.mem_total_bytes,
             cores=cores,
@@ -180,14 +180,13 @@ class HostSensor:
             return int(text.split(None, 2)[1]) / 1e6
         return int(text) / 1e9 if text.strip().isdigit() else 0.0
 
-    def _pressure(self) -> float | None:
-        text = self._read(self.limits.pressure_path)
+    def _pressure(self, path: str) -> float | None:
+        text = self._read(path)
         return float(text.split("avg10=", 1)[1].split(None, 1)[0]) if "avg10=" in text else None
 
     def memory_wait(self) -> float | None:
         """Return the percentage of the last 10 s in which a task waited for memory (PSI), or None if unavailable."""
-        text = self._read(self.limits.memory_pressure_path)
-        return float(text.split("avg10=", 1)[1].split(None, 1)[0]) if "avg10=" in text else None
+        return self._pressure(self.limits.memory_pressure_path)
 
     def swap_free(self) -> int:
         """Return the bytes of swap that this node can still use; 0 inside a control group."""

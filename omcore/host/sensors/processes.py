@@ -14,6 +14,7 @@ from collections.abc import Mapping
 import msgspec
 
 from omcore.common.text import COMMAND_LIMIT, PROGRAM_LIMIT, clean
+from omcore.host.linux import procfs
 from omcore.host.linux.proc import PAGE_BYTES, TICKS_PER_S, Stat, cpu_ns, owner, parse_stat, read_bytes, tty_name
 from omcore.host.sensors.containers import container_of
 from omcore.host.sensors.gpus import GpuSensor
@@ -92,7 +93,7 @@ class ProcessSensor:
         """Read /proc; return processes that changed visibly, and those that ended."""
         self.skipped = False
         try:
-            pids = [int(name) for name in os.listdir("/proc") if name.isdigit()]
+            pids = procfs.pids()
         except OSError:
             self.skipped = True
             return (), ()

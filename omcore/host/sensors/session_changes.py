@@ -64,5 +64,5 @@ class SessionTracker:
         for key in self._known.keys() - present.keys():
             view, opened_at = self._known.pop(key)
             found.append(SessionChange(view, now, False, now - opened_at))
-        self._known |= {coming.view.key: (coming.view, coming.at) for coming in found if coming.opened}
+        self._known |= {change.view.key: (change.view, change.at) for change in found if change.opened}
         return found

@@ -110,7 +110,15 @@ class ThisHost:
 
     def connections(self) -> Mapping[int, Connection]:
         """See `Host.connections`."""
-        return _connections()
+        found: dict[int, Connection] = {}
+        for path in ("/proc/net/tcp", "/proc/net/tcp6"):
+            try:
+                with open(path, encoding="ascii") as table:
+                    text = table.read(TABLE_BYTES)
+            except OSError:
+                continue
+            found.update(parse_sockets(text.split("\n")[1:], sys.byteorder))
+        return found
 
     def sockets(self, pid: int) -> Iterable[int]:
         """See `Host.sockets`."""
@@ -247,7 +255,7 @@ class SessionSensor:
         if uid is None:
             return None  # it has just ended
         ssh = tree.stats[holder].comm in SSHD
-        line = (self._line_of(holder, sockets) or parse_connection(self.host.told(leader))) if ssh else None
+        line = (self._connection_of(holder, sockets) or parse_connection(self.host.told(leader))) if ssh else None
         shares = [self._shares.get(self._key(pid, tree.stats[pid])) for pid, _ in members]
         measured = [share for share in shares if share is not None]
         front = _front(first, tree, members)
@@ -274,10 +282,10 @@ class SessionSensor:
                 )
                 for pid, depth in members[:room]
             ),
-            out=tuple(found for pid, _ in members if pid in clients and (found := self._line_of(pid, sockets))),
+            out=tuple(found for pid, _ in members if pid in clients and (found := self._connection_of(pid, sockets))),
         )
 
-    def _line_of(self, pid: int, sockets: Mapping[int, Connection]) -> Connection | None:
+    def _connection_of(self, pid: int, sockets: Mapping[int, Connection]) -> Connection | None:
         """Return the first established TCP connection that a process has open, or None."""
         return next((sockets[inode] for inode in self.host.sockets(pid) if inode in sockets), None)
 
@@ -335,19 +343,6 @@ def _front(first: Stat, tree: _Tree, members: Iterable[tuple[int, int]]) -> int:
 # -- connections
 
 
-def _connections() -> dict[int, Connection]:
-    """Return the established TCP connections of this network namespace by the inode of their socket."""
-    found: dict[int, Connection] = {}
-    for path in ("/proc/net/tcp", "/proc/net/tcp6"):
-        try:
-            with open(path, encoding="ascii") as table:
-                text = table.read(TABLE_BYTES)
-        except OSError:
-            continue
-        found.update(parse_sockets(text.split("\n")[1:], sys.byteorder))
-    return found
-
-
 def parse_sockets(rows: Iterable[str], order: Literal["little", "big"]) -> Iterator[tuple[int, Connection]]:
     """Parse rows of /proc/net/tcp or tcp6 into connections by inode; `order` is the byte order of that machine."""
     for row in rows:
@@ -375,12 +370,8 @@ def parse_connection(text: str) -> Connection | None:
     if len(words) != 4:
         return None
     try:
-        far, port, here, mine = (
-            ipaddress.ip_address(words[0]),
-            int(words[1]),
-            ipaddress.ip_address(words[2]),
-            int(words[3]),
-        )
+        far, here = map(ipaddress.ip_address, words[::2])
+        port, mine = map(int, words[1::2])
     except ValueError:
         return None
     if not (0 < port < 65536 and 0 < mine < 65536):

@@ -3,6 +3,7 @@
 import os
 import sys
 
+from omcore.common.writing import write_setting
 from omcore.host.linux import syscalls
 
 
@@ -15,8 +16,7 @@ def enter_user_namespace(inside_uid: int, inside_gid: int) -> None:
     syscalls.unshare(syscalls.CLONE_NEWUSER)
     # The kernel refuses an ordinary user's group map unless setgroups() is denied first.
     for name, text in (("setgroups", "deny"), ("uid_map", uids), ("gid_map", gids)):
-        with open(os.open(f"/proc/self/{name}", os.O_WRONLY), "wb", buffering=0) as file:
-            file.write(text.encode())
+        write_setting("/proc/self", name, text)
 
 
 def main() -> None:

@@ -15,8 +15,8 @@ from contextlib import suppress
 
 import msgspec
 
+from omcore.common.writing import write_setting
 from omcore.host.linux import cgroups
-from omcore.setup.lab.plumbing import write_setting
 
 PERIOD_US = 20_000  # short, so that a host that used up its share waits 20 ms at most, not 100
 Limits = dict[str, float | int | None]
@@ -89,21 +89,11 @@ def make(
     return Groups(by_host, cpu is not None and "cpu" not in missing, note)
 
 
-def open_groups(paths: Sequence[str]) -> tuple[int, ...]:
-    """Open the `cgroup.procs` files of these groups for `join`, skipping inaccessible ones."""
-    procs_fds: list[int] = []
-    for path in paths:
+def join(groups: Sequence[str]) -> None:
+    """Move this process into these control groups, skipping those that refuse it (v2 delegation)."""
+    for group in groups:
         with suppress(OSError):
-            procs_fds.append(os.open(os.path.join(path, "cgroup.procs"), os.O_WRONLY | os.O_CLOEXEC))
-    return tuple(procs_fds)
-
-
-def join(procs_fds: Sequence[int]) -> None:
-    """Join groups through their open `cgroup.procs` files, and close those.  Ignores refusals (v2 delegation)."""
-    for fd in procs_fds:
-        with suppress(OSError):
-            os.write(fd, b"0")
-        os.close(fd)
+            write_setting(group, "cgroup.procs", "0")
 
 
 def remove(root: str) -> bool:

@@ -23,6 +23,7 @@ from omcore.setup.lab.plumbing import ended_children, leave, receive, report, ru
 from omcore.setup.lab.record import LabStatus
 
 _STAGE = "stage"
+_NAMESPACES = syscalls.CLONE_NEWNS | syscalls.CLONE_NEWNET | syscalls.CLONE_NEWUTS | syscalls.CLONE_NEWIPC
 
 
 def hold(plan: Plan, status: LabStatus, channel: socket.socket) -> NoReturn:
@@ -44,7 +45,7 @@ def hold(plan: Plan, status: LabStatus, channel: socket.socket) -> NoReturn:
 
 def _build(plan: Plan, status: LabStatus, channel: socket.socket) -> dict[int, int]:
     """Create, connect and start all hosts; return their numbers by the PID of their init in our namespace."""
-    syscalls.unshare(syscalls.CLONE_NEWNS | syscalls.CLONE_NEWNET | syscalls.CLONE_NEWUTS | syscalls.CLONE_NEWIPC)
+    syscalls.unshare(_NAMESPACES)
     syscalls.mount("none", "/", "none", syscalls.MS_REC | syscalls.MS_SLAVE)
     syscalls.mount("proc", "/proc", "proc", syscalls.MS_NOSUID | syscalls.MS_NODEV | syscalls.MS_NOEXEC)
     stage = _prepare_states(plan)
@@ -92,15 +93,8 @@ def _spawn(plan: Plan, status: LabStatus, number: int, channel: socket.socket) -
         return ours
     code = 1
     try:
-        cgroups.join(cgroups.open_groups(groups))
-        flags = (
-            syscalls.CLONE_NEWNS
-            | syscalls.CLONE_NEWNET
-            | syscalls.CLONE_NEWUTS
-            | syscalls.CLONE_NEWIPC
-            | syscalls.CLONE_NEWPID
-        )
-        syscalls.unshare(flags)
+        cgroups.join(groups)
+        syscalls.unshare(_NAMESPACES | syscalls.CLONE_NEWPID)
         ns.shift_uptime(host_uptime_s(number))
         if os.fork() == 0:
             host.live(plan, number, channel, theirs)

@@ -80,7 +80,7 @@ class Keeper:
         self._update(
             hosts=tuple(
                 replace(host, cgroup=paths, cpu=plan.cpu if groups.cpu_limited else None)
-                for host, paths in zip(self._status.hosts, groups.by_host or ((),) * plan.hosts, strict=True)
+                for host, paths in zip(self._status.hosts, groups.by_host, strict=True)
             ),
             cpu=plan.cpu if groups.cpu_limited else None,
             note=groups.note,

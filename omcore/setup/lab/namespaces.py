@@ -5,8 +5,8 @@ from __future__ import annotations
 import ctypes
 
 from omcore.common import remedies
+from omcore.common.writing import write_setting
 from omcore.host.linux import procfs, syscalls
-from omcore.setup.lab.plumbing import write_setting
 
 _CAP_NET_ADMIN = 12
 _CAP_SYS_ADMIN = 21

@@ -72,12 +72,3 @@ def name_of(pid: int) -> str:
             return file.read().strip()
     except OSError:
         return ""
-
-
-def write_setting(directory: str, name: str, text: str) -> None:
-    """Write to an existing file of /proc or of a control group, in a single write()."""
-    fd = os.open(os.path.join(directory, name), os.O_WRONLY)
-    try:
-        os.write(fd, text.encode())
-    finally:
-        os.close(fd)

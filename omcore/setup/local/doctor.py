@@ -10,7 +10,6 @@ import contextlib
 import locale
 import os
 import platform
-import pwd
 import re
 import shutil
 import stat
@@ -26,6 +25,7 @@ from omcore.errors import OmError
 from omcore.host.criu import check, find_criu
 from omcore.host.get_criu import MINIMUM, get_criu, get_passt
 from omcore.host.linux import cgroups
+from omcore.host.linux.user_name import user_name
 from omcore.moves.files.home_mount import prefix_of
 from omcore.pods.shim.forwarding import fuse
 from omcore.setup.local.doctor_network import network_lines, wants_passt
@@ -265,7 +265,7 @@ def logout_lines(paths: Paths, run: Path = Path("/run"), lingers: Path = Path("/
     """Check whether systemd deletes the runtime directory at logout, without which jobs cannot be reached."""
     if os.geteuid() == 0 or not (run / "systemd/system").is_dir() or not paths.runtime.is_relative_to(run / "user"):
         return
-    user = pwd.getpwuid(os.geteuid()).pw_name
+    user = user_name(os.geteuid())
     if (lingers / user).exists():
         yield _ok("logout", "jobs and engine outlive your login")
     else:

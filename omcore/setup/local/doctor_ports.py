@@ -19,7 +19,7 @@ ASK_S = 10.0
 
 def port_lines(places: Paths) -> Iterator[DoctorLine]:
     """Check the ports: by what other nodes report, or else by what the firewall reveals."""
-    ports, ways = asyncio.run(_asked(places))
+    ports, ways = asyncio.run(_ask_engine(places))
     try:
         ports = ports or open_ports(load_config(places.config))
     except ConfigError as error:
@@ -37,10 +37,10 @@ def port_lines(places: Paths) -> Iterator[DoctorLine]:
     if through:
         yield DoctorLine("ok", "ports", f"TCP {ports}: {', '.join(through)}")
     elif not ways:
-        yield _told(firewall_here(), ports)
+        yield _firewall_line(firewall_here(), ports)
 
 
-def _told(firewall: str, ports: str) -> DoctorLine:
+def _firewall_line(firewall: str, ports: str) -> DoctorLine:
     """Return a finding about the engine's ports from the local firewall alone, when no other node can test them."""
     if not firewall:
         return DoctorLine("ok", "ports", f"TCP {ports} must be open to the other machines, once there are some")
@@ -61,7 +61,7 @@ def lets_in(firewall: str, ports: str) -> bool:
         return False
 
 
-async def _asked(places: Paths) -> tuple[str, tuple[Check, ...]]:
+async def _ask_engine(places: Paths) -> tuple[str, tuple[Check, ...]]:
     """Ask the running engine for its ports and how others get through to them; "" and () if it does not tell."""
     ports = ""
     try:

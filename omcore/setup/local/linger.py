@@ -11,7 +11,6 @@ job reacts to, that all programs of this user end.  Then it sends its jobs away.
 from __future__ import annotations
 
 import os
-import pwd
 import shutil
 import signal
 import subprocess
@@ -20,6 +19,7 @@ from pathlib import Path
 import msgspec
 
 from omcore.host.linux.systemd import BOOTED
+from omcore.host.linux.user_name import user_name
 
 ASK_S = 20.0
 ALL_ENDS = signal.SIGURG  # ignored by default
@@ -41,10 +41,7 @@ def linger(booted: Path = BOOTED) -> Lingering:
     if not booted.is_dir() or shutil.which("loginctl") is None:
         return Lingering()
     uid = os.geteuid()
-    try:
-        user = pwd.getpwuid(uid).pw_name
-    except KeyError:
-        user = str(uid)
+    user = user_name(uid)
     if _ask("loginctl", "show-user", str(uid), "--property=Linger", "--value") != "yes" and (
         _ask("loginctl", "enable-linger") is None
     ):

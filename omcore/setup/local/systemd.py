@@ -7,7 +7,6 @@ first, so nothing is left half done.  Running a command again is harmless.
 from __future__ import annotations
 
 import os
-import pwd
 import shutil
 import socket
 import stat
@@ -20,6 +19,7 @@ import msgspec
 from omcore.common import paths
 from omcore.errors import NotTrusted, OmError, UsageError
 from omcore.host.linux import systemd
+from omcore.host.linux.user_name import user_name
 from omcore.pods.control.limits import SUBGROUP
 from omcore.pods.shim.caches.network_mounts import refresh
 from omcore.setup.local.doctor_pods import CAPABILITIES
@@ -81,7 +81,7 @@ class Service:
         self._systemctl("restart", NAME)
         whose = "The engine for all users of this machine" if self.system else "Your engine"
         said = [f"{whose} runs as a service ({self.unit}).", "Jobs keep running when it is restarted."]
-        if not self.system and not _lingers():
+        if not self.system and not (LINGER / user_name(os.geteuid())).exists():
             said.append("It ends with your last login here, unless you run: loginctl enable-linger")
         return said
 
@@ -189,10 +189,6 @@ def _systemd_runs() -> bool:
 def _user_units() -> Path:
     config = os.environ.get("XDG_CONFIG_HOME", "")
     return (Path(config) if os.path.isabs(config) else Path.home() / ".config") / "systemd" / "user"
-
-
-def _lingers() -> bool:
-    return (LINGER / pwd.getpwuid(os.geteuid()).pw_name).exists()
 
 
 def refuse_writable(path: Path) -> None:

@@ -6,6 +6,7 @@ Everything happens in one login, so a passphrase is typed once.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import json
 import platform
 import shlex
@@ -95,18 +96,9 @@ def stands_on(kind: Kind) -> list[Wheel]:
 
     Raises OmError if neither is possible.
     """
-    here = Kind(*(str(part) for part in _here()))
-    if (kind.python, kind.implementation, kind.machine, kind.libc) == (
-        here.python,
-        here.implementation,
-        here.machine,
-        here.libc,
-    ):
-        try:
+    if (kind.python, kind.implementation, kind.machine, kind.libc) == _here()[:4]:
+        with contextlib.suppress(OmError):
             own = wheels.own_dependencies()
-        except OmError:
-            pass
-        else:
             if wheels.glibc_needed(own) <= kind.glibc or not kind.libc:
                 return own
     return wheels.downloaded(kind)

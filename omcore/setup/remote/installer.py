@@ -248,8 +248,7 @@ def asked(python: Path, kind: str, *words: str) -> None:
 def point(release: Path) -> None:
     """Let `omview` in this user's ~/.local/bin lead to this release, unless somebody else put one there."""
     current = data_home() / "current"
-    with contextlib.suppress(FileNotFoundError):
-        (data_home() / ".next").unlink()
+    (data_home() / ".next").unlink(missing_ok=True)
     os.symlink(release, data_home() / ".next")
     os.replace(data_home() / ".next", current)
     link = Path.home() / ".local/bin/omview"

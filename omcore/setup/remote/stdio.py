@@ -32,7 +32,7 @@ async def carry(read_only: bool) -> None:
         with contextlib.suppress(ConnectionError):
             await writer.drain()
         return
-    onward = _chosen(reader, to_engine, writer) if read_only else _all(reader, to_engine)
+    onward = _only_queries(reader, to_engine, writer) if read_only else _all(reader, to_engine)
     back = _whole_frames(engine, writer) if read_only else _all(engine, writer)
     ways = {asyncio.create_task(onward), asyncio.create_task(back)}
     _, open_ways = await asyncio.wait(ways, return_when=asyncio.FIRST_COMPLETED)
@@ -57,7 +57,9 @@ async def _whole_frames(engine: asyncio.StreamReader, front_end: asyncio.StreamW
             await front_end.drain()
 
 
-async def _chosen(reader: asyncio.StreamReader, engine: asyncio.StreamWriter, front_end: asyncio.StreamWriter) -> None:
+async def _only_queries(
+    reader: asyncio.StreamReader, engine: asyncio.StreamWriter, front_end: asyncio.StreamWriter
+) -> None:
     """Forward read-only requests, and refuse others here.  Invalid frames end the connection."""
     looking: set[int] = set()
     with contextlib.suppress(ConnectionError, asyncio.IncompleteReadError):

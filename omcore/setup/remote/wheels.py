@@ -122,7 +122,7 @@ def dependencies() -> list[metadata.Distribution]:
 
 def own_dependencies() -> list[Wheel]:
     """Rebuild the wheels of omview's dependencies from the installed files; raises OmError if one fails."""
-    return [_again(dist) for dist in dependencies()]
+    return [_rebuild_wheel(dist) for dist in dependencies()]
 
 
 def glibc_needed(wheels: list[Wheel]) -> int:
@@ -130,7 +130,7 @@ def glibc_needed(wheels: list[Wheel]) -> int:
     return max((min(map(int, found)) for wheel in wheels if (found := _GLIBC.findall(wheel.name))), default=0)
 
 
-def _again(dist: metadata.Distribution) -> Wheel:
+def _rebuild_wheel(dist: metadata.Distribution) -> Wheel:
     """Return an installed package as a wheel, without the files that pip added."""
     files: dict[str, bytes] = {}
     folder = ""
