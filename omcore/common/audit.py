@@ -3,7 +3,7 @@
 Written by the engine, read by its owner.  Keys, tokens, environments and other people's command lines never get here:
 callers give names, fingerprints, job ids and signal numbers.  A full disk stops the log, not the engine.
 
-Nobody can push another's lines out by causing many.  Each source (a user, a node, a kind of event) has an allowance in
+A flood of lines cannot rotate other lines away.  Each source (a user, a node, a kind of event) has a byte quota in
 `audit.log`; the rest of its lines go to files of its own in `audit.d`.  Changes of permissions are kept there a
 second time, in files that hold nothing else.
 """
@@ -65,7 +65,7 @@ class Audit:
         self.note_of(event.replace(" ", "-"), event, **fields)
 
     def note_of(self, source: str, event: str, /, **fields: Value) -> None:
-        """Write an audit line against the allowance of `source`, which becomes a file name; "" has no limit."""
+        """Write an audit line, charged to the quota of `source` (a user, node or event, as a file name; "": none)."""
         line: dict[str, Value] = {"time": round(self._clock(), 3), "event": event}
         line.update((name, clean(value, 400) if isinstance(value, str) else value) for name, value in fields.items())
         data = json.dumps(line).encode() + b"\n"

@@ -96,7 +96,7 @@ def noting(journal: Any) -> None:
 
 
 def recording(record: Any, when: str) -> None:
-    """Pass the fault point "before" or "after" a participant's record is written."""
+    """Pass the fault point "before" or "after" a move's source or destination writes its record of the job."""
     if SOCKET_PATH:
         point(f"{side_of(record)}.{when}_record")
 

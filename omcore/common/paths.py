@@ -155,7 +155,7 @@ def make_private(path: Path) -> Path:
 
 
 def make_private_parent(path: Path) -> None:
-    """Make the directory above `path` if it is missing; raises as `make_private`."""
+    """Create the parent of `path` if missing.  Raises NotTrusted if it is world-writable without the sticky bit."""
     if not path.parent.is_dir():
         try:
             path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -218,7 +218,7 @@ def filesystem(path: Path, mounts: Path = MOUNTS) -> str:
 def claim_images(paths: Paths) -> Paths:
     """Return `paths`, with a random image directory if another user has taken the usual name in /dev/shm.
 
-    The usual name comes first, because jobs that outlived an earlier engine hide that one and have their images there.
+    The usual name is preferred: pods that outlived an earlier engine mask that directory, and keep images in it.
     """
     if paths.images.parent != SHARED_MEMORY:
         return paths

@@ -51,7 +51,7 @@ def newer_python(system: str) -> str:
 
 
 def debian_tools() -> str:
-    """Return the command that installs what is needed here to fetch packages from Debian; "" if none is known."""
+    """Return the command that installs the tools for downloading Debian packages on this distribution, or ""."""
     try:
         system = platform.freedesktop_os_release()
     except OSError:
@@ -84,7 +84,7 @@ def user_namespaces(proc: Path = Path("/proc")) -> tuple[str, str] | None:
 
 
 def _profile() -> str:
-    """Return the commands that let our Python alone make user namespaces under AppArmor."""
+    """Return the commands that install an AppArmor profile which lets only omview's Python create user namespaces."""
     program, own = os.path.realpath(sys.executable), ""
     if sys.prefix != sys.base_prefix and not program.startswith(f"{sys.prefix}/"):
         # AppArmor follows links, so the profile would be that of every Python program of the machine.

@@ -45,7 +45,7 @@ def decode(data: bytes, kind: type[T]) -> T:
 
 
 def read(path: Path, kind: type[T]) -> T | None:
-    """Return the content of a file; None if there is none, or if it had to be put aside."""
+    """Read a versioned JSON file.  Return None if it is missing, or after renaming it if it is damaged or too new."""
     try:
         return decode(path.read_bytes(), kind)
     except (FileNotFoundError, NotADirectoryError):

@@ -172,7 +172,7 @@ def all_ends(kind: str) -> bool:
 
 
 def serve(name: str = "", listen: tuple[str, ...] = (), daemon: bool = False, system: bool = False) -> str:
-    """Run an engine until SIGTERM or ^C; with `daemon` return once one answers in the background.
+    """Run an engine until SIGTERM or ^C.  With `daemon`, start it in the background and return once it answers.
 
     `system` runs the system engine, as root.  Returns a message if an engine of another version answers.
 
@@ -180,7 +180,7 @@ def serve(name: str = "", listen: tuple[str, ...] = (), daemon: bool = False, sy
     """
     if daemon:
         return asyncio.run(_start_background(name, listen, system)).other_version
-    # The first `omview run` starts the engine, and what its caller has set would last as long as the engine does.
+    # The first `omview run` starts the engine, which must not inherit the signal settings of that caller.
     signal.signal(signal.SIGCHLD, signal.SIG_DFL)
     signal.pthread_sigmask(signal.SIG_SETMASK, ())
     places, config = settings(name, listen, system)
@@ -287,7 +287,7 @@ async def connect_or_stay() -> tuple[SocketClient, str]:
 
 
 async def _end_other_release() -> bool:
-    """End the engine that runs, if it is one of another release; jobs outlive it and are found by the next."""
+    """Stop the running engine if `omview add` installed it from another release; True if so.  Jobs keep running."""
     places = paths.find_paths()
     with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as sock:
         if sock.connect_ex(str(places.socket)):

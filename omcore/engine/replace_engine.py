@@ -58,7 +58,7 @@ def running(system: bool) -> Running | None:
 
 
 async def stop(engine: Running) -> None:
-    """Ask an engine to end, and wait for that.  One that does not understand gets SIGTERM, which all versions obey."""
+    """Ask an engine to exit, and wait.  If the request fails, send SIGTERM, which all versions obey."""
     try:
         async with asyncio.timeout(ASK_S), await connect(engine.socket) as client:
             await client.stop_engine()

@@ -77,7 +77,7 @@ def _candidates(env: Mapping[str, str], private: Path) -> Iterator[tuple[str, ..
 
 
 def _command(place: Path) -> tuple[str, ...]:
-    """Return the command for the CRIU at a path; one that `get_criu` installed runs through its own dynamic loader."""
+    """Return the command for the CRIU at a path.  A CRIU from `get_criu` runs through its own dynamic loader."""
     if place.is_dir():
         return prefix_command(place)
     prefix = place.parents[3] if len(place.parents) > 3 and place.parts[-4:-1] == ("root", "usr", "sbin") else None
@@ -306,7 +306,7 @@ _MEANINGS: tuple[tuple[str, Explain], ...] = (
 
 
 def code_of(log: str) -> str:
-    """Return the code of `MigrationError` for a CRIU log."""
+    """Return the error code `OTHER_FILES` if a CRIU log reports a missing or different file, else ""."""
     of_files = "|".join((_BAD_SIZE, _BAD_BUILD, _MISSING))
     return OTHER_FILES if any(re.search(of_files, error) for error in last_errors(log)) else ""
 

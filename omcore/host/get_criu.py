@@ -222,7 +222,7 @@ def _thin_out(root: Path) -> None:
     for path, text in licences.items():
         path.parent.mkdir(parents=True)
         path.write_bytes(text)
-    if LICENCES.is_dir():  # the long texts, which they only name
+    if LICENCES.is_dir():  # the full texts, to which the copyright files refer
         shutil.copytree(LICENCES, root / "usr/share/common-licenses", symlinks=True)
 
 

@@ -28,7 +28,7 @@ from omcore.types import ClusterView, EventView, NodeId, ProcDelta, SessionView
 
 VIEW_S = 1.0
 FIRST_S, ANY_S = 3.0, 12.0
-"""How long the first view waits for all machines, and for any."""
+"""How long the first view waits for all machines to answer, and how long for at least one."""
 ANSWER_S = 5.0
 AGAIN_S = 2.0
 KEPT_EVENTS = 100
@@ -47,7 +47,7 @@ class AgentlessEngine:
         self._events: deque[tuple[int, float, str, str, str]] = deque(maxlen=KEPT_EVENTS)
 
     async def door(self) -> socket.socket:
-        """Return a socket that is connected to this object, which speaks the protocol of the control socket."""
+        """Return a new socket on which this object answers requests, as an engine does on its control socket."""
         if self._loop is not asyncio.get_running_loop():
             self._begin()
         near, far = socket.socketpair()

@@ -67,7 +67,7 @@ class Login:
         raise OmError(f"{self._session.host} has no shell that omview understands.", "It needs sh, grep and /proc.")
 
     async def ask(self, question: str) -> list[str]:
-        """Return the lines of an answer.  If the caller stops waiting, the rest of the answer is still read.
+        """Send a query to the remote script and return its reply as lines.  A cancelled call still drains the reply.
 
         Raises PeerUnreachable if the connection is gone or the answer is invalid; then the login is over.
         """

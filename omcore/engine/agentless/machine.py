@@ -84,7 +84,7 @@ class Machine:
             pause = min(2 * pause, AGAIN_S[1])
 
     async def _watch(self) -> None:
-        """Watch the machine during one login."""
+        """Log in, then sample the machine's load and sessions until the ssh connection fails."""
         login = await Login.open(self.host)
         try:
             facts = await understood(login, "machine", parse.machine)
@@ -183,7 +183,7 @@ class Machine:
 
 
 async def understood(login: Login, question: str, read: Callable[[list[str]], T]) -> T:
-    """Parse an answer; raises PeerUnreachable if it is invalid."""
+    """Send a query to the remote script and parse its reply with `read`; raises PeerUnreachable if it is invalid."""
     lines = await login.ask(question)
     try:
         return read(lines)
@@ -209,7 +209,7 @@ class Gauge:
         self._sensor = HostSensor(Limits("machine", "machine", self._cores, 0), lambda path: self._texts.get(path, ""))
 
     def read(self, lines: list[str]) -> LoadSample:
-        """Parse the answer to `load`; malformed input raises one of `NONSENSE`."""
+        """Compute a load sample from the remote /proc files in `lines`; malformed input raises one of `NONSENSE`."""
         self._texts = parse.texts(lines)
         self.terminals = frozenset(self._texts.pop("/dev/pts", "").split())
         self._texts["/proc/self/net/dev"] = self._texts.get("/proc/net/dev", "")
@@ -219,7 +219,7 @@ class Gauge:
 
 
 class Rows:
-    """The process list of one machine for one front end."""
+    """Tracks the process list of a watched machine, so that one front end is sent only the changes."""
 
     def __init__(self, node: int) -> None:
         self._node = node

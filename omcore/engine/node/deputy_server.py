@@ -69,7 +69,7 @@ class DeputyServer:
         self.tunnels.received(sender, piece)
 
     def _has_room(self, whole: HomeJob) -> bool:
-        """Return whether a job may open a deputy tunnel.  Two per part: a killed engine's tunnel must time out."""
+        """Return whether a job may open another deputy tunnel.  Each part gets two: a dead engine's may linger."""
         uid, homes = whole.meta.uid, self._jobs.homes.values()
         parts = sum(bool(home.meta.part_of and home.meta.uid == uid and home.terminal.awaited) for home in homes)
         spare = sum(end.user == uid for end in self.tunnels.open.values()) - parts
@@ -159,7 +159,7 @@ class _DeputyConnection:
         self._splitter = frames.Splitter()
         self._ready: list[tuple[int, bytes]] = []
         self._inbox: asyncio.Queue[Any] = asyncio.Queue(256)
-        self.muted: Callable[[], bool] = lambda: False  # the job was stopped because the deputy was: it knows
+        self.muted: Callable[[], bool] = lambda: False  # if True, omit stop reports: the deputy stopped first
 
     @property
     def pid(self) -> int:

@@ -39,7 +39,7 @@ class GossipLoop:
         """Handle a gossip message from a member."""
         number = self._context.cluster.number(sender)
         if not number:
-            return  # a member whose number another one has: it will get a new one
+            return  # this member's number is taken by another node; it will be renumbered
         some = filter_read_only(data, number) if self._context.role(sender) is Role.LOOK else data
         if some is not None:
             self._context.gossip.unread(self._transport.unread_since)

@@ -410,7 +410,7 @@ class JobManager:
     def runs(self, job: JobId) -> None:
         self.reservations.settled(job)
         if job in self.homes and self.jobs.permissions.system:
-            try:  # an adopted process brings its own
+            try:  # an adopted process brings its own control groups
                 keep_cgroups(self.jobs, job, self.records.owner(job))
             except OSError as error:
                 log.error("control groups not noted job=%s error=%s", job[:8], error)

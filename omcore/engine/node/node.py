@@ -226,7 +226,7 @@ class Node(Components):
 
     async def close(self) -> None:
         """Stop the engine and announce that to its peers; shims and jobs keep running."""
-        await file_server.answers(math.inf)  # the rest writes files, and until then the others must hear us
+        await file_server.answers(math.inf)  # closing writes files; keep gossiping until that is possible
         self._watching.close()
         self.jobs.queue.stop()
         await self.control.close()
@@ -411,7 +411,7 @@ class Node(Components):
         self.news.tick(now)
         self.move_counts.tick(now)
         if not self._skipped:
-            self.jobs.tick(now)  # after those: it writes, and a full disk must not keep them from their turn
+            self.jobs.tick(now)  # last, so that an error on a full disk cannot skip the ticks above
             self.processes.mark(self.jobs.jobs.roots())
         await self.lists.tick(now)
 

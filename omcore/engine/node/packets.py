@@ -35,7 +35,7 @@ NO_HINT = {
 
 
 class Packets:
-    """Takes packets off the transport."""
+    """Receives other nodes' packets, checks the sender's rights and rate, then decodes and dispatches them."""
 
     def __init__(
         self,

@@ -27,7 +27,7 @@ class SpentRecords:
         self._moved: dict[JobId, int | str] = {}  # see `Jobs.remembered`
 
     def surplus(self, now: float) -> list[JobId]:
-        """Return the jobs to forget, and count those that must be remembered."""
+        """Return the ended jobs whose records can be deleted.  A system engine also counts the kept ones per user."""
         jobs = self._jobs
         gone = {job: copy.record for job, copy in jobs.copies.items() if not copy.pods and copy.record}
         spent = {job: record for job, record in gone.items() if _is_spent(record)}

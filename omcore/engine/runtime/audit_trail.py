@@ -152,7 +152,7 @@ class AuditTrail:
 
 
 def _user(uid: int, refused: bool = False) -> str:
-    """Return the name under which a user is audited.  Refusals get another, so a flood cannot displace actions."""
+    """Return the name of a user's audit quota ("": unlimited).  Refusals have their own, so cannot displace actions."""
     return "" if uid in (0, os.getuid()) else f"user-{person_of(uid)}{'-refused' * refused}"
 
 

@@ -250,7 +250,7 @@ class Cluster:
         self.on_event(event)
 
     def recall(self, events: Iterable[EventView]) -> None:
-        """Add events from the disk or from other nodes, each in its place by its age."""
+        """Merge events from the disk or from other nodes into the list of recent events, in order of time."""
         now, known = time.monotonic(), list(self._events)
         for event in events:
             self._serial += 1

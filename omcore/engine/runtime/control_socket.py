@@ -238,7 +238,7 @@ class ControlServer:
         return self._shares.setdefault(user, Share(user, limited))
 
     def _welcome(self, share: Share) -> bool:
-        """True if this user may have another connection: each has a share, and root always has room."""
+        """Return whether a user may open another connection.  Root and the engine's owner ignore the total limit."""
         own = len(share.writers)
         if not share.limited:
             return own < MAX_CONNECTIONS

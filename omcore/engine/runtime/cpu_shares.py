@@ -58,7 +58,7 @@ class CpuShare:
 
     @property
     def over(self) -> bool:
-        """Whether the user has used up their CPU share.  Being paused for a move does not count: pods are served."""
+        """Whether the user has used up their CPU share.  A pause for another user's move does not count."""
         return bool(self._debt_s() or (self.waiting and not self._held_s()))
 
     def use(self, seconds: float = 0.0) -> float:
@@ -84,7 +84,7 @@ class CpuShare:
             self._plan()
 
     async def turn(self) -> None:
-        """Return when the user's next work may begin."""
+        """Wait until the user is within their CPU share and their earlier queued work has run."""
         come = asyncio.Event()
         self.do(come.set)
         await come.wait()
@@ -109,7 +109,7 @@ class CpuShare:
             self._spent.take(time.monotonic(), took / (ALONE if self._is_alone(self) else 1))
 
     def do(self, work: Callable[[], object]) -> None:
-        """Do some work now, or when it is the user's turn."""
+        """Call `work` now if the user is within their CPU share; otherwise queue it until they are."""
         if not (self.waiting or self._wait_s()):
             with self.timed():
                 work()

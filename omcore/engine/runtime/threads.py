@@ -19,7 +19,7 @@ class Threads:
 
     @property
     def full(self) -> bool:
-        """Whether further work would wait."""
+        """Whether all threads of the pool are busy, so that further work would be queued."""
         return len(self._pending) >= self._most
 
     def submit(self, fn: Callable[..., T], /, *args: Any, **kwargs: Any) -> Future[T]:

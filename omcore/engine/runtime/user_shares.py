@@ -41,7 +41,7 @@ class Bucket:
         self._due = float("-inf")  # when the next would be asked at an even pace
 
     def take(self, now: float, count: float = 1) -> float:
-        """Count requests; return the seconds that they have to wait."""
+        """Charge `count` requests to the rate limit; return the seconds that they must wait."""
         self._due = max(self._due, now - self._ahead_s) + count * self._each_s
         return max(0.0, self._due - now)
 
@@ -67,7 +67,7 @@ class Share:
             await asyncio.sleep(self.pace.take(asyncio.get_running_loop().time(), count))
 
     def longest(self, kind: type) -> int:
-        """Return how many bytes a frame of this kind may have."""
+        """Return the largest frame, in bytes, that this user may send for a request of this class."""
         return _LARGE.get(kind, CHUNK) if self.limited else MAX_CONTROL_BYTES
 
     @contextmanager

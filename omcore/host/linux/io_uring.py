@@ -23,7 +23,7 @@ _REQUESTS_AT = 0x10000000  # IORING_OFF_SQES
 _NOP, _READV, _WRITEV, _EPOLL_CTL = 0, 1, 2, 29
 _LIBUV_ENTRIES = 256
 _MOST_REQUESTS = 50_000_000  # a new ring counts up to the old one while the job is frozen
-_WORKERS_END = int(os.uname().release.partition(".")[0]) >= 7  # before, one outlives the last ring of its thread
+_WORKERS_END = int(os.uname().release.partition(".")[0]) >= 7  # earlier, workers outlive their thread's last ring
 _PLAIN = {"SqThread": "-1", "UserFiles": "0", "UserBufs": "0"}
 
 
@@ -99,7 +99,7 @@ def idle(fd: int) -> bool:
 
 
 class State:
-    """The full state of an idle io_uring: `counters` (including the completions) and `requests`."""
+    """The saved state of an idle io_uring: the ring with its completions (`counters`), and its SQEs (`requests`)."""
 
     def __init__(self, shape: Shape, counters: bytes, requests: bytes) -> None:
         self.shape, self.counters, self.requests = shape, counters, requests

@@ -337,7 +337,7 @@ def parse_leased(locks: bytes) -> set[str]:
 
 
 def leased() -> set[str]:
-    """Return this machine's leased files (see `parse_leased`).  Reading /proc/locks takes milliseconds."""
+    """Return the `lock_name` of each file whose lease an open() would break.  /proc/locks takes milliseconds."""
     try:
         return parse_leased(read(".", "locks"))
     except FileNotFoundError:  # a /proc that shows only processes

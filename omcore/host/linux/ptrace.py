@@ -225,7 +225,7 @@ def trace_me() -> None:
 
 
 def watch(pid: int, births: bool = False) -> None:
-    """Trace a child so that it stops just before it exits (see `dying`), and with `births` when it forks.
+    """Trace a child so that it stops just before it exits and, with `births`, whenever it forks or clones.
 
     Raises SeizeError.
     """

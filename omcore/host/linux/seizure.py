@@ -115,7 +115,7 @@ class Seizure:
 
         self.pids = [pid for pid in self.pids if pid == self.root or not _has_ended(pid)]
         self.hold.take_frozen(self.pids, thaw, _WAIT_S)
-        for pid in self.pids:  # what we hold keeps its PID; before, one may have been killed and its PID used again
+        for pid in self.pids:  # a process may have died, and its PID been reused, before it was seized
             if pid not in self.hold.threads.values():
                 raise SeizeError(f"process {pid} has ended")
             if set(procfs.status(pid)["Uid"].split()) != {str(self.uid)}:

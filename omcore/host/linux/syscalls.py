@@ -69,7 +69,7 @@ def signal_thread(pid: int, thread: int, number: int) -> None:
 
 
 def unshare(flags: int) -> None:
-    """Leave the namespaces named by `flags` for new ones (for PIDs and time: the children do)."""
+    """Call unshare(2).  New PID and time namespaces apply only to later children."""
     checked(libc.unshare(flags), "unshare")
 
 
@@ -107,7 +107,7 @@ def loose_tmpfs(below: str, options: str) -> int:
     place = f"{below}/.omview-{os.urandom(8).hex()}"
     os.mkdir(place, 0o700)
     flags = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
-    point = os.open(place, flags)  # by its name, the job could have it mounted over anything
+    point = os.open(place, flags)  # a job could swap the path, and so redirect the mount
     try:
         mount("omview-images", f"/proc/self/fd/{point}", "tmpfs", MS_NOSUID | MS_NODEV | MS_NOEXEC, options)
         try:

@@ -35,7 +35,7 @@ class ThreadHold:
     """The threads that the calling thread traces.  As a context manager it releases them at the end."""
 
     def __init__(self) -> None:
-        self.threads: dict[int, int] = {}  # the process of each
+        self.threads: dict[int, int] = {}  # the PID for each thread ID
         self._visited: set[int] = set()  # processes, also those of which no thread is held yet
 
     def __enter__(self) -> ThreadHold:
@@ -59,7 +59,7 @@ class ThreadHold:
                 pass
 
     def take_stopped(self, pids: Iterable[int], within_s: float = STOPS_S) -> bool:
-        """Hold all threads of processes that cannot make new ones; True if any came or went.  Raises SeizeError."""
+        """Hold all threads of stopped processes; True if a thread was newly held or vanished.  Raises SeizeError."""
         until, changed = time.monotonic() + within_s, False
         for pid in pids:
             self._visited.add(pid)
@@ -150,7 +150,7 @@ class ThreadHold:
 
 
 def release_process(pid: int, threads: list[int]) -> None:
-    """Release the main thread first, and let it take the signals that have come, as it would without a freeze."""
+    """Detach from a process's threads.  The main thread goes first, so that it handles the pending signals."""
     if pid in threads:
         ptrace.let_go(pid)
         until = time.monotonic() + _TAKES_S

@@ -56,5 +56,8 @@ _READ: dict[str, Callable[[int], str]] = {
 
 
 def usual() -> Settings:
-    """Return our own thread settings, in a shim the node's defaults.  A shim cannot read its personality in /proc."""
+    """Return this thread's settings, which in a shim are the node's defaults.
+
+    The personality comes from the system call, because a shim cannot read it in /proc.
+    """
     return look(0) | {PERSONALITY: f"{syscalls.personality():08x}"}

@@ -80,7 +80,7 @@ class HardwareSensor:
         self._cores = CoreSensor(root)
 
     def read(self, now: float) -> HardwareView:
-        """Measure; `now` is monotonic seconds.  The first reading has no rates yet."""
+        """Return the hardware metrics at `now` (monotonic seconds).  The first reading has no rates yet."""
         cores = self._cores.read() if self._own_cpu else ()
         read, written = self._disks.read(now) if self._own_cpu else (None, None)
         used, total = self.swap()

@@ -42,7 +42,7 @@ class HostSensor:
             self._hold(path)
 
     def close(self) -> None:
-        """Close the files."""
+        """Close the /proc and cgroup files that the sensor keeps open."""
         while self._files:
             os.close(self._files.popitem()[1])
 
@@ -53,7 +53,7 @@ class HostSensor:
             self._waiting.append(max(0.0, running - self.limits.cores))
 
     def sample(self, now: float, own_roots: Collection[int] = (), guest_roots: Collection[int] = ()) -> LoadSample:
-        """Measure now.  `now` is monotonic seconds; rates count from the last call, so the first has none.
+        """Measure load, memory and traffic at `now` (monotonic seconds).  The first sample has no rates yet.
 
         `own_roots` and `guest_roots` are PIDs of jobs whose home is this node or another.  The caller fills in `jobs_*`
         and `speed` of the sample.
@@ -198,7 +198,7 @@ class HostSensor:
     # -- memory and network -------------------------------------------------------------------------------
 
     def memory_used(self) -> int:
-        """Return the bytes that are in use now."""
+        """Return the bytes of memory in use on this node: in its cgroup, its PID namespace, or the whole machine."""
         if self.limits.memory == "namespace":
             return self._meter.rss_bytes
         if self.limits.memory == "cgroup":

@@ -46,7 +46,7 @@ class JobMeter:
         """Percentage of one core between the last two updates; None until the second."""
 
     def update(self, root_pid: int, now: float) -> TreeFigures | None:
-        """Measure at `now` (monotonic seconds).  Returns None and no percentage if the job has ended."""
+        """Return a job's usage and update `cpu_percent`, at `now` (monotonic seconds); None if the job has ended."""
         figures = tree_figures(root_pid)
         if figures is None:
             self._last = self.cpu_percent = None

@@ -37,7 +37,7 @@ class Limits(msgspec.Struct, frozen=True):
 
 
 def detect(whole_machine: bool = False) -> Limits:
-    """Find the limits of this node.  `whole_machine` ignores them, for a system engine that limits only itself."""
+    """Find the CPU and memory limits of this node.  With `whole_machine`, ignore cgroups and containers."""
     online = os.cpu_count() or 1
     total = _machine_memory()
     if whole_machine:

@@ -24,7 +24,10 @@ class OwnerSensor:
     """Detects whether the machine's owner is using it.  Read it twice a second."""
 
     def __init__(self, idle_s: float, cores: float) -> None:
-        """The machine counts as in use for `idle_s` after input, and after load for its duration, up to `idle_s`."""
+        """The machine counts as in use for `idle_s` seconds after keyboard input.
+
+        After CPU load it counts as in use for as long as the load lasted, but at most for `idle_s`.
+        """
         self._idle_s, self._limit = idle_s, BUSY * min(1.0, cores)
         self._processes: dict[int, tuple[int, Stat]] = {}  # with their CPU clocks
         self._read_at = self._busy_since = math.inf

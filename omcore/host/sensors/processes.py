@@ -234,7 +234,7 @@ class ProcessSensor:
 
 
 def differs(view: ProcView, stat: Stat, cpu: float) -> bool:
-    """Return True if a table would show the two rows differently."""
+    """Return whether a new reading of a process differs visibly from its row in the process list."""
     rss = stat.rss_pages * PAGE_BYTES
     return (
         abs(cpu - view.cpu_percent) >= _SAME_CPU

@@ -87,29 +87,29 @@ class Host(Protocol):
 
 
 class ThisHost:
-    """The host on which this engine runs."""
+    """Reads the local processes, sockets and login records from which sessions are found.  Implements `Host`."""
 
     def processes(self) -> dict[int, Stat]:
-        """See `Host.processes`."""
+        """Return the stat of each process, by PID."""
         return {pid: one for pid in procfs.pids() if (one := _stat(pid)) is not None}
 
     def uid(self, pid: int) -> int | None:
-        """See `Host.uid`."""
+        """Return the owner of a process; None if it has ended."""
         try:
             return os.stat(f"/proc/{pid}").st_uid
         except OSError:
             return None
 
     def user(self, uid: int) -> str:
-        """See `Host.user`."""
+        """Return a user's name, or else the UID as text."""
         return user_name(uid)
 
     def words(self, pid: int) -> bytes:
-        """See `Host.words`."""
+        """Return the start of /proc/PID/cmdline; b"" if it cannot be read."""
         return read_bytes(f"/proc/{pid}/cmdline", COMMAND_CHARS * 4) or b""
 
     def connections(self) -> Mapping[int, Connection]:
-        """See `Host.connections`."""
+        """Return the established TCP connections of this network namespace by the inode of their socket."""
         found: dict[int, Connection] = {}
         for path in ("/proc/net/tcp", "/proc/net/tcp6"):
             try:
@@ -121,7 +121,7 @@ class ThisHost:
         return found
 
     def sockets(self, pid: int) -> Iterable[int]:
-        """See `Host.sockets`."""
+        """Yield the inodes of a process's sockets, if its descriptors can be read."""
         try:
             names = os.listdir(f"/proc/{pid}/fd")[:MOST_DESCRIPTORS]
         except OSError:
@@ -133,25 +133,25 @@ class ThisHost:
                     yield int(target[8:-1])
 
     def told(self, pid: int) -> str:
-        """See `Host.told`."""
+        """Return SSH_CONNECTION from the environment of a process; "" if it is unset or unreadable."""
         for word in (read_bytes(f"/proc/{pid}/environ", 65536) or b"").split(b"\0"):
             if word.startswith(b"SSH_CONNECTION="):
                 return word[15:].decode(errors="replace")
         return ""
 
     def logins(self) -> Mapping[str, str]:
-        """See `Host.logins`."""
+        """Return the remote host of each terminal, according to the login records."""
         return remote_hosts()
 
     def idle_s(self, tty: str) -> float | None:
-        """See `Host.idle_s`."""
+        """Return the seconds since a terminal was last read from; None if unknown."""
         try:
             return max(0.0, time.time() - os.stat(f"/dev/{tty}").st_atime)
         except OSError:
             return None
 
     def uptime_s(self) -> float:
-        """See `Host.uptime_s`."""
+        """Return the seconds since this machine booted."""
         return time.clock_gettime(time.CLOCK_BOOTTIME)
 
 

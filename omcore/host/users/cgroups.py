@@ -63,12 +63,12 @@ def _directories(paths: dict[str, str]) -> tuple[str, ...]:
 
 
 def place_for(group: str, uid: int) -> str:
-    """Return the group for a job that this user started from `group`, which may be gone; "" if nothing limits it."""
+    """Return the cgroup that keeps a job under the limits of its caller's `group` (which may be gone); "" if none."""
     while not os.path.isdir(group):
         group = os.path.dirname(group)
     if os.path.exists(f"{group}/tasks") and not os.path.exists(f"{group}/cgroup.controllers"):
         return group
-    while os.path.exists(f"{os.path.dirname(group)}/cgroup.controllers"):  # the top one holds for the engine, too
+    while os.path.exists(f"{os.path.dirname(group)}/cgroup.controllers"):  # the root's limits bind the engine too
         if any(_binds(f"{group}/{name}", uid) for name in _LIMITS):
             # A group that passes controllers on to its children takes no processes.
             return f"{group}/{LEAF}" if _read(f"{group}/cgroup.subtree_control").strip() else group

@@ -26,7 +26,7 @@ class Helper:
     """The helper process: it forks a child for each action.  Methods block for milliseconds; thread-safe."""
 
     def __init__(self, whole: bool = False) -> None:
-        """With `whole`, the helper can also run the steps of `run_as.py`.  It starts on first use."""
+        """The process starts on first use.  With `whole`, it also loads the engine code that `run_as.py` needs."""
         self._client = ForkClient("users.whole_helper" if whole else "users.helper", site_packages=whole)
 
     def begin(

@@ -131,7 +131,7 @@ def _pod(task: dict[str, Any], descriptors: list[int]) -> dict[str, Any]:
 
 
 def _limit(task: dict[str, Any]) -> None:
-    """Join the control groups of a pod's owner; without them there is no pod, and the engine is told why."""
+    """Join the control groups of a pod's owner.  On failure, write the reason to the engine and raise OSError."""
     try:
         cgroups.enter(task["cgroups"], task["as"][0])
     except OSError as error:

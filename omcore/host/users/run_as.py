@@ -89,19 +89,19 @@ STEPS = {
 
 
 class UserRunner:
-    """Runs steps with the rights of `account`; None: with the engine's own."""
+    """Calls the functions listed in `STEPS` with the rights of `account`, or with the engine's if that is None."""
 
     def __init__(self, helper: Helper | None, account: Account | None) -> None:
         self._helper = helper
         self.account = account
 
     async def do(self, step: Callable[..., A], question: object, *descriptors: int) -> A:
-        """Run a step as the user, by `call` in a thread."""
+        """Call a function of `STEPS` as the user without blocking the event loop, then close the descriptors."""
         work = asyncio.to_thread(self.call, step, question, *descriptors)
         return await (asyncio.shield(work) if STEPS[_name(step)].recovery else work)
 
     def call(self, step: Callable[..., A], question: object, *descriptors: int) -> A:
-        """Run a step as the user, then close the descriptors.  Blocks, and raises the step's errors."""
+        """Call a function of `STEPS` as the user, then close the descriptors.  Blocks, and raises its errors."""
         try:
             terms = STEPS[_name(step)]
             if self._helper is None or self.account is None:
@@ -120,7 +120,7 @@ class UserRunner:
 
 
 def handlers() -> dict[str, Callable[[dict[str, Any], list[int]], dict[str, Any]]]:
-    """Load all steps into the helper, and return what its children run for each."""
+    """Import the functions of `STEPS`; return for each a handler that switches to the user and calls it."""
 
     def handle(step: Callable[..., object], kind: Any, task: dict[str, Any], descriptors: list[int]) -> dict[str, Any]:
         try:

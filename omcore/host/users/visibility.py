@@ -31,7 +31,7 @@ Event = TypeVar("Event", EventView, PastEvent)
 
 
 class Sight(msgspec.Struct, frozen=True):
-    """What somebody may see: all of `user`'s programs, and of others nothing (`hides`), their `names`, or all."""
+    """A user's view of programs: their own in full; other users' not at all (`hides`), by name (`names`) or in full."""
 
     user: str = ""
     hides: bool = False

@@ -27,7 +27,7 @@ _UTIME_NOW, _UTIME_OMIT = (1 << 30) - 1, (1 << 30) - 2
 
 
 class CachedView:
-    """The operations, as mfusepy calls them.  ESTALE makes the kernel look a path up again and repeat the call."""
+    """FUSE operations that imitate an NFS client's cache.  ESTALE makes the kernel repeat a lookup and the call."""
 
     use_ns = True
 

@@ -115,7 +115,7 @@ def remove(root: str) -> bool:
 
 
 def _create_group(tree: Hierarchy, label: str, hosts: Sequence[str], limits: Limits) -> tuple[str, str]:
-    """Make the group as near to ours as allowed: (directory, ""), or ("", why not)."""
+    """Create a lab's cgroups below ours or the nearest usable ancestor; return (directory, "") or ("", reason)."""
     why = ""
     for place in tree.upwards:
         root = os.path.join(place, label)

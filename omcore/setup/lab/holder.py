@@ -124,7 +124,7 @@ def _wire(plan: Plan, inits: dict[int, int]) -> None:
 
 
 def _reap(inits: dict[int, int], channel: socket.socket) -> None:
-    """Wait for ended children; returns when the keeper is gone."""
+    """Reap children and report hosts that end, until the lab's supervisor (keeper) exits."""
     ring, bell = socket.socketpair()
     for end in (ring, bell):
         end.setblocking(False)

@@ -135,7 +135,7 @@ def _start_engine(plan: Plan, number: int, channel: socket.socket) -> int:
 
 
 def go_to(directory: str, env: Mapping[str, str]) -> None:
-    """Make this the current directory, or the home directory where the host does not have it."""
+    """Change to `directory`; if the lab host does not have it, to $HOME, or else to /."""
     for place in (directory, env.get("HOME", ""), "/"):
         with suppress(OSError):
             os.chdir(place)

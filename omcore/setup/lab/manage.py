@@ -201,7 +201,7 @@ def _wait_for_engines(directory: Path, plan: Plan) -> None:
 
 
 def _stop(directory: Path) -> None:
-    """Have the keeper end the lab; without a keeper, end it ourselves. Raises LabError if it does not end."""
+    """Stop a lab: terminate its supervisor (keeper), else kill its PID 1.  Raises LabError if the lab survives."""
     found = record.read(directory)
     for pid, number in ((found.keeper, signal.SIGTERM), (found.holder, signal.SIGKILL)) if found else ():
         _end_process(pid, number)

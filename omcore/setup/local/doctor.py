@@ -127,7 +127,7 @@ def criu_lines(in_use: Paths | None = None) -> Lines:
 
 
 def fuse_lines() -> Lines:
-    """Check what the workers of a pool need to leave their job."""
+    """Check that /dev/fuse is usable, which the workers of a process pool need to move to other nodes."""
     if fuse.may_mount():
         yield _ok("/dev/fuse", "workers of a pool can leave this node and come to it")
     else:

@@ -26,7 +26,7 @@ def network_lines(paths: Paths) -> Iterator[DoctorLine]:
 
 
 def wants_passt(paths: Paths) -> bool:
-    """Test if a passt of our own would help."""
+    """Return whether to install omview's own passt: none was found, or it cannot change a running job's ports."""
     program = find_passt(paths.criu, find_criu(private=paths.criu))
     return program is None or not program.pesto
 

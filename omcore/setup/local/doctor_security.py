@@ -137,7 +137,7 @@ def listening(pid: int, proc: Path = PROC) -> frozenset[int] | None:
 
 
 def port_lines(view: SecurityView, found: frozenset[int] | None, ports: str = "") -> Lines:
-    """Compare open ports with those that should be; on one of `ports` the engine may be testing a firewall just now."""
+    """Report unexpected or public listening ports of the engine.  `ports` are allowed: it tests firewalls on them."""
     expected = {split_address(address)[1] for address in view.listening} | numbers(ports)
     where = ", ".join(view.listening) or "nothing: this machine is alone"
     if found is None:

@@ -56,7 +56,7 @@ async def _in_use(places: Paths) -> tuple[NodeMap | None, tuple[NodeView, ...]]:
 
 
 def fates(source: str, text: str, nodes: Sequence[NodeView]) -> list[DoctorLine]:
-    """Return one finding for each line of a map that is not a comment.  Without `nodes` no engine runs."""
+    """Return a finding for each non-comment line of an openMosix node map.  `nodes` is empty if no engine runs."""
     entries, mistakes = parse_lines(text, source)
     found = {
         at: DoctorLine("warn", "map", f"{error.text}; it is skipped", error.hint) for at, error in mistakes.items()
@@ -88,7 +88,10 @@ def _fate(entry: MapEntry, members: dict[str, NodeView]) -> tuple[str, str]:
 
 
 def checked(path: Path, own: int) -> tuple[str, str]:
-    """Return name and text of a map that has no mistake and names this machine, or node `own`.  Raises ConfigError."""
+    """Return the name and text of an openMosix node map.
+
+    Raises ConfigError if the map is invalid, or does not list node number `own` (with 0: this machine).
+    """
     found = read_file(path)
     entries, hosts = parse_map(found.text, found.source), _own_hosts()
     if own and all(entry.number != own for entry in entries):

@@ -116,7 +116,7 @@ class Service:
         return systemd.goes_down(user=not self.system)
 
     def leaving_s(self, wanted_s: float) -> float:
-        """Return how long jobs have to leave when the service stops.  A user's service delays everything else."""
+        """Return how long jobs have to leave when the service stops; systemd caps `wanted_s` for a user's service."""
         return wanted_s if self.system else systemd.leaving_s(wanted_s)
 
     # -- systemd
@@ -163,7 +163,7 @@ class Service:
 
 
 def need_time(length_s: float) -> None:
-    """Tell systemd, from inside a command of the unit, that it needs this many seconds and a few more."""
+    """Extend the systemd timeout of the calling unit command by `length_s` seconds plus a margin."""
     place = os.environ.get("NOTIFY_SOCKET", "")
     if place:
         with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as sock:

@@ -88,7 +88,7 @@ async def equip(session: Session, supply: Supply, say: Say) -> None:
 
 
 def be_equipped(source: BinaryIO) -> bool:
-    """On the other machine: ask for CRIU if the engine has none, and unpack it; True if there is a new one."""
+    """On the machine being added, receive or download CRIU if it has none; return True if CRIU was installed."""
     try:
         target = place()
     except OmError:  # the engine's start will report that

@@ -92,7 +92,7 @@ async def _install(talk: InstallerSession, facts: dict[str, Any]) -> None:
 
 
 def stands_on(kind: Kind) -> list[Wheel]:
-    """Return the dependencies for that machine: ours if they run there, else downloaded by this machine's pip.
+    """Return wheels of omview's dependencies for a platform: the installed ones if they fit, else pip's downloads.
 
     Raises OmError if neither is possible.
     """

@@ -17,7 +17,7 @@ NOT_HERE = Failed("Refused", "This login is read-only.", "It is restricted to om
 
 
 async def carry(read_only: bool) -> None:
-    """Pass data on until one end closes; `read_only` lets only requests through that change nothing."""
+    """Relay between stdin/stdout and the control socket until one closes.  `read_only` refuses modifying requests."""
     loop = asyncio.get_running_loop()
     reader = asyncio.StreamReader(limit=CHUNK)
     await loop.connect_read_pipe(lambda: asyncio.StreamReaderProtocol(reader), os.fdopen(0, "rb", 0, closefd=False))
