@@ -192,7 +192,7 @@ def main(words: Sequence[str]) -> int:
     if unknown := sorted(names - {*PROGRAMS, *KINDS, ELSEWHERE}):
         print(f"there is no kind {unknown[0]}: {' '.join([*PROGRAMS, *KINDS, ELSEWHERE])}", file=sys.stderr)
         return 2
-    kinds = [kind for name, kind in KINDS.items() if name in names]
+    kinds = [kind for name, kind in KINDS.items() if name in names and not only_saved]
     programs = [program for name, program in PROGRAMS.items() if name in names]
     travellers = [KINDS[name] for name in TRAVELLERS if ELSEWHERE in names]
     packages = [package for program in programs for package in program.packages.split()]

@@ -121,7 +121,7 @@ class Admission:
 
 
 def enough(lack: Resources, candidates: Iterable[tuple[JobId, Resources]]) -> list[JobId]:
-    """Return the first jobs whose eviction frees the resources `lack`, minus needless ones; [] if all are too few."""
+    """Choose jobs to evict, in the given order, so that the missing resources become free; [] if impossible."""
     chosen: dict[JobId, Resources] = {}
     total = NOTHING
     for job, request in candidates:

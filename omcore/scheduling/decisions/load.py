@@ -27,13 +27,3 @@ class LoadFilters:
         self.local = load if load <= self.local else (5 * self.local + 3 * load) / 8
         export = max(0.0, self.export - gone)
         self.export = load if load >= export else (7 * export + load) / 8
-
-
-def smoothed(old: float, new: float) -> float:
-    """Smooth a job's load: five parts of the old figure, three of the new."""
-    return (5 * old + 3 * new) / 8
-
-
-def pace(runnable: float, cores: float, speed: float) -> float:
-    """Return the seconds, at least 1/speed, that a CPU-bound job needs here for one second of work at speed 1."""
-    return max(1.0, runnable / cores) / speed

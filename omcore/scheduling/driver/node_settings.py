@@ -126,7 +126,7 @@ class NodeSettingsStore:
         context.changed()
 
     def reclaim(self, why: str) -> None:
-        """Close this node to guests for this reason, or with "" open it again."""
+        """Refuse other nodes' jobs while the machine's owner needs it.  An empty reason accepts them again."""
         if bool(why) != self.settings.reclaimed:
             self._context.settings = replace(self.settings, reclaimed=bool(why))
             self.tell()
