@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import os
+import resource
 import select
 import socket
 import tempfile
@@ -11,6 +12,7 @@ from pathlib import Path
 import pytest
 
 from omcore.errors import TransportError
+from omcore.moves.files.regular_files import Unfit, open_below
 from omcore.moves.transfer.frames import READY
 from omcore.moves.transfer.stream import Arrived, ImageReceiver, ImageSender, Sent, Ticket, new_ticket, reserve_bytes
 from omcore.types import Account
@@ -247,3 +249,29 @@ async def test_the_destination_proves_itself_before_anything_is_sent(source: Pat
     server.close()
     await server.wait_closed()
     assert b"".join(said[1:]) == b""
+
+
+@pytest.mark.parametrize("path", ["a/missing", "a/missing/file", "a/b"])
+def test_a_file_that_cannot_be_opened_leaks_no_descriptor(tmp_path: Path, path: str) -> None:
+    (tmp_path / "a/b").mkdir(parents=True)
+    directory = os.open(tmp_path, os.O_PATH)
+    with pytest.raises((OSError, Unfit)):
+        open_below(directory, path)
+    os.close(directory)
+    assert str(tmp_path / "a") not in map(os.path.realpath, Path("/proc/self/fd").iterdir())
+
+
+async def test_more_images_than_the_soft_limit_on_open_files_are_sent(source: Path, dest: Path) -> None:
+    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    files, ticket = [f"core-{thread}.img" for thread in range(1100)], new_ticket()
+    if hard < 2048:
+        pytest.skip("the hard limit on open files is too low")
+    for name in files:
+        (source / name).touch()
+    resource.setrlimit(resource.RLIMIT_NOFILE, (1024, hard))
+    try:
+        async with receiving(dest, ticket) as (receiver, port):
+            await ImageSender(source, f"127.0.0.1:{port}", ticket).send_all(files)
+            assert len((await receiver.sealed()).files) == len(files)
+    finally:
+        resource.setrlimit(resource.RLIMIT_NOFILE, (soft, hard))

@@ -64,8 +64,8 @@ class SavedJobs:
     async def _open(self, path: Path, request: InspectSaved | ResumeFile) -> SavedView:
         with failing_as("The job cannot be resumed", path):
             saved = await asyncio.to_thread(SavedFile, path)
-            view = view_of(saved.label, saved.size)
             with contextlib.closing(saved):
+                view = view_of(saved.label, saved.size)
                 if isinstance(request, InspectSaved):
                     return view
                 try:

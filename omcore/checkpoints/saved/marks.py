@@ -41,9 +41,13 @@ def claim(saved: SavedFile, node: str, again: bool) -> bool:
     """Create FILE.resumed and return whether it is new.  Raises OSError, or `Refused` on a repeat without `again`."""
     text = f"{saved.label.key.hex()}\non {node} at {time.strftime('%F %T')}\n"
     try:
-        with open(mark_of(saved.path), "x", encoding="utf-8") as mark:
-            mark.write(text)
-        sync_path(mark_of(saved.path))
+        with contextlib.ExitStack() as undo:
+            with open(mark_of(saved.path), "x", encoding="utf-8") as mark:
+                if not again:  # with `again`, the job resumes even if the mark cannot be written
+                    undo.callback(mark_of(saved.path).unlink)
+                mark.write(text)
+            sync_path(mark_of(saved.path))
+            undo.pop_all()
     except FileExistsError:
         if again and resumed(saved):
             return False

@@ -17,44 +17,12 @@ import stat
 import sys
 
 from omcore.common.credentials import become
+from omcore.host.linux import procfs
+from omcore.moves.files.regular_files import Unfit, open_below
 
 DIGEST_BYTES, PERSON = 28, b"omview-file"
 _CHUNK = 1 << 20
-
-
-class Unfit(Exception):
-    """A file cannot be shipped."""
-
-    def __init__(self, path: str, text: str) -> None:
-        super().__init__(text)
-        self.path = path
-        self.text = text
-
-
-@functools.cache
-def _leased() -> set[str]:
-    with open("/proc/locks", encoding="utf-8") as locks:  # the owner may be unable to load another codec
-        return {row[5] for row in map(str.split, locks) if row[1] == "LEASE" and row[2:4] != ["ACTIVE", "READ"]}
-
-
-def open_below(root: str, path: str) -> int:
-    """Open a regular file for reading, walking from `root` without following links."""
-    parts = path.strip("/").split("/")
-    at = os.open(root, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
-    try:
-        for part in parts[:-1]:
-            below = os.open(part, os.O_PATH | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=at)
-            os.close(at)
-            at = below
-        # Check the type first, because opening a device may have side effects.
-        if not stat.S_ISREG((info := os.stat(parts[-1], dir_fd=at, follow_symlinks=False)).st_mode):
-            raise Unfit(path, "is not a regular file")
-        if f"{os.major(info.st_dev):02x}:{os.minor(info.st_dev):02x}:{info.st_ino}" in _leased():
-            raise Unfit(path, "is under a lease, which a copy would break")
-        flags = os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_NOCTTY | os.O_CLOEXEC
-        return os.open(parts[-1], flags, dir_fd=at)
-    finally:
-        os.close(at)
+_leased = functools.cache(procfs.leased)
 
 
 def summed(root: str, path: str, room: int) -> tuple[str, int, int, str]:
@@ -62,7 +30,11 @@ def summed(root: str, path: str, room: int) -> tuple[str, int, int, str]:
     if ".." in path.split("/") or not path.startswith("/"):
         raise Unfit(path, "is not an absolute path")
     try:
-        fd = open_below(root, path)
+        directory = os.open(root, os.O_PATH | os.O_DIRECTORY)
+        try:
+            fd = open_below(directory, path, _leased())
+        finally:
+            os.close(directory)
     except OSError as error:
         raise Unfit(path, f"cannot be read: {error.strerror}") from None
     with open(fd, "rb", buffering=0) as file:

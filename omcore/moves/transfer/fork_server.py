@@ -38,6 +38,7 @@ from typing import Any, NoReturn
 
 from omcore.common.credentials import become
 from omcore.host.forking.loop import serve
+from omcore.moves.files.regular_files import Unfit
 from omcore.moves.transfer.compression import known
 from omcore.moves.transfer.connect import Lines
 from omcore.moves.transfer.frames import HEADER, READY, TO_DEST, Frames, TransferError, Unanswered
@@ -53,6 +54,8 @@ _TASKS = 100
 def main() -> NoReturn:
     """Fork transfer workers until the engine closes descriptor 0."""
     resource.setrlimit(resource.RLIMIT_CORE, (0, 0))  # workers hold a job's memory
+    with contextlib.suppress(ValueError):  # a sender opens all images at once, and each thread of a job has one
+        resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
     with open("/proc/self/oom_score_adj", "w") as file:
         file.write("1000")  # when memory runs out, kill a move rather than a job
     warm_up()
@@ -116,9 +119,9 @@ def _do(task: dict[str, Any], lines: Lines, say: Say) -> int:
             receive(task, lines, say)
         else:
             send(task, lines, say)
-    except (TransferError, OSError) as error:
+    except (TransferError, Unfit, OSError) as error:
         signal.signal(signal.SIGTERM, signal.SIG_IGN)
-        text = str(error) if isinstance(error, TransferError) else f"{error.strerror or error}"
+        text = f"{error.strerror or error}" if isinstance(error, OSError) else str(error)
         try:
             say("failed", text=text, unanswered=isinstance(error, Unanswered))
         except OSError:

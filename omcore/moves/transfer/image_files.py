@@ -50,6 +50,7 @@ def open_directory(path: str) -> int:
     # Root's group is that of a system engine, which made the directory for us.
     others = 0o077 if info.st_gid else 0o007
     if info.st_uid != os.geteuid() or info.st_mode & others:
+        os.close(fd)
         raise TransferError("the image directory can be used by others")
     return fd
 

@@ -12,6 +12,7 @@ import struct
 import time
 from typing import Any
 
+from omcore.moves.files.regular_files import open_below
 from omcore.moves.transfer.ahead import Ahead
 from omcore.moves.transfer.compression import Packer
 from omcore.moves.transfer.connect import Lines, to_destination
@@ -202,22 +203,6 @@ def _try_open(name: str, directory: int) -> int:
         return os.open(name, _OPEN, dir_fd=directory)
     except FileNotFoundError:
         return -1
-
-
-def open_below(directory: int, path: str) -> int:
-    """Open a regular file for reading without following links."""
-    *parents, name = path.strip("/").split("/")
-    if ".." in parents or name in ("", "..", "."):
-        raise TransferError(f"{name} is not a file")
-    steps = [directory]
-    for parent in parents:
-        steps.append(os.open(parent, os.O_PATH | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=steps[-1]))
-    if not stat.S_ISREG(os.stat(name, dir_fd=steps[-1], follow_symlinks=False).st_mode):
-        raise TransferError(f"{name} is not a regular file")
-    fd = os.open(name, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC, dir_fd=steps[-1])
-    for step in steps[1:]:
-        os.close(step)
-    return fd
 
 
 def send_files(outgoing: Outgoing, opened: list[tuple[str, int]], early: dict[str, int]) -> None:
