@@ -41,7 +41,7 @@ def _parts(text: str) -> list[str]:
     for char in text:
         depth += {"[": 1, "]": -1}.get(char, 0)
         if depth not in (0, 1):
-            raise UsageError(f"The brackets in {text[:60]!r} do not match.", "For example: gpu[1-4],birch")
+            break
         if char == "," and not depth:
             parts.append("")
         else:

@@ -12,6 +12,7 @@ from __future__ import annotations
 import re
 from collections.abc import Sequence
 from math import isfinite
+from typing import Any
 
 from omcore.common.text import clean
 from omcore.errors import UsageError
@@ -118,19 +119,8 @@ def _with(settings: NodeSettings, name: str, value: str) -> NodeSettings:
             return replace(settings, prices=() if value == "auto" else _priced(settings.prices, value))
     if value not in ("on", "off"):
         raise UsageError(f"{name} is on or off, not {_shown(value)}.")
-    on = value == "on"
-    match name:
-        case "balance":
-            return replace(settings, balance=on)
-        case "together":
-            return replace(settings, together=on)
-        case "stay":
-            return replace(settings, stay=on)
-        case "lstay":
-            return replace(settings, lstay=on)
-        case "block":
-            return replace(settings, block=on)
-    return replace(settings, quiet=on)
+    flag: dict[str, Any] = {name: value == "on"}  # each of FLAGS is the name of a field
+    return replace(settings, **flag)
 
 
 def _speed(word: str) -> float:

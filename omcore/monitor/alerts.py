@@ -8,7 +8,6 @@ and not made.  At most one move runs at a time and twenty an hour; the balancer'
 from __future__ import annotations
 
 import asyncio
-import logging
 import time
 from collections import deque
 from collections.abc import AsyncIterator, Callable, Container, Iterable, Sequence
@@ -39,8 +38,6 @@ from omcore.types import (
     RuleView,
     replace,
 )
-
-log = logging.getLogger(__name__)
 
 LOOK_S: dict[About, float] = {"nodes": 2.0, "jobs": 5.0, "processes": 5.0}
 MOVES_HOUR = 20
@@ -112,7 +109,7 @@ class Alerting:
                 new, again = watch.judge(self._matches(watch.rule, Sight()), self._context.now())
                 if new or again:
                     await self._fire(watch.rule, new, again)
-        alive = {(watch.rule.text, thing) for watch in self._watches for thing, _, _ in watch.holding()}
+        alive = {(watch.rule.text, subject) for watch in self._watches for subject, _, _ in watch.holding()}
         self._said = {key: text for key, text in self._said.items() if key in alive}
 
     async def _list(self) -> None:
@@ -175,54 +172,54 @@ class Alerting:
             elif action == "migrate best":
                 self._context.spawn(self._move(rule, (*new, *again)))
 
-    def _tell(self, rule: Rule, things: Sequence[AlertSubject], said: str) -> None:
+    def _tell(self, rule: Rule, subjects: Sequence[AlertSubject], said: str) -> None:
         """Report matches: as an event, in the audit log, and in the view."""
-        names = ", ".join(thing.name for thing in things[:NAMED])
-        more = f" and {len(things) - NAMED} more" if len(things) > NAMED else ""
+        names = ", ".join(subject.name for subject in subjects[:NAMED])
+        more = f" and {len(subjects) - NAMED} more" if len(subjects) > NAMED else ""
         self._said.update(
-            ((rule.text, thing), said) for thing in things if said or (rule.text, thing) not in self._said
+            ((rule.text, subject), said) for subject in subjects if said or (rule.text, subject) not in self._said
         )
         self._context.cluster.event("alert", names + more, f"{rule.text}{': ' if said else ''}{said}")
         self._context.audit.note("alert", rule=rule.text, target=names + more, said=said)
         self._context.changed()
 
-    def _affected_jobs(self, things: Iterable[AlertSubject]) -> list[JobView]:
+    def _affected_jobs(self, subjects: Iterable[AlertSubject]) -> list[JobView]:
         """Return the jobs a rule is about: the matching job, or our jobs on the matching node."""
-        chosen = {thing.job for thing in things if thing.job}
-        nodes = {thing.number for thing in things if not thing.job}
+        chosen = {subject.job for subject in subjects if subject.job}
+        nodes = {subject.number for subject in subjects if not subject.job}
         return [job for job in self._at_home() if job.id in chosen or job.node in nodes]
 
-    def _lock(self, rule: Rule, things: Sequence[AlertSubject]) -> None:
-        jobs = [job for job in self._affected_jobs(things) if not job.locked]
+    def _lock(self, rule: Rule, subjects: Sequence[AlertSubject]) -> None:
+        jobs = [job for job in self._affected_jobs(subjects) if not job.locked]
         if not jobs:
             return
         names = ", ".join(job.name for job in jobs[:NAMED]) + (f" and {len(jobs) - NAMED} more" if jobs[NAMED:] else "")
         if not self._context.config.alerts_act:
-            self._tell(rule, things, f"would lock {names} (alerts_act is false)")
+            self._tell(rule, subjects, f"would lock {names} (alerts_act is false)")
             return
         for job in jobs:
             try:
                 self._jobs.lock(job.id, True)
             except (OmError, OSError) as error:
-                self._tell(rule, things, f"{job.name} is not locked: {error}")
+                self._tell(rule, subjects, f"{job.name} is not locked: {error}")
                 return
-        self._tell(rule, things, f"locked {names}")
+        self._tell(rule, subjects, f"locked {names}")
 
-    async def _move(self, rule: Rule, things: Sequence[AlertSubject]) -> None:
+    async def _move(self, rule: Rule, subjects: Sequence[AlertSubject]) -> None:
         """Move the job, of those an alert concerns, that improves the balance most, if the balancer's rules allow."""
         if self._move_running:
             return
         overview, now = self._overview, self._context.now()
         jobs = overview.jobs()
-        move = self._best_of(overview.nodes(jobs), jobs, {job.id for job in self._affected_jobs(things)})
+        move = self._best_of(overview.nodes(jobs), jobs, {job.id for job in self._affected_jobs(subjects)})
         if move is None:
             return
         what = f"{move.name} to {self._name(move.dest)}"
         if not self._context.config.alerts_act:
-            self._tell(rule, things, f"would move {what} (alerts_act is false)")
+            self._tell(rule, subjects, f"would move {what} (alerts_act is false)")
             return
         if len(self._moved) == MOVES_HOUR and now - self._moved[0] < HOUR_S:
-            self._tell(rule, things, f"would move {what}, but moved {MOVES_HOUR} jobs in this hour")
+            self._tell(rule, subjects, f"would move {what}, but moved {MOVES_HOUR} jobs in this hour")
             return
         self._moved.append(now)
         self._move_running = True
@@ -230,9 +227,9 @@ class Alerting:
             await self._migrator.migrate(
                 requests.Migrate(move.job, self._context.cluster.numbers[move.dest]), by="alert"
             )
-            self._tell(rule, things, f"moved {what}")
+            self._tell(rule, subjects, f"moved {what}")
         except OmError as error:
-            self._tell(rule, things, f"did not move {what}: {error.text}")
+            self._tell(rule, subjects, f"did not move {what}: {error.text}")
         finally:
             self._move_running = False
 
@@ -247,16 +244,16 @@ class Alerting:
         return [
             AlertView(
                 rule.text,
-                thing.node,
-                thing.name,
+                subject.node,
+                subject.name,
                 max(0.0, now - since),
                 rule.deeds,
-                thing.job or None,
-                thing.pid,
+                subject.job or None,
+                subject.pid,
                 told,
-                self._said.get((rule.text, thing), ""),
+                self._said.get((rule.text, subject), ""),
             )
-            for thing, since, told in watch.holding()
+            for subject, since, told in watch.holding()
         ]
 
     def rules(self) -> tuple[RuleView, ...]:

@@ -247,14 +247,14 @@ def _in_columns(
                 kept[place].append((cpu_percent, mem_percent, own, foreign))
         if heard:
             sums[place].append((mem // heard, jobs + guests, guests))
-    means = [[_mean([row[which] for row in column]) for column in sums] for which in range(3)]
+    means = _means(sums, 3)
     return PastView(
         start,
         step,
-        tuple(PastSeries(node, tuple(line), *_means(others.get(node, ()))) for node, line in sorted(loads.items())),
-        tuple(means[0]),
-        tuple(means[1]),
-        tuple(means[2]),
+        tuple(PastSeries(node, tuple(line), *_means(others.get(node, ()), 4)) for node, line in sorted(loads.items())),
+        means[0],
+        means[1],
+        means[2],
         events,
         oldest,
     )
@@ -271,10 +271,9 @@ def _with_gpus(past: PastView, rows: Iterable[tuple[int, bytes]]) -> PastView:
     return replace(past, nodes=tuple(replace(one, gpu_percent=means.get(one.node, ())) for one in past.nodes))
 
 
-def _means(columns: Iterable[list[tuple[int, ...]]]) -> tuple[tuple[float | None, ...], ...]:
-    """Return the mean of each of a node's metrics in each time slot; empty series if there are no slots."""
-    columns = list(columns)
-    return tuple(tuple(_mean([row[which] for row in column]) for column in columns) for which in range(4))
+def _means(columns: Sequence[Sequence[tuple[int, ...]]], count: int) -> tuple[tuple[float | None, ...], ...]:
+    """Return a series for each of `count` metrics: its mean in each time slot; empty series if there are no slots."""
+    return tuple(tuple(_mean([row[which] for row in column]) for column in columns) for which in range(count))
 
 
 def _busiest(minutes: list[tuple[PastProgram, ...]]) -> tuple[PastProgram, ...]:

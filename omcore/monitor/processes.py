@@ -189,18 +189,18 @@ class ProcessLists:
                     return
         finally:
             self._followers.discard(follower)
-            self._rest()
+            self._drop_unwatched()
 
     async def tick(self, now: float) -> None:
         """Scan local processes if anybody subscribes, renew our subscriptions, and drop subscribers that are gone."""
         for node in [node for node, served in self._served.items() if served.until < now]:
             del self._served[node]
-        self._rest()
+        self._drop_unwatched()
         if self.busy:
             self._renew(now)
             await self.scan(now)
 
-    def _rest(self) -> None:
+    def _drop_unwatched(self) -> None:
         """Drop the process lists without subscribers; they would be outdated when next needed."""
         wanted = self._wanted()
         for number in [number for number in self._watched if number not in wanted]:
@@ -242,7 +242,7 @@ class ProcessLists:
                     follower.add(self._number, self._own.values() if new else changed, () if new else gone, new)
             for node, served in self._served.items():
                 self._page(node, served, changed, gone)
-        self._rest()
+        self._drop_unwatched()
 
     def _page(self, node: NodeId, served: _Served, changed: tuple[ProcView, ...], gone: tuple[ProcKey, ...]) -> None:
         full, served.fresh = served.fresh, False

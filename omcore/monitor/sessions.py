@@ -61,10 +61,10 @@ class Sessions:
         self._reading: asyncio.Task[tuple[SessionView, ...]] | None = None
         self._read_at = -FRESH_S
         self._read: tuple[SessionView, ...] = ()
-        self._comings = SessionTracker()
+        self._tracker = SessionTracker()
         self._looking = 0
         self._events: deque[SessionChange] = deque(maxlen=KEPT_EVENTS)
-        self._seats: dict[int, JobId] = {}  # by the PID of the deputy
+        self._attached_jobs: dict[int, JobId] = {}  # by the PID of the deputy
         self._adoptable: dict[ProcKey, tuple[float, bool]] = {}  # time and result of the last check
         self._names: dict[str, str] = {}  # by remote address; "" if pending or unresolved
 
@@ -97,7 +97,7 @@ class Sessions:
         """Return this node's sessions, and the latest logins and logouts, newest first."""
         views = await self._look()
         now = self._context.now()
-        events = tuple(coming.event(self._context.info.number, now) for coming in reversed(self._events))
+        events = tuple(change.event(self._context.info.number, now) for change in reversed(self._events))
         self._forget_processes(views)
         told = tuple(replace(self._as_jobs(self._named(view)), movable=self._movable(view)) for view in views)
         return messages.Sessions(told, events[:TOLD_EVENTS])
@@ -118,8 +118,8 @@ class Sessions:
             log.warning("sessions not read error=%s", "" if reading.cancelled() else reading.exception())
             return
         self._read, self._read_at = reading.result(), self._context.now()
-        for coming in self._comings.compare(self._read, self._read_at):
-            self._note(coming)
+        for change in self._tracker.compare(self._read, self._read_at):
+            self._note(change)
 
     def _named(self, view: SessionView) -> SessionView:
         """Add the name of the host that a session comes from, once it is known."""
@@ -147,21 +147,21 @@ class Sessions:
 
     def seat(self, pid: int, job: JobId) -> None:
         """Note that `omview run` or a deputy is attached to a job: its session shows that job."""
-        self._seats[pid] = job
+        self._attached_jobs[pid] = job
 
     def stand_ins(self) -> dict[int, JobId]:
         """Return the processes of this machine that are attached to a job, or its deputy."""
-        return self._deputies.pids() | self._seats
+        return self._deputies.pids() | self._attached_jobs
 
     def unseat(self, pid: int) -> None:
         """Note that a process is no longer attached to a job."""
-        self._seats.pop(pid, None)
+        self._attached_jobs.pop(pid, None)
 
     def _jobs_in(self, view: SessionView) -> dict[int, JobView]:
         """Return the jobs whose terminal is in this login session, by the PID of their attached command or deputy."""
         found: dict[int, JobId] = {}
         for pid in self._sensor.members.get(view.key, frozenset()):
-            if job := self._seats.get(pid) or self._deputies.job_of(pid):
+            if job := self._attached_jobs.get(pid) or self._deputies.job_of(pid):
                 found[pid] = job
         jobs = {job.id: job for job in self._overview.jobs()} if found else {}
         return {pid: jobs[job] for pid, job in found.items() if job in jobs}
@@ -260,18 +260,18 @@ class Sessions:
 
     def tick(self, now: float) -> None:
         """Read the sessions again if terminals came or went, and now and then anyway; called once a second."""
-        if self._comings.due(terminals(), now):
+        if self._tracker.due(terminals(), now):
             self._context.spawn(self._watch())
 
     async def _watch(self) -> None:
         await self._look()
 
-    def _note(self, coming: SessionChange) -> None:
-        coming = replace(coming, view=self._named(coming.view))
-        self._events.append(coming)
-        view, what = coming.view, "opened" if coming.opened else "closed"
-        log.info("session %s user=%s tty=%s from=%s", what, view.user, view.tty, coming.origin)
-        self._context.cluster.event("session", view.user, coming.words())
+    def _note(self, change: SessionChange) -> None:
+        change = replace(change, view=self._named(change.view))
+        self._events.append(change)
+        view, what = change.view, "opened" if change.opened else "closed"
+        log.info("session %s user=%s tty=%s from=%s", what, view.user, view.tty, change.origin)
+        self._context.cluster.event("session", view.user, change.words())
 
     # -- sessions of all nodes
 

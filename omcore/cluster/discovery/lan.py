@@ -11,6 +11,7 @@ import ipaddress
 import logging
 import random
 import secrets
+import socket
 import time
 from collections.abc import Callable, Collection, Iterable
 from typing import TYPE_CHECKING, Any
@@ -47,7 +48,7 @@ class Situation(msgspec.Struct, frozen=True):
     invitations: frozenset[NodeId] = frozenset()
 
     @property
-    def social(self) -> bool:
+    def should_announce(self) -> bool:
         """True if there is anybody for whom an announcement could be useful."""
         return bool(self.listening and (self.members or self.invitations))
 
@@ -76,7 +77,7 @@ class Lan:
             return "on " + ", ".join(self._mdns.hosts)
         if self.trouble:
             return f"failed: {self.trouble}"
-        return "starting" if self._situation.social else "silent: there is nobody to be found"
+        return "starting" if self._situation.should_announce else "silent: there is nobody to be found"
 
     def update(self, situation: Situation) -> None:
         """Handle a change of members, invitations or this node's addresses."""
@@ -120,7 +121,7 @@ class Lan:
     async def _step(self) -> float:
         """Bring the multicast DNS announcement up to date; return the seconds until the next check."""
         now = self._situation
-        wanted = now.social or bool(self._sought and now.listening)
+        wanted = now.should_announce or bool(self._sought and now.listening)
         if self._mdns is not None and (not wanted or self._mdns.listening != now.listening):
             await self._stop()
         if not wanted:
@@ -144,7 +145,7 @@ class Lan:
     def _text(self, label: str) -> dict[str, str] | None:
         """Return the TXT record of this hour; None if this node only listens."""
         now = self._situation
-        if not now.social:
+        if not now.should_announce:
             return None
         hour = int(self._clock()) // HOUR_S
         text = {"v": VERSION.decode(), "t": mark(self._me, hour, label)}
@@ -190,7 +191,7 @@ class _Mdns:
         self._heard = heard
         self._browser: AsyncServiceBrowser | None = None
         self._said: ServiceInfo | None = None
-        self._saying: object = None  # zeroconf's own task, which nobody else holds
+        self._announce_task: object = None  # zeroconf's own task, which nobody else holds
         self._asking: set[asyncio.Task[None]] = set()
 
     @classmethod
@@ -214,7 +215,7 @@ class _Mdns:
         """Publish this TXT record by multicast DNS; None withdraws it."""
         if text is None:
             if self._said is not None:
-                self._saying = await self._zeroconf.async_unregister_service(self._said)
+                self._announce_task = await self._zeroconf.async_unregister_service(self._said)
                 self._said = None
             return
         from zeroconf import ServiceInfo
@@ -229,9 +230,9 @@ class _Mdns:
         )
         if self._said is None:
             # 64-bit random labels do not collide, so skip probing the network for conflicts.
-            self._saying = await self._zeroconf.async_register_service(info, cooperating_responders=True)
+            self._announce_task = await self._zeroconf.async_register_service(info, cooperating_responders=True)
         elif info.text != self._said.text:
-            self._saying = await self._zeroconf.async_update_service(info)
+            self._announce_task = await self._zeroconf.async_update_service(info)
         else:
             return
         self._said = info
@@ -315,19 +316,16 @@ def _load() -> None:
 
 def _restrict_interfaces(zeroconf: AsyncZeroconf, hosts: tuple[str, ...]) -> None:
     """Restrict zeroconf to our own interfaces; its listening socket is open to all."""
-    import socket
-
     near = Near(hosts)
     for reader in zeroconf.zeroconf.engine.readers:
         reader.transport.set_protocol(_Filter(reader.transport.get_protocol(), near))
         sock = reader.transport.get_extra_info("socket")
         if sock is None:
             continue
+        # IPV6_MULTICAST_ALL, IP_MULTICAST_ALL: with 0, only the groups that this socket joined are received.
         option = (socket.IPPROTO_IPV6, 29) if sock.family == socket.AF_INET6 else (socket.IPPROTO_IP, 49)
         try:
-            sock.setsockopt(
-                *option, 0
-            )  # IPV6_MULTICAST_ALL, IP_MULTICAST_ALL of linux/in6.h, in.h: only what we joined
+            sock.setsockopt(*option, 0)
         except OSError:  # IPv6: since Linux 4.20
             log.debug("an older kernel: other programs' groups are heard, too")
 

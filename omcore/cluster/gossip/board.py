@@ -66,7 +66,7 @@ class Board:
         self._top: list[int] = []  # slots of the newest entries but one's own, newest first, as of the last send
         self._heard: set[int] = set()  # slots heard of since
         self._urgent: dict[int, int] = {}  # slot -> sends left
-        self._rests: dict[int, int] = {}  # slot -> until when no urgent news of it is passed on again (ms)
+        self._muted_until: dict[int, int] = {}  # slot -> until when no urgent news of it is passed on again (ms)
         self._last_load = 0.0
         self._target: int | None = None
         self._resends = 0
@@ -115,7 +115,7 @@ class Board:
         self._figures = [b"" if at is None else figures[at] for at in slots]
         self._figures.append(b"")
         self._urgent = {new: self._urgent[at] for new, at in enumerate(slots) if at in self._urgent}
-        self._rests = {new: self._rests[at] for new, at in enumerate(slots) if at in self._rests}
+        self._muted_until = {new: self._muted_until[at] for new, at in enumerate(slots) if at in self._muted_until}
         self._rebuild_newest()
         if self._owns_roster:
             for number in [number for number in self._roster.alive if number not in cast]:
@@ -337,6 +337,6 @@ class Board:
         rest_ms = round(1000 * self._config.interval_s) * (2 * sends + REST_MORE)
         for number in numbers:
             slot = self._cast.slots.get(number, self._own)
-            if slot != self._own and self._born[slot] != NEVER and now >= self._rests.get(slot, NEVER):
+            if slot != self._own and self._born[slot] != NEVER and now >= self._muted_until.get(slot, NEVER):
                 self._urgent[slot] = sends
-                self._rests[slot] = now + rest_ms
+                self._muted_until[slot] = now + rest_ms

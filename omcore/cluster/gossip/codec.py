@@ -145,8 +145,8 @@ def pack_window(
     own_urgent: bool,
 ) -> bytes:
     """Encode a board message: the sender's entry, then `urgent` urgent entries, then the rest."""
-    count = len(figures)
-    columns = pack(f"<BBHH{2 * count}I{count}H", *_head(count, urgent, own_urgent), *ages_ms, *numbers, *serials)
+    count, type_ = len(figures), WINDOW_URGENT if own_urgent else WINDOW
+    columns = pack(f"<BBHH{2 * count}I{count}H", KIND, type_, count, urgent, *ages_ms, *numbers, *serials)
     joined = b"".join(figures)
     if len(joined) == count * FIGURES_SIZE:
         return columns + joined
@@ -205,10 +205,6 @@ def _checked_gpus(tail: bytes, count: int) -> dict[int, bytes]:
     if gpus and not all(at < count and gpu[0] and gpu[1] in _WAIT_OK for at, gpu in gpus.items()):
         raise RemoteProtocolError("board: bad figures of GPUs")
     return gpus
-
-
-def _head(count: int, urgent: int, own_urgent: bool) -> tuple[int, int, int, int]:
-    return KIND, WINDOW_URGENT if own_urgent else WINDOW, count, urgent
 
 
 def _percent(value: float) -> int:

@@ -108,9 +108,7 @@ class Gossip:
         rows: list[Row] = []
         for number in self.board.numbers:
             sample, age_s = known.get(number, (None, None))
-            state = NodeState.UP
-            if number != self.me:
-                state = self._state(number, age_s, stale_after_s, now)
+            state = NodeState.UP if number == self.me else self._state(number, age_s, stale_after_s, now)
             rows.append((number, state, sample, age_s))
         return tuple(rows)
 

@@ -39,7 +39,7 @@ class Local:
         """The factor by which timeouts grow while this node misses replies that other nodes receive."""
         return 1 + self.health
 
-    def ail(self, by: int) -> None:
+    def adjust_health(self, by: int) -> None:
         """Add `by` to this node's estimate of its own unreliability (`health`), within 0 to `health_max`."""
         self.health = max(0, min(self.config.health_max, self.health + by))
 

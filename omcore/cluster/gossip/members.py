@@ -154,19 +154,17 @@ class Members:
         self._advance(now)
         local = self._local
         local.leaving = True
+        goodbye = messages.Record(Status.LEFT, local.me, local.incarnation, local.me)
         self._opinions.spread(Status.LEFT, local.me, local.incarnation)
         for number in self._opinions.roster.alive.draw(local.rng, TOLD):
-            self._opinions.send(number, Kind.NEWS, records=[self._goodbye()])
+            self._opinions.send(number, Kind.NEWS, records=[goodbye])
         return local.collect()
-
-    def _goodbye(self) -> messages.Record:
-        return messages.Record(Status.LEFT, self._local.me, self._local.incarnation, self._local.me)
 
     def _advance(self, now: float) -> None:
         local = self._local
         first = not local.clock.started
         if local.clock.read(now, local.timers.next):
-            local.ail(+1)
+            local.adjust_health(+1)
         if local.clock.late_s > INSIST_PART * least_s(self.running, local.config):
             self._insist(now)
         if first:

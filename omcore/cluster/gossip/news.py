@@ -6,7 +6,7 @@ from heapq import nsmallest
 
 from omcore.cluster.gossip.messages import Record
 
-PASSENGERS = 64  # per message: 832 bytes
+PER_MESSAGE = 64  # reports: 832 bytes
 
 
 class News:
@@ -28,7 +28,7 @@ class News:
         """Stop spreading news of a node."""
         self._pieces.pop(number, None)
 
-    def take(self, but: int | None = None, room: int = PASSENGERS) -> list[Record]:
+    def take(self, but: int | None = None, room: int = PER_MESSAGE) -> list[Record]:
         """Return up to `room` records for one message, none about the node `but`; each counts as sent."""
         chosen = nsmallest(room, self._pieces.values(), key=lambda piece: piece[0])
         records = []

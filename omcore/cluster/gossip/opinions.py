@@ -126,7 +126,7 @@ class Opinions:
         if self._local.leaving or not beaten or record.incarnation + 1 >= INCARNATION_LIMIT:
             return
         if record.status is Status.SUSPECT:
-            self._local.ail(+1)
+            self._local.adjust_health(+1)
         self._local.incarnation = record.incarnation + 1
         self.spread(Status.ALIVE, self._local.me, self._local.incarnation)
 
@@ -183,7 +183,7 @@ class Opinions:
             member.status, member.incarnation = Status.DEAD, incarnation
         elif member.status is Status.SUSPECT:
             member.incarnation = incarnation
-            self._verdict(member)
+            self._declare_dead(member)
         elif member.status is Status.ALIVE:
             self.suspect(number, incarnation, by)
             if member.suspicion is not None:
@@ -209,9 +209,9 @@ class Opinions:
     def _waited(self, number: int) -> None:
         member = self.find(number)
         if member and member.suspicion and self._local.t >= member.suspicion.deadline - EPSILON_S:
-            self._verdict(member)
+            self._declare_dead(member)
 
-    def _verdict(self, member: Member) -> None:
+    def _declare_dead(self, member: Member) -> None:
         member.status, member.suspicion = Status.DEAD, None
         self.roster.lower(member.number)
         self._local.emit(NodeLost(member.number))
@@ -222,7 +222,7 @@ class Opinions:
     def send(self, to: int, kind: Kind, a: int = 0, b: int = 0, records: Sequence[Record] | None = None) -> None:
         """Send a message with `records`; by default with the queued liveness reports and our view of the receiver."""
         if records is None:
-            records = self._buddy(to) + self._news.take(but=to)
+            records = self._report_about(to) + self._news.take(but=to)
         message = Message(kind, self._local.incarnation, a, b, tuple(records))
         self._local.emit(Send(to, pack(message)))
 
@@ -244,7 +244,7 @@ class Opinions:
         if self._gossiping:
             local.timers.at(local.t + local.config.news_s, self._gossip)
 
-    def _buddy(self, to: int) -> list[Record]:
+    def _report_about(self, to: int) -> list[Record]:
         member = self.peek(to)
         if member is None or member.status is None or member.status is Status.ALIVE:
             return []

@@ -89,7 +89,7 @@ class Prober:
         probe = self._probes.get(sequence)
         if probe is not None and (sender == probe.target or sender in probe.helpers):
             del self._probes[sequence]
-            self._local.ail(-1)
+            self._local.adjust_health(-1)
         relay = self._relays.get(sequence)
         if relay is not None and relay[2] == sender:
             del self._relays[sequence]
@@ -112,9 +112,9 @@ class Prober:
             patience, config = local.patience, local.config
             local.timers.at(local.t + config.ack_s * patience, self._unanswered, sequence)
             local.timers.at(local.t + config.probe_s * patience, self._ended, sequence)
-        self._reach_out()
+        self._ping_down_nodes()
 
-    def _reach_out(self) -> None:
+    def _ping_down_nodes(self) -> None:
         """Greet nodes that are down: about one per round in the whole cluster, more at first and when alone."""
         roster, rng = self._opinions.roster, self._local.rng
         alone = len(roster.alive) == 0
@@ -160,7 +160,7 @@ class Prober:
         probe = self._probes.pop(sequence, None)
         if probe is None:
             return
-        self._local.ail(len(probe.helpers) - len(probe.nacked) if probe.helpers else 1)
+        self._local.adjust_health(len(probe.helpers) - len(probe.nacked) if probe.helpers else 1)
         member = self._opinions.find(probe.target)
         if member is None or member.status not in (Status.ALIVE, Status.SUSPECT):
             return

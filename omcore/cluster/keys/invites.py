@@ -244,6 +244,6 @@ def accept_joined(token: Token, answer: bytes, me: NodeId, now: float) -> Roster
     roster.merge_turns(joined.turns, now)
     roster.merge(joined.roster)
     roster.merge(joined.entry)
-    if roster.entry(me) is None or roster.entry(me) != entry:
+    if roster.entry(me) != entry:
         raise NotTrusted("The received roster does not admit this node")
     return roster

@@ -12,7 +12,7 @@ import struct
 
 import msgspec
 
-from omcore.cluster.keys.keys import ClusterKey, fingerprint, short_id
+from omcore.cluster.keys.keys import ClusterKey, fingerprint, short_id, signed_by
 from omcore.errors import NotTrusted, RemoteProtocolError
 
 TURN_BYTES = 210
@@ -63,14 +63,9 @@ def parse_turns(data: bytes) -> list[Turn]:
 
 def verify_turn(turn: Turn, cluster: bytes, old_public: bytes) -> None:
     """Verify that both the old and the new cluster key signed a rotation record.  Raises NotTrusted if not."""
-    from cryptography.exceptions import InvalidSignature
-    from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
-
     if turn.cluster != cluster or turn.old != short_id(old_public):
         raise NotTrusted("a turn of another cluster key")
     body, signatures = turn.raw[: _BODY.size], turn.raw[_BODY.size :]
-    try:
-        for public, start in ((old_public, 0), (turn.new, _SIGNATURE_BYTES)):
-            Ed25519PublicKey.from_public_bytes(public).verify(signatures[start : start + _SIGNATURE_BYTES], body)
-    except (InvalidSignature, ValueError) as error:
-        raise NotTrusted("a turn that its two keys did not sign") from error
+    for public, start in ((old_public, 0), (turn.new, _SIGNATURE_BYTES)):
+        if not signed_by(public, signatures[start : start + _SIGNATURE_BYTES], body):
+            raise NotTrusted("a turn that its two keys did not sign")

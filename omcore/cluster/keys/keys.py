@@ -57,6 +57,18 @@ class ClusterKey(msgspec.Struct, frozen=True):
         return Ed25519PrivateKey.from_private_bytes(self.secret).sign(body)
 
 
+def signed_by(public: bytes, signature: bytes, body: bytes) -> bool:
+    """Return True if `signature` is the signature of `body` by the cluster key whose public half is `public`."""
+    from cryptography.exceptions import InvalidSignature
+    from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
+
+    try:
+        Ed25519PublicKey.from_public_bytes(public).verify(signature, body)
+    except (InvalidSignature, ValueError):
+        return False
+    return True
+
+
 def node_id(public: bytes) -> NodeId:
     """Return the node id for a 32-byte public key: its hex digits.  Raises ValueError for another length."""
     if len(public) != KEY_BYTES:

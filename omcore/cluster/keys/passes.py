@@ -13,7 +13,7 @@ from enum import IntEnum
 
 import msgspec
 
-from omcore.cluster.keys.keys import ClusterKey, node_id
+from omcore.cluster.keys.keys import ClusterKey, node_id, signed_by
 from omcore.errors import NotTrusted, RemoteProtocolError
 from omcore.types import NodeId
 
@@ -114,16 +114,8 @@ def parse(raw: bytes) -> Entry:
 
 def verify(entries: list[Entry], cluster: bytes, cluster_public: bytes) -> None:
     """Check that the cluster key signed every one of `entries`; 111 us each. Raises NotTrusted if not."""
-    if not entries:
-        return
-    from cryptography.exceptions import InvalidSignature
-    from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
-
-    public = Ed25519PublicKey.from_public_bytes(cluster_public)
     for entry in entries:
         if entry.cluster != cluster:
             raise NotTrusted("a roster entry of another cluster")
-        try:
-            public.verify(entry.raw[_SIGNED_BYTES:], entry.raw[:_SIGNED_BYTES])
-        except InvalidSignature as error:
-            raise NotTrusted("a roster entry that the cluster key did not sign") from error
+        if not signed_by(cluster_public, entry.raw[_SIGNED_BYTES:], entry.raw[:_SIGNED_BYTES]):
+            raise NotTrusted("a roster entry that the cluster key did not sign")

@@ -298,38 +298,26 @@ class Roster:
 
     def forget(self, key: ClusterKey, node: NodeId, by: NodeId, now: float) -> Entry:
         """Sign and add the removal of `node`.  Raises UsageError if it is not in the roster."""
-        old = self.entry(node)
-        if old is None or old.gone:
-            raise UsageError("that node is not in the roster")
+        old = self._pass_of(node)
         heir = old.flags & HEIR
-        return self._issue(
-            key,
-            Grant(
-                old.node,
-                old.number,
-                old.role,
-                self._next_serial(),
-                int(now),
-                old.inviter if heir else short_id(bytes.fromhex(by)),
-                gone=True,
-                flags=heir,
-                epoch=self.epoch,
-            ),
-        )
+        inviter = old.inviter if heir else short_id(bytes.fromhex(by))
+        return self._issue(key, replace(self._grant(old, now, flags=heir), gone=True, inviter=inviter, expires=0))
 
     def reissue(self, key: ClusterKey, node: NodeId, now: float, *, flags: int) -> Entry:
         """Re-sign a member's pass with different flags.  Raises UsageError if it is not in the roster."""
-        old = self.entry(node)
-        if old is None or old.gone:
-            raise UsageError("that node is not in the roster")
+        old = self._pass_of(node)
         return self._issue(key, self._grant(old, now, flags=flags))
 
     def renew(self, key: ClusterKey, node: NodeId, now: float) -> Entry:
         """Renew a member's pass for `life_s` from now, or permanently if that is 0.  Raises UsageError."""
-        old = self.entry(node)
-        if old is None or old.gone:
-            raise UsageError("that node is not in the roster")
+        old = self._pass_of(node)
         return self._issue(key, replace(self._grant(old, now), expires=self._until(now, old.expires)))
+
+    def _pass_of(self, node: NodeId) -> Entry:
+        entry = self.entry(node)
+        if entry is None or entry.gone:
+            raise UsageError("that node is not in the roster")
+        return entry
 
     def _until(self, now: float, before: int = 0) -> int:
         """Return when a pass signed now expires; never earlier than `before`, whatever this node's clock says.

@@ -10,7 +10,7 @@ import struct
 
 import msgspec
 
-from omcore.cluster.keys.keys import ClusterKey
+from omcore.cluster.keys.keys import ClusterKey, signed_by
 from omcore.errors import NotTrusted, RemoteProtocolError
 
 HEAD_BYTES = 127
@@ -51,10 +51,5 @@ def parse_head(raw: bytes) -> Head:
 
 def verify_head(head: Head, public: bytes) -> None:
     """Verify that the cluster key signed a summary of the roster.  Raises NotTrusted if not."""
-    from cryptography.exceptions import InvalidSignature
-    from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
-
-    try:
-        Ed25519PublicKey.from_public_bytes(public).verify(head.raw[_BODY.size :], head.raw[: _BODY.size])
-    except InvalidSignature as error:
-        raise NotTrusted("a roster head that the cluster key did not sign") from error
+    if not signed_by(public, head.raw[_BODY.size :], head.raw[: _BODY.size]):
+        raise NotTrusted("a roster head that the cluster key did not sign")

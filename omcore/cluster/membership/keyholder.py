@@ -7,7 +7,6 @@ at once, which verify them.
 from __future__ import annotations
 
 import asyncio
-import logging
 import time
 from collections import deque
 from collections.abc import Callable
@@ -28,8 +27,6 @@ from omcore.engine.runtime.context import Context
 from omcore.engine.runtime.handlers import Caller, Handlers
 from omcore.errors import NotTrusted, OmError, RemoteProtocolError, UsageError
 from omcore.types import Keyholder, KeysView, NodeId
-
-log = logging.getLogger(__name__)
 
 FAREWELL_S = 0.3
 """Time for a leaving node to receive the confirmation before it is disconnected."""
@@ -269,7 +266,7 @@ class ClusterSigner:
 
     async def _leave_for(self, sender: NodeId, _: messages.AskLeave) -> messages.RosterPage:
         entries = await self._sign_removals([sender], sender)
-        self._context.spawn(self._gone(sender, entries, "has left the cluster"))
+        self._context.spawn(self._gone(sender, entries))
         return self._page(entries)
 
     def _rekey_for(self, sender: NodeId, question: messages.AskRekey) -> messages.RosterPage:
@@ -365,12 +362,12 @@ class ClusterSigner:
         await asyncio.sleep(FAREWELL_S)
         await self._news.signed(entries)
 
-    async def _gone(self, leaver: NodeId, entries: bytes, how: str) -> None:
+    async def _gone(self, leaver: NodeId, entries: bytes) -> None:
         """Announce and log a node's departure, once the reply has had time to reach it."""
         context = self._context
         name = context.cluster.name(leaver)
         await self._spread(entries)
-        context.cluster.event("left", name, how)
+        context.cluster.event("left", name, "has left the cluster")
         context.audit.note("forgotten", node=name, key=context.audit.key(leaver), via="itself")
 
 

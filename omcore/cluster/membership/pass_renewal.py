@@ -73,9 +73,8 @@ class PassRenewal:
     def _warn(self, ended: int) -> None:
         context = self._context
         date = time.strftime("%Y-%m-%d %H:%M", time.localtime(ended))
-        text = f"this node's pass ran out at {date}: others refuse it. Is the clock right? Then: omview join" * bool(
-            ended
-        )
+        text = f"this node's pass ran out at {date}: others refuse it. Is the clock right? Then: omview join"
+        text = text if ended else ""
         if text != self._said:
             context.warnings = tuple(old for old in context.warnings if old != self._said) + ((text,) if text else ())
             self._said = text

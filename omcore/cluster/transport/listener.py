@@ -14,9 +14,8 @@ import zmq
 from omcore.cluster.keys.keys import NodeKey
 from omcore.cluster.keys.tokens import join_address, split_address
 from omcore.cluster.transport.sockets import Context, endpoint, plain_host, server_socket
+from omcore.config import ENGINE_PORTS
 from omcore.errors import TransportError
-
-_PORTS_TRIED = 14
 
 
 class Listener:
@@ -55,7 +54,7 @@ class Listener:
         host, port = split_address(address)
         if port and self.bound and not exactly:
             port = max(port, split_address(self.bound[-1])[1])  # one port for all addresses, if it can be
-        for candidate in range(port, port + (1 if exactly or not port else _PORTS_TRIED)):
+        for candidate in range(port, port + (1 if exactly or not port else ENGINE_PORTS)):
             try:
                 self.socket.bind(endpoint(join_address(host, candidate)))
             except zmq.ZMQError as error:
