@@ -79,7 +79,7 @@ class Look(msgspec.Struct, frozen=True):
     @property
     def fatal(self) -> Check | None:
         """The first check that forbids the adoption, if any."""
-        return next((check for check in self.checks if check.fatal), None)
+        return first_obstacle(self.checks)
 
 
 class Adoptions:
@@ -230,10 +230,8 @@ class Adoptions:
         program = await self.program(account)
         assert program is not None  # otherwise a check would have failed
         place = await asyncio.to_thread(freezer.place_below, surroundings.pid, job, uid)
-        adopted = Adopted(
-            surroundings.pid, surroundings.start, str(place), freezer.procs_files(list(surroundings.pids))
-        )
-        adopted = replace(adopted, boot=self._jobs.incarnation.decode())
+        cgroups = freezer.procs_files(list(surroundings.pids))
+        adopted = Adopted(surroundings.pid, surroundings.start, str(place), cgroups, boot=jobs.incarnation.decode())
         meta = replace(
             self._meta(job, surroundings, files), wishes=JobWishes(moves_hour=UNASKED_MOVES if unasked else -1)
         )
@@ -283,10 +281,8 @@ class Adoptions:
 
     def _meta(self, job: JobId, surroundings: Surroundings, files: Files) -> Meta:
         """Return the stored metadata for the job that this process becomes."""
-        uid, age_s = (
-            surroundings.uids[0],
-            max(0.0, time.clock_gettime(time.CLOCK_BOOTTIME) - surroundings.start / TICKS_PER_S),
-        )
+        uid = surroundings.uids[0]
+        age_s = max(0.0, time.clock_gettime(time.CLOCK_BOOTTIME) - surroundings.start / TICKS_PER_S)
         return Meta(
             id=job,
             name=self._jobs.free_name(surroundings.command[0] or surroundings.name),
@@ -338,7 +334,7 @@ class Adoptions:
         now = inspection.standing
         if not now.alive or _fixed_facts(now) != _fixed_facts(surroundings):
             raise Refused(f"{_name(surroundings)} has just changed what it is connected to.", "Try again.")
-        if (fatal := next((check for check in inspection.checks if check.fatal), None)) is not None:
+        if (fatal := first_obstacle(inspection.checks)) is not None:
             raise Refused(f"{_name(surroundings)} cannot be adopted now: {fatal.text}.", fatal.hint)
         return now
 

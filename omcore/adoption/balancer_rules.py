@@ -54,9 +54,8 @@ def why_excluded(surroundings: Surroundings, config: Config, user: str, ordinary
     """Return the setting that excludes a program by its user or name; `ordinary`: `user` is a person, and not root."""
     if not (user in config.adopt_users if config.adopt_users else ordinary):
         return f"programs of {user} are not adopted (adopt_users)"
-    if config.adopt_programs and not {surroundings.name, os.path.basename(surroundings.exe)} & set(
-        config.adopt_programs
-    ):
+    names = {surroundings.name, os.path.basename(surroundings.exe)}
+    if config.adopt_programs and names.isdisjoint(config.adopt_programs):
         return "it is not among adopt_programs"
     return ""
 

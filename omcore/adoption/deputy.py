@@ -351,8 +351,7 @@ def _release_inherited() -> None:
                 continue  # the listing's own
     for fd in (0, 1, 2):
         try:
-            if stat.S_ISDIR(os.fstat(fd).st_mode):
-                continue
+            os.fstat(fd)
         except OSError:
             os.open("/dev/null", os.O_WRONLY if fd == 0 else os.O_RDONLY)  # gets the lowest free number, `fd`
     os.chdir("/")

@@ -19,6 +19,7 @@ from omcore.pods.shim.forwarding.holdings import is_forwarded
 from omcore.types import Check
 
 STOPPED = "stopped"
+_WHOLE = "Move all of the job."
 _OWN_INPUT = "Start it with an input of its own, for example < /dev/null"
 _OWN_FILE = "Give each process a file of its own, or move all of the job."
 _OWN_LOG = "Move all of the job. If no other process appends to that file: omview migrate --allow-unknown"
@@ -29,41 +30,34 @@ def may_leave(surroundings: Surroundings, findings: Findings, arch: str) -> Iter
     """Yield the reasons why this process or a descendant must stay with its job."""
     who = clean(f"{surroundings.name} {surroundings.pid}", 60)
     if arch not in MACHINES:
-        yield Check.refusal(
-            "arch", f"On {clean(arch, 20)} no deputy can be put in a program's place", "Move all of the job."
-        )
+        yield Check.refusal("arch", f"On {clean(arch, 20)} no deputy can be put in a program's place", _WHOLE)
     if surroundings.state in "Tt":
         yield Check.refusal(STOPPED, f"{who} is stopped", "Resume it first: fg, or kill -CONT")
     if surroundings.bits32:
-        yield Check.refusal(
-            "bits32", f"{who} is a 32-bit program, which a deputy cannot replace", "Move all of the job."
-        )
+        yield Check.refusal("bits32", f"{who} is a 32-bit program, which a deputy cannot replace", _WHOLE)
     if surroundings.split_session:
         text = f"{who} has begun a session of its own, and has a child that is still in the job's"
         yield Check.refusal("split_session", text, "Try again when that child has ended.")
     if surroundings.seccomp:
         text = f"{who} filters its system calls (seccomp), which may forbid what is needed"
-        yield Check.refusal("seccomp", text, "Move all of the job.")
+        yield Check.refusal("seccomp", text, _WHOLE)
     if any(task.name == DEPUTY for task in findings.tasks):
         text = f"{who} has descendants that run elsewhere"
         yield Check.refusal("parts_away", text, "Move all of the job, or wait until they have ended.")
     for held in findings.sharers[:1]:
         text = f"{who} shares memory with {clean(held.owner, 40)}: {clean(held.thing, 80)}"
-        yield Check.refusal(
-            "shared_memory", text, "Move all of the job." if surroundings.may_share_memory else SHARE_OR_STAY
-        )
+        yield Check.refusal("shared_memory", text, _WHOLE if surroundings.may_share_memory else SHARE_OR_STAY)
     for held in findings.locks[:1]:
         text = f"{clean(held.owner, 40)} holds a lock on {clean(held.thing, 120)}"
         yield Check.refusal("lock", text, "Try again when it has released it.")
     for sock in [one for one in findings.sockets if one.sort == "unix/dgram" and one.local][:1]:
         text = f"{clean(sock.owner, 40)} receives messages at {clean(sock.local, 120)}, which its job could not reach"
-        yield Check.refusal("socket_named", text, "Move all of the job.")
+        yield Check.refusal("socket_named", text, _WHOLE)
     if surroundings.jobserver and not surroundings.worker and _may_hold_tokens(findings):
         text = f"{who} may hold tokens of make's jobserver, which the rest of its job would miss"
         yield Check.refusal("jobserver", text, "Move the programs that it runs instead; balancing does.")
-    for file in [one for one in surroundings.scratch_shared if not (surroundings.worker and is_forwarded(one.path))][
-        :1
-    ]:
+    copied = [one for one in surroundings.scratch_shared if not (surroundings.worker and is_forwarded(one.path))]
+    for file in copied[:1]:
         text = f"{who} and {clean(file.owner, 60)} both have {clean(file.path, 120)} open, of which it would get a copy"
         yield Check.refusal("scratch_shared", text, _OWN_FILE)
     for file in surroundings.network_shared[:1]:
@@ -102,7 +96,7 @@ def shares_input(surroundings: Surroundings) -> bool:
 def _terminal(surroundings: Surroundings, who: str) -> Iterator[Check]:
     """Yield terminal obstacles: a deputy forwards lines, but cannot change the mode or the foreground group."""
     if surroundings.makes_terminal:
-        yield Check.refusal("terminal", f"{who} has made a terminal of its own", "Move all of the job.")
+        yield Check.refusal("terminal", f"{who} has made a terminal of its own", _WHOLE)
     elif surroundings.takes_keys:
         yield Check.refusal("keys", f"{who} reads single keys from its job's terminal", _OWN_INPUT)
     elif surroundings.tty_group != surroundings.group and surroundings.tty_group in surroundings.pids:
@@ -137,7 +131,7 @@ def _descriptors(surroundings: Surroundings, who: str) -> Iterator[Check]:
         text = (
             f"{who} has the named pipe {clean(surroundings.named_pipe, 120)} open, by which its job could not reach it"
         )
-        yield Check.refusal("fifo", text, "Move all of the job.")
+        yield Check.refusal("fifo", text, _WHOLE)
     if surroundings.worker and not surroundings.for_files:
         return
     for inode in surroundings.both:

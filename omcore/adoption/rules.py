@@ -25,6 +25,7 @@ _OURS = ("omview-pod", "omview-deputy")
 _CONTAINERS = ("/docker", "/libpod", "/lxc", "/kubepods", "/machine.slice", "/containerd", "/crio")
 LOCKED = "lock"
 _AS_JOB = "Start it with: omview run COMMAND"
+_OR_AS_JOB = "start it with: omview run COMMAND"
 _PRIVATE = ("/run/", "/var/run/")
 
 
@@ -165,7 +166,7 @@ def replaceable(surroundings: Surroundings, findings: Findings) -> Iterator[Chec
     yield from _stdio(surroundings, who)
     for lock in findings.locks[:1]:
         text = f"{clean(lock.owner, 40)} holds a lock on {clean(lock.thing, 120)}: adoption waits for its release"
-        yield Check.warning(LOCKED, text, "If it never releases it: " + _as_job())
+        yield Check.warning(LOCKED, text, "If it never releases it: " + _OR_AS_JOB)
     yield from _sockets(findings)
     inside = [file.path for file in findings.files if not file.deleted]
     for path in (*inside, *findings.directories, *(mapped.path for mapped in findings.mapped)):
@@ -179,16 +180,12 @@ def _sockets(findings: Findings) -> Iterator[Check]:
     for sock in findings.sockets:
         if sock.kind in ("raw", "packet") or (sock.kind == "unix" and sock.local):
             text = f"{clean(sock.owner, 40)} has a {sock.kind} socket ({clean(sock.local or 'no address yet', 60)})"
-            yield Check.refusal("socket", f"{text}, which its copy cannot share", "Have it closed, or " + _as_job())
+            yield Check.refusal("socket", f"{text}, which its copy cannot share", "Have it closed, or " + _OR_AS_JOB)
             break
     served = next((sock for sock in findings.sockets if sock.kind == "tcp" and sock.port), None)
     if served is not None:
         text = f"{clean(served.owner, 40)} serves port {served.port}: connections may be refused briefly"
         yield Check.warning("port", text, "Clients can reconnect.", loss=True)
-
-
-def _as_job() -> str:
-    return _AS_JOB[0].lower() + _AS_JOB[1:]
 
 
 def _stdio(surroundings: Surroundings, who: str) -> Iterator[Check]:
@@ -203,10 +200,10 @@ def _stdio(surroundings: Surroundings, who: str) -> Iterator[Check]:
     yield from _turns(surroundings, who)
     for path in surroundings.terminals[:1]:
         text = f"{who} has a terminal open that is not its own: {clean(path, 60)}"
-        yield Check.refusal("terminal", text, "Have it closed, or " + _as_job())
+        yield Check.refusal("terminal", text, "Have it closed, or " + _OR_AS_JOB)
     for path, other in surroundings.fifos[:1]:
         text = f"{who} is connected with {clean(other, 60)} by the named pipe {clean(path, 120)}"
-        yield Check.refusal("fifo", text, "Name the program that both belong to, or " + _as_job())
+        yield Check.refusal("fifo", text, "Name the program that both belong to, or " + _OR_AS_JOB)
     carried = {surroundings.ends[fd].inode for fd in surroundings.pipe_fds}
     for inode in surroundings.both:
         yield Check.refusal("pipe", f"{who} holds both ends of the pipe at its standard streams ({inode})", _AS_JOB)
@@ -231,7 +228,7 @@ def _turns(surroundings: Surroundings, who: str) -> Iterator[Check]:
             yield Check.warning("input_turns", text, "Give it an input of its own: < /dev/null", loss=True)
         else:
             text = f"{who} and {other} write into {path} in turns: one would overwrite what the other writes"
-            yield Check.refusal("output_turns", text, "Have both append to it (>>), or " + _as_job())
+            yield Check.refusal("output_turns", text, "Have both append to it (>>), or " + _OR_AS_JOB)
 
 
 def _user(uid: int) -> str:

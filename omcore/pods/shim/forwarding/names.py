@@ -79,13 +79,10 @@ class Names:
             yield Call(
                 "fchownat", HERE, node.path(), uid if valid & _UID else -1, gid if valid & _GID else -1, _how(node)
             )
-        if valid & _SIZE:
-            by_handle = valid & _HANDLE
-            yield (
-                Call("ftruncate", self._tree.handle(handle).fd, size)
-                if by_handle
-                else Call("truncate", node.path(), size, blocks=True)
-            )
+        if valid & _SIZE and valid & _HANDLE:
+            yield Call("ftruncate", self._tree.handle(handle).fd, size)
+        elif valid & _SIZE:
+            yield Call("truncate", node.path(), size, blocks=True)
         if valid & (_ATIME | _MTIME):
             atime_ns = _NOW if valid & _ATIME_NOW else atime_ns if valid & _ATIME else _OMIT
             mtime_ns = _NOW if valid & _MTIME_NOW else mtime_ns if valid & _MTIME else _OMIT

@@ -82,9 +82,8 @@ def is_in_call(pid: int) -> bool:
             return True
         if "/libc.so.6" in path:
             stack = processes.peek(pid, _X86.get(registers, "sp"), _NEAR_STACK)
-            if not pages.isdisjoint((*values, *memoryview(stack[: len(stack) & ~7]).cast("Q"))) and not _elsewhere(
-                registers, pages
-            ):
+            values.update(memoryview(stack[: len(stack) & ~7]).cast("Q"))
+            if not pages.isdisjoint(values) and not _elsewhere(registers, pages):
                 return True
     return False
 

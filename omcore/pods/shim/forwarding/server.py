@@ -112,12 +112,8 @@ class Server:
                 self._serve_memory(self._memory, dict(ready))
             for fd, _ in ready:
                 if fd == self._device.fd:
-                    if (
-                        (request := self._device.take())
-                        and self._memory
-                        and request.thread > 1
-                        and request.reads_directly
-                    ):
+                    request = self._device.take()
+                    if request and self._memory and request.thread > 1 and request.reads_directly:
                         self._memory.reads.ask(request)
                     elif request:
                         self._take(request)
@@ -322,11 +318,10 @@ class Server:
             print(f"request {request.operation}: {error!r}", file=sys.stderr, flush=True)
             number = errno.EIO
         del self._works[request.unique]
-        if number == errno.EINTR and not work.replied:
-            self._restarts.begin(
-                request.thread, restarts.UNLESS_HANDLED if semaphores.is_timed(work.call) else restarts.RESTART
-            )
         if not work.replied:
+            if number == errno.EINTR:
+                code = restarts.UNLESS_HANDLED if semaphores.is_timed(work.call) else restarts.RESTART
+                self._restarts.begin(request.thread, code)
             self._device.reply(request.unique, body, number)
 
     def _cancel(self) -> None:

@@ -167,8 +167,7 @@ def tmpdirs_of(pids: Iterable[int]) -> set[str]:
     found: set[str] = set()
     for pid in pids:
         try:
-            with open(f"/proc/{pid}/environ", "rb") as file:
-                words = file.read().split(b"\0")
+            words = procfs.read(pid, "environ").split(b"\0")
         except OSError:
             continue  # it has ended, or is another user's
         found.update(os.path.normpath(os.fsdecode(word[7:])) for word in words if word.startswith(b"TMPDIR=/"))
@@ -181,8 +180,7 @@ def named_by(pids: Iterable[int]) -> set[str]:
     for pid in pids:
         try:
             cwd = os.readlink(f"/proc/{pid}/cwd")
-            with open(f"/proc/{pid}/cmdline", "rb") as file:
-                whole = os.fsdecode(file.read()).split("\0")
+            whole = os.fsdecode(procfs.read(pid, "cmdline")).split("\0")
         except OSError:
             continue  # it has ended
         for word in whole[:_MOST_WORDS]:

@@ -40,21 +40,14 @@ def give(apart: list[str], kept: list[str]) -> None:
     for place in apart:
         inner = [path for path in (*mounts, *kept) if path.startswith(place + "/")]
         inner = [path for path in inner if not any(path.startswith(other + "/") for other in inner)]
-        held = [(path, os.open(path, os.O_PATH | os.O_CLOEXEC)) for path in dict.fromkeys(inner) if _may_see(path)]
+        visible = filter(os.path.exists, dict.fromkeys(inner))
+        held = [(path, os.open(path, os.O_PATH | os.O_CLOEXEC)) for path in visible]
         syscalls.mount("omview-scratch", place, "tmpfs", syscalls.MS_NOSUID | syscalls.MS_NODEV, "mode=1777")
         before = os.umask(0o022)
         for path, fd in held:
             _show(path, fd)
             os.close(fd)
         os.umask(before)
-
-
-def _may_see(path: str) -> bool:
-    try:
-        os.stat(path)
-    except OSError:
-        return False
-    return True
 
 
 def _show(path: str, fd: int) -> None:
@@ -125,7 +118,7 @@ class Scratch:
         try:
             entries, self._history = read(fd)
             own = [entry for entry in entries if place_of(entry.path) in (*self.apart, RUN)]
-            for problem in _lay_out(fd, own) or _compare(own):
+            if problem := _lay_out(fd, own) or _compare(own):
                 raise problem
             merge = _merge(fd, entries, self._history, [place for place in PLACES if place not in self.apart])
             for _, problem in merge.failed:
@@ -139,7 +132,7 @@ def _open(images: int) -> int:
     return os.open(FILE, os.O_RDONLY | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=images)
 
 
-def _lay_out(image: int, entries: list[Entry], top: str = "") -> list[Misplaced]:
+def _lay_out(image: int, entries: list[Entry], top: str = "") -> Misplaced | None:
     """Create the entries in the pod's private directories, or below `top`; return the first failure, if any."""
     maker = Maker(image, top)
 
@@ -159,12 +152,12 @@ def _lay_out(image: int, entries: list[Entry], top: str = "") -> list[Misplaced]
     for step, these in ((make, entries), (finish, directories)):
         for entry in these:
             if problem := attempt(entry.path, lambda: step(entry)):  # noqa: B023  # called at once
-                return [problem]
-    return []
+                return problem
+    return None
 
 
-def _compare(entries: list[Entry]) -> list[Misplaced]:
-    """Read the restored files back; return the first mismatch with the image as a list of one, or []."""
+def _compare(entries: list[Entry]) -> Misplaced | None:
+    """Read the restored files back; return the first mismatch with the image, if any."""
 
     def differs(entry: Entry) -> str:
         with Spot(entry.path) as spot:
@@ -172,8 +165,8 @@ def _compare(entries: list[Entry]) -> list[Misplaced]:
 
     for entry in reversed(entries):
         if problem := attempt(entry.path, lambda: differs(entry)):  # noqa: B023  # called at once
-            return [problem]
-    return []
+            return problem
+    return None
 
 
 def _merge(image: int, entries: list[Entry], history: History, shared: Iterable[str]) -> Merge:
@@ -229,7 +222,7 @@ def _keep(image: int, entries: list[Entry], places: Iterable[str]) -> str:
             continue
         if not (failed := _lay_out(image, entries, top)):
             return top
-        problems.append(OSError(errno.EIO, failed[0].why, place))
+        problems.append(OSError(errno.EIO, failed.why, place))
         for entry in reversed(entries):
             _take_away(top, top + entry.path)
     raise problems[0]
