@@ -11,8 +11,7 @@ from omcore.types import AlertView, ClusterView, RuleView
 from omview import format as fmt
 from omview.cli.connect import first_view, with_client
 from omview.cli.find import node_name
-from omview.cli.listing import as_json
-from omview.cli.output import print_json
+from omview.cli.output import as_json, print_json
 from omview.json_text import Json
 
 

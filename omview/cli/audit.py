@@ -14,8 +14,7 @@ from omcore.common.audit import read_audit
 from omcore.common.paths import places_in_use
 from omcore.errors import UsageError
 from omview.cli.find import SHORT_ID
-from omview.cli.listing import as_json
-from omview.cli.output import Column, print_json, print_table
+from omview.cli.output import Column, as_json, print_json, print_table
 
 BARE = ("what", "target", "job", "to", "result", "why")  # self-explanatory fields, printed first and without names
 JOB_ID = re.compile("[0-9a-f]{32}")

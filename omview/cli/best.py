@@ -6,8 +6,7 @@ import click
 
 from omcore.types import Place
 from omview.cli.connect import with_client
-from omview.cli.listing import as_json
-from omview.cli.output import print_json
+from omview.cli.output import as_json, print_json
 from omview.cli.sizes import size
 from omview.json_text import Json
 

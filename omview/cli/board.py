@@ -5,7 +5,6 @@ from __future__ import annotations
 import sys
 from collections import Counter
 from collections.abc import Iterable, Sequence
-from itertools import pairwise
 
 import click
 
@@ -14,8 +13,7 @@ from omcore.types import BoardRow, BoardView, ClusterView, NodeState
 from omview import format as fmt
 from omview.cli.connect import first_view, with_client
 from omview.cli.find import node_name
-from omview.cli.listing import as_json
-from omview.cli.output import Cell, Column, print_json, print_table
+from omview.cli.output import Cell, Column, as_json, print_json, print_table
 from omview.json_text import Json
 
 BOUNDS_S = (0.0, 1.0, 2.0, 4.0, 8.0, 16.0, 32.0, 64.0)
@@ -46,8 +44,8 @@ def board(everybody: bool, as_json: bool) -> None:
 def histogram(ages_s: Iterable[float]) -> list[tuple[float, float | None, int]]:
     """Return (start, end, count) for each range of ages. The end is exclusive, and None for the last range."""
     counted: Counter[int] = Counter(sum(age_s >= bound for bound in BOUNDS_S) - 1 for age_s in ages_s)
-    ends: list[float | None] = [end for _, end in pairwise(BOUNDS_S)]
-    return [(start, end, counted[at]) for at, (start, end) in enumerate(zip(BOUNDS_S, [*ends, None], strict=True))]
+    ends: list[float | None] = [*BOUNDS_S[1:], None]
+    return [(start, end, counted[at]) for at, (start, end) in enumerate(zip(BOUNDS_S, ends, strict=True))]
 
 
 def ages(one: BoardView) -> list[float]:

@@ -10,8 +10,7 @@ from omview import format as fmt
 from omview.cli.can_move_name import by_name
 from omview.cli.connect import view_with, with_client
 from omview.cli.find import SHORT_ID, find_job, find_node, find_part, node_name
-from omview.cli.listing import as_json
-from omview.cli.output import Cell, Column, paint, print_json, print_table, wants_colour
+from omview.cli.output import Cell, Column, as_json, paint, print_json, print_table, wants_colour
 from omview.json_text import Json
 
 STYLES = {Verdict.YES: "good", Verdict.LOSS: "busy", Verdict.NO: "bad"}
@@ -111,15 +110,14 @@ def check_fields(check: Check) -> Json:
 
 
 def _print(view: ClusterView, plan: MovePlan, targets: list[Forecast], answer: Verdict, wanted: int | None) -> None:
-    colour = wants_colour()
     name = plan.name or plan.job[:SHORT_ID]
     if plan.pid:
         name = f"{name} {plan.pid}"
     here = node_name(view, plan.source)
     size = f", {fmt.size(plan.rss_bytes)}" if plan.rss_bytes else ""
-    click.echo(f"{paint(answer.value, STYLES[answer], colour)}: {name} on {here}{size}")
+    click.echo(f"{paint(answer.value, STYLES[answer], wants_colour())}: {name} on {here}{size}")
     for check in plan.checks:
-        _line(check, "  ", colour)
+        click.echo(check_line(check))
     if not plan.targets and answer is Verdict.NO:
         return
     if not targets:
@@ -151,17 +149,12 @@ def _print(view: ClusterView, plan: MovePlan, targets: list[Forecast], answer: V
         if target.checks:
             click.echo(f"\n{node_name(view, target.node)}:")
             for check in target.checks:
-                _line(check, "  ", colour)
+                click.echo(check_line(check))
 
 
-def _line(check: Check, indent: str, colour: bool) -> None:
-    click.echo(check_line(check, indent, colour))
-
-
-def check_line(check: Check, indent: str = "", colour: bool | None = None) -> str:
+def check_line(check: Check) -> str:
     """Return the line for a check, with the remedy below it if there is a problem."""
     word = result(check)
     style = {"no": "bad", "loss": "busy", "ok": "good", "note": ""}[word]
-    colour = wants_colour() if colour is None else colour
-    line = f"{indent}{paint(f'{word:4}', style, colour)}  {check.code:15} {check.text}"
-    return f"{line}\n{indent}      fix: {check.hint}" if check.hint and not check.ok else line
+    line = f"  {paint(f'{word:4}', style, wants_colour())}  {check.code:15} {check.text}"
+    return f"{line}\n        fix: {check.hint}" if check.hint and not check.ok else line

@@ -15,8 +15,7 @@ from omcore.types import CheckpointView, ClusterView, JobState, JobView, replace
 from omview.cli.connect import view_with, with_client
 from omview.cli.doubts import cut_time
 from omview.cli.find import find_job
-from omview.cli.listing import as_json
-from omview.cli.output import Cell, Column, print_json, print_table
+from omview.cli.output import Cell, Column, as_json, print_json, print_table
 from omview.cli.resolve import ask
 from omview.format import age, freeze, size
 from omview.json_text import Json

@@ -26,8 +26,7 @@ from omcore.types import (
 from omview import format as fmt
 from omview.cli.connect import first_view, view_with, with_client
 from omview.cli.find import find_job, node_name
-from omview.cli.listing import as_json
-from omview.cli.output import Cell, Column, print_json, print_line, print_table
+from omview.cli.output import Cell, Column, as_json, print_json, print_line, print_table
 from omview.format import about, freeze, gain, load, mem
 from omview.model.cluster import per_core
 from omview.model.decisions import RESULTS, decision_fields, measured, move_decided

@@ -5,8 +5,7 @@ from __future__ import annotations
 import click
 
 from omcore.errors import UsageError
-from omview.cli.listing import as_json
-from omview.cli.output import paint, print_json, wants_colour
+from omview.cli.output import as_json, paint, print_json, wants_colour
 
 STYLES = {"ok": "good", "warn": "busy", "bad": "bad"}
 

@@ -12,8 +12,7 @@ from omview import format as fmt
 from omview.cli.connect import close_stream, first_view, with_client
 from omview.cli.drain_to_disk import DrainToDisk
 from omview.cli.find import find_node, find_nodes, is_node_list, node_name
-from omview.cli.listing import as_json
-from omview.cli.output import Cell, Column, print_json, print_table
+from omview.cli.output import Cell, Column, as_json, print_json, print_table
 from omview.cli.sizes import seconds
 from omview.json_text import Json
 
@@ -252,7 +251,7 @@ def _why(row: DrainRow) -> str:
 
 
 def _jobs(count: int) -> str:
-    return f"{count} job" if count == 1 else f"{count} jobs"
+    return fmt.count(count, "job")
 
 
 def _about(length_s: float) -> str:

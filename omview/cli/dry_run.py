@@ -47,7 +47,7 @@ def print_dry_run(
         for number, step in enumerate(_steps(view, plan, dest), 1):
             click.echo(f"  {number}. {step}")
     for check in checks:
-        click.echo(check_line(check, "  "))
+        click.echo(check_line(check))
     return 1 if answer is Verdict.NO else 0
 
 
@@ -59,10 +59,10 @@ def _steps(view: ClusterView, plan: MovePlan, dest: int) -> list[str]:
     """Describe the steps of a planned move, in order."""
     here, there = node_name(view, plan.source), node_name(view, dest)
     target = next((one for one in plan.targets if one.node == dest), None)
+    frozen = f", frozen for about {target.freeze_s:.2f} s" if target is not None and target.ok else ""
     steps = []
     if plan.part_of:
         whole = next((job.name for job in view.jobs if job.id == plan.part_of), "its job")
-        frozen = f", frozen for about {target.freeze_s:.2f} s" if target is not None and target.ok else ""
         return [
             f"process {plan.pid} of {whole} is saved by CRIU, with its descendants{frozen}",
             f"a deputy takes its place on {here}: same PID, parent and streams",
@@ -77,7 +77,6 @@ def _steps(view: ClusterView, plan: MovePlan, dest: int) -> list[str]:
             "where it was",
         ]
     if dest != plan.source:
-        frozen = f", frozen for about {target.freeze_s:.2f} s" if target is not None and target.ok else ""
         if target is not None and target.ahead_bytes:
             steps.append(f"{fmt.size(target.ahead_bytes)} of its memory are copied ahead while it runs")
         elif target is not None and target.ahead_why_not:

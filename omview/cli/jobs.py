@@ -13,8 +13,8 @@ from omcore.language.signals import parse_signal, signal_name
 from omcore.types import JobView
 from omview.cli.connect import view_with, with_client
 from omview.cli.find import SHORT_ID, find_job
-from omview.cli.listing import as_json, job_fields
-from omview.cli.output import print_json
+from omview.cli.listing import job_fields
+from omview.cli.output import as_json, print_json
 
 
 def signal_number(ctx: click.Context, param: click.Parameter, value: str) -> int:

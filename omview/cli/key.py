@@ -2,21 +2,20 @@
 
 from __future__ import annotations
 
-import asyncio
 import os
 import sys
 from pathlib import Path
 
 import click
 
-from omcore.client import connect
+from omcore.client import Client
 from omcore.errors import UsageError
 from omcore.types import KeysView, NodeView
 from omview import format as fmt
+from omview.cli.connect import with_client
 from omview.cli.find import find_node
-from omview.cli.listing import as_json
 from omview.cli.membership import confirmed
-from omview.cli.output import paint, print_json, wants_colour
+from omview.cli.output import as_json, paint, print_json, wants_colour
 from omview.json_text import Json
 
 MAX_FILE_BYTES = 4096
@@ -35,7 +34,7 @@ def key() -> None:
 @as_json
 def show(as_json: bool) -> None:
     """Print the key fingerprints, the keyholders and the age of the member list. No secret is printed."""
-    view = asyncio.run(_show())
+    view = with_client(lambda client: client.keys())
     if as_json:
         print_json(key_fields(view))
         return
@@ -87,11 +86,6 @@ def key_fields(view: KeysView) -> dict[str, Json]:
     }
 
 
-async def _show() -> KeysView:
-    async with await connect() as client:
-        return await client.keys()
-
-
 @key.command()
 @click.argument("file", type=click.Path(dir_okay=False, path_type=Path))
 def export(file: Path) -> None:
@@ -102,11 +96,10 @@ def export(file: Path) -> None:
         text = "cannot be written to" if file.parent.is_dir() else "does not exist"
         raise UsageError(f"The directory {file.parent} {text}.", "Name a file in another one.")
     if sys.stdin.isatty():
-        click.echo(
-            f"Anyone with the file and its passphrase has the cluster key {asyncio.run(_show()).cluster}", err=True
-        )
+        cluster = with_client(lambda client: client.keys()).cluster
+        click.echo(f"Anyone with the file and its passphrase has the cluster key {cluster}", err=True)
     passphrase = _passphrase(confirm=True)
-    data = asyncio.run(_export(passphrase))
+    data = with_client(lambda client: client.export_key(passphrase))
     try:
         descriptor = os.open(file, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW, 0o600)
     except OSError as error:
@@ -118,23 +111,14 @@ def export(file: Path) -> None:
     click.echo(f"The cluster key is in {file}. It cannot be recovered without the passphrase.")
 
 
-async def _export(passphrase: str) -> bytes:
-    async with await connect() as client:
-        return await client.export_key(passphrase)
-
-
 @key.command("import")
 @click.argument("file", type=click.Path(exists=True, dir_okay=False, path_type=Path))
 def import_(file: Path) -> None:
     """Make this node a keyholder from the backup in FILE."""
     with open(file, "rb") as backup:
         data = backup.read(MAX_FILE_BYTES)
-    click.echo(asyncio.run(_import(data, _passphrase(confirm=False))))
-
-
-async def _import(data: bytes, passphrase: str) -> str:
-    async with await connect() as client:
-        return await client.import_key(data, passphrase)
+    passphrase = _passphrase(confirm=False)
+    click.echo(with_client(lambda client: client.import_key(data, passphrase)))
 
 
 @key.command()
@@ -145,51 +129,35 @@ def share(node: str, yes: bool) -> None:
 
     At a terminal it asks first: compare the fingerprint with what `omview key show` prints on NODE.
     """
-    found, fingerprint = asyncio.run(_receiver(node))
+    found, fingerprint = with_client(lambda client: _receiver(client, node))
     click.echo(f"{found.name} is node {found.number}, with the key {fingerprint or found.id}", err=True)
     if not yes and sys.stdin.isatty() and not confirmed("With the cluster key it can admit and remove nodes. Send it?"):
         raise UsageError(
             "The key was not shared: not confirmed.", f"to skip the question: omview key share --yes {found.number}"
         )
-    click.echo(asyncio.run(_share(found.id)))  # its name may have gone to another node since the question
+    click.echo(with_client(lambda client: client.share_key(found.id)))  # by id: another node may have its name by now
 
 
-async def _receiver(word: str) -> tuple[NodeView, str]:
-    async with await connect() as client:
-        view = await client.snapshot()
-        by_key = [node for node in view.nodes if len(word) >= 6 and node.id.startswith(word)]
-        await client.fingerprint(word)  # the engine refuses a word that fits two nodes
-        found = by_key[0] if len(by_key) == 1 else find_node(view, word)
-        return found, await client.fingerprint(found.id)
-
-
-async def _share(node: str) -> str:
-    async with await connect() as client:
-        return await client.share_key(node)
+async def _receiver(client: Client, word: str) -> tuple[NodeView, str]:
+    view = await client.snapshot()
+    by_key = [node for node in view.nodes if len(word) >= 6 and node.id.startswith(word)]
+    await client.fingerprint(word)  # the engine refuses a word that fits two nodes
+    found = by_key[0] if len(by_key) == 1 else find_node(view, word)
+    return found, await client.fingerprint(found.id)
 
 
 @key.command()
 @click.option("--node", is_flag=True, help="Replace this node's key instead; jobs keep running.")
 def rotate(node: bool) -> None:
     """Replace the cluster key. The old one expires when all live nodes know the new one, or after 24 hours."""
-    click.echo(asyncio.run(_rotate(node)))
-
-
-async def _rotate(node: bool) -> str:
-    async with await connect() as client:
-        return await client.rotate_key(node)
+    click.echo(with_client(lambda client: client.rotate_key(node)))
 
 
 @key.command()
 @click.argument("fingerprint")
 def accept(fingerprint: str) -> None:
     """Choose the key with FINGERPRINT when two new cluster keys conflict. Run this on every node."""
-    click.echo(asyncio.run(_accept(fingerprint)))
-
-
-async def _accept(fingerprint: str) -> str:
-    async with await connect() as client:
-        return await client.accept_key(fingerprint)
+    click.echo(with_client(lambda client: client.accept_key(fingerprint)))
 
 
 def _passphrase(confirm: bool) -> str:

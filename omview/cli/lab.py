@@ -15,7 +15,7 @@ from omcore.setup.lab import down as end_lab
 from omcore.setup.lab import status as lab_status
 from omcore.setup.lab import up as make_lab
 from omview.cli import progress
-from omview.cli.output import Cell, Column, print_json, print_table
+from omview.cli.output import Cell, Column, as_json, print_json, print_table
 from omview.json_text import Json
 
 MIB = 2**20
@@ -136,7 +136,7 @@ def off(name: str, node: str) -> int:
 
 
 @lab.command()
-@click.option("--json", "as_json", is_flag=True, help="Print JSON (fields: omview help json).")
+@as_json
 @name_option
 def status(as_json: bool, name: str) -> None:
     """Show the hosts of the lab."""

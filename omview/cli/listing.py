@@ -33,7 +33,7 @@ from omcore.types import (
 from omview.cli.connect import close_stream, first_view, with_client
 from omview.cli.doubts import doubt_fields, list_stopped, say_doubts
 from omview.cli.find import SHORT_ID, find_node, node_name
-from omview.cli.output import Cell, Column, print_json, print_table
+from omview.cli.output import Cell, Column, as_json, print_json, print_table
 from omview.format import age, cpu_time
 from omview.format import cpu as percent
 from omview.format import mem as memory
@@ -55,7 +55,6 @@ SORTS = {
 }
 
 filtered = click.argument("words", nargs=-1, metavar="[FILTER]...")
-as_json = click.option("--json", "as_json", is_flag=True, help="Print JSON (fields: omview help json).")
 
 
 @click.command()

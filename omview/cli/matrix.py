@@ -14,8 +14,7 @@ from omview import format as fmt
 from omview.cli.can_move import check_fields
 from omview.cli.connect import first_view, with_client
 from omview.cli.find import find_node
-from omview.cli.listing import as_json
-from omview.cli.output import Cell, Column, paint, print_json, print_table, wants_colour
+from omview.cli.output import Cell, Column, as_json, paint, print_json, print_table, wants_colour
 from omview.json_text import Json
 
 WORDS = {

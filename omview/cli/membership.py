@@ -9,10 +9,9 @@ from pathlib import Path
 
 import click
 
-from omcore.client import connect
 from omcore.engine.launch import connect_or_start
 from omcore.errors import UsageError
-from omcore.types import NodeView
+from omview.cli.connect import with_client
 from omview.cli.find import find_node
 from omview.cli.input_files import read_at_most
 from omview.ssh_join import closed_ways
@@ -91,11 +90,11 @@ async def _join(token: str) -> str:
 @click.option("--yes", is_flag=True, help="Do not ask.")
 def forget(node: str, with_invited: bool, yes: bool) -> None:
     """Remove NODE from the cluster permanently."""
-    found = asyncio.run(_known(node))
+    found = find_node(with_client(lambda client: client.snapshot()), node)
     name = found.name
     if not yes and not confirmed(f"{name} can never come back with its present key. Remove it?"):
         raise UsageError(f"{name} was not removed: not confirmed.", f"to skip the question: omview forget --yes {name}")
-    click.echo(asyncio.run(_forget(found.id, with_invited)))
+    click.echo(with_client(lambda client: client.forget_node(found.id, with_invited)))
 
 
 def confirmed(question: str) -> bool:
@@ -109,16 +108,6 @@ def confirmed(question: str) -> bool:
         return False
 
 
-async def _known(node: str) -> NodeView:
-    async with await connect() as client:
-        return find_node(await client.snapshot(), node)
-
-
-async def _forget(node: str, with_invited: bool) -> str:
-    async with await connect() as client:
-        return await client.forget_node(node, with_invited)
-
-
 @click.command()
 @click.option("--anyway", is_flag=True, help="Leave even with guests here, jobs away, or no keyholder online.")
 @click.option("--yes", is_flag=True, help="Do not ask.")
@@ -126,9 +115,4 @@ def leave(anyway: bool, yes: bool) -> None:
     """Leave the cluster. The other nodes remove this machine, and it continues alone with new keys."""
     if not yes and not confirmed("This machine's keys will be deleted. Leave the cluster?"):
         raise UsageError("This machine did not leave: not confirmed.", "to skip the question: omview leave --yes")
-    click.echo(asyncio.run(_leave(anyway)))
-
-
-async def _leave(anyway: bool) -> str:
-    async with await connect() as client:
-        return await client.leave(anyway)
+    click.echo(with_client(lambda client: client.leave(anyway)))

@@ -19,9 +19,8 @@ from omview import format as fmt
 from omview.cli.connect import close_stream, view_with, with_client
 from omview.cli.dry_run import print_dry_run
 from omview.cli.find import SHORT_ID, find_job, find_node, find_part, node_name
-from omview.cli.listing import as_json
 from omview.cli.move_arguments import best_for, check_order, is_process, means_best, plan_for
-from omview.cli.output import paint, print_json, wants_colour
+from omview.cli.output import as_json, paint, print_json, wants_colour
 from omview.json_text import Json
 
 SHOW = "omview jobs shows it as {:.8}"
@@ -137,7 +136,7 @@ def migrate(
         elif steps_shown and step.startswith(COPY_AHEAD):
             click.echo(err=True)  # its values change, so it has a line to itself
         steps_shown.append(step)
-        _step_line(step)
+        click.echo(f"  {paint(step, 'faint', wants_colour())}", nl=False, err=True)
 
     async def session(client: Client) -> tuple[str, MoveResult]:
         nonlocal name, node
@@ -296,10 +295,6 @@ async def _watch(client: Client, job: JobId, say: Say, old_note: str) -> None:
 
 def _quiet(step: str) -> None:
     """Ignore a step of the move. Used when the output is not a terminal."""
-
-
-def _step_line(step: str) -> None:
-    click.echo(f"  {paint(step, 'faint', wants_colour())}", nl=False, err=True)
 
 
 def _forecast_text(move: MoveView) -> str:

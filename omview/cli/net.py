@@ -9,8 +9,7 @@ import click
 from omcore.types import Drop, LinkState, NetView, PeerNet
 from omview import format as fmt
 from omview.cli.connect import with_client
-from omview.cli.listing import as_json
-from omview.cli.output import Cell, Column, print_json, print_table
+from omview.cli.output import Cell, Column, as_json, print_json, print_table
 from omview.json_text import Json
 
 STYLES = {

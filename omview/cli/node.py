@@ -12,8 +12,8 @@ from omcore.types import NodeView
 from omview.cli.connect import first_view, with_client
 from omview.cli.drain import carry_out
 from omview.cli.find import find_node, find_nodes, is_node_list
-from omview.cli.listing import as_json, settings_fields
-from omview.cli.output import print_json
+from omview.cli.listing import settings_fields
+from omview.cli.output import as_json, print_json
 from omview.json_text import Json
 
 SWITCHES = {

@@ -8,6 +8,7 @@ import sys
 from collections.abc import Sequence
 from typing import Literal
 
+import click
 import msgspec
 
 from omcore.common.text import clean
@@ -17,6 +18,8 @@ from omview.json_text import Json, json_text
 GAP = "  "
 NARROWEST = 12  # minimum width of a truncated column, in cells
 STYLES = {"": "", "bold": "1", "faint": "2", "bad": "31", "busy": "33", "good": "32"}
+
+as_json = click.option("--json", "as_json", is_flag=True, help="Print JSON (fields: omview help json).")
 
 
 class Column(msgspec.Struct, frozen=True):

@@ -12,8 +12,7 @@ from omcore.errors import OmError
 from omcore.types import ClusterView, ProposedMove, RebalanceView, Rule
 from omview.cli.connect import first_view, with_client
 from omview.cli.find import node_name
-from omview.cli.listing import as_json
-from omview.cli.output import Cell, Column, print_json, print_table
+from omview.cli.output import Cell, Column, as_json, print_json, print_table
 from omview.format import gain
 from omview.json_text import Json
 from omview.model.cluster import per_core

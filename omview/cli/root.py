@@ -128,16 +128,16 @@ class LazyGroup(click.Group):
 
     def list_commands(self, ctx: click.Context) -> list[str]:
         """Return the names of the visible commands, in table order."""
-        return [name for name, verb in VERBS.items() if verb.help]
+        return [name for name, entry in VERBS.items() if entry.help]
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
         """Import and return a command, or None if the name is unknown."""
-        verb = VERBS.get(cmd_name)
-        if verb is None:
+        entry = VERBS.get(cmd_name)
+        if entry is None:
             return None
-        if verb.reach is Reach.ENGINE:
+        if entry.reach is Reach.ENGINE:
             startup.without_tls()
-        command: object = getattr(import_module(verb.module), verb.attribute)
+        command: object = getattr(import_module(entry.module), entry.attribute)
         startup.loaded()
         assert isinstance(command, click.Command)
         add_examples(command, "migrate" if cmd_name == "move" else cmd_name)
@@ -149,13 +149,13 @@ class LazyGroup(click.Group):
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         """Extract the hosts after --agentless and mosmon's `+N`, then let click parse the remaining arguments."""
-        verb = next((place for place, word in enumerate(args) if word in VERBS), len(args))
-        if AGENTLESS in args[:verb]:
+        command_at = next((place for place, word in enumerate(args) if word in VERBS), len(args))
+        if AGENTLESS in args[:command_at]:
             start = args.index(AGENTLESS) + 1
-            hosts = list(itertools.takewhile(lambda word: not word.startswith("-"), args[start:verb]))
+            hosts = list(itertools.takewhile(lambda word: not word.startswith("-"), args[start:command_at]))
             ctx.meta[HOSTS] = tuple(dict.fromkeys(hosts))
             args = args[:start] + args[start + len(hosts) :]
-        if args and args[-1][:1] == "+" and args[-1][1:].isdecimal() and verb == len(args):
+        if args and args[-1][:1] == "+" and args[-1][1:].isdecimal() and command_at == len(args):
             ctx.meta[FIRST] = int(args[-1][1:])
             args = args[:-1]
         return super().parse_args(ctx, args)

@@ -225,7 +225,7 @@ def run(
             spec = replace(spec, queue=Resources(mem_bytes=mem))
         engine = connect_to_queue if queue else connect_or_start
         status = run_each(each, lines, _with_descriptors(spec, passing), at_once or 0, failed, engine, retries)
-        _say(passing.afterthought() if status == 1 else "")
+        _say(passing.failure_hint() if status == 1 else "")
         return status
     if at_once or failed:
         raise click.UsageError("-j and --failed require --each.")
@@ -245,7 +245,7 @@ def run(
     except CommandNotFound as error:
         error.hint = _start_hint(command) or error.hint
         raise
-    _say(passing.afterthought() if status > 0 else "")
+    _say(passing.failure_hint() if status > 0 else "")
     sys.exit(end_like(status))
 
 

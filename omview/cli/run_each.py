@@ -13,7 +13,7 @@ import signal
 import stat
 import sys
 import time
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Callable, Sequence
 from itertools import islice
 from pathlib import Path
 from typing import BinaryIO
@@ -33,7 +33,7 @@ from omview import format as fmt
 from omview.cli import progress
 from omview.cli.errors import INTERRUPTED
 from omview.cli.input_files import read_at_most
-from omview.terminal.courier import Courier
+from omview.terminal.courier import Connect, Courier
 from omview.terminal.repeats import Repeats
 
 MOST_AT_ONCE = 200
@@ -43,7 +43,6 @@ MOST_BYTES = 512 << 20
 LINE_MOST = 1 << 20  # unterminated lines are flushed at this size
 FDS = {"out": 1, "err": 2, "tty": 1}
 
-Connect = Callable[[], Awaitable[SocketClient]]
 Make = Callable[[str], RunSpec]
 
 
@@ -235,7 +234,7 @@ class Each:
         stream = client.run(replace(self._make(line), batch=True))
         lines = _Lines(self._write)
         self._streams.add(stream)
-        errand = None
+        serving = None
         try:
             async for item in stream:
                 match item:
@@ -247,7 +246,7 @@ class Each:
                     case requests.Attached():
                         self._waits(stream, False)
                         stream.send(requests.Input(0, b"", True))
-                        errand = courier.begin(client, item)
+                        serving = courier.begin(client, item)
                     case requests.Output():
                         lines.take(item)
                         stream.send(requests.Consumed(item.stream, item.offset + len(item.data)))
@@ -257,14 +256,14 @@ class Each:
                         self._say(item.text)
                     case requests.JobEnded():
                         lines.flush()
-                        if errand and errand.failed:
+                        if serving and serving.failed:
                             return _ending(item) or "a descriptor above 2 could not be served"
                         return _ending(item) or ("a restart changed output that was printed" if lines.differs else "")
         finally:
             self._streams.discard(stream)
             self._waits(stream, False)
-            if errand:
-                errand.cancel()
+            if serving:
+                serving.cancel()
             lines.flush()
         return "the connection to the engine was lost"
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import json
 import signal
 import sys
 
@@ -17,8 +16,7 @@ from omcore.types import ClusterView, Connection, SessionView
 from omview import format as fmt
 from omview.cli.connect import first_view, with_client
 from omview.cli.find import find_node, node_name
-from omview.cli.listing import as_json
-from omview.cli.output import Cell, Column, print_json, print_table
+from omview.cli.output import Cell, Column, as_json, print_json, print_line, print_table
 from omview.json_text import Json
 from omview.model.sessions import IDLE_S, Path, paths, sums
 
@@ -160,7 +158,7 @@ def _line_fields(line: Connection) -> Json:
 def _print_fields(view: ClusterView, seen: SessionsSeen, lines: bool) -> None:
     fields: list[Json] = [session_fields(view, path) for path in paths(seen, view)]
     if lines:
-        sys.stdout.write(json.dumps(fields, allow_nan=False).replace("\x7f", "\\u007f") + "\n")
+        print_line(fields)
     else:
         print_json(fields)
     _say_silent(view, seen)

@@ -28,13 +28,14 @@ from omcore.scheduling.sim import (
 )
 from omview.cli import progress
 from omview.cli.input_files import read_at_most
-from omview.cli.output import Column, print_json, print_table
+from omview.cli.output import Column, as_json, print_json, print_table
 from omview.json_text import Json
 
 MOST_RECORDING_BYTES = 512 << 20
 
 Row = tuple[str, float | None, float | None, float | None]
 
+seed_option = click.option("--seed", type=int, default=1, show_default=True, metavar="S", help="Random seed.")
 policy_option = click.option(
     "--policy",
     type=click.Choice([policy.value for policy in Policy]),
@@ -61,11 +62,11 @@ def sim() -> None:
 @click.option("-n", "nodes", type=int, default=128, show_default=True, metavar="N", help="Number of nodes.")
 @click.option("-w", "window", type=int, metavar="W", help="Entries per message (default: as in the engine).")
 @click.option("--rounds", type=int, default=30, show_default=True, metavar="R", help="Number of intervals to measure.")
-@click.option("--seed", type=int, default=1, show_default=True, metavar="S", help="Random seed.")
+@seed_option
 @click.option("--loss", type=float, default=0.0, metavar="P", help="Share of the messages that is lost, e.g. 0.05.")
 @click.option("--dead", type=float, default=0.0, metavar="F", help="Share of the nodes that crash, e.g. 0.1.")
 @click.option("--split", type=float, default=0.0, metavar="S", help="Split the network in two for this many seconds.")
-@click.option("--json", "as_json", is_flag=True, help="Print JSON (fields: omview help json).")
+@as_json
 def gossip(
     nodes: int, window: int | None, rounds: int, seed: int, loss: float, dead: float, split: float, as_json: bool
 ) -> None:
@@ -113,8 +114,8 @@ def gossip(
 @click.option("--mem", type=int, default=64, show_default=True, metavar="MB", help="Memory of a job.")
 @policy_option
 @margin_option
-@click.option("--seed", type=int, default=1, show_default=True, metavar="S", help="Random seed.")
-@click.option("--json", "as_json", is_flag=True, help="Print JSON (fields: omview help json).")
+@seed_option
+@as_json
 def balance(
     nodes: int,
     jobs: int,
@@ -164,8 +165,8 @@ def balance(
 @click.argument("file")
 @policy_option
 @margin_option
-@click.option("--seed", type=int, default=1, show_default=True, metavar="S", help="Random seed.")
-@click.option("--json", "as_json", is_flag=True, help="Print JSON (fields: omview help json).")
+@seed_option
+@as_json
 def replay_file(file: str, policy: str, margin: float, seed: int, as_json: bool) -> None:
     """Replay a FILE from `omview record` under a balancing policy.
 

@@ -13,8 +13,7 @@ from omcore.types import JobView, TaskView
 from omview import format as fmt
 from omview.cli.connect import view_with, with_client
 from omview.cli.find import find_job
-from omview.cli.listing import as_json
-from omview.cli.output import Cell, Column, print_json, print_table
+from omview.cli.output import Cell, Column, as_json, print_json, print_table
 from omview.json_text import Json
 
 STYLES = {"failed": "bad", "cancelled": "busy", "waiting": "faint"}

@@ -8,8 +8,7 @@ import sys
 import click
 
 from omcore.cluster.protocol.codec import PROTO
-from omview.cli.listing import as_json
-from omview.cli.output import print_json
+from omview.cli.output import as_json, print_json
 
 DEPENDENCIES = ("textual", "plotext", "pyzmq", "psutil", "msgspec", "cryptography", "zeroconf")
 

@@ -12,7 +12,7 @@ import contextlib
 import os
 import signal
 import stat
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Callable, Iterable
 
 from omcore.client import SocketClient, Stream
 from omcore.cluster.protocol import requests
@@ -21,7 +21,7 @@ from omcore.errors import EngineUnreachable, OmError
 from omcore.host.linux.raw_terminal import RawTerminal, foreground
 from omcore.types import JobId, RunSpec
 from omview.terminal.caller import Caller, window_size
-from omview.terminal.courier import Courier, DescriptorSession
+from omview.terminal.courier import Connect, Courier, DescriptorSession
 from omview.terminal.delivery import DIFFERS, Deliveries
 from omview.terminal.writer import Writer
 
@@ -38,8 +38,6 @@ LOOK_S = 0.2
 """How often `omview run` in the background checks whether it has the terminal now."""
 STREAM_FDS = {"out": 1, "err": 2}
 ORDER = ("out", "err", "tty")
-
-Connect = Callable[[], Awaitable[SocketClient]]
 
 
 def not_ignored(numbers: Iterable[int]) -> tuple[int, ...]:
@@ -83,8 +81,8 @@ class Attachment:
         self._escape = Escape() if escape else None
         self._stream: Stream | None = None
         self._job: JobId | None = None
-        self._begin_errand: Callable[[requests.Attached], DescriptorSession | None] = lambda item: None
-        self._errand: DescriptorSession | None = None
+        self._serve_descriptors: Callable[[requests.Attached], DescriptorSession | None] = lambda item: None
+        self._descriptors: DescriptorSession | None = None
         self._tty: tuple[int, ...] = ()
         self._caller = Caller()
         self._raw: RawTerminal | None = None
@@ -98,10 +96,10 @@ class Attachment:
         self._input = InputWindow()
         self._eof = False
         self._reading = False
-        self._look: asyncio.TimerHandle | None = None
-        self._alone = False  # the caller may leave: the job is queued, or no engine has answered for long
+        self._foreground_timer: asyncio.TimerHandle | None = None
+        self._may_leave = False  # the caller may leave: the job is queued, or no engine has answered for long
         self._size: tuple[int, int] | None = None  # of the window, as the engine was told last
-        self._early: list[int] = []  # signals that came while nobody was there to take them
+        self._pending_signals: list[int] = []  # signals that came while nobody was there to take them
         self._watched: tuple[int, ...] = ()
         self._status = 0  # when the caller leaves: 0, or minus the signal that made us leave
         self._left = asyncio.Event()
@@ -112,7 +110,7 @@ class Attachment:
     async def run(self, client: SocketClient, spec: RunSpec) -> int:
         """Start a job and stay attached; return its exit code, or minus its signal."""
         courier = Courier(spec.descriptors, self._connect, self._say)
-        self._begin_errand = lambda item: courier.begin(client, item)
+        self._serve_descriptors = lambda item: courier.begin(client, item)
         return await self._live(client, requests.Run(spec))
 
     async def attach(self, client: SocketClient, request: requests.Attach) -> int:
@@ -148,8 +146,8 @@ class Attachment:
                     client, stream = found
         finally:
             leave.cancel()
-            if self._errand:
-                self._errand.cancel()
+            if self._descriptors:
+                self._descriptors.cancel()
             self._stop_reading()
             if self._raw:
                 self._raw.leave()
@@ -162,13 +160,13 @@ class Attachment:
         while not self._left.is_set():
             with contextlib.suppress(OmError):
                 client = await self._connect()
-                self._alone = False
+                self._may_leave = False
                 # What was received is written by us, even if a slow reader keeps it waiting here for now.
                 offsets = (self._received["out"], self._received["err"], self._received["tty"])
                 rows, cols = window_size(self._caller.screen or 0)
                 return client, client.attach(requests.Attach(self._job, offsets, rows, cols))
-            if waited > 3 and not self._alone:
-                self._alone = True
+            if waited > 3 and not self._may_leave:
+                self._may_leave = True
                 self._say("the engine is gone; the job keeps running. Waiting for an engine (omview serve --daemon).")
                 self._say(f"^C leaves; to come back: omview attach {self._job}")
             with contextlib.suppress(TimeoutError):
@@ -200,37 +198,35 @@ class Attachment:
                     await asyncio.gather(*(writer.finish() for writer in self._writers.values()))
                     if item.text:
                         self._say(item.text)
-                    failed = self._errand is not None and self._errand.failed
+                    failed = self._descriptors is not None and self._descriptors.failed
                     if item.status == 0 and (self._lost_output or self._differs or failed):
                         return 1
                     return 255 if item.status is None else item.status
-                case _:
-                    pass
         raise EngineUnreachable("The engine ended the terminal.", "omview attach JOB connects again")
 
     def _waits(self, text: str) -> None:
         """Show that the job is queued.  Until it starts, signals apply to this command."""
-        self._alone = True
-        while self._early:
-            self._signalled(self._early.pop(0))
+        self._may_leave = True
+        while self._pending_signals:
+            self._signalled(self._pending_signals.pop(0))
         if text:
             self._say(text)
 
     def _attached(self, item: requests.Attached) -> None:
-        self._alone = False
+        self._may_leave = False
         first = self._job is None
         self._job, self._tty = item.job, item.tty
         for name in self._broken:
             self._close_output(name)
         for name in () if first and self._own else ORDER:
             self._writer(name).catch_up(item.shown.get(name, 0) if first else 0)
-        for number in self._early:
+        for number in self._pending_signals:
             self._stream_signal(number)
-        self._early.clear()
+        self._pending_signals.clear()
         self._input.connected(item.typed)
         self._push()
         if first:
-            self._errand = self._begin_errand(item)
+            self._descriptors = self._serve_descriptors(item)
             if 0 in self._caller.tty and 0 in self._tty:
                 self._raw = RawTerminal(keep_output=1 not in self._caller.tty)
                 self._raw.enter()
@@ -296,8 +292,8 @@ class Attachment:
         background = not self._raw.enter() if self._raw else 0 in self._caller.tty and not foreground(0)
         if background:
             # A shell's `fg` sends no signal to a running job, so poll.
-            if self._look is None:
-                self._look = asyncio.get_running_loop().call_later(LOOK_S, self._look_again)
+            if self._foreground_timer is None:
+                self._foreground_timer = asyncio.get_running_loop().call_later(LOOK_S, self._poll_foreground)
             return
         self._reading = True
         try:
@@ -310,14 +306,14 @@ class Attachment:
         else:  # a file, /dev/null: always ready, and nothing that epoll would take
             self._file = asyncio.create_task(self._read_file())
 
-    def _look_again(self) -> None:
-        self._look = None
+    def _poll_foreground(self) -> None:
+        self._foreground_timer = None
         self._start_reading()
 
     def _stop_reading(self) -> None:
-        if self._look is not None:
-            self._look.cancel()
-            self._look = None
+        if self._foreground_timer is not None:
+            self._foreground_timer.cancel()
+            self._foreground_timer = None
         if self._reading:
             self._reading = False
             with contextlib.suppress(ValueError, OSError):
@@ -351,7 +347,7 @@ class Attachment:
         if not data:
             self._typed_eof()
             return
-        if self._alone and b"\x03" in data:
+        if self._may_leave and b"\x03" in data:
             self._leave(-signal.SIGINT)
         if self._escape is not None and 0 in self._caller.tty:
             data, leave = self._escape.filter(data)
@@ -391,7 +387,7 @@ class Attachment:
             self._tell_size()
         elif number == signal.SIGCONT:
             self._start_reading()
-        elif self._own and not self._alone:
+        elif self._own and not self._may_leave:
             self._stream_signal(number)
         elif number == signal.SIGTSTP:
             self._pause(number)
@@ -414,7 +410,7 @@ class Attachment:
     def _stream_signal(self, number: int) -> None:
         """Send a signal to the job, or queue it until the job is attached."""
         if self._stream is None or self._job is None:
-            self._early.append(number)
+            self._pending_signals.append(number)
         else:
             self._stream.send(requests.SendSignal(number))
 

@@ -265,8 +265,8 @@ def serve_in_background(descriptors: tuple[Descriptor, ...], connect: Connect, j
         return
 
     async def serve() -> None:
-        if errand := Courier(descriptors, connect, lambda _text: None).begin(await connect(), job):
-            await errand.wait()
+        if serving := Courier(descriptors, connect, lambda _text: None).begin(await connect(), job):
+            await serving.wait()
 
     try:
         os.setsid()

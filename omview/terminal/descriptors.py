@@ -42,7 +42,7 @@ class Passing(msgspec.Struct):
     refused: list[str] = []  # a sentence for each one that is meant for the job and cannot be passed
     ignored: list[int] = []  # taken for leaks
 
-    def afterthought(self) -> str:
+    def failure_hint(self) -> str:
         """Return a hint to print if the job fails, naming the inherited descriptors it did not get; "" if none."""
         if not self.ignored:
             return ""

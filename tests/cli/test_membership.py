@@ -26,10 +26,7 @@ class Membership:
         self.told: list[tuple[object, ...]] = []
         self.view = KEYS
 
-    async def __aenter__(self) -> Membership:
-        return self
-
-    async def __aexit__(self, *_: object) -> None:
+    async def close(self) -> None:
         pass
 
     async def keys(self) -> KeysView:
@@ -73,8 +70,7 @@ def engine(monkeypatch: pytest.MonkeyPatch) -> Membership:
     async def connect() -> Membership:
         return made
 
-    monkeypatch.setattr("omview.cli.key.connect", connect)
-    monkeypatch.setattr("omview.cli.membership.connect", connect)
+    monkeypatch.setattr("omcore.client.connect", connect)
     return made
 
 

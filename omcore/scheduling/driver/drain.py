@@ -344,10 +344,9 @@ class Draining:
 
     async def _move_all(self) -> None:
         turn = self._turns()
-        waiting = [one for one in self._going.values() if one.state is Leaving.WAITS and one.dest is not None]
         async with asyncio.TaskGroup() as group:
-            for one in waiting:
-                if one.dest is not None:
+            for one in self._going.values():
+                if one.state is Leaving.WAITS and one.dest is not None:
                     group.create_task(turn(one, one.dest))
 
     async def _move(self, one: LeavingJob, dest: NodeId) -> None:

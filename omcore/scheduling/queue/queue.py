@@ -7,7 +7,7 @@ import contextlib
 import math
 import time
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import AsyncIterator, Iterator
 
 from omcore.checkpoints.saved.suspension import Suspensions
 from omcore.cluster.protocol import requests
@@ -145,7 +145,7 @@ class Queue:
         try:
             await take(len(pack(spec)))
             await store.create(settings.id, Start(spec, line.gid, line.confinement))
-            while piece := await _next_piece(caller) if settings.is_list else b"" if count else b"-":
+            async for piece in _pieces(caller, settings.is_list):
                 commands, more = limits.commands_in(piece, count)
                 await take(more)
                 await store.add(settings.id, count + 1, commands)
@@ -210,6 +210,15 @@ class Queue:
                 if newer[kind] > KEEP_ENDED or entry.settings.ended < time.time() - KEEP_S:
                     self._remove(entry.settings.id)
                     self._context.spawn(self._delete(entry.settings.id))
+
+
+async def _pieces(caller: Caller, is_list: bool) -> AsyncIterator[bytes]:
+    """Yield the commands of a new queue entry in chunks.  A single job has one placeholder, which is never run."""
+    if not is_list:
+        yield b"-"
+        return
+    while piece := await _next_piece(caller):
+        yield piece
 
 
 async def _next_piece(caller: Caller) -> bytes:

@@ -15,7 +15,6 @@ from omcore.scheduling.decisions import BalanceConfig
 from omcore.scheduling.sim.balancing_cluster import BalanceSim, Machine, Outcome, Policy
 from omcore.scheduling.sim.ranges import within
 from omcore.scheduling.sim.workload import Job, Places, arriving, lengths, together
-from omcore.types import replace
 
 MOST_NODES = 1024
 MOST_JOBS = 1_000_000
@@ -64,13 +63,22 @@ class BalanceReport(msgspec.Struct, frozen=True):
 
 def simulate_balance(plan: BalancePlan, say: Say = lambda what, part: None) -> BalanceReport:
     """Simulate the plan's policy and both baselines.  `say` receives the stage and the fraction completed."""
-    jobs = _jobs(plan)
-    return BalanceReport(
-        plan=plan,
-        outcome=_run(plan, plan.policy, jobs, say),
-        static=_run(plan, Policy.STATIC, jobs, say),
-        optimal=_run(plan, Policy.OPTIMAL, jobs, say),
-    )
+    config = BalanceConfig(margin=plan.margin, bandwidth=plan.bandwidth)
+    return BalanceReport(plan, *run_with_baselines(_machines(plan), _jobs(plan), plan.policy, config, plan.seed, say))
+
+
+def run_with_baselines(
+    machines: list[Machine], jobs: list[Job], policy: Policy, config: BalanceConfig, seed: int, say: Say
+) -> tuple[Outcome, Outcome, Outcome]:
+    """Simulate the same jobs three times: under `policy`, without moves, and with moves that cost nothing."""
+    last = max(job.born_s for job in jobs)
+
+    def run(which: Policy) -> Outcome:
+        sim = BalanceSim(machines, policy=which, config=config, seed=seed)
+        sim.watch = lambda t, sim: say(f"{which.value}: {t:.0f} s", min(1.0, t / last) if last else 0.0)
+        return sim.run(jobs)
+
+    return run(policy), run(Policy.STATIC), run(Policy.OPTIMAL)
 
 
 def _machines(plan: BalancePlan) -> list[Machine]:
@@ -84,11 +92,3 @@ def _jobs(plan: BalancePlan) -> list[Job]:
         busy = plan.busy * capacity  # `arriving` assumes that each node has one core of speed 1
         return arriving(plan.jobs, length, plan.born_on, plan.nodes, busy, rng, lambda rng: plan.rss_bytes)
     return together(plan.jobs, length, plan.born_on, plan.nodes, rng, plan.rss_bytes)
-
-
-def _run(plan: BalancePlan, policy: Policy, jobs: list[Job], say: Say) -> Outcome:
-    config = BalanceConfig(margin=plan.margin, bandwidth=plan.bandwidth)
-    sim = BalanceSim(_machines(plan), policy=policy, config=config, seed=plan.seed)
-    last = max(job.born_s for job in jobs)
-    sim.watch = lambda t, sim: say(f"{policy.value}: {t:.0f} s", min(1.0, t / last) if last else 0.0)
-    return sim.run([replace(job) for job in jobs])

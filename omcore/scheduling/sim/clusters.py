@@ -25,21 +25,21 @@ DECK = 1_000_000  # ages drawn in advance; each node takes a stretch of them
 class AllBut(Pool):
     """A set of node numbers, stored as those missing from a `MemberNumbers`.  Efficient while few are missing."""
 
-    __slots__ = ("_cast", "_missing")
+    __slots__ = ("_members", "_missing")
 
     def __init__(self, cast: MemberNumbers, missing: int) -> None:
         super().__init__()
-        self._cast = cast
+        self._members = cast
         self._missing = {missing}
 
     def __len__(self) -> int:
-        return len(self._cast) - len(self._missing)
+        return len(self._members) - len(self._missing)
 
     def __contains__(self, number: int) -> bool:
-        return number not in self._missing and number in self._cast
+        return number not in self._missing and number in self._members
 
     def __iter__(self) -> Iterator[int]:
-        return (number for number in self._cast.numbers if number not in self._missing)
+        return (number for number in self._members.numbers if number not in self._missing)
 
     def add(self, number: int) -> None:
         """Add a node number to the set."""
@@ -47,12 +47,12 @@ class AllBut(Pool):
 
     def discard(self, number: int) -> None:
         """Remove a node number from the set."""
-        if number in self._cast:
+        if number in self._members:
             self._missing.add(number)
 
     def pick(self, rng: Random) -> int:
         """Return a random node number; the set must not be empty."""
-        numbers, missing = self._cast.numbers, self._missing
+        numbers, missing = self._members.numbers, self._missing
         while (number := numbers[int(rng.random() * len(numbers))]) in missing:
             pass
         return number

@@ -7,14 +7,12 @@ modelled.
 
 from __future__ import annotations
 
-from math import isfinite
-
 import msgspec
 
 from omcore.errors import UsageError
 from omcore.scheduling.decisions import BalanceConfig
-from omcore.scheduling.sim.balance import MOST_JOBS, MOST_NODES, Say
-from omcore.scheduling.sim.balancing_cluster import BalanceSim, Machine, Outcome, Policy
+from omcore.scheduling.sim.balance import MOST_JOBS, MOST_NODES, Say, run_with_baselines
+from omcore.scheduling.sim.balancing_cluster import Machine, Outcome, Policy
 from omcore.scheduling.sim.workload import LONGEST_S, Job
 from omcore.types import ClusterView, JobId, JobState, NodeState, replace
 
@@ -112,23 +110,12 @@ def replay(
     at = {node.number: index for index, node in enumerate(recording.nodes)}
     machines = [Machine(node.cores, node.speed, node.mem_bytes) for node in recording.nodes]
     jobs = [Job(job.work_s, job.born_s, at[job.home], job.rss_bytes) for job in recording.jobs]
-    config = BalanceConfig(margin=margin)
-    last = max(job.born_s for job in jobs)
-
-    def run(which: Policy) -> Outcome:
-        sim = BalanceSim(machines, policy=which, config=config, seed=seed)
-        sim.watch = lambda t, sim: say(f"{which.value}: {t:.0f} s", min(1.0, t / last) if last else 0.0)
-        return sim.run([replace(job) for job in jobs])
-
-    return ReplayReport(policy, run(policy), run(Policy.STATIC), run(Policy.OPTIMAL))
+    return ReplayReport(policy, *run_with_baselines(machines, jobs, policy, BalanceConfig(margin=margin), seed, say))
 
 
 def _check(recording: Recording) -> None:
     numbers = {node.number for node in recording.nodes}
-    nodes = all(
-        isfinite(node.cores) and 0.01 <= node.cores <= 1024 and isfinite(node.speed) and 0.01 <= node.speed <= 1000
-        for node in recording.nodes
-    )
+    nodes = all(0.01 <= node.cores <= 1024 and 0.01 <= node.speed <= 1000 for node in recording.nodes)
     jobs = all(
         0 <= job.born_s <= 100 * LONGEST_S and 0 < job.work_s <= LONGEST_S and job.home in numbers
         for job in recording.jobs

@@ -32,14 +32,14 @@ GONE = {
 def mosctl(words: list[str]) -> int:
     """Run one mosctl subcommand and return its exit code."""
     match words:
-        case [verb, *_] if why := next((text for verbs, text in GONE.items() if verb in verbs), ""):
-            raise OmError(f"{verb} has no meaning any more: {why}")
-        case [verb, *node] if verb in QUESTIONS and len(node) < 2:
-            return _answer(verb, *node)
-        case [verb] if verb in ORDERS:
-            return _set(*ORDERS[verb])
-        case ["rejoin" | "opengrid" as verb, most]:
-            return _set("max-guests", most) or _set(*ORDERS[verb])
+        case [subcommand, *_] if why := next((text for names, text in GONE.items() if subcommand in names), ""):
+            raise OmError(f"{subcommand} has no meaning any more: {why}")
+        case [subcommand, *node] if subcommand in QUESTIONS and len(node) < 2:
+            return _answer(subcommand, *node)
+        case [subcommand] if subcommand in ORDERS:
+            return _set(*ORDERS[subcommand])
+        case ["rejoin" | "opengrid" as subcommand, most]:
+            return _set("max-guests", most) or _set(*ORDERS[subcommand])
         case ["gridguests", most]:
             return _set("max-guests", most)
         case ["setspeed", speed]:
@@ -69,14 +69,14 @@ def _set(*words: str) -> int:
     return omview("node", str(local().view.number), *words)
 
 
-def _answer(verb: str, word: str = "") -> int:
+def _answer(subcommand: str, word: str = "") -> int:
     node = node_of(local().view, word or "0")
-    if verb == "whois":
+    if subcommand == "whois":
         print(clean([*hosts(node), node.name][0], 64) if is_number(word) else node.number)
         return 0
-    if verb in GETS:
-        print(figure(node, GETS[verb]))
-    elif verb == "isup":
+    if subcommand in GETS:
+        print(figure(node, GETS[subcommand]))
+    elif subcommand == "isup":
         print("yes" if is_up(node) else "no")
     else:
         print(_status(node))
