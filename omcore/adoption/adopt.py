@@ -104,11 +104,11 @@ class Adoptions:
         account = await asyncio.to_thread(account_of_process, pid) if self._jobs.permissions.system else None
         inspection = await self._inspect(pid, account)
         surroundings, seen = inspection.standing, inspection.seen
-        rails = tuple(guard(surroundings, await self._adopter(account, asker), container))
+        refusals = tuple(guard(surroundings, await self._adopter(account, asker), container))
         if seen is None:
-            raise UsageError(f"{rails[-1].text}.", rails[-1].hint)
+            raise UsageError(f"{refusals[-1].text}.", refusals[-1].hint)
         looked = self._preflight.answered(seen)
-        return Look(account, surroundings, looked, (*rails, *inspection.checks, *looked.checks), inspection.waits)
+        return Look(account, surroundings, looked, (*refusals, *inspection.checks, *looked.checks), inspection.waits)
 
     async def _inspect(self, pid: int, account: Account | None) -> Inspection:
         question = replace(await self._preflight.question(pid), spaces=machine_spaces())
@@ -239,7 +239,7 @@ class Adoptions:
             undo.callback(jobs.homes_store.forget, job)
             self._deputies.write(job, adopted)  # first, or a crash would leave orphaned files
             jobs.homes_store.save(meta)
-            worker = await self._worker(undo)
+            replacer = await self._start_replacer(undo)
             home = jobs.new_home(meta, self._context.me, token)
             undo.callback(jobs.forget_home, home)
             copy = jobs.new_copy(job, undo)
@@ -257,9 +257,9 @@ class Adoptions:
             async def replace_it() -> None:
                 faults.point("source.adopt.armed")
                 try:
-                    await self._replace(worker, surroundings, place, adopted, job, program)
+                    await self._replace(replacer, surroundings, place, adopted, job, program)
                 except asyncio.CancelledError:
-                    if _has_committed(worker, surroundings, job):
+                    if _has_committed(replacer, surroundings, job):
                         undo.pop_all()  # the next engine resumes the copy
                     raise
                 undo.pop_all()  # this is the commit
@@ -295,21 +295,21 @@ class Adoptions:
             files=files,
         )
 
-    async def _worker(self, undo: contextlib.AsyncExitStack) -> asyncio.subprocess.Process:
+    async def _start_replacer(self, undo: contextlib.AsyncExitStack) -> asyncio.subprocess.Process:
         """Start `replace_program.py`, which installs the deputy, early enough to keep its startup out of the freeze."""
         words = (sys.executable, "-I", "-S", str(STANDALONE), "adoption.replace_program")
-        worker = await asyncio.create_subprocess_exec(
+        replacer = await asyncio.create_subprocess_exec(
             *words, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL
         )
 
         async def end() -> None:
-            if worker.returncode is None:
-                assert worker.stdin is not None
-                worker.stdin.close()  # it exits if it has no task, and otherwise finishes the task
-                await worker.wait()
+            if replacer.returncode is None:
+                assert replacer.stdin is not None
+                replacer.stdin.close()  # it exits if it has no task, and otherwise finishes the task
+                await replacer.wait()
 
         undo.push_async_callback(end)
-        return worker
+        return replacer
 
     async def _freeze(self, place: Path, look: Look) -> Surroundings:
         """Freeze the process tree and inspect it again; raises Refused if it has changed."""
@@ -349,7 +349,7 @@ class Adoptions:
 
     async def _replace(
         self,
-        worker: asyncio.subprocess.Process,
+        replacer: asyncio.subprocess.Process,
         surroundings: Surroundings,
         place: Path,
         adopted: Adopted,
@@ -374,11 +374,11 @@ class Adoptions:
         said = b""
         try:
             async with asyncio.timeout(SEIZE_S):
-                said, _ = await worker.communicate(pack(task))
+                said, _ = await replacer.communicate(pack(task))
         except (TimeoutError, ConnectionError):
             pass
-        # Trust what the kernel shows, whatever happened to the worker.
-        if await asyncio.to_thread(_has_committed, worker, surroundings, job):
+        # Trust what the kernel shows, whatever happened to the replacer.
+        if await asyncio.to_thread(_has_committed, replacer, surroundings, job):
             return
         problem = "no reason was given"
         with contextlib.suppress(ValueError, KeyError, TypeError):
@@ -386,11 +386,11 @@ class Adoptions:
         raise CheckpointFailed(f"No deputy can be put in its place: {clean(str(problem), 200)}.")
 
 
-def _has_committed(worker: asyncio.subprocess.Process, surroundings: Surroundings, job: JobId) -> bool:
+def _has_committed(replacer: asyncio.subprocess.Process, surroundings: Surroundings, job: JobId) -> bool:
     """Kill the `replace_program.py` process, then return whether the program has become its deputy.  Blocking."""
-    if worker.returncode is None:
+    if replacer.returncode is None:
         with contextlib.suppress(ProcessLookupError):
-            os.kill(worker.pid, signal.SIGKILL)  # the kernel lets go of what it held
+            os.kill(replacer.pid, signal.SIGKILL)  # the kernel lets go of what it held
         time.sleep(SETTLE_S)
     return is_deputy_in_place(surroundings.pid, surroundings.start, job)
 

@@ -29,7 +29,7 @@ _FILES = (
     "common/exit_status.py",
     "adoption/deputy.py",  # after what it imports: a running deputy may restart during an update
 )
-_SYSTEMS = "/usr/bin/python3"
+_SYSTEM_PYTHON = "/usr/bin/python3"
 
 
 class Program(msgspec.Struct, frozen=True):
@@ -57,7 +57,7 @@ def program_for(owner: UserRunner, copy: Path) -> Program | None:
         _lay_out(copy)
     except OSError as error:
         raise PodError(f"A deputy's files cannot be written: {error.strerror}.", f"Look at {copy.parent}.") from error
-    for interpreter in dict.fromkeys((os.path.realpath(sys.executable), _SYSTEMS)):
+    for interpreter in dict.fromkeys((os.path.realpath(sys.executable), _SYSTEM_PYTHON)):
         program = Program(interpreter, str(copy / _FILES[0]))
         try:  # as root first, to cache the bytecode for all users
             subprocess.run(program.words, capture_output=True, umask=0o022, timeout=10, cwd="/", check=False)

@@ -26,7 +26,7 @@ from omcore.host.linux.proc import read_bytes, stat
 from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.registry import Jobs
 from omcore.jobs.store import valid_job_id
-from omcore.moves.preflight.preflight import DEPUTY as SMALL
+from omcore.moves.preflight.preflight import DEPUTY as PART_DEPUTY
 from omcore.moves.state_machine.records import FIRST
 from omcore.pods.control.pod import Pod
 from omcore.types import JobId, replace
@@ -209,8 +209,8 @@ def is_deputy_in_place(pid: int, start: int, job: JobId) -> bool:
             traced = procfs.status(pid)["TracerPid"] != "0"
         except OSError:
             return False
-        small = words[0] == SMALL.encode()
-        if job.encode() in words and (small or any(word.endswith(b"/" + DEPUTY.name.encode()) for word in words)):
+        of_part = words[0] == PART_DEPUTY.encode()
+        if job.encode() in words and (of_part or any(word.endswith(b"/" + DEPUTY.name.encode()) for word in words)):
             return True
         if not traced or time.monotonic() > until:
             return False
@@ -220,4 +220,4 @@ def is_deputy_in_place(pid: int, start: int, job: JobId) -> bool:
 def part_behind(pid: int) -> JobId | None:
     """Return the id of the part that a deputy stands in for, as claimed by the command line of this PID."""
     words = (read_bytes(f"/proc/{pid}/cmdline", 256) or b"").decode(errors="replace").split("\0")
-    return JobId(words[1]) if len(words) > 1 and words[0] == SMALL and valid_job_id(words[1]) else None
+    return JobId(words[1]) if len(words) > 1 and words[0] == PART_DEPUTY and valid_job_id(words[1]) else None

@@ -39,13 +39,13 @@ def dump_argv(criu: Criu, surroundings: Surroundings, images: Path, cgroup: Path
 def finish(
     images: Path,
     surroundings: Surroundings,
-    shut_in: bool = False,
+    rootless: bool = False,
     seen: interrupted_calls.Seen = (),
     history: str = "",
 ) -> int:
     """Convert the image of a frozen tree for use in a pod; return its size.  Raises OSError or ValueError.
 
-    `shut_in`: the pod has a user namespace, where no job can gain privileges.  `history`: the processor history.
+    `rootless`: the pod has a user namespace, where no job can gain privileges.  `history`: the processor history.
     """
     directory = os.open(images, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
@@ -56,7 +56,7 @@ def finish(
             fifos.write_bytes(fifos.read_bytes()[:_HEADER])
         found = procfs.stats(surroundings.pids)
         credentials = processes.credentials(found)
-        if shut_in:
+        if rootless:
             for path in images.glob("core-*.img"):
                 criu_images.rewrite_credentials(directory, path.name, _without_rights)
             for row in credentials.values():

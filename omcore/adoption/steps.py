@@ -129,13 +129,13 @@ class Saved(msgspec.Struct, frozen=True):
 
 def save(question: Save) -> Saved:
     """Have CRIU write the image of a frozen tree, which stays frozen; raises CheckpointFailed."""
-    images, place, shut_in = Path(question.images), Path(question.place), bool(question.probes)
+    images, place, rootless = Path(question.images), Path(question.place), bool(question.probes)
     argv = image.dump_argv(question.criu, question.standing, images, place)
-    if shut_in:
+    if rootless:
         argv.append("--unprivileged")
         os.makedirs(question.probes, exist_ok=True)
         os.chmod(question.probes, 0o770)  # so that the engine can remove it through its group
-    environment = {**CRIU_ENVIRONMENT, "XDG_RUNTIME_DIR": question.probes} if shut_in else None
+    environment = {**CRIU_ENVIRONMENT, "XDG_RUNTIME_DIR": question.probes} if rootless else None
     try:
         status = subprocess.run(
             argv,
@@ -152,7 +152,7 @@ def save(question: Save) -> Saved:
         raise _why_not_saved(images)
     freezer.hold(place)
     try:
-        size = image.finish(images, question.standing, shut_in, question.waits, question.history)
+        size = image.finish(images, question.standing, rootless, question.waits, question.history)
         return Saved(size, shared_ports.share(question.standing.pids))
     except (OSError, ValueError) as error:
         raise CheckpointFailed(f"Its image cannot be finished: {error}.") from error

@@ -142,7 +142,7 @@ class CallLines:
 
     # -- the worker's runner
 
-    def _calling(self, worker: JobId) -> Pod | None:
+    def _worker_pod(self, worker: JobId) -> Pod | None:
         """Return a worker's running pod, even during a move, since it makes calls until it is frozen."""
         pod = self._jobs.copies[worker].pod if worker in self._jobs.copies else None
         return pod if pod is not None and pod.phase == "running" else None
@@ -157,7 +157,7 @@ class CallLines:
         return True
 
     async def _admit(self, home: NodeId, caller: NodeId, question: JoinCalls) -> CallsJoined:
-        if self._calling(question.part) is None or self._jobs.copies[question.part].home() != home:
+        if self._worker_pod(question.part) is None or self._jobs.copies[question.part].home() != home:
             raise Refused("That worker is moving, or has ended.")
         try:
             if question.address:
@@ -182,7 +182,7 @@ class CallLines:
 
     async def _serve_worker(self, question: JoinCalls, caller: NodeId, far: socket.socket) -> None:
         with far:
-            if (pod := self._calling(question.part)) is not None:
+            if (pod := self._worker_pod(question.part)) is not None:
                 self._relay(question, caller, await pod.calls(), far.dup(), TO_HOME)
 
     # -- both runners

@@ -126,7 +126,7 @@ class Parts:
             raise Refused(f"{whole.meta.name} stays together.", f"omview job {whole.meta.name} together off")
         if not valid_job_id(name) or self._jobs.is_stored(name):
             raise UsageError("That part cannot be started twice.")
-        part, token = self._write_down(whole, name, request.files)
+        part, token = self._create_part(whole, name, request.files)
         # The caller may disconnect at any time, which must not leave a half-created part.
         order = BeginPart(
             job, pid, name, token, request.allow_unknown, workers=True, live_tmp=self._live_everywhere(part)
@@ -135,7 +135,7 @@ class Parts:
         self._context.tasks.keep(work)
         return await asyncio.shield(work)
 
-    def _write_down(self, whole: HomeJob, job: JobId, files: Files | None) -> tuple[HomeJob, bytes]:
+    def _create_part(self, whole: HomeJob, job: JobId, files: Files | None) -> tuple[HomeJob, bytes]:
         of, token = whole.meta, secrets.token_bytes(16)
         meta = Meta(job, of.name, (), of.user, of.uid, of.cwd, time.time(), (), gid=of.gid, part_of=of.id)
         meta = replace(meta, ties=replace(of.ties, lazy=False), files=files or of.files, wishes=of.wishes)

@@ -60,7 +60,7 @@ class Leaver:
         self._question = question
         self._inspection = inspection
         self._line = line
-        self._one = asyncio.Lock()  # it is replaced or let go, never both
+        self._lock = asyncio.Lock()  # it is replaced or let go, never both
         self.whole = order.job
         self.pid = inspection.standing.pid
         self.began = jobs.context.now()
@@ -94,7 +94,7 @@ class Leaver:
             shares_input(surroundings),
             surroundings.relayed,
         )
-        async with self._one:
+        async with self._lock:
             self.seen()
             done = await self._line.save(criu, images, streams, scratch, self._jobs.first_number(), timeout)
         log.info("part saved pid=%d parent_ms=%.1f ms=%.1f", self.pid, done["parent"] / 1e3, done["took"] / 1e3)
@@ -121,7 +121,7 @@ class Leaver:
         witness = "+witness" if self._new_home and surroundings.has_children else ""
         words = [self._job, *digits, ("shared" if shares_input(surroundings) else "own") + witness]
         program = Path(__file__).with_name(f"deputy-{os.uname().machine}").read_bytes()
-        async with self._one:
+        async with self._lock:
             self.seen()
             faults.point("source.part.armed")
             try:
@@ -138,7 +138,7 @@ class Leaver:
 
     async def let_go(self) -> None:
         """Resume the process unless it was replaced, and leave nothing of omview's behind in its job's pod."""
-        async with self._one:
+        async with self._lock:
             await self._line.close()
             self.over = True
 

@@ -60,7 +60,7 @@ class Carrier:
         self._redial: asyncio.Task[None] | None = None
         self._answers: deque[asyncio.Event] = deque()
         self._turn = asyncio.Lock()  # a new engine's order waits for that of the engine before it
-        self._speaks = self._hears = self._reading = self._closed = False
+        self._sending = self._receiving = self._reading = self._closed = False
         self._closing: list[Flow] = []
         self._owed: list[bytes] = []  # frames that a broken line may have lost
         self._patience = 1.0
@@ -78,9 +78,9 @@ class Carrier:
     async def join(self) -> None:
         """Start forwarding Ethernet frames in both directions between the pod and the job's home."""
         async with self._turn:
-            self._speaks = self._hears = True
+            self._sending = self._receiving = True
             self._closing = []
-            self._say_state()
+            self._send_state()
 
     async def cut(self, patience: float) -> None:
         """Block traffic to the job.  Raises `Refused` if a connection stays unaccepted; `join` undoes either."""
@@ -90,19 +90,19 @@ class Carrier:
             if not await self._until(lambda: not self._table.unaccepted(), _ACCEPT_S * patience):
                 text = f"it has not accepted a connection that waits at port {self._table.unaccepted()}"
                 raise Refused(text, "Try again in a moment.")
-            self._hears = False
+            self._receiving = False
             await self._ask(HOLD)
 
     async def leave(self, moves: bool = True) -> None:
         """Deliver what the job has sent, and keep serving only the connections that it has closed."""
         async with self._turn:
-            if not self._speaks:
+            if not self._sending:
                 return
             self._closing = self._table.closing(delivered=moves)[:_MOST_CLOSING]
             for _ in range(_LAST_BATCHES):
                 if not self._read_tap():
                     break
-            self._speaks = self._hears = False
+            self._sending = self._receiving = False
             self.regulate()
             await self._ask(LEAVE, pack(self._closing))
 
@@ -121,7 +121,7 @@ class Carrier:
             raise RemoteProtocolError("a message that no gateway sends")
 
     def regulate(self) -> None:
-        wanted = (self._speaks or bool(self._closing)) and self.line is not None and not self.line.full
+        wanted = (self._sending or bool(self._closing)) and self.line is not None and not self.line.full
         if wanted != self._reading:
             self._reading = wanted
             if wanted:
@@ -161,15 +161,15 @@ class Carrier:
         """Use this connection to the gateway, unless there is one already."""
         if self.line is None and not self._closed:
             self.line = line
-            self._say_state()
+            self._send_state()
         else:
             line.close()
 
-    def _say_state(self) -> None:
-        if self.line is None or not (self._hears or self._closing):
+    def _send_state(self) -> None:
+        if self.line is None or not (self._receiving or self._closing):
             self.regulate()
             return
-        if self._hears:
+        if self._receiving:
             self.line.send(JOIN)
         else:
             self._answers.append(asyncio.Event())
@@ -205,7 +205,7 @@ class Carrier:
         except BlockingIOError:
             pass
         except OSError:  # root's job has deleted its link
-            self._speaks, self._closing = False, []
+            self._sending, self._closing = False, []
         if at:
             self.line.send(FRAMES, _BATCH[:at])
         self.regulate()
@@ -225,7 +225,7 @@ class Carrier:
         self._loop.add_reader(self._shim, dead.set)
         await dead.wait()
         self._loop.remove_reader(self._shim)
-        moved = not self._speaks
+        moved = not self._sending
         try:
             await self.leave(moves=False)
             if closing := set(self._closing):

@@ -192,7 +192,7 @@ async def knock(sock: socket.socket, ticket: HomeDoor, listener: Listener) -> Ga
     nonce = secrets.token_bytes(_NONCE)
     async with asyncio.timeout(GREET_S):
         await asyncio.get_running_loop().sock_sendall(sock, ticket.door + nonce)
-        ciphers = await _show_key(sock, ticket, nonce + await read_exactly(sock, _NONCE), _TO_HOME)
+        ciphers = await _prove_key(sock, ticket, nonce + await read_exactly(sock, _NONCE), _TO_HOME)
     return SealedConnection(sock.dup(), ciphers, listener)
 
 
@@ -202,10 +202,10 @@ async def greet(sock: socket.socket, find: Callable[[bytes], HomeDoor]) -> tuple
         first, nonce = await read_exactly(sock, 2 * _NONCE), secrets.token_bytes(_NONCE)
         ticket = find(first[:_NONCE])
         await asyncio.get_running_loop().sock_sendall(sock, nonce)
-        return ticket, await _show_key(sock, ticket, first[_NONCE:] + nonce, _TO_JOB)
+        return ticket, await _prove_key(sock, ticket, first[_NONCE:] + nonce, _TO_JOB)
 
 
-async def _show_key(sock: socket.socket, ticket: HomeDoor, nonces: bytes, way: int) -> tuple[Frames, Frames]:
+async def _prove_key(sock: socket.socket, ticket: HomeDoor, nonces: bytes, way: int) -> tuple[Frames, Frames]:
     key = hashlib.blake2b(nonces, digest_size=32, key=ticket.key, person=b"omview-net-1").digest()
     out, back = Frames(key, ticket.door, way), Frames(key, ticket.door, 1 - way)
     await asyncio.get_running_loop().sock_sendall(sock, bytes(out.seal(HELLO, b"")))

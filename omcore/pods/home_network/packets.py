@@ -71,19 +71,19 @@ def parse(frame: memoryview) -> Packet | None:
 
 def refusal(frame: memoryview, packet: Packet) -> bytes:
     """Return the reply to a SYN or datagram that gives the sender "Connection refused" at once."""
-    six, ends = len(packet.source) == 16, packet.target + packet.source
-    ports = _IP + (40 if six else 20)
+    ipv6, ends = len(packet.source) == 16, packet.target + packet.source
+    ports = _IP + (40 if ipv6 else 20)
     if packet.protocol == TCP:
         following = (int.from_bytes(frame[ports + 4 : ports + 8]) + 1) % 2**32
         head = struct.pack(">HH4xIBB2x", packet.target_port, packet.source_port, following, 0x50, _RST | _ACK)
         protocol, tail = TCP, bytes(2)
     else:  # "port unreachable": the kernel keeps "no route" from most programs
-        protocol, head = (ICMP6, b"\1\4") if six else (ICMP, b"\3\3")
+        protocol, head = (ICMP6, b"\1\4") if ipv6 else (ICMP, b"\3\3")
         tail = bytes(4) + frame[_IP : ports + 8]
     size = len(head) + 2 + len(tail)
     pseudo_header = b"" if protocol == ICMP else ends + struct.pack(">HH", protocol, size)
     body = head + _checksum(pseudo_header + head + tail) + tail
-    if six:
+    if ipv6:
         return _frame(0x86DD, struct.pack(">B3xHBB", 0x60, size, protocol, 64) + ends + body)
     head = struct.pack(">BxH4xBB", 0x45, 20 + size, 64, protocol)
     return _frame(0x0800, head + _checksum(head + ends) + ends + body)

@@ -154,7 +154,7 @@ def check_free(ports: Iterable[JobPort], own: Sequence[JobPort]) -> None:
     for port in ports:
         if any(clash(port, other) for other in own):
             continue
-        if port.home < _first_free_port():  # for root too: passt gives up its rights before it listens
+        if port.home < _first_unprivileged_port():  # for root too: passt gives up its rights before it listens
             allow = f"sysctl net.ipv4.ip_unprivileged_port_start={port.home}"
             hint = f"Take {8000 + port.home}:{port.job}; or as root: {allow}"
             raise Refused(f"Port {port.home} of the job's home is a privileged one.", hint)
@@ -169,7 +169,7 @@ def check_free(ports: Iterable[JobPort], own: Sequence[JobPort]) -> None:
             raise Refused(f"The job's home cannot listen on {port.address}.", "Name one of its addresses.") from error
 
 
-def _first_free_port() -> int:
+def _first_unprivileged_port() -> int:
     with open("/proc/sys/net/ipv4/ip_unprivileged_port_start", "rb") as file:
         return int(file.read())
 

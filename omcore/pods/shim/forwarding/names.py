@@ -26,7 +26,7 @@ _NOW, _OMIT = (1 << 30) - 1, (1 << 30) - 2
 _STATFS = struct.Struct("<8xq5Q8xqq")
 
 
-def _how(node: Node) -> int:
+def _at_flags(node: Node) -> int:
     """Return the AT_* flags for a node.  The path of an open file is a link in /proc, which must be followed."""
     return 0 if node.handles else _NO_FOLLOW
 
@@ -65,7 +65,7 @@ class Names:
     def _getattr(self, _: fuse.Request, node: Node) -> Steps:
         if not node.pipe or not node.handles:
             kind = stat.S_IFMT(node.mode)
-            data = (yield Call("fstatat", HERE, node.path(), OUT, _how(node), back=STAT.size))[1]
+            data = (yield Call("fstatat", HERE, node.path(), OUT, _at_flags(node), back=STAT.size))[1]
             if stat.S_IFMT(STAT.unpack(data)[3]) != kind:  # the kernel would give the node up for good
                 raise OSError(errno.ESTALE, "replaced")
             node.note(data)
@@ -77,7 +77,7 @@ class Names:
             yield Call("fchmodat", HERE, node.path(), stat.S_IMODE(mode))
         if valid & (_UID | _GID):
             yield Call(
-                "fchownat", HERE, node.path(), uid if valid & _UID else -1, gid if valid & _GID else -1, _how(node)
+                "fchownat", HERE, node.path(), uid if valid & _UID else -1, gid if valid & _GID else -1, _at_flags(node)
             )
         if valid & _SIZE and valid & _HANDLE:
             yield Call("ftruncate", self._tree.handle(handle).fd, size)
@@ -86,7 +86,9 @@ class Names:
         if valid & (_ATIME | _MTIME):
             atime_ns = _NOW if valid & _ATIME_NOW else atime_ns if valid & _ATIME else _OMIT
             mtime_ns = _NOW if valid & _MTIME_NOW else mtime_ns if valid & _MTIME else _OMIT
-            yield Call("utimensat", HERE, node.path(), struct.pack("4q", atime, atime_ns, mtime, mtime_ns), _how(node))
+            yield Call(
+                "utimensat", HERE, node.path(), struct.pack("4q", atime, atime_ns, mtime, mtime_ns), _at_flags(node)
+            )
         return (yield from self._getattr(request, node))
 
     def _readlink(self, _: fuse.Request, node: Node) -> Steps:

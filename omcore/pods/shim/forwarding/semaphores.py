@@ -83,12 +83,12 @@ def is_in_call(pid: int) -> bool:
         if "/libc.so.6" in path:
             stack = processes.peek(pid, _X86.get(registers, "sp"), _NEAR_STACK)
             values.update(memoryview(stack[: len(stack) & ~7]).cast("Q"))
-            if not pages.isdisjoint(values) and not _elsewhere(registers, pages):
+            if not pages.isdisjoint(values) and not _is_in_other_call(registers, pages):
                 return True
     return False
 
 
-def _elsewhere(registers: bytes, pages: set[int]) -> bool:
+def _is_in_other_call(registers: bytes, pages: set[int]) -> bool:
     """Return whether a thread is in a system call unrelated to semaphores; its registers may hold stale addresses."""
     return _X86.get(registers, "asked") >> 63 == 0 and _X86.get(registers, "first") not in pages
 

@@ -74,7 +74,7 @@ class Server:
         self._files = Files(self._tree, self._recall)
         self._pipes = Pipes(self._tree, self._line, self._device, lambda unique: self._works[unique].interrupted)
         self._handlers = Names(self._tree, self._recall).handlers() | self._files.handlers()
-        self._of_pipes = self._pipes.handlers()
+        self._pipe_handlers = self._pipes.handlers()
         self._works: dict[int, Work] = {}
         self._closing: set[Handle] = set()  # a poll() of the deputy may still keep these open
         self._line.paused, self._settle_by, self._cancel_at = True, 0.0, 0.0
@@ -116,7 +116,7 @@ class Server:
                     if request and self._memory and request.thread > 1 and request.reads_directly:
                         self._memory.reads.ask(request)
                     elif request:
-                        self._take(request)
+                        self._handle_request(request)
                 elif fd == children:
                     self._restarts.hear(children)
                 elif fd == line.fd:
@@ -148,7 +148,7 @@ class Server:
             if into_shared:
                 memory.pager.hold(self._device, request, direct_reads.WHY)
                 return
-            self._take(request)
+            self._handle_request(request)
             if interrupted:
                 self._interrupt(request.unique)
 
@@ -169,11 +169,11 @@ class Server:
             self._relays.add(*syscalls.receive_fds(self._orders, 1))
         elif order == FINISH:
             self._finishing = True
-            self._say({})
+            self._answer_shim({})
         elif order == JOINED and self._memory:
             self._memory.close()
             self._memory = None
-            self._say({})
+            self._answer_shim({})
         elif order == STILL:
             self._relays.running = False
             self._pipes.watching, self._settle_by = False, time.monotonic() + _SETTLE_S
@@ -181,16 +181,16 @@ class Server:
         elif order in (GO, BESIDE):
             self._recall.beside = order == BESIDE
             self._go()
-            self._say({})
+            self._answer_shim({})
         elif order == NEED:
             why = self._memory.pager.gathers if self._memory else ""
-            self._say(self._recall.need() or {"path": why, "memory": True})
+            self._answer_shim(self._recall.need() or {"path": why, "memory": True})
         elif order in (WAIVE, WAIVE_ALL):
             self._recall.waive(vital=order == WAIVE_ALL)
-            self._say({})
+            self._answer_shim({})
         return bool(order)
 
-    def _say(self, answer: dict[str, object]) -> None:
+    def _answer_shim(self, answer: dict[str, object]) -> None:
         os.write(self._orders, frames.frame(frames.K_REPLY, frames.pack(answer)))
 
     def _go(self) -> None:
@@ -225,26 +225,26 @@ class Server:
             said["refused"] = "it waits for an answer from its job"
         if said:
             self._settle_by = 0.0
-            self._say(said)
+            self._answer_shim(said)
 
     # -- requests
 
-    def _take(self, request: fuse.Request) -> None:
+    def _handle_request(self, request: fuse.Request) -> None:
         operation, node = request.operation, self._tree.nodes.get(request.node, self._tree.root)
         try:
             if operation in (fuse.INIT, fuse.INTERRUPT, fuse.FORGET, fuse.BATCH_FORGET):
-                self._hear(request)
+                self._handle_control(request)
             elif operation in (fuse.RELEASE, fuse.RELEASEDIR):
                 self._release(request)
             elif (steps := self._steps(request, node)) is None:
-                self._device.reply(request.unique, self._at_once(request, node))
+                self._device.reply(request.unique, self._local_reply(request, node))
             else:
                 work = self._works[request.unique] = Work(request, steps)
                 self._step(work, None, b"")
         except OSError as error:
             self._device.reply(request.unique, error=error.errno or errno.EIO)
 
-    def _hear(self, request: fuse.Request) -> None:
+    def _handle_control(self, request: fuse.Request) -> None:
         """Handle a FUSE INIT, FORGET, BATCH_FORGET or INTERRUPT request."""
         if request.operation == fuse.INIT:
             self._device.greet(request)
@@ -271,10 +271,10 @@ class Server:
             return None
         if node is self._semaphores:
             return semaphores.forward(request) if operation == fuse.GETXATTR else None
-        handler = (self._of_pipes.get(operation) if node.pipe else None) or self._handlers.get(operation)
+        handler = (self._pipe_handlers.get(operation) if node.pipe else None) or self._handlers.get(operation)
         return handler(request, node) if handler else None
 
-    def _at_once(self, request: fuse.Request, node: Node) -> bytes:
+    def _local_reply(self, request: fuse.Request, node: Node) -> bytes:
         """Return the reply to a request that is not forwarded; raises OSError."""
         operation = request.operation
         if operation == fuse.LOOKUP and (child := node.children.get(request.names()[0])):

@@ -97,14 +97,14 @@ def _connect_unix(sock: _socket.socket, listener: _socket.socket) -> int:
 
 def _connect_tcp(sock: _socket.socket, listener: _socket.socket) -> int:
     syscalls.disconnect(sock.fileno())
-    if six := sock.family == _socket.AF_INET6:
+    if ipv6 := sock.family == _socket.AF_INET6:
         sock.setsockopt(_socket.IPPROTO_IPV6, _socket.IPV6_V6ONLY, 0)
     for option in (_socket.SO_SNDBUF, _socket.SO_RCVBUF):  # what is in them must go along with the next move
         listener.setsockopt(_socket.SOL_SOCKET, option, _BUFFER)
     listener.setsockopt(_socket.IPPROTO_TCP, _socket.TCP_NODELAY, 1)
     listener.bind((TCP_PEER.encode(), 0))  # text would load a codec
     listener.listen()
-    sock.connect((("::ffff:" * six + TCP_PEER).encode(), listener.getsockname()[1]))
+    sock.connect((("::ffff:" * ipv6 + TCP_PEER).encode(), listener.getsockname()[1]))
     fd, caller = listener._accept()  # type: ignore[attr-defined]  # `socket` wraps it
     if caller != tcp.plain(sock.getsockname()):
         os.close(fd)

@@ -65,7 +65,7 @@ def widen(pid: int, places: list[int], source: Kind, dest: Kind) -> None:
 
 def is_dynamic(pid: int) -> bool:
     """Return whether a process begins in a dynamic loader; raises OSError."""
-    return bool(_vector(pid).get(_AT_BASE))
+    return bool(_auxv(pid).get(_AT_BASE))
 
 
 def has_asked_processor(thread: int) -> bool:
@@ -75,7 +75,7 @@ def has_asked_processor(thread: int) -> bool:
     return machine.get(now, "asked") not in _FIRST_CALLS and machine.get(now, "result") != _AT_CALL_ENTRY
 
 
-def _vector(pid: int) -> dict[int, int]:
+def _auxv(pid: int) -> dict[int, int]:
     return dict(struct.iter_unpack("<QQ", procfs.read(pid, "auxv")))
 
 
@@ -86,7 +86,7 @@ def _is_loader(mapping: procfs.Mapping) -> bool:
 
 def _saves(pid: int, mappings: list[procfs.Mapping]) -> Iterator[tuple[int, bytes]]:
     """Yield the address of each xsave in the loader or the static program, and the code in front of it."""
-    vector = _vector(pid)
+    vector = _auxv(pid)
     first = vector.get(_AT_BASE) or vector.get(_AT_ENTRY, 0)
     files = {(one.device, one.inode) for one in mappings if _is_loader(one) or one.start <= first < one.end}
     for one in (one for one in mappings if "x" in one.permissions and (one.device, one.inode) in files):

@@ -98,13 +98,13 @@ class Tracer:
         """Trace the running processes that nobody traces, except debuggers and their children."""
         hold = ThreadHold()
         try:
-            hold.take(lambda: self._free(hold))
+            hold.take(lambda: self._untraced(hold))
         except SeizeError as error:
             _log(error)
         for pid, threads in _by_process(hold.threads).items():
             self.take_over(pid, [thread for thread in threads if procfs.state(thread) == "t"])
 
-    def _free(self, hold: ThreadHold) -> list[int]:
+    def _untraced(self, hold: ThreadHold) -> list[int]:
         free, left_out = [], set()
         for task in reversed(processes.leaves_first(processes.tasks())):
             if task.pid in self.traced or task.ended:
@@ -167,7 +167,7 @@ class Tracer:
         while True:
             for child in self.threads.keys() & self._vforks.values():  # its parent cannot stop before its exec()
                 del self.threads[child]
-                self._go_on(child)
+                self._resume(child)
             running = [one for one in self.traced - self.threads.keys() if self._ask_to_stop(one)]
             if not running and not (running := self._unreported(pids())):
                 return
@@ -195,7 +195,7 @@ class Tracer:
     def _release(self, pid: int, threads: list[int]) -> None:
         for thread in sorted(threads, key=pid.__ne__):
             _interrupt(thread)  # the next stop tells whether a signal has stopped its process
-            self._go_on(thread)
+            self._resume(thread)
             until = time.monotonic() + STOPS_S
             while thread == pid and len(threads) > 1 and has_signal_to_take(pid) and time.monotonic() < until:
                 try:
@@ -227,7 +227,7 @@ class Tracer:
             elif number != _SYSTEM_CALL:
                 self._signal(thread, number)
             elif self._holding or loader.has_asked_processor(thread):
-                self._go_on(thread)
+                self._resume(thread)
             else:
                 ptrace.to_next_call(thread)
         except (SeizeError, OSError) as error:  # as a rule it was killed
@@ -237,7 +237,7 @@ class Tracer:
                 ptrace.let_on(thread, status)
         return True
 
-    def _go_on(self, thread: int, signal: int = 0) -> None:
+    def _resume(self, thread: int, signal: int = 0) -> None:
         if thread in self._new or (self._holding and thread not in self._vforks.values()):
             _interrupt(thread)
         _reset_options(thread)
@@ -259,7 +259,7 @@ class Tracer:
             if self._answers and self._answers.spare_loader(thread):
                 ptrace.to_next_call(thread)
                 return
-        self._go_on(thread)
+        self._resume(thread)
 
     def _paused(self, thread: int, status: int) -> None:
         was_stopped, number = self.stopped.pop(thread, 0), os.WSTOPSIG(status)
@@ -268,7 +268,7 @@ class Tracer:
         if how := self._new.pop(thread, ""):
             if self._prepare(thread, how):  # its calls for us may have hidden a stop, or the end of one
                 _interrupt(thread)
-                self._go_on(thread)
+                self._resume(thread)
                 return
         elif not (self._holding or was_stopped or thread in self.stopped):
             self._calls.mend(thread)
@@ -295,7 +295,7 @@ class Tracer:
         if number in (instructions.SIGILL, instructions.SIGSEGV) and instructions.is_refusal(ptrace.signal_of(thread)):
             self._fault(thread, number)
         else:
-            self._go_on(thread, 0 if self._calls.mend(thread, number) else number)
+            self._resume(thread, 0 if self._calls.mend(thread, number) else number)
 
     def _fault(self, thread: int, number: int) -> None:
         registers, history = ptrace.registers(thread, _X86), self.history
@@ -307,14 +307,14 @@ class Tracer:
             history.waits_at, self._retry_at = address, self._retry_at or time.monotonic() + _RETRY_S
             self._stranded.update(() if self._holding else (thread,))
         else:
-            self._go_on(thread, number)
+            self._resume(thread, number)
             return
         try:
             self._actions.repair(thread, number)
         except (SeizeError, OSError) as error:
             _log(error)
         if thread not in self._stranded:
-            self._go_on(thread)
+            self._resume(thread)
 
     def tick(self) -> int | None:
         """Retry threads stuck at a missing instruction, so that they get signals; return ms until the next retry."""
@@ -330,7 +330,7 @@ class Tracer:
 
     def _retry(self) -> None:
         while self._stranded:
-            self._go_on(self._stranded.pop())
+            self._resume(self._stranded.pop())
 
 
 def _by_process(threads: dict[int, int]) -> dict[int, list[int]]:

@@ -30,7 +30,7 @@ PAGED = "/run/omview/memory"
 """Has a file for each paged region of shared memory, named after its number."""
 _ALL_PLACES = (*PLACES, RUN)
 _EXCLUDED = ("/run/criu.kdat", "/run/omview", DEPUTIES_SOCKET, CALLS)
-_OF_THE_LOGIN = ("ssh-", "krb5cc", ".X", ".ICE-unix", "systemd-private-", "omview-")
+_LOGIN_PREFIXES = ("ssh-", "krb5cc", ".X", ".ICE-unix", "systemd-private-", "omview-")
 """Prefixes of keys and local sockets, which must not move to another machine unless the job uses them."""
 _IN_MAPS = [os.fsencode(f" {place}/") for place in PLACES]
 _COARSE_NS = 20_000_000  # a file's time may lag the clock by this much
@@ -187,7 +187,7 @@ def named_by(pids: Iterable[int]) -> set[str]:
             if place_of(cwd) in PLACES or "/tmp/" in word or "/shm/" in word:
                 words.update(os.path.normpath(os.path.join(cwd, part)) for part in paths_in(word))
                 words.discard(cwd)
-    return {path for path in words if place_of(path) in PLACES and not _of_the_login(path) and len(path) < _LONG_PATH}
+    return {path for path in words if place_of(path) in PLACES and not _is_login_file(path) and len(path) < _LONG_PATH}
 
 
 def paths_in(word: str) -> list[str]:
@@ -196,8 +196,8 @@ def paths_in(word: str) -> list[str]:
     return [part for part in parts if part]
 
 
-def _of_the_login(path: str) -> bool:
-    return path[len(place_of(path)) + 1 :].startswith(_OF_THE_LOGIN)
+def _is_login_file(path: str) -> bool:
+    return path[len(place_of(path)) + 1 :].startswith(_LOGIN_PREFIXES)
 
 
 def users_of(pids: Iterable[int]) -> set[int]:
@@ -233,7 +233,7 @@ class Wanted:
         self._leased_on_host: set[str] | None = None
         self.named: set[str] = set()  # files and directories that its command lines name
         self._users: set[int] = set()
-        self._leads: set[str] = set()  # all above what it uses
+        self._used_and_parents: set[str] = set()  # all above what it uses
 
     def look(self, pids: Iterable[int], root: str = "", locks: Callable[[], bytes] = bytes) -> None:
         """Find out what the job uses; `root` as for `survey`.  `locks` reads the machine's /proc/locks."""
@@ -246,7 +246,7 @@ class Wanted:
         self.named -= set(PLACES)
         for path in self.used | self.named | tmpdirs_of(pids):
             while place_of(path) not in ("", path):
-                self._leads.add(path)
+                self._used_and_parents.add(path)
                 path = os.path.dirname(path)
 
     def _follow(self, root: str, path: str) -> None:
@@ -262,14 +262,14 @@ class Wanted:
                 continue
             self.named.add(done)
             path = os.path.normpath(os.path.join(os.path.dirname(done), target, *rest))
-            if place_of(path) not in PLACES or _of_the_login(path):
+            if place_of(path) not in PLACES or _is_login_file(path):
                 return
             done, rest = "", path.split("/")[1:]
         self.named.add(path)
 
     def uses(self, path: str) -> bool:
         """Return whether the job uses this path or something below it."""
-        return path in self._leads
+        return path in self._used_and_parents
 
     def names(self, path: str, info: os.stat_result) -> bool:
         """Return whether the job's command names this path.  Pipes and sockets do not count: a copy is useless."""
@@ -277,7 +277,7 @@ class Wanted:
 
     def is_theirs(self, path: str) -> bool:
         """Return whether other programs use this directory and the job does not."""
-        return path in self._their_directories and path not in self._leads
+        return path in self._their_directories and path not in self._used_and_parents
 
     def is_leased_by_others(self, entry: Entry) -> bool:
         """Return whether opening a file would break another program's lease, and send that program a fatal SIGIO."""
@@ -292,7 +292,7 @@ class Wanted:
 
         `inside` a new directory of the job's that others cannot write to, the owner says nothing: root's tar sets it.
         """
-        mine = (inside or info.st_uid in self._users) and (path not in self._theirs or path in self._leads)
+        mine = (inside or info.st_uid in self._users) and (path not in self._theirs or path in self._used_and_parents)
         return mine and info.st_ctime_ns >= self._since
 
     def uses_older(self, root: str, directory: str) -> bool:
@@ -317,7 +317,7 @@ def survey(apart: Iterable[str], wanted: Wanted, root: str = "") -> Iterator[Ent
         if place in apart:
             yield from _all(root, place, wanted.used)
         elif place in wanted.elsewhere and os.path.realpath(place) == place:
-            yield from _made(root, place, wanted)
+            yield from _job_files(root, place, wanted)
 
 
 def closed_to_us(root: str, place: str) -> list[str]:
@@ -393,7 +393,7 @@ def _entries(root: str, directory: str, device: int) -> list[tuple[str, os.stat_
     return sorted(found)
 
 
-def _made(root: str, place: str, wanted: Wanted) -> Iterator[Entry]:
+def _job_files(root: str, place: str, wanted: Wanted) -> Iterator[Entry]:
     """Yield the files in a shared directory that the job may have changed, uses, or names in its command.
 
     A subdirectory in which the job uses an older file moves whole, because the job works or runs there.
@@ -401,7 +401,7 @@ def _made(root: str, place: str, wanted: Wanted) -> Iterator[Entry]:
     if (device := _device(root + place)) is None:
         return
     for path, info in _entries(root, place, device):
-        if _of_the_login(path) and not wanted.uses(path):
+        if _is_login_file(path) and not wanted.uses(path):
             continue
         if stat.S_ISDIR(info.st_mode) and wanted.uses_older(root, path):
             yield Entry(path, info)

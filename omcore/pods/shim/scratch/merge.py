@@ -214,9 +214,9 @@ class Merge:
             side = here if job.attributes.get(key) == base.attributes.get(key) else job
             if key in side.attributes:
                 target.attributes[key] = side.attributes[key]
-        return self._harmless(name, target, here.mode if content is here else 0)
+        return self._without_set_id(name, target, here.mode if content is here else 0)
 
-    def _harmless(self, name: Name, state: State, had: int = 0) -> State:
+    def _without_set_id(self, name: Name, state: State, had: int = 0) -> State:
         """Return the state without setuid and setgid: no other node may give a file here these."""
         if state.kind == stat.S_IFREG and (gained := state.mode & _SET_ID & ~had):
             state = state.copy()
@@ -225,7 +225,7 @@ class Merge:
         return state
 
     def _make(self, name: Name, state: State, spot: Spot) -> None:
-        state = self._harmless(name, state)
+        state = self._without_set_id(name, state)
         self._maker.note(name.entry, name.path, self._maker.make(name.entry, state, spot, os.path.basename(name.path)))
         name.target = state
 
@@ -233,7 +233,7 @@ class Merge:
         """Replace the local file with the job's.  If others changed the local one, keep it under another name."""
         assert name.here is not None
         assert name.info is not None
-        state = self._harmless(name, self._merged(name, name.job))
+        state = self._without_set_id(name, self._merged(name, name.job))
         new, old = spot.free("new"), spot.free("home")
         inode = self._maker.make(name.entry, state, spot, new)
         try:
@@ -291,7 +291,7 @@ def _swap(spot: Spot, new: str, old: str, atomic: bool) -> None:
 def _discard(spot: Spot, name: str, was: os.stat_result) -> bool:
     """Remove what was replaced, unless somebody has just written to it, or has files in it."""
     now = spot.info(name)
-    if now is not None and stat.S_ISREG(now.st_mode) and _writing(now) != _writing(was):
+    if now is not None and stat.S_ISREG(now.st_mode) and _version(now) != _version(was):
         return False
     try:
         spot.remove(name)
@@ -300,7 +300,7 @@ def _discard(spot: Spot, name: str, was: os.stat_result) -> bool:
     return True
 
 
-def _writing(info: os.stat_result) -> tuple[int, int, int]:
+def _version(info: os.stat_result) -> tuple[int, int, int]:
     return info.st_ino, info.st_size, info.st_mtime_ns
 
 

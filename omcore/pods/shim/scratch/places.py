@@ -45,12 +45,12 @@ def give(apart: list[str], kept: list[str]) -> None:
         syscalls.mount("omview-scratch", place, "tmpfs", syscalls.MS_NOSUID | syscalls.MS_NODEV, "mode=1777")
         before = os.umask(0o022)
         for path, fd in held:
-            _show(path, fd)
+            _mount_again(path, fd)
             os.close(fd)
         os.umask(before)
 
 
-def _show(path: str, fd: int) -> None:
+def _mount_again(path: str, fd: int) -> None:
     try:
         if stat.S_ISDIR(os.fstat(fd).st_mode):
             os.makedirs(path, exist_ok=True)
@@ -224,7 +224,7 @@ def _keep(image: int, entries: list[Entry], places: Iterable[str]) -> str:
             return top
         problems.append(OSError(errno.EIO, failed.why, place))
         for entry in reversed(entries):
-            _take_away(top, top + entry.path)
+            _remove_with_parents(top, top + entry.path)
     raise problems[0]
 
 
@@ -234,7 +234,7 @@ def new_directory(place: str) -> str:
     return path
 
 
-def _take_away(top: str, path: str) -> None:
+def _remove_with_parents(top: str, path: str) -> None:
     """Remove one name of a copy that failed, and the directories that this leaves empty."""
     while path.startswith(top):
         try:

@@ -155,7 +155,7 @@ class Spot:
                     os.mkdir(name, 0o700, dir_fd=self.directory)
                 left, self._directory = self._directory, Handle(name, self.directory, os.O_DIRECTORY)
                 left.close()
-                self._judge(way := f"{way}/{name}", self._directory)
+                self._check_owner(way := f"{way}/{name}", self._directory)
             self._directory.unlock(stat.S_IXUSR | (stat.S_IWUSR if write or make else 0))
         except OSError:
             self._directory.close()
@@ -180,13 +180,13 @@ class Spot:
         """Open this file if its owner is trusted; raises OSError."""
         handle = self.open()
         try:
-            self._judge(self.path, handle)
+            self._check_owner(self.path, handle)
         except OSError:
             handle.close()
             raise
         return handle
 
-    def _judge(self, path: str, handle: Handle) -> None:
+    def _check_owner(self, path: str, handle: Handle) -> None:
         uid = handle.info.st_uid
         if self._trusts is not None and uid not in (0, os.geteuid()) and not self._trusts(path, uid):
             raise OSError(errno.EEXIST, "another user has taken that name", path)
