@@ -1,6 +1,6 @@
 """Loads and validates config.toml into one frozen value; every error explains what is allowed.
 
-An empty or missing file is a good one: every key has a default that works on a machine nobody configured.
+An empty or missing file is valid: every key has a default that works on a machine nobody configured.
 """
 
 from __future__ import annotations
@@ -71,7 +71,7 @@ class GossipSettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """All settings of one engine; the defaults are those of a user engine on a machine of its own."""
+    """All settings of one engine; the defaults suit a user's engine that is not in a cluster."""
 
     name: Name = ""
     """The node's name; by default the host name. Digits, home, best, all, any and none get `node-` in front."""
@@ -254,7 +254,7 @@ def load_config(path: Path, environ: Mapping[str, str] | None = None) -> Config:
 
 
 def parse_config(raw: Mapping[str, object], source: str) -> Config:
-    """Check a table of settings; `source` is what an error blames. Raises ConfigError."""
+    """Validate a table of settings; error messages name `source` as its origin.  Raises ConfigError."""
     try:
         config = msgspec.convert(dict(raw), Config)
     except msgspec.ValidationError as error:

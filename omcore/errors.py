@@ -94,7 +94,7 @@ class CheckpointFailed(MigrationError):
 
 
 class ImageRefused(CheckpointFailed):
-    """What was restored is not what had left: the image was tampered with."""
+    """The restored job does not match the job that left its source, because its images were altered."""
 
 
 class WrongProcessor(CheckpointFailed):

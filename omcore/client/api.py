@@ -55,8 +55,7 @@ class Client:
     # -- monitoring
 
     def snapshots(self) -> AsyncIterator[ClusterView]:
-        """Follow the cluster: one view at once, then one whenever something changed, at most once a second
-        (at once for the steps of a move)."""
+        """Yield a view of the cluster at once, then every second and after changes, at least 0.1 s apart."""
         return self._items(requests.Follow(), ClusterView)
 
     async def snapshot(self) -> ClusterView:
@@ -268,7 +267,7 @@ class Client:
         return await self._one(requests.MovePart(job, pid, to, files, allow_unknown), MoveResult)
 
     async def plan_part(self, job: JobId, pid: int) -> MovePlan:
-        """Return what `move_part` would do, without changing anything."""
+        """Return where one process could move apart from its job, and the obstacles; changes nothing."""
         return await self._one(requests.AskPart(job, pid), MovePlan)
 
     async def cancel_move(self, job: JobId) -> str:
@@ -283,7 +282,11 @@ class Client:
         return (await self._one(requests.Resolve(job, choice, node), requests.Text)).text
 
     async def carry(self, job: JobId, word: str, said: str = "") -> str:
-        """Settle a job in doubt on this node alone, with the words of `requests.Carry`; return a message."""
+        """Resolve a job in doubt by acting on its frozen copy on this node; return a message.
+
+        `word` "void" gives up the destination's copy and returns a confirmation code; "voided", with that code in
+        `said`, resumes the job on the source; "drop" deletes the copy.
+        """
         return (await self._one(requests.Carry(job, word, said), requests.Text)).text
 
     def stopped(self) -> AsyncIterator[StoppedView]:
@@ -373,7 +376,7 @@ class Client:
         return (await self._one(requests.Leave(anyway), requests.Text)).text
 
     async def keys(self) -> KeysView:
-        """Return who this node is and who may change the membership."""
+        """Return the fingerprints of this node's key and of the cluster key, the keyholders, and roster counts."""
         return await self._one(requests.AskKeys(), KeysView)
 
     async def fingerprint(self, node: str) -> str:

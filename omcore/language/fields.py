@@ -86,7 +86,7 @@ PROCESSES: Vocabulary[Seen] = Vocabulary(
 
 
 def root_of(job: JobView) -> ProcView:
-    """Show a job as one process with the figures of all its processes; an unknown figure is None."""
+    """Represent a job as one process with the totals of all its processes; unknown values are NaN or `UNKNOWN`."""
     unknown = float("nan")
     return ProcView(
         key=ProcKey(job.node, job.pid, 0),

@@ -59,7 +59,7 @@ def _numbers(piece: str, part: str) -> list[str]:
 
 
 def spans(piece: str, part: str) -> list[tuple[range, int]]:
-    """Return the numbers between the brackets of `part`, each span with its least width.  Raises `UsageError`."""
+    """Parse bracket contents such as `01-16,20` into (range, zero-padded width); a `UsageError` quotes `part`."""
     found = []
     for one in piece.split(","):
         match = _RANGE.fullmatch(one.strip())
@@ -72,7 +72,7 @@ def spans(piece: str, part: str) -> list[tuple[range, int]]:
 
 
 def fold(names: Iterable[str]) -> str:
-    """Return the shortest list that means these names: the opposite of `expand`."""
+    """Compress node names into a host list such as `gpu[1-4],birch`."""
     groups: dict[tuple[str, int], list[int]] = {}
     for name in names:
         match = _COUNTED.fullmatch(name)

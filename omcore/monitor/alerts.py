@@ -124,7 +124,7 @@ class Alerting:
     # -- facts
 
     def _matches(self, rule: Rule, sight: Sight) -> list[AlertSubject]:
-        """Return what a rule matches, limited to `sight` so that the matches cannot reveal hidden data."""
+        """Return what a rule matches among the data that a user may see (`sight`), so that nothing hidden leaks."""
         if rule.of_node is not None:
             return [
                 AlertSubject("", 0, node.number, node.name, node.number)
@@ -297,7 +297,10 @@ def configured_rules(config: Config) -> tuple[Rule, ...]:
 
 
 def _then(node: NodeView, figures: Figures) -> NodeView:
-    """Return a node as it was in some minute; figures that the history lacks are unknown."""
+    """Return a node's view with the load, CPU, memory and job counts of a past minute.
+
+    CPU wait is unknown; all other figures keep their current values.
+    """
     total = node.sample.mem_total_bytes
     sample = replace(
         node.sample,

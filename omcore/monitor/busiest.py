@@ -103,7 +103,7 @@ class BusiestPrograms:
 
 
 def checked(view: NodeThen, number: int) -> NodeThen:
-    """Check another node's answer; raises `RemoteProtocolError` if it is invalid."""
+    """Validate and sanitize another node's list of busiest programs; raises `RemoteProtocolError`."""
     programs = view.programs or ()
     good = (
         view.node == number

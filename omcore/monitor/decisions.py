@@ -51,7 +51,7 @@ class Decisions:
 
 
 def _joined(fresh: list[DecisionView], kept: Iterable[DecisionView]) -> tuple[DecisionView, ...]:
-    """Return each decision once, newest first."""
+    """Merge the balancers' recent decisions with those from the log, without duplicates, newest first."""
     ages: dict[object, list[float]] = {}
     for one in fresh:
         ages.setdefault(_figures(one), []).append(one.age_s)

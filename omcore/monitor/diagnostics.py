@@ -139,7 +139,7 @@ class Diagnostics:
         )
 
     def security(self) -> SecurityView:
-        """Return what `omview doctor --security` asks the engine."""
+        """Return the engine's security settings, listening addresses and refusal counts."""
         context, dropped = self._context, self._guard.dropped.items()
         return SecurityView(
             me=context.state.key.id,

@@ -17,7 +17,7 @@ from omcore.types import ClusterView, JobView, NodeView, ProposedMove, replace
 
 VIEW_S = 1.0
 STEP_S = 0.1
-"""Least pause between two views: a second, or this while a move takes its steps."""
+"""The shortest pause between two views; without a change, the next follows after `VIEW_S`."""
 FIRST_S = 0.5
 """How long the first view waits for other nodes' jobs."""
 

@@ -130,7 +130,7 @@ def _means(some: list[LoadSample], read_bps: float | None, written_bps: float | 
 
 
 def checked(view: HardwareView) -> HardwareView:
-    """Check another node's answer; raises `RemoteProtocolError` if it is invalid."""
+    """Validate another node's hardware metrics; raises `RemoteProtocolError` if any is out of range."""
     sizes = [view.swap_used_bytes, view.swap_total_bytes, view.disk_read_bps, view.disk_written_bps]
     for one in view.past_figures:
         sizes += one.mem_used_bytes, one.net_in_bps, one.net_out_bps, one.disk_read_bps, one.disk_written_bps

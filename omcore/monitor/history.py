@@ -133,7 +133,7 @@ class HistoryFile(Database):
         return _busiest(kept) if kept else None
 
     def minutes(self, since: float, until: float) -> tuple[tuple[float, tuple[Figures, ...]], ...]:
-        """Yield each stored minute of this time (Unix seconds), oldest first, with the figures of all nodes."""
+        """Return each stored minute between two Unix times, oldest first, with the metrics of all nodes."""
         with self._trying(), self._lock:
             rows = self._open().execute(
                 "select at, nodes from minute where at >= ? and at < ? order by at", (since, until)

@@ -135,7 +135,7 @@ class ProcessLists:
         self._watched: dict[int, _Watched] = {}
         self._watches = itertools.count(first)
         self._members = members
-        self.everybody: Callable[[], Eye | None] = lambda: None  # how other nodes see our rows
+        self.everybody: Callable[[], Eye | None] = lambda: None  # the filter for rows sent to other nodes
 
     def handlers(self) -> Handlers:
         return Handlers(

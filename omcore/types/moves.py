@@ -225,7 +225,7 @@ class ShippedFile(msgspec.Struct, frozen=True):
 
 
 class HomeDoor(msgspec.Struct, frozen=True):
-    """The endpoint at which a pod reaches its home node's files, with the credentials for it."""
+    """The endpoint at which a pod reaches its home's files or network; `door` is its id and `key` its secret."""
 
     host: str
     port: int

@@ -17,7 +17,7 @@ class Keyholder(msgspec.Struct, frozen=True):
 
 
 class KeysView(msgspec.Struct, frozen=True):
-    """Who this node is, who may change the membership, and how the roster stands; nothing in it is secret.
+    """The fingerprints of the node and cluster keys, the keyholders, and roster counts; none of it is secret.
 
     `roster_age_s`: since a keyholder last confirmed the roster; None: not since the start.
     """

@@ -1,4 +1,4 @@
-"""All sources of addresses together, as the engine uses them."""
+"""Combines the sources of members' addresses: the peer list, openmosix.map and multicast DNS."""
 
 from __future__ import annotations
 

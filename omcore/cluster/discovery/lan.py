@@ -49,7 +49,7 @@ class Situation(msgspec.Struct, frozen=True):
 
     @property
     def should_announce(self) -> bool:
-        """True if there is anybody for whom an announcement could be useful."""
+        """True if this node listens and has other members or open invitations."""
         return bool(self.listening and (self.members or self.invitations))
 
 
@@ -143,7 +143,7 @@ class Lan:
         return HOUR_S - self._clock() % HOUR_S + random.uniform(0, SPREAD_S)
 
     def _text(self, label: str) -> dict[str, str] | None:
-        """Return the TXT record of this hour; None if this node only listens."""
+        """Return the multicast DNS TXT record for the current hour; None if this node announces nothing."""
         now = self._situation
         if not now.should_announce:
             return None
@@ -196,7 +196,7 @@ class _Mdns:
 
     @classmethod
     async def open(cls, listening: tuple[str, ...], heard: Callable[..., None]) -> _Mdns:
-        """Begin to listen; raises OSError if there is no multicast."""
+        """Start browsing for other nodes' announcements; raises OSError if multicast is unavailable."""
         await asyncio.to_thread(_load)
         from zeroconf.asyncio import AsyncServiceBrowser, AsyncZeroconf
 
@@ -271,7 +271,7 @@ class _Mdns:
 
 
 def announced(listening: Iterable[str]) -> tuple[tuple[str, ...], int]:
-    """Return hosts and port for one announcement, which has room for one port.  Raises OSError if there is none."""
+    """Return the hosts and the single port to publish by multicast DNS; raises OSError if no address is fit."""
     pairs = [split_address(address) for address in listening]
     pairs = [(host, port) for host, port in pairs if _kind(host) != "none"]
     if not pairs:
@@ -281,7 +281,7 @@ def announced(listening: Iterable[str]) -> tuple[tuple[str, ...], int]:
 
 
 def usable(hosts: Iterable[str], port: int, own: Iterable[str]) -> tuple[str, ...]:
-    """Return the announced addresses that may be dialled: of the kinds that this node has itself, and no loopback.
+    """Return the announced addresses of a kind that this node has too: IP version, and loopback, local or public.
 
     Otherwise a forged announcement could make this node connect to anybody on the Internet.
     """
@@ -331,7 +331,7 @@ def _restrict_interfaces(zeroconf: AsyncZeroconf, hosts: tuple[str, ...]) -> Non
 
 
 class Near:
-    """The networks of our own addresses."""
+    """The IP networks to which this node's listening addresses belong."""
 
     def __init__(self, hosts: Iterable[str], entries: Iterable[InterfaceEntry] | None = None) -> None:
         self._networks: list[ipaddress.IPv4Network | ipaddress.IPv6Network] = []

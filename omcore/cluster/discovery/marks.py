@@ -39,7 +39,7 @@ class Recogniser:
         self._keys = tuple(keys)
 
     def find(self, found: str, label: str, now: float) -> NodeId | None:
-        """Return the key that produced an announced hash within the last hour; None if unknown or rate-limited."""
+        """Return the key behind a hash of the current or an adjacent hour; None if unknown or rate-limited."""
         if len(found) != MARK_LENGTH or not 0 < len(label) <= MAX_LABEL:
             return None
         cost = len(self._keys) * len(_CLOCK_SKEW)

@@ -87,7 +87,7 @@ class Board:
 
     @property
     def _most(self) -> int:
-        """Entries that a message may hold."""
+        """The maximum number of load entries in one gossip message."""
         return min(len(self._cast), codec.WINDOW_LIMIT) if self._config.window_age_s else self.window
 
     @property
@@ -271,7 +271,7 @@ class Board:
         return [own, *urgent, *rest][:size], len(urgent), own_urgent
 
     def _newest(self, size: int) -> list[int]:
-        """Return the `size` newest entries, newest first, without this node's own.
+        """Return the indexes of the `size` newest load entries of other nodes, newest first.
 
         Entries only get newer, so the newest are among the last result and the entries heard since: there is no need to
         look at all.  (An entry that a newer serial made seem older may stay in place for up to RESTART_MS.)
@@ -328,10 +328,10 @@ class Board:
             self._pass_on(window.numbers[0 if window.own_urgent else 1 : window.urgent + 1], now)
 
     def _pass_on(self, numbers: Sequence[int], now: int) -> None:
-        """Spread urgent entries of others as urgent from here, too, but each piece of news only once.
+        """Mark received urgent load entries as urgent here too, so that they are forwarded first.
 
-        A newer entry of the same node carries the news as well.  So a pause, not the serial, tells a new piece of news
-        from the echo of an old one.
+        A node is then not marked again for a while.  Serial numbers cannot tell a new urgent event
+        from the echo of an old one, because newer entries of the same node inherit the mark.
         """
         sends = formulas.urgent_sends(len(self._cast))
         rest_ms = round(1000 * self._config.interval_s) * (2 * sends + REST_MORE)

@@ -12,7 +12,7 @@ BEHIND_MOST_S = 10.0  # a permanent message backlog delays failure detection by 
 
 
 class Clock:
-    """Turns the caller's time into inner time, which never decreases and does not count stalls.
+    """The gossip protocol's own (inner) time, which never decreases and excludes stalls of this process.
 
     `t` is the inner time; it starts at the first `now`.  A stall is a reading that comes more than STALL_S after `due`,
     the time at which the caller wanted to read again.  Inner time then goes on to `due` only and stands there for
@@ -41,7 +41,7 @@ class Clock:
         return self._hold > 0
 
     def read(self, now: float, due: float = float("inf")) -> bool:
-        """Advance to the caller's `now`; True if that reveals a stall."""
+        """Advance the clock to `now`; return True if the process stalled, waking over STALL_S after `due`."""
         if not self.started:
             self.t = self._seen = now
             return False

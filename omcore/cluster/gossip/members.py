@@ -131,7 +131,7 @@ class Members:
         return self._local.collect()
 
     def heard(self, sender: int, now: float) -> list[Output]:
-        """Take any other message from `sender` as a sign of life."""
+        """Note that `sender` sent a load message, and ping it if it is believed to be down."""
         self._advance(now)
         self._prober.heard(sender)
         return self._local.collect()

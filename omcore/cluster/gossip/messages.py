@@ -2,8 +2,8 @@
 
     b"M"  type  incarnation:u32 (of the sender)  body  records...
 
-A record (13 bytes) is one claim: status, number, incarnation, and who made it.  Any message but PAGE may carry
-records beside its own content.  The records of a PAGE are all that the sender knows of the numbers `low`..`high`.
+A record (13 bytes) is one claim: status, number, incarnation, and who made it.  Any message can carry
+records.  Those of a DIGEST or PAGE are rows of the sender's member table, for the node numbers `a` to `b`.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""News about members that travels with other messages, each piece a limited number of times."""
+"""The queue of liveness reports that are piggybacked on other messages, each a limited number of times."""
 
 from __future__ import annotations
 

@@ -2,8 +2,8 @@
 
 As in SWIM a greater incarnation wins; at equal ones LEFT beats DEAD, DEAD beats SUSPECT, SUSPECT beats ALIVE.  Only a
 node itself raises its incarnation, to contradict a claim about it.  Two rules are added:
-  * "X is dead" about a node believed alive only starts its (least) time to object.  So no node is lost to one that did
-    not suspect it first, and a partition that heals does not spread its verdicts.
+  * "X is dead" about a node believed alive only starts the minimum suspicion timeout.  So a node declares
+    dead only nodes that it suspected first, and a partition that heals does not spread its verdicts.
   * Any message to a node not believed alive tells it so (Lifeguard's buddy rule, widened to dead and left).
 """
 
@@ -87,7 +87,7 @@ class Opinions:
             member.added = self._local.t
 
     def find(self, number: int) -> Member | None:
-        """Return the row of a member, to be changed; None for strangers and for this node itself."""
+        """Return a member's liveness record for modification; None for non-members and for this node."""
         member = self._members.get(number)
         if member is None and number != self._local.me and (slot := self.cast.slots.get(number)) is not None:
             number = self.cast.numbers[slot]  # one object for all tables
@@ -95,9 +95,9 @@ class Opinions:
         return member
 
     def peek(self, number: int) -> Member | None:
-        """Return the row of a member, only to be read.
+        """Return a member's liveness record, which must not be modified; None for non-members and for this node.
 
-        `number` and `suspicion` may be those of another node if nothing is known of this one.
+        Members whose state has never changed share one record, whose `number` is meaningless.
         """
         member = self._members.get(number)
         if member is None and number in self.cast and number != self._local.me:

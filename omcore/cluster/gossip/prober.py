@@ -43,7 +43,7 @@ class Prober:
         self._local.timers.at(self._local.t + self._local.rng.random() * self._local.config.probe_s, self._round)
 
     def members_changed(self) -> None:
-        """Probe more often for a while, because there are new members."""
+        """Ping nodes that count as down in each of the next rounds, because new members start as down."""
         self._eager = START_ROUNDS
 
     def failed(self, number: int) -> None:
@@ -74,7 +74,7 @@ class Prober:
             self.ping(number)
 
     def asked(self, sender: int, sequence: int, target: int) -> None:
-        """Ping `target` for `sender`."""
+        """Ping node `target` on behalf of `sender`, whose own ping got no answer."""
         if target not in self._opinions.cast or target == self._local.me:
             return
         mine = self._next()

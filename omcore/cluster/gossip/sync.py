@@ -1,4 +1,4 @@
-"""Repairing differences: two nodes compare what they believe of a page of members, never the whole table.
+"""Reconciles two nodes' tables of member liveness, one page (range of node numbers) at a time.
 
 Every `digest_s` a page of at most 256 members goes to a random node, which answers with what it knows better.  A node
 that meets one it thought down (it joined, or a partition healed) asks for that node's pages, one at a time.

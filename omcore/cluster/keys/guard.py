@@ -1,6 +1,6 @@
-"""Checks each message of a member against its row in `protocol.messages`, and cuts off members that send many bad ones.
+"""Checks members' messages against their roles and rate limits, and bans members that send many invalid ones.
 
-Pure: the time is an argument.  Each key is judged alone, so one loud member takes nothing from the others.
+Pure: the time is an argument.  Limits apply per member, so a flood from one does not affect the others.
 """
 
 from __future__ import annotations
@@ -98,7 +98,10 @@ class Guard:
         return taken
 
     def drop(self, sender: NodeId, why: Verdict, now: float, honest: bool = False) -> None:
-        """Count a dropped message; after twenty in a minute its sender is temporarily banned."""
+        """Count a dropped message.  Twenty unknown, malformed or forbidden ones in a minute ban the sender.
+
+        Messages marked `honest` do not count toward the ban, which lasts a minute.
+        """
         self.dropped[sender, why] += 1
         self.on_drop(sender, why)
         if honest or why not in _BAD:

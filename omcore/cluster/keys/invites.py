@@ -61,7 +61,10 @@ class JoinRefused(msgspec.Struct, frozen=True, tag="refused", array_like=True):
 
 
 class NeedsKeyholder(msgspec.Struct, frozen=True):
-    """The token is good, but only a keyholder can sign: have one `Roster.admit` the node, merge, handle again."""
+    """The result for a valid token on a node that cannot sign the new member's pass.
+
+    The caller must get the pass from a keyholder, merge it into the roster, and call `handle_join` again.
+    """
 
     node: NodeId
     role: Role
@@ -107,7 +110,7 @@ class Invites:
     """The invitations of this node; changes are written to the file at once."""
 
     def __init__(self, directory: Path) -> None:
-        """Read the file if there is one; a damaged one admits nobody. Raises NotTrusted if it is not ours alone."""
+        """Load the stored invitations; a damaged file is set aside.  Raises NotTrusted unless it is private."""
         self._path = directory / INVITES
         self._open: dict[NodeId, Invite] = {}
         try:
@@ -157,7 +160,7 @@ class Invites:
         self._save()
 
     def revoke(self) -> None:
-        """End all invitations.  Raises OSError if the file keeps them; they admit nobody until the next start."""
+        """Revoke all invitations.  Raises OSError if saving fails; they are then valid again after a restart."""
         self._open = {}
         self._save()
 

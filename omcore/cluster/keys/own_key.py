@@ -17,7 +17,7 @@ from omcore.cluster.keys.roster import ROSTER, VERIFIED, Roster
 from omcore.types import NodeId
 
 NEXT = "next"
-"""Directory below the state directory that holds the new key until it counts."""
+"""Directory below the state directory that holds the new key until it is installed."""
 _ASKED = "asked"
 """File beside the new key: a keyholder was asked to sign for it, and may have done so."""
 _GO = "go"

@@ -105,7 +105,7 @@ def replace_private(path: Path, data: bytes) -> None:
 
 
 def create_private(path: Path, data: bytes) -> None:
-    """Like `replace_private`, for what must never be overwritten: raises FileExistsError if `path` is there."""
+    """Atomically create a file of mode 0600; raises FileExistsError instead of overwriting one."""
     temporary = _write_new(path, data)
     try:
         os.link(temporary, path)

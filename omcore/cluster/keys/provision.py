@@ -54,7 +54,7 @@ def pack_seat(roster: Roster, node: NodeId) -> bytes:
 def take_seat(state: State, bundle: bytes, now: float, again: bool = False) -> Roster:
     """Verify the roster bundle received over ssh, join its cluster, and return the new roster.
 
-    A node in another cluster with others refuses, and so does one with two rival cluster keys, unless `again`: then the
+    This is refused if the node shares another cluster with others, or knows two rival cluster keys.  With `again` the
     new cluster replaces the old one.  Raises UsageError, OmError; then nothing has changed.
     """
     if len(bundle) < _HEADER_BYTES or bundle[:8] != _BUNDLE_MAGIC:

@@ -46,7 +46,7 @@ AHEAD_S = 24 * 3600
 
 
 class Member(NamedTuple):
-    """A node that is admitted now. `number` 0: another node has the same one, a keyholder will give a new one."""
+    """A current member.  `number` is 0 while it clashes with another node's, until a keyholder assigns a new one."""
 
     id: NodeId
     number: int
@@ -54,7 +54,7 @@ class Member(NamedTuple):
 
 
 class Roster:
-    """Passes and removals of one cluster; every entry in it was verified.  `first_public`: the key it began with."""
+    """The verified passes and removals of one cluster.  `first_public` is the cluster's first public key."""
 
     def __init__(self, cluster: bytes, first_public: bytes) -> None:
         self.cluster = cluster
@@ -86,7 +86,7 @@ class Roster:
         return self.rotation.publics[-1]
 
     def name(self, key: NodeId) -> NodeId:
-        """Return the node that has, or had, this key."""
+        """Return the permanent id (the first key) of the node that has or had this key."""
         return self._names.get(key, key)
 
     def key(self, node: NodeId) -> NodeId:

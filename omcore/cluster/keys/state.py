@@ -37,7 +37,7 @@ class State(msgspec.Struct):
 
     @property
     def me(self) -> NodeId:
-        """The name of this node: its first key in this cluster, not always its present one."""
+        """This node's permanent id: its first key in this cluster, even after a key rotation."""
         return self.roster.name(self.key.id)
 
     @bounded

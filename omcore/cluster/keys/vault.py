@@ -137,7 +137,7 @@ def chunks_of(images: Path, sizes: Sizes) -> Iterator[bytes]:
 
 
 def encrypt(file: IO[bytes], sizes: Sizes, chunks: Iterable[bytes], key: bytes, whose: str) -> int:
-    """Write the chunks of these images, which may be compressed, into an empty file, synced; returns its bytes."""
+    """Encrypt chunks of images, compressed or not, into an empty file; sync the file and return its size."""
     salt = secrets.token_bytes(_SALT)
     file.write(_MAGIC + salt)
     cipher = _Cipher(key, salt, whose.encode())
@@ -162,7 +162,7 @@ def load_images(file_path: Path, images: Path, key: bytes, whose: str) -> None:
 def decrypt(
     file: IO[bytes], key: bytes, whose: str, unpack: Callable[[bytes], bytes] = bytes
 ) -> Iterator[tuple[str, bytes]]:
-    """Yield each chunk with the name of its image; an image begins with an empty one.  Raises NotTrusted."""
+    """Yield (image name, chunk) from an encrypted file; each image's first chunk is empty.  Raises NotTrusted."""
     head = file.read(len(_MAGIC) + _SALT)
     if len(head) != len(_MAGIC) + _SALT or not head.startswith(_MAGIC):
         raise NotTrusted(f"{file.name} holds no images")
@@ -199,14 +199,14 @@ def new_image(images: Path, name: str) -> IO[bytes]:
 
 
 def seal(data: bytes, key: bytes) -> bytes:
-    """Encrypt a secret of at most one chunk."""
+    """Encrypt a secret of at most 1 MiB in memory."""
     salt, sealed = secrets.token_bytes(_SALT), io.BytesIO()
     _Cipher(key, salt, b"").write(sealed, data, last=True)
     return salt + sealed.getvalue()
 
 
 def unseal(sealed: bytes, key: bytes) -> bytes:
-    """Decrypt what `seal` made; raises NotTrusted."""
+    """Decrypt a secret that `seal` encrypted; raises NotTrusted if the key is wrong or the data altered."""
     return _Cipher(key, sealed[:_SALT], b"").read(io.BytesIO(sealed[_SALT:]))[0]
 
 

@@ -38,7 +38,7 @@ class Greeting:
             context.post(key, hello)
 
     def tick(self, now: float) -> None:
-        """Greet those who are new to us every two seconds, all others once a minute (as they do us)."""
+        """Send a Hello every two seconds to members whose info is unknown, and once a minute to the others."""
         due = [
             (key, bool(info.serial))
             for key, info in self._context.cluster.infos.items()
@@ -48,7 +48,7 @@ class Greeting:
         self.greet([key for key, heard in due if heard], want=False)
 
     def met(self, node: NodeId) -> None:
-        """The LAN says that a member is near: greet it, unless we hear from it anyway."""
+        """Send a Hello to a member that multicast DNS has found, unless gossip already shows it as up."""
         info = self._context.cluster.infos.get(node)
         if info is not None and self._context.gossip.state(info.number, self._context.now()) is not NodeState.UP:
             self.greet([node])

@@ -85,7 +85,7 @@ class ClusterSigner:
         )
 
     def view(self, member: str = "") -> KeysView:
-        """Return what `omview key show` shows."""
+        """Return the key fingerprints, keyholders and roster counts for `omview key show`."""
         context = self._context
         roster = context.state.roster
         now = time.time()

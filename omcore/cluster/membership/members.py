@@ -24,7 +24,7 @@ log = logging.getLogger(__name__)
 
 
 class Membership:
-    """The node's view of who may talk to it."""
+    """Applies roster changes to the transport and gossip, and fetches members' rosters that differ."""
 
     def __init__(
         self,

@@ -140,7 +140,7 @@ class RosterFreshness:
             context.spawn(asyncio.to_thread(self.mark))
 
     def mark(self) -> None:
-        """Note that until now the roster was known to be current."""
+        """Touch the file whose mtime tells the next engine start when the roster was last known to be current."""
         with contextlib.suppress(OSError):  # a full disk: then the next start asks
             path = self._context.paths.state / MARK
             if not path.exists():

@@ -20,8 +20,8 @@ from omcore.errors import LocalProtocolError, RemoteProtocolError
 PROTO = 2
 """Version of everything between nodes, and between engine and front ends.
 
-New messages and new last fields need no step.  A step allows a new form, which its engines use only among themselves.
-The step after it may drop the old form.
+New messages and appended fields need no new version.  Version N+1 may introduce an incompatible format, which its
+engines use only among themselves.  Version N+2 may drop the old format.
 """
 _FIRST_RELEASED = 2
 FIRST_KINDS = frozenset((*range(1, 91), *range(112, 120), *range(210, 215)))
@@ -46,7 +46,7 @@ _FOREIGN = re.compile(rb"\xf4\x8f[\xbe\xbf]")
 
 
 def understands(proto: int) -> bool:
-    """Return True if a protocol version is compatible: ours, or one step away."""
+    """Return True if a protocol version is compatible: released, and at most 1 away from ours."""
     return proto >= _FIRST_RELEASED and abs(proto - PROTO) <= 1
 
 

@@ -23,7 +23,7 @@ def _as_characters(char: str) -> str:
 
 
 def restored(text: str) -> str:
-    """Undo the escaping of `carried`."""
+    """Turn the private-use characters of a received string back into the undecodable bytes that they stand for."""
     return _CARRIED.sub(
         lambda found: bytes(ord(char) & 0xFF for char in found[0]).decode("utf-8", "surrogateescape"), text
     )

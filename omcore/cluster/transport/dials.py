@@ -32,7 +32,7 @@ _MAX_NEXT = 16  # connections renewed at the same time
 
 
 class Dial(msgspec.Struct):
-    """One outgoing connection, and what was sent before its handshake was done.  `keys`: ours and theirs."""
+    """An outgoing connection.  `early`: messages sent before its handshake ended; `keys`: ours and the peer's."""
 
     socket: Socket
     monitor: Socket
@@ -46,7 +46,7 @@ class Dial(msgspec.Struct):
 
 
 class Peer(msgspec.Struct):
-    """A member: the addresses to dial with each of its keys (the present one first), and how that went."""
+    """A member's addresses and keys (the current key first), and the state of retries to connect to it."""
 
     addresses: tuple[str, ...]
     keys: tuple[NodeId, ...]
@@ -292,7 +292,7 @@ class Dials:
         asyncio.get_running_loop().call_later(_FADE_S, self._close_replaced, old)
 
     def _failed(self, failure: Failure, dial: Dial) -> None:
-        """Try the peer's next address at once; when all have failed, pause and tell the engine."""
+        """Handle a failed connection: try the next address if messages wait, else back off and notify the engine."""
         self._stats.failed += 1
         peer = self.peers.get(failure.node)
         if peer is None:

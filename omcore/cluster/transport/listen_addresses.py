@@ -28,9 +28,9 @@ ONLY_PUBLIC = "only public addresses"
 
 
 class Listening:
-    """`addresses` are the open "host:port"s; () while no port is needed, or if none is available.
+    """Keeps this node's listening addresses in step with its network interfaces.
 
-    Calls `changed` after the interfaces changed them.
+    `addresses` are the bound "host:port"s, or () if none is needed or available.  `changed` is called after an update.
     """
 
     def __init__(self, context: Context, transport: Transport, changed: Callable[[], Awaitable[None]]) -> None:

@@ -41,7 +41,7 @@ class Listener:
             self.bound = (*self.bound, self._bind(address))
 
     def take_over(self, addresses: Sequence[str]) -> tuple[str, ...]:
-        """Open the addresses that the other listener closed, as the first ones; return those not free yet."""
+        """Bind the addresses of the listener of a retired key, listing them first; return those still in use."""
         taken = []
         for address in reversed(addresses):
             try:
@@ -86,7 +86,7 @@ class Listener:
             return None
 
     def readable(self) -> bool:
-        """True if there is a message.  Asking also resets the descriptor."""
+        """Return True if a message waits.  This also rearms libzmq's edge-triggered descriptor."""
         return bool(int(self.socket.getsockopt(zmq.EVENTS)) & zmq.POLLIN)
 
     def close(self) -> None:

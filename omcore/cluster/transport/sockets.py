@@ -127,7 +127,7 @@ def watch(context: Context, socket: Socket) -> Socket:
 
 
 def next_event(monitor: Socket, was_up: bool) -> LinkEvent | None:
-    """Return the next event; None if there is none now."""
+    """Return the next handshake or disconnect event from a socket's monitor; None if none waits."""
     try:
         frames = monitor.recv_multipart(zmq.NOBLOCK)
     except zmq.Again:

@@ -27,7 +27,7 @@ class Refusal(msgspec.Struct, frozen=True):
 
 
 class Zap:
-    """Accepts exactly the keys in `keys`, which the engine replaces as a whole.  Doubts and exceptions are refusals."""
+    """ZeroMQ's authenticator: accepts exactly the public keys in `keys`, and refuses on any error."""
 
     def __init__(self, context: zmq.Context[zmq.Socket[bytes]], stats: TransportStats) -> None:
         self.keys: frozenset[bytes] = frozenset()

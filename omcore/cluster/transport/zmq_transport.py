@@ -91,7 +91,7 @@ class ZmqTransport:
         return tuple(address for listener in reversed(self._listeners) for address in listener.bound)
 
     async def listen(self, addresses: Sequence[str]) -> tuple[str, ...]:
-        """Bind; returns everything bound now. Raises TransportError naming the address that failed."""
+        """Bind more addresses and return all bound ones.  Raises TransportError naming the address that failed."""
         try:
             self._listeners[-1].bind(addresses)
         finally:

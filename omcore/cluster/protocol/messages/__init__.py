@@ -57,7 +57,10 @@ class Rate(Enum):
 
 
 class Row(msgspec.Struct, frozen=True):
-    """One kind of message; `begins`: it starts something, so a node whose roster may be out of date refuses it."""
+    """A message type with its wire number, required role and rate limit.
+
+    `begins` marks messages that start new work, which a node refuses while its roster may be out of date.
+    """
 
     number: int
     kind: type

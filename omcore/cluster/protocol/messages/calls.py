@@ -6,7 +6,7 @@ import msgspec
 
 
 class Call(msgspec.Struct, frozen=True):
-    """A question; repeated until the `Answer` comes; the same number from the same node is answered once."""
+    """A request to another node, repeated until its `Answer` arrives; repeats are carried out only once."""
 
     number: int
     body: bytes  # a message of this table

@@ -112,7 +112,7 @@ class AskStandings(msgspec.Struct, frozen=True):
 
 
 class Standings(msgspec.Struct, frozen=True):
-    """Answer to `AskStandings` and `CheckpointNews`."""
+    """A node's checkpoint state of each requested job.  Answers `AskStandings` and `CheckpointNews`."""
 
     jobs: tuple[Standing, ...]
 

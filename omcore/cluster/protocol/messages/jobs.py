@@ -30,7 +30,7 @@ class Figures(msgspec.Struct, frozen=True):
 
 
 class Jobs(msgspec.Struct, frozen=True):
-    """Answer to `AskJobs`."""
+    """The jobs and moves whose home is the sender, and the usage of jobs that run there.  Answers `AskJobs`."""
 
     homes: tuple[JobView, ...]
     held: tuple[Figures, ...]
@@ -51,7 +51,7 @@ class Launch(msgspec.Struct, frozen=True):
 
 
 class Launched(msgspec.Struct, frozen=True):
-    """Answer to `Launch`."""
+    """The PID of a job that was started for another home.  Answers `Launch`."""
 
     pid: int
     descriptors: bool = False  # the engine knows `RunSpec.descriptors`
@@ -65,7 +65,7 @@ class Forward(msgspec.Struct, frozen=True):
 
 
 class Forwarded(msgspec.Struct, frozen=True):
-    """Answer to `Forward`, encoded in the same way; empty: done."""
+    """The home's encoded reply to a forwarded front-end request; empty if it succeeded without a result."""
 
     answer: bytes = b""
 
@@ -97,7 +97,7 @@ class AskNetwork(msgspec.Struct, frozen=True):
 
 
 class Network(msgspec.Struct, frozen=True):
-    """Answer to `AskNetwork`."""
+    """The endpoint and resolver files for a job with `--net home`.  Answers `AskNetwork`."""
 
     door: HomeDoor | None  # None: the asker is the home
     resolv_conf: bytes

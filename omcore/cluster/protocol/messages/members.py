@@ -24,7 +24,7 @@ class AskRoster(msgspec.Struct, frozen=True):
 
 
 class RosterPage(msgspec.Struct, frozen=True):
-    """Answer to `AskRoster`: entries, which verify themselves."""
+    """Signed roster entries and key rotations (`turns`), in reply to `AskRoster` or a request to sign."""
 
     entries: bytes
     pages: int

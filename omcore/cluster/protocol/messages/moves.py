@@ -47,7 +47,7 @@ class MemoryUse(msgspec.Struct, frozen=True):
 
 
 class Examined(msgspec.Struct, frozen=True):
-    """Answer to `Examine`; `needs` is a packed `preflight.Needs`."""
+    """A runner's report on whether a job can move; `needs` is a packed `preflight.Needs`.  Answers `Examine`."""
 
     movable: Movable
     checks: tuple[Check, ...]
@@ -79,16 +79,16 @@ class CheckNeeds(msgspec.Struct, frozen=True):
 
 
 class NeedsChecked(msgspec.Struct, frozen=True):
-    """Answer to `CheckNeeds`."""
+    """A destination's report on whether a job could run there.  Answers `CheckNeeds`."""
 
     names_files: ClassVar[bool] = True
     checks: tuple[Check, ...]
     room_bytes: int
     lacking: tuple[str, ...] = ()  # paths of files that must come along
     apart: tuple[str, ...] | None = None  # the places that are not home's; None: an engine that takes none along
-    home_net: bool = False  # this engine knows such networks
+    home_net: bool = False  # this engine supports `--net home`
     ahead: bool | None = None  # it has room for memory that is copied ahead; None: an engine that takes none
-    workers: bool = False  # this engine knows them
+    workers: bool = False  # this engine supports workers
 
 
 class SumFiles(msgspec.Struct, frozen=True):
@@ -100,7 +100,7 @@ class SumFiles(msgspec.Struct, frozen=True):
 
 
 class FilesSummed(msgspec.Struct, frozen=True):
-    """Answer to `SumFiles`."""
+    """The size, mode and digest of each requested file of a job.  Answers `SumFiles`."""
 
     names_files: ClassVar[bool] = True
     files: tuple[ShippedFile, ...]
@@ -155,7 +155,7 @@ class SendFiles(msgspec.Struct, frozen=True):
 
 
 class FilesSent(msgspec.Struct, frozen=True):
-    """Answer to `SendFiles`."""
+    """The progress of sending a job's files to a destination.  Answers `SendFiles`."""
 
     done_bytes: int
     total_bytes: int
@@ -241,7 +241,7 @@ class AskDecisions(msgspec.Struct, frozen=True):
 
 
 class Decisions(msgspec.Struct, frozen=True):
-    """Answer to `AskDecisions`, newest first."""
+    """The recent decisions of the sender's balancer, newest first.  Answers `AskDecisions`."""
 
     decisions: tuple[DecisionView, ...]
 
@@ -251,7 +251,7 @@ class AskStopped(msgspec.Struct, frozen=True):
 
 
 class StoppedHere(msgspec.Struct, frozen=True):
-    """Answer to `AskStopped`."""
+    """The frozen copies of jobs that await a decision on the sender.  Answers `AskStopped`."""
 
     copies: tuple[StoppedCopy, ...]
 

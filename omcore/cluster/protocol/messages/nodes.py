@@ -24,7 +24,7 @@ class AskMachine(msgspec.Struct, frozen=True):
 
 
 class MachineTold(msgspec.Struct, frozen=True):
-    """Answer to `AskMachine`."""
+    """A node's CPU, kernel and CRIU details, and the result of its connection test.  Answers `AskMachine`."""
 
     machine: Machine
     dialled: bool | None = None  # whether it got through; None: it did not try

@@ -23,7 +23,7 @@ class ExaminePart(msgspec.Struct, frozen=True):
 
 
 class PartExamined(msgspec.Struct, frozen=True):
-    """Answer to `ExaminePart`; `pid` is the number on the runner."""
+    """Whether a process can move apart from its job; `pid` is its PID on the runner.  Answers `ExaminePart`."""
 
     examined: Examined
     name: str

@@ -39,7 +39,7 @@ class LookInside(msgspec.Struct, frozen=True):
 
 
 class Inside(msgspec.Struct, frozen=True):
-    """Answer to `LookInside`."""
+    """A process's files, sockets, environment and other details.  Answers `LookInside`."""
 
     sections: tuple[ProcSection, ...]
 

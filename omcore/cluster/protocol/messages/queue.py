@@ -27,7 +27,7 @@ class Reserve(msgspec.Struct, frozen=True):
 
 
 class Reserved(msgspec.Struct, frozen=True):
-    """Answer to `Reserve`."""
+    """Whether a node has reserved the resources that a job asked for.  Answers `Reserve`."""
 
     granted: bool
     why: str = ""  # the job has to wait, or else the next one will

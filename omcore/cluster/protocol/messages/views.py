@@ -38,7 +38,7 @@ class AskHardware(msgspec.Struct, frozen=True):
 
 
 class Hardware(msgspec.Struct, frozen=True):
-    """Answer to `AskHardware`."""
+    """A node's per-core usage, swap, disk I/O and temperature.  Answers `AskHardware`."""
 
     view: HardwareView
 
@@ -51,7 +51,7 @@ class AskThen(msgspec.Struct, frozen=True):
 
 
 class Then(msgspec.Struct, frozen=True):
-    """Answer to `AskThen`."""
+    """A node's busiest programs during a past period.  Answers `AskThen`."""
 
     view: NodeThen
 
@@ -61,7 +61,7 @@ class AskSessions(msgspec.Struct, frozen=True):
 
 
 class Sessions(msgspec.Struct, frozen=True):
-    """Answer to `AskSessions`; events newest first."""
+    """A node's login sessions, and its logins and logouts, newest first.  Answers `AskSessions`."""
 
     sessions: tuple[SessionView, ...]
     events: tuple[SessionEvent, ...]
@@ -76,7 +76,7 @@ class TellTerminal(msgspec.Struct, frozen=True):
 
 
 class Told(msgspec.Struct, frozen=True):
-    """Answer to `TellTerminal`: a sentence."""
+    """Confirms, in text for the user, that a line was written to a terminal.  Answers `TellTerminal`."""
 
     text: str
 
@@ -88,7 +88,7 @@ class AskMoveCount(msgspec.Struct, frozen=True):
 
 
 class MoveCount(msgspec.Struct, frozen=True):
-    """Answer to `AskMoveCount`; `reason` is that of a move that failed."""
+    """How often jobs of one program moved or failed to; `reason` explains one failure.  Answers `AskMoveCount`."""
 
     moved: int
     failed: int
@@ -103,7 +103,7 @@ class AskNews(msgspec.Struct, frozen=True):
 
 
 class News(msgspec.Struct, frozen=True):
-    """Answer to `AskNews`: the lines up to number `last` that the asking node may see."""
+    """A node's gauges, and its log lines up to number `last` that the asker may see.  Answers `AskNews`."""
 
     gauges: Gauges | None
     last: int

@@ -68,7 +68,7 @@ class Who(Enum):
 
 
 class Row(msgspec.Struct, frozen=True):
-    """One request; `looks`: it changes nothing, so `omview --look` may ask it."""
+    """A request type with its wire number and who may send it; `looks` allows it under `omview --look`."""
 
     number: int
     kind: type

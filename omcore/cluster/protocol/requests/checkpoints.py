@@ -20,7 +20,7 @@ class ListCheckpoints(msgspec.Struct, frozen=True):
 
 
 class Checkpoints(msgspec.Struct, frozen=True):
-    """Answer to `ListCheckpoints`, newest first."""
+    """The stored checkpoints, newest first.  Answers `ListCheckpoints`."""
 
     found: tuple[CheckpointView, ...]
 

@@ -40,7 +40,7 @@ class AskTasks(msgspec.Struct, frozen=True):
 
 
 class Tasks(msgspec.Struct, frozen=True):
-    """Answer to `AskTasks`."""
+    """One page of a list's tasks; empty after the last.  Answers `AskTasks`."""
 
     found: tuple[TaskView, ...]
 

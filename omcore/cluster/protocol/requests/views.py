@@ -14,7 +14,7 @@ class Follow(msgspec.Struct, frozen=True):
 
 
 class AskHistory(msgspec.Struct, frozen=True):
-    """Send one `Histories`."""
+    """Request the load of all nodes over the last ten minutes, as one `Histories`."""
 
 
 class Histories(msgspec.Struct, frozen=True):
