@@ -19,7 +19,7 @@ MOST_BYTES_A_SECOND = 4 << 20
 CALL_S = 0.0005
 """How long a worker waits for one forwarded call, including the network round trip."""
 LEAVES_BELOW, RETURNS_ABOVE = 0.1, 0.25
-"""Time in forwarded calls, for each second of a worker's CPU time."""
+"""Seconds in forwarded calls per CPU second below which a worker may leave its job, and above which it returns."""
 CALLS_FOR_EACH_TRANSFER = 3  # a pool's worker takes and gives a lock for each read and write
 MOST_UNREST = 0.15
 TALKS = "its tasks are too short: it would wait for its job more than a tenth of the time"
@@ -61,7 +61,7 @@ def why_excluded(surroundings: Surroundings, config: Config, user: str, ordinary
 
 
 def why_not_adopted(surroundings: Surroundings, config: Config, user: str, ordinary: bool) -> str:
-    """Return why a program outside any job must stay, in addition to `why_stays`; "" if it may move."""
+    """Return why the balancer must not adopt a program, or "".  The rules of `why_stays` apply as well."""
     if why := why_excluded(surroundings, config, user, ordinary):
         return why
     groups = surroundings.group_path.split("/")

@@ -17,7 +17,7 @@ _LINE_S, _FULL_S = 0.05, 1.0
 
 
 class Screen(RawTerminal):
-    """The terminal of the adopted program: raw while the job gets its keys, restored while somebody else does."""
+    """The adopted program's terminal: in raw mode while keys are forwarded to the job, and restored otherwise."""
 
     def __init__(self, tty: tuple[int, ...]) -> None:
         super().__init__(keep_output=1 not in tty)

@@ -44,7 +44,7 @@ class Adopted(msgspec.Struct, frozen=True):
     pid: int
     start: int  # clock ticks since boot, to detect a reused PID
     place: str = ""  # the cgroup in which it is frozen
-    back: tuple[tuple[int, str], ...] = ()
+    back: tuple[tuple[int, str], ...] = ()  # (PID, cgroup.procs file) to which a rollback returns each process
     in_place: bool = False
     boot: str = ""  # the boot in which the deputy was started; "" if unknown
 

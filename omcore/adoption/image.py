@@ -45,7 +45,8 @@ def finish(
 ) -> int:
     """Convert the image of a frozen tree for use in a pod; return its size.  Raises OSError or ValueError.
 
-    `rootless`: the pod has a user namespace, where no job can gain privileges.  `history`: the processor history.
+    `rootless`: the pod has a user namespace, where no job can gain privileges.  `history`: the kinds of processor on
+    which the program has run.  `seen`: the system calls in which its threads waited before the freeze.
     """
     directory = os.open(images, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:

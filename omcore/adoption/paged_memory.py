@@ -17,7 +17,7 @@ _WHOLE = "Move all of the job."
 
 
 def note(surroundings: Surroundings) -> None:
-    """Record the memory regions that the process would share remotely, if its user has allowed that."""
+    """Record in `surroundings` the memory that a process would share across nodes, if --share-memory allows that."""
     with contextlib.suppress(OSError):  # then the rules for other processes keep it where it is
         paged = (
             regions.paged(surroundings.pids) if regions.is_mounted(procfs.read(surroundings.pid, "mountinfo")) else {}

@@ -75,7 +75,10 @@ def may_leave(surroundings: Surroundings, findings: Findings, arch: str) -> Iter
 
 
 def needs_forwarding(surroundings: Surroundings, shares_semaphores: bool) -> bool:
-    """Test if a process can leave only as a worker.  Other parts need no /dev/fuse, and have a /tmp of their own."""
+    """Return whether a process shares semaphores, sockets, memory or extra pipes, and so must leave as a worker.
+
+    Other parts can do without /dev/fuse, by taking a copy of their job's /tmp.
+    """
     return shares_semaphores or bool(surroundings.relayed or surroundings.regions or _outside_pipes(surroundings))
 
 
@@ -86,7 +89,7 @@ def _outside_pipes(surroundings: Surroundings) -> list[int]:
 
 
 def shares_input(surroundings: Surroundings) -> bool:
-    """Test if others may read the process's standard input, too.  Its deputy then reads only what it waits for."""
+    """Return whether other processes may read this one's standard input.  Its deputy must then not read ahead."""
     end = surroundings.ends[0]
     return end.kind == "tty" or (
         end.kind == "pipe" and any(held.reads for held in surroundings.outside.get(end.inode, ()))

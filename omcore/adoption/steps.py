@@ -53,7 +53,7 @@ class Save(msgspec.Struct, frozen=True):
 
 
 def stand(question: Look) -> Inspection:
-    """Inspect a candidate for adoption; takes a few milliseconds."""
+    """Inspect a process that is to be adopted or to leave its job as a part; takes a few milliseconds."""
     surroundings = look_at(question.pid, question.spaces, question.part)
     if question.pid == 1 or surroundings.kernel or not surroundings.alive:
         return Inspection(surroundings)
@@ -97,7 +97,7 @@ def _inspection(surroundings: Surroundings, question: Look) -> Inspection:
         surroundings.unrest = workers.unrest(question.pid) if question.unasked else 0.0
     outputs = {end.path for end in surroundings.ends if end.kind == "output"}  # these stay here, with the deputy
     findings.files = [file for file in findings.files if file.path not in outputs]
-    if question.part and not forwards_streams and stdin_at_eof(question.pid):  # its copy has one that has ended, too
+    if question.part and not forwards_streams and stdin_at_eof(question.pid):  # its copy's input is at EOF too
         surroundings.outside.pop(surroundings.ends[0].inode, None)
         surroundings.ends = (End("null"), *surroundings.ends[1:])
     if findings.sockets or findings.holds.keys() & {f"fd {kind}" for kind in WITH_STATE}:

@@ -148,7 +148,7 @@ class CallLines:
         return pod if pod is not None and pod.phase == "running" else None
 
     async def connected(self, worker: JobId) -> bool:
-        """Wait a little for this worker's deputy to dial; False if it has not."""
+        """Wait a few seconds for a local worker to be connected to its deputy; return False on timeout."""
         until = self._context.now() + ASK_S * self._context.patience()
         while not any(ends.worker == worker for ends in self.workers.values()):
             if self._context.now() > until:

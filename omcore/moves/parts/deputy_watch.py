@@ -59,7 +59,7 @@ class DeputyWatch:
         self._waiting = set(silent)
 
     def ask_soon(self, job: JobId) -> None:
-        """Ask about the deputies in this job, unless that is under way."""
+        """Query the state of a job's deputies in the background, unless a query is already running."""
         if job not in self._asking:
             self._asking.add(job)
             self._context.spawn(self.ask(job)).add_done_callback(lambda _: self._asking.discard(job))

@@ -39,7 +39,7 @@ class Parts:
         self.watch = DeputyWatch(jobs)
 
     async def gather(self, request: Migrate, by: str) -> MoveResult:
-        """Bring a job and all its parts home.  If one stays away, its error is raised when the others are here."""
+        """Move a job and all its parts home.  If a move fails, its error is raised after the others have finished."""
         job, began, here = request.job, self._context.now(), self._context.info.name
         away = [one for one in self._jobs.family(job) if one.runner != self._context.me]
         if not away:

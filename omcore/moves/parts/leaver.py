@@ -56,7 +56,7 @@ class Leaver:
         self._jobs = jobs
         self._job = order.part
         self._allow_unknown = order.allow_unknown
-        self._new_home = order.workers  # an older one drops a signal that is for one process
+        self._new_home = order.workers  # an older home drops a signal that is for one process
         self._question = question
         self._inspection = inspection
         self._line = line
@@ -75,7 +75,7 @@ class Leaver:
         return self._inspection.seen
 
     def write_down(self) -> None:
-        """Store the part's origin for recovery after an engine restart; raises OSError."""
+        """Store the process's PID, start time and whether it was replaced, for a restarted engine; raises OSError."""
         origin = Origin(self.pid, self._inspection.standing.start, self.gone)
         replace_file(self._jobs.records.root / self._job / ORIGIN, pack(origin), sync=False)
 

@@ -194,7 +194,7 @@ class PartRunner:
         if copy is not None and not leaver.gone:
             if self._moves(part):
                 return  # its move fails now, and a later tick comes back here
-            copy.only_images(FIRST)  # there are none, so that is its end
+            copy.only_images(FIRST)  # it has no images, so this ends the part
         self._leavers.pop(part, None)
 
     def _moves(self, part: JobId) -> bool:
@@ -262,7 +262,7 @@ class PartRunner:
 
 
 def _find(root: int, pid: int) -> int:
-    """Return the PID here of a process below `root`, named by that or by its number in the job; raises UsageError."""
+    """Return the host PID of a descendant of `root`; `pid` is its PID in the job or on the host.  Raises UsageError."""
     pids = tree(root)
     for one in pids:
         with contextlib.suppress(PodError):

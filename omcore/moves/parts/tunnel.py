@@ -105,7 +105,7 @@ class Tunnel:
 
 
 class Tunnels:
-    """All ends of deputies' tunnels that this node has as a runner (`to_home`), or else as a home."""
+    """This node's ends of the tunnels between deputies and their jobs' homes; `to_home`: the runner's ends."""
 
     def __init__(self, context: Context, to_home: bool) -> None:
         self._context = context

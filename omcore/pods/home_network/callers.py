@@ -1,7 +1,7 @@
 """Delays incoming connections while a job moves: CRIU cannot save one that has not been accepted yet.
 
 A newer passt repeats an unanswered SYN after a second, with another sequence number, and then only that one is valid.
-A job that gets both resets the caller.  So a SYN that is about to be repeated is not delivered: its repetition is.
+A job that gets both resets the caller.  So a SYN that is about to be repeated is dropped in favour of the repetition.
 """
 
 from __future__ import annotations

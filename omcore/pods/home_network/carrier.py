@@ -2,7 +2,7 @@
 
 The order of the cut loses no frame, so no connection waits for a retransmission afterwards:
 
-1. Home keeps new callers back, and the job accepts those that are there.
+1. The home delays new incoming connections, and the job accepts those already queued.
 2. Home stops sending.  This comes before the dump: the kernel would acknowledge later data that no image holds.
 3. CRIU saves the job.  Its frames still flow home, and `shim/carried/tcp_windows.py` allows for them.
 4. The carrier sends the rest, and leaves.  The next pod's carrier joins, or this one again.
@@ -49,7 +49,10 @@ Connect = Callable[[Listener], Awaitable[GatewayConnection]]
 
 
 class Carrier:
-    """Moves one pod's frames until the pod is dead and all are delivered.  Owns the descriptors of `orders.Carry`."""
+    """Forwards Ethernet frames between one pod and the job's home, until the pod has ended and all are delivered.
+
+    Owns `descriptors`: a pidfd of the shim, the tap device, and the pod's /proc/net/tcp and tcp6.
+    """
 
     def __init__(self, descriptors: Sequence[int], gone: Callable[[], object]) -> None:
         self._descriptors, self._gone = descriptors, gone
@@ -83,7 +86,10 @@ class Carrier:
             self._send_state()
 
     async def cut(self, patience: float) -> None:
-        """Block traffic to the job.  Raises `Refused` if a connection stays unaccepted; `join` undoes either."""
+        """Block traffic to the job before a dump; raises `Refused` if the job leaves a connection unaccepted.
+
+        `join` lets traffic flow again, also after a refusal.
+        """
         async with self._turn:
             self._patience = patience
             await self._ask(CALM)

@@ -6,7 +6,7 @@ sealed frames of `transfer/frames.py`, under a key made of the ticket key and bo
     FRAMES  both ways: whole Ethernet frames
     GOT     both ways: this many more FRAMES have come
     JOIN    the job runs here: send me its frames
-    CALM    keep new callers back                                            answered by DONE
+    CALM    delay new incoming connections                                   answered by DONE
     HOLD    send nothing more                                                answered by DONE, behind the last frame
     LEAVE   that was my last frame, except for these closing connections     answered by DONE
 
@@ -57,7 +57,7 @@ class Listener(Protocol):
         """Handle a message, which is valid only during this call.  `RemoteProtocolError` closes the connection."""
 
     def regulate(self) -> None:
-        """Adjust flow control, because `full` of the connection may have changed."""
+        """Pause or resume sending, because the connection's send buffer may have filled or drained."""
 
     def lost(self, line: GatewayConnection) -> None:
         """Forget a connection that has closed."""
@@ -68,7 +68,7 @@ class GatewayConnection(ABC):
 
     @property
     def full(self) -> bool:
-        """True while the sender should wait."""
+        """Whether the sender should pause, because too much data is unsent or unconfirmed."""
         return False
 
     def unconfirmed(self) -> list[bytes]:
@@ -104,7 +104,7 @@ class LocalConnection(GatewayConnection):
 
 
 class SealedConnection(GatewayConnection):
-    """The encrypted connection of a guest, on a socket whose ends have both proved the key."""
+    """The encrypted connection between a job's runner and its home, on an already authenticated socket."""
 
     def __init__(self, sock: socket.socket, ciphers: tuple[Frames, Frames], listener: Listener) -> None:
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)

@@ -30,7 +30,7 @@ _UNUSED_S = 120.0  # a gateway that nobody can reach closes; the engine opens it
 
 
 class Gateway:
-    """One job's gateway.  It starts passt at the first packet or port, so a job without traffic costs no process."""
+    """Connects a job to its home's network through passt, which starts only with the first packet or open port."""
 
     def __init__(self, order: Open, gone: Callable[[], object]) -> None:
         self.order = replace(order, ports=())
@@ -52,7 +52,7 @@ class Gateway:
 
     @property
     def connected(self) -> bool:
-        """True while any carrier is connected."""
+        """Whether any pod of the job is connected to this gateway."""
         return bool(self._lines)
 
     # -- orders of the engine

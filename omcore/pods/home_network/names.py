@@ -26,7 +26,10 @@ def name_servers(etc: Path = ETC) -> tuple[str, ...]:
 
 
 def stand_ins(servers: Iterable[str]) -> dict[str, str]:
-    """Map addresses that a job can reach to the name servers on home's loopback; passt takes one for each family."""
+    """Map a substitute address, reachable by a job, to the first loopback name server of each IP version.
+
+    passt forwards DNS queries for only one such address per version.
+    """
     found: dict[str, str] = {}
     for server in map(ip_address, servers):
         if server.is_loopback:

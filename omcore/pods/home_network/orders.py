@@ -13,7 +13,7 @@ MOST_BYTES = 128 * 1024
 
 
 class Program(msgspec.Struct, frozen=True):
-    """How to run passt, and pesto, which changes the ports of a running passt; () where that is too old for it."""
+    """The commands for passt and for pesto, which changes a running passt's ports; `pesto` is () for an old passt."""
 
     passt: tuple[str, ...]
     pesto: tuple[str, ...]
@@ -54,9 +54,9 @@ class End(msgspec.Struct, frozen=True, tag=True):
 
 
 class Carry(msgspec.Struct, frozen=True, tag=True):
-    """Connect a pod's carrier with the gateway of this ticket, or in this relay.  No frame passes before `Join`.
+    """Connect a pod to its job's gateway: the one that `door` names, or a local one.  No frame passes before `Join`.
 
-    For a new carrier, descriptors come along: a pidfd of the shim, the tap, and the tables of TCP sockets.
+    The first request for a pod has descriptors attached: a pidfd of the shim, the tap, and /proc/net/tcp and tcp6.
     """
 
     pod: str
@@ -66,14 +66,14 @@ class Carry(msgspec.Struct, frozen=True, tag=True):
 
 
 class Knock(msgspec.Struct, frozen=True, tag=True):
-    """Give a carrier the attached socket, which the job's home opened because it cannot be dialled."""
+    """Connect a pod to its gateway over the attached socket, which the home opened because it is unreachable."""
 
     pod: str
     door: HomeDoor
 
 
 class Greet(msgspec.Struct, frozen=True, tag=True):
-    """Treat the attached socket as an incoming carrier connection; its other end gets a `Knock`."""
+    """Accept the attached socket as a pod's connection to a gateway here; the runner's relay is sent a `Knock`."""
 
 
 class Join(msgspec.Struct, frozen=True, tag=True):

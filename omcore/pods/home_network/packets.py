@@ -41,7 +41,7 @@ def whole(data: memoryview) -> int:
 
 
 def split(data: memoryview) -> Iterator[memoryview]:
-    """Yield each frame with its length.  Raises `RemoteProtocolError` for a cut one, which would shift the stream."""
+    """Yield each frame with its length prefix; raises `RemoteProtocolError` if one is truncated or of invalid size."""
     at, end = 0, len(data)
     while at < end:
         size = LENGTH.size + LENGTH.unpack_from(data, at)[0] if at + _IP <= end else 0

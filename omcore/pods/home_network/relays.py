@@ -1,4 +1,4 @@
-"""The engine's side of its relays: starts one where none runs, and sends requests."""
+"""Starts and sends requests to *relays*, the per-user processes that forward the traffic of `--net home` jobs."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ class Relays:
                 self._log.with_suffix(".log.1").write_bytes(end)
 
     async def begin(self, account: Account | None, order: Order, descriptors: Sequence[int] = ()) -> Reply:
-        """Send a request like `tell`, starting the relay if needed.  No account means the engine's user."""
+        """Send a request to a user's relay, starting it if needed.  No account means the engine's user."""
         uid = uid_of(account)
         for _ in range(3):  # an idle relay may be just ending
             if (reply := await self._ask(uid, order, descriptors)) is not None:

@@ -25,9 +25,9 @@ _PATH = "/usr/local/bin:/usr/bin:/bin"
 
 
 def find_passt(private: Path, criu: Criu | None = None) -> Program | None:
-    """Return the best passt that is new enough: one that can change ports, and the installed one before ours.
+    """Find a passt that is new enough, preferring one that can change ports, and then the system's own.
 
-    Ours lies beside the CRIU in use, or in `private`.  AppArmor may allow only the installed one.
+    omview's copy lies beside the CRIU in use, or in `private`.  AppArmor may allow only the system's.
     """
     found = [program for program in _programs(private, criu) if program.version >= OLDEST]
     return max(found, key=lambda program: bool(program.pesto), default=None)
@@ -66,7 +66,7 @@ def small_buffers() -> bool:
 
 
 def tun_checks(account: Account | None = None, tun: str = TUN) -> tuple[Check, ...]:
-    """Return what keeps a pod of this user from having a tap here."""
+    """Return a refusal if /dev/net/tun is missing or this user may not open it; otherwise ()."""
     try:
         found = os.stat(tun)
     except OSError:

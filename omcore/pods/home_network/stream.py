@@ -45,12 +45,12 @@ class Stream:
                 self._loop.remove_reader(self._sock)
 
     def unread(self) -> int:
-        """Return how many bytes have come and are not used yet."""
+        """Return the number of received bytes that are not consumed yet, including those in the kernel."""
         waiting = b"" if self.closed else fcntl.ioctl(self._sock, termios.FIONREAD, bytes(4))
         return self._end - self._start + int.from_bytes(waiting, sys.byteorder)
 
     def write(self, data: bytes | memoryview) -> None:
-        """Send now, or keep a copy for later."""
+        """Send data without blocking, and buffer what the socket does not accept."""
         if self.closed:
             return
         sent = 0 if self.unsent else self._send(data)

@@ -1,6 +1,6 @@
 """The server's connection to the deputy.  Each call is executed once, however often the connection breaks.
 
-A call has a slot until it is answered.  On a new connection all open calls are sent again, and the deputy
+A call has a numbered *slot* until it is answered.  On a new connection all open calls are sent again, and the deputy
 (`moves/parts/calls.c`) repeats the answers that it has kept.
 """
 
@@ -32,9 +32,10 @@ OUT = b""
 
 
 class Call:
-    """A system call for the deputy.  Bytes among the arguments stand for their address, and get a NUL after them.
+    """A system call that a deputy makes for its worker.
 
-    `back`: how many bytes come back, from the start of the first such argument.  `blocks`: it may be cancelled.
+    An argument of type bytes is passed as a pointer to a NUL-terminated copy in the deputy's buffer.  `back`: how many
+    bytes from the start of that buffer the reply contains.  `blocks`: the call may block, and can be cancelled.
     """
 
     __slots__ = ("arguments", "back", "blocks", "data", "number", "pointers", "sent", "serial", "slot", "then")
@@ -90,7 +91,7 @@ class CallConnection:
             self._send(call)
 
     def cancel(self, call: Call) -> None:
-        """Ask that a call ends with EINTR.  Its answer still decides, because it may have been made meanwhile."""
+        """Ask the deputy to interrupt a call with EINTR.  The call may still succeed; its reply tells which."""
         if call in self._waiting:
             self._waiting.remove(call)
             call.then(-errno.EINTR, b"")

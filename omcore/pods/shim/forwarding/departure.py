@@ -28,9 +28,10 @@ class InCall(ValueError):
 
 
 class Shared:
-    """Our descriptors of what a worker shares with its job, in the deputy's order.  Raises OSError or ValueError.
+    """The pipes, semaphores, files and sockets that a departing worker shares with its job.
 
-    `keeper`: a socket to the keeper of the job's shared memory; -1 if the worker shares none.
+    The shim holds a descriptor of each until it passes them to the deputy.  `keeper`: a socket to the process that
+    hands out the job's shared memory; -1 if the worker shares none.  The methods raise OSError or ValueError.
     """
 
     def __init__(self, semaphore_files: dict[nameless.Key, int], keeper: int) -> None:
@@ -41,7 +42,7 @@ class Shared:
         self._given: list[int] = []  # to the original, until it is replaced
 
     def descriptors(self) -> list[int]:
-        """Return the descriptors of the semaphore files and of the keeper's socket."""
+        """Return the descriptors of the semaphore files, and the socket for shared memory (-1 if none)."""
         return [*self._semaphore_files.values(), self.keeper]
 
     def save(self, directory: int, pids: list[int], carried: list[int | str], code: bytes, relayed: list[int]) -> None:
@@ -110,7 +111,10 @@ class Shared:
         return self._numbers[key]
 
     def give(self, root: int) -> str:
-        """Give the held original these descriptors for its execve(), and return their numbers for the deputy."""
+        """Pass the shared descriptors to the stopped process `root`, which is about to execve() the deputy.
+
+        Returns their numbers in that process, separated by commas.
+        """
         passer = DescriptorPasser()
         try:
             with Inside(root) as agent:

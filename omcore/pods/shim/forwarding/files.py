@@ -27,7 +27,7 @@ _PASSED = os.O_ACCMODE | os.O_APPEND | os.O_NONBLOCK | os.O_TRUNC | os.O_SYNC | 
 _CHANGEABLE = os.O_APPEND | os.O_NONBLOCK
 _AT_ONCE = os.O_NONBLOCK | os.O_NOCTTY  # a lease must not hold up all other calls
 _NEVER_CHANGED = b"/joblib_memmapping_folder_"
-"""These files stay cached from one opening to the next.  A write through a mapping may leave a file's times alone."""
+"""Only these files stay cached between opens: a write to another through a mapping may not change its timestamps."""
 _LOCK, _RANGE = struct.Struct("<QQqqI4xI4x"), struct.Struct("<hh4xqqi4x")
 _TO_THE_END = (1 << 63) - 1
 _FLOCKS = {fcntl.F_RDLCK: fcntl.LOCK_SH, fcntl.F_WRLCK: fcntl.LOCK_EX, fcntl.F_UNLCK: fcntl.LOCK_UN}

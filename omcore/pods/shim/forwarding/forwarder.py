@@ -67,7 +67,7 @@ class Forwarder:
         self.ask(server.FINISH)
 
     def wrap(self, saved: dict[str, Any], pids: list[int]) -> None:
-        """Give the restored, stopped worker its semaphore wrappers, if it has just left its job."""
+        """Redirect the sem_*() calls of a restored, stopped worker to its server; needed only on its first move."""
         for pid, far in dict(saved.get("semaphores", {})).items():
             if int(pid) not in pids:
                 raise ValueError("it names a process that is not the job's")
@@ -103,7 +103,7 @@ class Forwarder:
             while not said and (data := os.read(self._orders, frames.MAX_DATA)):
                 said += splitter.feed(data)
         except ConnectionError:
-            said.clear()  # its end ends the worker too
+            said.clear()  # the server has exited, which ends the worker too
         return dict(frames.unpack(said[0][1])) if said else {"refused": "its server has ended"}
 
     def go(self) -> None:
@@ -112,7 +112,7 @@ class Forwarder:
             self.ask(server.BESIDE if self.places.lender else server.GO)
 
     def new_line(self) -> int:
-        """Return a socket on which the server speaks to the deputy from now on."""
+        """Give the server a new connection for its calls to the deputy, and return the end for the engine."""
         ours, theirs = syscalls.socketpair()
         try:
             os.write(self._orders, server.CONNECT)

@@ -73,7 +73,7 @@ class Device:
             return  # nobody waits for it any more
 
     def greet(self, request: Request, caches_for_ever: bool = False) -> None:
-        """Answer INIT.  `caches_for_ever`: the kernel neither reads ahead nor drops pages for a file's new time."""
+        """Answer FUSE_INIT.  `caches_for_ever`: disable read-ahead, and keep cached pages when an mtime changes."""
         ahead, offered = struct.unpack_from("<8xII", request.body)
         flags, pages = offered & (_WANTED | _MAX_PAGES), MOST_BYTES // 4096 + 1
         if caches_for_ever:

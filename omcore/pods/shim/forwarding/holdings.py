@@ -19,7 +19,7 @@ FIRST_KEPT, MOST_KEPT = 16, 256
 """The first number and maximum count of a deputy's initial descriptors; must match `moves/parts/calls.c`."""
 SERVER, MACHINE = "omview-server", "x86_64"
 _PAGE = 4096
-_LEAST_FILES = FIRST_KEPT + 2 * MOST_KEPT  # which its deputy inherits, and needs to renumber them
+_LEAST_FILES = FIRST_KEPT + 2 * MOST_KEPT  # RLIMIT_NOFILE that a deputy needs to renumber its descriptors
 
 
 def is_semaphore(mapping: procfs.Mapping) -> bool:
@@ -30,12 +30,12 @@ def is_semaphore(mapping: procfs.Mapping) -> bool:
 
 
 def is_in_view(path: str) -> bool:
-    """Return whether a worker reaches this path through its server."""
+    """Return whether a path is in /tmp, /var/tmp, /dev/shm or the FUSE mount: those that a worker's server serves."""
     return place_of(path) in PLACES or path.startswith(SERVED + "/")
 
 
 def is_forwarded(path: str) -> bool:
-    """Return whether the deputy keeps a file open that a worker has open or mapped under this link."""
+    """Return whether a worker's calls on an open or mapped file go to its deputy; `path` is as /proc shows it."""
     return is_in_view(path) and path != SEMAPHORES and not path.endswith(procfs.DELETED)
 
 
@@ -48,7 +48,7 @@ def obstacles(pids: list[int], away: bool, paged: Container[str] = ()) -> Iterat
     """Yield (PID, sentence fragment) for each resource that a worker's server cannot forward; raises OSError.
 
     `away`: the tree is a worker already.  Its deleted files are then held by the deputy; otherwise they are copied.
-    `paged`: the paths of the shared memory that will be paged.
+    `paged`: the paths of the shared memory that `memory/` will serve across nodes.
     """
     if away:
         yield from of_borrowed_places(pids)

@@ -36,9 +36,9 @@ def redirect(
 ) -> list[str]:
     """Point forwarded files at the FUSE server in the images; return the working directories that it must serve.
 
-    The two functions give the deputy's descriptor: for a PID, descriptor, link and CRIU's number of that open file, or
-    None if it is not forwarded; and for a PID and mapping.  `carried`: see `Shared.save`.  Raises OSError, ValueError
-    or KeyError.
+    `of_descriptor(pid, fd, link, CRIU's file ID)` and `of_mapping(pid, mapping)` return the deputy's descriptor for a
+    file; None means that it is not forwarded.  `carried`: CRIU's names of the standard streams that the deputy writes
+    itself.  Raises OSError, ValueError or KeyError.
     """
     files = {entry[_ID]: entry for entry in map(dict, criu_images.messages(images, "files.img"))}
     directories = []
@@ -55,7 +55,7 @@ def redirect(
 
 
 def add_state(images: int, state: dict[str, Any]) -> None:
-    """Add a worker's entry to relay.img.  Its version keeps an older pod from trying to restore it."""
+    """Store the FUSE server's initial state in relay.img, under a format version that older pods refuse."""
     version = 7 if state["memory"] else 6
     criu_images.write_relay(images, criu_images.read_relay(images) | {"version": version, "worker": state})
 
@@ -112,7 +112,7 @@ def _mappings(
 def _keep_deleted_files_local(images: int, files: dict[int | bytes, Entry], carried: Container[int | str]) -> None:
     """Make CRIU recreate the worker's own deleted files in /run, because their directories are now the job's.
 
-    An output that the deputy writes is not made.  It keeps its name, by which the restore puts a pipe in its place.
+    A deleted output file that the deputy writes is not recreated: the restore replaces it, by name, with a pipe.
     """
     if "remap-fpath.img" not in os.listdir(images):
         return

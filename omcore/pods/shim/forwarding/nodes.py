@@ -37,7 +37,7 @@ def about(found: os.stat_result) -> list[int]:
 
 
 class Node:
-    """A file or directory.  One that is `fixed` is the server's own, and the kernel need never ask about it again."""
+    """A FUSE inode.  A `fixed` node is created by the server itself, and the kernel may cache its name for ever."""
 
     def __init__(self, number: int, parent: Node | None, name: bytes, mode: int, fixed: bool = False) -> None:
         self.number, self.parent, self.name, self.fixed = number, parent, name, fixed
@@ -159,13 +159,13 @@ class Tree:
         return node
 
     def rename(self, node: Node | None, parent: Node, name: bytes) -> None:
-        """Give a node that was removed another name."""
+        """Link a node that `remove` returned under a new name, replacing any node of that name."""
         self.remove(parent, name)
         if node:
             node.parent, node.name, parent.children[name] = parent, name, node
 
     def forget(self, number: int, count: int) -> None:
-        """Drop a node that the kernel no longer knows."""
+        """Subtract `count` lookups from a node (FUSE_FORGET), and drop it if it has neither lookups nor children."""
         if (node := self.nodes.get(number)) and not node.fixed:
             node.lookups -= count
             if node.lookups <= 0 and not node.children:
@@ -183,7 +183,7 @@ class Tree:
             node.identity = (stat.S_IFDIR,)
 
     def open(self, fd: int, node: Node, flags: int) -> Handle:
-        """Note a new descriptor of the deputy."""
+        """Create the FUSE file handle for a descriptor that the deputy has opened."""
         handle = self.handles[fd] = Handle(fd, node, flags)
         return handle
 
@@ -194,6 +194,6 @@ class Tree:
         return self.handles[number]
 
     def close(self, handle: Handle) -> None:
-        """Forget a descriptor of the deputy."""
+        """Remove a FUSE file handle; the caller has the deputy close its descriptor."""
         del self.handles[handle.fd]
         handle.node.handles.remove(handle)

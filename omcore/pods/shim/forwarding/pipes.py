@@ -94,6 +94,6 @@ class Pipes:
             self._line.ask(handle.watched[event], came)
 
     def wake(self, handle: Handle) -> None:
-        """Have all pollers of a pipe ask again."""
+        """Wake all threads that poll a pipe, so that the kernel sends new FUSE_POLL requests."""
         for poller in handle.pollers:
             self._device.wake(poller)

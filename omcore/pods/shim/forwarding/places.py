@@ -1,7 +1,7 @@
 """A job lends its /tmp, /var/tmp and /dev/shm to a worker on the same node, which mounts them over its server's.
 
 Both then use one kernel's files, so shared memory, futexes and sockets need no help.  The job must not move meanwhile.
-A socket tells it so: the worker's pod keeps one end until it has given the places back, or has ended.
+A socket pair, the *link*, tracks the loan: the worker's pod closes its end when it unmounts the directories or exits.
 """
 
 from __future__ import annotations
@@ -32,7 +32,10 @@ class Loans:
         self._links: dict[int, bool] = {}  # whether that worker shares memory
 
     def lend(self, stream: int) -> None:
-        """Send a worker a new link socket and copies of the temporary directories' mounts; raises OSError."""
+        """Send a worker copies of the temporary directories' mounts, and a socket to close after use.
+
+        Raises OSError.
+        """
         self.outstanding()
         ours, theirs = syscalls.socketpair()
         self._links[ours] = False
@@ -71,7 +74,10 @@ class Loans:
 
 
 class Borrowed:
-    """The directories a worker borrows from its job.  Stop it for each change; methods raise OSError or ValueError."""
+    """The job's /tmp, /var/tmp and /dev/shm, mounted directly in the pod of a worker on the same node.
+
+    The worker must be stopped during each change.  The methods raise OSError or ValueError.
+    """
 
     def __init__(self) -> None:
         self.lender = ""  # the job's id

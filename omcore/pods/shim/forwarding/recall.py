@@ -27,11 +27,14 @@ class Held(Exception):
 
 
 class Recall:
-    """FUSE requests deferred until the worker is on its job's node.  *Vital*: it would almost surely fail otherwise."""
+    """Defers the FUSE requests that need the worker to be on its job's node.
+
+    A request is *vital* if the program would almost surely fail were the request forwarded instead.
+    """
 
     def __init__(self) -> None:
         self.held: list[tuple[float, Request]] = []
-        self.beside = False  # the worker has its job's places, so nothing more can be done for it
+        self.beside = False  # the worker has mounted its job's real /tmp, so nothing more can be done for it
         self._needs: dict[bool, tuple[float, bytes]] = {}
         self._waived_until = {False: 0.0, True: 0.0}
 

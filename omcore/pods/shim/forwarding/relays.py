@@ -42,7 +42,7 @@ class Relay:
 
     @property
     def delivered(self) -> bool:
-        """Whether the job has all that the worker will ever write."""
+        """Whether the direction from the worker to the job is closed, with no data left to send."""
         return self._out == _OVER
 
     @property
@@ -133,7 +133,7 @@ class Relay:
             self._shut_local(_socket.SHUT_WR)
 
     def empty(self) -> bool:
-        """Take all bytes out of the stopped worker's socket and ours; False while some are still between them."""
+        """Drain both ends of the stopped worker's connection into buffers; False while data is still in transit."""
         settled = True
         for _, _, theirs in processes.borrow_sockets(sockets.find(processes.pids(), [self._inode]).values()):
             if self._in != _OPEN or self._out != _OPEN:
@@ -149,7 +149,10 @@ class Relay:
         return settled
 
     def saved(self) -> list[Any] | None:
-        """Return [inode, descriptor, incoming, outgoing] after `empty`; None if either direction is closed."""
+        """Return [inode, deputy's descriptor, data for the worker, data for the job] for the next node's server.
+
+        Call `empty` first.  Returns None if either direction is closed.
+        """
         if self._in != _OPEN or self._out != _OPEN:
             return None
         return [self._inode, self.kept, bytes(self._taken_back + self._incoming), bytes(self._outgoing)]
@@ -178,7 +181,7 @@ class Relays:
         return {one.sock.fileno(): events for one in self._all if (events := one.events())}
 
     def advance(self, events: dict[int, int]) -> bool:
-        """Advance all relays with these poll results; return True if there are `unwanted` calls to cancel."""
+        """Relay data according to these poll results; True if a closed relay still has calls to cancel."""
         for one in tuple(self._all):
             one.advance(events.get(one.sock.fileno(), 0))
             if one.over and not one.calls:
@@ -192,7 +195,7 @@ class Relays:
         return [call for one in self._all if one.over or not self.running for call in one.calls.values()]
 
     def delivered(self) -> bool:
-        """Return whether the job has all that the worker will ever write."""
+        """Return whether all connections are closed from the worker to the job, with no data left to send."""
         return all(one.delivered for one in self._all)
 
     def empty(self) -> bool:

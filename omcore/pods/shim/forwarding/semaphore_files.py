@@ -40,7 +40,7 @@ def _mapped(pids: Iterable[int]) -> dict[int, list[procfs.Mapping]]:
 
 
 class SemaphoreFiles:
-    """The shim's descriptors for the job's semaphores, by `nameless.key`."""
+    """The shim's descriptors of the files behind a job's POSIX semaphores, by device and inode."""
 
     def __init__(self) -> None:
         self.open: dict[nameless.Key, int] = {}

@@ -48,12 +48,12 @@ def forward(request: fuse.Request) -> Steps:
 
 
 def is_timed(call: Call) -> bool:
-    """Return whether this is a wait with a deadline, which the kernel does not restart after a handler."""
+    """Return whether a call is a semaphore wait with a deadline, which is not restarted after a signal handler."""
     return call.number == _SEM_WAIT and call.arguments[1] >= 0
 
 
 class _Libc:
-    """The C library of a stopped process; raises OSError, or ValueError if it is not one that we know."""
+    """The addresses of glibc's sem_*() functions in a stopped process.  Raises OSError, or ValueError if unknown."""
 
     def __init__(self, pid: int) -> None:
         self.mappings = [one for one in procfs.maps(pid) if "/libc.so.6" in one.path]

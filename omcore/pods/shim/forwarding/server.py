@@ -38,7 +38,7 @@ if TYPE_CHECKING:
 GO, BESIDE, STILL, CONNECT, SOCKET, NEED, WAIVE, WAIVE_ALL, FINISH, JOINED = (bytes([one]) for one in b"gbsconwafj")
 """The shim's commands.  A descriptor follows `CONNECT` and `SOCKET`; the others are answered.
 
-`BESIDE` is `GO` for a worker that has mounted its job's places.  `JOINED`: it has its real shared memory again.
+`BESIDE` is `GO` for a worker that has mounted its job's real /tmp.  `JOINED`: it maps the original shared memory again.
 """
 WHICH_HANDLE = 0x6F6D
 """An ioctl() that returns the deputy's descriptor for an open file."""
@@ -88,7 +88,7 @@ class Server:
             self._tree.expect(path)
 
     def serve(self) -> None:
-        """Serve until the shim hangs up, or until the job has the last bytes of a worker that has ended."""
+        """Serve FUSE requests until the shim hangs up, or the worker has ended and all its data has reached the job."""
         line, relays, children = self._line, self._relays, syscalls.watch_children()
         poll, watched = select.poll(), dict[int, int]()
         for fd in (self._device.fd, self._orders, children):

@@ -22,7 +22,8 @@ _X86 = ptrace.MACHINES["x86_64"]
 class Arrival:
     """The processor checks for one restore.  The methods raise Unfit, OSError or ValueError.
 
-    A rehearsal has the real destination as `dest`, so that its objections are known while the original still exists.
+    For a trial restore (a rehearsal), `dest` is the real destination's processor, so that any refusal comes while the
+    original still exists.
     """
 
     def __init__(self, saved: dict[str, Any], dest: Kind) -> None:

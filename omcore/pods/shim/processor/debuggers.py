@@ -1,4 +1,4 @@
-"""Recognises the programs that the shim must not trace.  A thread has one tracer, and these need to be that one."""
+"""Recognises programs that the shim must not trace, such as those that use ptrace: a thread has only one tracer."""
 
 from __future__ import annotations
 

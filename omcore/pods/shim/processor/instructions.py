@@ -46,16 +46,16 @@ def may_run_elsewhere(number: int, opcode: bytes) -> bool:
 
 
 class Answers:
-    """What CPUID tells a job from which some features are hidden."""
+    """Emulates CPUID for a job, with the feature bits in `hidden` cleared."""
 
     def __init__(self, hidden: int) -> None:
         self._hidden = hidden
         self._known: dict[tuple[int, int, int], dict[str, int]] = {}
 
     def spare_loader(self, pid: int) -> bool:
-        """Return whether the dynamic loader of a new program may ask the processor itself; raises OSError.
+        """Return whether a new program's ld.so may run CPUID natively, as GLIBC_TUNABLES hides the same features.
 
-        It asks some sixty times, which would take ten times as long as the start of a small program.
+        Emulating its sixty or so queries would take ten times as long as the start of a small program.  Raises OSError.
         """
         hwcaps = procfs.environment(pid).get("GLIBC_TUNABLES", "").rpartition("glibc.cpu.hwcaps=")[2]
         told = hwcaps.partition(":")[0].split(",")

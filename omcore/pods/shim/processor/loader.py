@@ -33,13 +33,19 @@ _OTHERS = ("ntdll.so", "libdynamorio", "pinbin", "libpinvm", "frida-", "libfrida
 
 
 def check_outside(pid: int, places: list[int]) -> None:
-    """Raise Unfit if a thread is in the loader, which may be measuring the size or have registers on the stack."""
+    """Raise Unfit if any of the program counters `places` is inside ld.so.
+
+    The loader may then be measuring the size of the xsave area, or have such an area on the stack.
+    """
     if any(one.start <= place < one.end for one in procfs.maps(pid) if _is_loader(one) for place in places):
         raise Unfit("is just loading a library or binding a symbol", IN_A_MOMENT)
 
 
 def widen(pid: int, places: list[int], source: Kind, dest: Kind) -> None:
-    """Enlarge the loader's save area in a stopped process that resumes at `places`.  Raises Unfit or OSError."""
+    """Enlarge the stack space that ld.so reserves for xsave in a stopped process, to suit the processor `dest`.
+
+    `places`: the addresses at which its threads and signal frames resume.  Raises Unfit or OSError.
+    """
     mappings = procfs.maps(pid)
     for name in (os.path.basename(one.path) for one in mappings):
         if name.startswith(_OTHERS):

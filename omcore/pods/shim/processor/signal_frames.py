@@ -33,9 +33,9 @@ _READ_WRITE = 3
 
 
 def convert(pid: int, source: Kind, dest: Kind) -> list[int]:
-    """Convert all frames of a held process, and return where they would resume it.
+    """Convert the saved registers in all signal frames of a stopped process to the xsave layout of `dest`.
 
-    Raises Unfit, OSError or SeizeError.
+    Returns the address at which each frame resumes.  Raises Unfit, OSError or SeizeError.
     """
     frames, free, places = [], [], []
     with Memory(pid, masked=False) as memory:

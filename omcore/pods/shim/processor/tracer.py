@@ -76,7 +76,10 @@ class Tracer:
     # -- beginning and ending
 
     def take_over(self, pid: int, threads: list[int]) -> None:
-        """Trace a process whose threads we hold, and resume it; as `release_process`, the main thread first."""
+        """Start tracing a process whose threads the shim has stopped with ptrace, and resume it, main thread first.
+
+        A process that must not be traced, such as a debugger, is only resumed.
+        """
         if debuggers.why_untraceable(pid):
             for thread in threads if self._answers else ():  # we may have traced it until a dump that has failed
                 try:
@@ -116,7 +119,7 @@ class Tracer:
         return free
 
     def hand_over(self) -> None:
-        """Stop the held job by SIGSTOP, parents first, and trace it no more; none of it runs in between."""
+        """Detach from the job for CRIU, leaving it stopped by SIGSTOP (parents first); it does not run in between."""
         held, until = _by_process(self.threads), time.monotonic() + STOPS_S
         for task in reversed(processes.leaves_first(procfs.stats(held))):
             first, *others = held[task.pid]
@@ -134,7 +137,10 @@ class Tracer:
         self._forget_all()
 
     def pause(self) -> None:
-        """Let the held job run untraced, with native CPUID, until `take_rest`.  Not if this CPU lacks instructions."""
+        """Detach from the stopped job and let it run with native CPUID, until `take_rest` traces it again.
+
+        Must not be called on a processor that lacks instructions which the job may use.
+        """
         for thread in self.threads:
             try:
                 _allow_cpuid(thread, True)
@@ -161,7 +167,7 @@ class Tracer:
     # -- holding
 
     def take(self, pids: Callable[[], Iterable[int]]) -> None:
-        """Hold all traced threads; raises SeizeError, after which `release` is due as well."""
+        """Stop all traced threads until `release`, which must also be called after a SeizeError."""
         self._holding, until = True, time.monotonic() + STOPS_S
         self._retry()
         while True:

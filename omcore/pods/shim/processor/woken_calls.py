@@ -28,9 +28,9 @@ class WokenCalls:
         self._waits.pop(thread, None)
 
     def mend(self, thread: int, signal: int = 0) -> bool:
-        """Continue the call of a thread that has stopped for nothing, or for a signal that turns out to be ignored.
+        """Resume a system call that was interrupted only by a ptrace stop, or by a signal that the thread ignores.
 
-        True if it did; the signal must then be dropped.  Raises SeizeError or OSError.
+        Returns True if the call was resumed; the signal must then be dropped.  Raises SeizeError or OSError.
         """
         now = ptrace.registers(thread, _X86)
         if (number := _X86.get(now, "asked")) == _NO_CALL:

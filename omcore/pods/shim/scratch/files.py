@@ -44,7 +44,7 @@ _MOST_STEPS = 200  # links may form a circle
 
 
 class Entry:
-    """One path in a scratch image, with its metadata."""
+    """One of a job's temporary files, directories or links, with its metadata, as listed in scratch.img."""
 
     _SAVED = ("at", "extents", "gid", "link", "mode", "mtime", "path", "size", "target", "uid", "used")
     __slots__ = (*_SAVED, "atime", "attributes", "checksum", "inode", "takes")
@@ -96,20 +96,20 @@ class Entry:
 
 
 def check(path: str) -> None:
-    """Raise ValueError unless a path is normalised and inside a scratch directory."""
+    """Raise ValueError unless a path is normalised and below /tmp, /var/tmp, /dev/shm or /run."""
     if os.path.normpath(path) != path or place_of(path) in ("", path) or "\0" in path:
         raise ValueError(f"the image names {path!r}")
 
 
 def place_of(path: str) -> str:
-    """Return the scratch directory that contains a path, or ""."""
+    """Return which of /tmp, /var/tmp, /dev/shm and /run contains a path, or ""."""
     if not path.startswith(_ALL_PLACES):  # asked for each mapping of each process
         return ""
     return next((place for place in _ALL_PLACES if path == place or path.startswith(place + "/")), "")
 
 
 def reach(path: str) -> int:
-    """Return an O_PATH descriptor of a name, which may be a link or have a path of any length; raises OSError."""
+    """Open a path of any length with O_PATH, without following a final symbolic link; raises OSError."""
     rest, directory = os.fsencode(path), None
     try:
         while len(rest) > _LONG_PATH:
@@ -125,7 +125,7 @@ def reach(path: str) -> int:
 
 
 def used_by(pids: Iterable[int]) -> set[str]:
-    """Return the scratch paths that these processes have open or mapped, execute, or work in."""
+    """Return the paths in temporary directories that these processes have open or mapped, execute, or work in."""
     found: set[str] = set()
     for pid in pids:
         try:
@@ -147,7 +147,7 @@ def used_by(pids: Iterable[int]) -> set[str]:
 def leased_by(pids: Iterable[int]) -> dict[tuple[int, int], tuple[int, int]]:
     """Return, by inode, the PID and descriptor of each lease that opening its file would break or wait for.
 
-    Of a lease that is being broken the kernel shows only what it shall become, so all of those count.
+    Every lease that is being broken counts, because the kernel shows only the type to which it will be downgraded.
     """
     found = {}
     for pid, fd, link in procfs.descriptors(pids):
@@ -233,10 +233,13 @@ class Wanted:
         self._leased_on_host: set[str] | None = None
         self.named: set[str] = set()  # files and directories that its command lines name
         self._users: set[int] = set()
-        self._used_and_parents: set[str] = set()  # all above what it uses
+        self._used_and_parents: set[str] = set()
 
     def look(self, pids: Iterable[int], root: str = "", locks: Callable[[], bytes] = bytes) -> None:
-        """Find out what the job uses; `root` as for `survey`.  `locks` reads the machine's /proc/locks."""
+        """Record the temporary files that these processes use, have a lease on, or name in their command lines.
+
+        `root` is prefixed to a path to access it.  `locks` reads the machine's /proc/locks.
+        """
         pids, self._locks = list(pids), locks
         self.used, self._users = used_by(pids), users_of(pids)
         self.leased = leased_by(pids) if self.used else {}
@@ -290,7 +293,8 @@ class Wanted:
     def is_new(self, path: str, info: os.stat_result, inside: bool) -> bool:
         """Return whether the job may have created or changed this path.
 
-        `inside` a new directory of the job's that others cannot write to, the owner says nothing: root's tar sets it.
+        `inside`: the path is in a new directory of the job's that others cannot write to.  Its owner is then ignored,
+        because tar sets any owner when root runs it.
         """
         mine = (inside or info.st_uid in self._users) and (path not in self._theirs or path in self._used_and_parents)
         return mine and info.st_ctime_ns >= self._since
@@ -321,9 +325,10 @@ def survey(apart: Iterable[str], wanted: Wanted, root: str = "") -> Iterator[Ent
 
 
 def closed_to_us(root: str, place: str) -> list[str]:
-    """Return the subdirectories of a temporary directory that cannot yield this user's files, fullest first.
+    """Return the subdirectories of `place` in which this user neither owns nor can create files, fullest first.
 
-    They are looked for while the job runs, so that other users' files do not make its freeze longer.
+    Only the levels that a move would search are examined.  This runs before the freeze, so that other users' files do
+    not make the freeze longer.
     """
 
     def count(path: str, info: os.stat_result, depth: int) -> int | None:

@@ -152,7 +152,7 @@ def _exact(said: dict[str, Any], entries: list[Entry]) -> History:
 
 
 def _older(fd: int, said: dict[str, Any], entries: list[Entry]) -> History:
-    """Fill in what an older engine did not record, as far as the image tells."""
+    """Compute the checksums and file history that a scratch.img from an older engine lacks, as far as possible."""
     known = dict(said["known"])
     history: History = {path: [State(*one) if one else None for one in seen] for path, seen in known.items()}
     for entry in entries:

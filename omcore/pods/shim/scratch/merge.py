@@ -2,7 +2,7 @@
 
 Each name has three states: as it left, as the job has it, and as it is here.  What the job changed is applied, and what
 others changed is never overwritten.  Content, permissions, owner and each attribute are merged on their own.
-All is looked at before anything is changed, because a change to one name shows in its directory and its hard links.
+All paths are examined before any is changed, because a change to one name shows in its directory and its hard links.
 """
 
 from __future__ import annotations
@@ -90,7 +90,7 @@ class Merge:
         self.failed: list[tuple[Entry, Misplaced]] = []
 
     def run(self) -> None:
-        """Place all that can be placed; raises ValueError for a damaged image."""
+        """Merge the job's files into the local directories, noting errors in `failed`; ValueError: damaged image."""
         names = list(self._names.values())
         for name in names:
             self._look(name)
@@ -217,7 +217,7 @@ class Merge:
         return self._without_set_id(name, target, here.mode if content is here else 0)
 
     def _without_set_id(self, name: Name, state: State, had: int = 0) -> State:
-        """Return the state without setuid and setgid: no other node may give a file here these."""
+        """Return `state` without setuid or setgid bits that the local mode `had` lacks: other nodes may not set any."""
         if state.kind == stat.S_IFREG and (gained := state.mode & _SET_ID & ~had):
             state = state.copy()
             state.mode &= ~gained
@@ -289,7 +289,7 @@ def _swap(spot: Spot, new: str, old: str, atomic: bool) -> None:
 
 
 def _discard(spot: Spot, name: str, was: os.stat_result) -> bool:
-    """Remove what was replaced, unless somebody has just written to it, or has files in it."""
+    """Remove a replaced file or directory; return False if it was written to since `was`, or cannot be removed."""
     now = spot.info(name)
     if now is not None and stat.S_ISREG(now.st_mode) and _version(now) != _version(was):
         return False

@@ -34,7 +34,7 @@ _MOST_STATES = 32
 def give(apart: list[str], kept: list[str]) -> None:
     """Mount an empty tmpfs on each of these temporary directories of the pod.
 
-    What is mounted below them stays, and directories that are `kept`.
+    Mounts below these directories remain visible, and so do the directories in `kept`.
     """
     mounts = [mount.point for mount in procfs.mounts() if mount.source != "omview-mask"]
     for place in apart:
@@ -229,7 +229,10 @@ def _keep(image: int, entries: list[Entry], places: Iterable[str]) -> str:
 
 
 def new_directory(place: str) -> str:
-    """Make a private directory for kept files, and return its path.  Its name keeps later jobs from taking it along."""
+    """Create a private directory for an ended job's files that cannot be put back, and return its path.
+
+    Its prefix "omview-" keeps later jobs from taking it along when they move.
+    """
     os.mkdir(path := f"{place}/omview-kept-{os.urandom(4).hex()}", 0o700)
     return path
 

@@ -60,7 +60,7 @@ class Handle:
             os.close(self.fd)
 
     def insist(self, kind: int, inode: int | None = None) -> None:
-        """Raise OSError unless this is the expected file."""
+        """Raise OSError unless the file has this type and, if given, this inode number."""
         if stat.S_IFMT(self.info.st_mode) != kind or inode not in (None, self.info.st_ino):
             raise OSError(errno.EEXIST, "somebody has just replaced it")
 
@@ -140,7 +140,8 @@ class Spot:
     ) -> None:
         """Walk from `top` to the path's directory; `make` creates missing ones.  Raises OSError.
 
-        `trusts` says if a path may belong to another user; None only for reading, or where nobody else can write.
+        `trusts(path, uid)` says whether a directory on the way may belong to that other user.  None skips the check,
+        which is only for reading, or where nobody else can write.
         """
         self.path, self._trusts = path, trusts
         top = top or place_of(path)
@@ -308,7 +309,7 @@ def difference(spot: Spot, wanted: State, timed: bool = True) -> str:
 
 
 class Misplaced(OSError):
-    """A file could not be put in its place as it was."""
+    """A job's temporary file could not be recreated with its original content and metadata."""
 
     def __init__(self, path: str, why: str) -> None:
         super().__init__(errno.EIO, f"{path} cannot be placed as it was: {why}")
@@ -316,7 +317,7 @@ class Misplaced(OSError):
 
 
 def attempt(path: str, work: Callable[[], str | None]) -> Misplaced | None:
-    """Do something for one file, and return what went wrong: an error, or the difference that `work` returns."""
+    """Call `work` for the file `path`; return a `Misplaced` if it raises OSError or returns a problem's text."""
     try:
         why = work()
     except OSError as error:

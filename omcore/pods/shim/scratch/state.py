@@ -56,7 +56,7 @@ class State:
 
     @property
     def permissions(self) -> tuple[int, dict[str, bytes]]:
-        """The mode and the ACLs: the kernel changes each with the other."""
+        """The mode and the ACLs, which belong together because the kernel updates one when the other changes."""
         return self.mode, {name: value for name, value in self.attributes.items() if name in ACLS}
 
     def same_content(self, other: State | None) -> bool:

@@ -2,7 +2,7 @@
 
 While the helper drops a block's pages, new faults on it wait.  Each of them keeps its page locked, so the helper is
 only told of pages that the kernel was given.  The kernel may have dropped one of those by itself and now be asking for
-it: if the helper takes too long, the faults are served and all begins again.
+it: if the helper takes too long, the faults are served and the eviction is retried.
 """
 
 from __future__ import annotations
@@ -60,7 +60,11 @@ class Contention:
 
 
 class Blocks:
-    """A pod's shared memory blocks.  `helper_fd`: the helper's socket.  `say` gets (`WANT` or `GIVE`, block, dirty)."""
+    """The blocks of shared memory that one pod owns or has requested.
+
+    `helper_fd`: a socket to the process that evicts pages from the kernel.  `say(WANT or GIVE, block, dirty)` is called
+    to request a block or to give it back.
+    """
 
     def __init__(self, helper_fd: int, say: Callable[[int, Block, bool], None]) -> None:
         self.helper_fd, self._say = helper_fd, say

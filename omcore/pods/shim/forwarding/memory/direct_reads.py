@@ -56,7 +56,7 @@ class DirectReads:
         self._interrupted: set[int] = set()
 
     def ask(self, request: fuse.Request) -> None:
-        """Keep a request until `answer` returns it."""
+        """Queue a FUSE read for the check whether its buffer is in shared memory; `answer` returns the result."""
         self._asked.append(request)
         if len(self._asked) == 1:
             os.write(self.fd, _THREAD.pack(request.thread))

@@ -1,4 +1,7 @@
-"""The pager in a worker's server.  It speaks to the keeper by forwarded calls, so each message arrives exactly once."""
+"""A worker's side of memory that is shared across nodes; runs in the worker's FUSE server.
+
+It exchanges blocks with `keeper.py` in the job's pod through forwarded calls, so each message arrives exactly once.
+"""
 
 from __future__ import annotations
 
@@ -26,7 +29,10 @@ _PUNCH_HOLE = 3
 
 
 class WorkerPager:
-    """A worker's pager.  `saved`: the deputy's descriptor of the keeper's socket, and the size of each region."""
+    """Serves a worker's page faults in shared memory with blocks that it fetches from the job's pod.
+
+    `saved`: the deputy's descriptor of the socket to `keeper.py`, and the size of each shared memory file.
+    """
 
     def __init__(
         self, line: CallConnection, restarts: Restarts, saved: dict[str, Any], device: int, helper: int, reads: int
@@ -64,7 +70,7 @@ class WorkerPager:
         return pause_s
 
     def unwanted(self) -> list[Call]:
-        """Return the pending read from the keeper for cancellation, once all blocks are delivered."""
+        """Return the calls to cancel: the pending read of messages from the job's pod, once all blocks are back."""
         return [self._reading] if self._reading and self.delivered else []
 
     def close(self) -> None:

@@ -32,7 +32,7 @@ def _call(*words: int) -> int:
 
 
 class Helper:
-    """Drops pages and wakes futex waiters for a pager.  `orders`: a socket to the pager."""
+    """Evicts pages of FUSE-served shared memory, and wakes its futex waiters.  `orders`: a socket to the server."""
 
     def __init__(self, orders: int) -> None:
         self._orders = orders
@@ -48,7 +48,7 @@ class Helper:
             return
 
     def _file(self, region: int) -> tuple[int, int]:
-        """Return our descriptor of a region, and the address of our mapping."""
+        """Open and map a FUSE-served shared memory file, once; return the descriptor and the mapping's address."""
         if region not in self._files:
             fd = os.open(regions.path_of(region), os.O_RDWR | os.O_DIRECT)
             if (address := _call(_MAP, 0, os.fstat(fd).st_size + BLOCK, 1, 1, fd, 0)) < 0:

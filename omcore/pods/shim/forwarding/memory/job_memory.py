@@ -38,7 +38,8 @@ class MemoryLost(Exception):
 class JobMemory:
     """Manages a job's shared memory; does nothing unless it is `paged`.  All methods can raise MemoryLost.
 
-    `lent` and `sharers` are `Loans.outstanding` and `Loans.sharers`.
+    `lent()` tells whether a worker on this node has the job's /tmp mounted.  `sharers()` returns a socket to each such
+    worker that still maps shared memory through FUSE.
     """
 
     def __init__(self, lent: Callable[[], bool], sharers: Callable[[], list[int]]) -> None:
@@ -50,7 +51,7 @@ class JobMemory:
 
     @property
     def paged(self) -> bool:
-        """Whether the job's shared memory is being paged by a keeper process."""
+        """Whether the job's shared memory is served through FUSE, so that workers on other nodes can use it."""
         return self._orders >= 0
 
     def ask(self, order: bytes = keeper.LOOK, *files: int) -> dict[str, Any]:

@@ -1,7 +1,7 @@
 """The process in the job's pod that holds the original shared memory files, and lends their blocks to pods.
 
-It is that pod's pager too.  Each worker reaches it by a socket that its deputy keeps.  When a block is lost it ends,
-and the shim then ends the job.
+It also serves the page faults of the job's own pod.  Each worker reaches it by a socket that the worker's deputy holds.
+If a block is lost, this process exits, and the shim then kills the job.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ REGION, WORKER, LOOK, OPENED, CLOSE, REOPEN = (bytes([letter]) for letter in b"r
 """The shim's commands, all of which are answered.  A descriptor follows the first two."""
 BY_NAME = "shared memory that was opened by its name"
 _HERE = -1
-_REPEAT_S = 1.0  # a worker that moves forgets that it is to gather
+_REPEAT_S = 1.0  # a worker that moves forgets that it must return to the job's node
 
 
 class Keeper:

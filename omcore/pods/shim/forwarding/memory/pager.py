@@ -31,7 +31,10 @@ _AGAIN_S = 0.05
 
 
 def mount() -> tuple[int, int]:
-    """Mount the paged files and start a helper, from the shim.  Returns the pager's descriptors; raises OSError."""
+    """Mount the FUSE file system for shared memory, and start the process that evicts its pages; raises OSError.
+
+    Called in the shim.  Returns the descriptor of /dev/fuse and a socket to that process.
+    """
     os.makedirs(PAGED, 0o755, exist_ok=True)
     device = fuse.mount(holdings.SERVER, PAGED, PAGE)
     ours, theirs = syscalls.socketpair()
@@ -61,7 +64,7 @@ class Pager:
         node.about[7], self.stores[region] = os.fstat(store).st_size, store
 
     def serve(self, ready: dict[int, int]) -> None:
-        """Serve those of `descriptors` that are ready."""
+        """Handle one FUSE request and one reply about evicted pages, if the poll results `ready` show any."""
         if self._device.fd in ready and (request := self._device.take()):
             self._take(request)
         if self.blocks.helper_fd in ready:
@@ -107,7 +110,7 @@ class Pager:
             reply(request.unique, error=errno.ENOSYS)
 
     def _transfers(self, request: fuse.Request) -> bool:
-        """Serve a READ or WRITE of the kernel's cache; False for any other."""
+        """Serve a READ that fills the page cache or a WRITE that flushes it; return whether it was served."""
         offset, size, flags, opened = _TRANSFER.unpack_from(request.body)
         store, reply = self.stores[region := request.node - _FIRST_NODE], self._device.reply
         if request.operation == fuse.READ:

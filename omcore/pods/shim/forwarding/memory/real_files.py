@@ -1,7 +1,7 @@
 """Opens and guards a job's original shared memory files while its processes map FUSE files in their place.
 
-Whoever opened one by its name would see stale bytes.  So it has a lease: the kernel grants that only if nobody else has
-the file, and then makes each open() wait for us, up to a limit.
+A process that opened such a file by name would see stale bytes, so the shim takes a write lease.  The kernel grants the
+lease only if nobody else has the file open, and then blocks each open() for up to fs.lease-break-time.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from omcore.pods.shim.forwarding.memory.regions import Region
 
-_PATIENCE = 2 / 3  # of that limit
+_PATIENCE = 2 / 3  # of fs.lease-break-time
 
 
 def open_real(which: Region, pids: list[int]) -> int:
@@ -60,7 +60,7 @@ def passes_descriptors(pids: list[int]) -> bool:
 
 
 class Leases:
-    """Write leases on the paged shared memory files that have names."""
+    """Write leases that detect any open() of a job's original shared memory files while their content is stale."""
 
     def __init__(self) -> None:
         self.files: list[int] = []

@@ -30,12 +30,12 @@ def region(path: str, inode: int) -> Region:
 
 
 def is_paged(path: str) -> bool:
-    """Return whether a path is served by a shared memory pager."""
+    """Return whether a path is one of the FUSE files that replace memory shared across nodes."""
     return path.startswith(PAGED + "/")
 
 
 def is_mounted(mountinfo: bytes) -> bool:
-    """Return whether these are the mounts of a pod with a pager."""
+    """Return whether a /proc/PID/mountinfo lists the FUSE file system for memory shared across nodes."""
     return f" {PAGED} ".encode() in mountinfo
 
 
@@ -57,7 +57,7 @@ def mappings(pids: Iterable[int], flags: bool = False) -> Iterator[tuple[Region,
 
 
 def paged_mappings(pid: int) -> list[procfs.Mapping]:
-    """Read only a process's mappings of paged regions, which is much faster than parsing all; raises OSError."""
+    """Return a process's mappings of FUSE-served shared memory; much faster than parsing all.  Raises OSError."""
     lines = procfs.read(pid, "maps").split(b"\n")
     return [one for line in lines if _PAGED in line and is_paged((one := procfs.Mapping(line)).path)]
 
@@ -86,7 +86,11 @@ def paged(pids: Collection[int]) -> dict[Region, int]:
 
 
 def unpaged(tree: Collection[int], job: Collection[int]) -> set[Region]:
-    """Return the shared memory that FUSE must take over before a tree leaves; not named files that nobody writes."""
+    """Return the shared memory files that FUSE must take over before the processes `tree` leave their `job`.
+
+    Of the files that the tree uses, those are the named ones that any process maps for writing, and the nameless ones
+    that the rest of the job uses too.
+    """
     used, found = users(job), set()
     for which, _, one in mappings(job):
         pids = used.get(which, set())
@@ -98,7 +102,7 @@ def unpaged(tree: Collection[int], job: Collection[int]) -> set[Region]:
 
 
 def obstacles(regions: Collection[Region], job: Collection[int]) -> Iterator[tuple[int, str]]:
-    """Yield (PID, sentence fragment) for each reason why these regions cannot be paged; raises OSError."""
+    """Yield (PID, sentence fragment) for each reason why FUSE cannot serve this shared memory; raises OSError."""
     pids = sorted({pid for which, its in users(job).items() if which in regions for pid in its})
     for which, pid, one in mappings(pids, flags=True):
         if which in regions and (not one.shared or one.key or not _PLAIN.issuperset(one.flags.split())):

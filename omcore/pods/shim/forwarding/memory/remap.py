@@ -22,7 +22,7 @@ _KEPT_FLAGS = os.O_ACCMODE | os.O_APPEND | os.O_NONBLOCK | os.O_SYNC | os.O_NOAT
 
 
 class HalfDone(Exception):
-    """Some processes have the new file and some the old one, so none may run."""
+    """A shared memory file was replaced in only some of its processes, so none of them may run again."""
 
 
 def remap(pids: list[int], files: dict[Region, str]) -> None:

@@ -39,7 +39,7 @@ def hear(link: int, within_s: float | None) -> bytes:
 
 
 def is_called(link: int) -> bool:
-    """Return whether the job waits for this worker to stop."""
+    """Return whether the job's shim has asked this worker to stop and switch to the original shared memory."""
     last = b""
     while word := hear(link, 0):
         last = word
