@@ -49,7 +49,7 @@ def histogram(ages_s: Iterable[float]) -> list[tuple[float, float | None, int]]:
 
 
 def ages(one: BoardView) -> list[float]:
-    """Return the ages of a board's entries about other nodes that are not lost."""
+    """Return the ages in seconds of the load reports that one node holds about the others, except lost ones."""
     rows = (row for row in one.rows if row.node != one.node and row.state is not NodeState.LOST)
     return [row.age_s for row in rows if row.age_s is not None]
 

@@ -66,7 +66,7 @@ def can_move(
 
 
 def whole_verdict(plan: MovePlan, targets: list[Forecast]) -> Verdict:
-    """Return the best verdict among the targets, or the job's own verdict if there are no targets."""
+    """Return whether a job can move (yes, with loss, no) to the best of `targets`; without any, judge the job alone."""
     verdicts = [verdict((*plan.checks, *target.checks)) for target in targets]
     return next((one for one in Verdict if one in verdicts), verdict(plan.checks))
 
@@ -153,7 +153,7 @@ def _print(view: ClusterView, plan: MovePlan, targets: list[Forecast], answer: V
 
 
 def check_line(check: Check) -> str:
-    """Return the line for a check, with the remedy below it if there is a problem."""
+    """Format one preflight check of a move as an indented line, with the fix below it if the check failed."""
     word = result(check)
     style = {"no": "bad", "loss": "busy", "ok": "good", "note": ""}[word]
     line = f"  {paint(f'{word:4}', style, wants_colour())}  {check.code:15} {check.text}"

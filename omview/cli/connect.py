@@ -34,7 +34,7 @@ async def first_view(client: Client) -> ClusterView:
 
 
 async def view_with(client: Client, *words: str) -> ClusterView:
-    """Return a view in which to look for these jobs.  It waits for slow nodes only if one of the jobs is missing."""
+    """Return a cluster view for finding the jobs that `words` name.  Wait for slow nodes only if a job is missing."""
     view = await first_view(client)
     return view if all(names_live_job(view, word) for word in words) else await client.snapshot()
 

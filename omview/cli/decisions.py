@@ -115,7 +115,7 @@ async def _follow(client: Client, here: bool, as_json: bool) -> None:
 
 
 def _line(view: ClusterView, one: DecisionView) -> str:
-    """Return a decision in one line, with the time of day."""
+    """Format a balancer decision as one line, with the time of day."""
     then = time.strftime("%H:%M:%S", time.localtime(time.time() - one.age_s))
     goes = f"{one.name or 'nothing'} " + ("stays" if one.dest is None else f"-> {node_name(view, one.dest)}")
     return clean(f"{then}  {node_name(view, one.node)}  {_load(view, one)}  {goes}  {one.rule.value}: {one.why}", 400)
@@ -181,7 +181,7 @@ def _ago(age_s: float) -> str:
 
 
 def _requested_move_line(view: ClusterView, move: MoveView) -> str:
-    """Return a line about a move that no balancer decided."""
+    """Format a move that was requested, for example by a user or a drain, as one line for `omview why`."""
     way = f"from {node_name(view, move.source)} to {node_name(view, move.dest)}"
     result = f"{RESULTS[move.step]}, {move.error or f'frozen {freeze(move.freeze_s)}'}"
     if move.by == BY_PROCESSOR and move.step is Step.DONE:

@@ -76,7 +76,7 @@ def _carry_out(word: str, what: str, deadline_s: float, as_json: bool, suspend: 
 
 
 def _follow(word: str, what: str, deadline_s: float, as_json: bool, suspend: bool = False) -> tuple[int, Json]:
-    """Run an action on one node to its end. Return the exit status and the report for --json, if there is one."""
+    """Run a drain or similar operation on one node. Return the exit status, and the report for --json or None."""
     disk = DrainToDisk(quiet=as_json)
 
     async def session(client: Client) -> tuple[ClusterView, DrainView | None]:

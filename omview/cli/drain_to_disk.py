@@ -42,7 +42,7 @@ class DrainToDisk:
         return replace(drained, late=drained.late and bool(drained.staying))
 
     async def resume(self, client: Client, node: int) -> None:
-        """Resume the jobs of this home that a drain has suspended."""
+        """Resume the jobs that `drain --suspend` suspended and whose home is `node`."""
         for job in (await client.snapshot()).jobs:
             if job.suspended == REASON and job.home == node:
                 try:

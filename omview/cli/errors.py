@@ -20,7 +20,7 @@ INTERRUPTED = 130
 
 
 def run_reporting_errors(work: Callable[[], Any]) -> int:
-    """Run a command; return its exit code.  Only this function prints errors."""
+    """Run a command and return its exit code.  An exception becomes a short message instead of a traceback."""
     try:
         result = work()
         sys.stdout.flush()

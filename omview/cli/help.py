@@ -66,7 +66,7 @@ def _command(ctx: click.Context, words: Sequence[str]) -> click.Context | None:
 
 
 def search(known: dict[str, str], asked: str) -> list[tuple[str, str]]:
-    """Return the sections that fit best, each with its page.  Rare words and words in a heading count most."""
+    """Search the manual; return the best matches as (page, section text).  Rare words and headings count most."""
     sections = [(page, part) for page, text in known.items() if page != INDEX for part in re.split(r"\n(?=##+ )", text)]
     stems = [(_stems(text.partition("\n")[0]), _stems(text)) for _, text in sections]
     scores = [0.0] * len(sections)

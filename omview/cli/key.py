@@ -66,7 +66,7 @@ def roster_age(view: KeysView) -> str:
 
 
 def key_fields(view: KeysView) -> dict[str, Json]:
-    """Return the keys for --json."""
+    """Return the object that `omview key show --json` prints: fingerprints and keyholders, but no secrets."""
     return {
         "node": view.node,
         "cluster": view.cluster,

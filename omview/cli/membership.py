@@ -38,7 +38,7 @@ def invite(look: bool, revoke: bool) -> None:
 
 
 async def _invite(look: bool) -> tuple[str, str]:
-    """Return a token, and what the machine that uses it may do."""
+    """Create an invitation; return its token, and a phrase that describes the rights of the machine that joins."""
     async with await connect_or_start() as client:
         token = await client.invite(look)
         if look:

@@ -35,7 +35,7 @@ def means_best(view: ClusterView, word: str) -> bool:
 
 
 async def best_for(client: Client, view: ClusterView, plan: MovePlan) -> str:
-    """Return the best other node that can take the job. If none can, the best one: its refusal will say why."""
+    """Return the best other node that can take the job. If all refuse, return the best anyway, to get its reason."""
     able = {target.node for target in plan.targets if target.ok}
     others = [place for place in await client.best(0, len(view.nodes)) if place.node != plan.source]
     if not others:

@@ -87,7 +87,7 @@ def _consequences(view: ClusterView, node: NodeView) -> str:
 
 
 async def _isolate(client: SocketClient, view: ClusterView, node: NodeView, anyway: bool) -> bool:
-    """Move jobs off the node and its own jobs home; True if that was needed."""
+    """Move a node's guests away and its own jobs home.  Return False, without isolating it, if there are none."""
     if not any(counts(view, node.number)):
         return False
     last = await last_of(client.drain_node(str(node.number), "isolate"))

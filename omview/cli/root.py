@@ -87,7 +87,7 @@ VERBS = {
     "batch": Entry(
         "omview.cli.batch", "batch", "Run a program under Slurm, beyond its time limit", Reach.HERE, acts=True
     ),
-    "batch-node": Entry("omview.cli.batch", "batch_node", "", Reach.HERE, acts=True),  # what `batch` calls there
+    "batch-node": Entry("omview.cli.batch", "batch_node", "", Reach.HERE, acts=True),  # run remotely by `batch`
     "lock": Entry("omview.cli.jobs", "lock", "Keep a job on its current node", acts=True),
     "unlock": Entry("omview.cli.jobs", "unlock", "Allow a locked job to move again", acts=True),
     "job": Entry("omview.cli.jobs", "settings", "Show or change a job's settings"),
@@ -95,9 +95,9 @@ VERBS = {
     "invite": Entry("omview.cli.membership", "invite", "Create a token that lets one machine join", acts=True),
     "join": Entry("omview.cli.membership", "join", "Join a cluster with a token", acts=True),
     "add": Entry("omview.cli.add", "add", "Add a machine to the cluster, over ssh", acts=True),
-    "seat": Entry("omview.cli.add_remote", "seat", "", acts=True),  # what `add` calls there
+    "seat": Entry("omview.cli.add_remote", "seat", "", acts=True),  # run remotely by `add`
     "remove": Entry("omview.cli.remove", "remove", "Remove a machine from the cluster, over ssh", acts=True),
-    "unseat": Entry("omview.cli.remove_remote", "unseat", "", acts=True),  # what `remove` calls there
+    "unseat": Entry("omview.cli.remove_remote", "unseat", "", acts=True),  # run remotely by `remove`
     "leave": Entry("omview.cli.membership", "leave", "Take this machine out of the cluster", acts=True),
     "forget": Entry("omview.cli.membership", "forget", "Remove a node permanently, without ssh", acts=True),
     "serve": Entry("omview.cli.serve", "serve", "Run the engine without the app", Reach.HERE, acts=True),
@@ -177,7 +177,7 @@ class LazyGroup(click.Group):
         return overview().rstrip()
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
-        """Write each command with its line from the table, by task."""
+        """List the commands with their one-line descriptions, grouped by task."""
         for title, names in GROUPS.items():
             with formatter.section(title):
                 formatter.write_dl([(f"{name:11}", VERBS[name].help) for name in names.split()])

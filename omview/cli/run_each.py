@@ -51,7 +51,7 @@ class Tally(msgspec.Struct):
 
     total: int
     running: int = 0
-    waiting: int = 0  # of those, in the engine's queue
+    waiting: int = 0  # commands counted in `running` that are still in the engine's queue
     done: int = 0
     bad: dict[int, str] = {}  # place in the file -> the line
     began: float = msgspec.field(default_factory=time.monotonic)
@@ -178,7 +178,7 @@ class Each:
         clients = [await connect()]
         at_once = min(self._at_once or await _cores(clients[0]), MOST_AT_ONCE, len(self._queue))
         courier = Courier(self._descriptors, connect, self._say, many=True)
-        each = 2 if courier.ends else 1  # requests for a job
+        each = 2 if courier.ends else 1  # open requests per job
         at_once, per_connection = min(at_once, MOST_AT_ONCE // each), PER_CONNECTION // each
         clients += [await connect() for _ in range(1, -(-at_once // per_connection))]
         loop = asyncio.get_running_loop()

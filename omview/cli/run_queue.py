@@ -33,7 +33,7 @@ def without_pipes(passing: Passing) -> Passing:
 
 
 async def submit(path: str, lines: Sequence[str], spec: RunSpec, retries: int, at_once: int) -> None:
-    """Queue a list, and print its id.  Without a name it is called after its file."""
+    """Queue the commands read from `path` as a task list, and print its id.  The default name is that of the file."""
     shown = "list" if path == "-" or path.startswith(("/dev/fd/", "/dev/stdin", "/proc/")) else os.path.basename(path)
     async with await connect_to_queue() as client:
         made = await client.submit(replace(spec, command=(shown,)), lines, retries, at_once)

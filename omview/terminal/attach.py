@@ -53,7 +53,7 @@ class Escape:
         self._held = False
 
     def filter(self, data: bytes) -> tuple[bytes, bool]:
-        """Return the bytes to pass on, and whether to leave."""
+        """Remove escape sequences from typed input; return the bytes for the job, and whether `~.` asked to detach."""
         out = bytearray()
         for byte in data:
             if self._held:
@@ -73,7 +73,7 @@ class Escape:
 
 
 class Attachment:
-    """One connection with a job, until the job ends or the caller leaves."""
+    """Relays input, output and signals between this process and a job, until the job ends or the user detaches."""
 
     def __init__(self, connect: Connect, *, own: bool, escape: bool, deliveries: Deliveries | None = None) -> None:
         self._connect = connect
@@ -88,18 +88,18 @@ class Attachment:
         self._raw: RawTerminal | None = None
         self._writers: dict[str, Writer] = {}
         self._deliveries = deliveries or Deliveries()
-        self._differs = False  # a restart has spoilt what the caller got
+        self._differs = False  # after a restart, the job's output differed from what was already written
         self._received = dict.fromkeys(ORDER, 0)  # next offset we expect
         self._written = dict.fromkeys(ORDER, 0)
         self._broken: set[str] = set()
-        self._lost_output = False  # a program that wrote it itself would have failed
+        self._lost_output = False  # a write failed, so exit status 0 becomes 1
         self._input = InputWindow()
         self._eof = False
         self._reading = False
         self._foreground_timer: asyncio.TimerHandle | None = None
-        self._may_leave = False  # the caller may leave: the job is queued, or no engine has answered for long
+        self._may_leave = False  # ^C ends this command, because the job is queued or no engine answers
         self._size: tuple[int, int] | None = None  # of the window, as the engine was told last
-        self._pending_signals: list[int] = []  # signals that came while nobody was there to take them
+        self._pending_signals: list[int] = []  # received while the job was not attached
         self._watched: tuple[int, ...] = ()
         self._status = 0  # when the caller leaves: 0, or minus the signal that made us leave
         self._left = asyncio.Event()
@@ -161,7 +161,7 @@ class Attachment:
             with contextlib.suppress(OmError):
                 client = await self._connect()
                 self._may_leave = False
-                # What was received is written by us, even if a slow reader keeps it waiting here for now.
+                # Resume after the last byte received: output that is not written yet is still queued here.
                 offsets = (self._received["out"], self._received["err"], self._received["tty"])
                 rows, cols = window_size(self._caller.screen or 0)
                 return client, client.attach(requests.Attach(self._job, offsets, rows, cols))

@@ -30,7 +30,7 @@ Connect = Callable[[], Awaitable[SocketClient]]
 
 
 class Sink:
-    """A descriptor that jobs write to; the pieces of several jobs never mix."""
+    """An inherited descriptor that receives jobs' output.  Writes of several jobs are never interleaved."""
 
     def __init__(self, fd: int) -> None:
         self._fd = fd
@@ -138,13 +138,13 @@ class Courier:
         return DescriptorSession(self, client, self._connect, job.job) if job.descriptors and self.ends else None
 
     def release(self, fd: int) -> None:
-        """Let go of a descriptor that the job has closed, so that the process at its other end notices."""
+        """Close our copy of a descriptor that the job has closed, so that the process at its other end notices."""
         if not self._many:
             null = os.open(os.devnull, os.O_RDWR)
             for number in (fd, *(alias for alias, same in self._aliases.items() if same == fd)):
                 try:
                     os.dup2(null, number)
-                except OSError:  # its number is above the limit that was set since
+                except OSError:  # RLIMIT_NOFILE was lowered below this number after it was opened
                     os.close(number)
             os.close(null)
 

@@ -1,7 +1,7 @@
 """Writes a job's output to the caller's descriptors so that a restart of the job leaves each byte there once.
 
-A regular file is cut back.  A pipe, or a file that others write to as well, gets nothing twice while the job repeats
-itself exactly; where it does not, the caller is told.  A terminal shows the output again.
+A regular file is truncated.  For a pipe, or a file that others write to as well, repeated output is dropped as long as
+it is identical; if it differs, the user is warned.  A terminal shows the output again.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ class Delivery:
         self._write(self._repeats.take(offset, data) if self._repeats else data)
 
     def rewind(self, offset: int) -> None:
-        """Expect the stream from this earlier offset on."""
+        """Prepare for a restarted job to repeat its output from `offset`: truncate the file, or filter the repeats."""
         if self._repeats is None or (count := self._repeats.delivered - offset) <= 0:
             return
         if self._file and self._file.cut(self._name, self._fd, count):
@@ -68,7 +68,7 @@ class Delivery:
         repeats.rewind(offset)
 
     def finish(self) -> None:
-        """Write the bytes that were held back, at the end of the stream."""
+        """At the end of the stream, write any bytes that were held back for comparison with earlier output."""
         if self._repeats:
             self._write(self._repeats.finish())
 
@@ -88,7 +88,7 @@ class Deliveries:
         self._files: dict[tuple[int, int], OutputFile] = {}
 
     def open(self, name: str, fd: int) -> Delivery:
-        """Return the delivery of a stream."""
+        """Return a `Delivery` that writes the job's stream `name` to `fd`, set up for a file, pipe or terminal."""
         try:
             info = os.fstat(fd)
         except OSError:  # the first write will tell

@@ -25,7 +25,7 @@ from omcore.types import Descriptor, RunSpec, replace
 from omview.terminal.caller import is_shell
 
 LAST_IN_SH = 9
-"""A higher descriptor has a number that the shell chose, so a program that needs it is told the number."""
+"""The highest descriptor that sh can name.  The shell picks higher ones, so a program must be told their numbers."""
 SCRIPT_BYTES = 1 << 16
 EVERYWHERE = ("/dev/null", "/dev/zero", "/dev/full", "/dev/random", "/dev/urandom")
 NOT_IN_A_JOB = ("/run/", "/proc/", "/memfd:")
@@ -122,7 +122,7 @@ def plan(
         meant = direct or (fd <= LAST_IN_SH and is_shell(holders[-1]))
         # What comes through a shell from a program above it, such as an editor, is a leak.
         handed = fd <= LAST_IN_SH and not any(map(is_shell, holders))
-        # A list of commands has all small numbers in it.
+        # Numbers prove nothing with --each, because a long list contains every small number.
         likely = not lines and fd in evidence.numbers
         if not (meant or handed or likely):
             passing.ignored.append(fd)
@@ -163,7 +163,7 @@ def _way(
         return f"it is neither a file nor a pipe ({clean(path, 60)})"
     plain = kind in (stat.S_IFREG, stat.S_IFIFO) and access != os.O_RDWR and not flags & os.O_PATH
     if _is_locked(fd):
-        # The lock lasts as long as we do.  In a file that it opened again, the job would wait for that very lock.
+        # This process holds the lock until it exits.  A job that reopened the file would wait for that lock.
         if not direct:
             return ""
         if plain or kind == stat.S_IFDIR or not found.st_size:

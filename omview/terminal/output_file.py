@@ -11,16 +11,16 @@ _STEP = 1 << 20
 
 
 class OutputFile:
-    """Knows which stream each byte at the end of the file came from: after `2>&1` there are several."""
+    """Tracks which of a job's streams wrote each byte at the end of a file, so that one can be rewound after `2>&1`."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
-        self._end = -1  # of our last write
+        self._end = -1  # file offset after our last write
         self._names: list[str] = []
-        self._sizes = array("q")  # of the runs of one stream each that lead up to `_end` without a foreign byte
+        self._sizes = array("q")  # lengths of the contiguous ranges before `_end`; `_names` has their streams
 
     def write(self, name: str, fd: int, data: memoryview) -> int:
-        """Write as `os.write` does."""
+        """Write like `os.write`, and record that the bytes belong to the stream `name`."""
         with self._lock:
             count = os.write(fd, data)
             end = os.lseek(fd, 0, os.SEEK_CUR)

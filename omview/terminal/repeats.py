@@ -1,7 +1,7 @@
-"""Keeps output that a restarted job writes again away from a reader who has it already.  Pure.
+"""Drops the output that a job repeats after a restart from a checkpoint, so that its reader gets it once.  Pure.
 
-Bytes in a pipe cannot be taken back.  So each delivered piece leaves a checksum, and what comes again is dropped for as
-long as it is the same.
+Bytes in a pipe cannot be taken back.  So a checksum of each delivered piece is kept, and output is dropped for as
+long as it matches those checksums.
 """
 
 from __future__ import annotations
@@ -13,8 +13,8 @@ from bisect import bisect_right
 from omcore.cluster.protocol.codec import CHUNK
 
 MOST_PIECES = 1 << 21
-"""The older half is forgotten beyond this; a piece takes 16 bytes."""
-_ANY, _NONE = -1, -2  # in place of a checksum: all bytes fit, and none
+"""The maximum number of checksums, at 16 bytes each.  When it is reached, the older half is discarded."""
+_ANY, _NONE = -1, -2  # special checksums that match any data, and no data
 
 
 class Repeats:
@@ -22,9 +22,9 @@ class Repeats:
 
     def __init__(self, start: int = 0) -> None:
         self.differs = False  # the reader has bytes that the job did not write again, or nobody can tell
-        self._held: list[bytes] = []  # of the next piece to compare, until it is complete
+        self._held: list[bytes] = []  # the start of a repeated piece, held until all of it can be compared
         self._due_ends, self._due_sums = array("q"), array("q")  # pieces that must come again, the last first
-        self._ends, self._sums = array("q", [start]), array("q")  # pieces that need not; one more end than sums
+        self._ends, self._sums = array("q", [start]), array("q")  # earlier pieces; one more end than sums
         self._live_from: int | None = 0
 
     @property
@@ -64,7 +64,7 @@ class Repeats:
         return before + data if before else data
 
     def rewind(self, offset: int) -> None:
-        """Expect the stream from this earlier offset on."""
+        """Prepare for a restarted job to repeat its output from `offset`; set `differs` if that cannot be verified."""
         while self._held and (over := self._expected - offset) > 0:
             if rest := self._held.pop()[:-over]:
                 self._held.append(rest)
@@ -87,7 +87,7 @@ class Repeats:
             self._sums.append(_NONE)
 
     def finish(self) -> bytes:
-        """Stop comparing; return the bytes that were held back."""
+        """Stop comparing repeated output and return the held-back bytes.  Set `differs` if not all was repeated."""
         self.differs |= bool(self._due_ends)
         del self._due_ends[:], self._due_sums[:]
         return self._release()

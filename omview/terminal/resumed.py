@@ -12,7 +12,7 @@ from omview.terminal.caller import Caller, window_size
 
 
 def skip_input(saved: SavedView, hint: str) -> None:
-    """Pass over the input that the job had when it was saved; raises `UsageError` if there is less.  Blocking."""
+    """Skip the bytes of stdin that a saved job had already received; raises `UsageError` at an early EOF.  Blocking."""
     left, info = saved.skip_input_bytes, os.fstat(0)
     if stat.S_ISREG(info.st_mode):
         left = left and max(0, os.lseek(0, left, os.SEEK_CUR) - info.st_size)

@@ -13,7 +13,7 @@ from omview.terminal.delivery import Delivery
 
 
 class Writer(threading.Thread):
-    """Delivers one stream in a thread, so that a paused pager does not stop the signals."""
+    """Writes one of a job's output streams in a thread, so that a paused pager does not block signal forwarding."""
 
     def __init__(self, delivery: Delivery, done: Callable[[int, OSError | None], None]) -> None:
         super().__init__(daemon=True)
@@ -44,7 +44,7 @@ class Writer(threading.Thread):
         await self._ended.wait()
 
     def run(self) -> None:
-        """Thread body."""
+        """Run the queued steps and report each to the event loop.  After an I/O error, later steps are skipped."""
         with contextlib.suppress(RuntimeError):  # the loop is closed
             while (item := self._steps.get()) is not None:
                 step, size = item

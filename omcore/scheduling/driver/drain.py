@@ -85,7 +85,7 @@ class Draining:
         )
 
     async def take_up(self) -> None:
-        """Resume an operation that an engine restart interrupted, or report that its deadline has passed.
+        """Resume a drain or similar operation after an engine restart, or report that its deadline has passed.
 
         A shutdown is not resumed, since the machine is up again; only `undrain` brings its jobs back.
         """
@@ -113,7 +113,7 @@ class Draining:
 
     @property
     def running(self) -> bool:
-        """Whether jobs are being moved."""
+        """Whether a drain or another of the `OPERATIONS` is in progress."""
         return self._task is not None and not self._task.done()
 
     # -- requests
@@ -146,7 +146,7 @@ class Draining:
         return messages.Drained(replace(view, rows=view.rows[:MOST_ROWS]))
 
     async def do(self, what: str, deadline_s: float) -> DrainView:
-        """Start the operation `what`.  "plan" only previews a drain, and "look" only returns the status."""
+        """Start `what`, one of `OPERATIONS`, and return its status.  "plan" previews a drain; "look" only reports."""
         if not 0 <= deadline_s <= LONGEST_S:
             raise UsageError("A deadline is at most seven days away.")
         if what == "look":
@@ -159,7 +159,7 @@ class Draining:
             return self._view_of("drain", going, running=False)
         if what not in OPERATIONS:
             raise RemoteProtocolError("an unknown node operation")
-        if self.running and self._limit and (self._what, what) == ("drain", "shutdown"):  # it has less time now
+        if self.running and self._limit and (self._what, what) == ("drain", "shutdown"):  # only the deadline changes
             self._limit.reschedule(self._context.now() + deadline_s)
             return self.view()
         if self.running and what in ("undrain", "rejoin", "shutdown"):
@@ -198,7 +198,7 @@ class Draining:
     # -- status
 
     def view(self) -> DrainView:
-        """Return the status of the latest operation, or what became of the jobs from before the restart."""
+        """Return the status of the latest drain or similar operation; after an engine restart, its stored result."""
         if not self._what and (before := job_fates.fates(self._departed)):
             return self._view_of("shutdown" if self._departed.stayed else "drain", before, running=False)
         return self._view_of(self._what, self._going.values(), self.running)
@@ -398,7 +398,7 @@ class Draining:
         async def cancel(one: LeavingJob) -> None:
             try:
                 await self._plan.at_home(one, requests.CancelMove(one.job), CANCEL_S)
-            except OmError as error:  # too late, or it has ended
+            except OmError as error:  # the move has committed, or the job has ended
                 log.info("not cancelled job=%s error=%s", one.job[:8], error)
 
         await asyncio.gather(*(cancel(one) for one in moving))

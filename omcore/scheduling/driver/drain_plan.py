@@ -92,7 +92,7 @@ class DrainPlan:
         return going
 
     async def find_sent(self) -> None:
-        """Ask the homes about moves whose end this node did not see; a job that arrived counts as sent away."""
+        """Ask the jobs' homes about drain moves with an unknown result, and record those that arrived for `undrain`."""
         departed, gate = self._departed, asyncio.Semaphore(PLANS_AT_ONCE)
         asked = [
             LeavingJob(one.job, one.name, one.home, user=one.user, from_node=one.dest) for one in departed.sent.values()

@@ -1,14 +1,14 @@
-"""Jobs that wait for room.  There is no master: each home keeps its own queue, and each node decides for itself.
+"""Jobs that wait for cores, memory or GPUs.  Each home keeps its own queue, and each node grants its own resources.
 
-A home asks nodes for room (`dispatch.py`).  A node grants it, or remembers the request and calls the home when it fits
+A home asks nodes for resources (`dispatch.py`).  A node grants them, or notifies the home once they are free
 (`jobs/reservations.py`, by the rules of `decisions/admission.py`).  With a grant the home starts an ordinary job.
 
 A task runs once, because these steps reach the disk in this order (`entry.py`):
 
-1. the task's row names the job that it will be;
+1. the task's database row, with the id of the job that will run it;
 2. that job's journal, before any node hears of the job;
 3. the job's end, in its journal;
 4. the task's result and output, before the job may be forgotten.
 
-A starting engine follows the job of each such row.  If there is none, the task has not started, and waits again.
+At startup the engine looks up the job of each running task.  If that job is unknown, the task is queued again.
 """

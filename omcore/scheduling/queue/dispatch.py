@@ -1,6 +1,6 @@
 """Requests resources from the nodes for the jobs in this home's queue.
 
-Jobs with the same demand wait in one line and share one ticket, so traffic does not grow with the queue.  A full node
+Jobs with equal needs form a line and share a request id (ticket), so traffic does not grow with the queue.  A full node
 notifies the home when it has room.  Requests are repeated periodically in case messages were lost.
 """
 
@@ -35,7 +35,7 @@ AVOID_S, AVOID_MOST_S = 2.0, 300.0
 STARTS = (12.0, 8.0)
 """Burst and rate per second of job starts on another node, within that node's limit (`Rate.ORDER`)."""
 MOST_LINES = 16  # lines of one user that may request resources at once
-MOST_TRIED = 8  # nodes, for a job that does not wait
+MOST_TRIED = 8  # nodes that `Dispatcher.reserve` asks before it gives up
 
 
 class Demand(NamedTuple):
@@ -49,11 +49,11 @@ class Demand(NamedTuple):
 
 
 class Waiter(ABC):
-    """One or more queued jobs.  Among equal demands, the one that has waited longest `since` its last start is next."""
+    """A queued job or task list.  Waiters with equal needs take turns, ordered by `since`, their last start time."""
 
     def __init__(self, now: float) -> None:
         self.since = now
-        self.failures: dict[NodeId, tuple[float, float, str]] = {}  # until when it is avoided, for how long, and why
+        self.failures: dict[NodeId, tuple[float, float, str]] = {}  # after a failed start: retry time, delay, reason
 
     @property
     @abstractmethod
@@ -71,7 +71,7 @@ class Waiter(ABC):
 
     @abstractmethod
     def start(self, job: JobId, node: NodeId) -> Coroutine[Any, Any, None]:
-        """Take the next job out of `ready` at once.  The coroutine starts it, or raises `OmError` and puts it back."""
+        """Claim the next waiting job now.  Return a coroutine that starts it, or requeues it and raises `OmError`."""
 
 
 class WaitingLine:
@@ -84,7 +84,7 @@ class WaitingLine:
         self.due: dict[NodeId, float] = defaultdict(float)
         self.holders: set[NodeId] = set()
         self.woken = asyncio.Event()
-        self.reasons: list[str] = []  # why it waits; none until all nodes have been asked
+        self.reasons: list[str] = []  # why the jobs wait; empty until all nodes have been asked
 
 
 class Dispatcher:
@@ -96,7 +96,7 @@ class Dispatcher:
         self._life = 1 + secrets.randbits(40)
         self._tickets = itertools.count(self._life)
         self._paces: dict[NodeId, Bucket] = defaultdict(lambda: Bucket(*STARTS))
-        self._started: dict[NodeId, float] = defaultdict(float)  # jobs that the load figures do not show yet
+        self._started: dict[NodeId, float] = defaultdict(float)  # granted cores that the load does not show yet
         self._open: dict[NodeId, NodeView] = {}
         self._closed: list[NodeView] = []
         self._looked = -math.inf
@@ -142,7 +142,7 @@ class Dispatcher:
         return bool(self._best(waiter.demand, lambda other: other != node and other not in waiter.failures))
 
     async def reserve(self, job: JobId, demand: Demand) -> NodeId | None:
-        """Reserve on the best node that has room now, without waiting."""
+        """Reserve a job's resources on the fastest node that has them free now; return that node, or None."""
         question = Reserve(job, demand.request, demand.actor, demand.wishes.priority)
         for node in self._best(demand, lambda _: True)[:MOST_TRIED]:
             if (await self._ask(node, question)).granted:

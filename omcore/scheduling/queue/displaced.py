@@ -22,7 +22,7 @@ from omcore.types import PACE, Actor, JobId, NodeId, Resources, replace
 from omcore.types.saved import FOR_ROOM
 
 MOST_MOVES = 3
-HEAD_START_S = 60.0  # over jobs that have not begun
+HEAD_START_S = 60.0  # waiting time credited to a suspended job, to put it ahead of new jobs
 
 
 class Displaced:
@@ -78,7 +78,7 @@ class Displaced:
 
 
 class Suspended(Waiter):
-    """A job that resumes when a node has room for it.  It is restored at its home, and moves on from there."""
+    """An evicted job that waits on disk for resources.  It is restored at its home, then moved to the granting node."""
 
     def __init__(self, home: HomeJob, suspensions: Suspensions, migrator: Migrator) -> None:
         super().__init__(home.context.now() - HEAD_START_S)
@@ -133,6 +133,6 @@ class Suspended(Waiter):
 
 
 def _demand(home: HomeJob) -> Demand:
-    """Return the demand of a displaced job: at least one core, even if it reserved none."""
+    """Return the resources and placement that an evicted job needs: at least one core, even if it reserved none."""
     meta, request = home.meta, home.meta.request or Resources()
     return Demand(Actor(meta.uid, meta.user), replace(request, cores=request.cores or 1), meta.wishes)

@@ -1,4 +1,4 @@
-"""A list of tasks, or a single detached job until it has started: starts its jobs, and records their ends."""
+"""Queue entries: task lists, and single jobs that have not started.  An entry starts its jobs and records results."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ from omcore.types import JobId, JobState, JobView, Movable, NodeId, QueueView, T
 
 T = TypeVar("T")
 
-MOST_INTERRUPTIONS = 5  # it may be the task that brings the machines down
+MOST_INTERRUPTIONS = 5  # limited, because the task itself may be what crashes the nodes
 DISK_S = 2.0
 
 
@@ -40,7 +40,7 @@ class Shared(NamedTuple):
     suspensions: Suspensions
     store: QueueStore
     dispatcher: Dispatcher
-    room_bytes: Callable[[int], float]  # that a user may still add to the store
+    room_bytes: Callable[[int], float]  # returns the unused storage quota of a uid
     remove: Callable[[JobId], None]
 
 
@@ -53,7 +53,7 @@ class Queued(Waiter):
         self.counts = Counter(counts)
         self.running: dict[int, HomeJob] = {}
         self.size_bytes = 0
-        self._starting = 0  # of those that count as waiting
+        self._starting = 0  # tasks that are being started, but still counted as waiting
 
     @property
     def name(self) -> str:
@@ -110,11 +110,11 @@ class Entry(Queued):
     def __init__(self, shared: Shared, settings: Settings, summary: Summary) -> None:
         super().__init__(shared, settings, summary.counts)
         self.size_bytes = summary.size_bytes
-        self.last = summary.first  # of a single job that could not start
+        self.last = summary.first  # latest task result; explains why a single job could not start
         self._lock = asyncio.Lock()
         self._trouble = ""
-        self._took_s, self._timed = 0.0, 0  # of the runs that this engine has seen to their end
-        self._places = 0.0  # how many have run at a time lately
+        self._took_s, self._timed = 0.0, 0  # total duration and number of the runs that ended under this engine
+        self._places = 0.0  # moving average of the number of running tasks
         for task in summary.running:
             self._context.spawn(self._follow(task))
 
@@ -198,7 +198,7 @@ class Entry(Queued):
             await self._record(replace(task, state="failed", status=status, note=clean(error.text, 400)))
             return
         except OmError:
-            self._context.spawn(self._follow(task))  # after a timeout it may run all the same
+            self._context.spawn(self._follow(task))  # after a timeout, the job may have started anyway
             raise
         self._context.spawn(self._follow(task))
 
@@ -266,7 +266,7 @@ class Entry(Queued):
     async def conclude(self) -> None:
         """Record the entry's end time, if no task is left to run."""
         if self.ended and not self.settings.ended:
-            with contextlib.suppress(Refused):  # the next engine notes it
+            with contextlib.suppress(Refused):  # tried again when the engine next starts
                 await self.change(lambda old: replace(old, ended=time.time() * self.ended))
             view = self.view()
             assert view.queue is not None

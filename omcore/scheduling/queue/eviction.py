@@ -1,4 +1,4 @@
-"""A node asks the homes of its jobs to take them away: for a request that waits here, or for the machine's owner."""
+"""Evicts jobs from this node by asking their homes, to free resources for a queued job or for the machine's owner."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ class Evictions:
         self._failed: dict[MakeWay, tuple[float, float]] = {}  # when to ask again, and after how long
 
     def tick(self, now: float) -> None:
-        """Evict jobs for the first request that this node saves up resources for and can satisfy; once a second."""
+        """Evict jobs if that lets a queued job start for which this node holds resources; called once a second."""
         self._failed = {asked: when for asked, when in self._failed.items() if self._jobs.running_pod(asked.job)}
         admission, settings = self._reservations.admission, self._context.settings
         if self._leaving or admission.grants or not self._could_help():
@@ -45,7 +45,7 @@ class Evictions:
                     return
 
     def _could_help(self) -> bool:
-        """Return True if an eviction might help.  This avoids measuring when all jobs are equal tasks of a list."""
+        """Return True if a job here is smaller or of lower priority than a queued one.  Avoids measuring usage."""
         wants, known = (
             [want for want in self._reservations.admission.wants.values() if want.holds],
             self._jobs.settings.of,

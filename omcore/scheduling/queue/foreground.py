@@ -28,7 +28,7 @@ class Foreground(Queued):
         self._result: asyncio.Future[HomeJob | OmError | None] = asyncio.get_running_loop().create_future()
 
     async def started(self, line: Channel) -> HomeJob | None:
-        """Return the job when it runs, or None if it was killed before.  Raises `OmError`."""
+        """Wait until the queued job starts and return it, or None if it was cancelled first.  Raises `OmError`."""
         listening = asyncio.create_task(self._listen(line))
         try:
             await line.send(requests.Waiting(""))

@@ -26,12 +26,12 @@ FREEZE_S = 30
 
 
 class Lending:
-    """Watches for the owner while `lend` is set."""
+    """Freezes and evicts guest jobs while the machine's owner is active, or outside the hours of the `lend` setting."""
 
     def __init__(self, jobs: Jobs, settings: NodeSettingsStore, evictions: Evictions) -> None:
         self._jobs, self._context, self._settings, self._evictions = jobs, jobs.context, settings, evictions
         self._watching: asyncio.Task[None] | None = None
-        self._ordered: set[JobId] = set()  # whose pods have not answered yet
+        self._ordered: set[JobId] = set()  # guests with an unanswered request to freeze or resume
 
     def tick(self) -> None:
         """Start watching for the machine's owner if `lend` is set; called once a second."""

@@ -13,11 +13,11 @@ from omcore.types import KNOWS_QUEUE
 from omcore.types.queue import LONGEST_COMMAND, MOST_TASKS
 
 MOST_OF_A_USER, MOST_ENTRIES = 1000, 2500
-"""Lists and single jobs that wait at one home.  Each has a row in every view of the cluster."""
+"""Limits on unfinished entries in one queue, per user and in total.  Each has a row in every view of the cluster."""
 
 
 def check_possible(shared: Shared, demand: Demand) -> None:
-    """Raise `Refused` if no node could ever meet a demand.  A node that has not reported yet is assumed to."""
+    """Raise `Refused` if no allowed node could ever run a queued job.  A node of unknown size counts as able to."""
     nodes = shared.dispatcher.allowed(demand, node_views(shared.jobs.context))
     if any(node.age_s is None for node in nodes):
         return

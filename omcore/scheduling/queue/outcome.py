@@ -19,7 +19,11 @@ Outcome = Literal["done", "failed", "interrupted", "taken away"]
 
 
 async def outcome_of(end: End) -> Outcome:
-    """Classify a task's end.  An interrupted task runs again; one taken away must not, as it may run elsewhere."""
+    """Classify how a task's job ended.
+
+    An "interrupted" task lost its node or pod, and runs again.  A task that was "taken away" was dropped, superseded
+    or saved to a file.  It must not run again, because it may be running elsewhere.
+    """
     if end.how is How.LOST:
         return "interrupted"
     if end.how in (How.DROPPED, How.SUPERSEDED) or (end.status == SAVED_STATUS and end.text):

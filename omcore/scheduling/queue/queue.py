@@ -57,7 +57,7 @@ class Queue:
         return Handlers(front_ends={requests.SubmitList: self._submit})
 
     async def start(self) -> None:
-        """Load the queue.  A file that cannot be read stays as it is, and so do the jobs that it may name."""
+        """Load the queue.  If its database is unreadable, warn, and keep the file and the records of its jobs."""
         try:
             found = await self._store.load() if await asyncio.to_thread(self._store.path.exists) else []
         except Refused as error:
@@ -97,7 +97,7 @@ class Queue:
     # -- new entries
 
     async def run(self, caller: Caller, spec: RunSpec) -> HomeJob | None:
-        """Start or queue a job.  Return None if it has not started; the caller has then been answered."""
+        """Start or queue a job.  For a queued job that is detached or gets cancelled, reply and return None."""
         line = caller.channel
         if spec.queue is None:
             return await self._shared.starter.run(spec, caller.actor, line.gid, line.confinement)

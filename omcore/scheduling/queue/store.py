@@ -1,4 +1,4 @@
-"""The queue on the disk of its home: one SQLite file.  A change is on the disk when its call returns."""
+"""Stores a home's queue in one SQLite file.  Each method syncs its change to disk before it returns."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ P = ParamSpec("P")
 T = TypeVar("T")
 
 FILE = "queue.db"
-ROW_BYTES = 300  # of a task, without command and output
+ROW_BYTES = 300  # estimated size of a task's row, without command and output
 PAGE_BYTES = 100_000
 _TABLES = """
 create table if not exists entries (key integer primary key, id text unique, settings blob, start blob);
@@ -41,7 +41,7 @@ _TASK = f"key = {_KEY} and number = ?"
 
 
 class Settings(msgspec.Struct, frozen=True):
-    """The in-memory settings of a task list or of a single queued job."""
+    """The settings of a task list or of a single queued job; stored, and also kept in memory."""
 
     id: JobId
     name: str
@@ -54,7 +54,7 @@ class Settings(msgspec.Struct, frozen=True):
     is_list: bool = False
     retries: int = 0
     at_once: int = 0
-    cancelled: int = 0  # by this signal
+    cancelled: int = 0  # the signal that cancelled the entry, or 0
     ended: float = 0.0
 
 
@@ -189,7 +189,7 @@ class QueueStore:
     def finish(
         self, db: sqlite3.Connection, entry: JobId, task: TaskView, failed: bool, output: Sequence[Chunk]
     ) -> None:
-        """Write the result of a run; its output replaces that of the run before."""
+        """Store the result and output of a task's run, replacing those of any earlier run."""
         fields = "state = ?, runs = ?, status = ?, node = ?, took_s = ?, note = ?, failures = failures + ?"
         values = task.state, task.runs, task.status, task.node, task.took_s, task.note, failed
         db.execute(f"update tasks set {fields} where {_TASK}", (*values, entry, task.number))

@@ -17,7 +17,10 @@ POOL = 400_000  # ages kept for the percentiles
 
 
 class Ages(msgspec.Struct, frozen=True):
-    """Board entry ages in seconds.  `greatest`: mean of each node's oldest; `unknown`: share never received."""
+    """Statistics on the age of the load reports that nodes hold about each other, in seconds.
+
+    `greatest` is the mean age of each node's oldest report; `unknown` is the fraction of reports never received.
+    """
 
     average: float
     greatest: float
@@ -30,7 +33,7 @@ class Ages(msgspec.Struct, frozen=True):
 def measure(
     net: SimNet, for_s: float, among: Iterable[int] | None = None, say: Callable[[float], None] = lambda part: None
 ) -> Ages:
-    """Measure for `for_s` seconds the ages of the entries that the nodes `among` (default: all) hold of each other.
+    """Measure for `for_s` seconds the age of the load reports exchanged by the nodes `among` (default: all).
 
     `say` is called with the fraction completed.
     """

@@ -1,6 +1,6 @@
 """Simulates jobs under a balancing policy, and compares the result with no moves and with free moves.
 
-The policy `balance` is the engine's balancer, with its own board, asks and reservations.
+The policy `balance` is the engine's balancer, including its load reports, move offers and reservations.
 """
 
 from __future__ import annotations
@@ -62,7 +62,7 @@ class BalanceReport(msgspec.Struct, frozen=True):
 
 
 def simulate_balance(plan: BalancePlan, say: Say = lambda what, part: None) -> BalanceReport:
-    """Simulate the plan's policy and both baselines.  `say` receives the stage and the fraction completed."""
+    """Simulate jobs under the plan's policy, without moves, and with free moves.  `say` gets stage and progress."""
     config = BalanceConfig(margin=plan.margin, bandwidth=plan.bandwidth)
     return BalanceReport(plan, *run_with_baselines(_machines(plan), _jobs(plan), plan.policy, config, plan.seed, say))
 

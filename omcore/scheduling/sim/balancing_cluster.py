@@ -111,7 +111,7 @@ class BalanceSim:
             board.set_members(range(n))
         self._heap: list[tuple[float, int, Callable[[], None]]] = []
         self._count = count()
-        self._ends: list[int] = [0] * n  # which plan of a node's next end is valid
+        self._ends: list[int] = [0] * n  # per node, the serial number of the one valid job-end event
         self._open = 0  # jobs that are not done
         self._old: list[list[tuple[float, tuple[Seen, ...]]]] = [[] for _ in range(n)]
         self._warm_s = WARM_S + 4 * n / self.boards[0].window

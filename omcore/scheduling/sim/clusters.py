@@ -86,7 +86,7 @@ class Start:
         self._rng = rng
 
     def fill(self, board: Board) -> None:
-        """Give one board its entries; the first message goes at the node's phase."""
+        """Fill one node's table of load reports with steady-state ages, and schedule its first gossip message."""
         n, me = len(self.cast), board.me
         first = self._rng.randrange(len(self._behind_ms) - n + 1)
         born = array("q", map(sub, self._newest_ms, self._behind_ms[first : first + n]))

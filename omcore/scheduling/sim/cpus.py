@@ -1,4 +1,4 @@
-"""Nodes that share their cores evenly among jobs, in virtual time, exactly: what a fair scheduler does on average."""
+"""Simulates an ideal fair scheduler in virtual time: a node's cores are shared evenly among its jobs."""
 
 from __future__ import annotations
 
@@ -29,8 +29,8 @@ class Work:
 class Cpus:
     """The cores of one node.  Each job runs at speed * min(1, cores / jobs).
 
-    Kept as the work that one job has been given since the start (`_given`): a job ends when that reaches a mark, so a
-    change costs the logarithm of the number of jobs.
+    `_given` is the work that a job present from the start would have done.  A heap holds the value of `_given` at
+    which each job ends, so adding or removing a job takes logarithmic time.
     """
 
     def __init__(self, cores: float = 1.0, speed: float = 1.0) -> None:

@@ -111,7 +111,7 @@ class Report(msgspec.Struct, frozen=True):
     window: int
     ages: Ages
     predicted: Expected  # own formulas
-    published: Expected  # those of 2009
+    published: Expected  # the formulas of Amar et al. (2009)
     traffic: Traffic
     detection: Detection | None
     split: Split | None

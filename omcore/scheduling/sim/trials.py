@@ -66,7 +66,7 @@ def spread(n: int, window: int, runs: int, *, seed: int = 1, loss: float = 0.0, 
 
 
 def crash(n: int, crashes: int, *, seed: int = 1, loss: float = 0.0, within_s: float = 1.0) -> list[Crash]:
-    """Crash some nodes of a running cluster of failure detectors, at random times in `within_s`; wait for all."""
+    """Crash `crashes` of `n` simulated nodes at random times within `within_s`, and return the detection times."""
     net = clusters.members(n, seed=seed, loss=loss, filled=True)
     net.run(2.0)
     rng, config = net.rng, GossipConfig()

@@ -12,7 +12,7 @@ from omcore.errors import UsageError
 
 LONGEST_S = 1e6
 PARETO_S = (0.1, 1e4)
-REDRAWN_S = 600.0  # how long the shares of uneven nodes hold
+REDRAWN_S = 600.0  # interval at which `--born-on uneven` draws new weights for the nodes
 
 
 class Job(msgspec.Struct, frozen=True):
@@ -78,7 +78,7 @@ def arriving(
     rng: Random,
     rss_bytes: Callable[[Random], int] = lambda rng: 0,
 ) -> list[Job]:
-    """Return `count` jobs that arrive at random, at a rate that keeps the cores busy for the fraction `busy`."""
+    """Return `count` jobs that arrive at random, at a rate that keeps `busy` cores of speed 1 per node occupied."""
     rate = busy * nodes / length.mean_s
     places = Places(born_on, nodes, rng)
     t, jobs = 0.0, []

@@ -40,7 +40,7 @@ def options(words: list[str], letters: str, *long: str) -> dict[str, str]:
 
 
 def is_number(word: str) -> bool:
-    """Test for a whole number of a size that PIDs and node numbers have."""
+    """Return True if `word` is one to nine ASCII digits, as PIDs and node numbers are."""
     return word.isascii() and word.isdecimal() and len(word) < 10
 
 
