@@ -287,7 +287,6 @@ class OmView(App[int]):
             behind_s=max(0.0, self.clock() - self._arrived),
             node=self.node,
             live=self.live,
-            note=self.engine_note,
         )
 
     def state_words(self) -> Ink:

@@ -49,7 +49,7 @@ COMMANDS: tuple[Command, ...] = (
     Command("job.home", ("h",), "home", "home", "bring it home", "job", LISTS, when.home, 4, "Bring {job} home to {home}"),
     Command("job.lock", ("l",), "lock", "lock", "lock, unlock", "job", LISTS, when.job, 3, "Lock or unlock {job}"),
     Command("job.adopt", ("a",), "adopt", "adopt", "adopt: make it a job", "job", ("processes",), when.adopt, 0, "Adopt this process: make it a job"),
-    Command("job.stop", ("z",), "stop", "stop", "stop (SIGSTOP), continue", "job", LISTS, when.stop, 0, "Stop or continue {job}"),
+    Command("job.stop", ("z",), "stop", "stop", "stop (SIGSTOP), continue", "job", LISTS, when.job, 0, "Stop or continue {job}"),
     Command("job.kill", ("K", "f9"), "kill", "kill", "kill: choose the signal", "job", LISTS, when.kill, 8, "Kill {job} …"),
     Command("job.wishes", ("w",), "job_settings", "settings", "settings: where, how often", "job", LISTS, when.job_settings, 0, "Settings of {job}: where it may run, priority …"),
     Command("job.why", ("y",), "why", "why", "why: the last decision", "job", ("node", "processes", "migrations", "jobs"), when.job_there, 0, "Why is {job} on its node?"),

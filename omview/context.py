@@ -127,3 +127,10 @@ class AppContext(Protocol):
 
     def quit_or_ask(self) -> None:
         """Quit; ask first while a job moves."""
+
+
+def confirm(
+    om: AppContext, dialog: Screen[bool | None], request: Callable[[], Coroutine[Any, Any, None]], name: str
+) -> None:
+    """Open a yes-or-no dialog, and on Yes run `request` in the background, as `AppContext.ask` does."""
+    om.push_screen(dialog, lambda yes: om.ask(request(), name) if yes else None)

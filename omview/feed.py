@@ -124,10 +124,6 @@ class Feed:
             reason = error.text
         self._post(ListFailed(reason))
 
-    async def sessions(self, take: Callable[[SessionsSeen], None], failed: Callable[[str], None]) -> None:
-        """Pass the logins of all nodes to `take` every two seconds, until cancelled or the engine goes."""
-        await self.poll(lambda: self.client.sessions(), take, failed)
-
     async def node(self, number: int, take: Callable[[HardwareView | None, SessionsSeen | None], None]) -> None:
         """Pass the details of one node to `take` every two seconds; None if it did not answer."""
         while True:

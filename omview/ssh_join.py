@@ -180,7 +180,7 @@ async def _wait_connected(client: SocketClient, session: Session, program: str |
         return any(node.number == number and node.state is NodeState.UP and node.info.proto for node in view.nodes)
 
     met = await hears(is_up, client) if number else None
-    closed = await _closed(session)
+    closed = await _read_closed_ports(session)
     if met:
         for note in (*closed, *other_processor(met, number)):
             say(note)
@@ -199,7 +199,7 @@ def other_processor(view: ClusterView, number: int) -> list[str]:
     return [difference(ours, its, "its processor")] if ours and its and ours != its else []
 
 
-async def _closed(session: Session) -> list[str]:
+async def _read_closed_ports(session: Session) -> list[str]:
     """Read the new machine's final messages over ssh, which name its ports that the cluster cannot reach."""
     notes: list[str] = []
     with contextlib.suppress(TimeoutError, ValueError):
@@ -208,16 +208,16 @@ async def _closed(session: Session) -> list[str]:
     return notes
 
 
-async def hears(true: Callable[[ClusterView], bool], client: SocketClient | None = None) -> ClusterView | None:
-    """Wait for a cluster view that satisfies `true` and return it; None after `AGREE_S`. The engine may restart."""
+async def hears(condition: Callable[[ClusterView], bool], client: SocketClient | None = None) -> ClusterView | None:
+    """Return the first cluster view that satisfies `condition`; None after `AGREE_S`. The engine may restart."""
     try:
         async with asyncio.timeout(AGREE_S):
             while True:
                 try:
                     if client is not None:
-                        return await _follow(client, true)
+                        return await _follow(client, condition)
                     async with await connect() as own:
-                        if (view := await _follow(own, true)) is not None:
+                        if (view := await _follow(own, condition)) is not None:
                             return view
                 except EngineUnreachable:
                     if client is not None:
@@ -227,10 +227,10 @@ async def hears(true: Callable[[ClusterView], bool], client: SocketClient | None
         return None
 
 
-async def _follow(client: SocketClient, true: Callable[[ClusterView], bool]) -> ClusterView | None:
+async def _follow(client: SocketClient, condition: Callable[[ClusterView], bool]) -> ClusterView | None:
     async with aclosing(cast(Any, client.snapshots())) as views:
         async for view in views:
-            if true(view):
+            if condition(view):
                 return cast(ClusterView, view)
     return None
 

@@ -182,10 +182,6 @@ def session(now: Situation) -> str:
     return live(now) if now.rows else HIDDEN
 
 
-def stop(now: Situation) -> str:
-    return job(now)
-
-
 def undo(now: Situation) -> str:
     return live(now) if now.undo else "nothing was moved from here yet"
 

@@ -10,7 +10,7 @@ from omcore.client import Elsewhere
 from omcore.errors import OmError, Refused
 from omview import format as fmt
 from omview.commands import key_for
-from omview.context import AppContext
+from omview.context import AppContext, confirm
 from omview.dialogs.base import Confirm, buttons
 from omview.dialogs.node_actions import node_at
 from omview.dialogs.text_input import TypedDialog, draw_keys
@@ -25,20 +25,20 @@ EXAMPLE = "ana@ash"
 
 
 class AddDialog(Confirm):
-    """Asks whether to add a machine to the cluster. `leave` is the label of the No button."""
+    """Asks whether to add a machine to the cluster. `no_label` is the label of the No button."""
 
     WIDTH, HEIGHT = 76, 11
 
-    def __init__(self, host: str, leave: str) -> None:
+    def __init__(self, host: str, no_label: str) -> None:
         super().__init__()
-        self.host, self.leave = host, leave
+        self.host, self.no_label = host, no_label
 
     def draw(self, sheet: Sheet) -> None:
         sheet.ink(
             3, 1, [("Add ", "text b"), (fmt.cut_middle(self.host, 40), "move b"), (" to your cluster?", "text b")]
         )
         sheet.paragraph(3, 3, TEXT, sheet.width - 7, 4)
-        buttons(sheet, sheet.height - 3, self.leave, "Add it", on_no=self.on_no)
+        buttons(sheet, sheet.height - 3, self.no_label, "Add it", on_no=self.on_no)
 
 
 class NameDialog(TypedDialog[str]):
@@ -87,8 +87,8 @@ def ask_name(om: AppContext) -> None:
     om.push_screen(NameDialog(), lambda host: _ask(om, host, "Cancel") if host else None)
 
 
-def _ask(om: AppContext, host: str, leave: str) -> None:
-    om.push_screen(AddDialog(host, leave), lambda yes: om.ask(_add(om, host), "add") if yes else None)
+def _ask(om: AppContext, host: str, no_label: str) -> None:
+    confirm(om, AddDialog(host, no_label), lambda: _add(om, host), "add")
 
 
 async def _add(om: AppContext, host: str) -> None:

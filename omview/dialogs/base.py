@@ -39,7 +39,7 @@ class Dialog(ModalScreen[Answer], Generic[Answer]):
     BINDINGS: ClassVar[list[BindingType]] = [
         Binding("ctrl+e", "shot", show=False),
         Binding("ctrl+t", "next_theme", show=False),
-        Binding("ctrl+l", "draw_anew", show=False),
+        Binding("ctrl+l", "repaint", show=False),
     ]
     BAR = "accent"  # move: something moves; busy: a node changes; bad: something ends; accent: nothing at risk
     WIDTH, HEIGHT = 104, 25
@@ -103,7 +103,7 @@ class Dialog(ModalScreen[Answer], Generic[Answer]):
         """Change to the next of our colour themes."""
         self.om.next_theme()
 
-    def action_draw_anew(self) -> None:
+    def action_repaint(self) -> None:
         """Draw all cells again."""
         self.refresh(layout=True)
         self.query_one("#dialog", Canvas).refresh()
@@ -277,9 +277,7 @@ class SettingsQuestion(Question[tuple[str, ...]]):
 
     def draw_row(self, sheet: Sheet, y: int, index: int, name: str) -> None:
         """Draw a clickable row with the name of its setting."""
-        if index == self.at:
-            sheet.fill(2, y, sheet.width - 4, 1, "sel")
-        sheet.hit(2, y, sheet.width - 4, 1, "setting", index)
+        choice_row(sheet, y, ("setting", index), selected=index == self.at)
         sheet.put(4, y, fmt.cut_middle(name, 20), "text b" if index == self.at else "muted")
 
     def draw_buttons(self, sheet: Sheet, verb: str) -> None:
@@ -287,6 +285,13 @@ class SettingsQuestion(Question[tuple[str, ...]]):
         count = len(self.answer()) // 2
         yes = f"Yes, {verb} {fmt.count(count, 'setting')}" if count else "Save"
         buttons(sheet, sheet.height - 3, "Cancel", yes, on_no=self.on_no)
+
+
+def choice_row(sheet: Sheet, y: int, hit: Hit, *, selected: bool) -> None:
+    """Make row `y` of a dialog report `hit` when it is clicked, and highlight the row if it is selected."""
+    if selected:
+        sheet.fill(2, y, sheet.width - 4, 1, "sel")
+    sheet.hit(2, y, sheet.width - 4, 1, *hit)
 
 
 def buttons(sheet: Sheet, y: int, no: str, yes: str, *, on_no: bool | None) -> None:

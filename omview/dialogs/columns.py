@@ -7,7 +7,7 @@ from typing import ClassVar
 
 from textual.binding import Binding, BindingType
 
-from omview.dialogs.base import Dialog
+from omview.dialogs.base import Dialog, choice_row
 from omview.widgets.process_table import CHOICES
 from omview.widgets.sheet import Hit, Sheet
 
@@ -48,9 +48,7 @@ class ColumnsDialog(Dialog[None]):
         sheet.put(3, 1, "Columns", "text b")
         for index, (name, head, meaning) in enumerate(CHOICES):
             y = 3 + index
-            if index == self.at:
-                sheet.fill(2, y, sheet.width - 4, 1, "sel")
-            sheet.hit(2, y, sheet.width - 4, 1, "column", index)
+            choice_row(sheet, y, ("column", index), selected=index == self.at)
             shown = name not in self.hidden
             sheet.put(3, y, "✓" if shown else "·", "accent b" if shown else "faint")
             sheet.put(6, y, head, "text b" if shown else "muted")

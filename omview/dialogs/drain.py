@@ -9,7 +9,7 @@ from omview import format as fmt
 from omview.dialogs.base import Confirm, buttons
 from omview.model.cluster import job_sign, live_jobs, node_name
 from omview.widgets.bars import level, nice_top, plain_bar
-from omview.widgets.sheet import Ink, Sheet
+from omview.widgets.sheet import Ink, Sheet, ink_width
 
 MOST_JOBS, MOST_NODES = 12, 8
 NAME = 16  # cells of the name of a job or a node
@@ -139,7 +139,7 @@ class DrainDialog(Confirm):
         for one in self.people:
             idle = f", idle {fmt.age(one.idle_s)}" if one.idle_s is not None else ""
             ink: Ink = [(one.user, "text b"), (f" {one.tty or 'no terminal'}{idle}", "muted")]
-            if x + sum(fmt.cells(text) for text, _ in ink) > 3 + width:
+            if x + ink_width(ink) > 3 + width:
                 break
             x = sheet.ink(x, y + 1, ink) + 4
 

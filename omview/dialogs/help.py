@@ -7,20 +7,10 @@ from typing import ClassVar
 from textual.binding import Binding, BindingType
 
 from omview import format as fmt
-from omview.commands import Command, key_name, of_screen
+from omview.commands import Command, by_id, key_name, of_screen
 from omview.dialogs.text_input import ScrolledDialog
 from omview.widgets.sheet import Ink, Sheet
 
-_TITLES = {
-    "cluster": "Cluster",
-    "node": "Node",
-    "processes": "Processes",
-    "migrations": "Moves",
-    "sessions": "Sessions",
-    "decisions": "Decisions",
-    "history": "History",
-    "jobs": "Jobs",
-}
 _GROUPS = {
     "job": "On the job under the cursor",
     "node": "On the node",
@@ -70,7 +60,7 @@ class HelpDialog(ScrolledDialog):
             3,
             1,
             [
-                (_TITLES[self.of], "text b"),
+                (by_id(f"go.{self.of}").help, "text b"),
                 (
                     '   for config.toml:  [keys]  job.lock = "L"' if self.ids else "   keys and symbols of this screen",
                     "muted",

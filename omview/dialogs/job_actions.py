@@ -23,7 +23,7 @@ from omcore.types import (
 )
 from omview import format as fmt
 from omview.commands import key_for
-from omview.context import AppContext, Undo
+from omview.context import AppContext, Undo, confirm
 from omview.model import typed
 from omview.model.cluster import as_job, forbidden, job_label, move_share, node_name, running_moves
 from omview.widgets.sheet import Ink
@@ -35,14 +35,12 @@ Answer = tuple[int, MoveChoice] | None
 # ---- move
 
 
-def ask_migrate(
-    om: AppContext, job: JobView, to: int | None = None, verb: str = "move", child: ProcView | None = None
-) -> None:
+def ask_migrate(om: AppContext, job: JobView, to: int | None = None, child: ProcView | None = None) -> None:
     """Open the dialog for a move: targets, forecast, Yes and No.  It offers to move a `child` of the job alone."""
-    om.ask(_ask_migrate(om, job, to, verb, child), "plan")
+    om.ask(_ask_migrate(om, job, to, child), "plan")
 
 
-async def _ask_migrate(om: AppContext, job: JobView, to: int | None, verb: str, child: ProcView | None) -> None:
+async def _ask_migrate(om: AppContext, job: JobView, to: int | None, child: ProcView | None) -> None:
     from omview.dialogs.migrate import MigrateDialog
 
     if om.view is None:
@@ -61,7 +59,7 @@ async def _ask_migrate(om: AppContext, job: JobView, to: int | None, verb: str, 
         if answer is not None:
             move(om, job, *answer)
 
-    dialog = MigrateDialog(job, om.view, to, verb, lambda choice: om.ask(planned(choice), "plan"))
+    dialog = MigrateDialog(job, om.view, to, lambda choice: om.ask(planned(choice), "plan"))
     if child is not None:
         dialog.alone = (
             fmt.with_pid(child.name, child.key.pid),
@@ -136,12 +134,8 @@ def ask_make_job(om: AppContext, proc: ProcView) -> None:
     """Ask whether to adopt a process as a job without moving it."""
     from omview.dialogs.adopt import AdoptDialog
 
-    def answered(yes: bool | None) -> None:
-        if yes:
-            om.ask(_make_job(om, proc), "migrate")
-
     if om.view is not None and _can_adopt(om, proc, om.view):
-        om.push_screen(AdoptDialog(proc), answered)
+        confirm(om, AdoptDialog(proc), lambda: _make_job(om, proc), "migrate")
 
 
 async def _make_job(om: AppContext, proc: ProcView) -> None:
@@ -176,7 +170,7 @@ async def _ask_adopt(om: AppContext, proc: ProcView, view: ClusterView, whole: J
         if answer is not None:
             om.ask(_adopt(om, job, answer[0]), "migrate")
 
-    dialog = MigrateDialog(job, view, None, "move" if whole else "adopt")
+    dialog = MigrateDialog(job, view, None, adopts=whole is None)
     om.push_screen(dialog, answered)
     try:
         plan = await (client.plan_part(whole.id, job.pid) if whole else client.plan_process(job.pid))
@@ -234,15 +228,15 @@ def stop_or_continue(om: AppContext, job: JobView) -> None:
     from omview.dialogs.base import ConfirmAction
 
     name, undo = job_label(job), f"Press {key_for('job.stop')} to continue it."
-
-    def answered(yes: bool | None) -> None:
-        if yes:
-            om.ask(_signal_job(om, job, int(signal.SIGSTOP), f"Stopped {name}. {undo}"), "signal")
-
     if job.state is JobState.STOPPED:
         om.ask(_signal_job(om, job, int(signal.SIGCONT), f"{name} is running again."), "signal")
     else:
-        om.push_screen(ConfirmAction("Stop", name, f"This sends SIGSTOP. The job keeps its memory. {undo}"), answered)
+        confirm(
+            om,
+            ConfirmAction("Stop", name, f"This sends SIGSTOP. The job keeps its memory. {undo}"),
+            lambda: _signal_job(om, job, int(signal.SIGSTOP), f"Stopped {name}. {undo}"),
+            "signal",
+        )
 
 
 def ask_signal(om: AppContext, job: JobView | None, proc: ProcView | None, warning: str = "") -> None:

@@ -15,11 +15,11 @@ from omview.commands import key_for
 from omview.context import AppContext
 from omview.dialogs.base import ListQuestion
 from omview.dialogs.job_actions import move
-from omview.model.bulk import Item, Verb, in_order, items, of_jobs, planned, spread
+from omview.model.bulk import BulkAction, Item, in_order, items, of_jobs, planned, spread
 from omview.model.cluster import jobs_away, node_name
 from omview.widgets.sheet import Ink, Sheet
 
-TITLES: dict[Verb, str] = {
+TITLES: dict[BulkAction, str] = {
     "move": "Move {} to the best node for each?",
     "home": "Bring {} home?",
     "lock": "Lock {}? They stay where they are.",
@@ -35,15 +35,15 @@ PLANS_AT_ONCE = 8
 class ManyDialog(ListQuestion[tuple[list[Item], int], Item]):
     """Confirms an action on several jobs. The result is the eligible items and the signal, or None if cancelled."""
 
-    def __init__(self, verb: Verb, found: list[Item]) -> None:
+    def __init__(self, action: BulkAction, found: list[Item]) -> None:
         super().__init__(found)
-        self.verb = verb
-        self.BAR = "bad" if verb == "kill" else "move" if verb in {"move", "home"} else "accent"
+        self.action = action
+        self.BAR = "bad" if action == "kill" else "move" if action in {"move", "home"} else "accent"
         self.signal = 0
 
     def on_mount(self) -> None:
         super().on_mount()
-        if self.verb in {"move", "home"}:
+        if self.action in {"move", "home"}:
             self.run_worker(self._plan(), group="plans")
 
     async def _plan(self) -> None:
@@ -53,9 +53,9 @@ class ManyDialog(ListQuestion[tuple[list[Item], int], Item]):
             assert item.job is not None
             async with gate:
                 try:
-                    plan = planned(item, self.verb, await self.om.feed.client.plan(item.job.id, NO_CHOICE))
+                    plan = planned(item, self.action, await self.om.feed.client.plan(item.job.id, NO_CHOICE))
                 except OmError as error:
-                    plan = planned(item, self.verb, error.text)
+                    plan = planned(item, self.action, error.text)
             self.items = spread(in_order(plan if each is item else each for each in self.items))
             self.redraw()
 
@@ -66,7 +66,7 @@ class ManyDialog(ListQuestion[tuple[list[Item], int], Item]):
 
     def action_choose(self, step: int) -> None:
         """Choose another signal, or scroll."""
-        if self.verb == "kill":
+        if self.action == "kill":
             self.signal = max(0, min(len(SIGNALS) - 1, self.signal + step))
             self.redraw()
         else:
@@ -77,14 +77,14 @@ class ManyDialog(ListQuestion[tuple[list[Item], int], Item]):
         noun = "job" if all(item.job for item in self.items) else "process"
         many = fmt.count(len(self.items), noun, "processes" if noun == "process" else "")
         name = SIGNALS[self.signal].name.removeprefix("SIG")
-        title = TITLES[self.verb].format(*((name, many) if self.verb == "kill" else (many, key_for("job.stop"))))
+        title = TITLES[self.action].format(*((name, many) if self.action == "kill" else (many, key_for("job.stop"))))
         frozen = sum(item.freeze_s or 0.0 for item in able)
         foot: Ink = []
         if frozen:
             foot.append((f"   frozen about {fmt.about(frozen)} in total", "muted"))
-        if self.verb == "kill":
+        if self.action == "kill":
             foot.append(("   ↑ ↓ another signal", "faint"))
-        words = f"bring {len(able)} home" if self.verb == "home" else f"{self.verb} {len(able)}"
+        words = f"bring {len(able)} home" if self.action == "home" else f"{self.action} {len(able)}"
         self.draw_list(sheet, title, foot, f"Yes, {words}")
 
     def draw_line(self, sheet: Sheet, y: int, item: Item) -> None:
@@ -101,9 +101,9 @@ class ManyDialog(ListQuestion[tuple[list[Item], int], Item]):
             sheet.put(x + 2, y, fmt.cut(item.note, sheet.width - x - 5), "muted" if item.note.endswith("…") else "busy")
 
 
-def ask_many(om: AppContext, verb: Verb, chosen: Sequence[Seen]) -> None:
+def ask_many(om: AppContext, action: BulkAction, chosen: Sequence[Seen]) -> None:
     """Ask, then act on all of these processes."""
-    _ask(om, verb, items(verb, chosen))
+    _ask(om, action, items(action, chosen))
 
 
 def ask_all_home(om: AppContext, nodes: Sequence[NodeView]) -> None:
@@ -120,32 +120,32 @@ def ask_gather(om: AppContext, family: Sequence[JobView]) -> None:
     _ask(om, "home", of_jobs("home", family))
 
 
-def _ask(om: AppContext, verb: Verb, found: list[Item]) -> None:
-    om.push_screen(ManyDialog(verb, found), lambda answer: _answered(om, verb, answer))
+def _ask(om: AppContext, action: BulkAction, found: list[Item]) -> None:
+    om.push_screen(ManyDialog(action, found), lambda answer: _answered(om, action, answer))
 
 
-def _answered(om: AppContext, verb: Verb, answer: tuple[list[Item], int] | None) -> None:
+def _answered(om: AppContext, action: BulkAction, answer: tuple[list[Item], int] | None) -> None:
     if answer is None:
         return
     able, number = answer
-    if verb in {"move", "home"}:
+    if action in {"move", "home"}:
         for item in able:
             if item.job is not None and item.dest is not None:
                 move(om, item.job, item.dest)
     else:
-        om.ask(_do(om, verb, able, number), f"{verb} many")
+        om.ask(_do(om, action, able, number), f"{action} many")
 
 
-async def _do(om: AppContext, verb: Verb, able: list[Item], number: int) -> None:
+async def _do(om: AppContext, action: BulkAction, able: list[Item], number: int) -> None:
     """Apply the action to each item in turn, continuing after errors."""
     client, done, wrong = om.feed.client, 0, ""
-    number = {"stop": int(signal.SIGSTOP), "continue": int(signal.SIGCONT)}.get(verb, number)
+    number = {"stop": int(signal.SIGSTOP), "continue": int(signal.SIGCONT)}.get(action, number)
     for item in able:
         try:
             if item.job is None:
                 await client.signal_process(item.key, number)
-            elif verb in {"lock", "unlock"}:
-                await client.lock(item.job.id, verb == "lock")
+            elif action in {"lock", "unlock"}:
+                await client.lock(item.job.id, action == "lock")
             elif waits := await client.send_signal(item.job.id, number):
                 wrong = wrong or f" {waits}"
                 continue
@@ -153,6 +153,6 @@ async def _do(om: AppContext, verb: Verb, able: list[Item], number: int) -> None
         except OmError as error:
             wrong = wrong or f" {item.name}: {error.text}"
     word = {"lock": "Locked", "unlock": "Unlocked", "stop": "Stopped", "continue": "Continued"}.get(
-        verb, f"Sent {signal_name(number)} to"
+        action, f"Sent {signal_name(number)} to"
     )
-    om.sentence(f"{verb} many", f"{word} {done} of {len(able)}.{wrong}", spec="busy" if wrong else "accent")
+    om.sentence(f"{action} many", f"{word} {done} of {len(able)}.{wrong}", spec="busy" if wrong else "accent")

@@ -21,7 +21,7 @@ from omcore.types import (
     replace,
 )
 from omview import format as fmt
-from omview.dialogs.base import Question, buttons
+from omview.dialogs.base import Question, buttons, choice_row
 from omview.model.cluster import job_label, node_name
 from omview.widgets.bars import gain_bar, level, nice_top
 from omview.widgets.sheet import Hit, Ink, Sheet
@@ -35,8 +35,8 @@ BIG_BYTES = 256 << 20
 class MigrateDialog(Question[tuple[int, MoveChoice]]):
     """Asks where to move a job. The result is a node number and the move options, or None if cancelled.
 
-    `verb` is "move", "adopt", "home" or "back". `ask` is called when the user changes an option, and must deliver a new
-    plan to `arrived`. It is None if the move has no options.
+    `to` is the preselected node. `ask` is called when the user changes an option, and must deliver a new plan to
+    `arrived`; None if the move has no options. With `adopts`, `job` stands for a process that must be adopted first.
     """
 
     on_no: bool | None = None
@@ -53,11 +53,12 @@ class MigrateDialog(Question[tuple[int, MoveChoice]]):
         job: JobView,
         view: ClusterView,
         to: int | None,
-        verb: str,
         ask: Callable[[MoveChoice], None] | None = None,
+        *,
+        adopts: bool = False,
     ) -> None:
         super().__init__()
-        self.job, self.view, self.verb, self.ask = job, view, verb, ask
+        self.job, self.view, self.adopts, self.ask = job, view, adopts, ask
         self.alone: tuple[str, Callable[[], object]] | None = None  # label and callback to move just one process
         self.choice = NO_CHOICE
         self.asking = False  # waiting for a new plan after an option changed
@@ -223,7 +224,7 @@ class MigrateDialog(Question[tuple[int, MoveChoice]]):
         if self.target is not None:
             home = " (home)" * (self.target.node == job.home)
             way += f" to {fmt.cut_middle(node_name(self.view, self.target.node), room)}{home}?"
-        verb = "Adopt and move " if self.verb == "adopt" else "Move "
+        verb = "Adopt and move " if self.adopts else "Move "
         if self.plan is not None and not self.able:
             verb = "Cannot move "
         return [(verb, "text b"), (fmt.cut_middle(job_label(job), room), "move b"), (way, "text b")]
@@ -239,7 +240,7 @@ class MigrateDialog(Question[tuple[int, MoveChoice]]):
         if job.tasks:
             facts.append(fmt.count(job.tasks, "task"))
         text = ", ".join(facts) + "."
-        if self.verb == "adopt":
+        if self.adopts:
             text += " Not a job yet: a deputy replaces it in its shell."
         elif job.part_of:
             text += " It moves alone; a deputy replaces it in its job."
@@ -268,10 +269,7 @@ class MigrateDialog(Question[tuple[int, MoveChoice]]):
         first = max(0, min(self.at - rows + 1, len(self.able) - rows))
         for index, target in list(enumerate(self.able))[first : first + rows]:
             y += 1
-            chosen = index == self.at and not self.no_target
-            if chosen:
-                sheet.fill(2, y, sheet.width - 4, 1, "sel")
-            sheet.hit(2, y, sheet.width - 4, 1, "target", index)
+            choice_row(sheet, y, ("target", index), selected=index == self.at and not self.no_target)
             sheet.right(4, y, [(str(target.node), "accent b")])
             home = " ⌂" if target.node == self.job.home else ""
             sheet.put(5, y, fmt.cut_middle(node_name(self.view, target.node), 8) + home, "text b")

@@ -11,7 +11,7 @@ from omcore.errors import OmError
 from omcore.types import DrainView, Leaving, NodeView
 from omview import format as fmt
 from omview.commands import key_for
-from omview.context import AppContext
+from omview.context import AppContext, confirm
 
 if TYPE_CHECKING:
     from omview.dialogs.many_nodes import Setting
@@ -77,8 +77,8 @@ def _ask_nodes(om: AppContext, name: Setting, tagged: Sequence[NodeView]) -> Non
 
 async def _set(om: AppContext, node: NodeView, words: tuple[str, ...], text: str) -> None:
     said = await om.feed.client.set_node(str(node.number), words)  # numbers are unique; names may not be
-    verb = f"node.{words[0]}" if words[0] in {"stay", "block"} else "node.settings"
-    om.sentence(f"set {node.number}", f"{text or said + '.'} Press {key_for(verb, om.current_mode)} to undo.")
+    command = f"node.{words[0]}" if words[0] in {"stay", "block"} else "node.settings"
+    om.sentence(f"set {node.number}", f"{text or said + '.'} Press {key_for(command, om.current_mode)} to undo.")
 
 
 def ask_balance(om: AppContext) -> None:
@@ -87,17 +87,13 @@ def ask_balance(om: AppContext) -> None:
 
     nodes = [node for node in om.view.nodes if not node.view_only] if om.view is not None else []
     on = not all(node.info.settings.balance for node in nodes)
-
-    def answered(yes: bool | None) -> None:
-        if yes:
-            text = "{} balance the load now." if on else "{} leave jobs where they are now."
-            om.ask(_set_all(om, nodes, ("balance", "on" if on else "off"), text, "node.balance"), "balance")
-
+    text = "{} balance the load now." if on else "{} leave jobs where they are now."
+    words = "balance", "on" if on else "off"
     if nodes:
-        om.push_screen(BalanceDialog(len(nodes), on), answered)
+        confirm(om, BalanceDialog(len(nodes), on), lambda: _set_all(om, nodes, words, text, "node.balance"), "balance")
 
 
-async def _set_all(om: AppContext, nodes: Sequence[NodeView], words: tuple[str, ...], text: str, verb: str) -> None:
+async def _set_all(om: AppContext, nodes: Sequence[NodeView], words: tuple[str, ...], text: str, command: str) -> None:
     """Apply settings to each node and report failures. `text` has a placeholder for the count that succeeded."""
     client = om.feed.client
     told = await asyncio.gather(*(client.set_node(str(node.number), words) for node in nodes), return_exceptions=True)
@@ -108,7 +104,9 @@ async def _set_all(om: AppContext, nodes: Sequence[NodeView], words: tuple[str, 
         if not isinstance(error, OmError):
             raise error
         text += f" {len(failed)} failed: {node.name}: {error.text}"
-    om.sentence(verb, f"{text} Press {key_for(verb, om.current_mode)} to undo.", spec="busy" if failed else "accent")
+    om.sentence(
+        command, f"{text} Press {key_for(command, om.current_mode)} to undo.", spec="busy" if failed else "accent"
+    )
 
 
 def ask_drain(om: AppContext, tagged: Sequence[NodeView]) -> None:
@@ -124,12 +122,7 @@ async def _plan(om: AppContext, node: NodeView) -> None:
     from omview.dialogs.drain import DrainDialog
 
     dialog = DrainDialog(node)
-
-    def answered(yes: bool | None) -> None:
-        if yes:
-            om.ask(_follow(om, node, "drain"), "drain")
-
-    om.push_screen(dialog, answered)
+    confirm(om, dialog, lambda: _follow(om, node, "drain"), "drain")
     try:
         async for plan in om.feed.client.drain_node(str(node.number), "plan"):
             dialog.arrived(plan)
@@ -144,12 +137,8 @@ async def _plan(om: AppContext, node: NodeView) -> None:
 async def _undrain(om: AppContext, node: NodeView) -> None:
     from omview.dialogs.drain import UndrainDialog
 
-    def answered(yes: bool | None) -> None:
-        if yes:
-            om.ask(_follow(om, node, "undrain"), "drain")
-
     dialog = UndrainDialog(node)
-    om.push_screen(dialog, answered)
+    confirm(om, dialog, lambda: _follow(om, node, "undrain"), "drain")
     with suppress(OmError):  # then the jobs are not named
         async for last in om.feed.client.drain_node(str(node.number), "look"):
             dialog.arrived(last)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Container, Sequence
+from typing import Any
 
 import msgspec
 
@@ -101,9 +102,9 @@ def lines(settings: NodeSettings, nodes: Sequence[NodeView]) -> list[SettingRow]
     most = "auto" if settings.guests_most < 0 else str(settings.guests_most)
     found.append(SettingRow("max-guests", most, "guest limit; auto: from config.toml"))
     speed = f"{settings.speed:g}" if settings.speed else "auto"
-    believed = [node.sample.speed for node in nodes]
-    more = f" to {max(believed):.3g}" if len(nodes) > 1 else ""
-    found.append(SettingRow("speed", speed, f"of a core; currently: {min(believed):.3g}{more}"))
+    speeds = [node.sample.speed for node in nodes]
+    more = f" to {max(speeds):.3g}" if len(nodes) > 1 else ""
+    found.append(SettingRow("speed", speed, f"of a core; currently: {min(speeds):.3g}{more}"))
     lent = LENDS.get(settings.lend, "it takes guests during these hours")
     found.append(SettingRow("lend", settings.lend or "always", lent + "; not now" * settings.reclaimed))
     return sorted(found, key=lambda line: NAMES.index(line.name))
@@ -111,21 +112,11 @@ def lines(settings: NodeSettings, nodes: Sequence[NodeView]) -> list[SettingRow]
 
 def changed(settings: NodeSettings, name: str, step: int) -> NodeSettings:
     """Return the settings with `name` changed: a flag is toggled, and a number moves to the next choice."""
-    match name:
-        case "balance":
-            return replace(settings, balance=not settings.balance)
-        case "together":
-            return replace(settings, together=not settings.together)
-        case "stay":
-            return replace(settings, stay=not settings.stay)
-        case "lstay":
-            return replace(settings, lstay=not settings.lstay)
-        case "block":
-            return replace(settings, block=not settings.block)
-        case "quiet":
-            return replace(settings, quiet=not settings.quiet)
-        case "speed":
-            return replace(settings, speed=next_choice(SPEEDS, settings.speed, step))
+    if name in FLAGS:
+        toggled: dict[str, Any] = {name: not getattr(settings, name)}
+        return replace(settings, **toggled)
+    if name == "speed":
+        return replace(settings, speed=next_choice(SPEEDS, settings.speed, step))
     return replace(settings, guests_most=int(next_choice(GUESTS, settings.guests_most, step)))
 
 

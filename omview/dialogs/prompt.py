@@ -20,10 +20,10 @@ class Prompt(TypedDialog[Answer], Generic[Answer]):
     WIDTH, HEIGHT = 70, 10
     BINDINGS: ClassVar[list[BindingType]] = [Binding("enter", "take", show=False)]
 
-    def __init__(self, question: str, about: str, verb: str, read: Callable[[str], Answer], usual: str = "") -> None:
-        """Create the prompt. `usual` is the default for empty input."""
+    def __init__(self, question: str, about: str, verb: str, read: Callable[[str], Answer], default: str = "") -> None:
+        """Create the prompt. `default` is the default for empty input."""
         super().__init__()
-        self._question, self._about, self._verb, self._read, self._usual = question, about, verb, read, usual
+        self._question, self._about, self._verb, self._read, self._default = question, about, verb, read, default
         self._error = ""
 
     def typed(self) -> None:
@@ -32,7 +32,7 @@ class Prompt(TypedDialog[Answer], Generic[Answer]):
     def action_take(self) -> None:
         """Parse the input and close the prompt, or show the error."""
         try:
-            self.dismiss(self._read(self.text.strip() or self._usual))
+            self.dismiss(self._read(self.text.strip() or self._default))
         except UsageError as error:
             self._error = fmt.with_hint(error.text, error.hint)
             self.redraw()
@@ -40,6 +40,6 @@ class Prompt(TypedDialog[Answer], Generic[Answer]):
     def draw(self, sheet: Sheet) -> None:
         width = sheet.width - 6
         sheet.put(3, 1, fmt.cut(self._question, width), "text b")
-        self.draw_input(sheet, 3, ("› ", "accent b"), fmt.cut_middle(self.text, width - 3), (self._usual, "muted"))
+        self.draw_input(sheet, 3, ("› ", "accent b"), fmt.cut_middle(self.text, width - 3), (self._default, "muted"))
         sheet.paragraph(3, 5, self._error or self._about, width, 2, "busy" if self._error else "muted")
         draw_keys(sheet, (("enter", self._verb), ("esc", "clear, close")))

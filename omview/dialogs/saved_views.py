@@ -7,6 +7,7 @@ from typing import ClassVar
 from textual.binding import Binding, BindingType
 
 from omview import format as fmt
+from omview.dialogs.base import choice_row
 from omview.dialogs.text_input import ChosenDialog, draw_keys
 from omview.saved_layouts import MOST_VIEWS, View
 from omview.widgets.sheet import Hit, Sheet
@@ -67,9 +68,7 @@ class ViewsDialog(ChosenDialog[str]):
         for row, index in enumerate(self.seen(sheet.height - 8)):
             y, name = 5 + row, names[index]
             view = self.om.memory.views[name]
-            if index == self.at:
-                sheet.fill(2, y, sheet.width - 4, 1, "sel")
-            sheet.hit(2, y, sheet.width - 4, 1, "view", name)
+            choice_row(sheet, y, ("view", name), selected=index == self.at)
             sheet.put(3, y, fmt.cut_middle(name, 30), "text b")
             told = ", ".join(f"{key} {value}" for key, value in view.state.items() if value and value is not True)
             sheet.put(35, y, fmt.cut(f"{view.screen}  {told}", sheet.width - 38), "muted")

@@ -5,7 +5,7 @@ from __future__ import annotations
 import signal
 
 from omcore.types import ProcKey, SessionView
-from omview.context import AppContext, ProcessesToShow
+from omview.context import AppContext, ProcessesToShow, confirm
 from omview.model.cluster import node_name
 
 
@@ -20,12 +20,8 @@ def ask_disconnect(om: AppContext, session: SessionView) -> None:
     """End a session after confirmation. The processes on its terminal receive a hangup."""
     from omview.dialogs.disconnect import DisconnectDialog
 
-    def answered(yes: bool | None) -> None:
-        if yes:
-            om.ask(_end(om, session), "disconnect")
-
     if om.view is not None:
-        om.push_screen(DisconnectDialog(session, om.view), answered)
+        confirm(om, DisconnectDialog(session, om.view), lambda: _end(om, session), "disconnect")
 
 
 async def _end(om: AppContext, session: SessionView) -> None:

@@ -11,7 +11,7 @@ from textual.binding import Binding, BindingType
 from omcore.language.signals import signal_name
 from omcore.types import ClusterView, JobView, ProcView
 from omview import format as fmt
-from omview.dialogs.base import Question, buttons
+from omview.dialogs.base import Question, buttons, choice_row
 from omview.dialogs.prompt import Prompt
 from omview.model.cluster import job_label, node_name
 from omview.model.typed import signal_number
@@ -108,9 +108,7 @@ class SignalDialog(Question[int]):
         first = max(0, min(self.at - room + 1, len(self.signals) - room))
         for index, (number, text) in list(enumerate(self.signals))[first : first + room]:
             y = 3 + index - first
-            if index == self.at:
-                sheet.fill(2, y, sheet.width - 4, 1, "sel")
-            sheet.hit(2, y, sheet.width - 4, 1, "signal", index)
+            choice_row(sheet, y, ("signal", index), selected=index == self.at)
             sheet.right(4, y, [(str(index + 1) if index < len(SIGNALS) else "/", "accent b")])
             ends = number in {signal.SIGKILL, signal.SIGQUIT, signal.SIGTERM, signal.SIGINT, signal.SIGHUP}
             sheet.put(6, y, signal_name(number).removeprefix("SIG"), "text b")

@@ -12,7 +12,7 @@ from omcore.types import Forecast, JobState, JobView, MovePlan, ProcKey, replace
 from omview.model.cluster import job_label
 from omview.model.system_processes import kill_consequences
 
-Verb = Literal["move", "home", "lock", "unlock", "stop", "continue", "kill"]
+BulkAction = Literal["move", "home", "lock", "unlock", "stop", "continue", "kill"]
 ASKING = "asking …"
 
 
@@ -31,26 +31,26 @@ class Item(msgspec.Struct, frozen=True):
     targets: tuple[Forecast, ...] = ()  # where it could go
 
 
-def items(verb: Verb, chosen: Sequence[Seen]) -> list[Item]:
+def items(action: BulkAction, chosen: Sequence[Seen]) -> list[Item]:
     """Return one item per selected job or ordinary process. Ineligible items come first, with the reason."""
     found: dict[object, Item] = {}
     for seen in chosen:
-        item = _item(verb, seen.job, seen.proc.key, seen.proc.name)
-        if verb == "kill" and (warning := kill_consequences(seen.proc)):
+        item = _item(action, seen.job, seen.proc.key, seen.proc.name)
+        if action == "kill" and (warning := kill_consequences(seen.proc)):
             item = replace(item, note=warning)
         found.setdefault(seen.job.id if seen.job else seen.proc.key, item)
     return in_order(found.values())
 
 
-def of_jobs(verb: Verb, jobs: Iterable[JobView]) -> list[Item]:
+def of_jobs(action: BulkAction, jobs: Iterable[JobView]) -> list[Item]:
     """Return a bulk action item for each job."""
-    return in_order(_item(verb, job, ProcKey(job.node, job.pid, 0), job.name) for job in jobs)
+    return in_order(_item(action, job, ProcKey(job.node, job.pid, 0), job.name) for job in jobs)
 
 
-def _item(verb: Verb, job: JobView | None, key: ProcKey, name: str) -> Item:
-    note = _why_not(verb, job, key.pid)
+def _item(action: BulkAction, job: JobView | None, key: ProcKey, name: str) -> Item:
+    note = _why_not(action, job, key.pid)
     able = not note
-    if able and verb in {"move", "home"}:
+    if able and action in {"move", "home"}:
         able, note = False, ASKING
     if job is None:
         return Item(name, key.pid, key.node, key, None, able, note)
@@ -62,13 +62,13 @@ def in_order(some: Iterable[Item]) -> list[Item]:
     return sorted(some, key=lambda item: (item.able, not item.note))
 
 
-def planned(item: Item, verb: Verb, plan: MovePlan | str) -> Item:
+def planned(item: Item, action: BulkAction, plan: MovePlan | str) -> Item:
     """Return the item with its planned destination, or with the reason why the job stays."""
     if isinstance(plan, str):
         return replace(item, able=False, note=plan)
     fatal = next((check.text for check in plan.checks if check.fatal), "")
     home = item.job.home if item.job else 0
-    targets = [each for each in plan.targets if each.node != plan.source and (verb == "move" or each.node == home)]
+    targets = [each for each in plan.targets if each.node != plan.source and (action == "move" or each.node == home)]
     able = tuple(each for each in targets if each.ok)
     if fatal or not able:
         reason = fatal or next((each.reason for each in targets if each.reason), "no node takes it now")
@@ -89,19 +89,19 @@ def spread(some: Iterable[Item]) -> list[Item]:
     return found
 
 
-def _why_not(verb: Verb, job: JobView | None, pid: int) -> str:
+def _why_not(action: BulkAction, job: JobView | None, pid: int) -> str:
     if job is None:
-        return "" if verb == "kill" and pid > 1 else "it is not a job"
-    if verb == "kill":
+        return "" if action == "kill" and pid > 1 else "it is not a job"
+    if action == "kill":
         return ""
     if job.state in {JobState.MOVING, JobState.DOUBT, JobState.ENDED}:
         return {JobState.MOVING: "it is moving", JobState.DOUBT: "it is in doubt"}.get(job.state, "it has ended")
-    if verb in {"move", "home"} and job.locked:
+    if action in {"move", "home"} and job.locked:
         return "it is locked"
-    if verb == "home" and job.node == job.home:
+    if action == "home" and job.node == job.home:
         return "it is at home"
-    if verb in {"lock", "unlock"} and job.locked is (verb == "lock"):
-        return f"it is {verb}ed already"
-    if verb in {"stop", "continue"} and (job.state is JobState.STOPPED) is (verb == "stop"):
-        return "it is stopped already" if verb == "stop" else "it runs already"
+    if action in {"lock", "unlock"} and job.locked is (action == "lock"):
+        return f"it is {action}ed already"
+    if action in {"stop", "continue"} and (job.state is JobState.STOPPED) is (action == "stop"):
+        return "it is stopped already" if action == "stop" else "it runs already"
     return ""

@@ -180,11 +180,14 @@ class MetricHistory:
 
     def direction(self, node: int, load: float, now: float) -> str:
         """Return `↑` or `↓` if the load changed by more than a tenth within a minute, else a blank."""
-        figures = self._figures.get((node, "load"))
-        before = next(reversed(figures.between(int(now) - 70, int(now) - 54)), None) if figures else None
+        before = self._load_before(node, now)
         if before is None or abs(load - before) <= max(0.05, 0.1 * before):
             return " "
         return "↑" if load > before else "↓"
+
+    def _load_before(self, node: int, now: float) -> float | None:
+        figures = self._figures.get((node, "load"))
+        return next(reversed(figures.between(int(now) - 70, int(now) - 54)), None) if figures else None
 
 
 class Sums(msgspec.Struct, frozen=True):
@@ -209,6 +212,11 @@ class Sums(msgspec.Struct, frozen=True):
 def live_jobs(view: ClusterView) -> tuple[JobView, ...]:
     """Return the jobs that have started and not ended. This excludes lists, but includes their running tasks."""
     return tuple(job for job in view.jobs if job.queue is None and job.state is not JobState.ENDED)
+
+
+def live_job(view: ClusterView | None, job_id: object) -> JobView | None:
+    """Return the job with this id if it has started and not ended, else None."""
+    return next((job for job in live_jobs(view) if job.id == job_id), None) if view is not None else None
 
 
 def queued_here(view: ClusterView) -> tuple[JobView, ...]:

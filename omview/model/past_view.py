@@ -104,11 +104,7 @@ class PastBook(MetricHistory):
             span, tuple(logic.at(values, logic.column_of(self._past, moment // 60 * 60)) for moment in moments)
         )
 
-    def direction(self, node: int, load: float, now: float) -> str:
-        """Return the direction of the load since the minute before."""
+    def _load_before(self, node: int, now: float) -> float | None:
         series = self._series.get(node)
         column = logic.column_of(self._past, now // 60 * 60)
-        before = logic.at(series.loads, column - 1) if series is not None else None
-        if before is None or abs(load - before) <= max(0.05, 0.1 * before):
-            return " "
-        return "↑" if load > before else "↓"
+        return logic.at(series.loads, column - 1) if series is not None else None

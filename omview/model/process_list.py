@@ -14,7 +14,7 @@ from omcore.language.fields import PROCESSES, Seen
 from omcore.types import ClusterView, JobId, JobState, JobView, ProcKey, ProcView, replace
 from omview.model import processes as procs
 from omview.model.adoptable import Adoptable
-from omview.model.cluster import live_jobs, since
+from omview.model.cluster import live_job, live_jobs, since
 from omview.model.parts import parents, part_behind, whole_jobs
 from omview.model.processes import EXAMPLES, Filter, ProcBook
 from omview.model.system_processes import is_hidden
@@ -250,7 +250,7 @@ class ProcList:
             return None
         proc, remains = self._held.proc, self.book.procs.get(self.key)
         known = part_behind(remains) if remains else self._held.job.id
-        job = next((job for job in live_jobs(view) if job.id == known), None)
+        job = live_job(view, known)
         left = job is not None and (bool(remains) or job.node != proc.key.node or job.state is JobState.MOVING)
         if job is None or not (left or proc.root):
             return None  # one of many processes of a job that stays: its neighbour will do
@@ -290,7 +290,7 @@ class ProcList:
             return key in self.tagged
         return all(seen.proc.key in self.tagged for seen in self._programs[key][1])
 
-    def _behind(self, keys: Iterable[ProcKey]) -> dict[ProcKey, Seen]:
+    def _processes_of(self, keys: Iterable[ProcKey]) -> dict[ProcKey, Seen]:
         """Return the processes that these rows represent, expanding grouped rows."""
         rows = (self._programs[key][1] if key in self._programs else (self._seen[key],) for key in keys)
         return {seen.proc.key: seen for some in rows for seen in some}
@@ -298,12 +298,12 @@ class ProcList:
     def tag(self) -> None:
         """Tag the row under the cursor, or remove its tags."""
         if self.key is not None and self._keys and self._keys[self.index()] == self.key:
-            self.tagged.turn(self._behind([self.key]), self.key)
+            self.tagged.turn(self._processes_of([self.key]), self.key)
 
     def tag_all(self) -> None:
         """Tag all rows that match the filter; untag them if all are tagged."""
-        self.tagged.turn_all(self._behind(self._keys))
+        self.tagged.turn_all(self._processes_of(self._keys))
 
     def tag_range(self) -> None:
         """Tag the rows from the one tagged last to that of the cursor."""
-        self.tagged.update(self._behind(self.tagged.up_to(self._keys, self.index())))
+        self.tagged.update(self._processes_of(self.tagged.up_to(self._keys, self.index())))

@@ -42,8 +42,8 @@ class ProcBook:
         self.trails.take(delta, self.procs, now)
         self.missing = tuple(sorted(set(self.missing) - set(delta.nodes) | set(delta.missing)))
         if delta.full:
-            spoken = set(delta.nodes)
-            self.procs = {key: proc for key, proc in self.procs.items() if key.node not in spoken}
+            covered = set(delta.nodes)
+            self.procs = {key: proc for key, proc in self.procs.items() if key.node not in covered}
             self._touched = None
         for key in delta.gone:
             self.procs.pop(key, None)

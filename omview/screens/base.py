@@ -8,7 +8,7 @@ from omcore.types import JobView, NodeView
 from omview import commands
 from omview.commands import MOVES
 from omview.dialogs import job_actions, node_actions
-from omview.model.cluster import doubtful_jobs, job_label, live_jobs, restorable_jobs
+from omview.model.cluster import doubtful_jobs, job_label, live_job, restorable_jobs
 from omview.model.parts import Families
 from omview.saved_layouts import View
 from omview.screens.pointing import PointingScreen
@@ -209,7 +209,7 @@ class OmScreen(PointingScreen):
     def action_best_move(self) -> None:
         """Show the move that would help most, and ask."""
         if self.may("best_move") and self.om.view is not None and (move := self.om.view.best_move):
-            job = next((job for job in live_jobs(self.om.view) if job.id == move.job), None)
+            job = live_job(self.om.view, move.job)
             if job is not None:
                 job_actions.ask_migrate(self.om, job, to=move.dest)
 
@@ -269,15 +269,15 @@ class OmScreen(PointingScreen):
 
             ask_gather(self.om, [job, *parts])
         else:
-            job_actions.ask_migrate(self.om, job, to=job.home, verb="home")
+            job_actions.ask_migrate(self.om, job, to=job.home)
 
     def action_undo(self) -> None:
         """Undo the last move, after confirmation."""
         undo = self.undoable()
         if self.may("undo") and self.om.view is not None and undo is not None:
-            job = next((job for job in live_jobs(self.om.view) if job.id == undo.job), None)
+            job = live_job(self.om.view, undo.job)
             if job is not None:
-                job_actions.ask_migrate(self.om, job, to=undo.node, verb="back")
+                job_actions.ask_migrate(self.om, job, to=undo.node)
 
     def action_lock(self) -> None:
         """Lock or unlock the job; at once, as it can be undone."""

@@ -7,8 +7,8 @@ from omcore.common.text import clean
 from omcore.types import CheckpointView, JobView, RestorePlan
 from omview import format as fmt
 from omview.commands import key_for
-from omview.context import AppContext
-from omview.dialogs.base import Confirm, ConfirmAction, Question, buttons
+from omview.context import AppContext, confirm
+from omview.dialogs.base import Confirm, ConfirmAction, Question, buttons, choice_row
 from omview.dialogs.text_input import draw_keys
 from omview.model.cluster import job_label, restorable_jobs
 from omview.widgets.sheet import Hit, Sheet
@@ -53,9 +53,7 @@ class CheckpointsDialog(Question[int]):
         first = max(0, self.at - room + 1)
         for index, one in enumerate(self.kept[first : first + room], first):
             y = 4 + index - first
-            if index == self.at:
-                sheet.fill(2, y, width + 2, 1, "sel")
-            sheet.hit(2, y, width + 2, 1, "checkpoint", index)
+            choice_row(sheet, y, ("checkpoint", index), selected=index == self.at)
             text = row(one.number, fmt.age(one.age_s), fmt.size(one.size_bytes), " ".join(one.kept_on))
             sheet.put(3, y, fmt.cut(text, width), "text")
         sheet.paragraph(3, sheet.height - 5, clean(self._note(), 400), width, 2, "muted")
@@ -98,16 +96,11 @@ async def take(om: AppContext, job: JobView) -> None:
 
 def suspend_or_resume(om: AppContext, job: JobView) -> None:
     """Resume a suspended job.  Ask before suspending one: in htop this key only pauses the display."""
-
-    def answered(yes: bool | None) -> None:
-        if yes:
-            om.ask(_suspend_or_resume(om, job), "suspend")
-
     if job.suspended:
         om.ask(_suspend_or_resume(om, job), "resume")
     else:
         effect = f"This writes the job to disk and frees its memory. Press {key_for('job.suspend')} to resume it."
-        om.push_screen(ConfirmAction("Suspend", job_label(job), effect), answered)
+        confirm(om, ConfirmAction("Suspend", job_label(job), effect), lambda: _suspend_or_resume(om, job), "suspend")
 
 
 async def _suspend_or_resume(om: AppContext, job: JobView) -> None:
@@ -140,8 +133,4 @@ async def ask_restore(om: AppContext, job: JobView, number: int = 0) -> None:
         done = await om.feed.client.restore(Restore(job.id, number, sure=bool(plan.risk)))
         om.sentence(f"checkpoint {job.id}", done.text)
 
-    def answered(yes: bool | None) -> None:
-        if yes:
-            om.ask(restore(), "restore")
-
-    om.push_screen(RestoreDialog(job, plan), answered)
+    confirm(om, RestoreDialog(job, plan), restore, "restore")

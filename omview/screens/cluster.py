@@ -6,7 +6,6 @@ from omcore.types import NodeView, replace
 from omview import format as fmt
 from omview.commands import Situation
 from omview.dialogs import node_actions
-from omview.model.processes import Filter
 from omview.model.tags import Tags
 from omview.saved_layouts import State
 from omview.screens.base import bindings
@@ -26,6 +25,7 @@ class ClusterScreen(FilteredScreen):
     def __init__(self) -> None:
         super().__init__()
         self.picture = ClusterPicture()
+        self.filter = self.picture.filter
         self._tags: Tags[int, NodeView] = Tags()
 
     def state(self) -> State:
@@ -44,10 +44,6 @@ class ClusterScreen(FilteredScreen):
             filtered=bool(self.text) or tagged > 0,
             tagged=tagged,
         )
-
-    @property
-    def filter(self) -> Filter[NodeView]:
-        return self.picture.filter
 
     def filter_changed(self, *, typed: bool) -> None:
         test = self.picture.filter.test

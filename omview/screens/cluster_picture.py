@@ -67,10 +67,10 @@ class ClusterPicture:
 
     def in_order(self, view: ClusterView) -> list[NodeView]:
         """Return the nodes that are shown."""
-        nodes = [node for node in view.nodes if self._lets(node)]
+        nodes = [node for node in view.nodes if self._is_listed(node)]
         return sorted(nodes, key=lambda node: self._order.get(node.number, 0)) if self.by_load else nodes
 
-    def _lets(self, node: NodeView) -> bool:
+    def _is_listed(self, node: NodeView) -> bool:
         test = self.filter.hides
         return (self.lost or node.state is not NodeState.LOST) and (test is None or test(node))
 

@@ -39,10 +39,9 @@ class DecisionScreen(FilteredScreen, LogScreen):
         self.key = ""
         self.top = 0
         self._at = 0
-        self._line: int | None = None
         self._entries: tuple[Entry, ...] = ()
         self._total = 0  # of this view, before the filter
-        self._filter = Filter(ENTRIES, EXAMPLES)
+        self.filter: Filter[Entry] = Filter(ENTRIES, EXAMPLES)
 
     # ---- data
 
@@ -53,15 +52,15 @@ class DecisionScreen(FilteredScreen, LogScreen):
     def _collect(self, look: DrawContext) -> None:
         if self.om.asked_why is not None:
             self.shown = "all"
-            self._filter.type("")
+            self.filter.type("")
         self._entries = logic.chosen(self.entries(look), self.shown)
         self._total = len(self._entries)
-        if (hides := self._filter.hides) is not None:
+        if (hides := self.filter.hides) is not None:
             self._entries = tuple(filter(hides, self._entries))
         if self.om.asked_why is not None and self.told is not None:
             self._show_why(self.om.asked_why)
             self.om.asked_why = None
-        self._at = self._index()
+        self._at = self.row()
         self.key = self._entries[self._at].key if self._entries else ""
 
     def _show_why(self, job: JobView) -> None:
@@ -72,17 +71,10 @@ class DecisionScreen(FilteredScreen, LogScreen):
         else:
             self.call_next(self.om.sentence, "why", f"Nothing was decided about {job_label(job)} yet.")
 
-    @property
-    def filter(self) -> Filter[Entry]:
-        return self._filter
-
     def listed(self) -> tuple[Entry, ...]:
         return self._entries
 
     def row(self) -> int:
-        return self._index()
-
-    def _index(self) -> int:
         found = (number for number, entry in enumerate(self._entries) if entry.key == self.key)
         return next(found, max(0, min(self._at, len(self._entries) - 1)))
 
@@ -92,11 +84,8 @@ class DecisionScreen(FilteredScreen, LogScreen):
     def job_at_cursor(self) -> JobView | None:
         if not self._entries or self.om.view is None:
             return None
-        one = self._entries[self._index()].decision
+        one = self._entries[self.row()].decision
         return next((job for job in live_jobs(self.om.view) if one is not None and job.id == one.job), None)
-
-    def cursor_line(self) -> int | None:
-        return self._line
 
     # ---- drawing
 
@@ -110,7 +99,7 @@ class DecisionScreen(FilteredScreen, LogScreen):
             text = self.error or f"{silent} did not answer: decisions made there are missing."
             sheet.put(2, y, fmt.cut(text, sheet.width - 4), "busy")
             y += 1
-        self._line = None
+        self.cursor_y = None
         y = self.draw_filter(sheet, y, self._total)
         if not self._entries and self._total:
             sheet.put(2, y, self.no_match(), "muted")
@@ -141,7 +130,7 @@ class DecisionScreen(FilteredScreen, LogScreen):
         self.top = min(max(self.top, self._at - room + 1), self._at)
         for number, entry in enumerate(self._entries[self.top : self.top + room]):
             chosen = self.top + number == self._at
-            self._line = y + number if chosen else self._line
+            self.cursor_y = y + number if chosen else self.cursor_y
             drawing.entry_line(sheet, y + number, width, entry, self.om.clock(), chosen=chosen)
         scroll_bar(sheet, width, y, room, self.top, len(self._entries))
 
@@ -150,7 +139,7 @@ class DecisionScreen(FilteredScreen, LogScreen):
     def action_down(self, lines: int) -> None:
         """Move the cursor."""
         if self._entries:
-            self._at = max(0, min(len(self._entries) - 1, self._index() + lines))
+            self._at = max(0, min(len(self._entries) - 1, self.row() + lines))
             self.key = self._entries[self._at].key
             self.redraw()
 
@@ -162,7 +151,7 @@ class DecisionScreen(FilteredScreen, LogScreen):
     def copied(self) -> tuple[str, str]:
         if not self._entries:
             return "", ""
-        entry = self._entries[self._index()]
+        entry = self._entries[self.row()]
         return f"the entry for {entry.subject}", self.uncut(("entry", entry.key))
 
     def uncut(self, hit: Hit) -> str:

@@ -22,6 +22,7 @@ class FilteredScreen(OmScreen):
     """A screen with a filter. Subclasses apply it to their rows and draw its bar with `draw_filter`."""
 
     FINDS: ClassVar[bool] = True  # whether the screen has a cursor that can jump to matches
+    filter: Filter[Any]  # set by each subclass
 
     def __init__(self) -> None:
         super().__init__()
@@ -31,11 +32,6 @@ class FilteredScreen(OmScreen):
     def compose(self) -> ComposeResult:
         yield from super().compose()
         yield Entry(self.close_entry, self._turn_entry)
-
-    @property
-    def filter(self) -> Filter[Any]:
-        """The filter of this screen."""
-        raise NotImplementedError
 
     def listed(self) -> Sequence[Any]:
         """Return the listed items in their order, as the filter sees them."""

@@ -80,15 +80,11 @@ class HistoryScreen(FilteredScreen):
         self.then: ThenSeen | None = None  # the nodes' own records for the time at the cursor
         self._then_of: tuple[float, tuple[int, ...]] | None = None
         self._near: tuple[PastEvent, ...] = ()  # the events at the cursor
-        self._filter = Filter(NODES, EXAMPLES)
-
-    @property
-    def filter(self) -> Filter[NodeView]:
-        return self._filter
+        self.filter: Filter[NodeView] = Filter(NODES, EXAMPLES)
 
     def listed(self) -> list[NodeView]:
         nodes = self.om.view.nodes if self.om.view else ()
-        return [node for node in nodes if self._filter.hides is None or self._filter.hides(node)]
+        return [node for node in nodes if self.filter.hides is None or self.filter.hides(node)]
 
     # ---- data
 
@@ -275,7 +271,7 @@ class HistoryScreen(FilteredScreen):
         """Return the histories of the nodes that match the filter, including former members with recorded loads."""
         alive = {node.number for node in look.view.nodes}
         known = [one for one in past.nodes if one.node in alive or any(load is not None for load in one.loads)]
-        if self._filter.hides is None:
+        if self.filter.hides is None:
             return known
         matching = {node.number for node in self.listed()}
         return [one for one in known if one.node in matching]

@@ -12,6 +12,7 @@ from omcore.language.fields import Seen
 from omcore.types import ClusterView, JobId, JobView, QueueView, TaskView
 from omview import format as fmt
 from omview.commands import key_for
+from omview.context import confirm
 from omview.dialogs.base import Confirm, buttons
 from omview.model import jobs as logic
 from omview.model.cluster import job_label, since
@@ -55,14 +56,13 @@ class JobScreen(FilteredScreen):
 
     def __init__(self) -> None:
         super().__init__()
-        self._filter = Filter(logic.JOBS, EXAMPLES)
+        self.filter: Filter[Seen] = Filter(logic.JOBS, EXAMPLES)
         self._view: ClusterView | None = None  # from which the rows were made
-        self._hides = self._filter.hides  # and with which filter
+        self._hides = self.filter.hides  # and with which filter
         self._jobs: list[JobView] = []
         self._seen: list[Seen] | None = None  # the same rows, made only when a filter needs them
         self._counts: list[tuple[str, int]] = []
         self._at, self._top, self._room = 0, 0, 1
-        self._line: int | None = None
         self._failed: tuple[JobId, float, Sequence[TaskView] | str] = JobId(""), 0.0, ()
         self._asking: Worker[None] | None = None
 
@@ -70,7 +70,7 @@ class JobScreen(FilteredScreen):
 
     def _collect(self, view: ClusterView) -> None:
         """Make the rows if they have changed; the cursor stays on its job."""
-        hides, chosen = self._filter.hides, self.job_at_cursor()
+        hides, chosen = self.filter.hides, self.job_at_cursor()
         if view is self._view and hides is self._hides:
             return
         place = self._at if hides is self._hides else 0
@@ -106,10 +106,6 @@ class JobScreen(FilteredScreen):
         self._failed = job, self.om.clock(), trouble or found
         self.redraw()
 
-    @property
-    def filter(self) -> Filter[Seen]:
-        return self._filter
-
     def listed(self) -> list[Seen]:
         if self._seen is None:
             names = {node.number: node.name for node in self._view.nodes} if self._view else {}
@@ -128,9 +124,6 @@ class JobScreen(FilteredScreen):
     def node_of_row(self) -> int:
         return self._jobs[self._at].node if self._jobs else 0
 
-    def cursor_line(self) -> int | None:
-        return self._line
-
     # ---- drawing
 
     def draw(self, sheet: Sheet, look: DrawContext) -> None:
@@ -139,7 +132,7 @@ class JobScreen(FilteredScreen):
         drawing.draw_counts(sheet, gap, self._counts)
         y, bottom = self.draw_filter(sheet, 2 * gap, len(look.view.jobs)), sheet.height - 1
         if (job := self.job_at_cursor()) is None:
-            self._line = None
+            self.cursor_y = None
             none = f"There are no jobs. {key_for('app.run')} starts one."
             sheet.put(2, y, self.no_match() if look.view.jobs else none, "muted")
             return
@@ -158,10 +151,10 @@ class JobScreen(FilteredScreen):
     def _table(self, sheet: Sheet, y: int, bottom: int, width: int, view: ClusterView) -> None:
         plan, room = drawing.columns(width), bottom - y - 1
         self._top = max(0, self._at - room + 1, min(self._top, self._at, len(self._jobs) - room))
-        self._line, self._room = y + 1 + self._at - self._top, room
+        self.cursor_y, self._room = y + 1 + self._at - self._top, room
         drawing.draw_head(sheet, y, plan)
-        sheet.fill(0, self._line, width, 1, "selrow")
-        sheet.put(0, self._line, "▌", "accent")
+        sheet.fill(0, self.cursor_y, width, 1, "selrow")
+        sheet.put(0, self.cursor_y, "▌", "accent")
         for line, job in enumerate(self._jobs[self._top : self._top + room], y + 1):
             drawing.draw_row(sheet, line, plan, job, view)
             sheet.hit(0, line, width, 1, "row", job.id)
@@ -193,8 +186,4 @@ class JobScreen(FilteredScreen):
         async def retry() -> None:
             self.om.sentence(f"retry {job.id}", await self.om.feed.client.retry(job.id))
 
-        def answered(yes: bool | None) -> None:
-            if yes:
-                self.om.ask(retry(), "retry")
-
-        self.om.push_screen(RetryDialog(job, job.queue), answered)
+        confirm(self.om, RetryDialog(job, job.queue), retry, "retry")

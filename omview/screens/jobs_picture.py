@@ -9,7 +9,7 @@ from omview import format as fmt
 from omview.model.cluster import job_label, job_sign, node_name
 from omview.model.jobs import STATES, explanation, list_of, state_of, status_words, time_left
 from omview.widgets.bars import share_bar
-from omview.widgets.sheet import Ink, Sheet
+from omview.widgets.sheet import Ink, Sheet, ink_width
 
 Columns = dict[str, tuple[int, int]]
 """The first cell and the width of each column, by its title."""
@@ -108,4 +108,4 @@ def _task_line(task: TaskView, digits: int, width: int) -> Ink:
         (f"{status_words(task.status):<10} ", "bad"),
         (f"{fmt.pad(fmt.cut_middle(task.node, 8), 8)} {fmt.age(task.took_s):>8}  ", "muted"),
     ]
-    return [*ink, (fmt.cut_middle(task.note or task.command, width - sum(fmt.cells(text) for text, _ in ink)), "muted")]
+    return [*ink, (fmt.cut_middle(task.note or task.command, width - ink_width(ink)), "muted")]

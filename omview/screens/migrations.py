@@ -8,7 +8,7 @@ from omview.commands import Situation, key_for
 from omview.context import Undo
 from omview.dialogs.job_actions import ask_migrate
 from omview.model import move_log, move_map
-from omview.model.cluster import ended_moves, live_jobs, node_name, refusal, running_moves
+from omview.model.cluster import ended_moves, live_job, live_jobs, node_name, refusal, running_moves
 from omview.model.filters import MOVES, Moved, named
 from omview.model.move_map import Tile
 from omview.model.processes import Filter
@@ -45,15 +45,10 @@ class MigrationScreen(FilteredScreen, LogScreen):
         self.target = 0
         self.top = 0
         self._tiles: list[Tile] = []
-        self._line: int | None = None
-        self._filter = Filter(MOVES, EXAMPLES)
+        self.filter: Filter[Moved] = Filter(MOVES, EXAMPLES)
 
     def _all(self) -> list[MoveView]:
         return [one.move for one in self.listed()]
-
-    @property
-    def filter(self) -> Filter[Moved]:
-        return self._filter
 
     def listed(self) -> list[Moved]:
         look = self.om.look()
@@ -62,14 +57,11 @@ class MigrationScreen(FilteredScreen, LogScreen):
 
     def _moves(self, view: ClusterView) -> tuple[list[MoveView], list[MoveView]]:
         """Return the moves that match the filter: running ones, ended ones."""
-        hides, both = self._filter.hides, (running_moves(view), ended_moves(view))
+        hides, both = self.filter.hides, (running_moves(view), ended_moves(view))
         if hides is None:
             return both
         running, ended = ([move for move in some if hides(named(move, view))] for some in both)
         return running, ended
-
-    def row(self) -> int:
-        return self._index()
 
     def open_entry(self, *, finding: bool) -> None:
         self.on_map = False
@@ -83,7 +75,7 @@ class MigrationScreen(FilteredScreen, LogScreen):
     def rows_count(self) -> int:
         return len(self._all())
 
-    def _index(self) -> int:
+    def row(self) -> int:
         return next((i for i, move in enumerate(self._all()) if move.id == self.chosen), 0)
 
     def job_at_cursor(self) -> JobView | None:
@@ -92,8 +84,8 @@ class MigrationScreen(FilteredScreen, LogScreen):
         if self.mapped:
             return self._job_on_map()
         moves = self._all()
-        wanted = moves[self._index()].job if moves else ""
-        return next((job for job in live_jobs(self.om.view) if job.id == wanted), None)
+        wanted = moves[self.row()].job if moves else ""
+        return live_job(self.om.view, wanted)
 
     def _job_on_map(self) -> JobView | None:
         """Return the chosen job, else one that moves, else the first of the chosen node."""
@@ -108,7 +100,7 @@ class MigrationScreen(FilteredScreen, LogScreen):
     def undoable(self) -> Undo | None:
         moves = self._all()
         if not self.mapped and moves:
-            move, job = moves[self._index()], self.job_at_cursor()
+            move, job = moves[self.row()], self.job_at_cursor()
             if move.step is Step.DONE and job is not None and job.node == move.dest:
                 return Undo(job.id, move.name, move.source)
         return super().undoable()
@@ -119,9 +111,6 @@ class MigrationScreen(FilteredScreen, LogScreen):
 
     def node_of_row(self) -> int:
         return self._node() if self.mapped else 0
-
-    def cursor_line(self) -> int | None:
-        return self._line
 
     # ---- keys and mouse
 
@@ -138,7 +127,7 @@ class MigrationScreen(FilteredScreen, LogScreen):
         elif self.mapped:
             self._walk(lines)
         elif moves:
-            self.chosen = moves[max(0, min(len(moves) - 1, self._index() + lines))].id
+            self.chosen = moves[max(0, min(len(moves) - 1, self.row() + lines))].id
             self.redraw()
 
     def action_right(self, cells: int) -> None:
@@ -188,7 +177,7 @@ class MigrationScreen(FilteredScreen, LogScreen):
         moves = self._all()
         if self.mapped or not moves:
             return super().copied()
-        move = moves[self._index()]
+        move = moves[self.row()]
         return f"the move of {move.name}", self.uncut(("move", move.id))
 
     def uncut(self, hit: Hit) -> str:
@@ -241,16 +230,16 @@ class MigrationScreen(FilteredScreen, LogScreen):
 
     def draw(self, sheet: Sheet, look: DrawContext) -> None:
         running, ended = self._moves(look.view)
-        index = self._index()
+        index = self.row()
         y = 2 if sheet.height >= 30 else 1
         y = doubts_section(sheet, 2, y, sheet.width - 4, look)
         y = self.draw_filter(sheet, self._map(sheet, y, look), len(look.view.moves))
         sheet.title(2, y, sheet.width - 4, "Running", [(str(len(running)), "move b" if running else "muted")])
         y += 1
-        self._line = None
+        self.cursor_y = None
         if not running:
             words = "Moves in progress are not recorded." if look.past else "No move is in progress."
-            words = "No move in progress matches." if self._filter.hides and running_moves(look.view) else words
+            words = "No move in progress matches." if self.filter.hides and running_moves(look.view) else words
             sheet.put(2, y, words, "faint")
             y += 1
         room = max(1, (sheet.height - y - 8) // 2)
@@ -258,7 +247,7 @@ class MigrationScreen(FilteredScreen, LogScreen):
             if number == index and not self.mapped:
                 sheet.put(0, y, "▌", "accent")
                 sheet.put(0, y + 1, "▌", "accent")
-                self._line = y
+                self.cursor_y = y
             sheet.hit(0, y, sheet.width, 2, "move", move.id)
             two_lines(sheet, 2, y, sheet.width - 4, look, move)
             y += 2
@@ -275,7 +264,7 @@ class MigrationScreen(FilteredScreen, LogScreen):
             self._tiles, self.aiming = [], None
             return y
         if self.aiming is not None:  # refresh the job, and stop choosing a target if it has ended or moved
-            job = next((job for job in live_jobs(look.view) if job.id == self.aiming.id), None)
+            job = live_job(look.view, self.aiming.id)
             self.aiming = job if job is not None and job.node == self.aiming.node else None
         aim = (self.aiming, self.target) if self.aiming is not None else None
         drawn = move_map.links(look.view, look.behind_s, aim)
@@ -302,7 +291,7 @@ class MigrationScreen(FilteredScreen, LogScreen):
         job = self.job_at_cursor() if self.on_map else None
         if job is not None:
             look = replace(look, node=job.node)
-        pointed = Pointed(job.id if job else "", self.aiming, self.target, self.on_map)
+        pointed = Pointed(job.id if job else "", self.aiming, self.target)
         draw_map(sheet, self._tiles, move_map.trails(self._tiles, drawn), look, pointed)
         return max(tile.y + tile.height for tile in self._tiles) + 1
 
@@ -331,7 +320,7 @@ class MigrationScreen(FilteredScreen, LogScreen):
         """Draw the ended moves with what happened between them, and below why the move `at` the cursor was made."""
         entries, rows = self.entries(look), sheet.height - 1 - y
         timed = [(move, look.moments.of_move(move, look.now)) for move in ended]
-        lines = move_log.lines(timed, () if self._filter.hides else entries)
+        lines = move_log.lines(timed, () if self.filter.hides else entries)
         if at is not None:
             if rows >= 10:
                 low = min(16, max(4, rows // 3, rows - len(lines)))
@@ -343,7 +332,7 @@ class MigrationScreen(FilteredScreen, LogScreen):
         self.top = max(0, min(self.top, len(lines) - rows))
         for row, line in enumerate(lines[self.top : self.top + max(0, rows)], y):
             if isinstance(line, MoveView):
-                self._line = row if line is at and not self.mapped else self._line
+                self.cursor_y = row if line is at and not self.mapped else self.cursor_y
                 history_line(sheet, row, look, line, worst, chosen=line is at, focused=not self.mapped)
             else:
                 between_line(sheet, row, line, look)

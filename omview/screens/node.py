@@ -26,7 +26,7 @@ from omview.widgets.draw_context import DrawContext
 from omview.widgets.node_charts import charts, load_chart
 from omview.widgets.node_facts import machine
 from omview.widgets.node_rows import lost_words
-from omview.widgets.sheet import Hit, Sheet
+from omview.widgets.sheet import Hit, Sheet, ink_width
 
 if TYPE_CHECKING:
     from omcore.cluster.protocol.requests import SessionsSeen
@@ -49,7 +49,6 @@ class NodeScreen(PollingScreen):
         self.seen: SessionsSeen | None = None
         self._asked = 0  # the node that `hardware` and `seen` describe
         self._recalled = 0  # the node whose last minutes were asked for
-        self._line: int | None = None
         self.window_s = WINDOW_S
         self.pane: Metric = "load"  # the chart that enter zooms
         self._panes: list[Metric] = []  # those that are drawn
@@ -71,7 +70,7 @@ class NodeScreen(PollingScreen):
     def _look(self) -> None:
         if self.om.node != self._asked:
             self._asked, self.hardware, self.seen = self.om.node, None, None
-            self.ask(anew=True)
+            self.ask(restart=True)
 
     async def follow(self) -> None:
         if self._asked:  # 0: there is no node yet
@@ -116,9 +115,6 @@ class NodeScreen(PollingScreen):
         jobs = self._jobs()
         return next((job for job in jobs if job.id == self.job), jobs[0] if jobs else None)
 
-    def cursor_line(self) -> int | None:
-        return self._line
-
     # ---- drawing
 
     def draw(self, sheet: Sheet, look: DrawContext) -> None:
@@ -135,7 +131,7 @@ class NodeScreen(PollingScreen):
         self._settings_line(sheet, bottom, node, look)
         wide, side = sheet.width >= 120, _SIDE if sheet.width < 180 else sheet.width * 3 // 8
         left = sheet.width - side - 4 if wide else sheet.width - 2
-        self._line = None
+        self.cursor_y = None
         if wide:
             charts(sheet, 2, y, left - 2, bottom, node, look, self._hardware(look))
             self._lists(sheet, sheet.width - side - 1, y, side, bottom, node, look)
@@ -182,7 +178,7 @@ class NodeScreen(PollingScreen):
             x += fmt.cells(text) + 1
         right = sheet.width - 2
         for fact in facts:
-            size = sum(fmt.cells(text) for text, _ in fact)
+            size = ink_width(fact)
             if right - size < x + 2:
                 return
             right = sheet.right(right, y, fact) - 3
@@ -196,10 +192,10 @@ class NodeScreen(PollingScreen):
         draw_sections(
             sheet, x, y, width, bottom, node, look, seen, job, [one for one in every if one.metric not in charted]
         )
-        self._line = next((area.y for area in sheet.areas if job and area.hit == ("job", job.id)), None)
-        if self._line is not None:
-            sheet.fill(x - 1, self._line, width + 2, 1, "selrow")
-            sheet.put(x - 1, self._line, "▌", "accent")
+        self.cursor_y = next((area.y for area in sheet.areas if job and area.hit == ("job", job.id)), None)
+        if self.cursor_y is not None:
+            sheet.fill(x - 1, self.cursor_y, width + 2, 1, "selrow")
+            sheet.put(x - 1, self.cursor_y, "▌", "accent")
 
     def _settings_line(self, sheet: Sheet, y: int, node: NodeView, look: DrawContext) -> None:
         """Draw a one-sentence summary of the node's settings, and the key that edits them."""
@@ -226,23 +222,20 @@ class NodeScreen(PollingScreen):
 
     def action_right(self, cells: int) -> None:
         """Go to the next node."""
-        self._step(cells)
-
-    def action_node_before(self) -> None:
-        """Go to the previous node."""
-        self._step(-1)
-
-    def action_node_after(self) -> None:
-        """Go to the next node."""
-        self._step(1)
-
-    def _step(self, step: int) -> None:
         if self.om.view is None or not self.om.view.nodes:
             return
         numbers = [node.number for node in self.om.view.nodes]
         index = numbers.index(self.om.node) if self.om.node in numbers else 0
-        self.om.node, self.job = numbers[(index + step) % len(numbers)], ""
+        self.om.node, self.job = numbers[(index + cells) % len(numbers)], ""
         self.redraw()
+
+    def action_node_before(self) -> None:
+        """Go to the previous node."""
+        self.action_right(-1)
+
+    def action_node_after(self) -> None:
+        """Go to the next node."""
+        self.action_right(1)
 
     def clicked(self, hit: Hit, count: int) -> None:
         kind, value = hit

@@ -16,7 +16,7 @@ from omcore.types import JobId, JobView
 from omview import format as fmt
 from omview.dialogs.base import Dialog
 from omview.dialogs.text_input import END, draw_keys
-from omview.model.cluster import live_jobs, node_name
+from omview.model.cluster import live_job, node_name
 from omview.model.output import Printed
 from omview.model.processes import next_hit
 from omview.widgets.canvas import Canvas
@@ -74,9 +74,6 @@ class OutputDialog(Dialog[JobView | None]):
         self._error = ""
         self.redraw()
 
-    def _live_job(self) -> JobView | None:
-        return next((job for job in live_jobs(self.om.view) if job.id == self._job), None) if self.om.view else None
-
     # ---- keys
 
     def on_key(self, event: events.Key) -> None:
@@ -107,7 +104,7 @@ class OutputDialog(Dialog[JobView | None]):
 
     def action_attach(self) -> None:
         """Close the pager and attach to the job's terminal."""
-        if (job := self._live_job()) is not None:
+        if (job := live_job(self.om.view, self._job)) is not None:
             self.dismiss(job)
 
     def action_scroll(self, lines: int) -> None:
@@ -176,7 +173,7 @@ class OutputDialog(Dialog[JobView | None]):
             sheet.put(3 + fmt.cells(row[: found.start()]), y, found[0], "move b")
 
     def _draw_frame(self, sheet: Sheet, place: str) -> None:
-        job, state = self._live_job(), ""
+        job, state = live_job(self.om.view, self._job), ""
         if self._printed.ended:
             state = "ended" + self._printed.how_ended()
         elif job is not None and self.om.view is not None:

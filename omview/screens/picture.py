@@ -43,6 +43,7 @@ class PictureScreen(Screen[None]):
         super().__init__()
         self.carrying: Carrying | None = None  # the job being dragged
         self.hint: Hint | None = None  # tooltip with the full text under the mouse
+        self.cursor_y: int | None = None  # the screen row at which `draw` has put the cursor
 
     def compose(self) -> ComposeResult:
         """Create the screen's canvas."""
@@ -86,7 +87,7 @@ class PictureScreen(Screen[None]):
 
     def cursor_line(self) -> int | None:
         """Return the screen row of the cursor, which toasts must not cover."""
-        return None
+        return self.cursor_y
 
     def undoable(self) -> Undo | None:
         """Return the move that `U` would undo."""

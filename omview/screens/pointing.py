@@ -11,7 +11,7 @@ from textual.timer import Timer
 from omcore.types import JobView, replace
 from omview import commands
 from omview.dialogs import job_actions
-from omview.model.cluster import live_jobs, node_name, refusal
+from omview.model.cluster import live_job, live_jobs, node_name, refusal
 from omview.screens.picture import PictureScreen
 from omview.widgets.canvas import Canvas
 from omview.widgets.draw_context import Carrying, Hint
@@ -55,7 +55,7 @@ class PointingScreen(PictureScreen):
     def carried(self, event: Canvas.Carried) -> None:
         """Handle a job that the mouse drags over a node.  Dropping it opens the dialog for a move there."""
         view = self.om.view
-        job = next((job for job in live_jobs(view) if job.id == event.job), None) if view is not None else None
+        job = live_job(view, event.job)
         self.carrying = None
         if job is not None and view is not None:
             node = event.node if isinstance(event.node, int) else None

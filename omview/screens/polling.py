@@ -29,9 +29,9 @@ class PollingScreen(OmScreen):
         """Poll the engine until cancelled."""
         raise NotImplementedError
 
-    def ask(self, anew: bool = False) -> None:
-        """Start polling unless it is already running. `anew` restarts it, for a changed request."""
-        if anew or self._stream is None or self._stream.is_finished:
+    def ask(self, restart: bool = False) -> None:
+        """Start polling unless it is already running. Pass `restart` when the request has changed."""
+        if restart or self._stream is None or self._stream.is_finished:
             self._stream = self.run_worker(self.follow, group=self.NAME, exclusive=True)
 
     def on_screen_resume(self) -> None:

@@ -7,7 +7,6 @@ from functools import partial
 from textual.screen import ModalScreen
 from textual.worker import Worker
 
-from omcore.language.fields import Seen
 from omcore.types import JobState, JobView, ProcDelta, ProcKey, ProcView, replace
 from omview import format as fmt
 from omview.commands import Situation, key_for
@@ -15,10 +14,9 @@ from omview.dialogs.columns import ColumnsDialog
 from omview.dialogs.job_actions import ask_renice
 from omview.dialogs.many_jobs import ask_many
 from omview.model import processes as procs
-from omview.model.bulk import Verb
+from omview.model.bulk import BulkAction
 from omview.model.cluster import node_name
 from omview.model.process_list import ProcList
-from omview.model.processes import Filter
 from omview.model.system_processes import kill_consequences
 from omview.saved_layouts import State
 from omview.screens.base import bindings
@@ -45,6 +43,7 @@ class ProcessScreen(FilteredScreen):
     def __init__(self) -> None:
         super().__init__()
         self.list = ProcList()
+        self.filter = self.list.filter
         self.hidden = set(process_table.HIDDEN)  # columns
         self.beside, self.full = True, False  # details: next to the list, on the whole screen
         self._stream: Worker[None] | None = None
@@ -415,10 +414,6 @@ class ProcessScreen(FilteredScreen):
 
     # ---- filter
 
-    @property
-    def filter(self) -> Filter[Seen]:
-        return self.list.filter
-
     def filter_changed(self, *, typed: bool) -> None:
         if self.filter.finding:  # hidden rows come in, and are searched too
             self.list.stale = True
@@ -451,11 +446,11 @@ class ProcessScreen(FilteredScreen):
         self.list.tag_range()
         self.redraw()
 
-    def _ask_many(self, verb: Verb) -> bool:
+    def _ask_many(self, action: BulkAction) -> bool:
         """Open one dialog for all processes that a command would act on; False if there is only one."""
         subjects = self.list.subjects()
         if subjects and self.om.live:
-            ask_many(self.om, verb, subjects)
+            ask_many(self.om, action, subjects)
         return bool(subjects)
 
     def _jobs(self) -> list[JobView]:

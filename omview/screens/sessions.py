@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from omcore.types import JobView, ProcKey, replace
+from omcore.types import ProcKey, replace
 from omview import format as fmt
 from omview.dialogs import session_actions
 from omview.model.cluster import node_name
@@ -42,9 +42,8 @@ class SessionScreen(FilteredScreen, PollingScreen):
         self.key: ProcKey | None = None
         self.top = 0
         self._at = 0  # where the cursor was, for when its session ends
-        self._line: int | None = None
         self._arrived = 0.0
-        self._filter = Filter(SESSIONS, EXAMPLES)
+        self.filter: Filter[Path] = Filter(SESSIONS, EXAMPLES)
 
     def state(self) -> State:
         return {**super().state(), "by": self.by}
@@ -56,7 +55,7 @@ class SessionScreen(FilteredScreen, PollingScreen):
     # ---- data
 
     async def follow(self) -> None:
-        await self.om.feed.sessions(self._take, self._failed)
+        await self.om.feed.poll(lambda: self.om.feed.client.sessions(), self._take, self._failed)
 
     def _take(self, seen: SessionsSeen) -> None:
         first = self.seen is None
@@ -70,15 +69,11 @@ class SessionScreen(FilteredScreen, PollingScreen):
 
     def _groups(self) -> tuple[Group, ...]:
         view = self.om.view
-        hides = self._filter.hides
+        hides = self.filter.hides
         return groups(filter(hides, self._paths()) if hides else self._paths(), self.by, view) if view else ()
 
     def _paths(self) -> tuple[Path, ...]:
         return paths(self.seen, self.om.view) if self.seen is not None and self.om.view is not None else ()
-
-    @property
-    def filter(self) -> Filter[Path]:
-        return self._filter
 
     def listed(self) -> list[Path]:
         return [path for group in self._groups() for path in group.paths]
@@ -86,7 +81,7 @@ class SessionScreen(FilteredScreen, PollingScreen):
     def current(self) -> Path | None:
         """Return the session under the cursor."""
         flat = self.listed()
-        return next((path for path in flat if path.session.key == self.key), flat[self._index(flat)] if flat else None)
+        return flat[self._index(flat)] if flat else None
 
     def row(self) -> int:
         return self._index(self.listed())
@@ -98,18 +93,12 @@ class SessionScreen(FilteredScreen, PollingScreen):
     def rows_count(self) -> int:
         return len(self.listed())
 
-    def job_at_cursor(self) -> JobView | None:
-        return None
-
-    def cursor_line(self) -> int | None:
-        return self._line
-
     # ---- drawing
 
     def draw(self, sheet: Sheet, look: DrawContext) -> None:
         y = 2 if sheet.height >= 30 else 1
         every = self._paths()
-        self._line = None
+        self.cursor_y = None
         if self.seen is None:
             sheet.put(2, y, self.error or "Asking the nodes who is logged in …", "muted")
             return
@@ -184,7 +173,7 @@ class SessionScreen(FilteredScreen, PollingScreen):
                 drawing.draw_group(sheet, row, line)
             elif isinstance(line, Path):
                 at = line.session.key == self.key
-                self._line = row if at else self._line
+                self.cursor_y = row if at else self.cursor_y
                 drawing.draw_path(sheet, row, columns, line, look, self.by, chosen=at)
         scroll_bar(sheet, sheet.width - 1, y + 1, room, self.top, len(lines))
         return y + 1 + min(room, len(lines))

@@ -87,13 +87,7 @@ def share_bar(sheet: Sheet, x: int, y: int, width: int, share: float, spec: str)
 
 def trend(values: Sequence[float | None], top: float) -> str:
     """Return a sparkline of `▁`…`▇`, with blanks for gaps."""
-    signs = []
-    for value in values:
-        if value is None:
-            signs.append(" ")
-        else:
-            signs.append(_EIGHTHS[max(1, min(7, round(value / top * 7)))])
-    return "".join(signs)
+    return "".join(" " if value is None else _EIGHTHS[max(1, min(7, round(value / top * 7)))] for value in values)
 
 
 LOAD_TOP = 2.0

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from omview import format as fmt
 from omview.model.decisions import Counts, Entry, without_kind
-from omview.widgets.sheet import Ink, Sheet
+from omview.widgets.sheet import Ink, Sheet, ink_width
 
 
 def counts_line(sheet: Sheet, y: int, total: Counts, shown: str) -> None:
@@ -16,7 +16,7 @@ def counts_line(sheet: Sheet, y: int, total: Counts, shown: str) -> None:
         ink += [("   ", "text"), (str(total.failed), "busy b"), (" not moved", "muted")]
     x = sheet.ink(2, y, ink)
     right: Ink = [("shown: ", "muted"), (shown, "text b")]
-    if x + sum(fmt.cells(text) for text, _ in right) + 3 < sheet.width:
+    if x + ink_width(right) + 3 < sheet.width:
         sheet.right(sheet.width - 2, y, right)
 
 

@@ -16,7 +16,7 @@ from omview.model.parts import Families
 from omview.model.recent_usage import SPAN_S, Trails
 from omview.widgets.bars import area, gain_bar, level, nice_top, share_bar
 from omview.widgets.draw_context import DrawContext
-from omview.widgets.moves import _RESULT, moves_of, route_short, running_words
+from omview.widgets.moves import _RESULT, moves_of, route, running_words
 from omview.widgets.node_facts import rate_ink
 from omview.widgets.sheet import Ink, Sheet
 
@@ -284,7 +284,7 @@ def _moves(sheet: Sheet, x: int, y: int, width: int, bottom: int, seen: Seen, lo
     for move in moves[: bottom - y - 2]:
         y += 1
         at = sheet.put(x, y, fmt.clock(look.moments.of_move(move, look.now)), "faint") + 2
-        at = sheet.ink(at, y, route_short(look, move, 8)) + 2
+        at = sheet.ink(at, y, route(look, move, 8)) + 2
         word, spec = _RESULT.get(move.step, (f"{move.stage} …", "move"))
         if move.freeze_s is not None:
             sheet.ink(at, y, [("frozen ", "muted"), (fmt.freeze(move.freeze_s), "text")])
@@ -332,19 +332,12 @@ def below(sheet: Sheet, y: int, about: About, look: DrawContext) -> None:
     parts.append([(STATES.get(proc.state, proc.state), "muted")])
     if proc.tty:
         parts.append([(proc.tty, "text")])
-    _parts(sheet, 2, y + 1, parts)
-    _second(sheet, y + 2, about, look)
+    sheet.fitting(2, y + 1, width - 2, parts)
+    _move_line(sheet, y + 2, about, look)
     sheet.put(2, y + 3, fmt.cut_middle(proc.command, width - 4), "muted")
 
 
-def _parts(sheet: Sheet, x: int, y: int, parts: list[Ink]) -> None:
-    for part in parts:
-        if x + sum(fmt.cells(text) for text, _ in part) > sheet.width - 2:
-            return
-        x = sheet.ink(x, y, part) + 3
-
-
-def _second(sheet: Sheet, y: int, about: About, look: DrawContext) -> None:
+def _move_line(sheet: Sheet, y: int, about: About, look: DrawContext) -> None:
     job, plan, width = about.seen.job, about.plan, sheet.width
     if job is None:
         sheet.put(2, y, fmt.cut(about.no_job, width - 4), "muted")
@@ -359,12 +352,8 @@ def _second(sheet: Sheet, y: int, about: About, look: DrawContext) -> None:
         if share is not None:
             share_bar(sheet, at, y, 16, share, "move")
             at = sheet.put(at + 16, y, f"{share * 100:4.0f}%", "text b")
-        _parts(
-            sheet,
-            at + 2,
-            y,
-            [[(fmt.moved(move), "muted")], running_words(move)] if fmt.moved(move) else [running_words(move)],
-        )
+        sent: list[Ink] = [[(fmt.moved(move), "muted")]] if fmt.moved(move) else []
+        sheet.fitting(at + 2, y, width - 2, [*sent, running_words(move)])
         return
     against = "" if job.movable is Movable.LOSS else job.why_not
     if job.locked or against or isinstance(plan, str):
@@ -379,10 +368,10 @@ def _second(sheet: Sheet, y: int, about: About, look: DrawContext) -> None:
         sheet.put(2, y, "No other node takes it now.", "muted")
         return
     name = node_name(look.view, best.node)
-    _parts(
-        sheet,
+    sheet.fitting(
         2,
         y,
+        width - 2,
         [
             [("best ", "muted"), (name, "text b")]
             if best.verdict.startswith("best")

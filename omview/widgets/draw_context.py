@@ -48,10 +48,8 @@ class DrawContext(msgspec.Struct, frozen=True):
     tagged: frozenset[int] = frozenset()  # nodes tagged for bulk commands
     live: bool = True
     past: bool = False  # showing a past moment, for which less data exists
-    state: Ink = []  # at the right of the header
     window_s: float = WINDOW_S  # how far the charts of one node go back
     pane: str = ""  # which of them has the cursor
-    note: str = ""  # about the engine, where there is room
 
     @property
     def when(self) -> str:

@@ -10,7 +10,7 @@ from omview.commands import Command, Situation, by_id, footer, key_for, key_name
 from omview.model.cluster import job_label, node_sign, sums
 from omview.widgets.bars import level, nice_top, plain_bar
 from omview.widgets.draw_context import Carrying, DrawContext, Hint, Toast
-from omview.widgets.sheet import Ink, Sheet
+from omview.widgets.sheet import Ink, Sheet, ink_width
 
 TABS = (
     ("cluster", "Cluster", "Cluster"),
@@ -35,7 +35,7 @@ def header(sheet: Sheet, screen: str, look: DrawContext | None, state: Ink, now:
     right: Ink = [*state, ("  ", "text"), (fmt.clock(now, width >= 132), "text")]
     if past:
         right = [(f" {past if width >= 100 else past.partition('   ')[0]} ", "bg b")]
-    needed = sum(fmt.cells(text) for text, _ in right)
+    needed = ink_width(right)
     x = 1
     if width >= 100:
         x = sheet.put(x, 0, "omview", "accent b") + 2
@@ -60,7 +60,7 @@ def header(sheet: Sheet, screen: str, look: DrawContext | None, state: Ink, now:
             ("   ", "text"),
             *right,
         ]
-    while sum(fmt.cells(text) for text, _ in right) > width - x - 2 and len(right) > 1:
+    while ink_width(right) > width - x - 2 and len(right) > 1:
         right = right[1:]
     x = sheet.right(width - 1, 0, right)
     if past:

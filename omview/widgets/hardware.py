@@ -188,10 +188,7 @@ def draw_line(sheet: Sheet, x: int, y: int, width: int, view: HardwareView) -> N
         parts.append([("disk r ", "muted"), *read, (" w ", "muted"), *written])
     if view.temperature_c is not None:
         parts.append([("temp ", "muted"), _warmth(view.temperature_c), (" °C", "faint")])
-    for part in parts:
-        if x + sum(fmt.cells(text) for text, _ in part) > end:
-            return
-        x = sheet.ink(x, y, part) + 2
+    sheet.fitting(x, y, end, parts, gap=2)
 
 
 def _size(size_bytes: int) -> Ink:

@@ -25,7 +25,7 @@ from omview.widgets.draw_context import DrawContext
 from omview.widgets.moves import running_words
 from omview.widgets.node_facts import job_counts, news
 from omview.widgets.programs import cpu_ink
-from omview.widgets.sheet import Ink, Sheet
+from omview.widgets.sheet import Ink, Sheet, ink_width
 
 _LINES = {"runs": "faint", "aim": "accent", "best": "busy", "past": "faint"}
 
@@ -36,7 +36,6 @@ class Pointed(msgspec.Struct, frozen=True):
     job: str = ""  # its id
     aiming: JobView | None = None
     target: int = 0
-    focused: bool = True
 
 
 def draw_map(sheet: Sheet, placed: list[Tile], trails: list[Trail], look: DrawContext, pointed: Pointed) -> None:
@@ -217,7 +216,7 @@ def _words(sheet: Sheet, trail: Trail, placed: list[Tile], look: DrawContext) ->
     if trail.link.kind in {"best", "aim"} and len(rows) > 4:  # a vertical segment has room beside it
         lane = next(x for x, y in trail.cells if y not in (trail.cells[0][1], trail.cells[-1][1]))
         top = min(trail.cells[0][1], trail.cells[-1][1])
-        size = max(_cells(above), _cells(below))
+        size = max(ink_width(above), ink_width(below))
         for x in (lane + 2, lane - 2 - size):
             for y in range(top + 1, top + len(rows) - 2):
                 if x > left and _free(sheet, x - 1, y, size + 2, right) and _free(sheet, x - 1, y + 1, size + 2, right):
@@ -225,13 +224,9 @@ def _words(sheet: Sheet, trail: Trail, placed: list[Tile], look: DrawContext) ->
                     sheet.ink(x, y + 1, below)
                     return
     for ink, y in ((above, rows[0] - 1), (below, rows[0] + 1)):
-        x = max(left + 1, middle - _cells(ink) // 2)
-        if ink and _free(sheet, x - 1, y, _cells(ink) + 2, right):
+        x = max(left + 1, middle - ink_width(ink) // 2)
+        if ink and _free(sheet, x - 1, y, ink_width(ink) + 2, right):
             sheet.ink(x, y, ink)
-
-
-def _cells(ink: Ink) -> int:
-    return sum(fmt.cells(text) for text, _ in ink)
 
 
 def _free(sheet: Sheet, x: int, y: int, width: int, right: int) -> bool:

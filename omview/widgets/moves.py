@@ -15,12 +15,6 @@ from omview.widgets.sheet import Ink, Sheet
 _RESULT = {Step.DONE: ("moved", "accent"), Step.BACK: ("taken back", "busy b"), Step.REFUSED: ("refused", "muted")}
 
 
-def route(look: DrawContext, move: MoveView) -> Ink:
-    """Return "source → target" by name."""
-    source, dest = node_name(look.view, move.source), node_name(look.view, move.dest)
-    return [(fmt.cut_middle(source, 16), "text"), (" → ", "muted"), (fmt.cut_middle(dest, 16), "text")]
-
-
 def running_words(move: MoveView) -> Ink:
     """Return styled text that says whether a moving job is running or frozen."""
     if move.frozen_for_s is not None:
@@ -34,7 +28,7 @@ def one_line(sheet: Sheet, x: int, y: int, width: int, look: DrawContext, move: 
     """Draw a running move in one line: job, nodes, step, bar, bytes, running or frozen."""
     end = x + width
     at = sheet.ink(x, y, [("» ", "move b"), (fmt.cut_middle(move.name, 16), "text b")])
-    at = sheet.ink(at + 2, y, route(look, move)) + 2
+    at = sheet.ink(at + 2, y, route(look, move, 16)) + 2
     at = sheet.put(at, y, move.stage, "text") + 1
     share = move_share(move)
     words = running_words(move)
@@ -54,7 +48,7 @@ def two_lines(sheet: Sheet, x: int, y: int, width: int, look: DrawContext, move:
     """Draw a running move with all its steps, and below them bytes, state and who asked for it."""
     end = x + width
     at = sheet.ink(x, y, [("» ", "move b"), (fmt.cut_middle(move.name, 20), "text b")])
-    at = sheet.ink(at + 2, y, [(move.user, "muted"), ("  ", "text"), *route(look, move)]) + 3
+    at = sheet.ink(at + 2, y, [(move.user, "muted"), ("  ", "text"), *route(look, move, 16)]) + 3
     narrow = end - at < 60
     if not narrow:
         steps_line(sheet, at, y, end - at, move)
@@ -65,11 +59,7 @@ def two_lines(sheet: Sheet, x: int, y: int, width: int, look: DrawContext, move:
         parts.append([(fmt.moved(move), "text")])
     parts += [running_words(move), [("for ", "muted"), (fmt.age(move.started_age_s + look.behind_s), "text")]]
     parts.append([("asked by ", "muted"), (asker(move), "text")])
-    at = x + 2
-    for part in parts:
-        if at + sum(fmt.cells(text) for text, _ in part) > end:
-            break
-        at = sheet.ink(at, y + 1, part) + 3
+    sheet.fitting(x + 2, y + 1, end, parts)
 
 
 def in_words(look: DrawContext, move: MoveView) -> str:
@@ -216,7 +206,7 @@ def history_line(
     sheet.put(plan["job"], y, fmt.cut_middle(move.name, following - plan["job"] - 1), "text b")
     if "user" in plan:
         sheet.put(plan["user"], y, fmt.cut_middle(move.user, 8), "muted")
-    sheet.ink(plan["from → to"], y, route_short(look, move, 8))
+    sheet.ink(plan["from → to"], y, route(look, move, 8))
     if "by" in plan:
         sheet.put(plan["by"], y, fmt.cut(asker(move), 12), "muted")
     if move.freeze_s is not None:
@@ -250,7 +240,7 @@ def between_line(sheet: Sheet, y: int, entry: Entry | int, look: DrawContext) ->
     sheet.put(x, y, fmt.cut(text, sheet.width - x - 2), entry.spec if entry.loud else "faint")
 
 
-def route_short(look: DrawContext, move: MoveView, width: int) -> Ink:
+def route(look: DrawContext, move: MoveView, width: int) -> Ink:
     """Return "source → target" with both names cut to equal width."""
     source, dest = node_name(look.view, move.source), node_name(look.view, move.dest)
     return [(fmt.cut_middle(source, width), "text"), (" → ", "muted"), (fmt.cut_middle(dest, width), "text")]

@@ -55,7 +55,7 @@ def side(sheet: Sheet, x: int, y: int, width: int, height: int, whole: ProcView,
     """Draw a program's details in the side pane, with as many sections as fit."""
     sheet.clear(x, y, width, height, "surface")
     sheet.fill(x, y, width, 1, "panel")
-    sheet.ink(x + 2, y, [(fmt.cut_middle(whole.name, 24), "text b"), (f"  {_processes(members)}", "muted")])
+    sheet.ink(x + 2, y, [(fmt.cut_middle(whole.name, 24), "text b"), (f"  {_processes(len(members))}", "muted")])
     sheet.right(x + width - 2, y, [(key_for("show.side"), "accent b"), (" close", "muted")])
     left, inner, bottom = x + 2, width - 4, y + height
     line = _sums(sheet, left, y + 2, whole, members)
@@ -70,10 +70,6 @@ def side(sheet: Sheet, x: int, y: int, width: int, height: int, whole: ProcView,
                     return
                 sheet.ink(left, line, [("  " if index else f"{answer.mark} ", answer.spec), (part, "text")])
     _members(sheet, left, line + 2, inner, bottom, members)
-
-
-def _processes(members: Sequence[Seen]) -> str:
-    return fmt.count(len(members), "process", "processes")
 
 
 def _sums(sheet: Sheet, x: int, y: int, whole: ProcView, members: Sequence[Seen]) -> int:
@@ -113,11 +109,11 @@ def _nodes(sheet: Sheet, x: int, y: int, width: int, bottom: int, members: Seque
         sheet.right(x + 28, y, [(fmt.cpu(cpu), "text b")])
         sheet.put(x + 29, y, "%", "faint")
         sheet.right(x + 37, y, [(fmt.mem(memory), "text")])
-        sheet.right(x + width, y, [(_count(count), "muted")])
+        sheet.right(x + width, y, [(_processes(count), "muted")])
     return y + 2
 
 
-def _count(count: int) -> str:
+def _processes(count: int) -> str:
     return fmt.count(count, "process", "processes")
 
 
@@ -139,7 +135,7 @@ def below(sheet: Sheet, y: int, whole: ProcView, members: Sequence[Seen]) -> Non
     """Draw four lines at the bottom: name, sums, nodes, and what keeps the jobs there."""
     width = sheet.width
     able, jobs = can_move(members)
-    head = f"{fmt.cut_middle(whole.name, 24)}  {_processes(members)}"
+    head = f"{fmt.cut_middle(whole.name, 24)}  {_processes(len(members))}"
     sheet.title(
         2, y, width - 3, head, [(f"{able} of {fmt.count(jobs, 'job')} can move", "accent" if able else "muted")]
     )

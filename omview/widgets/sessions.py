@@ -12,7 +12,7 @@ from omview.commands import key_for
 from omview.model.cluster import job_sign, live_jobs, node_name
 from omview.model.sessions import IDLE_S, Group, Path, Sums, addresses, through
 from omview.widgets.draw_context import DrawContext
-from omview.widgets.sheet import Ink, Sheet
+from omview.widgets.sheet import Ink, Sheet, ink_width
 
 STRIPS_S = 12 * 3600.0
 MARKS = 6  # number of time labels below the strips
@@ -74,7 +74,7 @@ def draw_path(sheet: Sheet, y: int, columns: Plan, path: Path, look: DrawContext
     sheet.hit(0, y, sheet.width - 1, 1, "session", one.key)
     room = (columns.node if columns.node >= 0 else columns.tty) - 5
     who: Ink = [] if by == "person" else [(fmt.cut_middle(one.user, 12) + "  ", "text")]
-    sheet.ink(4, y, who + way(path, room - sum(fmt.cells(text) for text, _ in who)))
+    sheet.ink(4, y, who + way(path, room - ink_width(who)))
     node = look.node_view(one.key.node)
     stale = node is not None and node.state is not NodeState.UP
     if columns.node >= 0:
@@ -137,7 +137,7 @@ def sums_line(sheet: Sheet, y: int, total: Sums, by: str, blocking: int) -> None
         right += [(str(total.idle), "busy b"), (" idle over 1 h", "muted")]
     if blocking:
         right += [("   ", "text"), (str(blocking), "busy b"), (" on nodes that are drained", "muted")]
-    if x + sum(fmt.cells(text) for text, _ in right) + 4 < sheet.width:
+    if x + ink_width(right) + 4 < sheet.width:
         sheet.right(sheet.width - 2, y, right)
 
 

@@ -24,6 +24,11 @@ _TWINS = (
 ASCII = str.maketrans({pair[0]: pair[1] for pair in _TWINS.split()})
 
 
+def ink_width(ink: Ink) -> int:
+    """Return the number of terminal cells that a styled text takes."""
+    return sum(cells(text) for text, _ in ink)
+
+
 def to_ascii(text: str) -> str:
     """Replace our symbols by ASCII of the same width, and all other characters by `?`."""
     text = text.translate(ASCII)
@@ -98,6 +103,13 @@ class Sheet:
             x = self.put(x, y, text, spec)
         return x
 
+    def fitting(self, x: int, y: int, end: int, parts: list[Ink], gap: int = 3) -> None:
+        """Write styled texts `gap` cells apart, stopping at the first that would pass column `end`."""
+        for part in parts:
+            if x + ink_width(part) > end:
+                return
+            x = self.ink(x, y, part) + gap
+
     def paragraph(self, x: int, y: int, text: str, width: int, limit: int, spec: str = "text") -> int:
         """Write text wrapped to at most `limit` lines of `width` cells; return the row below it."""
         for line in wrap(text, width, limit):
@@ -107,7 +119,7 @@ class Sheet:
 
     def right(self, end: int, y: int, ink: Ink) -> int:
         """Write so that the last cell is just before column `end`; return the first column used."""
-        start = end - sum(cells(text) for text, _ in ink)
+        start = end - ink_width(ink)
         self.ink(start, y, ink)
         return start
 
@@ -151,11 +163,10 @@ class Sheet:
         start = self.put(x, y, cut(text, width), spec) + 1
         end = x + width
         ink = list(figures or ())
-        while ink and sum(cells(part) for part, _ in ink) > end - start - 2:
+        while ink and ink_width(ink) > end - start - 2:
             ink.pop(0)  # the last figure is the one that matters most
         if ink:
             ink[0] = (ink[0][0].lstrip(", "), ink[0][1])
-        if ink:
             end = self.right(x + width, y, ink) - 1
         self.put(start, y, "─" * (end - start), "line")
 

@@ -9,7 +9,7 @@ from omview.model.cluster import node_name, per_core, sums
 from omview.widgets.bars import load_bar, nice_top, plain_bar, share_bar
 from omview.widgets.draw_context import DrawContext
 from omview.widgets.node_facts import memory
-from omview.widgets.sheet import Ink, Sheet
+from omview.widgets.sheet import Ink, Sheet, ink_width
 
 
 def sums_line(sheet: Sheet, y: int, look: DrawContext, *, totals: bool) -> None:
@@ -64,7 +64,7 @@ def sums_line(sheet: Sheet, y: int, look: DrawContext, *, totals: bool) -> None:
     if total.balance_percent is not None:
         parts.append([("Balance ", "muted"), (f"{total.balance_percent:.0f}%", "text b")])
     for part in parts:
-        size = sum(fmt.cells(text) for text, _ in part)
+        size = ink_width(part)
         bar = 12 if sheet.width >= 150 and part is used else 0
         if at + size + (bar + 1 if bar else 0) > sheet.width - 1:
             continue
@@ -91,11 +91,7 @@ def best_strip(sheet: Sheet, y: int, look: DrawContext, move: ProposedMove | Non
     ]
     if move.gain_s is not None:
         parts.append([("saves it about ", "muted"), (fmt.gain(move.gain_s), "text")])
-    end, at = sheet.width - x - 8, x + 1
-    for part in parts:
-        if at + sum(fmt.cells(text) for text, _ in part) > end:
-            break
-        at = sheet.ink(at, y, part) + 3
+    sheet.fitting(x + 1, y, sheet.width - x - 8, parts)
     sheet.right(sheet.width - x - 1, y, [(key_for("app.best"), "accent b"), (" look", "muted")])
     sheet.hit(x, y, sheet.width - 2 * x, 1, "key", by_id("app.best").keys[0])
 

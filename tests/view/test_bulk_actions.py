@@ -7,12 +7,12 @@ from omcore.language.query import parse
 from omcore.types import Forecast, MovePlan, replace
 from omview.model import bulk
 from omview.model import processes as procs
-from omview.model.bulk import Verb
+from omview.model.bulk import BulkAction
 from tests import demo
 from tests.view.test_app import STILL, running, shows, until
 
 
-def chosen(text: str, verb: Verb) -> dict[str, str]:
+def chosen(text: str, verb: BulkAction) -> dict[str, str]:
     rows = procs.see(demo.processes(), demo.view(), parse(text, PROCESSES))
     return {item.name: item.note for item in bulk.items(verb, rows)}
 
