@@ -110,7 +110,7 @@ class OmView(App[int]):
         chosen = theme or pick_theme(os.environ, memory.theme if memory else "")
         signs = ascii or needs_ascii(os.environ)
         super().__init__(driver_class=taking_over(first) if first else None)
-        self._first = first  # until the app has drawn its own
+        self._first = first  # the frame drawn at startup, until the app has drawn its own
         self.stylesheet = Styles(variables=self.get_css_variables())
         for each in THEMES:
             self.register_theme(each)
@@ -186,7 +186,7 @@ class OmView(App[int]):
             self.redraw()
 
     def redraw(self) -> None:
-        """Draw the screen on top, if it is one of ours; a screen below a dialog is not drawn."""
+        """Redraw the current screen, unless a dialog covers it or another program has the terminal."""
         stack = self.screen_stack
         if stack and isinstance(stack[-1], OmScreen) and not self.lent:
             stack[-1].redraw()
@@ -247,7 +247,7 @@ class OmView(App[int]):
         return old != new
 
     def _tell_alerts(self, view: ClusterView) -> None:
-        """Show a toast and ring the bell for each alert rule that has just fired."""
+        """Show a toast for each `notify` alert rule that has just fired, and ring the bell once."""
         now = {(alert.rule, alert.node if not alert.job else 0, alert.job, alert.pid): alert for alert in view.alerts}
         new = [alert for key, alert in now.items() if key not in self._alerts and "notify" in alert.deeds]
         self._alerts = set(now)
@@ -317,7 +317,7 @@ class OmView(App[int]):
             self.switch_mode(screen)
 
     def show_saved(self, name: str | None) -> None:
-        """Show a saved view."""
+        """Switch to the screen and layout that the user has saved under `name`."""
         view = self.memory.views.get(name) if name else None
         if view is not None and view.screen in self.MODES:
             if view.screen == self.current_mode and isinstance(self.screen, OmScreen):

@@ -15,8 +15,8 @@ from omview.when import When
 
 ALL = ("cluster", "node", "processes", "migrations", "sessions", "decisions", "history", "jobs")
 LISTS = ("node", "processes", "migrations", "decisions", "jobs")
-MAPS = ("cluster", "node", "migrations")  # on which a node is chosen
-TAGGED = ("cluster", "processes")  # on which many can be tagged
+MAPS = ("cluster", "node", "migrations")  # screens with a selected node
+TAGGED = ("cluster", "processes")  # screens whose rows can be tagged for a bulk action
 FOUND = ("cluster", "processes", "migrations", "sessions", "decisions", "jobs")  # with a list that can be searched
 FILTERED = (*FOUND, "history")
 NO_KEY = "unbound"  # for a command whose default key the user has reassigned
@@ -36,7 +36,7 @@ class Command(msgspec.Struct, frozen=True):
     when: When = when.always
     rank: int = 0  # place in the footer, 1 first; 0: not shown there
     name: str = ""  # in the palette, with {job} {node} {home}; "" not there
-    yields: bool = False  # it gives its key up to the user's own keys, which may be older than it
+    yields: bool = False  # loses its key if config.toml, which may predate the command, assigns that key
 
 
 COMMANDS: tuple[Command, ...] = (
@@ -180,7 +180,7 @@ MOVES: tuple[tuple[str, str], ...] = (
     ("right", "right(1)"), ("left", "right(-1)"),
     ("pagedown", "page(1)"), ("pageup", "page(-1)"), ("home", "ends(0)"), ("end", "ends(1)"),
 )  # fmt: skip
-"""Keys that move the cursor: too plain for the footer."""
+"""The cursor keys, as (key, action). The footer does not list them."""
 
 NAMES = {
     "dollar_sign": "$", "at": "@", "f7": "F7", NO_KEY: "(no key)",
@@ -219,7 +219,7 @@ MANY = {
 
 
 def on_tagged(command: Command, now: Situation) -> bool:
-    """True if a command would act on everything that is tagged."""
+    """True if a command would act on all tagged rows instead of the row under the cursor."""
     return now.tagged > 0 and command.id in MANY.get(now.screen, ())
 
 

@@ -57,7 +57,7 @@ class AppContext(Protocol):
     memory: Memory  # layouts and saved views
     paint: Paint
     toasts: list[Toast]
-    host: str  # whose engine is reached by ssh; "" for this machine's
+    host: str  # the ssh host whose engine is shown; "" for the local engine
     lent: bool  # another program has the terminal: nothing may be written
     came_from: list[str]  # the screens to which `esc` leads back, the nearest last
     just_run: tuple[JobId, str] | None  # id and name of the job that was started here last
@@ -117,7 +117,7 @@ class AppContext(Protocol):
         """Change to the next colour theme."""
 
     def show_saved(self, name: str | None) -> None:
-        """Show a saved view."""
+        """Switch to the screen and layout that the user has saved under `name`."""
 
     def save_shot(self) -> None:
         """Save a screenshot as a file."""
@@ -126,7 +126,7 @@ class AppContext(Protocol):
         """Try to reach a lost engine at once."""
 
     def quit_or_ask(self) -> None:
-        """Quit; ask first while a job moves."""
+        """Quit the app. Ask first if a job is moving, or if queued jobs depend on the engine inside this app."""
 
 
 def confirm(

@@ -1,4 +1,4 @@
-"""Follows the engine and turns its answers into Textual messages.  Only this module waits for the engine's streams."""
+"""Follows the engine and turns its answers into Textual messages.  Reconnects when the engine is lost."""
 
 from __future__ import annotations
 
@@ -52,13 +52,13 @@ class EngineGone(Message):
 
 
 class Feed:
-    """Follows the engine; after a loss it connects again.  `client` is the current connection."""
+    """Receives the engine's updates, and reconnects after losing it.  `client` is the current connection."""
 
     def __init__(self, client: Client, connect: Connect | None, post: Callable[[Message], object]) -> None:
         self.client = client
         self._connect = connect
         self._post = post
-        self.current = False  # the engine knows all our requests; one from before an update would hang up at some
+        self.current = False  # whether the engine is recent enough; an older one disconnects on unknown requests
         self._now = asyncio.Event()
 
     def current_client(self) -> Client:
@@ -125,7 +125,7 @@ class Feed:
         self._post(ListFailed(reason))
 
     async def node(self, number: int, take: Callable[[HardwareView | None, SessionsSeen | None], None]) -> None:
-        """Pass the details of one node to `take` every two seconds; None if it did not answer."""
+        """Pass a node's hardware report and sessions to `take` every two seconds; None for a request that failed."""
         while True:
             client = self.client
             take(*await asyncio.gather(_or_none(client.hardware(number)), _or_none(client.sessions(number))))

@@ -32,7 +32,7 @@ ANSWER_S = 1.0  # after this, the app shows its own waiting message
 
 
 class FirstFrame:
-    """Holds the terminal until Textual takes it.  What is typed meanwhile waits there, unseen."""
+    """Shows `drawing` until Textual takes over the terminal.  Keys typed meanwhile stay queued, without echo."""
 
     def __init__(self, look: DrawContext, drawing: str) -> None:
         self.look = look
@@ -80,7 +80,7 @@ async def _look(client: Client, node: int) -> DrawContext:
 
 
 def first_sheet(look: DrawContext, state: State, width: int, height: int) -> Sheet:
-    """Return screen 1 in a stored layout."""
+    """Draw the Cluster screen, with header and footer, on a new sheet in the stored layout `state`."""
     sheet, picture, nodes = Sheet(width, height), ClusterPicture(), len(look.view.nodes)
     picture.restore(state)
     picture.draw(sheet, look)

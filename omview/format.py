@@ -237,7 +237,7 @@ def cut_middle(text: str, width: int) -> str:
 
 
 def with_hint(text: str, hint: str) -> str:
-    """Join an error and its remedy to two sentences; texts by others may end without a full stop."""
+    """Append a hint to an error text, adding the full stop between them if it is missing."""
     return f"{text}{'' if text.endswith(('.', '?', '!', ':')) else '.'} {hint}".strip() if hint else text
 
 

@@ -81,7 +81,7 @@ def mosmon(commands: Sequence[Command]) -> tuple[Command, ...]:
 
 
 def changes(before: Sequence[Command], after: Sequence[Command]) -> dict[str, str]:
-    """Return the changed keys as Textual wants them: id of a binding, and its keys."""
+    """Return Textual's keymap (binding id to keys) for the commands whose keys differ between two tables."""
     usual = {(screen, command.id): command.keys for command in before for screen in command.screens}
     return {
         f"{screen}.{command.id}": ",".join(command.keys)

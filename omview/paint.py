@@ -56,12 +56,12 @@ TOKENS: Final = {
     name: dict(zip(_NAMES, values, strict=True))
     for name, values in ((DEFAULT_THEME, _NIGHT), ("om-day", _DAY), ("mono", _MONO))
 }
-"""The colours of each theme; that of sixteen colours has none of its own."""
+"""The colour of each token, by theme.  The 16-colour theme is absent, because it uses the terminal's palette."""
 TOKENS["om-contrast"] = TOKENS[DEFAULT_THEME] | {"bg": "#000000", "faint": TOKENS[DEFAULT_THEME]["muted"]}
 
 
 def pick_theme(environ: Mapping[str, str], wanted: str = "") -> str:
-    """Return the theme for this terminal: that of sixteen colours if it has no more, or if NO_COLOR is set."""
+    """Return the theme `wanted` or the default; the 16-colour theme with NO_COLOR, or if the terminal has no more."""
     term = environ.get("TERM", "")
     many = "256" in term or "direct" in term or environ.get("COLORTERM", "") in {"truecolor", "24bit"}
     if not many or "NO_COLOR" in environ or wanted == SIXTEEN_THEME:
@@ -93,7 +93,7 @@ class Paint:
         return style
 
     def rgb(self, token: str) -> tuple[int, int, int]:
-        """Return a token as three bytes, for plotext; the sixteen colours as usual terminals show them."""
+        """Return a colour token as (red, green, blue), for plotext.  ANSI colours get their customary values."""
         red, green, blue = self._triplet(token)
         return red, green, blue
 

@@ -1,6 +1,6 @@
 """The layout of screens and the saved views, kept between runs.
 
-A damaged file is put aside.  An unwritable one costs the layout, and nothing else.
+A damaged file is put aside.  If the file cannot be written, the layout is lost without an error.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from omcore.errors import OmError
 
 Value = str | int | bool | list[str]
 State = dict[str, Value]
-"""The saved state of one screen, which must tolerate any content."""
+"""The stored layout of one screen.  It comes from a file, so screens must tolerate any keys and values."""
 
 MOST_VIEWS = 30
 

@@ -63,8 +63,9 @@ async def bring_in(
     alone: bool = False,
     supply: Supply | None = None,
 ) -> str:
-    """Add one machine; return a sentence about it.  With `alone` nobody is there to type a passphrase.
+    """Add the ssh host `host` to the cluster, and return a message for the user.
 
+    `program` names an omview that is already installed there.  With `alone`, nobody can type a passphrase.
     `supply` shares one download of CRIU among several machines.
 
     Raises OmError that says what went wrong on that machine.  It is safe to try again.
@@ -98,7 +99,7 @@ async def bring_in(
 
 
 async def line_of(session: Session, most_s: float) -> str:
-    """Return the next line of the other side; "" at the end.  Raises TimeoutError; ValueError for an endless line."""
+    """Read a line from the remote command; "" at EOF.  Raises TimeoutError, or ValueError for an overlong line."""
     assert session.process.stdout is not None
     async with asyncio.timeout(most_s):
         return (await session.process.stdout.readline()).decode("utf-8", "replace")
@@ -193,7 +194,7 @@ async def _wait_connected(client: SocketClient, session: Session, program: str |
 
 
 def other_processor(view: ClusterView, number: int) -> list[str]:
-    """Return a sentence if the processor of this node differs from ours."""
+    """Return a sentence on how the processor of node `number` differs from the local one; [] if equal or unknown."""
     ours = next((kind_of(node.info.processor) for node in view.nodes if node.me), None)
     its = next((kind_of(node.info.processor) for node in view.nodes if node.number == number), None)
     return [difference(ours, its, "its processor")] if ours and its and ours != its else []

@@ -21,7 +21,7 @@ BEFORE, AFTER = 60, 20  # minutes fetched around a moment, so that single steps 
 
 
 class Travel:
-    """The chosen moment.  `at` is None for now, else Unix seconds.  Each change redraws the screen."""
+    """The time that all screens show.  `at` is None for now, else Unix seconds.  Each change redraws the screen."""
 
     def __init__(
         self,
@@ -41,7 +41,7 @@ class Travel:
         self._failed_at = 0.0
 
     def set(self, at: float | None) -> None:
-        """Go to a moment; a minute that is not over yet counts as now."""
+        """Show the Unix time `at` on all screens.  None, or a time less than 30 seconds ago, means the present."""
         now = self._clock()
         self.at = None if at is None or at > now - MINUTE_S / 2 else at
         if self.at is None:
@@ -49,7 +49,7 @@ class Travel:
         self._redraw()
 
     def jump(self, at: float) -> None:
-        """Go to a moment that may be far away."""
+        """Show the Unix time `at`, and make the History screen choose a span that includes it."""
         self.jumped = True
         self.set(at)
 

@@ -41,17 +41,17 @@ class Situation(msgspec.Struct, frozen=True):
     settings: NodeSettings = NodeSettings()  # of the node under the cursor
     node_heard: bool = True
     best: bool = False  # there is a move that would help
-    tagged: int = 0  # processes, on Cluster nodes, on which a command acts together
+    tagged: int = 0  # number of processes (on Cluster: nodes) that a bulk action would affect
     view_only: bool = False  # nodes without an engine, watched over plain ssh
     mapped: bool = False  # there is a map of moves
     on_map: bool = False  # and the cursor is on a node of it
     past: bool = False  # a past moment is shown
     aim: str = ""  # the node that is being chosen there for a job
     program: bool = False  # the row under the cursor stands for all processes of a program
-    parts_away: bool = False  # of the job
+    parts_away: bool = False  # the job has parts away from their home
     back: bool = False  # another screen has led here
     adoptable: bool = False  # the process is no job, and known to be able to move
-    just_run: bool = False  # a note tells of a job that was started here
+    just_run: bool = False  # the toast about a job started from this app is visible
     restorable: int = 0  # jobs that are lost, or may be, and have checkpoints
 
 

@@ -79,7 +79,7 @@ class Dialog(ModalScreen[Answer], Generic[Answer]):
         canvas.show(sheet, self.om.paint)
 
     def dismiss(self, result: Answer | None = None) -> AwaitComplete:
-        """Close and answer, only once: a second click must not close the screen behind."""
+        """Close the dialog with `result`, only once: a second click must not close the screen behind."""
         top = self.app.screen_stack[-1:] == [self]
         return super().dismiss(result) if top else AwaitComplete()
 
@@ -104,7 +104,7 @@ class Dialog(ModalScreen[Answer], Generic[Answer]):
         self.om.next_theme()
 
     def action_repaint(self) -> None:
-        """Draw all cells again."""
+        """Repaint the whole dialog, including the cells that have not changed."""
         self.refresh(layout=True)
         self.query_one("#dialog", Canvas).refresh()
 
@@ -156,12 +156,12 @@ class Question(Dialog[Answer | None], Generic[Answer]):
         self.dismiss(None)
 
     def action_yes(self) -> None:
-        """Close with the answer."""
+        """Close the dialog with the result of `answer`, if the Yes button is enabled."""
         if self.ready:
             self.dismiss(self.answer())
 
     def action_press(self) -> None:
-        """Press the chosen button, or go from the rows to Yes."""
+        """Handle Enter: press the selected button or, if neither is selected yet, select Yes."""
         if self.on_no is None:
             if self.ready:
                 self.action_switch()
@@ -180,7 +180,7 @@ class Question(Dialog[Answer | None], Generic[Answer]):
 
 
 class Confirm(Question[bool]):
-    """A plain question: answers True or None."""
+    """A yes-or-no dialog. The result is True for Yes, and None for No."""
 
     def answer(self) -> bool:
         return True

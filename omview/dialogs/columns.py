@@ -29,7 +29,7 @@ class ColumnsDialog(Dialog[None]):
         self.at = 0
 
     def action_choose(self, step: int) -> None:
-        """Go to the column above or below."""
+        """Move the selection by `step` entries in the list of columns."""
         self.at = max(0, min(len(CHOICES) - 1, self.at + step))
         self.redraw()
 

@@ -54,7 +54,7 @@ class DrainDialog(Confirm):
         return self.WIDTH, 5 + len(self._words(self.WIDTH - 6)) + (jobs + 2 if jobs else 0) + self._below()
 
     def _words(self, width: int) -> Ink:
-        """Return the lines of the summary and its remarks."""
+        """Return the drain's summary as wrapped (line, style) pairs, with the first sentence in bold."""
         first, _, rest = summary(self.node.name, self.plan).partition(". ")
         lines = fmt.wrap(first + ("." if rest else ""), width, 2)
         return [*((line, "text b") for line in lines), *((line, "muted") for line in fmt.wrap(rest, width, 3) if line)]
@@ -168,7 +168,7 @@ def loads_after(view: ClusterView, plan: DrainView) -> list[tuple[NodeView, floa
 
 
 def summary(name: str, plan: DrainView | None) -> str:
-    """Return the plan in one sentence, then the remarks."""
+    """Describe the plan for draining node `name`: how many jobs leave, which stay, and the effect on its jobs away."""
     if plan is None:
         return f"Asking where the jobs of {name} could go …"
     stay, go = len(plan.staying), sum(row.state is not Leaving.STAYS for row in plan.rows)

@@ -36,7 +36,7 @@ Answer = tuple[int, MoveChoice] | None
 
 
 def ask_migrate(om: AppContext, job: JobView, to: int | None = None, child: ProcView | None = None) -> None:
-    """Open the dialog for a move: targets, forecast, Yes and No.  It offers to move a `child` of the job alone."""
+    """Open the move dialog for a job, with node `to` preselected. It also offers to move only the process `child`."""
     om.ask(_ask_migrate(om, job, to, child), "plan")
 
 

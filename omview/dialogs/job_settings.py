@@ -55,7 +55,7 @@ class JobSettingsDialog(SettingsQuestion):
         return words(self.before, self.chosen, self.names)
 
     def action_change(self, step: int) -> None:
-        """Change the chosen line, without sending it yet."""
+        """Advance the selected setting by `step` choices, without sending it to the engine yet."""
         self.chosen = changed(self.chosen, self.at, step)
         self.redraw()
 

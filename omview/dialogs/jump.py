@@ -67,6 +67,6 @@ class JumpScreen(ModalScreen[Hit | None]):
             self._answer(None)
 
     def _answer(self, hit: Hit | None) -> None:
-        """Close once; quick typing may bring another key after that."""
+        """Close the overlay with `hit`, unless an earlier key has closed it already."""
         if self.is_current:
             self.dismiss(hit)

@@ -1,4 +1,4 @@
-"""One question for an action on many jobs, with a line about each."""
+"""The dialog that confirms a bulk action on jobs or processes, and the requests that carry it out."""
 
 from __future__ import annotations
 
@@ -102,7 +102,7 @@ class ManyDialog(ListQuestion[tuple[list[Item], int], Item]):
 
 
 def ask_many(om: AppContext, action: BulkAction, chosen: Sequence[Seen]) -> None:
-    """Ask, then act on all of these processes."""
+    """Ask for confirmation, then apply `action` to the chosen processes or their jobs."""
     _ask(om, action, items(action, chosen))
 
 

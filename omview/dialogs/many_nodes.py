@@ -1,4 +1,4 @@
-"""One question for a setting or a drain of many nodes, with a line about each."""
+"""The dialog that confirms switching `stay`, `block` or `drain` for several nodes, with the effect on each."""
 
 from __future__ import annotations
 

@@ -87,7 +87,7 @@ class MigrateDialog(Question[tuple[int, MoveChoice]]):
 
     @property
     def target(self) -> Forecast | None:
-        """The chosen target."""
+        """The forecast for the selected destination; None if there is none."""
         return self.able[self.at] if self.able and not self.no_target else None
 
     def wanted(self) -> tuple[int, int]:
@@ -122,7 +122,7 @@ class MigrateDialog(Question[tuple[int, MoveChoice]]):
         return self.target.node, self.choice
 
     def action_press(self) -> None:
-        """Close the dialog if it has no node to offer."""
+        """Handle Enter as other dialogs do, but close the dialog if no node accepts the job."""
         if self.plan is not None and not self.able:
             self.action_no()
         else:
@@ -169,7 +169,7 @@ class MigrateDialog(Question[tuple[int, MoveChoice]]):
             self.redraw()
 
     def on_key(self, event: events.Key) -> None:
-        """Choose a node by the digits of its number, also while the answer is awaited."""
+        """Choose a node by the digits of its number, even before the engine's plan has arrived."""
         if event.key.isdecimal():
             event.stop()
             numbers = {str(node.number) for node in self.view.nodes}

@@ -1,4 +1,4 @@
-"""The settings of a node.  Only changed ones are sent."""
+"""The dialog that edits the settings of nodes.  Only the changed settings are sent to the engine."""
 
 from __future__ import annotations
 

@@ -21,7 +21,7 @@ class Prompt(TypedDialog[Answer], Generic[Answer]):
     BINDINGS: ClassVar[list[BindingType]] = [Binding("enter", "take", show=False)]
 
     def __init__(self, question: str, about: str, verb: str, read: Callable[[str], Answer], default: str = "") -> None:
-        """Create the prompt. `default` is the default for empty input."""
+        """Create the prompt. `verb` labels the Enter key, and `default` replaces empty input."""
         super().__init__()
         self._question, self._about, self._verb, self._read, self._default = question, about, verb, read, default
         self._error = ""

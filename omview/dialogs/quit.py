@@ -1,4 +1,4 @@
-"""The question before quitting while something moves, or a queue would stop."""
+"""The dialog that confirms quitting while a job is moving, or while queued jobs depend on this app's engine."""
 
 from __future__ import annotations
 

@@ -36,7 +36,7 @@ Place = tuple[str, str, str, str]
 
 
 class HomeNetDialog(Confirm):
-    """The question before the first job with home's network."""
+    """Asks for the user's consent before their first job with `--net home` in this cluster."""
 
     BAR = "busy"
     WIDTH, HEIGHT = 76, 10

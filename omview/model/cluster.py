@@ -122,7 +122,7 @@ class MetricHistory:
             self._add(node, "temp", now, hardware.temperature_c)
 
     def recall(self, node: NodeView, past: PastView, now: float) -> None:
-        """Fill gaps of the last minutes from the engine's history."""
+        """Fill the gaps in a node's last ten minutes of load, CPU and memory from the engine's per-minute history."""
         series = next((one for one in past.nodes if one.node == node.number), None)
         if series is None:
             return
@@ -210,7 +210,7 @@ class Sums(msgspec.Struct, frozen=True):
 
 
 def live_jobs(view: ClusterView) -> tuple[JobView, ...]:
-    """Return the jobs that have started and not ended. This excludes lists, but includes their running tasks."""
+    """Return the jobs that have started and not ended, including lost jobs and tasks, but not the tasks' lists."""
     return tuple(job for job in view.jobs if job.queue is None and job.state is not JobState.ENDED)
 
 
@@ -225,7 +225,7 @@ def queued_here(view: ClusterView) -> tuple[JobView, ...]:
 
 
 def doubtful_jobs(view: ClusterView) -> tuple[JobView, ...]:
-    """Return jobs that only a person can settle, then jobs whose move waits for a silent node."""
+    """Return the jobs in doubt: first those that the user must resolve, then those waiting for a node to respond."""
     doubts = [job for job in live_jobs(view) if job.doubt is not None]
     return tuple(sorted(doubts, key=lambda job: job.doubt is not None and job.doubt.waits))
 

@@ -71,7 +71,7 @@ class Entry(msgspec.Struct, frozen=True):
 
 
 def last_about(job: JobView, entries: Iterable[Entry]) -> Entry | None:
-    """Return the newest entry about a job, decisions first; `entries` are newest first."""
+    """Return the newest decision about a job, or else the newest event about it.  `entries` are newest first."""
     mine = [entry for entry in entries if (entry.decision.job == job.id if entry.decision else _names(entry, job))]
     return next((entry for entry in mine if entry.decision), mine[0] if mine else None)
 
@@ -128,7 +128,7 @@ def chosen(every: Iterable[Entry], view: Views) -> tuple[Entry, ...]:
 
 
 def counts(decisions: Iterable[DecisionView]) -> Counts:
-    """Count the decisions."""
+    """Count the balancers' decisions: in all, and by outcome (moved, left alone, move failed)."""
     some = list(decisions)
     moved = sum(one.dest is not None and not failed(one) for one in some)
     bad = sum(failed(one) for one in some)
@@ -178,7 +178,7 @@ def event_text(event: EventView | PastEvent, view: ClusterView | None) -> str:
 
 
 def move_of(entry: Entry, moves: Iterable[tuple[MoveView, float]]) -> MoveView | None:
-    """Return the move that followed a decision, or that an event is about; `moves` come with their times."""
+    """Return the move that followed a decision, or that an event is about; `moves` are (move, start time)."""
     if entry.decision is not None:
         return move_decided(entry.decision, entry.at, moves)
     ended = [

@@ -27,12 +27,12 @@ class Mark(msgspec.Struct, frozen=True):
 
 
 def moment(past: PastView, column: int) -> float:
-    """Return the middle of a column in Unix seconds."""
+    """Return the Unix time at the middle of a column of the history chart."""
     return past.start + (column + 0.5) * past.step_s
 
 
 def column_of(past: PastView, at: float) -> int:
-    """Return the column of a moment; it may lie outside of the chart."""
+    """Return the history chart's column for the Unix time `at`; it may lie outside the chart."""
     return int((at - past.start) // past.step_s)
 
 

@@ -25,7 +25,7 @@ STATES = {
     "saved": "muted",
     "ended": "muted",
 }
-"""The spec of each state, in the order in which they are counted."""
+"""The text style of each job state, in the order of the counts above the table."""
 _GIVEN_UP = "a person gave it up"  # begins the note of a dropped job, whose status 255 is not the program's
 
 
@@ -41,7 +41,7 @@ def state_of(job: JobView) -> str:
 
 
 def list_of(job: JobView | None) -> QueueView | None:
-    """Return the counts of a list; None for any other job."""
+    """Return the task counts if `job` is a list of tasks, else None."""
     return job.queue if job is not None and job.queue is not None and job.queue.is_list else None
 
 
@@ -87,12 +87,12 @@ def counts(view: ClusterView) -> list[tuple[str, int]]:
 
 
 def status_words(status: int | None) -> str:
-    """Return "status 2" or "SIGKILL"."""
+    """Format an exit code, or minus a signal number: "status 2", "SIGKILL"."""
     return "no status" if status is None else ending(status, "status ", "")
 
 
 def time_left(queue: QueueView) -> str:
-    """Return "12 min left"; "" if that is not known, or nothing is left."""
+    """Format the estimated time until a list finishes: "12 min left"; "" if unknown, or if all tasks have ended."""
     return f"{fmt.age(queue.left_s)} left" if queue.left_s is not None and queue.ended < queue.total else ""
 
 

@@ -78,7 +78,7 @@ def shown(view: ClusterView, drawn: Iterable[MoveArrow], chosen: int, most: int,
 
 
 def room_for(width: int, height: int) -> int:
-    """Return how many tiles fit; 0 if there is no room for a map."""
+    """Return how many node tiles fit in an area of this size; 0 if there is no room for a map."""
     if width < 2 * 28 + GAP:
         return 0
     return min(MOST_TILES, 2 * ((height + 1) // (LEAST_TILE + 1)))
@@ -96,7 +96,7 @@ def tiles(numbers: Sequence[int], x: int, y: int, width: int, height: int) -> li
 
 
 def trails(placed: Iterable[Tile], drawn: Iterable[MoveArrow]) -> list[Trail]:
-    """Return the paths between tiles; a path without a free row is left out."""
+    """Route each move's arrow between the tiles of its nodes, omitting arrows for which no screen row is free."""
     by = {tile.node: tile for tile in placed}
     taken: set[int] = set()
     bends = 0

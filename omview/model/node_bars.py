@@ -86,7 +86,7 @@ def groups(nodes: Iterable[NodeView]) -> list[Group]:
 
 
 HEAT = (0.1, 0.3, 0.55, 0.8, 1.05, 1.5, 2.2)
-"""Loads at which a cell takes the next colour."""
+"""The loads per core at which a cell of the heat map takes the next colour."""
 
 
 def heat(load: float) -> int:

@@ -17,7 +17,7 @@ _CONTROL = re.compile(r"\x1b(?:\[[0-?]*[ -/]*[@-~]?|\][^\x07\x1b]*\x07?|[ -/]*[0
 
 
 class Printed:
-    """The last lines of a job's three streams, in the order in which they arrive."""
+    """The last lines of a job's stdout, stderr and terminal output, in the order in which they arrive."""
 
     def __init__(self) -> None:
         self.offsets = (0, 0, 0)
@@ -50,7 +50,7 @@ class Printed:
         return self._whole + [part for line in self._partial if line for part in _plain(line)]
 
     def how_ended(self) -> str:
-        """Return the job's failure, to follow the word "ended"; "" if there was none."""
+        """Return the job's exit status or fatal signal as text to follow "ended"; "" for status 0 or no status."""
         return f" {ending(self.status, 'with status ')}" if self.status else ""
 
     def last_line(self) -> str:

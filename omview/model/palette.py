@@ -52,7 +52,7 @@ class Offer(msgspec.Struct, frozen=True):
 
 
 def offers(now: Situation) -> list[Offer]:
-    """Return all commands with the names of job and node filled in; impossible ones with their reason."""
+    """Return the palette's entries for this screen, with job and node names filled in; unavailable ones say why."""
     found = []
     job = job_label(now.job) if now.job else ""
     for command in of_screen(now.screen):

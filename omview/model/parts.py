@@ -52,7 +52,7 @@ def part_behind(proc: ProcView) -> JobId | None:
 
 
 def parents(procs: Iterable[ProcView]) -> dict[JobId, tuple[int, int]]:
-    """Return node and PID of the parent of each part: that of its deputy."""
+    """Map each part to the (node, PID) of its deputy's parent, under which the process tree shows the part."""
     return {part: (proc.key.node, proc.ppid) for proc in procs if (part := part_behind(proc))}
 
 

@@ -27,7 +27,7 @@ from omview.model.cluster import ENDS, WINDOW_S, Columns, Metric, MetricHistory,
 
 
 def view_then(now: ClusterView, past: PastView, at: float, moves: tuple[tuple[MoveView, float], ...]) -> ClusterView:
-    """Return the cluster at the moment `at` (Unix seconds); `moves` come with their times."""
+    """Return the cluster at the moment `at` (Unix seconds); `moves` are (move, start time) pairs."""
     column = logic.column_of(past, at // 60 * 60)
     known = {series.node: series for series in past.nodes}
     return replace(

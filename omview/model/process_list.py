@@ -3,7 +3,7 @@
 Only keys, the wheel and `follow` scroll.  When a new order would take the chosen process out of the window, its row is
 pinned to the window's edge: the busiest stay on the screen, and the next key still acts on what the user chose.
 
-Each second costs as much as has changed.  All processes are looked at only when the list is sorted again.
+An ordinary update takes time in proportion to the processes that changed.  Sorting and grouping visit all of them.
 """
 
 from __future__ import annotations
@@ -218,7 +218,7 @@ class ProcList:
                 self.move(place - self.index(), now)
 
     def fit(self, room: int) -> None:
-        """Set how many rows are visible; the cursor is one of them."""
+        """Set the number of visible rows, and keep the cursor among them by scrolling, moving it or pinning its row."""
         self.room, index = room, self.index()
         self.top = max(0, min(self.top, len(self._keys) - room))
         edge = max(self.top, min(index, self.top + room - 1))

@@ -19,7 +19,7 @@ from omview.model.parts import added_up, is_deputy
 from omview.model.recent_usage import Trails
 
 ORDERS = ("cpu", "mem", "time", "pid", "user", "node", "threads", "command")
-EVERY_ORDER = (*ORDERS, "disk", "net", "gpu")  # `o` goes through the first ones
+EVERY_ORDER = (*ORDERS, "disk", "net", "gpu")  # the key `o` cycles through `ORDERS` only
 EXAMPLES = ("ffmpeg", "!kernel", "cpu>50", "mem>2G", "user=ana", "node=gpu[1-4]", "movable")
 
 Test = Callable[[Seen], bool]
@@ -64,7 +64,7 @@ class ProcBook:
 
 
 def without_process(view: ClusterView, only: int | None) -> list[ProcView]:
-    """Return rows for jobs without a process in any list: jobs in doubt and, for one node, jobs away from it."""
+    """Return rows for jobs without a process in any list: in doubt, suspended, restorable, or away from `only`."""
     return doubtful(view, only) + (away_from(view, only) if only is not None else [])
 
 
@@ -125,7 +125,7 @@ class Filter(msgspec.Struct, Generic[Item]):
     finding: bool = False
 
     def type(self, text: str) -> None:
-        """Set the text; an invalid one leaves the last valid test in place."""
+        """Set and parse the filter's text. If it is invalid, set `error` and keep the last valid predicate."""
         self.text = text
         try:
             self.test, self.error = parse(text, self.words), ""
@@ -134,12 +134,12 @@ class Filter(msgspec.Struct, Generic[Item]):
 
     @property
     def hides(self) -> Callable[[Item], bool] | None:
-        """The test that a row must pass to be shown."""
+        """The predicate that a row must satisfy to be shown; None in find mode, or without a filter."""
         return None if self.finding else self.test
 
     @property
     def finds(self) -> Callable[[Item], bool] | None:
-        """The test for rows to jump to."""
+        """In find mode, the predicate for the rows that the cursor jumps to; otherwise None."""
         return self.test if self.finding else None
 
 

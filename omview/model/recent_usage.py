@@ -33,7 +33,7 @@ class Trail:
         return isnan(self._values[-1]) and self._times[-1] < now - SPAN_S
 
     def means(self, start: float, step_s: float, count: int) -> tuple[float | None, ...]:
-        """Return the mean of each step from `start` on; None where nothing is known."""
+        """Return the mean CPU percentage in `count` intervals of `step_s` from `start`; None where it is unknown."""
         sums, known = [0.0] * count, [0.0] * count
         end = start + count * step_s
         for index, (since, value) in enumerate(zip(self._times, self._values, strict=True)):
@@ -85,7 +85,7 @@ class Trails:
                 trail.put(now, nan)
 
     def columns(self, proc: ProcView, count: int, now: float) -> tuple[float | None, ...]:
-        """Return the CPU of a process in percent of one core, oldest first, in at most `count` columns; [] if idle."""
+        """Return the CPU of a process in percent of one core, oldest first, in at most `count` columns; () if idle."""
         trail = self._trails.get(_name(proc))
         if trail is None or count < 1:
             return ()

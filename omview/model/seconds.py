@@ -1,4 +1,4 @@
-"""A compact time series with eight bytes per second. The app keeps five for every node.  Pure."""
+"""A compact time series with eight bytes per second. The app keeps one per node and metric.  Pure."""
 
 from __future__ import annotations
 

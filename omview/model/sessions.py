@@ -1,4 +1,4 @@
-"""Sessions in groups, and the path of each person over several nodes.  Pure."""
+"""Groups login sessions, and traces chains of ssh logins across nodes.  Pure."""
 
 from __future__ import annotations
 
@@ -41,12 +41,12 @@ class Path(msgspec.Struct, frozen=True):
 
     @property
     def is_chain(self) -> bool:
-        """True if the path has another session before this one."""
+        """True if the user logged in from another known session."""
         return len(self.hops) > 2
 
 
 def paths(seen: SessionsSeen, view: ClusterView) -> tuple[Path, ...]:
-    """Return the path of each session: a session may have come over a connection that another session made.
+    """Return each session with its chain of logins, by matching its connection to those that other sessions made.
 
     Addresses are compared as both ends see them, so behind a NAT router a path begins at the router.
     """

@@ -114,7 +114,7 @@ class OmScreen(PointingScreen):
             self.om.came_from = earlier
 
     def action_quit(self) -> None:
-        """Quit; ask first while a job moves."""
+        """Quit the app. Ask first if a job is moving, or if queued jobs depend on the engine inside this app."""
         self.om.quit_or_ask()
 
     def action_help(self) -> None:
@@ -136,7 +136,7 @@ class OmScreen(PointingScreen):
         self.app.push_screen(ViewsDialog(View(self.NAME, self.state())), self.om.show_saved)
 
     def action_alerts(self) -> None:
-        """Show the alert rules, and try another one."""
+        """Open the dialog that lists the alert rules and tests new ones."""
         if self.may("alerts"):
             from omview.dialogs.alerts import AlertDialog
 
@@ -207,7 +207,7 @@ class OmScreen(PointingScreen):
             ask_name(self.om)
 
     def action_best_move(self) -> None:
-        """Show the move that would help most, and ask."""
+        """Open the move dialog for the move that would balance the load best."""
         if self.may("best_move") and self.om.view is not None and (move := self.om.view.best_move):
             job = live_job(self.om.view, move.job)
             if job is not None:

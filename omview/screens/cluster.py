@@ -161,7 +161,7 @@ class ClusterScreen(FilteredScreen):
         self.redraw()
 
     def action_totals(self) -> None:
-        """Show sums of the cluster instead of means."""
+        """Show or hide the cluster's total runnable tasks and cores in the summary line."""
         self.picture.totals = not self.picture.totals
         self.redraw()
 
@@ -204,6 +204,6 @@ class ClusterScreen(FilteredScreen):
         self.app.push_screen(ZoomDialog())
 
     def action_layout(self, layout: str) -> None:
-        """Choose a layout, or let the app choose."""
+        """Show the nodes as "cards", "rows", "bars" or "map"; "auto" picks the first layout that fits."""
         self.picture.layout = layout
         self.redraw()

@@ -22,7 +22,7 @@ REST_S = 0.2  # how long the cursor must rest, so that scrolling sends no reques
 
 
 class Forecasts:
-    """Holds one forecast at a time, and redraws the screen when it comes."""
+    """Caches the move forecast for the selected row, and redraws the screen when a new forecast arrives."""
 
     def __init__(self, screen: OmScreen) -> None:
         self._screen = screen

@@ -57,7 +57,10 @@ def suspend(screen: PictureScreen) -> None:
 def _on_node(
     screen: PictureScreen, node: NodeView, question: str, banner: str, here: Sequence[str], there: Sequence[str]
 ) -> None:
-    """Run `here` on this machine, else `there` by ssh.  A node chooses its own name, so the user confirms the host."""
+    """Run the command `here` if `node` is this machine, else `there` over ssh.
+
+    A node chooses its own name, so the user must confirm a host name that they have not given themselves.
+    """
     om = screen.om
 
     def by_ssh(host: str | None) -> None:
@@ -77,7 +80,7 @@ def _on_node(
 
 
 async def _lend(screen: PictureScreen, banner: str, words: Sequence[str]) -> None:
-    """Run a program on the terminal.  The loop keeps running meanwhile, because the engine may be in it."""
+    """Run a program on the app's terminal.  The event loop keeps running, because an embedded engine shares it."""
     om, app = screen.om, screen.app
     if Elsewhere.looking:
         raise Refused("This omview is read-only.", "It was started with --look.")

@@ -96,11 +96,11 @@ class HistoryScreen(FilteredScreen):
         return min(self._cells(), int(SPANS[self.span][1]) // 60)
 
     def _x(self, column: int, columns: int) -> int:
-        """Return the middle cell of a column."""
+        """Return the screen x coordinate of the middle of a chart column."""
         return LEFT + (2 * column + 1) * self._cells() // (2 * columns)
 
     def _shown(self, past: PastView) -> int:
-        """Return how many columns fit."""
+        """Return the number of chart columns to draw: as many as fit, but no more than `past` has."""
         return min(self._columns(), len(past.mem_percent) or self._columns())
 
     def _ask(self) -> None:
@@ -395,7 +395,7 @@ class HistoryScreen(FilteredScreen):
         self.redraw()
 
     def action_compare(self) -> None:
-        """Show differences, or values."""
+        """Toggle the last column between the values now (or at the marker) and their change since the cursor."""
         self.changes = not self.changes
         self.redraw()
 

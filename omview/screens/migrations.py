@@ -29,8 +29,8 @@ EXAMPLES = ("ffmpeg", "user=ana", "from=atlas", "to=gpu[1-4]", "frozen>1s", "res
 class MigrationScreen(FilteredScreen, LogScreen):
     """A map if there is room, and below it running and past moves.
 
-    `tab` switches between map and lists.  `m` picks up the chosen job; then the arrows choose the node, and `enter`
-    asks.
+    `tab` switches between map and lists.  After `m` on a job, the arrows choose its destination, and `enter` opens the
+    move dialog.
     """
 
     NAME = "migrations"
@@ -186,7 +186,7 @@ class MigrationScreen(FilteredScreen, LogScreen):
         return in_words(look, move) if look is not None and move is not None else super().uncut(hit)
 
     def action_there(self) -> None:
-        """Show the chosen node; while a target is being chosen, ask what a move there would do."""
+        """Open the selected node's screen or, while a destination is being chosen, the dialog for a move there."""
         if self.aiming is None:
             self.om.node = self.node_of_row() or self.om.node
             self.om.go("node")

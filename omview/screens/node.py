@@ -1,4 +1,4 @@
-"""Screen 2: one node with its load and who makes it, hardware, disks, GPUs, sessions and latest events."""
+"""Screen 2: one node with its load, busiest programs, hardware, disks, GPUs, sessions and latest events."""
 
 from __future__ import annotations
 

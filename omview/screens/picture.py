@@ -64,7 +64,7 @@ class PictureScreen(Screen[None]):
         return None
 
     def node_of_row(self) -> int:
-        """Return the node of the row under the cursor; 0 for the one chosen on all screens."""
+        """Return the node number of the row under the cursor, or 0 to use the app's selected node."""
         return 0
 
     def rows_count(self) -> int:
@@ -82,7 +82,7 @@ class PictureScreen(Screen[None]):
         """Apply a stored layout, ignoring invalid values."""
 
     def take_early(self, event: events.Key) -> bool:
-        """Take a key that was typed before a text line had the focus; False if it belongs elsewhere."""
+        """Pass the filter input a key that was typed just before it got the focus.  Return True if it was used."""
         return False
 
     def cursor_line(self) -> int | None:
@@ -142,7 +142,7 @@ class PictureScreen(Screen[None]):
             return  # the first snapshot usually arrives before a waiting message could be read
         width, height = self.size
         sheet = Sheet(width, height)
-        self.notes_corner = width, height - 1  # `draw` moves it, so that notes do not cover a details pane
+        self.notes_corner = width, height - 1  # `draw` moves it, so that toasts do not cover a details pane
         if width < frame.TINY[0] or height < frame.TINY[1]:
             frame.draw_tiny(sheet, look, now, self.situation().moving)
         else:

@@ -447,7 +447,7 @@ class ProcessScreen(FilteredScreen):
         self.redraw()
 
     def _ask_many(self, action: BulkAction) -> bool:
-        """Open one dialog for all processes that a command would act on; False if there is only one."""
+        """Open one dialog for all processes that a command would act on; False without tags or a grouped row."""
         subjects = self.list.subjects()
         if subjects and self.om.live:
             ask_many(self.om, action, subjects)

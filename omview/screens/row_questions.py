@@ -67,7 +67,7 @@ class RowQuestions:
         self._screen.redraw()
 
     def tail(self, job: JobView | None, now: float) -> list[str]:
-        """Return the last lines of a job, and follow it from now on; None stops that."""
+        """Return the last lines of a job's output, and keep fetching more.  Pass None to stop fetching."""
         if self._tail and self._following and (job is None or job.id != self._tail[0]):
             self._following.cancel()
             self._tail = None

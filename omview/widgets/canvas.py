@@ -104,7 +104,7 @@ class CellsUpdate(CompositorUpdate):
 
 
 def tightened(update: RenderableType | None) -> RenderableType | None:
-    """Return an equal update with fewer bytes, if its kind is known."""
+    """Return an equivalent of Textual's screen update that writes fewer bytes; unknown kinds pass unchanged."""
     if type(update) is ChopsUpdate:
         return TightUpdate(update.chops, update.spans, update.chop_ends)
     if type(update) is LayoutUpdate:

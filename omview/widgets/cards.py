@@ -20,7 +20,7 @@ _FIGURES = 22  # columns for the figures beside the chart
 def card(
     sheet: Sheet, x: int, y: int, width: int, height: int, node: NodeView, look: DrawContext, top: float, most: int
 ) -> None:
-    """Draw a card.  All cards share the scale's end `top`, and leave room for `most` jobs."""
+    """Draw a node's card, with a load chart that reaches up to `top`, and room for up to `most` jobs."""
     chosen = node.number == look.node
     sheet.clear(x, y, width, height, "surface")
     sheet.hit(x, y, width, height, "node", node.number)

@@ -10,7 +10,7 @@ from omview.widgets.sheet import Ink
 
 
 class Toast(msgspec.Struct, frozen=True):
-    """A note at the bottom right: what happened, what is true now, what to do."""
+    """A notification at the bottom right of the screen."""
 
     key: str  # equal keys replace each other
     lines: tuple[Ink, ...]
@@ -65,7 +65,7 @@ class DrawContext(msgspec.Struct, frozen=True):
         return next((node for node in self.view.nodes if node.number == number), None)
 
     def moves(self) -> list[tuple[MoveView, float]]:
-        """Return all known moves with their times."""
+        """Return all known moves, each with the Unix time of its start."""
         return [(move, self.moments.of_move(move, self.now)) for move in self.view.moves]
 
     def age(self, node: NodeView) -> float | None:

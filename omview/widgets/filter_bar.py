@@ -26,7 +26,7 @@ class Entry(Input):
         self._close, self._turn = close, turn
 
     def on_key(self, event: events.Key) -> None:
-        """Handle keys before Textual does."""
+        """Close the field on Enter or Esc, switch modes on Tab, and pass keys that arrive after closing to the app."""
         late = not self.has_class("-open")
         if late:
             self.app.post_message(events.Key(event.key, event.character))

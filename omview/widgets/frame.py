@@ -221,7 +221,7 @@ def _tiny_nodes(sheet: Sheet, nodes: Sequence[NodeView], top: int, bottom: int) 
 
 
 def cluster_state(view: ClusterView | None) -> Ink:
-    """Return what is amiss in the cluster, for the header."""
+    """Return the header's status: the number of lost nodes, else of stale nodes, else of alerts, else "live"."""
     stale = sum(node.state.value == "stale" for node in view.nodes) if view else 0
     lost = sum(node.state.value == "lost" for node in view.nodes) if view else 0
     if lost:

@@ -20,7 +20,7 @@ Grid = list[list[int]]  # node numbers by screen position
 
 
 def lines(nodes: Sequence[NodeView], width: int, size: int) -> list[tuple[str, Sequence[NodeView]]]:
-    """Return the rows of the map: a label and the nodes of one group; small groups are joined."""
+    """Return the rows of the map: a label and nodes, grouped by name prefix unless that takes too many rows."""
     per = max(1, (width - LEFT) // size)
     found: list[tuple[str, Sequence[NodeView]]] = []
     some = groups(nodes)

@@ -76,7 +76,7 @@ def in_words(look: DrawContext, move: MoveView) -> str:
 
 
 def doubts_section(sheet: Sheet, x: int, y: int, width: int, look: DrawContext) -> int:
-    """Draw up to three jobs that only a person can settle; return the row below, `y` if there is none."""
+    """Draw up to three jobs in doubt, with their choices; return the row below, `y` if there is none."""
     doubts = doubtful_jobs(look.view)
     if not doubts:
         return y
@@ -241,7 +241,7 @@ def between_line(sheet: Sheet, y: int, entry: Entry | int, look: DrawContext) ->
 
 
 def route(look: DrawContext, move: MoveView, width: int) -> Ink:
-    """Return "source → target" with both names cut to equal width."""
+    """Return a move's "source → destination" as styled text, with each name cut to `width` cells."""
     source, dest = node_name(look.view, move.source), node_name(look.view, move.dest)
     return [(fmt.cut_middle(source, width), "text"), (" → ", "muted"), (fmt.cut_middle(dest, width), "text")]
 

@@ -68,7 +68,7 @@ class Area(msgspec.Struct, frozen=True):
 
 
 class Sheet:
-    """`width` x `height` cells, each with a character, a spec and a background token."""
+    """`width` x `height` cells, each with a character, a text style and a background (see `omview.paint`)."""
 
     __slots__ = ("areas", "chars", "grounds", "height", "specs", "width")
 
@@ -137,7 +137,7 @@ class Sheet:
             self.put(x, row, " " * width)
 
     def hit(self, x: int, y: int, width: int, height: int, kind: str, value: object = None) -> None:
-        """Set what a click on this rectangle means; later ones win."""
+        """Make a rectangle report (`kind`, `value`) when clicked.  Where rectangles overlap, the last one wins."""
         self.areas.append(Area(x, y, width, height, (kind, value)))
 
     def at(self, x: int, y: int, kind: str = "") -> Hit | None:
