@@ -88,7 +88,7 @@ class BatchRun:
             ):
                 saved = await self._prepare(client, script)
                 async with nodes.joined(client, others, self._directory.path, self._warn):
-                    if (status := await self._live(engine, client, saved)) is None:
+                    if (status := await self._run_job(engine, client, saved)) is None:
                         await self._requeue()
         finally:
             self._temporary.close(ended=status is not None)
@@ -135,7 +135,7 @@ class BatchRun:
             self._warn(f"the job's closed files in {self._temporary.unsaved} are not saved with it")
         return None
 
-    async def _live(self, engine: AllocationEngine, client: Client, saved: SavedView | None) -> int | None:
+    async def _run_job(self, engine: AllocationEngine, client: Client, saved: SavedView | None) -> int | None:
         """Start or resume the job, and return its exit status; None if the Slurm allocation ends first."""
         if self._terminated.is_set():
             return None
@@ -144,10 +144,10 @@ class BatchRun:
         terminal.on_signal = self._on_signal
         if saved:
             as_is, put_back = self._options.as_is, self._options.put_back
-            wish = ResumeFile(
+            request = ResumeFile(
                 str(self._directory.saved), again=True, as_is=as_is, put_back=put_back, command=self._again
             )
-            saved = await client.resume_file(wish)
+            saved = await client.resume_file(request)
             attached = asyncio.create_task(terminal.attach(await dial(), attach_request(saved)))
         else:
             attached = asyncio.create_task(terminal.run(await dial(), self._temporary.spec))
@@ -155,7 +155,9 @@ class BatchRun:
             f"resumed on {self._slurm.node}. {saved.note}" if saved else f"started on {self._slurm.node}"
         )
         try:
-            await self._guard(engine, client, attached, Schedule(time.monotonic(), self._options.every_s, bool(saved)))
+            await self._supervise(
+                engine, client, attached, Schedule(time.monotonic(), self._options.every_s, bool(saved))
+            )
             if self._ended_by_us or not attached.done():
                 return None
             await asyncio.sleep(ROUND_S)
@@ -166,7 +168,7 @@ class BatchRun:
             attached.cancel()
             await asyncio.wait({attached})
 
-    async def _guard(
+    async def _supervise(
         self, engine: AllocationEngine, client: Client, attached: asyncio.Task[int], schedule: Schedule
     ) -> None:
         """Save the job when that is due, until it ends or the allocation does."""
@@ -185,14 +187,14 @@ class BatchRun:
             jobs = [job for job in (await client.snapshot()).jobs if job.state is not JobState.ENDED]
             if job := next((job for job in jobs if not job.part_of), None):
                 schedule.parts = len(jobs) - 1
-                await self._look(engine, client, job, sum(one.rss_bytes or 0 for one in jobs), schedule)
+                await self._save_if_due(engine, client, job, sum(one.rss_bytes or 0 for one in jobs), schedule)
             if not self._ended_by_us:
                 signalled = asyncio.create_task(self._signalled.wait())
                 awaited = {attached} if self._signalled.is_set() else {attached, signalled}
                 await asyncio.wait(awaited, timeout=LOOK_S, return_when=asyncio.FIRST_COMPLETED)
                 signalled.cancel()
 
-    async def _look(
+    async def _save_if_due(
         self, engine: AllocationEngine, client: Client, job: JobView, size: int, schedule: Schedule
     ) -> None:
         now = time.monotonic()
@@ -212,8 +214,8 @@ class BatchRun:
             self._trouble = text
 
     async def _save(self, engine: AllocationEngine, client: Client, job: JobView, last: bool) -> SavedView:
-        wish = Save(job.id, str(self._directory.next), not last, self._options.libraries, "close", trial=False)
-        saved = await client.save(wish)
+        request = Save(job.id, str(self._directory.next), not last, self._options.libraries, "close", trial=False)
+        saved = await client.save(request)
         self._ended_by_us = last
         if engine.jobs_terminated:  # it may have been saved on its way out
             raise Refused(f"{job.name} was not saved: Slurm has sent it SIGTERM.")

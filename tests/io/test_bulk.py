@@ -111,7 +111,7 @@ async def test_without_the_seal_nothing_stays(source: Path, dest: Path) -> None:
         await sender.start()
         await receiver.connected()
         await sender.go(FILES)
-        await sender.cancel()
+        await sender.close()
         with pytest.raises(TransportError, match="cut before its end"):
             await receiver.sealed()
     assert names(dest) == []
@@ -124,7 +124,7 @@ async def test_cancelled_destination_deletes_and_the_source_is_told(source: Path
         await sender.start()
         await receiver.connected()
         await sender.go(("core-7.img",))
-        await receiver.cancel()
+        await receiver.close()
         with contextlib.suppress(TransportError):  # it may be noticed here or only at the answer
             await sender.seal()
         with pytest.raises(TransportError):

@@ -99,7 +99,7 @@ def write(packing: Packing, directory: int, to: int, base: int = -1) -> Manifest
             known = _first(_DIGESTS, _chunks(base, manifest.job, manifest.base))
     digests = changes.digests(vault.chunks_of(images, sizes), known)
     manifest = replace(manifest, image_bytes=len(digests) + sum(size for _, size in sizes))
-    plan, body = changes.compare(sizes, digests, known), _used_up(images, sizes)
+    plan, body = changes.compare(sizes, digests, known), _read_and_free(images, sizes)
     if 2 * plan.new * changes.BLOCK < manifest.image_bytes:
         head, body = pack(plan), changes.changed(plan, body)
         sizes = [(_PLAN, len(head)), (_BLOCKS, plan.new * changes.BLOCK)]
@@ -111,7 +111,7 @@ def write(packing: Packing, directory: int, to: int, base: int = -1) -> Manifest
         return replace(manifest, size_bytes=vault.encrypt(file, sizes, packed, manifest.key, manifest.job))
 
 
-def _used_up(images: Path, sizes: vault.Sizes) -> Iterator[bytes]:
+def _read_and_free(images: Path, sizes: vault.Sizes) -> Iterator[bytes]:
     """Read the images and free them meanwhile, so that the archive's page cache takes no further memory."""
     for name, size in sizes:
         with open(images / name, "r+b", buffering=0) as image:

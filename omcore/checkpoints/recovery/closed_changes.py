@@ -58,7 +58,7 @@ def first_written(saved: SavedFiles, images: Path, at_ns: int) -> tuple[Saved, .
 
 def _with_new_lines(saved: SavedFiles, since_ns: int) -> Iterator[Saved]:
     listed = islice(in_and_below("", saved.searched), 2 * MOST_ENTRIES)
-    opened = {file.path for file in (*saved.files, *(saved.inputs or ()))}
+    opened = {file.path for file in saved.opened}
     for path in sorted({*listed, *saved.sizes} - opened):
         size = saved.sizes.get(path, -1)
         with contextlib.suppress(OSError):

@@ -93,7 +93,7 @@ class Planner:
         for mount in saved.mounts if restart.same_node else ():
             if not (os.path.isdir(mount + "/.") and os.path.ismount(mount)):  # the dot wakes an automounter
                 raise Refused(f"{clean(mount, 200)} is not mounted.", "Mount it.")
-        mounts, known = NetworkMounts(), (file.path for file in (*self._listed(), *saved.closed, *saved.logs))
+        mounts, known = NetworkMounts(), (file.path for file in (*saved.opened, *saved.closed, *saved.logs))
         refresh(path for path in (*known, *saved.nodes, *saved.sizes) if mounts.kind_at(path))
         for path in (*(file.path for file in saved.files), *saved.directories):
             self._guard(path)
@@ -134,7 +134,7 @@ class Planner:
 
     def _nodes(self) -> Iterator[Step]:
         nodes = self._saved.nodes
-        files = (*self._saved.files, *(self._saved.inputs or ()))
+        files = self._saved.opened
         held = [path for path, node in nodes.items() if node.held]
         needed = set(held).union(*map(above, (*held, *(file.path for file in files if file.use != "absent"))))
         for path, node in sorted(nodes.items()):
@@ -340,7 +340,7 @@ class Planner:
     def _find(self, path: str, stamp: Stamp | None, file: Saved | None = None) -> str:
         """Return the name that a missing, renamed path has after the renames planned so far; "" if not found."""
         found = self._renamed.find(self.now(path), stamp) if stamp and self._own(path) else ""
-        if not found or any(found == self.now(other.path) for other in self._listed()):
+        if not found or any(found == self.now(other.path) for other in self._saved.opened):
             return ""
         if file and not (
             self._has_tail(file, found) if file.use == "appends" else self._same(file, found, renamed=True)
@@ -351,9 +351,6 @@ class Planner:
         was, now = max(carried, key=lambda pair: len(pair[1]), default=("", ""))
         self._moved[path] = found
         return was + found.removeprefix(now)
-
-    def _listed(self) -> tuple[Saved, ...]:
-        return (*self._saved.files, *(self._saved.inputs or ()))
 
     def _own(self, path: str) -> bool:
         """Return whether the path is in the directory that the job saw, not one of the same name on another disk."""

@@ -113,8 +113,7 @@ class Keeper:
                 found[serial] = no.text.rstrip(".")
             else:
                 damaged = await asyncio.to_thread(self.store.is_damaged, entry.manifest)
-                why_not = DAMAGED if damaged else await self.prospects.now(entry, home, owner, look)
-                found[serial] = why_not
+                found[serial] = DAMAGED if damaged else await self.prospects.now(entry, home, owner, look)
         return found
 
     def _standings(

@@ -121,7 +121,7 @@ def _put_back(restart: Restart, saved: SavedFiles, done: Done) -> None:
 
 def _changed_since(restart: Restart, saved: SavedFiles) -> tuple[str, ...]:
     """Return other files changed since the checkpoint.  They are left alone, since their writer is unknown."""
-    known = {file.path for file in (*saved.files, *(saved.inputs or ()))}
+    known = {file.path for file in saved.opened}
     working = [path for path, node in saved.nodes.items() if node.held] or list(saved.directories)
     found = []
     for entry in entries(working, MOST_LOOKED_AT):

@@ -79,6 +79,11 @@ class SavedFiles(msgspec.Struct, frozen=True):
     programs: tuple[str, ...] = ()
     sockets: tuple[str, ...] = ()  # paths to which the restore binds
 
+    @property
+    def opened(self) -> tuple[Saved, ...]:
+        """All listed files that the job was reading or writing."""
+        return (*self.files, *(self.inputs or ()))
+
 
 def summary(saved: SavedFiles) -> bytes:
     """Serialize a checkpoint's file list, shortened to fit a message; b"" if it cannot be made to fit."""
@@ -142,7 +147,7 @@ def copy(source: int, to: int, start: int, end: int) -> None:
     """Copy a byte range of `source` to the current offset of `to`; raises OSError."""
     while start < end:
         if not (count := os.sendfile(to, source, start, end - start)):
-            raise OSError(5, "a file became shorter while it was copied")
+            raise OSError(errno.EIO, "a file became shorter while it was copied")
         start += count
 
 

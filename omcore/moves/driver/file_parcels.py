@@ -68,11 +68,8 @@ class Parcels:
             order = SendFiles(self._home.id, parcel, answer.address, answer.key, dest)
             while True:
                 sent = await self._context.ask(source, order, FilesSent, ASK_S)
-                progress.bytes_done, progress.bytes_total, progress.changed = (
-                    sent.done_bytes,
-                    sent.total_bytes,
-                    self._context.now(),
-                )
+                progress.bytes_done, progress.bytes_total = sent.done_bytes, sent.total_bytes
+                progress.changed = self._context.now()
                 self._context.changed()
                 if sent.finished:
                     break

@@ -11,6 +11,7 @@ import contextlib
 import logging
 from collections import OrderedDict
 from pathlib import Path
+from typing import Any
 
 import msgspec
 
@@ -112,9 +113,7 @@ class FileTransfer:
             or not 0 < endpoint.port < 65536
         ):
             raise RemoteProtocolError("invalid endpoint for home's files")
-        self._offers[offer.token] = (offer.job, endpoint)
-        while len(self._offers) > REMEMBERED:
-            self._offers.popitem(last=False)
+        _remember(self._offers, offer.token, (offer.job, endpoint))
 
     def offered(self, job: JobId, token: bytes) -> HomeDoor:
         """Return the address and key of the home's file server that a move's token refers to; raises `Refused`."""
@@ -142,18 +141,12 @@ class FileTransfer:
             await asyncio.to_thread(self._open_store, account)
         parcel = Parcel(self._store_spec(account), files, question.working, self._jobs.masks())
         found = await self._jobs.permissions.as_user(account).do(arrivals.fit, parcel)
-        self._remember((parcel_digest(files), _uid(account)), replace(parcel, files=found.needed))
+        _remember(self._parcels, (parcel_digest(files), _uid(account)), replace(parcel, files=found.needed))
         names = tuple(file.name for file in found.lacking)
         if not found.lacking or question.source is None:
             return FilesDoor(names, checks=found.checks)
         address, secret = await self._open_listener(key, question.source, found.lacking, account)
         return FilesDoor(names, address=address, key=secret, checks=found.checks)
-
-    def _remember(self, key: tuple[bytes, int], parcel: Parcel) -> None:
-        self._parcels[key] = parcel
-        self._parcels.move_to_end(key)
-        while len(self._parcels) > REMEMBERED:
-            self._parcels.popitem(last=False)
 
     async def _open_listener(
         self, key: tuple[NodeId, JobId], source: NodeId, lacking: tuple[ShippedFile, ...], account: Account | None
@@ -237,9 +230,8 @@ class FileTransfer:
             self._check_job_uses(question.job, {file.path for file in files})
             if len(question.key) != 48:
                 raise UsageError("The transfer key is invalid.")
-            going = self._going[question.key] = _Transfer(parcel_bytes(files))
-            while len(self._going) > REMEMBERED:
-                self._going.popitem(last=False)
+            going = _Transfer(parcel_bytes(files))
+            _remember(self._going, question.key, going)
             stream = self._jobs.transfers.sender(
                 question.dest if question.dest in self._context.cluster.infos else None,
                 root,
@@ -264,6 +256,13 @@ class FileTransfer:
             going.error = error
         except TimeoutError:
             going.error = Refused("The destination does not take the files.", "Is the network slow? Try again.")
+
+
+def _remember(cache: OrderedDict[Any, Any], key: object, value: object) -> None:
+    cache[key] = value
+    cache.move_to_end(key)
+    while len(cache) > REMEMBERED:
+        cache.popitem(last=False)
 
 
 def _uid(account: Account | None) -> int:

@@ -99,7 +99,7 @@ class Migrator:
         self._context = jobs.context
         self._tracks: deque[MoveProgress] = deque(maxlen=KEEP_TRACKS)
         self._queue = Queue(jobs.context.cpu)
-        self._experience = PastTimes()
+        self._past_times = PastTimes()
         self._tickets = 0
 
     def moves(self, now: float) -> tuple[MoveView, ...]:
@@ -130,7 +130,7 @@ class Migrator:
         terms = MoveTerms(network, lazy=lazy)
         before: Needs | None = None
         for _ in range(LOOKS):
-            examined, before = _steady(examined, before)
+            examined, before = _without_transient_files(examined, before)
             parcels, parted = Parcels(self._context, home, examined), self._parted(home)
             targets = await asyncio.gather(
                 *(self._target(examined, terms, view, source, home, parted, choice.files, parcels) for view in views)
@@ -161,7 +161,7 @@ class Migrator:
         """Forecast moves of a process that is not yet a job: a local one, or one in the job `whole`."""
         views = node_views(self._context)
         source = next((view for view in views if view.id == (whole.runner if whole else self._context.me)), None)
-        examined, _ = _steady(examined, None)
+        examined, _ = _without_transient_files(examined, None)
         targets = (self._target(examined, MoveTerms(), view, source, whole, parted=whole is not None) for view in views)
         return plan_targets(await asyncio.gather(*targets))
 
@@ -203,7 +203,7 @@ class Migrator:
         checks: tuple[Check, ...] = ()
         reason, hint, code = "", "", "no_answer"
         parcel, ahead = NO_PARCEL, PLAIN
-        learned = self._experience.of((source.id, view.id, lazy), self._context.now()) if source else NOTHING
+        learned = self._past_times.of((source.id, view.id, lazy), self._context.now()) if source else NOTHING
         if view.state is NodeState.LOST and not here:
             code = "lost"
             reason = f"{view.name} is lost" + (f", last seen {view.age_s:.0f} s ago" if view.age_s else "")
@@ -290,11 +290,9 @@ class Migrator:
                 if not progress.running:  # cancelled
                     progress.done.result()
                 if home.runner != source:
-                    raise Refused(
-                        f"{home.meta.name} has just moved to {self._context.cluster.name(home.runner)}.", "Try again."
-                    )
+                    raise Refused(f"{home.meta.name} has just moved to {name(home.runner)}.", "Try again.")
                 progress.cpu_s = min(max(0.0, examined.cpu_s), AGE_MOST_S)
-                learned = self._experience.of((source, dest, lazy), self._context.now())
+                learned = self._past_times.of((source, dest, lazy), self._context.now())
                 times = MoveTimes(examined, terms, parcel.lacking_bytes, self._crowd(source, dest, examined), learned)
                 ahead = outlook(examined, answer, name(dest), learned, terms.pace.rate)
                 terms = replace(terms, ahead=None if most_s else times.rounds(ahead))  # before a shutdown, haste counts
@@ -316,7 +314,7 @@ class Migrator:
         if not (times.rate or park) and progress.freeze_s:
             spared = max(0, examined.rss_bytes - progress.bytes_total)
             said = times.parts(Outlook(True, progress.ahead.bytes_done, spared) if progress.ahead else PLAIN)
-            self._experience.learn((source, dest, lazy), said, (progress.freeze_s, ended - began), ended)
+            self._past_times.learn((source, dest, lazy), said, (progress.freeze_s, ended - began), ended)
         return MoveResult(
             job,
             name(source),
@@ -343,7 +341,7 @@ class Migrator:
         )
         answer, closed = await asyncio.gather(
             self._context.ask(route.dest, question, NeedsChecked, within_s),
-            self._closed_home(route.dest, files, network, route.source if terms.park else None),
+            self._check_home_reachable(route.dest, files, network, route.source if terms.park else None),
         )
         return answer, (
             *closed,
@@ -351,7 +349,7 @@ class Migrator:
             *left_behind(examined, answer, route.dest_name, parted, network, files),
         )
 
-    async def _closed_home(
+    async def _check_home_reachable(
         self, dest: NodeId, files: Files, network: NetworkOptions, parks: NodeId | None
     ) -> tuple[Check, ...]:
         """Check that `dest` can reach home's files or network, and that the source can park images here."""
@@ -416,7 +414,7 @@ class Migrator:
         name, unasked = self._context.cluster.name(dest), progress.by in BY_ITSELF
         before: Needs | None = None
         for _ in range(LOOKS):
-            examined, before = _steady(await self._examine(home, terms.tcp, terms.lazy), before)
+            examined, before = _without_transient_files(await self._examine(home, terms.tcp, terms.lazy), before)
             fatal = first_obstacle(examined.checks, request.allow_unknown, unasked)
             if fatal is not None:
                 raise NotMovable(f"{home.meta.name} cannot move: {fatal.text}.", fatal.hint)
@@ -432,16 +430,12 @@ class Migrator:
             raise Refused(f"{home.meta.name} cannot move to {name}: {fatal.text}.", fatal.hint)
         taken = await self._taken(home, terms, examined, answer, name)
         examined = replace(examined, scratch_bytes=taken.size, scratch_files=taken.files)
+        parcel = NO_PARCEL
         if files == "home":
-            return examined, answer, Parcel(home_token=await self._home_files.offer(home, dest, examined)), taken
-        if not answer.lacking:
-            return examined, answer, NO_PARCEL, taken
-        return (
-            examined,
-            answer,
-            await Parcels(self._context, home, examined).send(dest, answer.lacking, progress),
-            taken,
-        )
+            parcel = Parcel(home_token=await self._home_files.offer(home, dest, examined))
+        elif answer.lacking:
+            parcel = await Parcels(self._context, home, examined).send(dest, answer.lacking, progress)
+        return examined, answer, parcel, taken
 
     async def _places(self, examined: Examined) -> dict[str, str]:
         """Return this node's scratch directories for a destination to compare; none if the source cannot move them."""
@@ -460,9 +454,8 @@ class Migrator:
         if not (answer.apart or examined.apart):
             return Taken(how)
         found = await self._examine(home, terms.tcp, terms.lazy, how.since)
-        if (
-            2 * (size := found.scratch_bytes) + examined.rss_bytes > answer.room_bytes
-        ):  # in the image, and in their places
+        size = found.scratch_bytes
+        if 2 * size + examined.rss_bytes > answer.room_bytes:  # once in the image, and once unpacked
             text = f"{mib(size)} of its files in {' or '.join(PLACES)} would go along"
             raise Refused(f"{home.meta.name} cannot move to {name}: {text}, and there is no room.", _TMPDIR)
         return Taken(how, size, found.scratch_files)
@@ -475,7 +468,7 @@ def _check_runs(home: HomeJob) -> None:
         raise NotMovable(f"{home.meta.name} has ended.")
 
 
-def _steady(examined: Examined, before: Needs | None) -> tuple[Examined, Needs]:
+def _without_transient_files(examined: Examined, before: Needs | None) -> tuple[Examined, Needs]:
     """Return a preflight result without short-lived and scratch files, and the `before` for the next call."""
     now = scratch.elsewhere(unpack(examined.needs, Needs), examined.apart or ())
     return replace(examined, needs=pack(still(before, now))), now

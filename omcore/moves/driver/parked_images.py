@@ -108,7 +108,7 @@ class ParkedImages:
                 return ParkDoor(done=True)
             here = self._jobs.records.images(question.job, epoch)
             if (here / RELAY).exists():  # this node is an end of the move itself
-                self._taking.add(key, self._context.spawn(self._put_away(home, epoch, here)))
+                self._taking.add(key, self._context.spawn(self._store(home, epoch, here)))
             else:
                 return await self._open(home, epoch, sender, question.size)
         if (task := await self._taking.collect(key)) is None:
@@ -140,12 +140,12 @@ class ParkedImages:
         try:
             await receiver.connected()
             await receiver.sealed()
-            await self._put_away(home, epoch, directory)
+            await self._store(home, epoch, directory)
         finally:
             await receiver.close()
             await asyncio.to_thread(shutil.rmtree, directory, True)
 
-    async def _put_away(self, home: HomeJob, epoch: Epoch, images: Path) -> None:
+    async def _store(self, home: HomeJob, epoch: Epoch, images: Path) -> None:
         key = await asyncio.to_thread(vault_key, self._context.paths.state)
         size = await asyncio.to_thread(store_images, images, home.parking_place(epoch), key, parked_of(home))
         home.parked = epoch

@@ -46,7 +46,7 @@ class Factors(msgspec.Struct, frozen=True):
         told = self.of(parts)
         if not (math.isfinite(told) and math.isfinite(took) and told > 0 and took > 0):
             return self
-        off = NEWEST * max(-_LIMIT, min(_LIMIT, math.log(took) - math.log(told)))
+        off = NEWEST * _limited(math.log(took) - math.log(told))
         fixed = parts.fixed_s * math.exp(self.fixed) / told
         size = 1 - fixed
         off /= fixed * fixed + size * size

@@ -89,7 +89,7 @@ class ScratchHome:
         if not 0 <= size <= self._jobs.room():
             raise Refused(f"{self._context.info.name} has no room for {size >> 20} MiB of files.")
         directory = self._jobs.records.image_root / f"{question.job}-scratch{question.into}"
-        self._put_away(directory)
+        self._discard(directory)
         if account is None:
             directory.mkdir(mode=0o700)
         else:
@@ -115,7 +115,7 @@ class ScratchHome:
         finally:
             with contextlib.suppress(OmError):
                 await receiver.close()
-            self._put_away(directory)
+            self._discard(directory)
 
     async def _settle(self, into: JobId, directory: Path, account: Account | None) -> tuple[str, ...]:
         """Unpack an ended job's scratch files to their paths on this machine, or in the pod of the job `into`."""
@@ -130,7 +130,7 @@ class ScratchHome:
         except CheckpointFailed as error:
             raise Refused(error.text if pod.phase == "running" else MOVING) from error
 
-    def _put_away(self, directory: Path) -> None:
+    def _discard(self, directory: Path) -> None:
         """Rename a directory at once and delete it later, because the next attempt reuses its name."""
         gone = directory.with_name(f"{directory.name}-{self._context.now()}{GONE}")
         with contextlib.suppress(FileNotFoundError):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import hashlib
 import time
 from collections.abc import AsyncIterator
@@ -62,7 +63,7 @@ class StoppedCopies:
     async def _copy(self, copy: LocalCopy) -> StoppedCopy:
         record = copy.machine.held
         epoch = record.pod if record.state in AS_DEST else record.move or record.epoch
-        size, written = await asyncio.to_thread(weigh, self._jobs.records.images(copy.id, epoch))
+        size, written = await asyncio.to_thread(_size_and_mtime, self._jobs.records.images(copy.id, epoch))
         figures = tree_figures(copy.pod.root_pid) if copy.pod is not None and copy.pod.root_pid else None
         return StoppedCopy(
             job=copy.id,
@@ -136,15 +137,13 @@ def parked(copy: LocalCopy) -> bool:
     return bool(copy.machine.parked) and copy.machine.state is CopyState.RUNNING
 
 
-def weigh(images: Path) -> tuple[int, float]:
+def _size_and_mtime(images: Path) -> tuple[int, float]:
     """Return the size of an image directory and the Unix time of its newest file (0 if it is empty)."""
     size, newest = 0, 0.0
-    try:
+    with contextlib.suppress(OSError):
         for path in images.iterdir():
             found = path.stat()
             size, newest = size + found.st_size, max(newest, found.st_mtime)
-    except OSError:
-        return size, newest
     return size, newest
 
 

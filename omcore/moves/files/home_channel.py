@@ -136,7 +136,7 @@ class Session:
         self.confirmed = self.received
         if line.hello is not None:
             try:
-                self._heard(line, HELLO, OFFSET.pack(line.hello))
+                self._heard(HELLO, OFFSET.pack(line.hello))
             except Broken:
                 self.drop()
 
@@ -146,17 +146,16 @@ class Session:
             self.line.sock.close()
             self.line = None
 
-    def run(self, patience_s: float | None = None) -> None:
-        """Pass bytes until the session is over, or, with `patience_s`, as soon as there is no connection."""
+    def run(self, until_disconnected: bool = False) -> None:
+        """Relay bytes until the session ends; with `until_disconnected`, also return when the connection is lost."""
         while not self.over and not self.gone:
-            if patience_s is not None and self.line is None:
+            if until_disconnected and self.line is None:
                 return
             self._turn()
         if self.line is not None:
             if self.over:
                 self.line.put(BYE)
             try:
-                self.line.sock.setblocking(True)
                 self.line.sock.settimeout(2.0)
                 self.line.flush()
             except (Broken, OSError):
@@ -208,7 +207,7 @@ class Session:
             try:
                 if ready.get(line.sock, 0) & selectors.EVENT_READ:
                     for kind, plain in line.take():
-                        self._heard(line, kind, plain)
+                        self._heard(kind, plain)
                 self._tell(line)
             except Broken:
                 self.drop()
@@ -233,7 +232,7 @@ class Session:
         else:
             self.over = True
 
-    def _heard(self, line: SealedConnection, kind: int, plain: bytes) -> None:
+    def _heard(self, kind: int, plain: bytes) -> None:
         if kind == HELLO:
             (received,) = OFFSET.unpack(plain)
             self._confirm(received)

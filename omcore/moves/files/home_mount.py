@@ -74,7 +74,8 @@ async def start_file_server(lease: Path, host: str, ports: Sequence[int], hide: 
     await asyncio.to_thread(lease.touch, 0o600)
     task = {
         "role": "serve", "listen": [host, 0], "ports": list(ports), "door": server_id.hex(), "key": key.hex(),
-        "lease": str(lease), "hide": hide, "wrapper": str(HIDDEN), "sftp": [sftp, "-e"], "hatch": _hatch(server_id),
+        "lease": str(lease), "hide": hide, "wrapper": str(HIDDEN), "sftp": [sftp, "-e"],
+        "hatch": _handover_address(server_id),
     }  # fmt: skip
     process = await asyncio.create_subprocess_exec(
         *WORKER,
@@ -99,12 +100,12 @@ async def start_file_server(lease: Path, host: str, ports: Sequence[int], hide: 
 
 def pass_to_file_server(server_id: bytes, connection: socket.socket) -> None:
     """Pass a connection to a home file server, which treats it like any client; raises OSError."""
-    with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK) as hatch:
-        hatch.connect(_hatch(server_id))
-        socket.send_fds(hatch, [b"!"], [connection.fileno()])
+    with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK) as handover:
+        handover.connect(_handover_address(server_id))
+        socket.send_fds(handover, [b"!"], [connection.fileno()])
 
 
-def _hatch(server_id: bytes) -> str:
+def _handover_address(server_id: bytes) -> str:
     """Return the name of a file server's abstract socket, which disappears with the server and leaves no file."""
     return f"\0omview-door-{server_id.hex()}"
 

@@ -80,14 +80,14 @@ class Server:
         self._callers = threading.BoundedSemaphore(CALLERS)
         self._lock = threading.Lock()
 
-    def run(self, listener: socket.socket, hatch: socket.socket) -> None:
+    def run(self, listener: socket.socket, handover: socket.socket) -> None:
         """Accept clients, and connections passed in by the engine, until the lease file is removed."""
         listener.setblocking(False)
         while os.path.exists(self._task["lease"]):
-            if not (ready := select.select([hatch, listener], [], [], 1.0)[0]):
+            if not (ready := select.select([handover, listener], [], [], 1.0)[0]):
                 continue
             try:
-                caller = listener.accept()[0] if listener in ready else _handed_over(hatch.accept()[0])
+                caller = listener.accept()[0] if listener in ready else _handed_over(handover.accept()[0])
             except OSError:
                 time.sleep(0.2)
                 continue
@@ -179,12 +179,12 @@ def serve(task: dict[str, Any]) -> None:
     except OSError as error:
         print(json.dumps({"failed": error.strerror or str(error)}), flush=True)
         return
-    hatch = socket.create_server(task["hatch"], family=socket.AF_UNIX)
+    handover = socket.create_server(task["hatch"], family=socket.AF_UNIX)
     print(json.dumps({"port": listener.getsockname()[1]}), flush=True)
     null = os.open("/dev/null", os.O_RDWR)
     os.dup2(null, 0)
     os.dup2(null, 1)
-    Server(task).run(listener, hatch)
+    Server(task).run(listener, handover)
 
 
 # ---- destination
@@ -207,7 +207,7 @@ def mount(task: dict[str, Any]) -> None:
             continue
         pause = 0.1
         session.begin(line)
-        session.run(0.0)
+        session.run(until_disconnected=True)
     session.local.close()
 
 

@@ -42,11 +42,7 @@ class FileStore:
 
     def holds(self, file: ShippedFile) -> bool:
         """Test by name and size alone if a file is in the store."""
-        try:
-            info = os.lstat(self.path(file))
-        except OSError:
-            return False
-        return stat.S_ISREG(info.st_mode) and info.st_size == file.size and stat.S_IMODE(info.st_mode) == file.mode
+        return _matches(self.path(file), file)
 
     def lacking(self, files: Iterable[ShippedFile]) -> tuple[ShippedFile, ...]:
         """Return the files that must be sent, one per stored name, and delete damaged local copies."""
@@ -54,12 +50,8 @@ class FileStore:
         return tuple(file for file in wanted.values() if not self._whole(file))
 
     def _whole(self, file: ShippedFile) -> bool:
-        if not self.holds(file):
-            with contextlib.suppress(FileNotFoundError):
-                self.path(file).unlink()
-            return False
-        if _digest(self.path(file)) != file.digest:
-            self.path(file).unlink()
+        if not self.holds(file) or _digest(self.path(file)) != file.digest:
+            self.path(file).unlink(missing_ok=True)
             return False
         os.utime(self.path(file))
         return True
@@ -136,12 +128,15 @@ class FileStore:
 
 def in_place(file: ShippedFile) -> bool:
     """Return whether a file already exists at its path with the same content; a symbolic link does not count."""
+    return _matches(file.path, file) and _digest(Path(file.path)) == file.digest
+
+
+def _matches(path: Path | str, file: ShippedFile) -> bool:
     try:
-        info = os.lstat(file.path)
+        info = os.lstat(path)
     except OSError:
         return False
-    same = stat.S_ISREG(info.st_mode) and info.st_size == file.size and stat.S_IMODE(info.st_mode) == file.mode
-    return same and _digest(Path(file.path)) == file.digest
+    return stat.S_ISREG(info.st_mode) and info.st_size == file.size and stat.S_IMODE(info.st_mode) == file.mode
 
 
 def _digest(path: Path) -> str:

@@ -49,7 +49,7 @@ def answer(p: ParticipantCore, sender: NodeId, message: Message) -> None:
     if r.move == message.epoch and (p.state not in AS_DEST or r.session == message.session):
         _answer_open(p, r, sender, message)
     elif stone is not None:
-        _answer_stone(p, sender, message, stone.fate, stone.session == message.session)
+        _answer_finished(p, sender, message, stone.fate, stone.session == message.session)
     elif not _has_copy(p, r, message):
         _answer_empty(p, sender, message)
 
@@ -100,7 +100,7 @@ def _answer_open(p: ParticipantCore, r: Record, sender: NodeId, message: Message
         p.send(sender, status(p, message.epoch, message.session, message.nonce))
 
 
-def _answer_stone(p: ParticipantCore, sender: NodeId, message: Message, fate: Fate, same_session: bool) -> None:
+def _answer_finished(p: ParticipantCore, sender: NodeId, message: Message, fate: Fate, same_session: bool) -> None:
     """Answer a question about a finished move from its stored outcome.  RESUMED and UNDONE wait until the job runs."""
     job, epoch, session = p.job, message.epoch, message.session
     dest_asked = isinstance(message, DEST_ASKED)

@@ -62,11 +62,13 @@ def voice(p: ParticipantCore, r: Record) -> list[tuple[NodeId, Message]]:
     if r.state is CopyState.HELD:
         return [(r.peer, Held(job=p.job, epoch=r.move, session=r.session))]
     if r.state is CopyState.VOID:
-        said = Voided(
-            job=p.job, epoch=r.move, session=r.session, images=True, reason=r.reason, hint=r.hint, code=r.code
-        )
+        said = _voided(p, r, r.move)
         return [(r.authority, said), (r.peer, said)]
     return []
+
+
+def _voided(p: ParticipantCore, r: Record, move: Epoch) -> Voided:
+    return Voided(job=p.job, epoch=move, session=r.session, images=True, reason=r.reason, hint=r.hint, code=r.code)
 
 
 # ---- invitation
@@ -198,7 +200,7 @@ def reclaimed_early(p: ParticipantCore, sender: NodeId, message: Reclaim) -> Non
     if _ours(p, message):
         void_empty(p, message.why or "taken back")
     else:
-        _foreign(p, sender, message)
+        answer(p, sender, message)
 
 
 # ---- restore and vote
@@ -258,7 +260,7 @@ def reclaimed(p: ParticipantCore, sender: NodeId, message: Reclaim) -> None:
     if _ours(p, message):
         void(p, message.why or "taken back")
     else:
-        _foreign(p, sender, message)
+        answer(p, sender, message)
 
 
 def ready_died(p: ParticipantCore, event: CopyDied | JobExited) -> None:
@@ -275,7 +277,7 @@ def go(p: ParticipantCore, sender: NodeId, message: Go) -> None:
     """READY: on GO, record the permission to run (synced with `grant_sync`) and resume.  RESUMED follows later."""
     r = p.held
     if not _ours(p, message) or r.move is None:
-        _foreign(p, sender, message)
+        answer(p, sender, message)
     elif r.move not in p.promises or r.move in p.notes:
         _granted(p, r)
     elif p.granting != r.move:
@@ -308,12 +310,9 @@ def voided_again(p: ParticipantCore, sender: NodeId, message: Go | Reclaim) -> N
     """VOID: repeat VOIDED, for this session only."""
     r = p.held
     if _ours(p, message) and r.move is not None:
-        said = Voided(
-            job=p.job, epoch=r.move, session=r.session, images=True, reason=r.reason, hint=r.hint, code=r.code
-        )
-        p.send(sender, said)
+        p.send(sender, _voided(p, r, r.move))
     else:
-        _foreign(p, sender, message)
+        answer(p, sender, message)
 
 
 def probed(p: ParticipantCore, sender: NodeId, message: Probe) -> None:
@@ -324,30 +323,14 @@ def probed(p: ParticipantCore, sender: NodeId, message: Probe) -> None:
         p.emit(KillPod(p.job, r.pod))
     r = p.held
     if r.state is CopyState.VOID and r.move == message.epoch and r.session == message.session:
-        p.send(
-            sender,
-            Voided(
-                job=p.job,
-                epoch=message.epoch,
-                session=r.session,
-                images=True,
-                reason=r.reason,
-                hint=r.hint,
-                code=r.code,
-            ),
-        )
+        p.send(sender, _voided(p, r, message.epoch))
     else:
-        _foreign(p, sender, message)
+        answer(p, sender, message)
 
 
 def _ours(p: ParticipantCore, message: Message) -> bool:
     r = p.held
     return message.epoch == r.move and message.session == r.session
-
-
-def _foreign(p: ParticipantCore, sender: NodeId, message: Message) -> None:
-    """Answer a message about another session or move from the record."""
-    answer(p, sender, message)
 
 
 # ---- the source resumed, or the user decided

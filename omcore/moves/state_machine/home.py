@@ -97,8 +97,6 @@ class Home(HomeCore):
 
     def expired(self, timer: Timer) -> None:
         """Handle the expiry of the PREPARE, READY or GRANT timer."""
-        if timer is Timer.RESEND:
-            return
         act = table.HOME_TIMERS.get((self.state, timer))
         if act is not None and self.syncing is None:
             act(self)

@@ -123,11 +123,6 @@ class HomeCore(Machine):
         if not self.reason:
             self.reason, self.hint, self.code = reason, hint, code
 
-    def mark(self, *, source_gone: bool = False, dest_gone: bool = False) -> None:
-        """Record that the source or the destination provably has no copy."""
-        self.source_gone = self.source_gone or source_gone
-        self.dest_gone = self.dest_gone or dest_gone
-
     def with_move(self, move: Move | None) -> Journal:
         """Return the journal with its open move replaced."""
         return replace(self.book, move=move)

@@ -44,7 +44,7 @@ def no_copy(h: HomeCore, sender: NodeId, message: NoCopy) -> None:
     """FREEZING, UNDOING: handle NOCOPY.  If the source rebooted, only the destination can still hold the job."""
     move = h.move
     if sender == move.source:
-        h.mark(source_gone=True)
+        h.source_gone = True
         h._stop(Timer.READY)
     elif message.session == move.session and h.source_gone:
         source_lost(h, images=False)
@@ -54,12 +54,12 @@ def no_copy_committed(h: HomeCore, sender: NodeId, message: NoCopy) -> None:
     """COMMITTED: if the destination rebooted, ask the source what it holds.  If both did, the job is lost."""
     move = h.move
     if sender == move.source:
-        h.mark(source_gone=True)
+        h.source_gone = True
     elif message.session == move.session and message.ran == "no":
         given_back(h, "the destination was rebooted before the job ran there", "", images=False)
         return
     elif message.session == move.session:
-        h.mark(dest_gone=True)
+        h.dest_gone = True
         h.ran = message.ran
     if h.source_gone and h.dest_gone:
         lost(h, "both nodes were rebooted during the move")
@@ -96,7 +96,7 @@ def source_lost(h: HomeCore, *, images: bool) -> None:
 
 def retired_undoing(h: HomeCore, sender: NodeId, message: Retired) -> None:
     """UNDOING at the user's request: accept that the source already deleted its copy after RESUMED."""
-    h.mark(source_gone=True)
+    h.source_gone = True
 
 
 def dest_holds(h: HomeCore, sender: NodeId, message: Ready | Voided) -> None:

@@ -336,7 +336,7 @@ def undone(h: HomeCore, sender: NodeId, message: Undone) -> None:
 def discarded(h: HomeCore, sender: NodeId, message: Discarded) -> None:
     """COMMITTED, UNSURE: DISCARDED shows that the source resumed; finish the rollback and probe the source."""
     h.fail("rolled back by the source")
-    h.mark(source_gone=True)
+    h.source_gone = True
     _back(h)
 
 

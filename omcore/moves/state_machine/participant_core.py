@@ -7,7 +7,7 @@ from omcore.moves.state_machine.machine import Machine, Timer, Timing
 from omcore.moves.state_machine.messages import Message
 from omcore.moves.state_machine.outputs import WriteRecord
 from omcore.moves.state_machine.records import CopyState, Epoch, Journal, Record
-from omcore.types import JobId, NodeId, replace
+from omcore.types import JobId, NodeId
 
 
 class ParticipantCore(Machine):
@@ -107,7 +107,3 @@ class ParticipantCore(Machine):
         self.send(self.held.authority, said)
         if message.session is None:
             self.send(sender, said)
-
-    def reason(self, reason: str) -> None:
-        """Remember, in memory only, why this move is failing."""
-        self.record = replace(self.held, reason=reason)

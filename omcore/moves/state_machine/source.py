@@ -53,7 +53,7 @@ from omcore.moves.state_machine.outputs import (
     UndoFreeze,
 )  # fmt: skip
 from omcore.moves.state_machine.participant_core import ParticipantCore
-from omcore.moves.state_machine.records import CopyState, End, Epoch, Fate, How, Record, Tombstone, bounded
+from omcore.moves.state_machine.records import CopyState, End, Epoch, Fate, How, Record, bounded
 from omcore.types import NodeId, Step, replace
 
 LATE = "the freeze took longer than allowed"
@@ -294,8 +294,7 @@ def abort_running(p: ParticipantCore, sender: NodeId, message: Abort) -> None:
     """RUNNING: leave a tombstone on ABORT, so that a FREEZE which it overtook cannot stop the job."""
     r = p.held
     if message.epoch > r.epoch and r.resumed:
-        stone = Tombstone(message.epoch, Fate.UNDONE, message.dest, message.session)
-        marked = replace(r, peer=stone.peer, session=stone.session).bury(Fate.UNDONE, message.epoch)
+        marked = replace(r, peer=message.dest, session=message.session).bury(Fate.UNDONE, message.epoch)
         p.write(replace(marked, epoch=message.epoch.undone, peer=None, session=None))
         said = Undone(job=p.job, epoch=message.epoch, session=message.session, reason=ABORTED)
         p.send(r.authority, said)

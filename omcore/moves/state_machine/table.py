@@ -140,6 +140,7 @@ from omcore.moves.state_machine.messages import (
     Voided,
 )  # fmt: skip
 from omcore.moves.state_machine.participant_core import ParticipantCore
+from omcore.moves.state_machine.records import AS_DEST
 from omcore.moves.state_machine.records import CopyState as C
 
 # The second and third argument are narrowed by the key; a table of functions cannot say so to a type checker.
@@ -196,8 +197,8 @@ PARTICIPANT_MESSAGES: dict[tuple[C, type], OnMessage] = {
     (C.VOID, Go): dest.voided_again,
     (C.VOID, Reclaim): dest.voided_again,
     **{(state, Probe): dest.probed for state in (C.HELD, C.RESTORING, C.READY, C.VOID)},
-    **{(state, Undone): dest.undone for state in (C.INVITED, C.HELD, C.RESTORING, C.READY, C.VOID)},
-    **{(state, Drop): dest.dropped for state in (C.INVITED, C.HELD, C.RESTORING, C.READY, C.VOID)},
+    **{(state, Undone): dest.undone for state in AS_DEST},
+    **{(state, Drop): dest.dropped for state in AS_DEST},
     (C.READY, Adopt): dest.adopt,
     (C.VOID, Adopt): dest.adopt,
 }
@@ -229,7 +230,7 @@ PARTICIPANT: dict[tuple[C, type], OnInput] = {
     (C.READY, JobExited): dest.ready_died,
     (C.SEALED, Carried): source.carried,
     (C.RUNNING, Carried): source.drop_parked,
-    **{(state, Carried): dest.carried for state in (C.INVITED, C.HELD, C.RESTORING, C.READY, C.VOID)},
+    **{(state, Carried): dest.carried for state in AS_DEST},
 }
 PARTICIPANT_ANY: dict[type, OnInput] = {
     TakeOver: takeover.asked,

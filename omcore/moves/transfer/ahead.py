@@ -24,7 +24,7 @@ _LOOK_SHARE = 20  # scanning a large job is slow, and may take only one part in 
 _TOO_FAST = "it writes to its memory faster than that can be sent"
 
 
-class _Plain(Exception):
+class _GiveUp(Exception):
     """Abandons copying ahead in favour of a plain move; the message gives the reason."""
 
 
@@ -56,8 +56,8 @@ class Ahead:
         try:
             self._rounds(store, self._began + within_s, max(left_s, rounds.LEAST_LEFT_S), most_bytes)
             size = os.fstat(store).st_size
-        except _Plain as plain:
-            size, self.spared, why = 0, 0, str(plain)
+        except _GiveUp as reason:
+            size, self.spared, why = 0, 0, str(reason)
             self._pod.close()
             os.unlink(protocol.STORE, dir_fd=directory)
         finally:
@@ -76,7 +76,7 @@ class Ahead:
             try:
                 runs = protocol.unpack_runs(answer["runs"])
                 if any(offset + length > most_bytes for _, _, length, offset in runs):
-                    raise _Plain("its memory grows or moves too fast")
+                    raise _GiveUp("its memory grows or moves too fast")
                 size = sum(run[2] for run in runs)
                 self._round, self._planned = self._round + 1, self._sent + size
                 unread = self._copy(runs, dict(zip(answer["pids"], files, strict=True)), store, until)
@@ -96,9 +96,9 @@ class Ahead:
             protocol.tell(self._pod.fileno(), question)
             answer, files = protocol.hear(self._pod.fileno())
         except OSError as error:
-            raise _Plain("its pod does not answer") from error
+            raise _GiveUp("its pod does not answer") from error
         if "no" in answer:
-            raise _Plain(answer["no"])
+            raise _GiveUp(answer["no"])
         return answer, files
 
     def _look(self, why: str, **question: Any) -> None:
@@ -106,7 +106,7 @@ class Ahead:
         answer, _ = self._ask(**question)
         self.left, self.spared = answer["left"], answer["all"] - answer["left"]
         if rounds.hopeless(self.left, answer["all"]):
-            raise _Plain(why if answer["all"] else "it has no large private memory")
+            raise _GiveUp(why if answer["all"] else "it has no large private memory")
 
     def _copy(self, runs: list[protocol.Run], memories: dict[int, int], store: int, until: float) -> list[protocol.Run]:
         """Copy one round's page ranges; return those that were unmapped meanwhile, or for which no time was left."""

@@ -122,10 +122,8 @@ def _do(task: dict[str, Any], lines: Lines, say: Say) -> int:
     except (TransferError, Unfit, OSError) as error:
         signal.signal(signal.SIGTERM, signal.SIG_IGN)
         text = f"{error.strerror or error}" if isinstance(error, OSError) else str(error)
-        try:
+        with contextlib.suppress(OSError):  # the engine is gone
             say("failed", text=text, unanswered=isinstance(error, Unanswered))
-        except OSError:
-            return 1  # the engine is gone
         return 1
     return 0
 

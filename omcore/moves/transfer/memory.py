@@ -24,7 +24,7 @@ _BLOCK = 8 << 20  # no other thread runs meanwhile
 _POPULATE_WRITE = 23  # MADV_POPULATE_WRITE, Linux 5.14
 
 
-def at_hand(buddies: str = free_pages.BUDDIES) -> int:
+def readily_free_bytes(buddies: str = free_pages.BUDDIES) -> int:
     """Return the bytes of free memory in small blocks; a virtual machine may have given larger ones to its host."""
     return free_pages.small_and_huge(buddies)[0]
 
@@ -38,7 +38,7 @@ class Ballast:
 
     def take(self, size: int, seconds: float, anyway: bool = False) -> None:
         """Allocate up to `size` bytes within `seconds`; nothing if twice that is readily free, unless `anyway`."""
-        if not anyway and at_hand() >= 2 * size:
+        if not anyway and readily_free_bytes() >= 2 * size:
             return
         end = time.monotonic() + seconds
         try:

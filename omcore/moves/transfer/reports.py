@@ -36,7 +36,6 @@ class Progress:
         self._expected = expected
         self._total = 0  # 0: not known yet
         self._say = say
-        self._faults = faults if faults.SOCKET_PATH else None
         self._passed: set[str] = set()
         self._next = time.monotonic() + PROGRESS_S
 
@@ -46,8 +45,8 @@ class Progress:
 
     def tell(self, done: int) -> None:
         """Report the progress if it is time."""
-        if self._faults:
-            self._faults.shipping(self._side, done, self._total or max(self._expected, done + 1), self._passed)
+        if faults.SOCKET_PATH:
+            faults.shipping(self._side, done, self._total or max(self._expected, done + 1), self._passed)
         now = time.monotonic()
         if now >= self._next:
             self._next = now + PROGRESS_S

@@ -3,7 +3,7 @@
 Source: `start()` (connects and proves the key, before the freeze), `watch()` as CRIU begins, `go(files)` when it has
 ended, write the record, `seal(extra)`.
 Destination: `listen()` gives the address, `connected()`, `sealed()`. Everything raises TransportError with a
-sentence when it fails; `cancel()` always ends the transfer, and the destination then deletes what it had written.
+sentence when it fails; `close()` always ends the transfer, and the destination then deletes what it had written.
 """
 
 from __future__ import annotations
@@ -140,8 +140,6 @@ class ImageReceiver:
         self._waiting.pop(self._transfer, None)
         await self._worker.stop()
 
-    cancel = close
-
 
 class ImageSender:
     """The source of one transfer.  Sends files in `directory`, or any files below it if it is a str."""
@@ -274,5 +272,3 @@ class ImageSender:
         """End the sending process; without a seal the destination then deletes what it got."""
         self._cancelled = True
         await self._worker.stop()
-
-    cancel = close

@@ -187,42 +187,41 @@ class Worker:
     """The engine's handle on the worker process of one transfer."""
 
     def __init__(self, fork_server: ForkServer | None, account: Account | None, on_progress: OnProgress | None) -> None:
-        self._own = ForkServer() if fork_server is None else None
-        self._fork_server = fork_server or self._own
+        self._owns_server = fork_server is None
+        self._fork_server = fork_server or ForkServer()
         self._account = account
         self._on_progress = on_progress
         self._line: WorkerConnection | None = None
-        self._again = False
+        self._reusable = False
         self.pid = 0
 
     async def start(self, task: dict[str, Any]) -> None:
         """Start the task on a worker process.  Raises TransportError."""
         account = self._account
         identity = [account.uid, account.gid, list(account.groups)] if account else None
-        again = self._own is None and not task["pages"]
-        assert self._fork_server is not None
+        again = not self._owns_server and not task["pages"]
         self._line = await self._fork_server.line({**task, "account": identity, "again": again})
         self.pid = self._line.pid
 
     async def tell(self, line: dict[str, Any]) -> None:
         """Send one message to the worker."""
-        await self._known().tell(line)
+        await self._connection().tell(line)
 
     async def expect(self, event: str) -> dict[str, Any]:
         """Wait until the worker says `event`. Raises TransportError when it says that it failed, or dies."""
         while True:
-            report = await self._known().hear()
+            report = await self._connection().hear()
             if report["event"] == "sealed":
-                self._again = True  # nothing can be rolled back any more, so the worker may finish normally
+                self._reusable = True  # nothing can be rolled back any more, so the worker may finish normally
             if report["event"] == event:
                 return report
             if report["event"] == "failed":
-                self._again = False
+                self._reusable = False
                 raise (PeerUnreachable if report.get("unanswered") else TransportError)(report["text"])
             if report["event"] == "progress" and self._on_progress:
                 self._on_progress(report["done"], report["total"])
 
-    def _known(self) -> WorkerConnection:
+    def _connection(self) -> WorkerConnection:
         if self._line is None:
             raise TransportError("this transfer was not started")
         return self._line
@@ -232,16 +231,15 @@ class Worker:
         line, self._line = self._line, None
         if line is None:
             return
-        assert self._fork_server is not None
-        if self._own is None and self._again and await _is_idle(line):
+        if not self._owns_server and self._reusable and await _is_idle(line):
             self._fork_server.done(line)
             return
         try:
             await line.end()
         finally:
             self._fork_server.done()
-            if self._own:
-                await self._own.close()
+            if self._owns_server:
+                await self._fork_server.close()
 
 
 async def _is_idle(line: WorkerConnection) -> bool:
