@@ -210,6 +210,9 @@ class RecordStore:
         self.root = runtime / "jobs"
         self.root.mkdir(mode=0o700, exist_ok=True)
         self.image_root = images
+        # Copies of two files that this engine has written: each start of a job reads them a dozen times.
+        self._networks: dict[JobId, NetworkOptions] = {}
+        self._owners: dict[JobId, Account | None] = {}
 
     def directory(self, job: JobId, epoch: tuple[int, int]) -> Path:
         """Return the directory of one pod of a job: its socket and its lock."""
@@ -292,10 +295,11 @@ class RecordStore:
     def write_network(self, job: JobId, network: NetworkOptions) -> None:
         """Store the job's network options for its pods on this node; raises OSError."""
         _write_packed(self.root / job / TIES, network)
+        self._networks[job] = network
 
     def network(self, job: JobId) -> NetworkOptions:
         """Return the job's network options; the defaults if none were written."""
-        return _read_packed(self.root / job / TIES, NetworkOptions, NetworkOptions())
+        return self._networks.get(job) or _read_packed(self.root / job / TIES, NetworkOptions, NetworkOptions())
 
     def write_parks(self, job: JobId, epoch: Epoch | None) -> None:
         """Note the move whose images home must have on its disk before the copy here is killed; raises OSError."""
@@ -319,9 +323,12 @@ class RecordStore:
             path.unlink(missing_ok=True)
         else:
             _write_packed(path, account)
+        self._owners[job] = account
 
     def owner(self, job: JobId) -> Account | None:
         """Return the account that runs the job here, or None for the engine's own."""
+        with contextlib.suppress(KeyError):
+            return self._owners[job]
         return _read_packed(self.root / job / OWNER, Account, None)
 
     def user_directory(self, account: Account) -> Path:
@@ -369,6 +376,8 @@ class RecordStore:
 
     def drop(self, job: JobId) -> None:
         """Forget a job that has left for good."""
+        self._networks.pop(job, None)
+        self._owners.pop(job, None)
         shutil.rmtree(self.root / job, ignore_errors=True)
 
 

@@ -20,7 +20,6 @@ from omcore.moves.preflight.steps import Seen
 from omcore.moves.state_machine import inputs
 from omcore.moves.state_machine.participant import Participant
 from omcore.moves.state_machine.records import CopyState, Epoch, Record
-from omcore.pods.control import limits
 from omcore.pods.control.pod import DumpReport, Pod, PodEvent, Scratch
 from omcore.pods.control.spawn import PodForkServer, is_alive
 from omcore.types import JobId, NodeId, Step
@@ -165,7 +164,7 @@ class CopyPods(ABC):
             freezer.remove(self.cgroup)  # stays where another pod of this job is in it
         if address:
             await self._jobs.addresses.release(pod.directory, address)
-        limits.lift(self.id, epoch)
+        self.pod_options.remove_cgroups(epoch)
         self._jobs.records.drop_pod(self.id, epoch)
         self._reapers.pop(epoch, None)
         self.feed(inputs.CopyDied(epoch, self.farewell))
@@ -178,7 +177,7 @@ class CopyPods(ABC):
             self._context.spawn(self._jobs.addresses.release(pod.directory, address))
         if pod is not None and self.cgroup is not None:
             freezer.remove(self.cgroup)  # stays if the pod is alive
-        limits.lift(self.id, epoch)
+        self.pod_options.remove_cgroups(epoch)
         self._jobs.records.drop_dead_pod(self.id, epoch)
 
     async def forget_pod(self, epoch: Epoch) -> None:

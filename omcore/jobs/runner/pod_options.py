@@ -23,6 +23,7 @@ class PodOptions:
         self._jobs = jobs
         self._context = jobs.context
         self._id = job
+        self._unconfined: set[Epoch] = set()  # pods that this engine has put into no cgroup
 
     async def spec(self, epoch: Epoch, home: NodeId | None, tap: TapSpec | None) -> PodSpec:
         """Return the specification for the pod of this epoch; raises `PodError`."""
@@ -48,15 +49,24 @@ class PodOptions:
 
     async def confine(self, epoch: Epoch, home: NodeId | None, shim: int) -> None:
         """Put the empty pod of a guest into the cgroups that keep it in its bounds; raises PodError."""
-        config = self._context.config
+        config, user = self._context.config, self.user()
 
-        def enter(user: int | None) -> None:
+        def enter() -> None:
             if user is not None:
                 limits.share_cores(self._id, epoch, user, shim)
             limits.confine(self._id, epoch, config.guest_tasks, config.guest_memory, user, shim)
 
-        if home != self._context.me:
-            await asyncio.to_thread(enter, self.user())
+        if home != self._context.me and (user is not None or config.guest_tasks or config.guest_memory):
+            self._unconfined.discard(epoch)
+            await asyncio.to_thread(enter)
+        else:
+            self._unconfined.add(epoch)
+
+    def remove_cgroups(self, epoch: Epoch) -> None:
+        """Remove a dead pod's cgroups.  The search takes milliseconds, and is skipped if it certainly has none."""
+        if epoch not in self._unconfined:
+            limits.lift(self._id, epoch)
+        self._unconfined.discard(epoch)
 
     async def _kdat(self, account: Account | None) -> Path:
         """Return the path of CRIU's kernel probe cache.  Each user has their own, and trusts no other."""

@@ -10,6 +10,7 @@ error is said; the pod's log; and its two listening sockets.
 
 from __future__ import annotations
 
+import codecs
 import gc
 import os
 
@@ -23,6 +24,7 @@ _IDLE_S = 60.0
 def main() -> None:
     """Make pods until the engine closes descriptor 0 or there was none to make for a minute."""
     syscalls.set_name(b"omview-pods")
+    codecs.lookup("ascii")  # or each pod would import it
     gc.freeze()  # what is loaded stays shared with the pods
     serve(_run_shim, descriptors=4, idle_s=_IDLE_S)
 

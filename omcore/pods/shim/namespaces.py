@@ -141,7 +141,8 @@ def enter(config: dict[str, Any]) -> tuple[Host, Hardening]:
         own_root.replace_tmp()
     files = Files(config["files"])
     _mounts(config["masks"], uid, _ACCOUNTS if at_home else _ACCOUNTS + _RESOLVERS + _SLURM)
-    scratch.give(config["apart"], config["kept"])
+    if config["apart"]:
+        scratch.give(config["apart"], config["kept"])
     files.mount()
     if home:
         home.become()
@@ -206,7 +207,8 @@ def note_mounts() -> None:
     place = os.path.dirname(MOUNTS_NOTE)
     os.makedirs(place, exist_ok=True)
     os.chmod(place, 0o755)
-    _write(MOUNTS_NOTE, " ".join(str(mount.id) for mount in procfs.mounts()))
+    lines = procfs.read("self", "mountinfo").split(b"\n")  # parsing all of their fields would slow each pod's start
+    _write(MOUNTS_NOTE, b" ".join(line.partition(b" ")[0] for line in lines if line).decode())
 
 
 def _no_multipath() -> None:
