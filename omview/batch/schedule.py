@@ -31,7 +31,7 @@ class Schedule:
         return max(self._took_s, size / self._rate + PART_S * self.parts)
 
     def last_at(self, size: int) -> float:
-        """Return when the last save of a job of this size must begin.  It gets half of the allocation at most."""
+        """Return when the final save of a job of this size must begin; never in the allocation's first half."""
         lead_s = min(LEAST_LEAD_S + _MARGIN * self._save_s(size), (self.end - self._began) / 2)
         return max(self.end - lead_s, self._not_before)
 

@@ -31,7 +31,7 @@ async def _call(*command: str) -> subprocess.CompletedProcess[str]:
 
 
 async def field(job: str, letter: str) -> str:
-    """Return one field of squeue; "" if Slurm does not tell."""
+    """Return the value that `squeue -o %LETTER` prints for a Slurm job; "" if there is none."""
     return (await _call("squeue", "-h", "-t", "all", "-j", job, "-o", f"%{letter}")).stdout.strip()
 
 

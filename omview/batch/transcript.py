@@ -1,7 +1,7 @@
 """A copy of the job's output, from which each allocation restores the output files.  Blocking.
 
-At a requeue Slurm empties these files, or with --open-mode=append leaves its own lines in them, and what the job has
-printed since its last save.  A record is a `_HEAD` and its bytes.
+At a requeue Slurm empties the output files.  With --open-mode=append they instead keep Slurm's messages and what the
+job printed after its last save.  Each record of the copy is a `_HEAD` followed by the data.
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ def _records(path: Path, cut: tuple[int, ...]) -> Iterator[Record]:
 
 
 class Transcript(Deliveries):
-    """Writes to standard output and error, and to the copy.  The methods raise OSError."""
+    """Writes a batch job's stdout and stderr, and records them in a file for the next allocation.  Raises OSError."""
 
     def __init__(self, path: Path, fds: tuple[int, int] = (1, 2)) -> None:
         super().__init__()

@@ -1,9 +1,9 @@
 """Computes the blocks in which a checkpoint differs from its base, the last full one, and reassembles the images.
 
-Blocks are compared by digest, wherever they lie.  The kernel's soft-dirty bits could tell of memory only, and a process
-has one set of them: whoever else clears it would spoil the checkpoint unseen.
+Blocks are compared by digest, regardless of position.  The kernel's soft-dirty bits are not used: they cover only
+memory, and another program that cleared them would silently corrupt the checkpoint.
 
-The blocks of all images are numbered end to end, and the new ones are numbered on after those of the base.
+Blocks are numbered consecutively across all images, first those of the base and then the new ones.
 """
 
 from __future__ import annotations

@@ -33,7 +33,7 @@ class Directories:
         held = set(held)
         for path in held.union(*map(above, held | files)):
             self._note(path, path in held)
-        # Only in these: another directory may hold secrets that the job never touched, and keepers would get them.
+        # Save closed files only in directories made since the job began.  Others may hold secrets unrelated to the job.
         made = {path for path, node in self.nodes.items() if node.stamp.born_ns >= since_ns}
         for path in sorted(made):
             if made.isdisjoint(above(path)):

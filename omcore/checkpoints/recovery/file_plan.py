@@ -83,7 +83,7 @@ class Planner:
         self._saved = saved
         self._hidden = tuple(os.path.realpath(path) + "/" for path in restart.hidden)
         self._renamed = Renamed()
-        self._moved: dict[str, str] = {}  # where paths are now that a step renames
+        self._moved: dict[str, str] = {}  # original path -> current path, for each planned rename
         self._made: set[str] = set()
         self.changed = ""  # after `plan`: says which closed files are in the way
 
@@ -164,7 +164,7 @@ class Planner:
         if not self._own(path) and not place_of(path):
             raise Refused(f"{name} is not here.", "Choose another node with --on.")
         lacking = any(os.path.dirname(file.path) == path and not _copied(file) for file in self._saved.closed)
-        # What is closed in /tmp is known not to outlive a reboot.
+        # Users expect a reboot to delete closed files in /tmp.
         if (node.partial or lacking) and not (self._restart.as_is or place_of(path)):
             text = f"{name} is gone, with files that were closed and are not in the checkpoint."
             raise Refused(text, f"Put it back; or, if the job needs none of them: {self._command('--as-is')}")
@@ -323,7 +323,7 @@ class Planner:
                     yield Step("remove" if file.use == "absent" else "cut", file, closed=True)
 
     def _mode(self, file: Saved, mode: int, asked: bool) -> Iterator[Step]:
-        """Yield a step to restore the old mode, which CRIU requires.  `asked`: not the job's file; needs consent."""
+        """Yield a step that restores a file's old mode, which CRIU requires.  With `asked`, that needs --put-back."""
         now = stat.S_IMODE(mode)
         was = stat.S_IMODE(file.stamp.mode) if file.stamp else now & ~0o777 | file.mode & 0o777
         if now == was:

@@ -67,7 +67,7 @@ class Keeper:
     # -- who is a job's home
 
     def known(self, job: JobId) -> Note | None:
-        """Return the newest information about a job from this node's note, record and journal."""
+        """Return the latest that this node knows of a job's home, generation and exit status, or None."""
         found = [note] if (note := self.store.note(job)) else []
         if (copy := self._jobs.copies.get(job)) and (record := copy.record):
             found.append(Note(record.token, record.generation, record.authority))
@@ -154,7 +154,7 @@ class Keeper:
         return {node: next(iter(told.jobs), None) for node, told in answers.told.items()}
 
     async def look(self, told: Mapping[NodeId, Standings], question: messages.AskStandings) -> dict[NodeId, Standings]:
-        """Ask the keepers in `told` again, now to check the job's files for a restart, which needs a longer timeout."""
+        """Ask the keepers among the replies `told` to check the jobs' files for a restart; return updated replies."""
         keepers = [node for node, one in told.items() if any(standing.kept for standing in one.jobs)]
         answers = await self._context.ask_all(keepers, question, Standings, LOOK_S)
         late = {node: Standings(tuple(map(_unchecked, told[node].jobs))) for node in keepers}
@@ -234,7 +234,7 @@ class Keeper:
                 await asyncio.to_thread(shutil.rmtree, place, True)
 
     async def finish(self, home: NodeId, by: Authority, entry: Entry) -> None:
-        """Keep a checkpoint whose archive is in its place, unless the job has ended meanwhile."""
+        """Sync and register a checkpoint whose archive is written; raises `Refused` if the job has ended since."""
         await asyncio.to_thread(self.store.finish, entry)
         self.obey(home, by)
         self.store.add(entry)

@@ -49,10 +49,10 @@ _KERNEL = ("/proc/", "/sys/")
 
 
 class Saving(msgspec.Struct, frozen=True):
-    """A job whose files are saved."""
+    """The parameters for saving a frozen job's open files."""
 
     pid: int
-    apart: tuple[str, ...]  # places that are in its image
+    apart: tuple[str, ...]  # private scratch directories, whose files are already in the image
     most_bytes: int
     own_root: bool  # it sees the files of this node, not those of its home
     since_ns: int = 1 << 62  # when it began, by this node's clock
@@ -268,7 +268,7 @@ class OpenFiles:
 
 
 def written_bytes(roots: Iterable[int]) -> int:
-    """Return about how much `save` would copy of these running trees."""
+    """Return the total size of the files that these process trees have open for writing, other than to append."""
     sizes = {}
     for pid in (pid for root in roots for pid in proc.tree(root)):
         with contextlib.suppress(OSError):  # it has ended, or has closed a file

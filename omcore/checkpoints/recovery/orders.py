@@ -114,7 +114,7 @@ class Orders:
         return home is not None and (home.end is None or home.end.how is not How.SUPERSEDED)
 
     async def _responsible_node(self, request: Checkpoint | Restore) -> NodeId:
-        """Return the job's home; where that is silent, the keeper that would become it."""
+        """Return the job's home, or if the home does not answer a restore, the keeper that would replace it."""
         context = self._context
         survey = await self._supervisor.keeper.survey(request.job, self._supervisor.keeper.workers())
         if (last := verdict.latest(survey)) is None:
@@ -166,7 +166,7 @@ class Orders:
     async def _take(self, name: JobId) -> requests.Text:
         job, taker = self._protected(name), self._supervisor.taker
         await until(self._context, lambda: job.home.end is not None or not taker.obstacle(job), ASK_S)
-        while job.taking is not None:  # that one is of an earlier moment
+        while job.taking is not None:  # a checkpoint in progress predates this request
             await asyncio.wait({job.taking})
         if obstacle := taker.obstacle(job):
             raise Refused(f"{job.home.meta.name} {obstacle}.", "See: omview jobs")

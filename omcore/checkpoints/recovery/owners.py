@@ -46,7 +46,7 @@ def check_whose(jobs: Jobs, told: Manifest | TakeCheckpoint, uid: int) -> None:
 
 
 def trusted(jobs: Jobs, node: NodeId, uid: int) -> bool:
-    """Return whether a node may get the memory of this user's job although it does not run it."""
+    """Return whether a node may receive this user's checkpoints, which expose a job's memory, without running it."""
     context, permissions = jobs.context, jobs.permissions
     number = context.cluster.number(node)
     if node == context.me:

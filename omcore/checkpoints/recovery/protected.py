@@ -68,9 +68,9 @@ class Protected:
         self.ledger = _read(self._path)
         self.taking: asyncio.Task[str] | None = None
         self.restarting = False
-        self.alone = False  # people were told that no second node could run it
+        self.alone = False  # the user was warned that no second node could restore the job
         self.trouble = ""  # why the last checkpoint or restart failed
-        self.confirmed: set[NodeId] = set()  # have said to this engine that they know no later home
+        self.confirmed: set[NodeId] = set()  # nodes that told this engine that they know of no newer home
         self.lost_at = self.retry_at = self._context.now()
         age_s = self.view().age_s
         self.due = self._context.now() + (min(FIRST_S, policy.every_s) if age_s is None else policy.every_s - age_s)
@@ -88,7 +88,7 @@ class Protected:
         return Authority(book.job, book.generation, book.token)
 
     def about(self) -> bytes:
-        """Return what keepers must know to run the job, packed."""
+        """Return the job's serialized description, which a keeper needs to restart it."""
         return pack(replace(self.home.about(), uid=self.home.meta.uid))
 
     @property

@@ -29,7 +29,7 @@ PASSING = ("port_taken", "no_memory", "no_room")
 IF_LOST = "if it is lost, its restart may need --put-back or --as-is: "
 """The prefix that marks a reason as only a warning.  An older omview lists it as a refusal."""
 UNPACKED_BYTES = 256 << 20
-"""A lost job's images are unpacked for a listing up to this size; larger ones would not be in time."""
+"""A lost job's images are unpacked for a listing up to this size; larger ones would take too long."""
 _ELSEWHERE = "Choose another node with --on."
 
 
@@ -44,7 +44,7 @@ class Prospects:
         self.failed: dict[tuple[JobId, Serial], str] = {}  # why the last restart failed although all checks passed
 
     async def ever(self, entry: Entry, home: NodeId, owner: UserRunner) -> str:
-        """Return why this node could not restore the running job with any options, or ""."""
+        """Return why this node could not restore a checkpoint even with --as-is and --put-back, or ""."""
         look = Look(running=True, as_is=True, put_back=True)
         try:
             await self.check_node(entry.manifest, home, owner, look)

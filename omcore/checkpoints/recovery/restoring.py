@@ -1,4 +1,4 @@
-"""Restores a job from a checkpoint on its new runner; see rule 3 in the package docstring."""
+"""Restores a job from a checkpoint on its new runner.  Files change only after the home has journaled the restart."""
 
 from __future__ import annotations
 

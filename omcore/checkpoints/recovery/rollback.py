@@ -29,7 +29,7 @@ Done = list[tuple[Step, str]]
 
 
 class Outcome(msgspec.Struct, frozen=True):
-    """What a restart did to the files, and what it could not do."""
+    """The completed steps of a file rollback, and the changed files that it left alone."""
 
     done: Done = []
     changed: tuple[str, ...] = ()  # closed files where the job works that somebody has written since the freeze
@@ -98,7 +98,7 @@ def _put_back(restart: Restart, saved: SavedFiles, done: Done) -> None:
             # A closed log is opened by its name, and the next restart must know it by its inode.
             if step.action in ("cut", "replace") and not step.closed:
                 file_steps.renew(step)
-    planner = Planner(restart, saved)  # all has its old name by now
+    planner = Planner(restart, saved)  # a new planner, because the renames are done
     writing = [
         step for step in steps if step.action in ("create", "cut", "replace", "remove") and not planner.fits(step)
     ]

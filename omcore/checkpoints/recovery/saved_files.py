@@ -33,7 +33,7 @@ class Stamp(msgspec.Struct, frozen=True, array_like=True):
     mtime_ns: int
     ctime_ns: int = 0
     inode: int = 0
-    born_ns: int = 0  # tells it from a later one with the same number; 0 if it has a second name
+    born_ns: int = 0  # creation time, to detect a reused inode number; 0 for a file with several hard links
     uid: int = -1
     gid: int = -1
 
@@ -45,11 +45,11 @@ class Saved(msgspec.Struct, frozen=True, omit_defaults=True):
     use: Use
     size: int = 0
     mode: int = 0
-    content: int | None = None  # see `content_of`; None: it was not copied
-    tail: bytes = b""  # see `tail_of`
+    content: int | None = None  # the number of its copy among the images; None if it was not copied
+    tail: bytes = b""  # a digest of its last bytes
     common: bool = False  # programs outside the job write to it, too
     stamp: Stamp | None = None
-    digest: bytes = b""  # see `digest_of`
+    digest: bytes = b""  # of its whole content
     spare: int | None = None  # like `content`, but needed only if the file is gone or has changed
 
 
@@ -61,7 +61,7 @@ class Node(msgspec.Struct, frozen=True, omit_defaults=True):
     identity: str = ""  # of a directory: see `omcore.moves.files.volumes`
     partial: bool = False  # it has entries of which nothing is recorded
     target: str = ""
-    servers: tuple[str, ...] = ()  # like `identity`
+    servers: tuple[str, ...] = ()  # the addresses of a directory's NFS server
 
 
 class SavedFiles(msgspec.Struct, frozen=True):

@@ -43,7 +43,7 @@ from omcore.types import JobId, NodeId, replace
 MOST_NEEDED = 500  # files that keepers compare; CRIU compares all at the restart
 AGE_SLACK_S = 1.0  # allows for the transit time of the request, which carries the job's age
 SLOWEST_DISK = 2 << 20  # bytes a second
-WHOLE_EVERY = 6  # so a base that a disk has spoilt is not relied on for long
+WHOLE_EVERY = 6  # checkpoints per full archive, so that a corrupted one is not relied on for long
 
 
 class Cut(NamedTuple):
@@ -60,12 +60,12 @@ class Images(NamedTuple):
     """The directory of a dump."""
 
     fd: int
-    path: Path | None  # None: see `Pod.quick_images`
+    path: Path | None  # None if the pod provided the directory as a descriptor
     disk_bytes: int = 0  # expected there, if it is not in memory
 
 
 class Saver:
-    """Saves the jobs that run here, when their homes ask."""
+    """Takes checkpoints of the jobs that run on this node, at the request of their homes."""
 
     def __init__(self, jobs: Jobs, preflight: Preflight, keeper: Keeper) -> None:
         self._jobs = jobs

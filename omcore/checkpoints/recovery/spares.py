@@ -24,7 +24,10 @@ class Spares:
     def __init__(
         self, pid: int, since_ns: int, images: Path, number: int, copied_bytes: int, read_bytes: int = 0
     ) -> None:
-        """`since_ns`: the job's start.  `number`: of the first copy.  `read_bytes`: the budget for digests alone."""
+        """Allow copying `copied_bytes`, and reading `read_bytes` more for digests.  Copies count from `number`.
+
+        `since_ns` is the job's start time.
+        """
         self._root = f"/proc/{pid}/root"
         self._since_ns = since_ns
         self._images = images

@@ -35,7 +35,7 @@ NOTE_S = 366 * 86400.0
 
 
 class Note(msgspec.Struct, frozen=True):
-    """Who is a job's home, as far as this node knows."""
+    """A keeper's stored knowledge of a job: its secret token, generation, home and exit status."""
 
     token: bytes
     generation: int
@@ -78,7 +78,7 @@ class Store:
             self.forget_if_old(job)
 
     def old_notes(self) -> list[JobId]:
-        """Return the jobs of which only an expired note is left.  Blocking."""
+        """Return the jobs that have no checkpoints here, and whose `note` file has expired.  Blocking."""
         return [job for note in self._root.glob(f"*/{NOTE}") if self._is_old(job := JobId(note.parent.name))]
 
     @deferred
@@ -119,7 +119,7 @@ class Store:
         return self._root / job / f"{serial[0]}.{serial[1]}"
 
     def users_of(self, job: JobId, whole: Base) -> list[Serial]:
-        """Return the checkpoints that need this archive."""
+        """Return the job's checkpoints that depend on the full archive `whole`."""
         return [serial for serial, entry in self.of(job).items() if entry.manifest.whole == whole]
 
     def link_base(self, job: JobId, base: Base, place: Path) -> bool:

@@ -62,7 +62,7 @@ class Supervisor:
             await copy.checkpointed()
 
     def of(self, home: HomeJob) -> Protected | None:
-        """Return the checkpoints of a job whose home is here; None: it was started without."""
+        """Return the home's checkpoint state for a job; None if checkpoints are off or the state is unreadable."""
         if isinstance(home.checkpoints, Protected):
             return home.checkpoints
         if home.meta.checkpoints is None:

@@ -23,7 +23,7 @@ from omcore.moves.driver.migrate import Migrator
 from omcore.moves.transfer import compression
 from omcore.types import NodeId, replace
 
-KEEPERS = 3  # with home and runner
+KEEPERS = 3  # including the home and the runner
 ASKED = 5  # other nodes for one checkpoint
 RETRY_S = 60.0
 
@@ -37,7 +37,7 @@ class Taker:
         self._settings = settings
         self._migrator = migrator
         self._keeper = keeper
-        self._mute: dict[NodeId, float] = {}  # until when they are not asked again
+        self._mute: dict[NodeId, float] = {}  # unresponsive nodes, with the time at which to try them again
 
     def obstacle(self, job: Protected) -> str:
         """Return why no checkpoint can begin just now, or ""."""

@@ -52,16 +52,16 @@ class Member(msgspec.Struct, frozen=True):
 
 
 class SavedPart(msgspec.Struct, frozen=True):
-    """A process that had left the job; see `parts.py`."""
+    """The metadata of one part in a saved job's file."""
 
     known_as: JobId
-    of: _Count  # what it has left: 0 is the job, 1 the first part
+    of: _Count  # its parent: 0 is the job, 1 the first part
     deputy: _Count
     about: bytes
     needs: bytes
     apart: tuple[str, ...]
     output_starts: tuple[_Count, _Count, _Count]
-    signals: tuple[Annotated[int, msgspec.Meta(ge=1, le=255)], ...]  # that it must still get
+    signals: tuple[Annotated[int, msgspec.Meta(ge=1, le=255)], ...]  # not yet delivered
     deputy_signals: _Count
 
 
@@ -94,7 +94,7 @@ def images_of(images: Path, part: int) -> Path:
 
 
 def checksum(key: bytes, fd: int, start: int, size: int) -> bytes:
-    """Return SHA-256 over the GMAC of each piece, which is several times as fast as SHA-256 alone."""
+    """Checksum a range of a file: SHA-256 over the GMAC of each 256 KiB, several times as fast as SHA-256 alone."""
     digest, total, piece = vault.keyed_digest(key), hashlib.sha256(), memoryview(bytearray(_PIECE))
     for at in range(start, start + size, _PIECE):
         total.update(digest(piece[: os.preadv(fd, [piece[: start + size - at]], at)]))

@@ -43,7 +43,7 @@ class Gathering:
                 one.saving = one.terminal.saving = False
 
     async def parts(self) -> list[HomeJob]:
-        """Bring the job's parts home and return them, each after the job or part that it has left."""
+        """Bring the job's parts home and return them, parents before their children."""
         while away := [one for one in self._parts() if one not in self._kept and one.end is None]:
             for failure in await asyncio.gather(*map(self._fetch, away), return_exceptions=True):
                 if failure is not None:

@@ -21,9 +21,10 @@ from omcore.types import ShippedFile
 
 
 def open_all(pid: int, read: Iterable[str], since_ns: int, stack: contextlib.ExitStack) -> dict[str, int]:
-    """Return descriptors of the programs, libraries and files of packages among those that a frozen job reads.
+    """Open the programs, libraries and system files among the paths `read` by a frozen job; return their descriptors.
 
-    One that was written after `since_ns` is left out: the job may have built it, and a mounted copy is read-only.
+    A program or library outside the system directories is left out if it was written after `since_ns`: the job may have
+    built it, and a mounted copy is read-only.
     """
     found = {}
     for path in sorted(read):

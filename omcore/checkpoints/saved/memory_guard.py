@@ -14,7 +14,7 @@ from omcore.types import JobId, SuspendReason
 
 REASON: SuspendReason = "for lack of memory"
 SHORT, AMPLE = 0.05, 0.15
-"""Shares of free memory.  The balancer begins to send jobs away between the two, so it has had its chance."""
+"""The fractions of free memory at which jobs are suspended and resumed.  The balancer acts first, between the two."""
 WORTHWHILE = 0.02  # the least share that a job must free
 SHORT_S, AMPLE_S = 3.0, 10.0
 RETRY_S = 300.0

@@ -1,7 +1,8 @@
-"""What a saved job's file holds of its parts, beside their images.
+"""Saves and restores the state of a job's parts that is not in their CRIU images.
 
-A part is frozen before the job that it has left, because a worker can stop only while its calls are answered.  What was
-under way between the two is at their home, and is saved too.  A resumed part has a new id, and its deputy the old one.
+A part is frozen before its job, because a worker can stop only while the job answers its forwarded calls.  Output and
+signals in transit between them are buffered at the home, and are saved too.  A resumed part gets a new ID, but its
+deputy still uses the old one.
 """
 
 from __future__ import annotations

@@ -110,9 +110,10 @@ class FileRestorer:
         commit: Callable[[], Awaitable[None]],
         aside: Path | None = None,
     ) -> str:
-        """Run the job under this record, and return a notice for the user.
+        """Roll back an unpacked job's files, restore and resume its processes, and return a notice for the user.
 
-        `commit` writes its journal, when the copy is ready but still frozen.  What is cut off files goes to `aside`.
+        `commit` is called to write the journal while the restored job is still frozen.  Data that the rollback removes
+        from files is kept below `aside`.
         """
         jobs, state = self._jobs, self._context.paths.state
         aside = (aside or state / ASIDE) / f"{record.job[:8]}-{time.strftime('%Y%m%d-%H%M%S')}"

@@ -52,7 +52,7 @@ from omcore.types import PACE, SAVED_STATUS, SavedView, replace
 
 
 class Piece(NamedTuple):
-    """The job, or one of its parts, as it runs here."""
+    """A job or one of its parts that is about to be saved, with its pod and its preflight result."""
 
     home: HomeJob
     copy: LocalCopy
@@ -302,7 +302,7 @@ def _finish_images(files: open_files.Found, images: Path, count: int) -> None:
 def _commit(whole: Path, path: Path) -> int:
     size = whole.stat().st_size
     whole.replace(path)
-    with contextlib.suppress(OSError):  # it names the save that it is about
+    with contextlib.suppress(OSError):  # a stale mark is harmless, because it holds the key of the old save
         mark_of(path).unlink()
     sync_path(path.parent)
     return size

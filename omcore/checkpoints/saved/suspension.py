@@ -1,7 +1,7 @@
 """Answers `omview suspend` and `omview resume JOB`.
 
-The file is stored beside the job's journal, which has an end whose text begins with `SUSPENDED`.  So no node waits for
-the job.  Resuming opens the journal again with the next generation, as a restart from a checkpoint does.
+The saved job is stored beside its journal, which records it as ended with the text `SUSPENDED`, so no node waits for
+the job.  Resuming reopens the journal with the next generation, as a restart from a checkpoint does.
 """
 
 from __future__ import annotations
@@ -114,7 +114,7 @@ class Suspensions:
                 record = await self._next_record(home)
                 meta = replace(home.meta, files="ship") if unpacked.libraries else home.meta
                 note = await self._restorer.restore(unpacked, meta, record, lambda: self._reopen(home, record))
-        with contextlib.suppress(OSError):  # then it goes with the job
+        with contextlib.suppress(OSError):  # it is then deleted with the job's directory
             await asyncio.to_thread(path.unlink)
         if unpacked.libraries:
             home.write_down(replace(home.meta, files="ship"))
@@ -146,7 +146,7 @@ class Suspensions:
 
     async def _reopen(self, home: HomeJob, record: Record) -> None:
         book = home.machine.book
-        if isinstance(job := home.checkpoints, Protected):  # its keepers have deleted them
+        if isinstance(job := home.checkpoints, Protected):  # keepers deleted its checkpoints at the suspension
             job.write(replace(job.ledger, counted=()))
             job.due = self._context.now()
         left = tuple(one for one in book.leftovers if one.node != self._context.me or one.duty is Duty.DEPOSE)
@@ -162,7 +162,7 @@ class Suspensions:
             raise Refused(f"{self._context.info.name} could not record the change.", "Is its disk full?")
 
     async def _move(self, home: HomeJob, node: NodeId, asked: bool) -> str:
-        """Return why the job is not on the node that the user has named, or ""."""
+        """Move a resumed job to `node`.  Return the reason for a failure if the user chose that node, else ""."""
         if node == self._context.me:
             return ""
         try:

@@ -30,7 +30,7 @@ async def images_in(directory: Path, state: Path) -> AsyncIterator[Path]:
 
 
 def sweep(state: Path) -> None:
-    """Delete what an earlier engine has left.  Blocking."""
+    """Delete the temporary image directories that a previous engine left behind.  Blocking."""
     for link in tuple(state.glob(f"{PREFIX}*.link")):
         _remove(link)
 
@@ -53,7 +53,7 @@ def opened(images: Path) -> Iterator[int]:
 
 @contextlib.contextmanager
 def failing_as(what: str, path: Path) -> Iterator[None]:
-    """Turn an OSError into `Refused`; `what` begins the sentence."""
+    """Convert an OSError in the block into `Refused`, with a message that starts with `what`."""
     try:
         yield
     except OSError as error:

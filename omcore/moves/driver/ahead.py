@@ -16,7 +16,10 @@ BYTES_PER_S = 600e6
 
 
 class Outlook(msgspec.Struct, frozen=True):
-    """A copy-ahead forecast.  `tried` with no `spared_bytes`: the job seems to write too fast, but may only read."""
+    """A forecast of copying a job's memory ahead; `tried` says whether a move would attempt it.
+
+    It is attempted even with no `spared_bytes`, because a job that seems to write too fast may only be reading.
+    """
 
     tried: bool = False
     copied_bytes: int = 0  # by all rounds

@@ -43,7 +43,7 @@ NO_PARCEL = Parcel()
 
 
 class Parcels:
-    """Ships the files of one job, based on one preflight result."""
+    """Ships the files that destinations lack for one job, computing their checksums only once."""
 
     def __init__(self, context: Context, home: HomeJob, examined: Examined) -> None:
         self._context = context

@@ -134,7 +134,7 @@ def forecast(
 
 
 def plan_targets(targets: list[Target]) -> tuple[Forecast, ...]:
-    """Sort targets: best first, then the current node, then refusals.  Label the best if it beats staying."""
+    """Sort the nodes' forecasts: best first, then the current node, then refusals.  Label the best if it gains."""
     able = sorted((t for t in targets if t.forecast.ok), key=lambda t: (-t.gain, t.forecast.load_with))
     rest = sorted((t for t in targets if not t.forecast.ok), key=lambda t: (bool(t.forecast.reason), t.forecast.node))
     found = [target.forecast for target in (*able, *rest)]

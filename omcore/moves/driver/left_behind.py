@@ -1,4 +1,4 @@
-"""What a job cannot take to one destination.  Its home judges that, because it needs the answers of both nodes."""
+"""Checks what a job would lose on a destination.  Runs at the home, which has both nodes' preflight results."""
 
 from __future__ import annotations
 

@@ -14,7 +14,7 @@ PARKED_BYTES_S = 50e6
 """The lowest write rate assumed for home's disk when images are parked there."""
 _LEAST_AHEAD_S = 20.0
 _PLAIN_MOVES = 10
-"""Rounds may last this many plain moves: the first forecast ignores the network, and the job runs meanwhile."""
+"""Copying ahead may last this many plain moves: the first forecast ignores the network, and the job keeps running."""
 
 
 class MoveTimes(msgspec.Struct, frozen=True):

@@ -57,7 +57,10 @@ class ParkedImages:
     # -- source
 
     def may_hear(self, copy: LocalCopy, message: object) -> bool:
-        """Return whether the state machine may get a message.  HELD, which kills our copy, must wait for parking."""
+        """Return whether the source's state machine may receive a message now.
+
+        HELD makes it kill the frozen job, so that message starts the parking and is dropped until the parking is done.
+        """
         record = copy.record
         if not isinstance(message, Held) or record is None or record.state is not CopyState.SEALED:
             return True

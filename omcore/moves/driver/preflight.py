@@ -42,7 +42,7 @@ HELD_BACK_S = 60.0
 LOOK_LATEST_S = 5.0
 """A newly arrived job is checked once no move is active, or after this time at the latest."""
 LOOKS_KEPT = 4
-"""A move checks a job several times and ships the files of an earlier check, which may be closed by then."""
+"""Checks per job whose file lists are kept: a move may ship files that the job has closed since an earlier check."""
 
 
 class PreflightResult(msgspec.Struct):
@@ -63,7 +63,7 @@ class PreflightResult(msgspec.Struct):
 
 
 class Preflight:
-    """What this node knows of whether its jobs can move."""
+    """Runs and caches the checks of whether jobs can leave this node, and checks whether others can run here."""
 
     def __init__(self, jobs: Jobs, reachability: Reachability) -> None:
         self._jobs = jobs

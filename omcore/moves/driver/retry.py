@@ -17,7 +17,7 @@ PAUSE_S = 0.15
 
 
 async def with_retries(move: Callable[[Pace], Awaitable[T]], files: Files, pace: Pace, tries: int = MOST_TRIES) -> T:
-    """Move, and try again where that may help; raises OmError."""
+    """Call `move` up to `tries` times, as long as it fails in a way that a retry may fix; raises OmError."""
     failures: list[MigrationError] = []
     while True:
         try:
@@ -28,7 +28,7 @@ async def with_retries(move: Callable[[Pace], Awaitable[T]], files: Files, pace:
                 raise
             pace = again
         except PeerUnreachable:
-            if failures:  # that one says where the job is
+            if failures:  # the earlier error says where the job is
                 raise failures[-1] from None
             raise
         await asyncio.sleep(PAUSE_S)

@@ -1,4 +1,4 @@
-"""A home that cannot be dialled, as behind NAT, calls the runner of a job that uses its files or its network.
+"""Lets a home behind NAT or a firewall connect to the runner of a job that uses the home's files or network.
 
 The two engines only make the connection (`Way.called`), and hand its ends to the processes that would have dialled and
 listened.  Those authenticate with the endpoint's key as usual, and keep the connection when an engine restarts.

@@ -1,7 +1,7 @@
-"""Sending home the scratch files of a job that has ended here.  Whatever happens, the job ends and they are not lost.
+"""Sends home the scratch files, such as those in /tmp, of a job that has ended on this node.
 
-They wait only while no answer comes.  If home refuses them, if sending fails again and again, or if the user kills the
-job, they are kept on this node's disk, and the user is told where.
+Sending is retried for as long as the home does not answer.  If the home refuses the files, if transfers fail
+repeatedly, or if the user kills the job, they are kept on this node's disk, and the user is told where.
 """
 
 from __future__ import annotations
@@ -151,7 +151,7 @@ class ScratchSender:
                 return True
             why, outcome = self._why, f"its files in /tmp did not come home, and are kept on {here} in {kept}"
         log.warning("files of an ended job stay job=%s outcome=%s", self._copy.id[:8], outcome)
-        self._copy.farewell = outcome  # everybody may read this one, so it names none of them
+        self._copy.farewell = outcome  # visible to all users, so it omits the reason, which may name files
         self._say(outcome, f"{outcome} ({why})")
         return True
 

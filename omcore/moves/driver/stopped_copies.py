@@ -24,7 +24,7 @@ ANSWER_S = 3.0
 MOST_TOLD = 500
 """The maximum number of copies in one answer; any more are omitted, but there are never that many."""
 SHOWN = 12
-"""Length of the confirmation code that a destination prints when it withdraws its vote."""
+"""Length of the confirmation code that a destination prints when the user voids its copy."""
 PARKED = "parked"
 AS_SOURCE = (CopyState.FROZEN, CopyState.SEALED)
 

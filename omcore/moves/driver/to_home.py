@@ -18,7 +18,7 @@ from omcore.types import Actor, JobId, JobView, NodeId, NodeState, replace
 
 MIGRATE_S = 600.0
 ANSWER_S = 15.0
-"""How long a home may take to answer: a move takes its time, a plan asks all nodes, a lock or signal neither."""
+"""Timeouts for the home's answer: to a move, suspension or resume, and to any other request."""
 SAID_AT_HOME = (
     requests.AskPlan,
     requests.Migrate,

@@ -41,7 +41,11 @@ class Parcel(msgspec.Struct, frozen=True):
 
 
 class Fitting(msgspec.Struct, frozen=True):
-    """The files of a parcel that are missing or differ here, those that must be sent, and the resulting losses."""
+    """The result of comparing a job's shipped files with this node's.
+
+    `needed` are missing or differ at their paths, `lacking` are not in the store either, and `checks` warn of
+    directories that mounting them makes read-only.
+    """
 
     needed: tuple[ShippedFile, ...]
     lacking: tuple[ShippedFile, ...]

@@ -4,7 +4,7 @@ It runs through `standalone.py`, with the standard library only. One JSON line i
 "max_bytes"}; one out: {"files": [[path, size, mode, digest]...]} or {"failed": [path, text]}.
 
 `root` is /proc/PID/root: a job in a pod sees mounts that nobody else sees. No component of a path may be a symbolic
-link (paths come from the kernel, which knows no links), so nothing outside of that root can be named.
+link (the kernel reports resolved paths), so nothing outside of that root can be named.
 """
 
 from __future__ import annotations

@@ -48,7 +48,7 @@ class SealedConnection:
         self._counters = [0, 0]
         self.out = bytearray()
         self._in = bytearray()
-        self.hello: int | None = None  # what a caller said before a session took the connection over
+        self.hello: int | None = None  # the offset in the client's HELLO, if the server has read it already
         self.heard = self.told = time.monotonic()
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         sock.setblocking(False)

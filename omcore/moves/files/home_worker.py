@@ -57,7 +57,7 @@ def exactly(sock: socket.socket, size: int, until: float) -> bytes:
 
 
 def _handed_over(engine: socket.socket) -> socket.socket:
-    """Return the connection that the engine sends, and hang up.  Raises OSError."""
+    """Receive a socket's descriptor over the unix socket `engine`, then close `engine`.  Raises OSError."""
     with engine:
         engine.settimeout(_CALL_BACK_S)
         if syscalls.peer_uid(engine.fileno()) != os.geteuid() or not (came := socket.recv_fds(engine, 1, 1)[1]):
@@ -212,7 +212,7 @@ def mount(task: dict[str, Any]) -> None:
 
 
 def _request_call_back(engine: str, server_id: bytes) -> socket.socket:
-    """Have the engine behind this socket file get a connection from the home.  Raises OSError."""
+    """Ask the local engine to have the job's home connect here, and return that connection.  Raises OSError."""
     with contextlib.ExitStack() as stack:
         stack.callback(os.close, file := os.open(engine, os.O_PATH))  # its path may be too long for an address
         sock = stack.enter_context(socket.socket(socket.AF_UNIX))

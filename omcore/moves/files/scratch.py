@@ -31,7 +31,10 @@ _BOOT = Path("/proc/sys/kernel/random/boot_id")
 
 
 class Question(msgspec.Struct, frozen=True):
-    """A query for the files of the job at `pid` in the directories `apart`; it began at `since` (Unix time, ns)."""
+    """A query for the scratch files of the job at `pid`, which began at `since` (Unix time, ns).
+
+    `apart` lists the scratch directories of which the job has private copies.
+    """
 
     pid: int
     apart: tuple[str, ...]

@@ -1,6 +1,6 @@
 """Tells from the mount tables which directories two nodes share.
 
-It asks no server, so it answers during a stall.  That is enough to describe a site; a move looks at the files.
+No file server is contacted, so this works while one hangs.  The result is only for display; a move checks the files.
 """
 
 from __future__ import annotations

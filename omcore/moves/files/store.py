@@ -41,7 +41,7 @@ class FileStore:
         return self.directory / file.name
 
     def holds(self, file: ShippedFile) -> bool:
-        """Test by name and size alone if a file is in the store."""
+        """Return whether the store has a file with this name, size and mode; the content is not checked."""
         return _matches(self.path(file), file)
 
     def lacking(self, files: Iterable[ShippedFile]) -> tuple[ShippedFile, ...]:

@@ -38,7 +38,10 @@ def servers(directory: str, mounts: list[procfs.Mount] | None = None) -> tuple[s
 
 
 def is_served(directory: str, there: str, its_servers: tuple[str, ...]) -> bool:
-    """Return whether this node and the one that reported `there` are NFS server and client of this directory."""
+    """Return whether one of two nodes exports a directory over NFS and the other mounts it.
+
+    `there` and `its_servers` are the results of `identity` and `servers` on the other node.
+    """
     if not its_servers or not (here := identity(directory)):
         return False
     one_client = here.startswith("nfs ") != there.startswith("nfs ")

@@ -3,6 +3,9 @@
 `table.py` has the design and all transitions.  Inputs, outputs, messages and records are plain frozen data.
 A transition's docstring starts with the states in which it applies.  J1 to J5 are the synced journal writes:
 begin, freeze, commit, end and takeover.  The journal's `owner` is the job's runner, not a user.
+
+A destination *voids* a move by promising never to run its copy.  A *session* is the destination's random ID for one
+move.  A *generation* counts a job's takeovers and restarts.  A *tombstone* is the stored outcome of a finished move.
 """
 
 from omcore.moves.state_machine.home import Home

@@ -85,7 +85,7 @@ def _has_copy(p: ParticipantCore, r: Record, message: Message) -> bool:
 
 
 def _answer_empty(p: ParticipantCore, sender: NodeId, message: Message) -> None:
-    """Answer a question about an epoch of which this node has no copy and never will."""
+    """Reply NOCOPY, where the message calls for it, about a move of which this node has no copy and never will."""
     if isinstance(message, DEST_ASKED) or (p.state is CopyState.GONE and isinstance(message, (Freeze, Abort, Held))):
         no_copy(p, sender, message)
 

@@ -176,7 +176,7 @@ def invitation_failed(p: ParticipantCore, event: PodFailed | StreamBroken) -> No
 
 
 def void_empty(p: ParticipantCore, reason: str, hint: str = "", code: str = "") -> None:
-    """Void a move whose images are incomplete: record that, delete the pod and images, and send VOIDED."""
+    """Give up an incoming move and keep nothing: record that, delete the pod and images, and send VOIDED."""
     r = p.held
     if r.move is None:
         return
@@ -196,7 +196,7 @@ def invite_expired(p: ParticipantCore) -> None:
 
 
 def reclaimed_early(p: ParticipantCore, sender: NodeId, message: Reclaim) -> None:
-    """INVITED: void the move on a RECLAIM for this session."""
+    """INVITED: give up the incoming move, because the source or the home has withdrawn it with RECLAIM."""
     if _ours(p, message):
         void_empty(p, message.why or "taken back")
     else:
@@ -307,7 +307,7 @@ def _granted(p: ParticipantCore, r: Record) -> None:
 
 
 def voided_again(p: ParticipantCore, sender: NodeId, message: Go | Reclaim) -> None:
-    """VOID: repeat VOIDED, for this session only."""
+    """VOID: answer GO or RECLAIM for this move by repeating that the copy here will never run."""
     r = p.held
     if _ours(p, message) and r.move is not None:
         p.send(sender, _voided(p, r, r.move))
@@ -375,7 +375,7 @@ def _bury(p: ParticipantCore, r: Record, fate: Fate) -> None:
 
 
 def adopt(p: ParticipantCore, sender: NodeId, message: Adopt) -> None:
-    """VOID or READY of a lower epoch, same session: the user salvages these images under a new epoch."""
+    """VOID or READY: on `omview resolve JOB salvage`, give the images here a new epoch, and restore them if needed."""
     r = p.held
     if r.move is None or message.epoch <= r.move or message.session != r.session:
         return
@@ -395,7 +395,7 @@ def restart_invited(p: ParticipantCore, facts: Facts) -> None:
 
 
 def restart_restoring(p: ParticipantCore, facts: Facts) -> None:
-    """RESTORING, or READY with a dead copy: restore again; without images give up."""
+    """RESTORING, or READY with a dead copy: restore again after an engine restart, or give up a lazy move."""
     r = p.held
     if r.state is CopyState.READY and facts.pod == r.pod:
         return
@@ -412,6 +412,6 @@ def restart_held(p: ParticipantCore, facts: Facts) -> None:
 
 
 def restart_void(p: ParticipantCore, facts: Facts) -> None:
-    """VOID: make sure that no stopped copy is left."""
+    """VOID: after an engine restart, kill any frozen copy that is left of the abandoned move."""
     if facts.pod is not None:
         p.emit(KillPod(p.job, facts.pod))

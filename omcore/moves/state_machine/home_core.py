@@ -43,12 +43,12 @@ class HomeCore(Machine):
     )
 
     def __init__(self, job: JobId, me: NodeId, timing: Timing | None = None, sequence: int = 0) -> None:
-        """`sequence`: the newest one found in the journal's file; writes count up from it."""
+        """Set up the home's state.  `sequence` is the number of the last write in the journal's file."""
         super().__init__(job, me, timing or Timing())
         self.sequence = sequence
         self.journal: Journal | None = None
         self.pending: Journal | None = None  # being synced
-        self.syncing: Sync | None = None  # what for
+        self.syncing: Sync | None = None  # the purpose of the pending write
         self.state = HomeState.OPENING
         self.new = False
         self.request: MoveRequested | None = None  # of the open move; lost with the engine
@@ -58,7 +58,7 @@ class HomeCore(Machine):
         self.source_gone = False  # NOCOPY from the source of the open move
         self.dest_gone = False
         self.ran = "unknown"
-        self.unreachable = False  # GRANT expired: let the source try
+        self.unreachable = False  # the destination has not answered GO, so the source should try to reach it
         self.salvaging = False
         self.dropping = False
         self.ending: tuple[NodeId, Ended] | None = None  # waits for the last output
@@ -106,7 +106,7 @@ class HomeCore(Machine):
     # ---- state
 
     def become(self, state: HomeState) -> None:
-        """Change the state; timers belong to one state."""
+        """Enter a new state, and cancel the timers of the old one."""
         self.state = state
         self._stop(Timer.PREPARE, Timer.READY, Timer.GRANT)
         self.unreachable = False

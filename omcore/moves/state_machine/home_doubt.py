@@ -29,7 +29,10 @@ STATES = (HomeState.DOUBT1, HomeState.DOUBT2)
 
 
 def words(h: HomeCore) -> list[tuple[NodeId, Message]]:
-    """Return the message repeated to the holder of a job in doubt.  Its answer overrides any decision."""
+    """Return the PROBE or DROP that home repeats to the node with the last copy of a job in doubt.
+
+    That node's answer overrides any decision by the user.
+    """
     move = h.move
     holder = move.source if h.state is HomeState.DOUBT1 else move.dest
     if h.dropping:
@@ -87,7 +90,7 @@ def lost(h: HomeCore, text: str) -> None:
 
 
 def source_lost(h: HomeCore, *, images: bool) -> None:
-    """Handle a lost source after VOIDED: the job is in doubt if images remain, and lost otherwise."""
+    """Handle the loss of a move's source: the job is in doubt if the destination has images, and lost otherwise."""
     if images:
         doubt2(h)
     else:
@@ -100,7 +103,7 @@ def retired_undoing(h: HomeCore, sender: NodeId, message: Retired) -> None:
 
 
 def dest_holds(h: HomeCore, sender: NodeId, message: Ready | Voided) -> None:
-    """UNDOING: handle READY or VOIDED, which matter only if the source is known to be gone."""
+    """UNDOING: if the source is gone, decide from the destination's READY or VOIDED whether the job is lost."""
     if h.source_gone:
         source_lost(h, images=isinstance(message, Ready) or message.images)
 

@@ -38,7 +38,7 @@ ENDS = {
 
 
 def leftover_words(h: HomeCore) -> list[tuple[NodeId, Message]]:
-    """Return the messages that repeat an outcome to the nodes that have not confirmed it."""
+    """Return the messages that remind nodes to delete obsolete copies of the job, or to stop acting as its home."""
     said: list[tuple[NodeId, Message]] = []
     for left in h.book.leftovers:
         if left.duty is Duty.DEPOSE:
@@ -137,7 +137,7 @@ def closed(h: HomeCore, ok: bool) -> None:
 
 
 def not_begun(h: HomeCore, event: MoveRequested, why: str) -> MoveEnded:
-    """Return the result for a move request that never got an epoch."""
+    """Return the failure result for a move request that was refused or cancelled before it started."""
     return MoveEnded(h.job, None, False, event.to, event.ticket, bounded(why))
 
 
@@ -162,7 +162,7 @@ def hopeful(h: HomeCore) -> bool:
 
 
 def pursued(h: HomeCore) -> bool:
-    """Return whether the job was abandoned while its runner was silent, and must be killed if that returns."""
+    """Return whether the user dropped the job while its runner was silent, so that it must still be killed there."""
     return _attested(h, How.DROPPED)
 
 

@@ -34,7 +34,7 @@ from omcore.types import NodeId, Step, replace
 
 
 def words(h: HomeCore) -> list[tuple[NodeId, Message]]:
-    """Return the messages that home repeats in its current state, except those for leftovers and doubts."""
+    """Return the messages that home resends until answered, to advance a move or to probe the job's runner."""
     job, book = h.job, h.book
     asking = h.asking_runner if h.state is HomeState.IDLE else home_end.hopeful(h)
     if asking:
@@ -107,7 +107,7 @@ def _most_freeze_s(h: HomeCore, request: MoveRequested) -> float:
 
 
 def opened(h: HomeCore, ok: bool) -> None:
-    """Act on the journal that was read, once it is known to be durable."""
+    """Continue from the journal's state once it has been read and synced; retry later if the sync failed."""
     if not ok:
         h._arm(Timer.GRANT, h.timing.resend_most_s)  # try again; nothing may be said meanwhile
         return
@@ -137,7 +137,7 @@ def opened(h: HomeCore, ok: bool) -> None:
 
 
 def open_again(h: HomeCore) -> None:
-    """OPENING: the sync failed; try it again."""
+    """OPENING: retry the first sync of the job's journal."""
     h.sync(Sync.OPEN, h.book)
 
 

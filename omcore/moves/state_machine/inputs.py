@@ -12,7 +12,7 @@ from omcore.types import NodeId
 
 
 class Received(msgspec.Struct, frozen=True):
-    """A message from an authenticated sender.  `fresh`: 16 new random bytes (used only when a PREPARE is accepted)."""
+    """A message from an authenticated node.  `fresh` is 16 random bytes, the session ID if a move is accepted."""
 
     sender: NodeId
     message: Message
@@ -123,7 +123,7 @@ class Facts(msgspec.Struct, frozen=True):
     pod: Epoch | None = None  # a living pod
     images: Epoch | None = None  # whole images of this move
     end: End | None = None  # exit status that the shim left behind
-    heir: Journal | None = None  # a J5 of this node, of which the record may not know yet
+    heir: Journal | None = None  # the journal of a takeover by this node, which the record may not show yet
 
 
 class EngineRestarted(msgspec.Struct, frozen=True):
@@ -168,10 +168,10 @@ class StreamStarted(msgspec.Struct, frozen=True):
 
 
 class StreamSealed(msgspec.Struct, frozen=True):
-    """The stream ended with a seal whose manifest, digest and sender are right; all files are on tmpfs.
+    """The destination has received and verified all images and the stream's last frame; the files are on tmpfs.
 
-    `locks`: the images hold what only one pod can have (file locks): the source's copy must be dead before a restore.
-    `part`: most of the memory stays at the source (a lazy move): without its copy these images are of no use.
+    `locks`: the job holds file locks, so the source's copy must be killed before the restore.  `part`: the move is
+    lazy, so the images are useless without the memory of the source's copy.
     """
 
     session: bytes
@@ -220,7 +220,7 @@ class DumpDone(msgspec.Struct, frozen=True):
 
 
 class DumpFailed(msgspec.Struct, frozen=True):
-    """The dump failed; CRIU let go of the tree."""
+    """The dump failed, and CRIU has released the job's processes."""
 
     epoch: Epoch
     reason: str
@@ -234,7 +234,7 @@ class ShipDone(msgspec.Struct, frozen=True):
 
 
 class ShipFailed(msgspec.Struct, frozen=True):
-    """The stream broke before the seal was sent.  After the seal: do not report it."""
+    """The image stream broke before its last frame (the seal) was sent.  Later breaks are not reported."""
 
     epoch: Epoch
     reason: str
@@ -242,14 +242,14 @@ class ShipFailed(msgspec.Struct, frozen=True):
 
 
 class NotParked(msgspec.Struct, frozen=True):
-    """Kill-then-restore: home's disk could not take the images, so the stopped copy must not be killed for the move."""
+    """The home could not store the images (`--park-images`), so the source must not kill its frozen copy."""
 
     epoch: Epoch
     reason: str
 
 
 class ResumeDone(msgspec.Struct, frozen=True):
-    """Resume or UndoFreeze took effect: the tree runs.  `relay`: its stream counters."""
+    """The job's processes run again, after a move or a rollback.  `relay` holds its stream counters."""
 
     pod: Epoch
     relay: bytes = b""

@@ -38,7 +38,7 @@ def decode_slot(data: bytes) -> tuple[int, bytes] | None:
 
 
 def is_newer(data: bytes) -> bool:
-    """Test if a later format is in one of the slots.  The other slot is out of date then, and must not be used."""
+    """Return whether a newer omview wrote one of the journal's two slots, which makes the other slot obsolete."""
     return any(b"omJ2" <= data[at : at + 4] <= b"omJ9" for at in (0, SLOT_BYTES))
 
 
@@ -55,7 +55,7 @@ def decode_file(data: bytes) -> tuple[int, int, bytes] | None:
 
 
 class Slots:
-    """Which slot the next write may use: never the one that was synced last."""
+    """Chooses which half of the journal's file to write next, so that the last synced state is never overwritten."""
 
     __slots__ = ("_synced", "_written")
 

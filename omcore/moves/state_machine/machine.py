@@ -44,7 +44,7 @@ class Timing(msgspec.Struct, frozen=True):
 
 
 class Machine:
-    """A machine of one job.  Not thread-safe; one input at a time; outputs are returned, never performed."""
+    """A state machine for one job.  It takes one input at a time and returns actions to perform; not thread-safe."""
 
     __slots__ = ("_jitter", "_now", "_out", "_spoken", "_step_s", "job", "me", "patience", "timers", "timing")
 

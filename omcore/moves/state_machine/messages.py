@@ -44,7 +44,7 @@ class Prepared(Envelope, frozen=True, kw_only=True):
 
 
 class Freeze(Envelope, frozen=True, kw_only=True):
-    """home -> source: stop, dump, ship."""
+    """home -> source: freeze and dump the job, and send its images to the destination."""
 
     dest: NodeId
     address: str
@@ -65,7 +65,7 @@ class Go(Envelope, frozen=True, kw_only=True):
 
 
 class Resumed(Envelope, frozen=True, kw_only=True):
-    """dest -> home and source (home relays): the dest runs; the source must delete."""
+    """dest -> home and source (home relays): the job runs at the destination; the source must delete its copy."""
 
     relay: bytes = b""  # counters of the streams; opaque here
 
@@ -90,7 +90,7 @@ ABORTED = "rolled back by home"
 
 
 class Undone(Envelope, frozen=True, kw_only=True):
-    """source -> home and dest (home relays): the source runs as epoch + 1; the dest must delete."""
+    """source -> home and dest (home relays): the job has resumed at the source; the dest must delete its copy."""
 
     reason: str = ""
     hint: str = ""
@@ -138,7 +138,7 @@ class Clean(Envelope, frozen=True, kw_only=True):
 
 
 class Probe(Envelope, frozen=True, kw_only=True):
-    """home -> any: what do you hold of this epoch (and session)?"""
+    """home -> any node: report the state of your copy of the job for this epoch and session."""
 
     nonce: int = 0
 
@@ -182,11 +182,11 @@ class Dropped(Envelope, frozen=True, kw_only=True):
 
 
 class Held(Envelope, frozen=True, kw_only=True):
-    """dest -> source, kill-then-restore: my images are complete, so you may kill your copy."""
+    """dest -> source, for a job with file locks: all images have arrived; kill your copy to release the locks."""
 
 
 class Killed(Envelope, frozen=True, kw_only=True):
-    """source -> dest, kill-then-restore: my copy is dead, its images are kept; what it held on to is free."""
+    """source -> dest, for a job with file locks: my copy is dead and its locks are free; I keep the images."""
 
 
 Message = (

@@ -1,5 +1,7 @@
-"""What the machines ask of the driver.  A list of outputs is executed in order, each *finished* before the next
-begins where its docstring says "finish", else merely started.
+"""The actions that the state machines return to the engine, which executes them in order.
+
+An action marked "Synchronous" must complete before the next begins; others are only started.  "Feed X" means that the
+engine reports the result to the state machine as the input X.
 """
 
 from __future__ import annotations
@@ -19,7 +21,7 @@ class Send(msgspec.Struct, frozen=True):
 
 
 class WriteRecord(msgspec.Struct, frozen=True):
-    """Finish: write the record to a temporary file and rename it, without fsync, before any later output."""
+    """Synchronous: replace this node's record of the job, through a temporary file and without fsync."""
 
     record: Record
 
@@ -31,7 +33,7 @@ class ForgetRecord(msgspec.Struct, frozen=True):
 
 
 class WriteJournal(msgspec.Struct, frozen=True):
-    """Finish the pwrite.  With `sync`: then fdatasync, and feed JournalSynced(sequence, ok) back; without: nothing."""
+    """Synchronous: write the job's journal.  With `sync`, then start fdatasync and feed JournalSynced."""
 
     sequence: int
     journal: Journal
@@ -48,7 +50,7 @@ class PreparePod(msgspec.Struct, frozen=True):
 
 
 class KillPod(msgspec.Struct, frozen=True):
-    """Finish: kill the pod if it exists, even during a restore, and do not report its exit."""
+    """Synchronous: kill the pod if it exists, even during a restore, and do not report its exit."""
 
     job: JobId
     pod: Epoch
@@ -105,9 +107,9 @@ class Resume(msgspec.Struct, frozen=True):
 
 
 class UndoFreeze(msgspec.Struct, frozen=True):
-    """First let CRIU end or kill it and stop the stream; put pulled-back stdin back; resume leaves first, root last.
+    """Resume the frozen job at the source after a rollback; feed ResumeDone, JobExited or CopyDied.  Idempotent.
 
-    Doing it twice is harmless.  Feed ResumeDone, JobExited or CopyDied.
+    First wait for CRIU or kill it, stop the image stream and put unread input back.  Resume children before parents.
     """
 
     job: JobId
@@ -116,14 +118,14 @@ class UndoFreeze(msgspec.Struct, frozen=True):
 
 
 class NoteGrant(msgspec.Struct, frozen=True):
-    """Log on disk that this move was granted here, without waiting for the sync."""
+    """Log on disk that the home let this node resume the moved job, without waiting for the sync."""
 
     job: JobId
     epoch: Epoch
 
 
 class SyncGrant(msgspec.Struct, frozen=True):
-    """Log and sync that this move is granted here; feed GrantNoted.  The job resumes only after that."""
+    """Log and sync that the home lets this node resume the moved job; feed GrantNoted.  The job waits for that."""
 
     job: JobId
     epoch: Epoch
@@ -150,7 +152,7 @@ class BecomeHome(msgspec.Struct, frozen=True):
 
 
 class AwaitOutput(msgspec.Struct, frozen=True):
-    """Feed AllOutputDelivered once the terminal's side has all output up to `totals` (each time this is asked)."""
+    """Feed AllOutputDelivered, once per request, when the home has the job's output up to `end.totals`."""
 
     job: JobId
     end: End
@@ -225,7 +227,7 @@ class DiskBad(msgspec.Struct, frozen=True):
 
 
 class Dropped(msgspec.Struct, frozen=True):
-    """A message was not for its sender's role or not of this move: counted, nothing changed."""
+    """A message was ignored, for example because of its sender or epoch.  It is only counted."""
 
     sender: NodeId
     kind: str

@@ -15,11 +15,11 @@ from omcore.types import NodeId
 
 
 class Participant(ParticipantCore):
-    """What this node holds of a job: its record, and what is lost with the engine.
+    """The state machine for one job on a node that runs it, or is the source or destination of its move.
 
-    First input: EngineRestarted, also for a job that starts here (with `records.first_record`, a living pod) and
-    for one never heard of (record None).  `notes`: epochs that a note on disk says were granted here;
-    `promises`: epochs whose grant would have been logged.
+    The first input must be EngineRestarted, even for a job that starts here (with `records.first_record` and a live
+    pod) or an unknown one (record None).  `notes` holds the epochs for which this node has logged a GO on disk, and
+    `promises` those for which it would have logged one before resuming the job.
     """
 
     __slots__ = ()

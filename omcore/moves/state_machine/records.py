@@ -15,7 +15,7 @@ from omcore.types import JobId, NodeId, replace
 
 TEXT_LIMIT = 400  # characters of a reason or hint: they travel in messages of 4 KiB
 TOMBSTONES = 8  # kept per record; older questions are answered by home's leftovers
-LEFTOVERS_MOST = 8  # losers not yet heard of: more would not fit the journal's slot
+LEFTOVERS_MOST = 8  # nodes that have not confirmed their cleanup: more would not fit the journal's slot
 FORMER = 3  # former authorities of a job that are remembered
 
 
@@ -52,7 +52,7 @@ MOST_RSS_BYTES = 1 << 50
 
 
 def plausible(epoch: Epoch, known: Epoch) -> bool:
-    """Return whether an epoch that a peer names can be of this job, of which `known` is the highest epoch heard of."""
+    """Return whether an epoch from a peer is in range, given that `known` is the job's highest epoch seen so far."""
     start = known.number if epoch.generation == known.generation else 0
     return 0 <= epoch.generation <= known.generation + AHEAD and 0 <= epoch.number <= start + AHEAD
 
@@ -104,7 +104,7 @@ AS_DEST = (CopyState.INVITED, CopyState.HELD, CopyState.RESTORING, CopyState.REA
 
 
 class Fate(StrEnum):
-    """How an epoch ended on this node."""
+    """The outcome of a move, or the job's end, as one node stores it to answer late messages."""
 
     RETIRED = "retired"  # source: the other end ran it, my copy is deleted
     UNDONE = "undone"  # source: rolled back and resumed here
@@ -125,7 +125,7 @@ class Tombstone(msgspec.Struct, frozen=True):
 
 
 class Record(msgspec.Struct, frozen=True):
-    """A participant's record: one per job and node, on tmpfs, written before the act it announces.
+    """The state of a job's copy on one node.  It is kept on tmpfs, and written before each action that it describes.
 
     `epoch` is what the copy runs under (for a dest before GO: the move).  `move`, `peer`, `session` are set while a
     move is open, and until the resume that ends it is confirmed (`resumed`).  `pod` names the pod by the epoch it
@@ -162,7 +162,7 @@ class Record(msgspec.Struct, frozen=True):
         return None
 
     def bury(self, fate: Fate, epoch: Epoch) -> Record:
-        """Return the record with a tombstone for `epoch` that names the current peer and session."""
+        """Return the record with the outcome of the move `epoch` added, along with its peer and session."""
         stone = Tombstone(epoch, fate, self.peer, self.session)
         kept = tuple(s for s in self.tombstones if s.epoch != epoch)
         return replace(self, tombstones=(*kept, stone)[-TOMBSTONES:], high=max(self.high, epoch))

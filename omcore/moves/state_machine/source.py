@@ -112,7 +112,7 @@ def rounds_done(p: ParticipantCore, event: RoundsDone) -> None:
 
 
 def dumped(p: ParticipantCore, event: DumpDone) -> None:
-    """FROZEN: send the images off."""
+    """FROZEN: start sending the images to the destination, now that the dump is complete."""
     r = p.held
     if event.epoch == r.move and r.session and r.peer and p.endpoint:
         p.dumped = not event.part
@@ -227,7 +227,7 @@ def not_parked(p: ParticipantCore, event: NotParked) -> None:
 
 
 def dest_gone(p: ParticipantCore, sender: NodeId, message: NoCopy) -> None:
-    """SEALED, killed and aborted by home: the dest holds nothing, so this copy is restored."""
+    """SEALED: restore the killed job from local images, once home has aborted and the destination has no copy."""
     r = p.held
     if p.aborted and r.killed and message.epoch == r.move and message.session == r.session:
         undo(p, ABORTED)
@@ -291,7 +291,7 @@ def resumed(p: ParticipantCore, event: ResumeDone) -> None:
 
 
 def abort_running(p: ParticipantCore, sender: NodeId, message: Abort) -> None:
-    """RUNNING: leave a tombstone on ABORT, so that a FREEZE which it overtook cannot stop the job."""
+    """RUNNING: record an aborted move as rolled back, so that its FREEZE cannot stop the job if it arrives late."""
     r = p.held
     if message.epoch > r.epoch and r.resumed:
         marked = replace(r, peer=message.dest, session=message.session).bury(Fate.UNDONE, message.epoch)
@@ -316,7 +316,7 @@ def retire(p: ParticipantCore, sender: NodeId, message: Resumed) -> None:
 
 
 def bury_source(p: ParticipantCore, r: Record) -> None:
-    """Delete the sealed copy and keep only its tombstone."""
+    """Delete the source's frozen copy and images after a successful move, and record that outcome."""
     if r.move is None:
         return
     p.emit(KillPod(p.job, r.pod), DeleteImages(p.job, r.move))

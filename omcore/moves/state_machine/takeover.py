@@ -65,7 +65,7 @@ def may_take(r: Record | None, me: NodeId) -> bool:
 
 
 def asked(p: ParticipantCore, event: TakeOver) -> None:
-    """RUNNING or ENDED: start the takeover that the user requested by writing J5."""
+    """RUNNING or ENDED: start becoming the job's home, at the user's request, by writing a new journal (J5)."""
     if may_take(p.record, p.me) and p.heir is None:
         claim(p, heir_journal(p.held, p.me))
 
@@ -99,7 +99,7 @@ def former(before: tuple[NodeId, ...], last: NodeId, me: NodeId) -> tuple[NodeId
 
 
 def claimed(p: ParticipantCore, event: HomeClaimed) -> None:
-    """Make this node the record's authority once J5 is durable.  Retry the write if that is uncertain."""
+    """Become the job's home once the new journal (J5) is on disk.  Retry the write if that is uncertain."""
     r, heir = p.held, p.heir
     if heir is None:
         return

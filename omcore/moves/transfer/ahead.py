@@ -50,7 +50,10 @@ class Ahead:
         self.left = self.spared = 0
 
     def run(self, directory: int, within_s: float, left_s: float, most_bytes: int) -> int:
-        """Copy memory until the rest takes `left_s` to send; return the page file's size or 0; raises TransferError."""
+        """Copy the running job's memory in rounds, until the rest would take `left_s` to send or `within_s` is up.
+
+        Return the size of the file of copied pages, or 0 if copying ahead was abandoned.  Raises TransferError.
+        """
         flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW | os.O_CLOEXEC
         store, why = os.open(protocol.STORE, flags, 0o600, dir_fd=directory), ""
         try:

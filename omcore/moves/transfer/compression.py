@@ -1,4 +1,4 @@
-"""Compression of a stream with zstd, if it is wanted and installed.
+"""Optional zstd compression of an image stream.
 
 The size of compressed data reveals something about its content, even through encryption.  So it is off by default.
 """
@@ -20,7 +20,7 @@ _KEEP = 0.9  # weight of the previous speed in the moving average
 
 @functools.cache
 def known() -> bool:
-    """Return whether this side can decompress."""
+    """Return whether the zstandard package is installed."""
     return importlib.util.find_spec("zstandard") is not None
 
 
@@ -42,7 +42,7 @@ class Unpacker:
         size = _SIZE.unpack_from(packed)[0] if len(packed) > _SIZE.size else 0
         body = packed[_SIZE.size :]
         try:
-            # The library makes a buffer as large as the frame's own header says: look there before.
+            # Check the frame's header first, because the library allocates as much as it announces.
             if not 0 < size <= MAX_DATA or self._zstd.frame_content_size(body) != size:
                 raise TransferError("a compressed frame does not have the size that was announced")
             plain = self._opener.decompress(body, max_output_size=size)
@@ -63,8 +63,8 @@ class Packer:
             import zstandard
 
             self._compressor = zstandard.ZstdCompressor(level=1)
-        self._link = 0.0  # seconds for a byte
-        self._effort = 0.0  # the same for compressing
+        self._link = 0.0  # seconds to send one byte
+        self._effort = 0.0  # seconds to compress one byte
         self._ratio = 1.0
         self._count = 0
 

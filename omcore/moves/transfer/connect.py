@@ -22,7 +22,7 @@ from omcore.moves.transfer.reports import Say
 Lines = queue.SimpleQueue[dict[str, Any]]
 
 CONNECT_S = 3.5
-"""Both directions are tried in less than the destination waits, so that the source can tell why it failed."""
+"""The connect timeout.  Trying both directions must end before the destination gives up, so the source learns why."""
 _LOOK_S = 0.05
 _FIRST_BYTES = 16 + 1 + HEADER.size + TAG  # what a caller must say within five seconds
 _CALLERS = 8
@@ -37,7 +37,7 @@ def listen(task: dict[str, Any], say: Say) -> socket.socket:
 
 
 def to_destination(task: dict[str, Any], transfer: bytes, secret: bytes, say: Say) -> socket.socket:
-    """Dial the destination, or await its call if the task names a place to listen."""
+    """Connect to the destination, or wait for it to connect here if the task has a "listen" address."""
     if "listen" not in task:
         return _dial(*task["address"])
     with listen(task, say) as listener:
@@ -82,7 +82,7 @@ def wait_for_caller(
 
         def take(caller: socket.socket) -> None:
             if len(callers) >= _CALLERS:
-                drop(next(iter(callers)))  # the oldest: an honest caller speaks at once
+                drop(next(iter(callers)))  # the oldest, because a legitimate peer sends its greeting at once
             caller.setblocking(False)
             callers[caller] = (time.monotonic() + _CALLER_S, bytearray())
             selector.register(caller, selectors.EVENT_READ)

@@ -26,7 +26,7 @@ class Way:
     """The route for data connections from this node to one other node."""
 
     def __init__(self, context: Context, node: NodeId) -> None:
-        self.closed = False  # when it was last tried
+        self.closed = False  # True if the other node last had to connect to us instead
         self._context = context
         self._node = node
 
@@ -39,7 +39,7 @@ class Way:
         return self._context.cluster.host_towards(self._node), list(move_ports(self._context.config))
 
     async def ask_to_call(self, transfer: bytes, host: str, port: int) -> None:
-        """Have the other node dial for this transfer; raises `OmError`."""
+        """Ask the other node to open this transfer's connection to `host` and `port`; raises `OmError`."""
         await self._context.ask(self._node, CallBack(transfer, join_address(host, port)), Nothing, ASK_S)
 
     async def called(self, job: JobId, files: bytes = b"") -> socket.socket:

@@ -107,7 +107,7 @@ def _work(engine: socket.socket) -> int:
         except OSError:
             return 0  # the engine is gone
         while "call" in (task := lines.get()):
-            pass  # the source had got through after all
+            pass  # a late request to connect back, left over from the previous task
     return 0
 
 

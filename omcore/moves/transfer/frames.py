@@ -63,7 +63,7 @@ class Unanswered(TransferError):
 
 
 class Frames:
-    """One direction of one stream: seals or opens frames with an implicit counter."""
+    """Encrypts or decrypts the frames in one direction of an image stream.  The nonce counts frames and is not sent."""
 
     def __init__(self, key: bytes, transfer: bytes, direction: int) -> None:
         label = struct.pack(">IB", STREAM, direction)
@@ -94,7 +94,7 @@ class Frames:
         return frame
 
     def open(self, kind: int, sealed: memoryview, plain: memoryview) -> None:
-        """Decrypt into `plain`, which is a tag shorter. Raises TransferError if anything was altered."""
+        """Decrypt a frame into `plain`, which is `TAG` bytes shorter.  Raises TransferError if it was altered."""
         nonce, bound = self._next(kind, len(plain))
         try:
             self._cipher.decrypt_into(nonce, sealed, bound, plain)
@@ -104,7 +104,7 @@ class Frames:
 
 
 class TransferConnection:
-    """The connection of a transfer, after both ends have shown the key."""
+    """A TCP connection that sends and receives the encrypted frames of one transfer."""
 
     def __init__(self, connection: socket.socket, out: Frames, back: Frames, stall_s: float) -> None:
         self._socket = connection

@@ -24,7 +24,7 @@ def check_name(name: object) -> str:
 
 
 def check_manifest(data: bytes, max_bytes: int) -> list[tuple[str, int]]:
-    """Return names and sizes of the files to come.  Raises TransferError for forbidden ones."""
+    """Parse the sender's list of image names and sizes.  Raises TransferError if it is invalid or too large."""
     try:
         entries = json.loads(data)
         files = [(name, size) for name, size in entries]
@@ -47,7 +47,7 @@ def open_directory(path: str) -> int:
     """Open the image directory, which must belong to us alone.  Raises TransferError."""
     fd = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC)
     info = os.fstat(fd)
-    # Root's group is that of a system engine, which made the directory for us.
+    # Group root may have access: a system engine creates the directory with that group.
     others = 0o077 if info.st_gid else 0o007
     if info.st_uid != os.geteuid() or info.st_mode & others:
         os.close(fd)
@@ -98,7 +98,7 @@ class Writer:
             del self.sizes[self._name]
 
     def expect(self, files: list[tuple[str, int]]) -> None:
-        """Announce the next files, which follow end to end.  Raises TransferError before writing anything."""
+        """Set the names and sizes of the files whose data follows.  Raises TransferError before writing anything."""
         if (more := sum(size for _, size in files)) > self._max_bytes - self.total:
             raise TransferError(f"{self.total + more} bytes are announced, {self._max_bytes} were agreed")
         if any(name in self.sizes for name, _ in files):
@@ -133,7 +133,7 @@ class Writer:
         if len(self.sizes) >= MAX_FILES or name in self.sizes:
             raise TransferError("received a file twice, or too many files")
         self._roomy = large and not self._room.used
-        self.sizes[name] = 0  # before it is there: a signal may come between any two of these lines
+        self.sizes[name] = 0  # recorded first, so that `remove` finds the file if a signal interrupts us
         self._name, self._size = name, 0
         try:
             if self._roomy:

@@ -1,7 +1,7 @@
 """Carries memory pages between the two pods of a lazy move, after the images and over the same stream.
 
-A child process that outlives engine and worker does so until both directions are closed: CRIU asks in one and answers
-in the other.  If no more pages will come, a second connection tells the pod so *before* the first one closes.
+A child process, which outlives the engine and the transfer worker, relays CRIU's requests and replies until both
+directions are closed.  If the stream fails, it tells the pod by connecting again *before* the first connection closes.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ SILENT_S = 60.0
 
 
 def call_pod(directory: str, name: str = SOCKET) -> socket.socket | None:
-    """Connect to the pod that sends or awaits pages; None if there is none."""
+    """Connect to the unix socket `name` in a pod's directory; return None if `directory` is ""."""
     if not directory:
         return None
     connection = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_CLOEXEC)
@@ -57,7 +57,7 @@ def carry_pages(link: TransferConnection, pod: socket.socket | None, directory: 
         with contextlib.suppress(TransferError, OSError):
             if told := call_pod(directory):
                 told.settimeout(SILENT_S)
-                told.recv(1)  # its end: nothing waits for pages any more
+                told.recv(1)  # the pod closes this once nothing waits for pages
     finally:
         os._exit(status)
 
@@ -86,7 +86,7 @@ def _from_pod(link: TransferConnection, pod: socket.socket, rate: Rate) -> None:
             link.send(PAGES, data)
         link.send(CLOSE)
     except (TransferError, OSError):
-        link.cut()  # then the other direction sees it too, and says so, here and at the other node
+        link.cut()  # makes the receiving loops on both nodes fail, and notify their pods
 
 
 def _to_pod(link: TransferConnection, pod: socket.socket) -> None:

@@ -30,7 +30,7 @@ def readily_free_bytes(buddies: str = free_pages.BUDDIES) -> int:
 
 
 class Ballast:
-    """Memory that is held for another process, and released when that begins to need it."""
+    """Memory that is faulted in early and freed just before CRIU needs it, so that CRIU gets pages quickly."""
 
     def __init__(self) -> None:
         self._blocks: list[mmap.mmap] = []
@@ -50,7 +50,7 @@ class Ballast:
                 block.madvise(mmap.MADV_HUGEPAGE)  # taken and dropped in large pieces: twenty times as fast
                 block.madvise(_POPULATE_WRITE)
         except OSError:
-            return  # no memory, or an old kernel: then without
+            return  # out of memory, or an old kernel: preallocation is optional
 
     def give(self, size: int) -> None:
         """Release about `size` bytes.  A virtual machine's host reclaims memory that stays free for seconds."""
@@ -67,7 +67,7 @@ class Ballast:
 
 
 class Room:
-    """Memory for images: a file without a name, which later becomes the largest image."""
+    """An unnamed, preallocated file, which becomes the first large image that is received."""
 
     def __init__(self, directory: int, size: int) -> None:
         self._size = size
@@ -114,7 +114,7 @@ class Room:
 
     def become(self, directory: int, name: str) -> int:
         """Link the preallocated file into `directory` as `name`; return a descriptor.  Raises FileExistsError."""
-        # Never through a link that lies there: the kernel does not follow the new name.
+        # link(2) does not follow a symbolic link at the new name, so nobody can redirect the image.
         os.link(f"/proc/self/fd/{self._fd}", name, dst_dir_fd=directory, follow_symlinks=True)
         with self._unused:
             self.used = True

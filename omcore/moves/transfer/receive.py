@@ -47,7 +47,7 @@ def receive(task: dict[str, Any], lines: Lines, say: Say) -> None:
             link = TransferConnection(caller, Frames(secret, transfer, TO_SOURCE), back, task["idle_s"])
             ready = time.monotonic() + TAKE_S
             ballast = Ballast()
-            ballast.take(task["ballast_bytes"], TAKE_S, anyway=task["ahead"])  # rounds use up what is at hand
+            ballast.take(task["ballast_bytes"], TAKE_S, anyway=task["ahead"])  # the rounds use up free memory
             room.wait(max(0.0, ready - time.monotonic()))
             link.send(READY, compression.NAME if compression.known() else b"")
             say("connected")

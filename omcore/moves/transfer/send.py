@@ -84,7 +84,7 @@ def send(task: dict[str, Any], lines: Lines, say: Say) -> None:
         else:
             directory = os.open(task["root"], os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
             send_files(outgoing, [(name, open_below(directory, path)) for name, path in line["files"]], {})
-        os.close(directory)  # a worker that fails ends, and what it has open with it
+        os.close(directory)  # on failure the worker exits, which closes all its descriptors
         digest = out.digest.digest()
         say("sent", bytes=outgoing.total, digest=digest.hex())
         seal = lines.get()["seal"]
@@ -155,10 +155,9 @@ class Outgoing:
 
 
 def send_growing(outgoing: Outgoing, directory: int, lines: Lines) -> tuple[dict[str, int], dict[str, Any]]:
-    """Send pages of memory while CRIU still writes them, until the engine says that the dump is done.
+    """Send the memory images while CRIU still writes them, until the engine reports that the dump is done.
 
-    CRIU appends to one pages-N.img after the other and never goes back.  Returns the sizes sent, and what the engine
-    said.
+    CRIU only appends, to one pages-N.img after the other.  Return each file's bytes sent, and the engine's message.
     """
     sent: dict[str, int] = {}
     fd, name = -1, ""

@@ -38,7 +38,7 @@ class Ticket(msgspec.Struct, frozen=True):
 
 
 class Arrived(msgspec.Struct, frozen=True):
-    """The result of a complete, verified transfer.  `digest` equals the sender's; `extra` is the seal's payload."""
+    """A complete, verified transfer.  `digest` equals the sender's; `extra` is the payload of the last frame."""
 
     size_bytes: int
     files: tuple[tuple[str, int], ...]
@@ -47,7 +47,7 @@ class Arrived(msgspec.Struct, frozen=True):
 
 
 class Sent(msgspec.Struct, frozen=True):
-    """The result of sending all images but not yet the seal.  `digest` identifies these images."""
+    """The size and digest of the images that were sent.  The stream's last frame (the seal) is still to follow."""
 
     size_bytes: int
     digest: str
@@ -126,7 +126,7 @@ class ImageReceiver:
         return join_address(self._host, await self.start())
 
     async def connected(self) -> None:
-        """Wait until the source has called and shown the key (at most `wait_s`)."""
+        """Wait, at most `wait_s`, until the source has connected and proved that it has the key."""
         await self._worker.expect("connected")
 
     async def sealed(self) -> Arrived:
@@ -142,7 +142,7 @@ class ImageReceiver:
 
 
 class ImageSender:
-    """The source of one transfer.  Sends files in `directory`, or any files below it if it is a str."""
+    """The sending end of one transfer.  `directory` is an image directory (Path), or a job's root directory (str)."""
 
     def __init__(
         self,
@@ -203,7 +203,7 @@ class ImageSender:
                     raise PeerUnreachable(error.text, way.opening() if way else "") from None
 
     async def _called_back(self, way: Way) -> bool:
-        """Have the destination dial; False if it does not get through."""
+        """Ask the destination to connect to this node, and return whether it did."""
         if self._cancelled:
             return False
         host, ports = way.listen_address()

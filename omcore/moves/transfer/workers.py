@@ -38,7 +38,7 @@ class WorkerConnection:
         self.writer = writer
         self.pid = 0
         self.pidfd = -1
-        self.account: object = None  # what the worker dropped to, as the task said it
+        self.account: object = None  # the [uid, gid, groups] that the worker switched to, or None
 
     async def tell(self, line: dict[str, Any]) -> None:
         """Send a JSON line to the worker.  If the worker has died, the next read reports why."""
@@ -85,7 +85,7 @@ class ForkServer:
     """Manages the process that forks transfer workers: starts it on demand, and stops it after an idle period."""
 
     def __init__(self, keep_s: float = 60.0) -> None:
-        self.waiting: dict[bytes, Worker] = {}  # those that wait for their source, by transfer
+        self.waiting: dict[bytes, Worker] = {}  # receivers that await a connection, by transfer ID
         self._keep_s = keep_s
         self._client = ForkClient("transfer.fork_server", site_packages=True)
         self._busy = 0
