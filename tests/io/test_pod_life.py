@@ -13,6 +13,7 @@ import pytest
 from omcore.cluster.protocol.frames import WINDOW
 from omcore.errors import CheckpointFailed, CommandNotExecutable, CommandNotFound, PodError
 from omcore.pods.control.pod import Pod, read_stdio
+from omcore.pods.control.spawn import SOCKET, short_name
 from omcore.types import RunSpec
 from tests.io.podkit import PYTHON, WAIT_FOR_SIGNALS, Home, Job, Sink, count_output, home
 
@@ -358,3 +359,21 @@ def test_a_relay_state_that_another_node_made_too_large_is_not_read(tmp_path: Pa
         file.truncate(1 << 36)  # sparse here; a move's limit is of that size for a big job
     with pytest.raises(ValueError, match="too large"):
         read_stdio(tmp_path)
+
+
+async def test_a_variable_without_a_name_does_not_prevent_the_start() -> None:
+    async with home() as here:
+        sink = Sink()
+        pod = sink.pod = await here.pod(sink)
+        await pod.start(RunSpec(("/usr/bin/env",), cwd="/", env=("=nameless", "A=b")))
+        assert await sink.status() == 0
+        assert sink.out() == b"A=b\n"
+
+
+async def test_a_shim_that_hangs_up_before_its_greeting_leaks_no_descriptor(tmp_path: Path) -> None:
+    with short_name(tmp_path) as place:
+        async with await asyncio.start_unix_server(lambda _, writer: writer.close(), f"{place}/{SOCKET}"):
+            pod = Pod(tmp_path, None, lambda _: None)
+            with pytest.raises(PodError, match="gone"):
+                await pod._connect(30)
+    assert pod._pidfd == -1

@@ -180,6 +180,9 @@ class PodConnection:
         except (OSError, TimeoutError) as error:
             self._close()
             raise PodError("the pod does not answer", f"See {self.directory / LOG}.") from error
+        except PodError:  # the shim hung up before it sent its state
+            self._close()
+            raise
 
     async def _dial(self, timeout: float) -> None:
         with short_name(self.directory) as place:

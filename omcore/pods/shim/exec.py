@@ -103,6 +103,7 @@ def _become_job(run: dict[str, Any], relay: Relay, hardening: Hardening, step: l
     _limits(files, step)  # only now: a descriptor may be above it
     syscalls.reset_signals(run.get("ignored", ()), run.get("blocked", ()))
     environment = dict(item.partition("=")[::2] for item in run["env"])
+    environment.pop("", None)  # os.execve() refuses a variable without a name
     step[:] = ["exec", run["command"][0]]
     _exec(run["command"], environment)
 
