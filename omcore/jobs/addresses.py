@@ -128,9 +128,7 @@ class Addresses:
         await asyncio.to_thread(self._attach, link_name(address, directory), shim, address)
 
     def _attach(self, link: str, shim: int, address: str) -> None:
-        uplink = _uplink(address)
-        if uplink is None:
-            raise PodError(f"the address {address} is not in any of this node's networks")
+        uplink = _required_uplink(address)
         mac = "02:6f:" + socket.inet_aton(address).hex(":")
         _ip(f"link add {link} mtu {uplink.mtu} type veth peer name {LINK} mtu {uplink.mtu} address {mac} netns {shim}")
 
@@ -141,13 +139,11 @@ class Addresses:
         self._announce_later(link, uplink, address)
 
     def _answer(self, link: str, address: str) -> Uplink:
-        uplink = _uplink(address)
-        if uplink is None:
-            raise PodError(f"the address {address} is not in any of this node's networks")
+        uplink = _required_uplink(address)
         try:
             self._note(link, f"{address} {uplink.name}")
             self._open_uplink(uplink.name)
-            _write(f"/proc/sys/net/ipv4/conf/{link}/forwarding", "1")
+            Path(f"/proc/sys/net/ipv4/conf/{link}/forwarding").write_text("1")
         except OSError as error:
             raise PodError(f"packets cannot be forwarded to a job: {error.strerror} {error.filename or ''}") from error
         _ip(
@@ -228,13 +224,13 @@ class Addresses:
 
     def _open_uplink(self, uplink: str) -> None:
         """Enable forwarding on the uplink, which proxy ARP needs, and disable the proxy delay of up to 0.8 s."""
-        before = [_read(path.format(uplink)) for path in _UPLINK]
+        before = [Path(path.format(uplink)).read_text().strip() for path in _UPLINK]
         if before != list(_UPLINK.values()):
             note = f"{_BEFORE}{uplink}"
             if not (self._notes / note).exists():
                 self._note(note, " ".join(before))
             for path, wanted in _UPLINK.items():
-                _write(path.format(uplink), wanted)
+                Path(path.format(uplink)).write_text(wanted)
 
     def _close_uplinks(self) -> None:
         """Restore the uplinks' original settings once the last job address is gone."""
@@ -244,7 +240,7 @@ class Addresses:
             uplink = note.name.removeprefix(_BEFORE)
             for path, was in zip(_UPLINK, note.read_text().split(), strict=False):
                 with contextlib.suppress(OSError):
-                    _write(path.format(uplink), was)
+                    Path(path.format(uplink)).write_text(was)
             note.unlink(missing_ok=True)
 
     def _note(self, name: str, text: str) -> None:
@@ -277,6 +273,12 @@ def _uplink(address: str) -> Uplink | None:
             if wanted in network and wanted not in outer and "LOOPBACK" not in interface["flags"]:
                 return Uplink(interface["ifname"], own["local"], int(interface["mtu"]))
     return None
+
+
+def _required_uplink(address: str) -> Uplink:
+    if (uplink := _uplink(address)) is None:
+        raise PodError(f"the address {address} is not in any of this node's networks")
+    return uplink
 
 
 def _links(address: str) -> Iterator[str]:
@@ -317,13 +319,3 @@ def _run(arguments: list[str], script: str = "") -> str:
         said = (done.stderr.strip().splitlines() or ["it gave no reason"])[0]
         raise PodError(f"the job's network cannot be set up: {said}")
     return done.stdout
-
-
-def _read(path: str) -> str:
-    with open(path, encoding="ascii") as file:
-        return file.read().strip()
-
-
-def _write(path: str, text: str) -> None:
-    with open(path, "w", encoding="ascii") as file:
-        file.write(text)

@@ -69,11 +69,11 @@ class JobSettings:
         wishes = home.meta.wishes
         if not (wishes.only or wishes.never):
             return ""
-        if may_go(wishes, self._context.cluster.number(dest), self.names()):
+        number, names = self._context.cluster.number(dest), self.names()
+        if may_go(wishes, number, names):
             return ""
-        number = self._context.cluster.number(dest)
-        set_so = f"not {wishes.never}" if number in numbers(wishes.never, self.names()) else f"only {wishes.only}"
-        return f"the job's rule '{set_so}' forbids it"
+        rule = f"not {wishes.never}" if number in numbers(wishes.never, names) else f"only {wishes.only}"
+        return f"the job's rule '{rule}' forbids it"
 
     def refuse_unwished(self, home: HomeJob, dest: NodeId, by_itself: bool) -> None:
         """Raise `Refused` if the job's rules forbid this move."""

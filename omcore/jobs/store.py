@@ -311,10 +311,8 @@ class RecordStore:
 
     def parks(self, job: JobId) -> Epoch | None:
         """Return the move whose images home must have on its disk before the copy here is killed, if any."""
-        try:
-            return Epoch(*unpack((self.root / job / PARKS).read_bytes(), tuple[int, int]))
-        except FileNotFoundError:
-            return None
+        found = _read_packed(self.root / job / PARKS, tuple[int, int], None)
+        return Epoch(*found) if found else None
 
     def write_owner(self, job: JobId, account: Account | None) -> None:
         """Store the account that runs the job here; None is the engine's own.  Raises OSError."""

@@ -369,8 +369,6 @@ class HomeJob(HomeJobState):
                 self._progressed(sender, message)
             case NotOwner() if sender == self.runner and not self.moving and not self.launching:
                 self.feed(inputs.CheckRunner(random.getrandbits(31)))
-            case _:
-                pass
 
     def _progressed(self, sender: NodeId, message: Progressed) -> None:
         progress = self._current()

@@ -62,7 +62,7 @@ class CopyPods(ABC):
         self.pods: dict[Epoch, Pod] = {}
         self._reapers: dict[Epoch, asyncio.Task[None]] = {}
         self.starter: NodeId | None = None  # its home, until there is a record
-        self.voice = asyncio.Lock()  # serializes changes to who answers for the job's own address
+        self.address_lock = asyncio.Lock()  # serializes changes to who answers for the job's own address
         self.cgroup: Path | None = None  # in which it was frozen for a lazy move
         self.part: Part | None = None  # it has not left the pod of another job yet
         self.checkpoint: asyncio.Task[Any] | None = None  # the job is frozen until this task is done
@@ -125,7 +125,7 @@ class CopyPods(ABC):
 
     async def address(self, pod: Pod, action: Callable[[Path, str], Coroutine[Any, Any, None]]) -> None:
         """Apply an action, such as answer or silence, to the job's own address, if it has one."""
-        # The caller holds `voice`, or nobody else can know the pod yet.
+        # The caller holds `address_lock`, or nobody else can know the pod yet.
         if address := self._jobs.records.network(self.id).address:
             await action(pod.directory, address)
 
@@ -135,7 +135,7 @@ class CopyPods(ABC):
         if pod is not None:
             pod.kill()
             self._reapers[epoch] = self._context.spawn(
-                self._bury(pod, epoch, self._jobs.records.network(self.id).address)
+                self._reap(pod, epoch, self._jobs.records.network(self.id).address)
             )
 
     def only_images(self, epoch: Epoch) -> None:
@@ -158,7 +158,7 @@ class CopyPods(ABC):
         if self._reapers:
             await asyncio.wait(set(self._reapers.values()))
 
-    async def _bury(self, pod: Pod, epoch: Epoch, address: str) -> None:
+    async def _reap(self, pod: Pod, epoch: Epoch, address: str) -> None:
         await pod.retire()
         if self.cgroup is not None:
             freezer.remove(self.cgroup)  # stays where another pod of this job is in it

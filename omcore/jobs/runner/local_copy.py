@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import secrets
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import Any
 
@@ -172,7 +172,7 @@ class LocalCopy(CopyPods):
         except PodError as error:
             # The pod is alive but silent, which proves nothing: assume that it works, and retry.
             log.warning("pod does not answer job=%s error=%s", self.id[:8], error.text)
-            self._start(self._reconnect(record))
+            self._context.spawn(self._reconnect(record))
             return
         heir = self._jobs.events.unfinished_claim(record)
         facts = inputs.Facts(heir=heir)
@@ -234,7 +234,7 @@ class LocalCopy(CopyPods):
             case outputs.ForgetRecord():
                 self._jobs.events.dropped(self.id)
             case outputs.PreparePod():
-                self._start(self.destination.prepare(action))
+                self._context.spawn(self.destination.prepare(action))
             case outputs.KillPod():
                 faults.destroying(self.record, "before_kill")
                 self.kill(action.pod)
@@ -243,21 +243,21 @@ class LocalCopy(CopyPods):
                 faults.destroying(self.record, "before_delete")
                 self._delete_images(action.epoch)
             case outputs.StartDump():
-                self.source.dumping = self._start(self.source.dump(action))
+                self.source.dumping = self._context.spawn(self.source.dump(action))
             case outputs.StartShip():
-                self._start(self.source.ship(action))
+                self._context.spawn(self.source.ship(action))
             case outputs.SendSeal():
-                self._start(self.source.seal())
+                self._context.spawn(self.source.seal())
             case outputs.StartRestore():
-                self._start(self.destination.restore(action))
+                self._context.spawn(self.destination.restore(action))
             case outputs.Resume():
-                self._start(self._resume(action))
+                self._context.spawn(self._resume(action))
             case outputs.UndoFreeze():
-                self._start(self.source.undo(action))
+                self._context.spawn(self.source.undo(action))
             case outputs.NoteGrant():
-                self._start(self._note_grant(action.epoch))
+                self._context.spawn(asyncio.to_thread(self._jobs.grants.note, self.id, action.epoch))
             case outputs.SyncGrant():
-                self._start(self._sync_grant(action.epoch))
+                self._context.spawn(self._sync_grant(action.epoch))
             case outputs.ClaimHome():
                 self._jobs.events.claim(self.id, action.journal)
             case outputs.ClaimFailed():
@@ -283,9 +283,6 @@ class LocalCopy(CopyPods):
         if record.state in _OVER:
             self._jobs.events.left(self.id)
         return True
-
-    def _start(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
-        return self._context.spawn(work)
 
     # -- resuming
 
@@ -326,7 +323,7 @@ class LocalCopy(CopyPods):
 
     async def _join_network(self, pod: Pod) -> None:
         """Connect the job to its network.  A failure is retried later, and the job runs without it meanwhile."""
-        async with self.voice:
+        async with self.address_lock:
             record = self.record
             if record is None or record.state is not CopyState.RUNNING or self.pods.get(record.pod) is not pod:
                 return  # frozen or gone meanwhile: another node may be answering
@@ -334,10 +331,9 @@ class LocalCopy(CopyPods):
                 await self.address(pod, self._jobs.addresses.answer)
                 await self.network.join(pod, record.authority)
                 self._offline = False
-                return
             except OmError as error:
-                self._offline, text = True, error.text
-            log.error("address not answered for job=%s error=%s", self.id[:8], text)
+                self._offline = True
+                log.error("address not answered for job=%s error=%s", self.id[:8], error.text)
 
     async def _resume(self, action: outputs.Resume) -> None:
         pod = self.pods.get(action.pod)
@@ -346,9 +342,6 @@ class LocalCopy(CopyPods):
         await self.let_go(action.pod, "restored")
 
     # -- leftovers
-
-    async def _note_grant(self, epoch: Epoch) -> None:
-        await asyncio.to_thread(self._jobs.grants.note, self.id, epoch)
 
     async def _sync_grant(self, epoch: Epoch) -> None:
         self.feed(inputs.GrantNoted(epoch, await asyncio.to_thread(self._jobs.grants.grant, self.id, epoch)))
@@ -380,12 +373,12 @@ class LocalCopy(CopyPods):
             case MissesInstruction():
                 self.streams.say_stranded()
             case Stopped():
-                self.streams.stands(event.signum)
+                self.streams.report_stop(event.signum)
             case Continued():
-                self.streams.stands(0)
+                self.streams.report_stop(0)
             case Ended() if self._jobs.records.files(self.id).apart:
                 if epoch not in self._last:
-                    self._last[epoch] = self._start(self._bring_home(epoch, event))
+                    self._last[epoch] = self._context.spawn(self._bring_home(epoch, event))
             case Ended():
                 self.feed(inputs.JobExited(epoch, self._end(event)))
             case Whole() if (pod := self.pods.get(epoch)) is not None and pod.phase == "running":
@@ -433,7 +426,7 @@ class LocalCopy(CopyPods):
         if pod is not None and record is not None and pod.fetching and pod.phase == "running":
             self.report(record.epoch, Step.COMMIT)  # shows home that the move is progressing
         if (self._offline or self.network.due(now)) and (pod := self.pod) is not None:
-            self._start(self._join_network(pod))
+            self._context.spawn(self._join_network(pod))
 
     # -- the end
 

@@ -152,7 +152,7 @@ class Source:
         if pod is None:
             assert self._copy.part is not None
             return await self._copy.part.save(images, within_s, scratch)
-        async with self._copy.voice:
+        async with self._copy.address_lock:
             await self._copy.address(pod, self._jobs.addresses.silence)
             await self._copy.network.cut(pod, self._copy.machine.patience)
         if not terms.lazy:

@@ -74,7 +74,7 @@ class RunnerStreams:
         pod = self._copy.pod
         asyncio.get_running_loop().call_later(CLOSED_S * self._context.patience(), say)
 
-    def stands(self, signum: int) -> None:
+    def report_stop(self, signum: int) -> None:
         """Tell home which signal has stopped the job; 0 means that it has resumed."""
         self.stopped = signum
         self.say_runner()
@@ -157,8 +157,6 @@ class RunnerStreams:
                 pod.resize(message.rows, message.cols)
             case StreamClose():
                 pod.close_output(message.stream)
-            case _:
-                pass
 
     def _acknowledged(self, pod: Pod, stream: str, offset: int) -> None:
         if self._relay.acknowledged(stream, offset, self._context.now()):

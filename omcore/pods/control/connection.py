@@ -236,7 +236,6 @@ class PodConnection:
 
     async def close(self) -> None:
         """Disconnect from the pod, which keeps running the job."""
-        self._leaving = True
         self._close()
 
     def _close(self) -> None:

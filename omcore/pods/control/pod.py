@@ -48,7 +48,7 @@ from omcore.host.criu import (
     probe_argv,
     restore_argv,
 )
-from omcore.pods.control.connection import Counters, PodConnection
+from omcore.pods.control.connection import PodConnection
 from omcore.pods.control.events import (
     Continued,
     Ended,
@@ -73,7 +73,6 @@ from omcore.types import RunSpec
 
 __all__ = [
     "Continued",
-    "Counters",
     "DumpReport",
     "Ended",
     "Gone",
@@ -171,12 +170,12 @@ class Pod(PodConnection):
         return handed[0]
 
     async def _handed_over(self, operation: str, most: int) -> list[int]:
-        async with self._side_line() as sock:
-            await self._simple(operation)
+        async with self._descriptor_socket() as sock:
+            await self._checked_call(operation)
             return socket.recv_fds(sock, 1, most)[1]
 
     @contextlib.asynccontextmanager
-    async def _side_line(self) -> AsyncIterator[socket.socket]:
+    async def _descriptor_socket(self) -> AsyncIterator[socket.socket]:
         async with self._handing:
             with socket.socket(socket.AF_UNIX) as sock, short_name(self.directory) as place:
                 sock.setblocking(False)
@@ -204,16 +203,16 @@ class Pod(PodConnection):
 
         It also resumes for a signal, for any call that needs it, and when this connection ends.
         """
-        await self._simple("pause", seconds=seconds)
+        await self._checked_call("pause", seconds=seconds)
 
     async def memory(self, count: str = "") -> tuple[int, int]:
         """Return the bytes that can be copied ahead and, for `count` "touched", those used since a call with "anew"."""
-        answer = await self._simple("memory", count=count)
+        answer = await self._checked_call("memory", count=count)
         return int(answer["bytes"]), int(answer["touched"])
 
     async def ahead(self, images: Path) -> None:
         """Start serving copy-ahead rounds to the transfer worker that connects in this directory; raises OmError."""
-        await self._simple("ahead", images=str(images))
+        await self._checked_call("ahead", images=str(images))
 
     async def dump(
         self,
@@ -237,7 +236,7 @@ class Pod(PodConnection):
         CheckpointFailed, in which case the job keeps running unchanged or has ended.
         """
         argv = dump_argv(self._need_criu(), self._inner_root, self._key, self._userns, tcp, freezer)
-        answer = await self._call(
+        answer = await self._checked_call(
             "dump",
             images=str(images or ""),
             argv=argv,
@@ -248,8 +247,6 @@ class Pod(PodConnection):
             verify=verify,
             scratch=msgspec.structs.asdict(scratch) if scratch else None,
         )
-        if not answer["ok"]:
-            raise _checkpoint_error(answer)
         return DumpReport(answer["bytes"], answer["tasks"], answer["criu_s"] / 1e6, answer["cut_s"] / 1e6)
 
     async def calls(self) -> socket.socket:
@@ -260,27 +257,27 @@ class Pod(PodConnection):
 
     async def need(self) -> tuple[str, bool, bool]:
         """Return why this worker should move to its job's node (or ""), whether it must, and whether for memory."""
-        answer = await self._simple("need")
+        answer = await self._checked_call("need")
         return clean(str(answer.get("path", "")), 200), answer.get("vital") is True, answer.get("memory") is True
 
     async def waive(self, vital: bool) -> None:
         """Let this worker make the calls locally that cannot be forwarded; raises OmError."""
-        await self._simple("waive", vital=vital)
+        await self._checked_call("waive", vital=vital)
 
     async def borrow(self, job: str, lender: Pod) -> None:
         """Mount in this worker's pod the /tmp of its job, which runs in the pod `lender`; raises OmError or OSError."""
         handed = await lender._handed_over("lend", 1 + len(PLACES))
         try:
-            async with self._side_line() as sock:
+            async with self._descriptor_socket() as sock:
                 socket.send_fds(sock, [b"f"], handed)
-                await self._simple("borrow", lender=job)
+                await self._checked_call("borrow", lender=job)
         finally:
             for fd in handed:
                 os.close(fd)
 
     async def give_back(self) -> None:
         """Unmount the job's /tmp from this worker's pod; raises OmError while the worker has something open there."""
-        await self._simple("give_back")
+        await self._checked_call("give_back")
 
     async def part(self, inner: int, worker: bool = False, memory: bool = False) -> None:
         """Have the shim start moving one process out of the job as a part, over an open connection; see `part.py`."""
@@ -290,11 +287,11 @@ class Pod(PodConnection):
 
     async def deputies(self, pids: list[int]) -> str:
         """Return the state letters of the deputies with these PIDs in the job, "X" for none; raises OmError."""
-        return str((await self._simple("deputies", pids=pids))["states"])
+        return str((await self._checked_call("deputies", pids=pids))["states"])
 
     async def merge(self, images: Path) -> tuple[str, ...]:
         """Give the running job the scratch files of a part that has ended; returns notices for the user."""
-        return tuple((await self._simple("merge", images=str(images)))["told"])
+        return tuple((await self._checked_call("merge", images=str(images)))["told"])
 
     @property
     def userns(self) -> bool:
@@ -303,7 +300,7 @@ class Pod(PodConnection):
 
     async def undo(self) -> None:
         """Resume the frozen job on this node.  Raises CheckpointFailed if it is not frozen."""
-        await self._simple("undo")
+        await self._checked_call("undo")
 
     async def restore(self, images: Path, timeout: float, verify: bool = False, last_copy: bool = False) -> float:
         """Restore a dumped job into this empty pod, stopped (phase restored); returns criu's own seconds.
@@ -328,11 +325,9 @@ class Pod(PodConnection):
             raise CheckpointFailed("the image has no readable relay state", "", str(error)) from error
         argv = restore_argv(self._need_criu(), stdio, self._userns)
         fetch = fetch_argv(self._need_criu()) if stdio.lazy else []
-        answer = await self._call(
+        answer = await self._checked_call(
             "restore", images=str(images), argv=argv, fetch=fetch, timeout=_seconds(timeout), **proof
         )
-        if not answer["ok"]:
-            raise _checkpoint_error(answer)
         self.told = tuple(answer["told"])
         return float(answer["criu_s"]) / 1e6
 
@@ -341,16 +336,14 @@ class Pod(PodConnection):
 
         Raises CheckpointFailed.
         """
-        answer = await self._call("bring", images=str(images))
-        if not answer["ok"]:
-            raise _checkpoint_error(answer)
+        answer = await self._checked_call("bring", images=str(images))
         return 0 if answer.get("empty") is True else int(answer["bytes"])
 
     async def resume(self) -> None:
         """Resume the restored job.  Raises CheckpointFailed if it is not restored."""
-        await self._simple("resume")
+        await self._checked_call("resume")
 
-    async def _simple(self, operation: str, **arguments: Any) -> dict[str, Any]:
+    async def _checked_call(self, operation: str, **arguments: Any) -> dict[str, Any]:
         answer = await self._call(operation, **arguments)
         if not answer["ok"]:
             raise _checkpoint_error(answer)

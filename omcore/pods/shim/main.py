@@ -75,7 +75,7 @@ class Loop:
             if pod.criu.run:
                 timeout = max(0, int((pod.criu.run.deadline - time.monotonic()) * 1000)) + 1
             if self._shutting_down and self._engine.link is None:
-                timeout = self._ends_alone_ms()
+                timeout = self._shutdown_left_ms()
                 if not timeout:
                     return
             if pod.reaper.unreaped:
@@ -102,7 +102,7 @@ class Loop:
         send = self._engine.link.queue_piece if self._engine.link and self._engine.link.ready else None
         return channels.look(self._job.phase == "ended", self._job.killed, send)
 
-    def _ends_alone_ms(self) -> int:
+    def _shutdown_left_ms(self) -> int:
         """Terminate the job at shutdown when no engine can move it; return the milliseconds that it has left."""
         now = time.monotonic()
         if not self._ends_at:

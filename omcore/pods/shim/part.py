@@ -46,7 +46,7 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any
 
-_CHLD, _CONT, _KILL = 17, 18, 9
+_CONT, _KILL = 18, 9
 _SAID, _TOLD = 27, 28  # descriptors in criu: its script reports the dump on one, and waits on the other
 _SCRIPT = f"""#!/bin/sh
 [ "$CRTOOLS_SCRIPT_ACTION" = post-dump ] || exit 0

@@ -196,9 +196,13 @@ def stopped_by_user(found: list[Task]) -> list[int]:
 
 def stop(pids: list[int]) -> None:
     """Send SIGSTOP to each of these processes that still exists."""
+    _signal_each(pids, SIGSTOP)
+
+
+def _signal_each(pids: list[int], number: int) -> None:
     for pid in pids:
         try:
-            os.kill(pid, SIGSTOP)
+            os.kill(pid, number)
         except ProcessLookupError:
             continue
 
@@ -287,11 +291,7 @@ def all_stopped() -> bool:
 
 def kill_job() -> None:
     """Send SIGKILL to all of the job's processes.  One that is forking may leave a child."""
-    for pid in pids():
-        try:
-            os.kill(pid, 9)
-        except ProcessLookupError:
-            continue
+    _signal_each(pids(), 9)
 
 
 def borrow(pid: int, fd: int) -> int:

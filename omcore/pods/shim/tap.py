@@ -80,7 +80,7 @@ def make(home_ports: list[int], small_windows: bool) -> int:
             _ask(kernel, _NEWADDR, struct.pack("BBBxi", family, 8 * len(address), _NODAD, index), {_IFA_LOCAL: address})
             _route_all(kernel, family, _MAIN, {_RTA_OIF: index})
         if home_ports:
-            _lead_home(kernel, index, home_ports)
+            _route_ports_home(kernel, index, home_ports)
     finally:
         os.close(kernel)
     return tap
@@ -108,7 +108,7 @@ def hand_over(tap: int, stream: int) -> None:
             os.close(fd)
 
 
-def _lead_home(kernel: int, index: int, ports: list[int]) -> None:
+def _route_ports_home(kernel: int, index: int, ports: list[int]) -> None:
     """Route these ports of 127.0.0.1 out through the link.  Unlike NAT, that keeps no state which a move would lose."""
     _set(_FROM_LOOPBACK | _NO_PATH_FILTER)
     _route_all(kernel, _INET, _TO_HOME, {_RTA_OIF: index, _RTA_PREFSRC: JOB4})

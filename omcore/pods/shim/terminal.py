@@ -155,5 +155,5 @@ def read_all(fd: int) -> bytes:
 def _read(fd: int) -> bytes:
     try:
         return os.read(fd, 65536)
-    except (BlockingIOError, OSError):
+    except OSError:
         return b""

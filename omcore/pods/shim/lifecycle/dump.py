@@ -207,7 +207,7 @@ class Dumper:
         began = time.monotonic()
         self._job.phase = "frozen"
         try:
-            bytes_total = self._cut(work)
+            bytes_total = self._complete_images(work)
         except (OSError, ValueError, KeyError, termios.error) as error:
             self._has_failed = True
             self._job.pages.stop()
@@ -225,7 +225,7 @@ class Dumper:
         if not work.call["lazy"]:  # else a cgroup holds it, and CRIU still works with it
             self._freezer.hold()  # now, while its images are on their way
 
-    def _cut(self, work: CriuRun) -> int:
+    def _complete_images(self, work: CriuRun) -> int:
         """Correct CRIU's images of the stopped job and add relay.img; returns the size of all images."""
         relay = self._job.relay
         if relay is None:

@@ -30,8 +30,6 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any
 
-_CHLD = 17
-
 
 class Restorer:
     """Runs CRIU's restore, and checks the restored processes before any of them runs."""
@@ -159,7 +157,7 @@ class Restorer:
             os.waitpid(child, 0)
             self._born(work, child)
         if ptrace.signalled(status):
-            if not processes.catches(pid, _CHLD):
+            if not processes.catches(pid, processes.SIGCHLD):
                 self._block_signals(pid)
             faults.point("dest.restore.signalled")
         ptrace.let_on(pid, status)
