@@ -25,7 +25,7 @@ from omcore.scheduling.sim import Plan, simulate
 from omcore.scheduling.sim.ages import Ages, measure
 from omcore.scheduling.sim.clusters import boards, gossips, members
 from omcore.scheduling.sim.net import SAMPLE, SimNet
-from omcore.scheduling.sim.trials import crash, first_probes, members_of, spread
+from tests.sim.gossip_trials import crash, first_probes, members_of, spread
 from tools.rows import Job, Row, main, most, near
 
 CONFIG = GossipConfig()

@@ -13,7 +13,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import logging
 import os
 import platform
 import random
@@ -58,8 +57,6 @@ from omcore.moves.preflight.surroundings import Surroundings, group_path, machin
 from omcore.moves.state_machine.records import FIRST, first_record
 from omcore.pods.shim.carried import interrupted_calls
 from omcore.types import Account, Check, Files, JobId, JobWishes, MovePlan, MoveResult, NodeId, replace
-
-log = logging.getLogger(__name__)
 
 SEIZE_S, ASK_S, SETTLE_S = 60.0, 10.0, 0.5
 UNASKED_MOVES = 3  # per hour, for a program that the balancer adopted

@@ -12,7 +12,7 @@ from omcore.cluster.gossip import Board, formulas
 from omcore.scheduling.sim import clusters
 from omcore.scheduling.sim.ages import measure
 from omcore.scheduling.sim.net import SimNet
-from omcore.scheduling.sim.trials import spread
+from tests.sim.gossip_trials import spread
 
 
 def board(net: SimNet, number: int) -> Board:

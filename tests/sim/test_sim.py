@@ -17,7 +17,7 @@ from omcore.scheduling.sim import Plan, clusters, simulate
 from omcore.scheduling.sim.clusters import AllBut
 from omcore.scheduling.sim.gossip import predicted, published
 from omcore.scheduling.sim.steady_ages import AgeLaw
-from omcore.scheduling.sim.trials import crash, first_probes, members_of, spread
+from tests.sim.gossip_trials import crash, first_probes, members_of, spread
 
 
 @settings(deadline=None)
