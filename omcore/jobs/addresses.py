@@ -133,7 +133,7 @@ class Addresses:
         _ip(f"link add {link} mtu {uplink.mtu} type veth peer name {LINK} mtu {uplink.mtu} address {mac} netns {shim}")
 
     async def answer(self, directory: Path, address: str) -> None:
-        """Start answering for the address; harmless if this node does already.  Raises PodError."""
+        """Route a job's IP address to its pod and answer ARP requests for it.  Idempotent.  Raises PodError."""
         link = link_name(address, directory)
         uplink = await asyncio.to_thread(self._answer, link, address)
         self._announce_later(link, uplink, address)
@@ -171,7 +171,7 @@ class Addresses:
             timer.cancel()
 
     async def silence(self, directory: Path, address: str) -> None:
-        """Stop answering for the address; harmless if the link is down or gone.  Raises PodError."""
+        """Stop answering ARP requests for a job's IP address, and take its link down.  Idempotent.  Raises PodError."""
         link = link_name(address, directory)
         self._cancel_announcements(link)
         await asyncio.to_thread(self._silence, link)

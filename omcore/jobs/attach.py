@@ -24,7 +24,7 @@ REPLAY = 8192
 
 
 class TerminalConnection(Protocol):
-    """The connection between a deputy and the engine."""
+    """The engine's connection to a process that relays a job's streams: a front end or a deputy."""
 
     def write(self, message: object) -> None:
         """Queue a message without waiting."""

@@ -93,7 +93,7 @@ class JobEvents(Protocol):
         ...
 
     def left(self, job: JobId) -> None:
-        """Note that the job takes no room on this node any more."""
+        """Note that the job no longer needs its reserved resources on this node."""
         ...
 
     def may_hear(self, job: JobId, message: Message) -> bool:

@@ -20,7 +20,7 @@ from omcore.moves.state_machine.records import Epoch
 from omcore.types import JobId
 
 KEPT = 16
-"""Lines kept of a job: two for each tombstone of its record."""
+"""Lines kept for each job: two for each past move that its record remembers."""
 KEEP_S = 7 * 24 * 3600.0
 PROMISE = "?"
 
@@ -49,11 +49,11 @@ class Grants:
             return Notes()
 
     def promise(self, job: JobId, epoch: Epoch) -> bool:
-        """Durably record that `grant` will be called for this epoch.  Return False if the write fails."""
+        """Durably record that the job will not resume here in this epoch before that is logged; False on error."""
         return self._write(job, [*self._lines(job), _line(epoch) + PROMISE])
 
     def grant(self, job: JobId, epoch: Epoch) -> bool:
-        """Log a promised grant with one write and one sync.  Return False if it may not be on disk."""
+        """Log and sync a home's permission to resume a job here, after `promise`; False if it may not be on disk."""
         try:
             with open(self.root / job, "a", encoding="ascii") as file:
                 file.write(f"{_line(epoch)}\n")
@@ -64,7 +64,7 @@ class Grants:
         return True
 
     def note(self, job: JobId, epoch: Epoch) -> None:
-        """Log a grant that nothing waits for, ignoring write errors.  Call this in a thread."""
+        """Log a home's permission to resume a job here, ignoring write errors.  Call this in a thread."""
         if epoch not in self.load(job).granted:
             self._write(job, [*self._lines(job), _line(epoch)])
 

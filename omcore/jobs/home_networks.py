@@ -37,7 +37,7 @@ class HomeNetworks:
         return Handlers(nodes={AskNetwork: self._offer})
 
     async def open(self, home: HomeJob) -> None:
-        """Open the network of a job that is about to start, if it lives here; raises `OmError`."""
+        """Open the gateway and ports of a job that is about to start, if it uses `--net home`; raises `OmError`."""
         if home.meta.ties.at_home:
             self._program = None  # a better passt may have been installed
             async with self._turns[home.meta.uid]:
@@ -71,7 +71,7 @@ class HomeNetworks:
             self._context.spawn(close())
 
     def tick(self) -> None:
-        """Once a second, revoke the keys of nodes that a job has left or did not reach."""
+        """Once a second, revoke access to a job's network from the nodes that it has left or did not reach."""
         for job, home in self._jobs.homes.items():
             if home.meta.ties.at_home and job not in self._settled and not (home.end or home.moving or home.launching):
                 self._settled.add(job)

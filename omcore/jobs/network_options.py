@@ -32,18 +32,18 @@ class NetworkOptions(msgspec.Struct, frozen=True):
     net: str = "host"
     address: str = ""
     tcp: str = "refuse"  # what open connections to the outside do with a move: forbid it, or break
-    lazy: bool = False  # its memory follows after it runs again
+    lazy: bool = False  # in a move, the job resumes before its memory has arrived
     ports: tuple[JobPort, ...] = ()  # they may change; only the home's list counts
     home_ports: tuple[int, ...] = ()
 
     @property
     def at_home(self) -> bool:
-        """True if the job's network lives at its home."""
+        """True if the job's traffic is routed through its home (`--net home`)."""
         return self.net == "home"
 
     @property
     def own_net(self) -> bool:
-        """True if the job's pods have a network of their own; all connections in it go along."""
+        """True if the job's pods have their own network namespace, whose connections move with the job."""
         return self.net != "host"
 
 

@@ -174,7 +174,7 @@ class Jobs(JobContext):
         return tuple(views)
 
     def lock(self, job: JobId, locked: bool) -> None:
-        """Forbid or allow moves."""
+        """Forbid or allow moves of a job whose home is here; raises `UsageError`."""
         home = self.home_of(job)
         meta = replace(home.meta, locked=locked)
         try:

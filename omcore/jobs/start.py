@@ -62,7 +62,7 @@ class Granted(NamedTuple):
     job: JobId
     node: NodeId
     wishes: JobWishes
-    entry: JobId = JobId("")  # see `Meta`
+    entry: JobId = JobId("")  # the queued list or job that starts it
 
 
 class Checked(NamedTuple):
@@ -120,7 +120,7 @@ class JobStarter:
     ) -> HomeJob:
         """Start a job of this user whose home is here: where it is granted, or on `spec.on`, which may be "best".
 
-        `gid`: the user's group, as the kernel tells it.  Raises `OmError`.
+        `gid` is the caller's group, as reported by the kernel.  Raises `OmError`.
         """
         checked = self.check(spec, actor, gid, granted.wishes if granted else None)
         if checked.account is not None:

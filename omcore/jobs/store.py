@@ -204,7 +204,7 @@ class HomeStore:
 
 
 class RecordStore:
-    """What this node holds, on tmpfs: one directory for each job that runs here or is on its way."""
+    """The records of jobs that run on this node or are moving to it: one directory each, on tmpfs."""
 
     def __init__(self, runtime: Path, images: Path) -> None:
         self.root = runtime / "jobs"
@@ -256,11 +256,11 @@ class RecordStore:
         return [(int(a), int(b)) for a, _, b in names if a.isdecimal() and b.isdecimal()]
 
     def drop_pod(self, job: JobId, epoch: tuple[int, int]) -> None:
-        """Forget one pod's socket and lock."""
+        """Delete a pod's directory, with its sockets and lock."""
         shutil.rmtree(self.root / job / f"{epoch[0]}.{epoch[1]}", ignore_errors=True)
 
     def drop_dead_pod(self, job: JobId, epoch: tuple[int, int]) -> None:
-        """Forget one pod's socket and lock, unless it lives."""
+        """Delete a pod's directory, with its sockets and lock, unless its shim is alive."""
         if not is_alive(self.root / job / f"{epoch[0]}.{epoch[1]}"):
             self.drop_pod(job, epoch)
 
@@ -373,7 +373,7 @@ class RecordStore:
                     yield record
 
     def drop(self, job: JobId) -> None:
-        """Forget a job that has left for good."""
+        """Delete all of this node's records of a job that has ended or left."""
         self._networks.pop(job, None)
         self._owners.pop(job, None)
         shutil.rmtree(self.root / job, ignore_errors=True)

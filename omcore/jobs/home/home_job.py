@@ -181,7 +181,7 @@ class HomeJob(HomeJobState):
     # -- journal
 
     def reopen(self, journal: Journal) -> None:
-        """Replace the durable journal of a lost job: by that of its next generation, or by one with a final end."""
+        """Replace a lost job's journal, either to restart the job or to record its final end."""
         self.end, self.runner, self.epoch, self.note = journal.end, journal.owner, journal.epoch, ""
         self.ended.clear()
         self.streams.heard = 0.0

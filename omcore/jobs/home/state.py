@@ -175,7 +175,7 @@ class HomeJobState(ABC):
             self.runner_is(sender, epoch)
 
     def files_are(self, note: str, notice: str) -> None:
-        """Show the runner's report on the scratch files of a job that has ended there."""
+        """Show the runner's report on an ended job's temporary files: `note` in listings, `notice` as a message."""
         if note and note != self.note and self.end is None:
             self.note = note
             self.context.changed()

@@ -90,7 +90,7 @@ class HomeStreams:
         self._check_output()
 
     def piece(self, sender: NodeId, message: PieceOut) -> None:
-        """Pass on what the shim says about the job's descriptors above 2."""
+        """Forward the runner's data for a job's descriptors above 2 to `omview run`."""
         if sender == self._home.runner:
             self.descriptors.from_runner(message.data, self._context.now())
 

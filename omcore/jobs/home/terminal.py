@@ -66,7 +66,7 @@ class Terminal:
         self.logs = {name: LogFile(directory / name, keep_bytes, floor) for name, floor in floors}
         self._seats: dict[Viewer, _Seat] = {}
         self._seen = {name: log.end for name, log in self.logs.items()}
-        self._seen_before = dict.fromkeys(STREAMS, 0)  # a rewind
+        self._seen_before = dict.fromkeys(STREAMS, 0)  # the highest offsets shown before a rewind
         self._acked = dict.fromkeys(STREAMS, 0)
         self._synced = dict.fromkeys(STREAMS, 0)
         self._pending: deque[tuple[int, bytes]] = deque()
@@ -313,7 +313,7 @@ class Terminal:
             self.tell(self.input_state())
 
     def closed(self, streams: tuple[int, int, int]) -> None:
-        """Note where a part has closed its standard streams, so that its deputy closes them too."""
+        """Record the offsets at which a part closed its standard streams, so that its deputy closes them too."""
         if self.awaited and streams != self._closed:
             self._closed = streams
             self.tell(self.input_state())
@@ -383,7 +383,7 @@ class Terminal:
         return True
 
     def signals_after(self, taken: int) -> tuple[int, ...]:
-        """Return the signals still due to a copy that has taken the first `taken`."""
+        """Return the job's pending signals, except those with sequence numbers up to `taken`."""
         return (*(signum for seq, signum in self._signals if seq > taken), *(self._early or ()))
 
     def _keep_signals(self) -> None:

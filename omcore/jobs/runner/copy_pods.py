@@ -124,7 +124,7 @@ class CopyPods(ABC):
         return pod
 
     async def address(self, pod: Pod, action: Callable[[Path, str], Coroutine[Any, Any, None]]) -> None:
-        """Apply an action, such as answer or silence, to the job's own address, if it has one."""
+        """Call `action` with the pod's directory and the job's own IP address, if it has one (`--net own`)."""
         # The caller holds `address_lock`, or nobody else can know the pod yet.
         if address := self._jobs.records.network(self.id).address:
             await action(pod.directory, address)
@@ -170,7 +170,7 @@ class CopyPods(ABC):
         self.feed(inputs.CopyDied(epoch, self.farewell))
 
     def gone(self, epoch: Epoch) -> None:
-        """Clean up after a pod that died or was taken over by another engine."""
+        """Release the address, cgroups and directory of a pod whose shim has died."""
         pod = self.pods.pop(epoch, None)
         address = self._jobs.records.network(self.id).address
         if pod is not None and address and not is_alive(pod.directory):

@@ -51,7 +51,7 @@ _OVER = (CopyState.ENDED, CopyState.GONE)
 
 
 class LocalCopy(CopyPods):
-    """What this node holds of one job."""
+    """One job's pods, streams and move state machine on a node that runs, sends or receives it."""
 
     def __init__(self, jobs: JobContext, job: JobId, recovered: bool = True) -> None:
         super().__init__(jobs, job)
@@ -127,7 +127,7 @@ class LocalCopy(CopyPods):
             raise
 
     async def give_up(self, record: Record) -> None:
-        """Kill the pod of an adoption that failed, and wait for its end."""
+        """Kill the pod of a job that could not be started from its images, and wait for its exit."""
         await self.forget_pod(record.pod)
 
     async def adopt(

@@ -48,7 +48,7 @@ class PodOptions:
         )
 
     async def confine(self, epoch: Epoch, home: NodeId | None, shim: int) -> None:
-        """Put the empty pod of a guest into the cgroups that keep it in its bounds; raises PodError."""
+        """Put the empty pod of a guest into the cgroups that limit its tasks, memory and CPU; raises PodError."""
         config, user = self._context.config, self.user()
 
         def enter() -> None:

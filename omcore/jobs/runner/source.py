@@ -182,7 +182,7 @@ class Source:
         return fate_of_connections(*await asyncio.to_thread(read_sockets, pod.root_pid), wanted)
 
     async def ship(self, action: outputs.StartShip) -> None:
-        """Send the remaining images, but not the seal."""
+        """Send the dumped job's remaining images and check it again, without yet sealing the stream."""
         directory = self._jobs.records.images(self._copy.id, action.epoch)
         try:
             if self._sender is None:

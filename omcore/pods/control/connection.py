@@ -61,8 +61,8 @@ class Counters(msgspec.Struct):
     acked: dict[str, int] = {}
     taken: int = 0
     signals_taken: int = 0
-    began: dict[str, int] = {}  # `made` when this copy began to run
-    wanted: tuple[int, int] = (0, 0)  # see `shim/input_demand.py`
+    began: dict[str, int] = {}  # the output offsets at which this copy began to run
+    wanted: tuple[int, int] = (0, 0)  # the offset and size of the input that a part waits for
 
 
 class _ShimProtocol(asyncio.Protocol):
@@ -114,13 +114,13 @@ class PodConnection:
         self.fetching = False  # it was restored lazily, and its memory is not all here
         self.copies_ahead = False  # False for the shim of an older omview
         self.has_deputies = False  # a process has left its job
-        self.paused = False  # see `Pod.pause`
+        self.paused = False  # frozen so that the machine's owner can work
         self.knows_workers = self.knows_paging = False  # False for the shim of an older omview
         self.is_worker = False
         self.lender = ""  # the job whose /tmp this worker has mounted
         self._handing = asyncio.Lock()  # the shim takes only the newest connection for descriptors
         self.history = ""  # of the job's processors; the shim of an older omview keeps none
-        self.stranded = False  # see `MissesInstruction`
+        self.stranded = False  # a thread is held at an instruction that this processor lacks
         self.criu = criu
         self._on_event = on_event
         self._link = _ShimProtocol(self)
@@ -269,7 +269,7 @@ class PodConnection:
             asyncio.get_running_loop().add_reader(self._pidfd, self._clean_up)
 
     def _request_kill(self) -> None:
-        """Have the pod killed for us.  The request is never acknowledged, so repeat it until the pod is dead."""
+        """Have `on_forbidden` kill another user's pod.  There is no reply, so repeat until the pod is dead."""
         self._kill_requested = True
         if self._pidfd >= 0:
             self.on_forbidden(self._pidfd)
@@ -288,7 +288,7 @@ class PodConnection:
             await self._dead.wait()
 
     async def end(self) -> None:
-        """Retire the pod of an ended job.  Raises PodError in any other phase."""
+        """Kill the pod of an ended job and wait for its exit.  Raises PodError in any other phase."""
         if self.phase != "ended":
             raise PodError(f"the job has not ended: the pod is {self.phase}")
         await self.retire()
@@ -376,7 +376,7 @@ class PodConnection:
         self._key, self._userns = state["key"], state["userns"]
         fetched, self.fetching = self.fetching, state.get("fetching", False)
         if fetched and not self.fetching and state["phase"] == "running":
-            self._on_event(Whole())  # said while nobody was connected
+            self._on_event(Whole())  # the last page arrived while no engine was connected
         if state["root"] != self._inner_root or not self.root_pid:
             self._inner_root = state["root"]
             self.root_pid = outer_pid(self.shim_pid, self._inner_root) if self._inner_root else 0

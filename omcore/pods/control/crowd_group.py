@@ -48,7 +48,7 @@ def sort(inside: Set[int], outside: Set[int]) -> None:
 
 
 def remove() -> None:
-    """Empty the group and remove it, also one that an engine has left behind."""
+    """Empty and remove the cgroup that caps the CPU weight of jobs, even if a previous engine created it."""
     with contextlib.suppress(OSError, LookupError):
         around, version = group_of("cpu")
         for _ in range(3):  # they may fork meanwhile

@@ -14,7 +14,7 @@ class Output(msgspec.Struct, frozen=True):
 
 
 class OutputEof(msgspec.Struct, frozen=True):
-    """The stream ended at `offset`; or it is "in", and the job has closed its input."""
+    """An output stream of the job ended at `offset`.  For the stream "in", the job has closed its standard input."""
 
     stream: str
     offset: int
@@ -65,7 +65,7 @@ class MissesInstruction(msgspec.Struct, frozen=True):
 
 
 class Gone(msgspec.Struct, frozen=True):
-    """The shim died or another engine took the connection; not sent after `retire`, `end` or `close`."""
+    """The shim has died; not sent after `retire`, `end` or `close`."""
 
 
 PodEvent = (

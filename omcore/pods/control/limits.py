@@ -41,7 +41,7 @@ def confine(job: JobId, epoch: Epoch, tasks: int, memory_bytes: int, user: int |
 
 
 def limit(job: JobId, epoch: Epoch, tasks: int, memory_bytes: int, user: int | None = None) -> tuple[Path, ...]:
-    """Make the cgroups for a pod; 0: no such limit.  Raises PodError."""
+    """Create and return the cgroups that limit a pod's tasks and memory; 0 means no limit.  Raises PodError."""
     made = []
     for controller, most in (("pids", tasks), ("memory", memory_bytes)):
         if not most:
@@ -65,7 +65,7 @@ def limit(job: JobId, epoch: Epoch, tasks: int, memory_bytes: int, user: int | N
 
 
 def _join(groups: tuple[Path, ...], shim: int) -> None:
-    """Put the shim of an empty pod into its cgroups; in version 2 its user could not.  Blocks for milliseconds."""
+    """Move an empty pod's shim into its cgroups, which in cgroup v2 its user may not do.  Blocks for milliseconds."""
     try:
         for place in groups:
             (place / "cgroup.procs").write_text(str(shim))
@@ -74,7 +74,7 @@ def _join(groups: tuple[Path, ...], shim: int) -> None:
 
 
 def share_cores(job: JobId, epoch: Epoch, user: int, shim: int) -> None:
-    """Put the shim of an empty pod into its user's group, where the system lets us.  Blocks for milliseconds."""
+    """Put the shim of an empty pod into its user's CPU cgroup, ignoring errors.  Blocks for milliseconds."""
     for _ in range(_ATTEMPTS):  # as in `confine`
         with contextlib.suppress(OSError, LookupError):
             group, version = _own("cpu")

@@ -23,15 +23,15 @@ _WRAPPERS = Path(__file__).parents[2] / "moves" / "parts" / "wrappers-x86_64"
 class Streams(msgspec.Struct, frozen=True):
     """Describes the standard streams of a departing part."""
 
-    tty: tuple[int, ...]  # which of them are the terminal
+    tty: tuple[int, ...]  # the descriptors that refer to the terminal
     key: str  # what CRIU calls the terminal
-    names: tuple[int | str, ...]  # what CRIU calls those that go through pipes; 0: that one does not
+    names: tuple[int | str, ...]  # CRIU's name for each stream that a pipe replaces, otherwise 0
     shared: bool  # others read its input, too
     relayed: tuple[int, ...] = ()  # the inodes of a worker's sockets to its job
 
 
 class Departure:
-    """The connection to the shim's fork that sends a part off.  Closing it before `replace` resumes the part."""
+    """The connection to the shim's child that saves a departing part.  Closing it before `replace` resumes the part."""
 
     def __init__(
         self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, inner: int, userns: bool, patience: int

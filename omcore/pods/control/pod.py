@@ -114,7 +114,7 @@ class Pod(PodConnection):
     async def start(self, run: RunSpec, first: int = 0, history: str = "") -> int:
         """Start the job's root and return its host PID.  Raises PodError with the reason.
 
-        `first`: its PID inside the pod; 0: the next one.  `history`: see `omcore.host.processor.history`.
+        `first` is its PID inside the pod, or 0 for the next free one.  `history` is its processor history, as text.
         """
         if not run.command:
             raise PodError("there is no command to run")
@@ -164,7 +164,7 @@ class Pod(PodConnection):
         await self._call("before_freeze")
 
     async def quick_images(self) -> int:
-        """Return a directory in memory for the next `dump`; it ends with the descriptor.  Raises OmError or OSError."""
+        """Return a descriptor of a tmpfs for the next `dump`, freed at its last close.  Raises OmError or OSError."""
         if not (handed := await self._handed_over("quick_images", 1)):
             raise PodError("its pod did not return a directory")
         return handed[0]
@@ -201,7 +201,7 @@ class Pod(PodConnection):
     async def pause(self, seconds: int) -> None:
         """Freeze the running job for this long, or with 0 resume it; raises OmError.
 
-        It also resumes for a signal, for any call that needs it, and when this connection ends.
+        The job resumes early for a signal, for any call that needs it running, and when this connection ends.
         """
         await self._checked_call("pause", seconds=seconds)
 
@@ -312,7 +312,7 @@ class Pod(PodConnection):
         return await self._restore(images, timeout, verify=verify, last_copy=last_copy)
 
     async def rehearse(self, images: Path, timeout: float, destination: str = "") -> None:
-        """Restore a copy only to compare it; the pod is empty afterwards.  Raises CheckpointFailed.
+        """Restore a job, compare it with the original, and empty the pod again.  Raises CheckpointFailed.
 
         `destination`: the kind of processor that the copy must fit.
         """

@@ -27,7 +27,7 @@ from omcore.pods.shim.namespaces import HELD
 from omcore.types import Account, HomeDoor, JobId
 
 SOCKET, PAGES, LOCK, LOG = "shim.sock", "pages.sock", "pod.lock", "shim.log"
-CREATE_S = 60.0  # a pod takes 40 ms, on an emulated machine seconds; one that fails says so at once
+CREATE_S = 60.0  # a pod takes 40 ms, on an emulated machine seconds; a failure is reported at once
 SHIM = ("-I", "-S", str(STANDALONE), "shim.main")
 _MADE = b"ok"
 
@@ -51,7 +51,7 @@ class PodSpec(msgspec.Struct, frozen=True):
     own_net: bool = False  # a network namespace of its own, with nothing but its loopback
     apart: tuple[str, ...] = ()  # the scratch directories that are private to this pod
     store: Path | None = None  # where the contents of `files` are
-    files: Places = Places()  # that came along with the job
+    files: Places = Places()  # where the files shipped with the job are mounted
     home: HomeDoor | None = None  # the endpoint of home's file system, if that is the pod's root
     call_back: tuple[str, bool] = ("", False)  # for a home that cannot be dialled: see `root_of`
     account: Account | None = None  # its owner, unless that is the engine's own user
@@ -96,7 +96,7 @@ def certainly_held(directory: Path) -> bool:
 
 
 class PodForkServer:
-    """The engine's client of `shim/fork_server.py`, which forks the pods of guests.  Its calls block."""
+    """The engine's client of `shim/fork_server.py`, which forks pods for moves and tasks.  Its calls block."""
 
     def __init__(self) -> None:
         self._client = ForkClient("shim.fork_server", inherit=True)
@@ -113,10 +113,10 @@ class PodForkServer:
             try:
                 ours.sendall(config)
                 ours.shutdown(socket.SHUT_WR)
-                while said != _MADE and (data := ours.recv(4096)):  # its end may come late: others are being made
+                while said != _MADE and (data := ours.recv(4096)):  # EOF can be late while other pods start
                     said += data
             except ConnectionError:
-                return b""  # it was just ending
+                return b""  # the fork server was exiting
             return said
 
     def reap(self) -> None:
@@ -203,7 +203,7 @@ def _become_user(spec: PodSpec, config: dict[str, Any], sockets: tuple[int, int]
     try:
         sock = spec.helper.begin(spec.account, "pod", [*sockets, held, log], pod=config)
     finally:
-        os.close(held)  # of the same open file: what the shim locks stays locked without us
+        os.close(held)  # the shim shares this open file description, so its lock survives
     with sock:
         sock.settimeout(CREATE_S)
         said = b""

@@ -64,7 +64,7 @@ class EngineConnection:
             self._waiting += frames.frame(frames.K_PIECE, piece)
 
     def send(self, relay: Relay | None, stopped: int, status: int | None, quiet: bool, lost: bool) -> bool:
-        """Write as much as the socket takes; True when more is waiting for it.  Raises OSError: the engine is gone.
+        """Write as much as the socket takes; return True if data remains.  Raises OSError if the engine is gone.
 
         `quiet`: send no output (a restored copy that has not been resumed).  `lost`: the job ended because part of its
         memory never arrived.

@@ -22,7 +22,7 @@ CRIU_ENVIRONMENT = {
     "XDG_RUNTIME_DIR": "/run",
     "HOME": "/",
     "LC_ALL": "C",
-    "GNUTLS_NO_IMPLICIT_INIT": "1",  # a quarter of its start, for encryption that it is never asked for
+    "GNUTLS_NO_IMPLICIT_INIT": "1",  # saves a quarter of CRIU's start; its TLS is never used
 }
 _SIGPIPE, _SIGSTOP, _SIGXFSZ = 13, 19, 25
 _TRACE_EXEC = 0x10
@@ -34,7 +34,7 @@ def start_job(
 ) -> tuple[int, int, str, str]:
     """Fork and exec the root; returns (pid, 0, "", "") or (0, errno, step, subject) with nothing left behind.
 
-    `stopped`: SIGSTOP stops it before its first instruction.
+    With `stopped`, the program is stopped by SIGSTOP before its first instruction.
     """
     descriptors = run.get("descriptors", [])
     for one in descriptors:
@@ -149,7 +149,7 @@ def start_criu(
     more: dict[int, int] | None = None,
     first: Callable[[], None] | None = None,
 ) -> int:
-    """Spawn criu with the images directory and the job's new ends at their fixed numbers; returns its PID.
+    """Spawn criu with the image directory and the job's new pipes and pty at fixed descriptors; returns its PID.
 
     posix_spawn, not fork: no copy of this process's page tables inside the freeze. With `own_ipc` criu is in an IPC
     namespace of its own: it saves the System V objects of a job only where that job's namespace is not its own.

@@ -1,11 +1,11 @@
 """The fork server of pods: one process that has loaded the shim, and forks the first process of each pod.
 
-The engine starts it for the first guest (`control/spawn.py`).  It exits with the engine, or after an idle period.
+The engine starts it on first use (`control/spawn.py`).  It exits with the engine, or after an idle period.
 Starting Python costs 18 ms of CPU and a fork 3 ms, which matters when ten guests arrive at once.  It knows nothing
 about jobs, and the pods that it made outlive it.
 
-Each request (see `host/forking`) has four descriptors: a socket on which the set-up comes, and "ok" or the
-error is said; the pod's log; and its two listening sockets.
+Each request (see `host/forking`) has four descriptors: a socket for the pod's configuration and the reply ("ok" or
+an error); the pod's log; and its two listening sockets.
 """
 
 from __future__ import annotations

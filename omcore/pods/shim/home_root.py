@@ -30,7 +30,7 @@ class HomeRoot:
 
     def __init__(self, home: dict[str, Any]) -> None:
         """Start both helpers; call it in the pod's user namespace, and before its mount namespace is made."""
-        codecs.lookup("ascii")  # Python loads it when it is wanted: from home's files, which another Python may have
+        codecs.lookup("ascii")  # a later import would read home's files, which may hold another Python
         self._criu = home["criu"]
         self._fuse = os.open("/dev/fuse", os.O_RDWR | os.O_CLOEXEC)
         ours, theirs = syscalls.socketpair()
@@ -74,7 +74,7 @@ class HomeRoot:
         os.write(self._go, b"!")
         os.close(self._go)
         for name in _OWN:
-            os.stat(f"{_STAGE}/{name}/.")  # says more than the mount would: a channel that is not there, no directory
+            os.stat(f"{_STAGE}/{name}/.")  # a clearer error than mount's for a dead channel or a missing directory
         os.makedirs(CRIU, 0o755)
         os.chmod(os.path.dirname(CRIU), 0o755)
         syscalls.mount(f"/proc/self/fd/{criu}", CRIU, flags=syscalls.MS_BIND | syscalls.MS_REC)

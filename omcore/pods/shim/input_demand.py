@@ -81,7 +81,7 @@ def _waited_for(relay: Relay) -> int:
 
 
 def _pass_lines(terminal: int) -> None:
-    """Have the part's terminal hand lines on without an echo: the job's terminal has shown them already."""
+    """Put a part's terminal in canonical mode without echo; the job's terminal has already echoed the input."""
     mode = termios.tcgetattr(terminal)
     quiet = (mode[3] | termios.ICANON) & ~(termios.ECHO | termios.ECHONL)
     if quiet != mode[3]:

@@ -35,8 +35,8 @@ class Pages:
         self.listener = listener
         self.pid = 0  # the criu that serves pages (source), or the guardian (dest)
         self.status = -1  # says that criu is ready
-        self.fetching = False  # the job's memory is not whole
-        self.lost = False  # and will never be
+        self.fetching = False  # some of the job's pages have not arrived yet
+        self.lost = False  # some of the job's pages will never arrive
         self._answers = -1
         self._words = -1
 
@@ -47,7 +47,7 @@ class Pages:
         return {PAGES_FD: stream, STATUS_FD: theirs}
 
     def fetch(self, start: Start, images: int) -> int:
-        """Fork the guardian, which starts CRIU's page daemon by calling `start`; returns the guardian's PID."""
+        """Fork the guardian, which starts CRIU's page daemon with `start` and supervises it; return its PID."""
         stream = self.stream()
         self.status, say = os.pipe2(os.O_CLOEXEC)
         hear, self._words = os.pipe2(os.O_CLOEXEC)
@@ -123,7 +123,7 @@ class Pages:
 
 
 def _guard(start: Start, stream: int, listener: int, say: int, hear: int) -> int:
-    """Run the guardian; returns its exit status, 0 if all of the job's memory has arrived."""
+    """Run CRIU's page daemon and kill the job if it fails.  Return 0 if all memory has arrived, otherwise 1."""
     ready, theirs = os.pipe2(os.O_CLOEXEC)
     daemon = start({PAGES_FD: stream, STATUS_FD: theirs})
     if not os.read(ready, 1):

@@ -1,6 +1,6 @@
 """PID 1 of a pod: the loop that joins the job's descriptors, its children and whichever engine is connected.
 
-An engine that connects is greeted with the whole state; while criu runs it must wait for that.
+An engine that connects is first sent the pod's whole state.  If criu is running, that is delayed until it exits.
 """
 
 from __future__ import annotations
@@ -278,9 +278,9 @@ class Loop:
 
 
 def main(given: tuple[int, int] | None = None) -> None:
-    """Read the set-up from descriptor 0, go into the namespaces, say "ok" or the error on descriptor 1, serve.
+    """Read a pod's configuration from stdin, create the pod, write "ok" or the error to stdout, and run as its shim.
 
-    `given`: the two listening sockets; None: the set-up says which descriptors they are.
+    `given` holds the two listening sockets.  By default their descriptors are taken from the configuration.
     """
     with open(0, "rb", closefd=False) as file:
         config = frames.unpack(file.read())

@@ -80,10 +80,10 @@ class Hardening:
         self.userns = userns
         self.core = core
         self.old_libraries = OldLibraries([])
-        self.apart = list(apart)  # of `scratch.PLACES`, those that it has for itself
+        self.apart = list(apart)  # the temporary directories that are private to the pod
         self.home = home  # the root is home's file system
         self.own_net = False
-        self.tap = -1  # of a network that lives at home
+        self.tap = -1  # the tap device of a `--net home` job
 
 
 WENT, HELD = b"1", b"0"
@@ -170,7 +170,7 @@ def allow_mount_copies(allowed: bool) -> None:
 
 
 def _await_maps(said: int, heard: int) -> None:
-    """Ask the helper for this user namespace's maps: only it may write a line for each of the owner's groups."""
+    """Have the privileged helper write this user namespace's ID maps; only it may map all of the owner's groups."""
     os.write(said, b"m")
     if os.read(heard, 1) != b"m":
         raise OSError(1, "Operation not permitted", "gid_map")

@@ -101,7 +101,7 @@ def send_off(
 
 
 def tasks_without_senders() -> list[processes.Task]:
-    """Return the pod's processes after the forks of `send_off`, which linger briefly, have exited."""
+    """Return the job's processes, after waiting up to five seconds for the shim's children that save parts to exit."""
     until = time.monotonic() + _STOPS_S
     while True:
         found = processes.tasks()
@@ -279,7 +279,7 @@ class Departure:
             self.held.take_stopped(self.pids, _STOPS_S * patience)
             for pid in reversed(self.pids):
                 if pid not in self.carried.asleep and pid in self.held.threads:
-                    # While the parent is held, or that would hear of it later
+                    # Do this while the parent is held, or the parent would be notified later.
                     stops.continue_held(pid, reported=pid in self.carried.reports.continued)
             self.stopping = False
             _forget_stops(above, [], interrupted_calls.Waits(), news)

@@ -143,7 +143,7 @@ def filters_calls(pid: int) -> bool:
 def difference(left: dict[str, list[str]], came: dict[str, list[str]], groups: str | None) -> str:
     """Describe how restored threads' credentials differ from the saved ones; "" if they do not.
 
-    `groups`: in a user namespace nobody can change those of the pod itself, which differ from node to node.
+    `groups` replaces the saved supplementary groups: in a user namespace a job must keep the pod's, which vary by node.
     """
     for thread in sorted(left.keys() ^ came.keys()):
         return f"it has a task {thread} that the original lacked" if thread in came else f"its task {thread} is missing"
@@ -158,7 +158,7 @@ def difference(left: dict[str, list[str]], came: dict[str, list[str]], groups: s
 
 
 def pending(pid: int, number: int) -> bool:
-    """Return whether a signal waits for a process; False where that has ended."""
+    """Return whether a signal is pending for a process; False if the process has ended."""
     try:
         return bool(int(procfs.status(pid)["ShdPnd"], 16) >> (number - 1) & 1)
     except (FileNotFoundError, ProcessLookupError):
@@ -216,7 +216,7 @@ def numbers(found: list[Task]) -> list[int]:
 
 
 def keep_clear_of(used: list[int]) -> None:
-    """Make the next PIDs of this fresh namespace lie in the widest gap between the numbers of an image."""
+    """Make this PID namespace allocate from the widest gap between the PIDs that a restore needs."""
     edges = [300, *sorted(used), _limit() - 1]
     start, _ = max(zip(edges, edges[1:], strict=False), key=lambda gap: gap[1] - gap[0])
     count_from(start + 16)

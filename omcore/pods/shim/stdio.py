@@ -78,7 +78,7 @@ class Stream:
 
 
 class Input:
-    """The stream towards the job.  `taken` counts bytes handed to pipe or pty; the rest waits in `queue`."""
+    """A job's standard input.  `taken` counts bytes handed to pipe or pty; the rest waits in `queue`."""
 
     def __init__(self, fd: int, is_pty: bool) -> None:
         self.fd = fd  # our writing end; -1: closed
@@ -212,7 +212,7 @@ class Relay:
             return  # the node's limit: unread input then waits in the queue
 
     def say(self, text: str) -> None:
-        """Add a line of ours to the job's standard error, unless that has ended."""
+        """Add a line with the prefix "omview:" to the job's standard error, unless that stream is closed."""
         stream = self.streams.get("err") or self.streams["tty"]
         if stream.fd >= 0:
             stream.kept += f"omview: {text}".encode() + (b"\n" if stream.name == "err" else b"\r\n")
@@ -258,7 +258,7 @@ class Relay:
         }
 
     def save(self) -> dict[str, Any]:
-        """Return the relay's part of relay.img; the job is stopped and `pull_back` and `drain` were done."""
+        """Return the relay's part of relay.img; the job must be stopped, and its pipes and pty emptied."""
         pty = self.pty
         for fd, name in ((0, ""), (1, "out"), (2, "err")):
             ours = self.input.fd if fd == 0 else self.streams[name].fd if name in self.streams else -1

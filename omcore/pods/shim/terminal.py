@@ -54,7 +54,7 @@ class Pty:
         return pack_terminal(self.slave)
 
     def apply(self, packed: bytes) -> None:
-        """Take line settings as `pack` writes them; speed and hardware flags stay; b"" changes nothing."""
+        """Apply termios settings encoded by `pack`, except for speed and hardware flags; b"" changes nothing."""
         if len(packed) <= _TERM_FLAGS.size:
             return
         settings = termios.tcgetattr(self.slave)
@@ -114,7 +114,7 @@ def take_input(slave: int) -> bytes:
 
 
 def retype(master: int, slave: int, data: bytes, write: Callable[[int, bytes], object] = os.write) -> None:
-    """Type input again that `take_input` took, without a second echo or a second translation."""
+    """Put saved input back into a pty's input queue, without echoing or translating it again."""
     if not data:
         return
     saved = termios.tcgetattr(slave)

@@ -49,7 +49,7 @@ class Criu:
         self._host, self._hardening, self._kdat = host, hardening, kdat
 
     def argv(self, call: dict[str, Any]) -> list[str]:
-        """Return the command line of a call, as it must be inside this pod."""
+        """Return the criu command line from an engine's call, with its paths adjusted to this pod's root."""
         home = self._hardening.home
         argv: list[str] = call["argv"]
         return home.inside(argv) if home else argv
@@ -70,7 +70,7 @@ class Criu:
             os.kill(self.run.pid, KILL)  # the kernel drops ptrace: a dumped job resumes
 
     def probe(self, call: dict[str, Any]) -> bool:
-        """Start criu so that it fills its cache; returns False instead if the cache exists."""
+        """Start criu to fill its cache of kernel features; return False instead if the cache exists."""
         self.fetch_kdat()
         if os.path.exists(_KDAT):
             return False

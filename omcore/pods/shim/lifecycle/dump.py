@@ -128,7 +128,7 @@ class Dumper:
         return found, own_ipc
 
     def begin(self, call: dict[str, Any]) -> None:
-        """Prepare the job and start criu; `finish` answers the call."""
+        """Prepare the job and start `criu dump`; `finish` replies to the engine later."""
         job, freezer = self._job, self._freezer
         found, own_ipc = self._check(call)
         freezer.begin_dump(call["lazy"], call.get("verify", False))

@@ -142,7 +142,10 @@ class Parts:
         return _TEND_MS
 
     def root_ended(self) -> None:
-        """Stop paging memory to workers at the job's exit, which a dead page server may have caused; /dev/shm stays."""
+        """Stop serving shared memory to workers, because the job's root has exited.
+
+        A dead page server may have caused the exit.  The job's files in /dev/shm remain.
+        """
         if not self._memory.paged:
             return
         try:

@@ -10,7 +10,7 @@ _WHILE_PAUSED = ("pause", "system_v", "memory", "deputies")
 
 
 class Pause:
-    """The deadline of a job's pause, and the engine's messages deferred to its end.  The first one ends it early."""
+    """The deadline of a job's pause, and the engine's messages that wait for its end.  Any such message ends it."""
 
     def __init__(self) -> None:
         self.until = 0.0  # 0: no pause is requested

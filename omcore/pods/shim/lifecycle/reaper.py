@@ -29,7 +29,7 @@ class Reaper:
     ) -> None:
         self._job, self._engine, self._criu, self._freezer = job, engine, criu, freezer
         self._parts, self._dumper, self._restorer = parts, dumper, restorer
-        self.unreaped = False  # `reap` has made way for other work
+        self.unreaped = False  # `reap` stopped early, and must be called again
 
     def reap(self) -> None:
         """Handle every child that has exited, stopped or resumed."""

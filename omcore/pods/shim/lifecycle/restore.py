@@ -54,7 +54,7 @@ class Restorer:
         self._resets = -1  # the descriptor that holds TCP resets back while CRIU restores
 
     def begin(self, call: dict[str, Any]) -> None:
-        """Prepare the pod and start criu; `finish` answers the call."""
+        """Prepare the pod and start `criu restore`; `finish` replies to the engine later."""
         images = self._files.open_images(call)
         try:
             if call.get("rehearsal"):
@@ -106,7 +106,7 @@ class Restorer:
         try:
             work.original = fingerprint.read(images)
         except (OSError, ValueError):
-            return  # `finish` meets it again, and can then empty the pod
+            return  # `finish` gets the same error, and can then empty the pod
 
     def pages_ready(self, work: CriuRun) -> None:
         """Start the restore of a lazy move, now that the page daemon is ready."""
@@ -246,7 +246,7 @@ class Restorer:
             self._engine.succeed(work.call, criu_s=micro(took), told=[])
             return
         job.phase = "restored"
-        if not work.call["fetch"]:  # what came of its memory since cannot come again
+        if not work.call["fetch"]:  # pages that were fetched lazily cannot be fetched again
             self._freezer.mark_held()
         self._engine.succeed(work.call, criu_s=micro(took), told=self._told)
 
