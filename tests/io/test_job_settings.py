@@ -75,6 +75,7 @@ async def test_moves_by_itself_are_counted_and_what_it_used_goes_along(ash: Engi
     assert birch.node.jobs.jobs.usage.cpu_time_s(job) >= used
     with pytest.raises(Refused, match="moved 1 times"):
         await ash.node.jobs.migrator.migrate(Migrate(job, "ash"), by="balancer")
-    ash.node.context.config = type(ash.config)(name="ash")  # by hand it may, and nothing sends it away again
+    # By hand it may move, and nothing sends it away again.
+    ash.node.context.config = type(ash.config)(name="ash", listen=ash.config.listen)
     assert (await ash.client.migrate(job, "home")).ok
     await seen(ash, lambda: ash.node.jobs.jobs.usage.cpu_time_s(job) >= used)

@@ -19,7 +19,8 @@ async def test_a_port_of_the_one_that_asks_is_dialled_and_no_other(ash: Engine, 
         address = f"{host}:{listener.getsockname()[1]}"
         assert await birch.node.reachability.dial(ash.node.me, address) is True
     assert await birch.node.reachability.dial(ash.node.me, address) is False
-    assert await birch.node.reachability.dial(ash.node.me, "192.0.2.1:80") is None  # no address of ash
+    with socket.create_server(("127.0.0.77", 0)) as other:  # no address of ash
+        assert await birch.node.reachability.dial(ash.node.me, f"127.0.0.77:{other.getsockname()[1]}") is None
     assert await birch.node.reachability.dial(NodeId("0" * 64), address) is None
 
 

@@ -365,7 +365,7 @@ async def test_all_addresses_of_a_peer_are_tried_before_it_counts_as_failed() ->
         dead = f"127.0.0.1:{unused.getsockname()[1]}"
         async with running(a) as (ta, _), running(b) as (tb, at_b):
             tb.set_peers({a.id: []})
-            ta.set_peers({b.id: [dead, "no.such.host.invalid:1", at_b]})
+            ta.set_peers({b.id: [dead, dead.replace("127.0.0.1", "localhost"), at_b]})  # a name is skipped
             ta.on_failed = lambda failure: pytest.fail(str(failure))
             ta.send(b.id, b"found you")
             assert (await tb.receive()).data == b"found you"

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import socket
 
 from omcore.cluster.keys.keys import generate_node_key
 from omcore.cluster.transport.base import Failure
@@ -17,14 +18,16 @@ async def test_a_peer_that_takes_back_its_addresses_while_it_is_dialled() -> Non
     failures: list[Failure] = []
     transport.on_failed = failures.append
     await transport.start()
+    silent = socket.create_server(("127.0.0.1", 0))  # never answers, so the dial stays under way
     try:
-        transport.set_peers({peer: ("192.0.2.1:9",)})  # nobody lives there
+        transport.set_peers({peer: (f"127.0.0.1:{silent.getsockname()[1]}",)})
         assert transport.send(peer, b"hello")
         transport.set_peers({peer: ()})
         now += 60.0
         assert not transport.send(peer, b"hello")
         assert [failure.node for failure in failures] == [peer]
     finally:
+        silent.close()
         await transport.close()
 
 

@@ -10,6 +10,7 @@ import contextlib
 import os
 import random
 import resource
+import socket
 from pathlib import Path
 from typing import Any
 
@@ -182,13 +183,15 @@ async def test_a_member_speaks_for_nobody_else(ash: Engine, birch: Engine, cedar
     number = ash.node.cluster.number(cedar.node.me)
     before = ash.node.cluster.infos[cedar.node.me]
     far = 2**62
-    for info in (
-        NodeInfo(cedar.node.me, number, "evil", ("192.0.2.1:1",), serial=far),
-        NodeInfo(cedar.node.me, 77, "evil", ("192.0.2.1:1",), serial=before.serial + 1),
-        NodeInfo(generate_node_key().id, 78, "evil", ("192.0.2.1:1",), serial=5),
-    ):
-        birch.node.post(ash.node.me, messages.Hello(birch.node.info, (info,)))
-    await birch.node.calls.ask(ash.node.me, messages.AskJobs(), messages.Jobs, 5)
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        wrong = (f"127.0.0.1:{silent.getsockname()[1]}",)
+        for info in (
+            NodeInfo(cedar.node.me, number, "evil", wrong, serial=far),
+            NodeInfo(cedar.node.me, 77, "evil", wrong, serial=before.serial + 1),
+            NodeInfo(generate_node_key().id, 78, "evil", wrong, serial=5),
+        ):
+            birch.node.post(ash.node.me, messages.Hello(birch.node.info, (info,)))
+        await birch.node.calls.ask(ash.node.me, messages.AskJobs(), messages.Jobs, 5)
     assert ash.node.cluster.infos[cedar.node.me].name == "cedar"
     assert len(ash.node.cluster.infos) == 3
     for data in (b"\0B" + bytes(10**5), b"\0M" + b"\xff" * 50, bytes((1,)) + b"\xc1"):
