@@ -14,6 +14,7 @@ from omcore.moves.driver.migrate import Migrator
 from omcore.moves.state_machine.inputs import Received
 from omcore.moves.state_machine.records import CopyState
 from omcore.scheduling.driver import drain_plan
+from omcore.scheduling.driver.leaving_job import LeavingJob
 from omcore.types import DrainView, JobId, Leaving, MoveResult, NodeId, replace
 from tests.io.enginekit import Engine, attached, meet, pair, spec, until
 
@@ -310,3 +311,22 @@ async def test_a_job_has_left_though_the_reply_to_its_move_was_lost(ash: Engine,
 
     ash.node.answers.nodes[AskMove] = unanswered
     assert states((await drained(birch, "birch", "drain"))[-1]) == {job: Leaving.LEFT}
+
+
+async def test_a_job_that_ended_before_its_turn_has_not_left(ash: Engine) -> None:
+    drain, one = ash.node.drain, LeavingJob(JobId("job"), "sleep", NodeId("home"), dest=NodeId("dest"))
+    with mock.patch.object(drain, "_going", {one.job: one}):
+        await drain._cancel_moves("the deadline passed")
+    assert one.state is Leaving.ENDED
+    assert not drain._departed.jobs
+
+
+async def test_simultaneous_requests_start_one_drain(ash: Engine) -> None:
+    async def slow(_: object) -> None:
+        await asyncio.sleep(0.05)
+
+    drain = ash.node.drain
+    with mock.patch.object(drain._plan, "find_places", slow), mock.patch.object(drain, "_run", side_effect=slow) as run:
+        await asyncio.gather(drain.do("drain", 0.0), drain.do("drain", 0.0))
+        await drain.leave(0.0)
+    assert run.call_count == 1

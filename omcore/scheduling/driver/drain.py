@@ -73,6 +73,7 @@ class Draining:
         self._began = 0.0
         self._late = False
         self._task: asyncio.Task[None] | None = None
+        self._starting = asyncio.Lock()  # held during planning, when `running` is still false
         self._limit: asyncio.Timeout | None = None
         self._departed = Departed(context.paths.state)
         self._departed.load()
@@ -159,6 +160,10 @@ class Draining:
             return self._view_of("drain", going, running=False)
         if what not in OPERATIONS:
             raise RemoteProtocolError("an unknown node operation")
+        async with self._starting:
+            return await self._start(what, deadline_s)
+
+    async def _start(self, what: str, deadline_s: float) -> DrainView:
         if self.running and self._limit and (self._what, what) == ("drain", "shutdown"):  # only the deadline changes
             self._limit.reschedule(self._context.now() + deadline_s)
             return self.view()
@@ -405,11 +410,13 @@ class Draining:
         for one in self._going.values():
             if one.state not in (Leaving.MOVES, Leaving.WAITS):
                 continue
-            if not one.back and one.job not in self._jobs.copies and one.dest is not None:
+            if one.back or one.job in self._jobs.copies or one.dest is None:
+                one.stays(one.why or why, one.hint)
+            elif one.began:
                 one.state = Leaving.LEFT
                 self._departed.jobs[one.job] = Gone(one.job, one.name, one.home, one.dest, one.user)
             else:
-                one.stays(one.why or why, one.hint)
+                one.state, one.dest = Leaving.ENDED, None
 
     def _finish(self) -> None:
         if self._what == "undrain":
