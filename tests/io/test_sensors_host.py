@@ -289,3 +289,12 @@ def test_a_namespace_adds_up_its_own_processes() -> None:
     assert "PID namespace" in limits["words"]
     assert sample["load"] * sample["cores"] == pytest.approx(1.0, abs=0.4)
     assert 1_000_000 < sample["mem_used_bytes"] < 200_000_000
+
+
+def test_a_proc_file_is_read_beyond_its_first_page() -> None:
+    sensor, path = HostSensor(), "/proc/self/maps"  # comes a page at a time, like net/dev with many interfaces
+    try:
+        sensor._hold(path)
+        assert "[stack]" in sensor._held(path)
+    finally:
+        sensor.close()

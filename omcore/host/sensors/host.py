@@ -19,6 +19,7 @@ from omcore.host.sensors.task_meter import TaskMeter
 from omcore.types import LoadSample
 
 _OURSELVES = 1  # the reader is running while it reads
+_SHORT_READ = 3072  # /proc returns a table one page of whole lines at a time; a read this short was the last
 
 
 class HostSensor:
@@ -112,7 +113,11 @@ class HostSensor:
         if fd is None:
             return ""
         try:
-            return os.pread(fd, 32768, 0).decode("ascii", "replace")
+            data = chunk = os.pread(fd, 32768, 0)
+            while len(chunk) > _SHORT_READ:
+                chunk = os.pread(fd, 32768, len(data))
+                data += chunk
+            return data.decode("ascii", "replace")
         except OSError:  # no PSI in this kernel's configuration; or the control group was removed
             return ""
 
