@@ -299,9 +299,9 @@ class Deputy:
         group = self.screen.raw  # otherwise the kernel saw the key and has signalled the group
         self.screen.leave()
         signal = _TSTP if number == _STOP else number
-        _signal.signal(signal, _signal.SIG_DFL)
+        handler = _signal.signal(signal, _signal.SIG_DFL)
         os.kill(0 if group else os.getpid(), signal)
-        _signal.signal(signal, _noted)
+        _signal.signal(signal, handler)
         self._forward(_CONT)
         self.size = b""
         self._tell_size()

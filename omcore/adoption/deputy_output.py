@@ -88,6 +88,6 @@ class Sink:
             self.queue.clear()
             return False
         del self.queue[:count]
-        if whole and self.queue:
+        if whole and self.queue and b"\n" not in self.queue:
             self.not_before = time.monotonic() + _LINE_S
         return True

@@ -101,6 +101,7 @@ class DeputyRegistry:
         """Handle the exit of a deputy.  If its job has not ended, the deputy was killed, so kill the job too."""
         self._unwatch(job)
         self._deputies.pop(job, None)
+        self._stopped.discard(job)
         deferred((self._jobs.homes_store.root / job / ADOPTED).unlink)(missing_ok=True)
         home = self._jobs.homes.get(job)
         if home is not None and home.end is None:
