@@ -13,7 +13,7 @@ from omcore.types import ClusterView, DoubtView, JobState, JobView, Protection, 
 from omcore.types.saved import FOR_ROOM
 from omview import format as fmt
 from omview.cli.connect import first_view, with_client
-from omview.cli.find import SHORT_ID, node_name
+from omview.cli.find import SHORT_ID, find_node, node_name
 from omview.cli.output import Cell, Column, paint, print_json, print_table, wants_colour
 from omview.json_text import Json
 
@@ -90,14 +90,17 @@ def doubt_fields(view: ClusterView, doubt: DoubtView) -> Json:
     }
 
 
-def list_stopped(as_json: bool) -> None:
-    """Print all stopped copies, on all nodes that answer."""
+def list_stopped(only: Iterable[str], most: int | None, as_json: bool) -> None:
+    """Print up to `most` stopped copies of jobs, on the nodes named in `only` or else on all that answer."""
 
     async def look(client: Client) -> tuple[ClusterView, list[StoppedView]]:
         view = await first_view(client)
         return view, [stopped async for stopped in client.stopped()]
 
     view, nodes = with_client(look)
+    if wanted := {find_node(view, word).number for word in only}:
+        nodes = [node for node in nodes if node.node in wanted]
+    copies = [(node, copy) for node in nodes for copy in node.copies][:most]
     names = {job.id: job.name for job in view.jobs}
     keys = {node.id: node.name for node in view.nodes}
     if as_json:
@@ -115,8 +118,7 @@ def list_stopped(as_json: bool) -> None:
                     "rss_bytes": copy.rss_bytes,
                     "age_s": round(copy.age_s, 3) if copy.age_s is not None else None,
                 }
-                for node in nodes
-                for copy in node.copies
+                for node, copy in copies
             ]
         )
     else:
@@ -133,8 +135,7 @@ def list_stopped(as_json: bool) -> None:
                 keys.get(copy.peer, ""),
                 WAITS_FOR.get(copy.state, ""),
             ]
-            for node in nodes
-            for copy in node.copies
+            for node, copy in copies
         ]
         if rows:
             print_table(COLUMNS, rows)

@@ -128,7 +128,9 @@ def ps(
     """
     test = parse(" ".join(words), PROCESSES)
     if stopped:
-        list_stopped(as_json)
+        if test is not None:
+            raise click.UsageError("--stopped takes no filter.")
+        list_stopped(only, rows, as_json)
         return
 
     async def look(client: Client) -> tuple[ClusterView, list[ProcView], set[int]]:

@@ -220,3 +220,10 @@ def test_ctrl_c_says_that_the_move_goes_on_and_how_to_cancel_it(
     said = omview("migrate", "worker", "ash")
     assert said.code == 130
     assert said.err.strip() == "omview: the move of worker continues. To cancel it: omview migrate --cancel worker"
+
+
+def test_stopped_copies_of_one_node(client: FakeClient, omview: Omview) -> None:
+    said = omview("ps", "--stopped", "--node", "birch")
+    assert (said.out, said.err) == ("No stopped copies.\n", "")
+    assert "twin" in omview("ps", "--stopped", "--node", "ash", "-n", "1").out
+    assert omview("ps", "--stopped", "cpu>5").code == 2
