@@ -60,7 +60,7 @@ class ClusterPicture:
         """Apply a stored layout."""
         layout, bars, cells = state.get("layout"), state.get("bars"), state.get("cells")
         self.layout = str(layout) if layout in LAYOUTS else "auto"
-        self.display = str(bars) if bars in DISPLAYS else "l"
+        self.display = str(bars) if str(bars) in DISPLAYS else "l"
         self.cell = max(0, min(len(heatmap.SIZES) - 1, cells)) if isinstance(cells, int) else 0
         self.by_load, self.ordered_at = state.get("by load") is True, 0.0
         self.lost, self.totals = state.get("without lost") is not True, state.get("totals") is True

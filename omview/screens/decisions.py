@@ -7,6 +7,7 @@ import time
 from omcore.types import JobView
 from omview import format as fmt
 from omview.commands import key_for
+from omview.context import Undo
 from omview.json_text import json_text
 from omview.model import decisions as logic
 from omview.model.cluster import job_label, live_jobs
@@ -86,6 +87,14 @@ class DecisionScreen(FilteredScreen, LogScreen):
             return None
         one = self._entries[self.row()].decision
         return next((job for job in live_jobs(self.om.view) if one is not None and job.id == one.job), None)
+
+    def undoable(self) -> Undo | None:
+        """Return the move that reverses the selected decision; on other entries, the user's last move."""
+        one = self._entries[self.row()].decision if self._entries else None
+        if one is None or one.dest is None:
+            return super().undoable()
+        job = self.job_at_cursor()
+        return Undo(job.id, job_label(job), one.node) if job is not None and job.node != one.node else None
 
     # ---- drawing
 

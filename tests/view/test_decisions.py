@@ -6,6 +6,7 @@ import pytest
 
 from omcore.types import EventView, MoveView, Step, replace
 from omview.model.decisions import Entry, answer, entries, last_about, move_of
+from omview.screens.decisions import DecisionScreen
 from tests import demo
 from tests.view.test_app import running, shows
 
@@ -72,3 +73,12 @@ def test_why_finds_the_decision_before_what_only_happened() -> None:
 async def test_y_on_a_job_leads_to_the_last_decision_about_it() -> None:
     async with running(demo.DemoClient(), "3", "down", "y") as (app, pilot):
         await shows(app, pilot, "Why did povray go to birch?")
+
+
+async def test_undo_brings_back_the_job_of_the_selected_decision() -> None:
+    async with running(demo.DemoClient(), "3", "down", "y") as (app, pilot):
+        await shows(app, pilot, "Why did povray go to birch?")
+        assert isinstance(app.screen, DecisionScreen)
+        undo = app.screen.undoable()
+        assert undo is not None
+        assert (undo.job, undo.node) == (DECIDED.job, DECIDED.node)

@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from omview.saved_layouts import Memory, View
+from omview.screens.cluster_picture import ClusterPicture
 
 
 def test_layouts_and_views_are_found_again(tmp_path: Path) -> None:
@@ -39,3 +40,9 @@ def test_a_place_that_cannot_be_written_costs_nothing(tmp_path: Path) -> None:
     Memory(tmp_path / "file" / "face.json").save()
     Memory().save()
     assert json.dumps([each.name for each in tmp_path.iterdir()]) == '["file"]'
+
+
+def test_values_of_the_wrong_type_give_the_default_layout() -> None:
+    picture = ClusterPicture()
+    picture.restore({name: ["x"] for name in picture.state()})
+    assert picture.state() == ClusterPicture().state()
