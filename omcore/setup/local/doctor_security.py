@@ -242,7 +242,7 @@ def file_lines(places: Paths) -> Lines:
         yield DoctorLine("ok", "keys", "none yet; the first start makes them")
         return
     loose = [path for path in places.state.iterdir() if path.is_file() and stat.S_IMODE(path.lstat().st_mode) & 0o077]
-    secret = [path for path in loose if path.name in ("invites", "roster", "audit.log", "history")]
+    secret = [path for path in loose if path.name in ("invites", "roster", "audit.log")]
     for path in secret:
         yield DoctorLine("bad", "files", f"{path} can be read by others", f"chmod 600 {path}")
     mode = stat.S_IMODE(places.state.stat().st_mode)
