@@ -129,7 +129,7 @@ def ps(
     test = parse(" ".join(words), PROCESSES)
     if stopped:
         if test is not None:
-            raise click.UsageError("--stopped takes no filter.")
+            click.echo("omview: the filter is ignored with --stopped.", err=True)
         list_stopped(only, rows, as_json)
         return
 

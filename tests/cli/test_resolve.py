@@ -226,4 +226,4 @@ def test_stopped_copies_of_one_node(client: FakeClient, omview: Omview) -> None:
     said = omview("ps", "--stopped", "--node", "birch")
     assert (said.out, said.err) == ("No stopped copies.\n", "")
     assert "twin" in omview("ps", "--stopped", "--node", "ash", "-n", "1").out
-    assert omview("ps", "--stopped", "cpu>5").code == 2
+    assert "filter is ignored" in omview("ps", "--stopped", "cpu>5").err
