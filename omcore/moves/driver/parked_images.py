@@ -76,9 +76,9 @@ class ParkedImages:
     async def _ask(self, copy: LocalCopy, epoch: Epoch, home: NodeId) -> None:
         """Have home park the images of this move, and report a failure to the state machine."""
         images, name = self._jobs.records.images(copy.id, epoch), self._context.cluster.name(home)
-        sizes = await asyncio.to_thread(lambda: {path.name: path.stat().st_size for path in images.glob("*.img")})
-        size = sum(sizes.values())
         try:
+            sizes = await asyncio.to_thread(lambda: {path.name: path.stat().st_size for path in images.glob("*.img")})
+            size = sum(sizes.values())
             async with asyncio.timeout(PATIENCE_S + size / 1e6):
                 while True:
                     question = ParkImages(copy.id, epoch.generation, epoch.number, size)
