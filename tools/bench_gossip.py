@@ -18,12 +18,16 @@ from random import Random
 from statistics import fmean
 from time import process_time
 
-from omcore.cluster.gossip import Board, Gossip, GossipConfig, Send, Status, codec, formulas
-from omcore.cluster.gossip.messages import Kind, Message, Record, pack
+from omcore.cluster.gossip import codec, formulas
+from omcore.cluster.gossip.board import Board
+from omcore.cluster.gossip.config import GossipConfig
+from omcore.cluster.gossip.gossip import Gossip
+from omcore.cluster.gossip.messages import Kind, Message, Record, Status, pack
+from omcore.cluster.gossip.outputs import Send
 from omcore.cluster.gossip.suspicion import least_s
-from omcore.scheduling.sim import Plan, simulate
 from omcore.scheduling.sim.ages import Ages, measure
 from omcore.scheduling.sim.clusters import boards, gossips, members
+from omcore.scheduling.sim.gossip import Plan, simulate
 from omcore.scheduling.sim.net import SAMPLE, SimNet
 from tests.sim.gossip_trials import crash, first_probes, members_of, spread
 from tools.rows import Job, Row, main, most, near

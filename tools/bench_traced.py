@@ -14,7 +14,9 @@ from omcore.host.processor import cpuid
 from omcore.host.processor.features import AVX512, BITS
 from omcore.host.processor.history import History
 from omcore.host.processor.kind import Kind
-from omcore.pods.control.pod import Ended, Output, Pod, PodEvent, PodSpec
+from omcore.pods.control.events import Ended, Output, PodEvent
+from omcore.pods.control.pod import Pod
+from omcore.pods.control.spawn import PodSpec
 from omcore.types import JobId, RunSpec
 from tools.benchlab import PYTHON, Number
 

@@ -41,7 +41,8 @@ def fuzz(seconds: int) -> None:
     import atheris
 
     with atheris.instrument_imports(include=list(TARGETS)):
-        from omcore.cluster.gossip import Gossip, GossipConfig
+        from omcore.cluster.gossip.config import GossipConfig
+        from omcore.cluster.gossip.gossip import Gossip
         from omcore.cluster.keys import passes, tokens
         from omcore.cluster.protocol.messages import PEER
         from omcore.cluster.protocol.requests import CONTROL

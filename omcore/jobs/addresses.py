@@ -17,7 +17,6 @@ import hashlib
 import ipaddress
 import itertools
 import json
-import logging
 import os
 import shutil
 import socket
@@ -32,8 +31,6 @@ from omcore.config import address_range
 from omcore.errors import PodError, Refused
 from omcore.host.linux import arp, procfs
 from omcore.pods.shim.network import LINK
-
-log = logging.getLogger(__name__)
 
 GATEWAY = "169.254.1.1"
 """The node's address as seen from every pod.  It is link-local, so it conflicts with no other address."""

@@ -13,7 +13,7 @@ from omcore.host.linux.proc import tree
 from omcore.jobs.registry import Jobs
 from omcore.monitor.follow import FIRST_S
 from omcore.monitor.overview import Overview
-from omcore.scheduling.decisions import BalanceConfig
+from omcore.scheduling.decisions.config import BalanceConfig
 from omcore.types import ClusterView, JobId, replace
 from omcore.types.balance import Price
 

@@ -14,7 +14,7 @@ from omcore.client import Client
 from omcore.cluster.protocol.codec import to_json
 from omcore.common.stored import replace_file
 from omcore.errors import UsageError
-from omcore.scheduling.sim import Recorder, Recording
+from omcore.scheduling.sim.recording import Recorder, Recording
 from omview import format as fmt
 from omview.cli.connect import close_stream, with_client
 from omview.cli.sizes import seconds

@@ -9,23 +9,11 @@ import click
 from omcore.cluster.protocol.codec import from_json
 from omcore.common.text import NotText, decode
 from omcore.errors import OmError, RemoteProtocolError, UsageError
-from omcore.scheduling.sim import (
-    Ages,
-    BalancePlan,
-    BalanceReport,
-    Detection,
-    Expected,
-    Outcome,
-    Plan,
-    Policy,
-    Recording,
-    ReplayReport,
-    Report,
-    Split,
-    replay,
-    simulate,
-    simulate_balance,
-)
+from omcore.scheduling.sim.ages import Ages
+from omcore.scheduling.sim.balance import BalancePlan, BalanceReport, simulate_balance
+from omcore.scheduling.sim.balancing_cluster import Outcome, Policy
+from omcore.scheduling.sim.gossip import Detection, Expected, Plan, Report, Split, simulate
+from omcore.scheduling.sim.recording import Recording, ReplayReport, replay
 from omview.cli import progress
 from omview.cli.input_files import read_at_most
 from omview.cli.output import Column, as_json, print_json, print_table

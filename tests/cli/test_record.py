@@ -6,8 +6,7 @@ import json
 from pathlib import Path
 
 from omcore.cluster.protocol.codec import from_json, to_json
-from omcore.scheduling.sim import Recording
-from omcore.scheduling.sim.recording import RecordedJob, RecordedNode
+from omcore.scheduling.sim.recording import RecordedJob, RecordedNode, Recording
 from omcore.types import replace
 from tests.cli.fake import FakeClient, Omview
 

@@ -7,21 +7,11 @@ from random import Random
 from hypothesis import given
 from hypothesis import strategies as st
 
-from omcore.scheduling.decisions import (
-    Answer,
-    Ask,
-    BalanceConfig,
-    Balancer,
-    Cancel,
-    Candidate,
-    Decision,
-    Here,
-    Move,
-    Offer,
-    Output,
-    Refusal,
-    Seen,
-)
+from omcore.scheduling.decisions.balancer import Balancer
+from omcore.scheduling.decisions.config import BalanceConfig
+from omcore.scheduling.decisions.facts import Candidate, Here, Seen
+from omcore.scheduling.decisions.offers import Answer, Offer, Refusal
+from omcore.scheduling.decisions.outputs import Ask, Cancel, Decision, Move, Output
 from omcore.types import JobId, Thought, replace
 
 CONFIG = BalanceConfig()

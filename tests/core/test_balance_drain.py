@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from omcore.scheduling.decisions import BalanceConfig, Seen
+from omcore.scheduling.decisions.config import BalanceConfig
 from omcore.scheduling.decisions.drain import Leaver, spread, takes_s
+from omcore.scheduling.decisions.facts import Seen
 from omcore.types import JobId, replace
 
 CONFIG = BalanceConfig()

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from omcore.scheduling.decisions import BalanceConfig, Candidate, Here, Seen
+from omcore.scheduling.decisions.config import BalanceConfig
 from omcore.scheduling.decisions.explain import MOST, weigh
+from omcore.scheduling.decisions.facts import Candidate, Here, Seen
 from omcore.types import JobId, Rule, replace
 
 CONFIG = BalanceConfig()

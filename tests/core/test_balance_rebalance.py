@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from omcore.scheduling.decisions import BalanceConfig, Candidate
+from omcore.scheduling.decisions.config import BalanceConfig
+from omcore.scheduling.decisions.facts import Candidate
 from omcore.scheduling.decisions.rebalance import PlannedNode, evenness, rebalance
 from omcore.types import JobId, Rule, replace
 

@@ -7,8 +7,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from omcore.errors import ConfigError
-from omcore.scheduling.decisions import BalanceConfig, Candidate, Here, LoadFilters, Seen
 from omcore.scheduling.decisions.choose_node import by_opportunity
+from omcore.scheduling.decisions.config import BalanceConfig
+from omcore.scheduling.decisions.facts import Candidate, Here, Seen
+from omcore.scheduling.decisions.load import LoadFilters
 from omcore.scheduling.decisions.rules import by_load, by_memory, is_short
 from omcore.types import JobId, Rule, Thought, replace
 

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from random import Random
 
-from omcore.scheduling.decisions import BalanceConfig, Seen
+from omcore.scheduling.decisions.config import BalanceConfig
+from omcore.scheduling.decisions.facts import Seen
 from omcore.scheduling.decisions.start_nodes import places
 from omcore.types import replace
 

@@ -10,7 +10,10 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from omcore.cluster.gossip import Board, GossipConfig, Output, Send, codec, formulas
+from omcore.cluster.gossip import codec, formulas
+from omcore.cluster.gossip.board import Board
+from omcore.cluster.gossip.config import GossipConfig
+from omcore.cluster.gossip.outputs import Output, Send
 from omcore.cluster.gossip.roster import Roster
 from omcore.errors import LocalProtocolError, RemoteProtocolError
 from omcore.types import LoadSample

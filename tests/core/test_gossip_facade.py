@@ -8,8 +8,11 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from omcore.cluster.gossip import Gossip, GossipConfig, NodeJoined, NodeLeft, Output, Send, codec
+from omcore.cluster.gossip import codec
+from omcore.cluster.gossip.config import GossipConfig
+from omcore.cluster.gossip.gossip import Gossip
 from omcore.cluster.gossip.messages import Kind, Message, Record, Status, pack, unpack
+from omcore.cluster.gossip.outputs import NodeJoined, NodeLeft, Output, Send
 from omcore.errors import RemoteProtocolError
 from omcore.types import LoadSample, NodeState
 

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from omcore.cluster.gossip import GossipConfig, formulas
+from omcore.cluster.gossip import formulas
+from omcore.cluster.gossip.config import GossipConfig
 from omcore.errors import ConfigError
 
 
@@ -32,11 +33,6 @@ def test_age_limit_and_entries_within_are_each_others_inverse() -> None:
 @pytest.mark.parametrize(("n", "age", "entries"), [(128, 2, 7.2), (128, 4, 38.7), (1024, 6, 280)])
 def test_entries_within_an_age_meet_the_table(n: int, age: float, entries: float) -> None:
     assert formulas.entries_within(n, age) == pytest.approx(entries, rel=0.04)
-
-
-def test_entries_grow_towards_n_beyond_the_age_limit() -> None:
-    few, many = formulas.entries_up_to(128, 32, 8.0), formulas.entries_up_to(128, 32, 30.0)
-    assert 32 < few < many < 128
 
 
 def test_greatest_age_is_near_the_simulated_one() -> None:
@@ -69,8 +65,6 @@ def test_formulas_refuse_the_other_impossible_questions() -> None:
         formulas.age_limit(16, 16)
     with pytest.raises(ValueError):
         formulas.window_size(0)
-    with pytest.raises(ValueError):
-        formulas.entries_up_to(128, 32, 1.0)
 
 
 @pytest.mark.parametrize(

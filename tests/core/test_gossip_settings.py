@@ -7,7 +7,8 @@ from random import Random
 from hypothesis import given
 from hypothesis import strategies as st
 
-from omcore.cluster.gossip import Gossip, GossipConfig
+from omcore.cluster.gossip.config import GossipConfig
+from omcore.cluster.gossip.gossip import Gossip
 from omcore.config import GossipSettings
 from omcore.engine.node.gossip_settings import gossip_config
 

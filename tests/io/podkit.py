@@ -18,19 +18,9 @@ from omcore.host.processor.history import History
 from omcore.host.processor.kind import Kind
 from omcore.moves.files.home_mount import start_file_server
 from omcore.moves.files.placement import Places
-from omcore.pods.control.pod import (
-    Continued,
-    Ended,
-    Gone,
-    Output,
-    Pod,
-    PodEvent,
-    PodSpec,
-    SignalTaken,
-    Stopped,
-    Taken,
-)
-from omcore.pods.control.spawn import PodForkServer
+from omcore.pods.control.events import Continued, Ended, Gone, Output, PodEvent, SignalTaken, Stopped, Taken
+from omcore.pods.control.pod import Pod
+from omcore.pods.control.spawn import PodForkServer, PodSpec
 from omcore.types import HomeDoor, JobId, RunSpec
 
 CRIU = find_criu()

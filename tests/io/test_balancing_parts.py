@@ -10,7 +10,7 @@ import pytest
 from omcore.cluster.protocol import requests
 from omcore.host.linux.proc import tree
 from omcore.host.sensors.busy_processes import Unit
-from omcore.scheduling.decisions import Candidate
+from omcore.scheduling.decisions.facts import Candidate
 from omcore.scheduling.driver import busy_processes
 from omcore.scheduling.driver.busy_processes import old_enough
 from omcore.types import replace

@@ -10,7 +10,7 @@ from types import SimpleNamespace
 import pytest
 
 from omcore.client import connect
-from omcore.cluster.gossip import Output
+from omcore.cluster.gossip.outputs import Output
 from omcore.cluster.protocol import messages
 from omcore.common.paths import SHARED_MEMORY
 from omcore.engine.node.gossip_loop import GossipLoop

@@ -8,9 +8,9 @@ from statistics import fmean
 import pytest
 
 from omcore.errors import OmError
-from omcore.scheduling.decisions import BalanceConfig
-from omcore.scheduling.sim import BalancePlan, Policy, simulate_balance
-from omcore.scheduling.sim.balancing_cluster import BalanceSim, Machine, Outcome
+from omcore.scheduling.decisions.config import BalanceConfig
+from omcore.scheduling.sim.balance import BalancePlan, simulate_balance
+from omcore.scheduling.sim.balancing_cluster import BalanceSim, Machine, Outcome, Policy
 from omcore.scheduling.sim.workload import Job, arriving, lengths, together
 from omcore.types import Rule
 

@@ -8,7 +8,8 @@ from statistics import fmean
 
 import pytest
 
-from omcore.cluster.gossip import Board, formulas
+from omcore.cluster.gossip import formulas
+from omcore.cluster.gossip.board import Board
 from omcore.scheduling.sim import clusters
 from omcore.scheduling.sim.ages import measure
 from omcore.scheduling.sim.net import SimNet

@@ -8,7 +8,10 @@ from statistics import fmean
 
 import pytest
 
-from omcore.cluster.gossip import Gossip, GossipConfig, Members, NodeBack, NodeJoined, NodeLeft, NodeSuspected
+from omcore.cluster.gossip.config import GossipConfig
+from omcore.cluster.gossip.gossip import Gossip
+from omcore.cluster.gossip.members import Members
+from omcore.cluster.gossip.outputs import NodeBack, NodeJoined, NodeLeft, NodeSuspected
 from omcore.cluster.gossip.suspicion import least_s
 from omcore.scheduling.sim import clusters
 from omcore.scheduling.sim.net import SimNet

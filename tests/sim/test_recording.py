@@ -6,8 +6,8 @@ import pytest
 
 from omcore.cluster.protocol.codec import from_json, to_json
 from omcore.errors import ConfigError, UsageError
-from omcore.scheduling.sim import Policy, Recorder, Recording, replay
-from omcore.scheduling.sim.recording import RecordedJob, RecordedNode
+from omcore.scheduling.sim.balancing_cluster import Policy
+from omcore.scheduling.sim.recording import RecordedJob, RecordedNode, Recorder, Recording, replay
 from omcore.types import (
     ClusterView,
     JobId,

@@ -57,15 +57,6 @@ def published_greatest_age(n: int, window: int) -> float:
     return -(log(n) + EULER) / (entries_within(n, age_limit(n, window)) * log(1 - 1 / (n - 1)))
 
 
-def entries_up_to(n: int, window: int, age: float) -> float:
-    """N(<=t): how many load entries are at most `age` gossip intervals old, for ages above T(W) (Amar 2009)."""
-    limit = age_limit(n, window)
-    if age <= limit:
-        raise ValueError(f"{age=} must be over {limit=}")
-    miss = (1 - 1 / (n - 1)) ** (entries_within(n, limit) * (age - published_window_age(n, window)))
-    return float(n * (1 - miss))
-
-
 def ode_average_age(n: int, window: float) -> float:
     """A_ode: average age in u for age windows (exact to 2 %), a lower bound for fixed ones (own derivation)."""
     _need(n, window)

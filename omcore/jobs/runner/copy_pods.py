@@ -20,7 +20,8 @@ from omcore.moves.preflight.steps import Seen
 from omcore.moves.state_machine import inputs
 from omcore.moves.state_machine.participant import Participant
 from omcore.moves.state_machine.records import CopyState, Epoch, Record
-from omcore.pods.control.pod import DumpReport, Pod, PodEvent, Scratch
+from omcore.pods.control.events import PodEvent
+from omcore.pods.control.pod import DumpReport, Pod, Scratch
 from omcore.pods.control.spawn import PodForkServer, is_alive
 from omcore.types import JobId, NodeId, Step
 

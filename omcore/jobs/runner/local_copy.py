@@ -25,21 +25,21 @@ from omcore.jobs.runner.streams import RunnerStreams
 from omcore.moves.state_machine import inputs, outputs
 from omcore.moves.state_machine.messages import Drop
 from omcore.moves.state_machine.records import CopyState, End, Epoch, How, Record, first_record
-from omcore.pods.control.events import MissesInstruction
-from omcore.pods.control.pod import (
+from omcore.pods.control.events import (
     Continued,
     Ended,
     Gone,
+    MissesInstruction,
     Output,
     OutputEof,
     Piece,
-    Pod,
     PodEvent,
     SignalTaken,
     Stopped,
     Taken,
     Whole,
 )
+from omcore.pods.control.pod import Pod
 from omcore.pods.control.spawn import certainly_held
 from omcore.types import Account, JobId, NodeId, RunSpec, Step
 

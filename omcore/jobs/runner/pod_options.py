@@ -11,8 +11,8 @@ from omcore.jobs.context import JobContext
 from omcore.moves.files.home_mount import CALLS
 from omcore.moves.state_machine.records import Epoch
 from omcore.pods.control import limits
-from omcore.pods.control.pod import Pod, PodSpec
-from omcore.pods.control.spawn import TapSpec
+from omcore.pods.control.pod import Pod
+from omcore.pods.control.spawn import PodSpec, TapSpec
 from omcore.types import Account, JobId, NodeId
 
 

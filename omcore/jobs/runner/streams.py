@@ -25,7 +25,8 @@ from omcore.host.linux import procfs
 from omcore.jobs.runner.copy_pods import CopyPods
 from omcore.jobs.runner.output_relay import OutRelay
 from omcore.moves.state_machine.records import CopyState
-from omcore.pods.control.pod import Output, OutputEof, Pod
+from omcore.pods.control.events import Output, OutputEof
+from omcore.pods.control.pod import Pod
 
 FLUSH_S = 0.005
 """Minimum interval between messages of a stream, so that line-by-line output is batched."""

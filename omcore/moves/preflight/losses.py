@@ -14,7 +14,7 @@ from collections.abc import Iterator
 
 from omcore.host.linux import procfs, syscalls
 from omcore.host.linux.proc import read_bytes
-from omcore.pods.shim.carried.descriptors.open_files import Duplicate
+from omcore.pods.shim.open_files import Duplicate
 from omcore.pods.shim.processes import MOUNTS_NOTE
 from omcore.pods.shim.scratch.files import PAGED
 

@@ -13,7 +13,7 @@ from typing import NamedTuple
 from omcore.host.linux import procfs
 from omcore.host.linux.proc import lock_rows, tree
 from omcore.pods.shim import pipe_ends
-from omcore.pods.shim.carried.descriptors.open_files import borrow_each
+from omcore.pods.shim.open_files import borrow_each
 
 File = tuple[int, int]
 """Device and inode."""

@@ -22,8 +22,8 @@ from omcore.host.linux import cgroups, procfs
 from omcore.host.linux.proc import Stat, children, read_bytes, stat, tree
 from omcore.moves.preflight import process_state, script_logs, shared_files
 from omcore.moves.preflight.file_positions import Position, SharedPosition, is_carried, is_shared, position
-from omcore.pods.shim.carried.descriptors.open_files import events
 from omcore.pods.shim.carried.memory import first_code
+from omcore.pods.shim.open_files import events
 
 KERNEL_THREAD = 0x00200000  # PF_KTHREAD
 NAMESPACES = ("mnt", "pid", "user", "net", "ipc", "uts", "cgroup")

@@ -49,44 +49,13 @@ from omcore.host.criu import (
     restore_argv,
 )
 from omcore.pods.control.connection import PodConnection
-from omcore.pods.control.events import (
-    Continued,
-    Ended,
-    Gone,
-    Output,
-    OutputEof,
-    Piece,
-    PodEvent,
-    SignalTaken,
-    Stopped,
-    Taken,
-    Whole,
-)
 from omcore.pods.control.spawn import (
     PAGES,
-    PodSpec,
     short_name,
 )
 from omcore.pods.shim.criu_images import MAX_RELAY, RELAY
 from omcore.pods.shim.scratch.files import PLACES
 from omcore.types import RunSpec
-
-__all__ = [
-    "Continued",
-    "DumpReport",
-    "Ended",
-    "Gone",
-    "Output",
-    "OutputEof",
-    "Piece",
-    "Pod",
-    "PodEvent",
-    "PodSpec",
-    "SignalTaken",
-    "Stopped",
-    "Taken",
-    "Whole",
-]
 
 _PROBE_S = 60.0
 

@@ -10,27 +10,3 @@ The engine uses `Balancer`; the other modules are its parts.
 Each rule cites its source: MOSIX's load figures and margin, Harchol-Balter's and Downey's age rule,
 memory ushering after Barak and Braverman, opportunity cost after Amir and others.
 """
-
-from omcore.scheduling.decisions.balancer import Balancer
-from omcore.scheduling.decisions.config import BalanceConfig
-from omcore.scheduling.decisions.facts import Candidate, Here, Seen
-from omcore.scheduling.decisions.load import LoadFilters
-from omcore.scheduling.decisions.offers import Answer, Offer, Refusal
-from omcore.scheduling.decisions.outputs import Ask, Cancel, Decision, Move, Output
-
-__all__ = [
-    "Answer",
-    "Ask",
-    "BalanceConfig",
-    "Balancer",
-    "Cancel",
-    "Candidate",
-    "Decision",
-    "Here",
-    "LoadFilters",
-    "Move",
-    "Offer",
-    "Output",
-    "Refusal",
-    "Seen",
-]

@@ -34,20 +34,11 @@ from omcore.moves.parts.home import Parts
 from omcore.moves.parts.runner import PartRunner
 from omcore.moves.preflight.obstacles import STAYS
 from omcore.moves.state_machine.records import CopyState
-from omcore.scheduling.decisions import (
-    Answer,
-    Ask,
-    BalanceConfig,
-    Balancer,
-    Cancel,
-    Candidate,
-    Decision,
-    Here,
-    Move,
-    Offer,
-    Output,
-    Refusal,
-)
+from omcore.scheduling.decisions.balancer import Balancer
+from omcore.scheduling.decisions.config import BalanceConfig
+from omcore.scheduling.decisions.facts import Candidate, Here
+from omcore.scheduling.decisions.offers import Answer, Offer, Refusal
+from omcore.scheduling.decisions.outputs import Ask, Cancel, Decision, Move, Output
 from omcore.scheduling.driver.busy_processes import BusyProcesses, Process
 from omcore.scheduling.driver.chatty_workers import TalkingWorkers
 from omcore.scheduling.driver.node_settings import NodeSettingsStore

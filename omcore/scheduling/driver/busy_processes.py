@@ -26,7 +26,7 @@ from omcore.jobs.store import new_job_id
 from omcore.moves.parts.runner import PartRunner
 from omcore.moves.preflight.surroundings import Surroundings, identify
 from omcore.pods.control.part import inner_pid
-from omcore.scheduling.decisions import Candidate
+from omcore.scheduling.decisions.facts import Candidate
 from omcore.types import JobId, NodeId, replace
 
 LEAST_BUSY_S, LEAST_CPU_S = 2.0, 0.9

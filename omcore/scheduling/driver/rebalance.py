@@ -13,7 +13,8 @@ from omcore.jobs.job_settings import JobSettings
 from omcore.language.job_settings import numbers
 from omcore.monitor.overview import Overview
 from omcore.moves.preflight.obstacles import STAYS
-from omcore.scheduling.decisions import BalanceConfig, Candidate
+from omcore.scheduling.decisions.config import BalanceConfig
+from omcore.scheduling.decisions.facts import Candidate
 from omcore.scheduling.decisions.rebalance import PlannedNode, Step, evenness, rebalance
 from omcore.types import JobId, JobState, JobView, NodeState, NodeView, ProposedMove, RebalanceView
 

@@ -6,7 +6,7 @@ from random import Random
 
 from omcore.engine.runtime.context import Context
 from omcore.engine.runtime.node_views import no_guests
-from omcore.scheduling.decisions import Seen
+from omcore.scheduling.decisions.facts import Seen
 from omcore.types import LoadSample, NodeState
 from omcore.types.balance import Price
 

@@ -8,29 +8,3 @@
 
 `clusters`, `net`, `balancing_cluster` and `workload` are its parts, for tests and benches.
 """
-
-from omcore.scheduling.sim.ages import Ages
-from omcore.scheduling.sim.balance import BalancePlan, BalanceReport, simulate_balance
-from omcore.scheduling.sim.balancing_cluster import Outcome, Policy
-from omcore.scheduling.sim.gossip import Detection, Expected, Plan, Report, Split, Traffic, simulate
-from omcore.scheduling.sim.recording import Recorder, Recording, ReplayReport, replay
-
-__all__ = [
-    "Ages",
-    "BalancePlan",
-    "BalanceReport",
-    "Detection",
-    "Expected",
-    "Outcome",
-    "Plan",
-    "Policy",
-    "Recorder",
-    "Recording",
-    "ReplayReport",
-    "Report",
-    "Split",
-    "Traffic",
-    "replay",
-    "simulate",
-    "simulate_balance",
-]

@@ -11,7 +11,7 @@ from statistics import fmean
 
 import msgspec
 
-from omcore.scheduling.decisions import BalanceConfig
+from omcore.scheduling.decisions.config import BalanceConfig
 from omcore.scheduling.sim.balancing_cluster import BalanceSim, Machine, Outcome, Policy
 from omcore.scheduling.sim.ranges import within
 from omcore.scheduling.sim.workload import Job, Places, arriving, lengths, together

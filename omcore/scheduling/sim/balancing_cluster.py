@@ -16,19 +16,13 @@ from statistics import fmean
 
 import msgspec
 
-from omcore.cluster.gossip import Board, GossipConfig, Send
-from omcore.scheduling.decisions import (
-    Ask,
-    BalanceConfig,
-    Balancer,
-    Cancel,
-    Candidate,
-    Decision,
-    Here,
-    Move,
-    Output,
-    Seen,
-)
+from omcore.cluster.gossip.board import Board
+from omcore.cluster.gossip.config import GossipConfig
+from omcore.cluster.gossip.outputs import Send
+from omcore.scheduling.decisions.balancer import Balancer
+from omcore.scheduling.decisions.config import BalanceConfig
+from omcore.scheduling.decisions.facts import Candidate, Here, Seen
+from omcore.scheduling.decisions.outputs import Ask, Cancel, Decision, Move, Output
 from omcore.scheduling.sim.cpus import Cpus, Work
 from omcore.scheduling.sim.workload import Job
 from omcore.types import JobId, LoadSample

@@ -11,8 +11,12 @@ from collections.abc import Iterator
 from operator import sub
 from random import Random
 
-from omcore.cluster.gossip import Board, Gossip, GossipConfig, Members, formulas
+from omcore.cluster.gossip import formulas
+from omcore.cluster.gossip.board import Board
+from omcore.cluster.gossip.config import GossipConfig
+from omcore.cluster.gossip.gossip import Gossip
 from omcore.cluster.gossip.member_numbers import MemberNumbers
+from omcore.cluster.gossip.members import Members
 from omcore.cluster.gossip.roster import Pool, Roster
 from omcore.scheduling.sim.net import SAMPLE, SimNet
 from omcore.scheduling.sim.steady_ages import AgeLaw

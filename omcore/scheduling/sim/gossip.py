@@ -12,8 +12,11 @@ from statistics import fmean
 
 import msgspec
 
-from omcore.cluster.gossip import Gossip, GossipConfig, NodeLost, NodeSuspected, Output, formulas
+from omcore.cluster.gossip import formulas
 from omcore.cluster.gossip.codec import KIND
+from omcore.cluster.gossip.config import GossipConfig
+from omcore.cluster.gossip.gossip import Gossip
+from omcore.cluster.gossip.outputs import NodeLost, NodeSuspected, Output
 from omcore.cluster.gossip.suspicion import Suspicion, least_s
 from omcore.errors import UsageError
 from omcore.scheduling.sim.ages import Ages, measure

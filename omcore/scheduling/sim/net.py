@@ -14,7 +14,10 @@ from itertools import count
 from random import Random
 from typing import Protocol
 
-from omcore.cluster.gossip import Board, Gossip, Members, NodeLost, NodeSuspected, Output, Send
+from omcore.cluster.gossip.board import Board
+from omcore.cluster.gossip.gossip import Gossip
+from omcore.cluster.gossip.members import Members
+from omcore.cluster.gossip.outputs import NodeLost, NodeSuspected, Output, Send
 from omcore.types import LoadSample
 
 EPSILON_S = 1e-9

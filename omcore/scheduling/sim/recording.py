@@ -10,7 +10,7 @@ from __future__ import annotations
 import msgspec
 
 from omcore.errors import UsageError
-from omcore.scheduling.decisions import BalanceConfig
+from omcore.scheduling.decisions.config import BalanceConfig
 from omcore.scheduling.sim.balance import MOST_JOBS, MOST_NODES, Say, run_with_baselines
 from omcore.scheduling.sim.balancing_cluster import Machine, Outcome, Policy
 from omcore.scheduling.sim.workload import LONGEST_S, Job

@@ -14,7 +14,8 @@ from omcore.common.paths import SHARED_MEMORY
 from omcore.errors import OmError
 from omcore.host.criu import Criu
 from omcore.host.linux import syscalls
-from omcore.pods.control.pod import Pod, PodSpec
+from omcore.pods.control.pod import Pod
+from omcore.pods.control.spawn import PodSpec
 from omcore.types import JobId, RunSpec
 
 CRIU_S = 120.0

@@ -16,7 +16,7 @@ import termios
 
 from omcore.host.linux import procfs
 from omcore.pods.shim import processes, terminal
-from omcore.pods.shim.carried.descriptors.open_files import events
+from omcore.pods.shim.open_files import events
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

@@ -19,7 +19,7 @@ from omcore.host.linux import syscalls
 from omcore.host.linux.tcp_queues import MOST_UNREAD, RESETTER, closed_by_move, is_loopback, unacknowledged, unread
 from omcore.pods.shim import processes
 from omcore.pods.shim.carried import tcp
-from omcore.pods.shim.carried.descriptors.open_files import events
+from omcore.pods.shim.open_files import events
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

@@ -11,7 +11,7 @@ import _socket  # `socket` would load much more into every pod
 import os
 
 from omcore.host.linux import procfs, syscalls
-from omcore.pods.shim.carried.descriptors.open_files import Duplicate, borrow_each
+from omcore.pods.shim.open_files import Duplicate, borrow_each
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

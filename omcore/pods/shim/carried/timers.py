@@ -10,8 +10,8 @@ from __future__ import annotations
 import time
 
 from omcore.host.linux import procfs, syscalls
-from omcore.pods.shim.carried.descriptors.open_files import borrow_each
 from omcore.pods.shim.carried.kind import Kind, Tree
+from omcore.pods.shim.open_files import borrow_each
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

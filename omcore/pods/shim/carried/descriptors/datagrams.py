@@ -16,8 +16,8 @@ import sys
 from omcore.host.linux import procfs
 from omcore.host.linux.tcp_queues import is_loopback
 from omcore.pods.shim import processes
-from omcore.pods.shim.carried.descriptors.open_files import events
 from omcore.pods.shim.carried.tcp import plain
+from omcore.pods.shim.open_files import events
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

@@ -13,8 +13,8 @@ import stat
 
 from omcore.host.linux import procfs
 from omcore.pods.shim import criu_images
-from omcore.pods.shim.carried.descriptors.open_files import Duplicate, borrow_each, events
 from omcore.pods.shim.carried.kind import Kind, Tree
+from omcore.pods.shim.open_files import Duplicate, borrow_each, events
 
 SAVED = 4
 Reader = list[int]

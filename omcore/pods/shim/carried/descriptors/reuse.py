@@ -9,7 +9,7 @@ from __future__ import annotations
 import _socket  # `socket` would load much more into every pod
 
 from omcore.host.linux import procfs, syscalls
-from omcore.pods.shim.carried.descriptors.open_files import borrow_each
+from omcore.pods.shim.open_files import borrow_each
 
 SAVED = 4
 Row = list[int]

@@ -12,7 +12,7 @@ import stat
 import termios
 
 from omcore.host.linux import procfs, syscalls
-from omcore.pods.shim.carried.descriptors.open_files import Duplicate, events
+from omcore.pods.shim.open_files import Duplicate, events
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
