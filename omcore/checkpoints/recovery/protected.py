@@ -213,7 +213,7 @@ class Protected:
             del self._telling[node]
 
     def give_way(self, later: Standing) -> None:
-        """Close the journal of a lost job that has a new home; the move protocol does this for all other jobs."""
+        """If the job was given up as lost here, record that another node has since become its home."""
         if self.lost and self.home.durable:
             book, epoch = self.home.machine.book, Epoch(later.generation, 0)
             self.home.reopen(replace(book, owner=later.home, epoch=epoch, end=End(How.SUPERSEDED)))

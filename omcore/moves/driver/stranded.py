@@ -30,7 +30,7 @@ class Wait:
 
 
 class StrandedJobs:
-    """Moves this home's jobs that wait for an instruction which their node lacks."""
+    """Finds another node for each job that was held, instead of dying of SIGILL, at an unsupported CPU instruction."""
 
     def __init__(self, jobs: Jobs, migrator: Migrator) -> None:
         self._jobs, self._context, self._migrator = jobs, jobs.context, migrator

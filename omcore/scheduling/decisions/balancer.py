@@ -28,7 +28,6 @@ from omcore.types import Considered, JobId, Rule, Thought, Weighed, replace
 MEASURED_OVER_S = 1.0  # averaging period of a load sample
 TOLD_S = 30.0  # the load in a node's answer is used this long, or until the board has a newer one
 NEVER = float("-inf")
-EVEN = 0.1  # tolerance when comparing a load with the average
 LASTING = (Refusal.BLOCKED.value, Refusal.LIMIT.value, Refusal.USER.value)
 """Refusals that an immediate retry would only repeat."""
 SAY_AGAIN_S = 60.0  # interval before repeating the same reason why no job can leave
@@ -210,7 +209,8 @@ class Balancer:
                 most = max(node.load for node in options) + self.filters.local
                 options = choose_node.by_opportunity(wish.job, options, len(wish.considered) + 1, most)
             else:
-                options = self._drawn(here, options, wish)
+                coming = Counter(leaving.offer.dest for leaving in self._leaving.values())
+                options = choose_node.at_random(wish, self._local(here), coming, self._rng)
         first, *others = options[: self.config.asks_most]
         offer = Offer(
             job=wish.job.id,
@@ -226,19 +226,6 @@ class Balancer:
         )
         self._leaving[wish.job.id] = _Leaving(wish, offer, now, others, {}, weighed)
         return [Ask(offer)]
-
-    def _drawn(self, here: Here, options: list[Seen], wish: MoveProposal) -> list[Seen]:
-        """Return nodes in random order, because all balancers would choose the least loaded one.
-
-        Nodes that stay below the average come first: one filled above it would only have to send a job on.  Then
-        come those to which fewest are on their way from here, so that no node idles while another gets its second.
-        """
-        self._rng.shuffle(options)
-        loads = [one.load for one in wish.considered if one.thought is not Thought.CLOSED]
-        average = (sum(loads) + self._local(here)) / (len(loads) + 1)
-        coming = Counter(leaving.offer.dest for leaving in self._leaving.values())
-        options.sort(key=lambda node: coming[node.number] / node.capacity)
-        return sorted(options, key=lambda node: node.load + wish.job.load / node.capacity > average + EVEN)
 
     def _give_up(self, now: float) -> list[Output]:
         outputs: list[Output] = []

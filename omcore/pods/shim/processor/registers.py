@@ -79,7 +79,10 @@ def check_copy(images: int, threads: list[int], source: Kind) -> None:
 
 
 def give_usual_rights(threads: list[int]) -> None:
-    """Set PKRU in held threads that come from a processor without it; CRIU leaves them all rights to all keys."""
+    """Give held threads Linux's default rights to memory protection keys (the PKRU register).
+
+    For threads from a processor without such keys, which CRIU would leave with access to every key.
+    """
     if place := _layout().get(PKRU):
         for thread in threads:
             area = bytearray(ptrace.xsave_area(thread))

@@ -188,9 +188,9 @@ def _spend(borrowed: _Set, rows: list[Row]) -> None:
 
 
 def _make_ready(pid: int, number: int, numbers: set[int]) -> Callable[[], object]:
-    """Make an empty pipe readable or a full one writable, and return what undoes that.
+    """Make an empty pipe readable or a full one writable, so that epoll reports it.  Return what undoes that.
 
-    Other files that can hang up are ready for something nearly always.
+    Descriptor `number` is left alone unless it is a pipe: sockets and terminals are nearly always ready anyway.
     """
     if not _link(pid, number).startswith("pipe:"):
         return lambda: None
