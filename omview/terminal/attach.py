@@ -249,7 +249,8 @@ class Attachment:
 
     def _writer(self, name: str) -> Writer:
         if name not in self._writers:
-            fd = self._caller.screen if name == "tty" else STREAM_FDS[name]
+            # A terminal that carries the job's standard output follows the caller's redirection of that.
+            fd = STREAM_FDS.get(name, 1 if 1 in self._tty else self._caller.screen)
             delivery = self._deliveries.open(name, 1 if fd is None else fd)
             self._writers[name] = Writer(delivery, lambda size, error: self._wrote(name, size, error))
         return self._writers[name]

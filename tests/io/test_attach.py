@@ -288,6 +288,18 @@ async def test_the_escape_leaves_the_job_running_and_the_terminal_as_it_was(engi
     tty.close()
 
 
+async def test_a_redirection_gets_the_output_of_a_job_that_has_a_terminal(engine: Played, tmp_path) -> None:
+    tty = Tty()
+    with (tmp_path / "out").open("wb") as out:
+        child = engine.start("attach", "calc", **tty.streams | {"stdout": out})
+    line = await engine.lines.get()
+    await line.channel.send(requests.Output("tty", 0, b"result"))
+    await line.end(0)
+    assert await status(child) == 0
+    assert (tmp_path / "out").read_bytes() == b"result"
+    tty.close()
+
+
 async def test_signals_go_to_the_job_and_its_death_is_ours(engine: Played) -> None:
     child = engine.start("run", "--", "sleep", "9", **PIPES)
     line = await engine.lines.get()
