@@ -38,7 +38,7 @@ def borrow_each(rows: Iterable[Sequence[int]]) -> Iterator[tuple[Sequence[int], 
                 yield row, ours
 
 
-def events(fd: int, wanted: int = 0, within_ms: int = 0) -> int:
+def events(fd: int, wanted: int = 0, within_ms: float | None = 0) -> int:
     """Return what poll() reports for one descriptor: events among `wanted`, and any error or hang-up."""
     watcher = select.poll()
     watcher.register(fd, wanted)

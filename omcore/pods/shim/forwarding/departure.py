@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import fcntl
 import os
-import select
 
 from omcore.host.linux import procfs
 from omcore.host.linux.ptrace import SeizeError
@@ -14,6 +13,7 @@ from omcore.pods.shim.carried.memory import nameless
 from omcore.pods.shim.carried.memory.calls import Inside
 from omcore.pods.shim.forwarding import holdings, images, nodes, semaphores, sockets
 from omcore.pods.shim.forwarding.memory import regions
+from omcore.pods.shim.open_files import events
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -157,6 +157,4 @@ def _private_pipes(pids: list[int]) -> set[str]:
 
 def _is_hung_up(pid: int, fd: int) -> bool:
     with open(processes.borrow(pid, fd), "rb", buffering=0) as end:
-        poll = select.poll()
-        poll.register(end, 0)  # a hang-up or an error is reported all the same
-        return bool(poll.poll(0))
+        return bool(events(end.fileno()))

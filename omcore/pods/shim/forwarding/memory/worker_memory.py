@@ -16,6 +16,7 @@ from omcore.host.linux.ptrace import SeizeError
 from omcore.pods.shim import processes
 from omcore.pods.shim.forwarding.memory import regions
 from omcore.pods.shim.forwarding.memory.remap import HalfDone, remap
+from omcore.pods.shim.open_files import events
 
 HERE, STOP, READY, BUSY, RESUME, FILES = (bytes([letter]) for letter in b"hsrbgf")
 
@@ -30,10 +31,9 @@ def say(link: int, word: bytes) -> None:
 
 def hear(link: int, within_s: float | None) -> bytes:
     """Return the next one-byte message from another shim; b"" on timeout or if it has exited."""
-    poll = select.poll()
-    poll.register(link, select.POLLIN)
+    within_ms = None if within_s is None else max(0.0, within_s) * 1000
     try:
-        return os.read(link, 1) if poll.poll(None if within_s is None else max(0.0, within_s) * 1000) else b""
+        return os.read(link, 1) if events(link, select.POLLIN, within_ms) else b""
     except ConnectionError:
         return b""
 
