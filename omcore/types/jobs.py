@@ -138,6 +138,8 @@ class JobView(msgspec.Struct, frozen=True):
     queue: QueueView | None = None  # of a list, or a job that has not started: no process, and STARTING until its end
     task_of: JobId = JobId("")  # it is a task of that list
     frozen: bool = False  # because its node is not lent now
+    # "exited" | "killed" | "saved" | "dropped" | "lost" | "superseded"; "": not ended, a `queue` entry, an older home
+    end: str = ""
 
     @property
     def state_word(self) -> str:

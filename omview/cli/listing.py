@@ -271,6 +271,7 @@ def job_fields(view: ClusterView, job: JobView) -> Json:
         "home_ports": list(job.home_ports),
         "checkpoints": _checkpoint_fields(job.checkpoints) if job.checkpoints else None,
         "status": job.status,
+        "end": job.end or None,
         "request": msgspec.to_builtins(job.request),
         "task_of": job.task_of or None,
         "tasks": _list_fields(job.queue) if job.queue and job.queue.is_list else None,

@@ -7,7 +7,7 @@ from collections import Counter
 from omcore.language.fields import PROCESSES, Seen, root_of
 from omcore.language.query import Number, Vocabulary
 from omcore.language.signals import ending
-from omcore.types import SAVED_STATUS, ClusterView, JobId, JobState, JobView, QueueView
+from omcore.types import ClusterView, JobId, JobState, JobView, QueueView
 from omview import format as fmt
 
 STATES = {
@@ -26,16 +26,16 @@ STATES = {
     "ended": "muted",
 }
 """The text style of each job state, in the order of the counts above the table."""
-_GIVEN_UP = "a person gave it up"  # begins the note of a dropped job, whose status 255 is not the program's
+_GIVEN_UP = "a person gave it up"  # begins the note of a dropped job; an older home sends no `end`
 
 
 def state_of(job: JobView) -> str:
     """Return the word in the column `state`, which also tells how a job ended."""
     if job.state is not JobState.ENDED or not job.status:
         return job.state_word
-    if job.status == SAVED_STATUS and job.note.startswith("saved in "):  # a program may exit with that status, too
+    if job.end == "saved":
         return "saved"
-    if job.note.startswith(_GIVEN_UP):
+    if job.end == "dropped" or (not job.end and job.note.startswith(_GIVEN_UP)):
         return "cancelled"
     return "cancelled" if job.queue is not None and not job.queue.failed else "failed"
 
@@ -102,7 +102,7 @@ def explanation(job: JobView) -> str:
     if job.doubt is not None:
         state = job.doubt.text
     elif state_of(job) == "saved":
-        return f"It was {job.note}."
+        return f"It was {job.note or 'saved'}."
     elif job.state is JobState.ENDED:
         exited = job.queue is None and job.status is not None and state_of(job) != "cancelled"
         state = f"it ended with {status_words(job.status)}" if exited else ""

@@ -55,6 +55,7 @@ async def test_home_restarts_its_own_job_three_times_and_then_asks(ash: Engine, 
     assert "restarted 3 times" in job.home.view().note
     assert job.home.needed
     assert "given up" in await ash.client.resolve(job.id, "drop")
+    await until(lambda: job.home.view().end == "dropped")
     assert await ash.client.checkpoints() == ()
     with pytest.raises(UsageError, match="has ended"):
         await job.restore(sure=True)

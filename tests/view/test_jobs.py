@@ -5,7 +5,7 @@ import signal
 import pytest
 
 from omcore.errors import UsageError
-from omcore.jobs.home.exit_messages import farewell
+from omcore.jobs.home.exit_messages import farewell, kind_of_end
 from omcore.language.query import parse
 from omcore.moves.state_machine.home_end import GIVEN_UP
 from omcore.moves.state_machine.records import End, How
@@ -57,8 +57,14 @@ def test_a_cancelled_job_has_not_failed():
 )
 def test_each_kind_of_end_is_named(end, state, words):
     job = replace(NAMED["tests"], status=None if end.how is How.SUPERSEDED else end.status, note=farewell(end, "birch"))
+    job = replace(job, end=kind_of_end(end))
+    assert jobs.state_of(replace(job, note="")) == state  # as other users see it
     assert jobs.counts(demo.view(jobs=(job,))) == [(state, 1)]
     assert jobs.explanation(job).startswith(words)
+
+
+def test_a_job_that_an_older_home_dropped_has_not_failed():
+    assert jobs.state_of(replace(NAMED["tests"], status=255, note=GIVEN_UP)) == "cancelled"
 
 
 async def test_a_superscript_digit_chooses_no_signal():

@@ -7,6 +7,14 @@ from omcore.moves.state_machine.home_end import ITS_NODE
 from omcore.moves.state_machine.records import End, How
 from omcore.types import SAVED_STATUS
 
+SAVED_IN = "saved in "
+"""Begins the text in the journal of a job that was saved to a file.  A program may exit with `SAVED_STATUS`, too."""
+
+
+def kind_of_end(end: End) -> str:
+    """Return the word for `JobView.end`."""
+    return "saved" if end.status == SAVED_STATUS and end.text.startswith(SAVED_IN) else end.how.value
+
 
 def farewell(end: End, runner: str) -> str:
     """Return why the job's terminal gets no more output, or "" if the job ended normally."""

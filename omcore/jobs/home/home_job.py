@@ -18,7 +18,8 @@ from omcore.errors import MigrationError, Refused
 from omcore.jobs.context import JobContext
 from omcore.jobs.handoff_driver import Driver
 from omcore.jobs.home.doubts import AWAITED, doubt_view, waits_view
-from omcore.jobs.home.exit_messages import ending, farewell
+from omcore.jobs.home.exit_messages import ending
+from omcore.jobs.home.job_view import job_view
 from omcore.jobs.home.lost_runner import RunnerWatch
 from omcore.jobs.home.progress import BY_ITSELF, MoveProgress
 from omcore.jobs.home.state import HomeJobState
@@ -30,7 +31,7 @@ from omcore.moves.state_machine import inputs, outputs
 from omcore.moves.state_machine.home_move import can_cancel
 from omcore.moves.state_machine.home_state import HomeState
 from omcore.moves.state_machine.records import Duty, End, Epoch, How, Journal
-from omcore.types import DoubtView, JobState, JobView, Movable, NodeId, Step, replace
+from omcore.types import DoubtView, JobState, JobView, NodeId, Step, replace
 from omcore.types.saved import FOR_ROOM
 
 log = logging.getLogger(__name__)
@@ -420,25 +421,6 @@ class HomeJob(HomeJobState):
             self.context.cluster.event("ended", self.meta.name, ending(end) + (f": {end.text}" if end.text else ""))
         self.context.changed()
 
-    @property
-    def farewell(self) -> str:
-        """Why no more of the job's output arrives here; "" if it ended normally."""
-        return farewell(self.end, self.context.cluster.name(self.runner)) if self.end else ""
-
-    def _end_note(self) -> str:
-        """Return the note for job listings on why the job's output ended, with the command to salvage it, if any."""
-        if self.suspended == FOR_ROOM and self.note:  # says what it waits for
-            return self.note
-        parked = f"; its images are parked here: omview resolve {self.meta.name} salvage"
-        return self.farewell + (parked if self.lost_and_parked else "")
-
-    @property
-    def status(self) -> int | None:
-        """Exit code or minus the signal; None while it runs, when it is lost, or when another node is its home."""
-        if self.end is None or self.suspended or self.end.how in (How.LOST, How.SUPERSEDED):
-            return None
-        return self.end.status
-
     def state(self) -> JobState:
         """Return the job's state as shown to users."""
         if self.suspended:
@@ -456,40 +438,8 @@ class HomeJob(HomeJobState):
         return JobState.RUNNING if self.streams.started else JobState.STARTING
 
     def view(self) -> JobView:
-        """Return the job as front ends show it; its runner adds the metrics."""
-        meta = self.meta
-        tty = "pty" if meta.tty == (0, 1, 2) else "mixed" if meta.tty else "pipes"
-        state = self.state()
-        movable = Movable.LOCKED if meta.locked else Movable.MOVING if state is JobState.MOVING else Movable.UNKNOWN
-        return JobView(
-            id=meta.id,
-            name=meta.name,
-            command=meta.command,
-            user=meta.user,
-            home=self.context.info.number,
-            node=self.context.cluster.number(self.runner),
-            pid=0,
-            state=state,
-            locked=meta.locked,
-            moves=meta.moves,
-            age_s=max(0.0, (meta.ended or time.time()) - meta.started),
-            stdio=tty,
-            attached=self.terminal.attached,
-            status=self.status,
-            note=self.with_remark(self._end_note() or self.note or self.waits_for),
-            checkpoints=self.checkpoints.view() if self.checkpoints else None,
-            movable=Movable.NO if self.end else movable,
-            doubt=None if self.end else self.doubt_view(),
-            wishes=meta.wishes,
-            generation=self.machine.book.generation,
-            part_of=meta.part_of,
-            net=meta.ties.net,
-            ports=() if self.given_up else meta.ties.ports,
-            home_ports=meta.ties.home_ports,
-            suspended=self.suspended,
-            request=meta.request,
-            task_of=meta.task_of,
-        )
+        """Return the job as front ends show it."""
+        return job_view(self, self.state(), None if self.end else self.doubt_view())
 
     def close(self) -> None:
         """Close the job's files and timers when the engine exits.  The job keeps running."""

@@ -14,6 +14,7 @@ from typing import Protocol
 from omcore.cluster.keys.vault import NEW
 from omcore.common.file_server import bounded, deferred
 from omcore.jobs.context import JobContext
+from omcore.jobs.home.exit_messages import farewell
 from omcore.jobs.home.progress import MoveProgress
 from omcore.jobs.home.terminal import Terminal
 from omcore.jobs.store import JOURNAL, JournalFile, Meta
@@ -125,6 +126,18 @@ class HomeJobState(ABC):
             return ""
         word, _, reason = self.end.text.partition(" ")
         return reason if word == SUSPENDED else ""
+
+    @property
+    def farewell(self) -> str:
+        """Why no more of the job's output arrives here; "" if it ended normally."""
+        return farewell(self.end, self.context.cluster.name(self.runner)) if self.end else ""
+
+    @property
+    def status(self) -> int | None:
+        """Exit code or minus the signal; None while it runs, when it is lost, or when another node is its home."""
+        if self.end is None or self.suspended or self.end.how in (How.LOST, How.SUPERSEDED):
+            return None
+        return self.end.status
 
     @property
     def hopeful(self) -> bool:

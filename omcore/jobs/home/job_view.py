@@ -1,0 +1,55 @@
+"""Describes a job whose home is here to front ends and other nodes."""
+
+from __future__ import annotations
+
+import time
+
+from omcore.jobs.home.exit_messages import kind_of_end
+from omcore.jobs.home.state import HomeJobState
+from omcore.types import DoubtView, JobState, JobView, Movable
+from omcore.types.saved import FOR_ROOM
+
+
+def job_view(home: HomeJobState, state: JobState, doubt: DoubtView | None) -> JobView:
+    """Return the job as front ends show it; its runner adds the metrics."""
+    meta = home.meta
+    tty = "pty" if meta.tty == (0, 1, 2) else "mixed" if meta.tty else "pipes"
+    movable = Movable.LOCKED if meta.locked else Movable.MOVING if state is JobState.MOVING else Movable.UNKNOWN
+    return JobView(
+        id=meta.id,
+        name=meta.name,
+        command=meta.command,
+        user=meta.user,
+        home=home.context.info.number,
+        node=home.context.cluster.number(home.runner),
+        pid=0,
+        state=state,
+        locked=meta.locked,
+        moves=meta.moves,
+        age_s=max(0.0, (meta.ended or time.time()) - meta.started),
+        stdio=tty,
+        attached=home.terminal.attached,
+        status=home.status,
+        note=home.with_remark(_end_note(home) or home.note or home.waits_for),
+        checkpoints=home.checkpoints.view() if home.checkpoints else None,
+        movable=Movable.NO if home.end else movable,
+        doubt=doubt,
+        wishes=meta.wishes,
+        generation=home.machine.book.generation,
+        part_of=meta.part_of,
+        net=meta.ties.net,
+        ports=() if home.given_up else meta.ties.ports,
+        home_ports=meta.ties.home_ports,
+        suspended=home.suspended,
+        request=meta.request,
+        task_of=meta.task_of,
+        end=kind_of_end(home.end) if home.end and not home.suspended else "",
+    )
+
+
+def _end_note(home: HomeJobState) -> str:
+    """Return the note for job listings on why the job's output ended, with the command to salvage it, if any."""
+    if home.suspended == FOR_ROOM and home.note:  # says what it waits for
+        return home.note
+    parked = f"; its images are parked here: omview resolve {home.meta.name} salvage"
+    return home.farewell + (parked if home.lost_and_parked else "")
