@@ -32,9 +32,6 @@ from omcore.types import JobId, JobView, NodeId, replace
 MAX_VIEWS_BYTES = MAX_PEER_BYTES * 3 // 4
 
 
-MOST_FORGOTTEN = 10_000
-
-
 class Queued(Protocol):
     """A queued list of tasks, or a job that has not started; see `omcore.scheduling.queue`."""
 
@@ -63,7 +60,6 @@ class Jobs(JobContext):
         self.homes: dict[JobId, HomeJob] = {}
         self.copies: dict[JobId, LocalCopy] = {}
         self.queued: Mapping[JobId, Queued] = {}
-        self.forgotten: deque[JobId] = deque(maxlen=MOST_FORGOTTEN)  # tasks, whose runners may repeat their ends
         self._unreadable = {view.id: view for view in unreadable_jobs(self.homes_store)}
         self._recent_first_pids: deque[int] = deque(maxlen=64)  # first PIDs of recent jobs, some still starting
 
@@ -104,8 +100,6 @@ class Jobs(JobContext):
         """Remove a job from its home, with its kept output."""
         home.close()
         self.homes.pop(home.id, None)
-        if home.meta.batch:
-            self.forgotten.append(home.id)
         self.homes_store.forget(home.id)
 
     def parts_of(self, job: JobId) -> list[HomeJob]:

@@ -235,9 +235,13 @@ class Host:
 class ChaosLab:
     """Three hosts whose engines ask us at every fault point; one in a process, whose environment names its door."""
 
-    def __init__(self) -> None:
+    def __init__(self, cached: bool = False) -> None:
+        """With `cached`, the hosts see `shared`/cached as on NFS."""
         self.name = f"chaos-{uuid.uuid4().hex[:8]}"
         self.shared = Path(tempfile.mkdtemp(prefix=".omview-chaos-", dir=Path.home()))
+        self._cached = str(self.shared / "cached") if cached else ""
+        if cached:
+            os.mkdir(self._cached)
         self.here = HERE
         self.hosts: dict[str, Host] = {}
         self.on_hit: OnHit | None = None
@@ -251,7 +255,7 @@ class ChaosLab:
         os.environ[faults.VARIABLE] = str(door)
         try:
             self.lazy = self._pipes.enter_context(wide_pipes()) == ""
-            status = await asyncio.to_thread(lab.up, self.name, 3, None, None, MEMORY)
+            status = await asyncio.to_thread(lab.up, self.name, 3, None, None, MEMORY, cached=self._cached)
             for one in status.hosts:
                 host = self.hosts[one.name] = Host(one, status.holder, status.rootless, self.name)
                 await host.start()

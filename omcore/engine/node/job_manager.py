@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
 import time
 from collections import Counter
@@ -33,6 +34,7 @@ from omcore.cluster.protocol.messages import (
 )
 from omcore.common import faults
 from omcore.engine.node.spent_records import SpentRecords
+from omcore.engine.node.stored_ends import StoredEnds
 from omcore.engine.runtime.context import Context
 from omcore.engine.runtime.handlers import Part
 from omcore.errors import RemoteProtocolError
@@ -129,6 +131,7 @@ class JobManager:
         self.recovery = Supervisor(jobs, self.job_settings, self.preflight, self.migrator)
         self._asleep_with: int | None = None  # the number of homes when `asleep` was found true
         self._spent = SpentRecords(jobs)
+        self._ends = StoredEnds(jobs)
         self.stopped = StoppedCopies(jobs)
         self.deputies = DeputyRegistry(jobs)
         self.adopting = Adoptions(jobs, self.deputies, self.preflight, self.migrator)
@@ -158,6 +161,7 @@ class JobManager:
         await self.deputies.recover()
         await self.recovery.start()
         await asyncio.to_thread(workspace.sweep, self._context.paths.state)
+        undelivered = await asyncio.to_thread(self._ends.recover)
         records = await asyncio.to_thread(lambda: [leaver.recovered(self.records, one) for one in self.records.load()])
         self.jobs.grants.sweep()
         limits.sweep()
@@ -167,6 +171,8 @@ class JobManager:
         # Load local copies first: a home must never be told "no copy" just because we have not looked yet.
         for record in records:
             self.copies[record.job] = LocalCopy(self.jobs, record.job, recovered=False)
+            if record.end and record.job in undelivered:
+                self.copies[record.job].streams.begin_stored(undelivered[record.job])
         if records and not self.jobs.permissions.system:
             self.reverse_connections.listen()
         # CRIU may be busy in a pod for minutes.  That job does not answer until then, but everything else runs.
@@ -208,6 +214,7 @@ class JobManager:
         """Close all job components; shims and jobs keep running."""
         self._closed = True
         await self.queue.close()
+        await self._ends.close()
         await self.adopting.settle()
         await self.recovery.close()
         await self.part_runner.close()
@@ -254,6 +261,7 @@ class JobManager:
         self.queue.tick(now)
         self.reservations.tick(now)
         self.evictions.tick(now)
+        self._ends.tick()
         self.jobs.pod_fork_server.reap()
         self._forget_old()
         for spent in self._spent.surplus(now):
@@ -307,8 +315,10 @@ class JobManager:
             for_home, for_holder = receivers(message, home.machine.book.generation if home else None)
             if home is None and isinstance(message, handoff.Superseded):
                 self._context.post(sender, handoff.Clean(job=message.job, epoch=message.epoch))  # no journal to close
-            if home is None and isinstance(message, handoff.Ended) and job in self.jobs.forgotten:
-                self._context.post(sender, handoff.EndedAck(job=message.job, epoch=message.epoch))
+            if home is None and isinstance(message, handoff.Ended):
+                with contextlib.suppress(OSError):  # the runner repeats it
+                    if not self.jobs.is_stored(message.job):
+                        self._context.post(sender, handoff.EndedAck(job=message.job, epoch=message.epoch))
             if copy is None and isinstance(message, handoff.Probe):  # it counts as lost, and must not start late
                 self.reservations.release(sender, Unreserve(message.job))
             if home is not None and for_home:

@@ -11,6 +11,7 @@ class Ending:
 
     def __init__(self) -> None:
         self.waits = False  # the files exist only in this node's memory
+        self.files_lost = False  # they are neither home nor in a place that outlives a reboot
         self.note = ""  # shown beside the job
         self.notice = ""  # shown on its terminal
         self.killed = False  # the user has sent SIGKILL, so no failed attempt is repeated

@@ -182,7 +182,9 @@ class LocalCopy(CopyPods):
             self.cgroup = freezer.frozen(pod.shim_pid, self.id)
             self.streams.stopped = pod.stopped
             self.streams.begin(pod)
-            facts = inputs.Facts(pod=record.pod if pod.phase != "empty" else None, heir=heir)
+            # The machine would kill the pod of an ended job, and with it the output that home still waits for.
+            if pod.phase != "empty" and not (record.end and record.end.totals):
+                facts = inputs.Facts(pod=record.pod, heir=heir)
         else:
             freezer.forget(self.id)
         for piece in self._jobs.records.put_away_pieces(self.id):
@@ -376,7 +378,7 @@ class LocalCopy(CopyPods):
                 self.streams.report_stop(event.signum)
             case Continued():
                 self.streams.report_stop(0)
-            case Ended() if self._jobs.records.files(self.id).apart:
+            case Ended() if record.end is None and self._jobs.records.files(self.id).apart:
                 if epoch not in self._last:
                     self._last[epoch] = self._context.spawn(self._bring_home(epoch, event))
             case Ended():
@@ -409,7 +411,7 @@ class LocalCopy(CopyPods):
     def received(self, sender: NodeId, message: Any) -> None:
         """Handle a message from the home of the job that runs here."""
         record, pod = self.record, self.pod
-        if record is None or pod is None or sender != record.authority:
+        if record is None or (pod is None and record.end is None) or sender != record.authority:
             return
         match message:
             case AskOwner():

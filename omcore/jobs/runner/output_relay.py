@@ -40,6 +40,11 @@ class OutRelay:
         """The offset that home has acknowledged for each stream."""
         return {name: stream.start for name, stream in self._streams.items()}
 
+    @property
+    def kept(self) -> dict[str, bytes]:
+        """Each stream's output from the acknowledged offset on."""
+        return {name: bytes(stream.kept) for name, stream in self._streams.items()}
+
     def add(self, name: str, offset: int, data: bytes, now: float) -> bool:
         """Buffer the job's output.  Return False for a duplicate, which the shim sends after reconnecting."""
         stream = self._streams[name]

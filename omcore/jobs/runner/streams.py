@@ -7,6 +7,8 @@ import contextlib
 from collections.abc import Callable
 from typing import Any
 
+import msgspec
+
 from omcore.cluster.protocol.frames import STREAMS
 from omcore.cluster.protocol.messages import (
     Owner,
@@ -25,13 +27,22 @@ from omcore.host.linux import procfs
 from omcore.jobs.runner.copy_pods import CopyPods
 from omcore.jobs.runner.output_relay import OutRelay
 from omcore.moves.state_machine.records import CopyState
+from omcore.pods.control.connection import Counters
 from omcore.pods.control.events import Output, OutputEof
 from omcore.pods.control.pod import Pod
+from omcore.types import replace
 
 FLUSH_S = 0.005
 """Minimum interval between messages of a stream, so that line-by-line output is batched."""
 CLOSED_S = 0.05
 """Many programs close their output just before they end.  A part's files must be home before its reader sees that."""
+
+
+class Undelivered(msgspec.Struct, frozen=True):
+    """What an ended job's pod holds for its home: the output from `counters.acked` on.  Stored on disk."""
+
+    counters: Counters
+    data: dict[str, bytes]
 
 
 class RunnerStreams:
@@ -47,6 +58,7 @@ class RunnerStreams:
         self._flushed = 0.0
         self.stopped = 0  # signal by which its user stopped it
         self._closed: dict[str, int] = {}  # where each stream has ended that the job has closed
+        self._stored: Counters | None = None  # of an ended job whose pod is gone
 
     @property
     def acked(self) -> tuple[int, int, int]:
@@ -57,6 +69,20 @@ class RunnerStreams:
     def begin(self, pod: Pod) -> None:
         """Relay this pod's output, starting at the offsets that home has acknowledged."""
         self._relay = OutRelay({stream: pod.counters.acked.get(stream, 0) for stream in STREAMS})
+
+    def undelivered(self, totals: tuple[int, ...]) -> Undelivered | None:
+        """Return an ended job's unacknowledged output; None unless the pod has handed over all of it."""
+        pod, acked, kept = self._copy.pod, self._relay.acked, self._relay.kept
+        if any(acked[stream] + len(kept[stream]) < total for stream, total in zip(STREAMS, totals, strict=False)):
+            return None
+        return Undelivered(replace(pod.counters if pod else Counters(), acked=acked), kept)
+
+    def begin_stored(self, output: Undelivered) -> None:
+        """Relay the output that a previous engine has stored."""
+        self._stored = output.counters
+        self._relay = OutRelay({stream: output.counters.acked.get(stream, 0) for stream in STREAMS})
+        for stream, offset in self._relay.acked.items():
+            self._relay.add(stream, offset, output.data.get(stream, b""), self._context.now())
 
     def output(self, event: Output) -> None:
         """Buffer the job's output and schedule it for sending."""
@@ -101,17 +127,18 @@ class RunnerStreams:
     def say_runner(self, hello: bool = False) -> None:
         """Tell home that the job runs here, how much input it has taken, and whether it is stopped."""
         record, pod = self._copy.record, self._copy.pod
-        if record is None or pod is None:
+        counters = pod.counters if pod else self._stored
+        if record is None or counters is None:
             return
         if record.state not in (CopyState.RUNNING, CopyState.ENDED) and not self._copies_ahead():
             return
         generation, number = record.epoch
         ending = self._copy.ending
-        taken, signals = pod.counters.taken, max(pod.counters.signals_taken, ending.signals)
-        began = pod.counters.began
+        taken, signals = counters.taken, max(counters.signals_taken, ending.signals)
+        began = counters.began
         cut = (began.get("out", 0), began.get("err", 0), began.get("tty", 0))
         closed = self._closed.get("in", -1), self._closed.get("out", -1), self._closed.get("err", -1)
-        last = pod.counters.wanted, ending.note, ending.notice, closed
+        last = counters.wanted, ending.note, ending.notice, closed
         said = Owner(self._copy.id, generation, number, taken, signals, self.stopped, hello, self.acked, cut, *last)
         self._context.post(record.authority, said)
 
@@ -128,17 +155,19 @@ class RunnerStreams:
         self._relay.rewind()
         self._flush_soon()
 
-    def received(self, pod: Pod, message: Any) -> None:
-        """Handle a stream message from home for the copy in this pod."""
+    def received(self, pod: Pod | None, message: Any) -> None:
+        """Handle a stream message from home for the copy in this pod.  An ended job may have none."""
         match message:
             case StreamAck():
                 self._acknowledged(pod, message.stream, message.offset)
-            case PieceIn():
-                pod.answer_piece(message.data)
             case Welcome():
                 self._welcome = True
                 for stream, offset in zip(STREAMS, message.received, strict=True):
                     self._acknowledged(pod, stream, offset)
+            case _ if pod is None:
+                pass
+            case PieceIn():
+                pod.answer_piece(message.data)
             case _ if self._copy.machine.state is not CopyState.RUNNING and not self._copies_ahead():
                 pass  # taken only while it runs: home sends it again to whoever runs the job then
             case StreamIn():
@@ -159,8 +188,8 @@ class RunnerStreams:
             case StreamClose():
                 pod.close_output(message.stream)
 
-    def _acknowledged(self, pod: Pod, stream: str, offset: int) -> None:
-        if self._relay.acknowledged(stream, offset, self._context.now()):
+    def _acknowledged(self, pod: Pod | None, stream: str, offset: int) -> None:
+        if self._relay.acknowledged(stream, offset, self._context.now()) and pod:
             pod.acknowledge(stream, offset)
 
     def tick(self, now: float) -> None:
@@ -168,7 +197,7 @@ class RunnerStreams:
         self.say_stranded()
         if not self._welcome:
             self.say_runner(hello=True)
-        if self._relay.due(now):
+        if self._copy.machine.state is not CopyState.GONE and self._relay.due(now):
             self._flush_soon()
 
     def close(self) -> None:

@@ -20,7 +20,7 @@ from omcore.moves.files import scratch
 from omcore.moves.state_machine.records import Epoch
 from omcore.pods.shim.caches import image as network_paths
 from omcore.pods.shim.scratch.image import FILE
-from omcore.pods.shim.scratch.places import UNPLACED
+from omcore.pods.shim.scratch.places import KEEPING, UNPLACED
 from omcore.types import NodeId
 
 log = logging.getLogger(__name__)
@@ -97,12 +97,22 @@ class ScratchSender:
         async with asyncio.timeout(None) as limit:
             watch = asyncio.create_task(cut_short(GRACE_S * self._context.patience(home)))
             try:
-                told = await self._send(home, *image) if image[1] else ()
+                told = await self._send(home, *image) if image[1] and not self._can_do_without(home) else ()
             finally:
                 watch.cancel()
         self._ending.note = self._ending.notice = ""
         if told and told[0].startswith(UNPLACED):
             self._copy.farewell = self._copy.farewell or clean(told[0], 300)
+
+    def _can_do_without(self, home: NodeId) -> bool:
+        """Return whether a task should end without telling a lost home which files on NFS it has changed.
+
+        The home's cache expires anyway, and a task that has not ended runs again if this node reboots.
+        """
+        pod = self._copy.pods.get(self._epoch)
+        if pod is None or pod.brings_files or not self._context.is_lost(home):
+            return False
+        return self._jobs.records.about(self._copy.id).request is not None
 
     async def _pack(self) -> tuple[Path, int]:
         """Have the pod pack the job's scratch files into an image, unless it has; return its directory and size."""
@@ -146,10 +156,12 @@ class ScratchSender:
                 self._wait(why, "Make room in /var/tmp there, or give them up")
                 return False
             outcome = "its files in /tmp are lost"
+            self._ending.files_lost = True
         else:
             if not kept:
                 return True
             why, outcome = self._why, f"its files in /tmp did not come home, and are kept on {here} in {kept}"
+            self._ending.files_lost = str(Path(kept).parent) in KEEPING[1:]
         log.warning("files of an ended job stay job=%s outcome=%s", self._copy.id[:8], outcome)
         self._copy.farewell = outcome  # visible to all users, so it omits the reason, which may name files
         self._say(outcome, f"{outcome} ({why})")

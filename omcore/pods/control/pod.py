@@ -80,6 +80,8 @@ class Scratch(msgspec.Struct, frozen=True):
 class Pod(PodConnection):
     """The calls that an engine makes to a pod: start, dump, restore, resume."""
 
+    brings_files = True  # False: `bring` has saved no more than the names of changed files on network mounts
+
     async def start(self, run: RunSpec, first: int = 0, history: str = "") -> int:
         """Start the job's root and return its host PID.  Raises PodError with the reason.
 
@@ -306,6 +308,7 @@ class Pod(PodConnection):
         Raises CheckpointFailed.
         """
         answer = await self._checked_call("bring", images=str(images))
+        self.brings_files = answer.get("no_files") is not True
         return 0 if answer.get("empty") is True else int(answer["bytes"])
 
     async def resume(self) -> None:

@@ -73,7 +73,8 @@ class Files:
         try:
             listed = network_paths.save(images, [], [*self._named, *self.watch.changed(self._made_at)])
             size = listed + self.scratch.save(images, Wanted(), ended=True)
-            self._engine.succeed(call, bytes=size, empty=not listed and self.scratch.is_empty)
+            no_files = self.scratch.is_empty
+            self._engine.succeed(call, bytes=size, empty=no_files and not listed, no_files=no_files)
         finally:
             os.close(images)
 
