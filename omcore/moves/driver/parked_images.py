@@ -129,13 +129,12 @@ class ParkedImages:
         directory = self._jobs.records.images(home.id, epoch).with_name(f"{home.id}-parking")
         shutil.rmtree(directory, ignore_errors=True)
         directory.mkdir(mode=0o700)
-        receiver = self._jobs.transfers.receiver(source, directory, reserve_bytes(size))
-        try:
+        async with contextlib.AsyncExitStack() as undo:
+            undo.callback(shutil.rmtree, directory, ignore_errors=True)
+            receiver = self._jobs.transfers.receiver(source, directory, reserve_bytes(size))
+            undo.push_async_callback(receiver.close)
             address = await receiver.listen()
-        except BaseException:
-            await receiver.close()
-            shutil.rmtree(directory, ignore_errors=True)
-            raise
+            undo.pop_all()
         self._taking.add((home.id, epoch), self._context.spawn(self._receive(home, epoch, receiver, directory)))
         return ParkDoor(address=address, key=receiver.secret)
 
