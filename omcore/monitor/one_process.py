@@ -5,6 +5,7 @@ from __future__ import annotations
 from omcore.cluster.protocol import messages, requests
 from omcore.engine.runtime.context import Context
 from omcore.engine.runtime.handlers import Caller, Handlers
+from omcore.engine.runtime.receipts import new_receipt
 from omcore.errors import UsageError
 from omcore.host.users.permissions import Permissions
 from omcore.types import KNOWS_NEWS, NodeId, ProcKey
@@ -49,7 +50,7 @@ class OneProcess:
         if node == self._context.me:
             await self._permissions.signal(caller.actor, request.key.pid, request.key.start, request.signum)
             return
-        question = messages.SignalHere(request.key, request.signum, caller.actor)
+        question = messages.SignalHere(request.key, request.signum, caller.actor, new_receipt())
         await self._context.ask(node, question, messages.Nothing, ANSWER_S)
 
     async def _signal_for(self, sender: NodeId, question: messages.SignalHere) -> None:

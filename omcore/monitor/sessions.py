@@ -16,6 +16,7 @@ from omcore.cluster.protocol import messages, requests
 from omcore.common.text import USER_LIMIT, clean
 from omcore.engine.runtime.context import Context
 from omcore.engine.runtime.handlers import Caller, Handlers
+from omcore.engine.runtime.receipts import new_receipt
 from omcore.errors import OmError, Refused, UsageError
 from omcore.host.sensors.session_changes import SessionChange, SessionTracker
 from omcore.host.sensors.sessions import COMMAND_CHARS, SessionSensor, terminals
@@ -247,7 +248,7 @@ class Sessions:
             raise UsageError(f"There is no node {key.node}.")
         if node == context.me:
             return await self.tell(key, request.text, caller.actor, context.info.name)
-        question = messages.TellTerminal(key, request.text, caller.actor)
+        question = messages.TellTerminal(key, request.text, caller.actor, new_receipt())
         return (await context.ask(node, question, messages.Told, TELL_S)).text
 
     async def _tell_for(self, sender: NodeId, question: messages.TellTerminal) -> messages.Told:

@@ -16,6 +16,7 @@ from omcore.cluster.protocol import messages, requests
 from omcore.cluster.protocol.requests import CONTROL, Checkpoint, Restore
 from omcore.common.text import clean
 from omcore.engine.runtime.handlers import Caller, Handlers
+from omcore.engine.runtime.receipts import new_receipt
 from omcore.errors import PeerUnreachable, Refused, RemoteProtocolError, UsageError
 from omcore.host.linux.user_name import user_name
 from omcore.host.users.rules import ROOT, owns
@@ -102,7 +103,7 @@ class Orders:
         node = self._context.me if self._at_home(request.job) else await self._responsible_node(request)
         if node == self._context.me:
             return await self._execute(request, caller.actor)
-        order = messages.CheckpointOrder(CONTROL.encode(request), caller.actor)
+        order = messages.CheckpointOrder(CONTROL.encode(request), caller.actor, new_receipt())
         return CONTROL.decode((await ask_long(self._context, node, order, messages.Forwarded)).answer)
 
     def _check(self, request: Checkpoint | Restore) -> None:

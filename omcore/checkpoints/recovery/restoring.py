@@ -18,7 +18,7 @@ from omcore.checkpoints.recovery.keeper import Keeper, holds_copy
 from omcore.checkpoints.recovery.owners import ON_DISK, about_of, aside_of, check_whose, new_images, owner_of
 from omcore.checkpoints.recovery.store import open_archives
 from omcore.cluster.protocol.codec import unpack
-from omcore.cluster.protocol.messages import Look, Manifest, PrepareRestart, RestartNow, Said
+from omcore.cluster.protocol.messages import Authority, Look, Manifest, PrepareRestart, RestartNow, Said
 from omcore.common import faults
 from omcore.common.text import clean
 from omcore.engine.runtime.handlers import Handlers
@@ -158,6 +158,8 @@ class Restorer:
 
     async def _restart(self, home: NodeId, order: RestartNow) -> Said:
         session, by, here = self._sessions.get(order.session), order.by, self._context.info.name
+        if session is None and self._has_restarted(home, by):  # the answer was lost
+            return Said("")
         if session is None or (session.home, session.copy.id) != (home, by.job):
             raise Refused(f"{here} no longer waits for that restart.", "Try again.")
         del self._sessions[order.session]
@@ -192,6 +194,12 @@ class Restorer:
             (accepted + report(outcome, f"on {here} in {clean(str(aside), 300)}")).rstrip(),
             tuple(clean(path, 1000) for path in outcome.changed[:MOST_NAMED]),
         )
+
+    def _has_restarted(self, home: NodeId, by: Authority) -> bool:
+        copy = self._jobs.copies.get(by.job)
+        if copy is None or (record := copy.record) is None or record.state is not CopyState.RUNNING:
+            return False
+        return not copy.beginning and (record.authority, record.generation) == (home, by.generation)
 
     async def _restore(self, session: Session, record: Record) -> None:
         try:

@@ -46,6 +46,7 @@ from omcore.engine.runtime.cluster import MAX_ADDRESSES, Cluster
 from omcore.engine.runtime.context import Context
 from omcore.engine.runtime.control_socket import ControlServer
 from omcore.engine.runtime.handlers import Handlers
+from omcore.engine.runtime.receipts import Receipts
 from omcore.engine.runtime.rpc import Calls
 from omcore.host.criu import Criu, find_criu
 from omcore.host.linux.firewall import firewall_here
@@ -178,7 +179,8 @@ class Node(Components):
             audit.note("key made", key=audit.key(state.me))
         await asyncio.to_thread(audit.rights, config)
         gossip = self._new_gossip(info.number)
-        context = Context(self.kind, config, places, state, cluster, gossip, audit, self._post, self._answer)
+        receipts = await asyncio.to_thread(Receipts, places.runtime / "receipts", self._answer)
+        context = Context(self.kind, config, places, state, cluster, gossip, audit, self._post, receipts.answer)
         if self.criu is None:
             context.warnings = (NO_CRIU,)
         if config.name not in ("", info.name):

@@ -68,7 +68,10 @@ class ScratchHome:
             return ParkDoor()
         else:  # sooner than the sender gives up, so that it learns which node is silent
             reply = await self._context.ask(
-                whole.runner, BringFiles(home.id, question.size, whole.id, sender), ParkDoor, ASK_S / 2
+                whole.runner,
+                BringFiles(home.id, question.size, whole.id, sender, question.receipt),
+                ParkDoor,
+                ASK_S / 2,
             )
         self.tell(home.id, _few(reply.told))
         return reply
@@ -94,12 +97,12 @@ class ScratchHome:
             directory.mkdir(mode=0o700)
         else:
             await asyncio.to_thread(self._jobs.permissions.directory, account, str(directory))
-        receiver = self._jobs.transfers.receiver(source, directory, reserve_bytes(size), account=account)
-        try:
+        async with contextlib.AsyncExitStack() as undo:
+            undo.callback(self._discard, directory)
+            receiver = self._jobs.transfers.receiver(source, directory, reserve_bytes(size), account=account)
+            undo.push_async_callback(receiver.close)
             address = await receiver.listen()
-        except BaseException:
-            await receiver.close()
-            raise
+            undo.pop_all()
         taking = asyncio.create_task(self._take(question, receiver, directory, account))
         self._taking.add((question.job, question.into), taking)
         self._context.tasks.keep(taking)

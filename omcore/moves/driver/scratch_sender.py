@@ -13,6 +13,7 @@ from pathlib import Path
 
 from omcore.cluster.protocol.messages import BringFiles, ParkDoor
 from omcore.common.text import clean
+from omcore.engine.runtime.receipts import new_receipt
 from omcore.errors import CheckpointFailed, NotMovable, OmError, PeerUnreachable, Refused
 from omcore.jobs.registry import Jobs
 from omcore.jobs.runner.local_copy import LocalCopy
@@ -44,6 +45,7 @@ class ScratchSender:
         self._ending = copy.ending
         self._image: tuple[Path, int] | None = None  # its directory and its bytes
         self._sends = 0
+        self._receipt = new_receipt()  # a second merge would bring back files that were deleted since the first
         self._pause_s = AGAIN_S
         self._why = ""  # the last failure
 
@@ -137,7 +139,8 @@ class ScratchSender:
             told = await jobs.permissions.as_user(jobs.records.owner(job)).do(scratch.settle, str(images))
             jobs.events.kept_both(job, told[:10])
             return told
-        while not (reply := await self._context.ask(home, BringFiles(self._copy.id, size), ParkDoor, ASK_S)).done:
+        order = BringFiles(job, size, receipt=self._receipt)
+        while not (reply := await self._context.ask(home, order, ParkDoor, ASK_S)).done:
             if not reply.address:
                 continue
             self._sends += 1

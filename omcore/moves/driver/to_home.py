@@ -9,6 +9,7 @@ from omcore.cluster.protocol import messages, requests
 from omcore.cluster.protocol.requests import CONTROL
 from omcore.engine.runtime.handlers import Handlers
 from omcore.engine.runtime.peer_text import marked
+from omcore.engine.runtime.receipts import new_receipt
 from omcore.errors import PeerUnreachable, Refused, RemoteProtocolError, UsageError
 from omcore.jobs.registry import Jobs
 from omcore.moves.driver.at_home import AtHome
@@ -35,6 +36,7 @@ SAID_AT_HOME = (
     requests.AskTaskOutput,
     requests.Retry,
 )
+_QUESTIONS = (requests.AskPlan, requests.AskPart, requests.AskTasks, requests.AskTaskOutput)
 
 
 class KnownJobs(Protocol):
@@ -82,7 +84,9 @@ class ToHome:
             raise PeerUnreachable(f"{name}, the home of that job, is not responding.", "See: omview jobs")
         moves = isinstance(request, requests.Migrate | requests.MovePart | requests.Suspend | requests.Resume)
         watching = asyncio.create_task(self._known.watch_moves(home)) if moves else None
-        question = messages.Forward(CONTROL.encode(request), actor)
+        question = messages.Forward(
+            CONTROL.encode(request), actor, b"" if isinstance(request, _QUESTIONS) else new_receipt()
+        )
         try:
             answer = await context.ask(home, question, messages.Forwarded, MIGRATE_S if moves else ANSWER_S)
         finally:

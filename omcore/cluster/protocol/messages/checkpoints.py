@@ -184,3 +184,4 @@ class CheckpointOrder(msgspec.Struct, frozen=True):
 
     request: bytes
     actor: Actor | None = None
+    receipt: bytes = b""  # see `omcore.engine.runtime.receipts`

@@ -62,6 +62,7 @@ class Forward(msgspec.Struct, frozen=True):
 
     request: bytes
     actor: Actor | None = None  # the requesting user, according to the sender
+    receipt: bytes = b""  # see `omcore.engine.runtime.receipts`
 
 
 class Forwarded(msgspec.Struct, frozen=True):

@@ -193,6 +193,7 @@ class BringFiles(msgspec.Struct, frozen=True):
     size: int
     into: JobId = JobId("")
     source: NodeId | None = None
+    receipt: bytes = b""  # see `omcore.engine.runtime.receipts`
 
 
 class AskRoom(msgspec.Struct, frozen=True):

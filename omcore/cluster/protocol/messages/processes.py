@@ -29,6 +29,7 @@ class SignalHere(msgspec.Struct, frozen=True):
     key: ProcKey
     signum: int
     actor: Actor | None = None
+    receipt: bytes = b""  # see `omcore.engine.runtime.receipts`
 
 
 class LookInside(msgspec.Struct, frozen=True):

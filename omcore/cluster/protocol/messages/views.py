@@ -73,6 +73,7 @@ class TellTerminal(msgspec.Struct, frozen=True):
     key: ProcKey
     text: str
     actor: Actor | None = None
+    receipt: bytes = b""  # see `omcore.engine.runtime.receipts`
 
 
 class Told(msgspec.Struct, frozen=True):
