@@ -103,7 +103,7 @@ async def test_a_job_comes_back_though_the_end_of_its_move_was_not_heard(ash: En
         raise PeerUnreachable("ash does not answer.")
 
     ash.node.answers.nodes[AskMove] = unanswered
-    with mock.patch.object(drain_plan.DrainPlan, "has_arrived", return_value=False):  # the home stays silent
+    with mock.patch.object(drain_plan.DrainPlan, "gone_to", return_value=None):  # the home stays silent
         await drained(birch, "birch", "drain")
     assert (owner(ash, gone), owner(ash, stays)) == ("ash", "birch")
     await birch.again()
@@ -321,12 +321,38 @@ async def test_a_job_that_ended_before_its_turn_has_not_left(ash: Engine) -> Non
     assert not drain._departed.jobs
 
 
-async def test_simultaneous_requests_start_one_drain(ash: Engine) -> None:
-    async def slow(_: object) -> None:
-        await asyncio.sleep(0.05)
+@pytest.mark.parametrize("cancelled", [True, False])
+async def test_a_job_that_somebody_else_moved_has_left_and_is_not_brought_back(ash, birch, cedar, cancelled):
+    await meet(ash, birch, cedar)
+    job, drain, turn = await started(ash, on="birch"), birch.node.drain, asyncio.Event()
+    move = drain._move
 
-    drain = ash.node.drain
-    with mock.patch.object(drain._plan, "find_places", slow), mock.patch.object(drain, "_run", side_effect=slow) as run:
-        await asyncio.gather(drain.do("drain", 0.0), drain.do("drain", 0.0))
+    async def late(*args):
+        await turn.wait()
+        await move(*args)
+
+    with mock.patch.object(drain, "_move", late):
+        other = {1: 3, 3: 1}[(await drain.do("drain", 0.0)).rows[0].dest]
+        assert (await ash.client.migrate(job, str(other))).ok
+        await until(lambda: not drain._plan.leaving("drain"))
+        if cancelled:
+            drain._limit.reschedule(0)
+        else:
+            turn.set()
+        await drain.leave(0.0)
+    assert [(row.state, row.dest) for row in drain.view().rows] == [(Leaving.LEFT, other)]
+    assert (await drained(birch, "birch", "undrain"))[-1].rows == ()
+
+
+async def test_simultaneous_requests_start_one_drain(ash: Engine) -> None:
+    drain, asked, answered = ash.node.drain, asyncio.Event(), asyncio.Event()
+    with (
+        mock.patch.object(drain._plan, "find_places", mock.Mock(side_effect=lambda _: asked.wait())),
+        mock.patch.object(drain, "_run", mock.Mock(side_effect=lambda _: answered.wait())) as run,
+    ):
+        both = asyncio.gather(drain.do("drain", 0.0), drain.do("drain", 0.0))
+        asyncio.get_running_loop().call_soon(asked.set)  # after both have begun
+        await both
+        answered.set()
         await drain.leave(0.0)
     assert run.call_count == 1

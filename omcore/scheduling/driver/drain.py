@@ -7,6 +7,7 @@ destinations and carries out the move, so locks and the home's other checks stil
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
 import math
 import signal
@@ -42,6 +43,7 @@ MOVE_S = 600.0
 ASK_S = 60.0
 LOOK_S = 0.3
 CANCEL_S = 10.0
+LOCATE_S = 3.0  # for the homes to say where jobs have gone, after the deadline
 ROUNDS = 3  # attempts per job; after a failed move another node is tried
 LONGEST_S = 7 * 86400.0
 MOST_ROWS = 400  # sent to another node; the answer must fit in one message
@@ -372,7 +374,11 @@ class Draining:
                 question = messages.AskMove(one.job, dest, why, one.choice, one.most_freeze_s)
                 await context.ask(one.home, question, messages.Nothing, MOVE_S)
         except OmError as error:
-            if one.back or not await self._plan.has_arrived(one, dest):  # otherwise only the reply was lost
+            if (node := await self._plan.gone_to(one)) not in (None, dest):  # somebody else has moved it
+                one.state, one.dest, one.why, one.hint = Leaving.LEFT, node, "", ""
+                self._departed.sent.pop(one.job, None)
+                return
+            if node is None:  # otherwise only the reply was lost
                 one.why, one.hint = error.text.rstrip("."), error.hint
                 one.refused.add(context.cluster.number(dest))
                 one.dest = None
@@ -407,6 +413,9 @@ class Draining:
                 log.info("not cancelled job=%s error=%s", one.job[:8], error)
 
         await asyncio.gather(*(cancel(one) for one in moving))
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(LOCATE_S):
+                await asyncio.gather(*map(self._locate, self._going.values()))
         for one in self._going.values():
             if one.state not in (Leaving.MOVES, Leaving.WAITS):
                 continue
@@ -417,6 +426,13 @@ class Draining:
                 self._departed.jobs[one.job] = Gone(one.job, one.name, one.home, one.dest, one.user)
             else:
                 one.state, one.dest = Leaving.ENDED, None
+
+    async def _locate(self, one: LeavingJob) -> None:
+        """Record that a job has left, if it has.  `undrain` brings it back only if this operation moved it."""
+        if one.state in (Leaving.MOVES, Leaving.WAITS) and (node := await self._plan.gone_to(one)):
+            if (sent := self._departed.sent.pop(one.job, None)) and sent.dest == node:
+                self._departed.jobs[one.job] = sent
+            one.state, one.dest, one.why, one.hint = Leaving.LEFT, node, "", ""
 
     def _finish(self) -> None:
         if self._what == "undrain":

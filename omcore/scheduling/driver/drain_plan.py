@@ -9,6 +9,7 @@ from collections.abc import Iterable
 from omcore.cluster.protocol import messages, requests
 from omcore.cluster.protocol.requests import CONTROL
 from omcore.engine.runtime.context import Context
+from omcore.engine.runtime.receipts import new_receipt
 from omcore.errors import NotMovable, OmError, PeerUnreachable, RemoteProtocolError
 from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.registry import Jobs
@@ -102,17 +103,18 @@ class DrainPlan:
             if not one.silent and (sent := departed.sent.pop(one.job, None)) and one.plan is not None:
                 departed.jobs[one.job] = sent
 
-    async def has_arrived(self, one: LeavingJob, dest: NodeId) -> bool:
-        """Return True if no copy of a job is left on this node, and the job's home confirms that it is on `dest`."""
+    async def gone_to(self, one: LeavingJob) -> NodeId | None:
+        """Return the node where a job runs according to its home, if it was to leave and no copy of it is left here."""
         context, copy = self._context, self._jobs.copies.get(one.job)
-        if copy is not None and copy.record is not None and copy.record.state is not CopyState.GONE:
-            return False
+        if one.back or (copy is not None and copy.record is not None and copy.record.state is not CopyState.GONE):
+            return None
         if one.home != context.me and not context.is_up(one.home):
-            return False
+            return None
         try:
-            return (await self._home_plan(one)).source == context.cluster.number(dest)
+            node = context.cluster.numbers.get((await self._home_plan(one)).source)
         except OmError:
-            return False
+            return None
+        return None if node == context.me else node
 
     def hold_for_files(self, going: Iterable[LeavingJob]) -> list[LeavingJob]:
         """Make a drain wait for ended jobs whose files or exit status have not reached their home; return them."""
@@ -222,7 +224,8 @@ class DrainPlan:
         context = self._context
         if one.home == context.me:
             return await self._at_home.obey(message, one.user or self._jobs.permissions.actor(os.getuid()))
-        question = messages.Forward(CONTROL.encode(message), one.user)
+        receipt = b"" if isinstance(message, requests.AskPlan) else new_receipt()
+        question = messages.Forward(CONTROL.encode(message), one.user, receipt)
         answer = await context.ask(one.home, question, messages.Forwarded, patience_s)
         return CONTROL.decode(answer.answer) if answer.answer else None
 
