@@ -12,7 +12,7 @@ from pathlib import Path
 
 import msgspec
 
-from omcore.adoption import image, paged_memory, shared_ports
+from omcore.adoption import image, own_positions, paged_memory, shared_ports
 from omcore.adoption.part_rules import may_leave, needs_forwarding
 from omcore.adoption.rules import replaceable
 from omcore.errors import CheckpointFailed
@@ -64,11 +64,17 @@ def stand(question: Look) -> Inspection:
     surroundings.worker = question.workers and needs_forwarding(
         surroundings, workers.shares_semaphores(surroundings.pids)
     )
-    if surroundings.worker or not question.part or live_tmp.is_turned_off(surroundings):
+    if not question.part:
         return _inspection(surroundings, question)
-    why, obstacle = live_tmp.reason(surroundings), question.no_live_tmp
-    usual = question.live_tmp == "any" or (question.live_tmp == "childless" and not surroundings.has_children)
-    if (why or usual) and not obstacle:
+    return _with(_with_live_tmp_or_copy(surroundings, question), *own_positions.checks(surroundings))
+
+
+def _with_live_tmp_or_copy(surroundings: Surroundings, question: Look) -> Inspection:
+    if surroundings.worker or live_tmp.is_turned_off(surroundings):
+        return _inspection(surroundings, question)
+    why = live_tmp.reason(surroundings)
+    obstacle = question.no_live_tmp or ("" if why else live_tmp.why_not_by_default(surroundings, question.live_tmp))
+    if not obstacle:
         live = _inspection(
             replace(surroundings, worker=True, for_files=True, outside=dict(surroundings.outside)), question
         )
@@ -76,11 +82,12 @@ def stand(question: Look) -> Inspection:
         bars = workers.OBSTACLES if why else (*workers.OBSTACLES, *workers.LOSSES)
         if not (obstacle := next((one.text for one in (*live.checks, *live.seen.checks) if one.code in bars), "")):
             return live
-    plain = _inspection(surroundings, question)
-    if not why:
-        return plain
-    assert plain.seen is not None
-    return replace(plain, seen=replace(plain.seen, checks=(*plain.seen.checks, live_tmp.copied(why, obstacle))))
+    return _with(_inspection(surroundings, question), live_tmp.copied(surroundings, why, obstacle))
+
+
+def _with(inspection: Inspection, *checks: Check) -> Inspection:
+    assert inspection.seen is not None
+    return replace(inspection, seen=replace(inspection.seen, checks=(*inspection.seen.checks, *checks)))
 
 
 def _inspection(surroundings: Surroundings, question: Look) -> Inspection:
@@ -95,8 +102,7 @@ def _inspection(surroundings: Surroundings, question: Look) -> Inspection:
         )
         surroundings.ends = first, second, third
         surroundings.unrest = workers.unrest(question.pid) if question.unasked else 0.0
-    outputs = {end.path for end in surroundings.ends if end.kind == "output"}  # these stay here, with the deputy
-    findings.files = [file for file in findings.files if file.path not in outputs]
+    findings.files = [file for file in findings.files if file.path not in surroundings.outputs]
     if question.part and not forwards_streams and stdin_at_eof(question.pid):  # its copy's input is at EOF too
         surroundings.outside.pop(surroundings.ends[0].inode, None)
         surroundings.ends = (End("null"), *surroundings.ends[1:])
@@ -113,7 +119,7 @@ def _inspection(surroundings: Surroundings, question: Look) -> Inspection:
     if surroundings.worker and findings.alive:
         checks += (
             *workers.obstacles(findings, away=False),
-            *workers.in_its_job(findings, surroundings.may_share_memory),
+            *workers.in_its_job(findings, surroundings),
             *paged_memory.obstacles(surroundings),
         )
     waits = () if question.part else interrupted_calls.before_freeze(surroundings.pids)

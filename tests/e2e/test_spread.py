@@ -181,8 +181,17 @@ async def test_of_a_file_that_part_and_job_both_change_both_versions_are_kept(cl
     assert cluster.on("node1", "cat", "/tmp/two", "/tmp/two.home").stdout == "part\njob\n"
 
 
-async def test_a_part_sees_tmp_live_without_a_sign_that_it_must(cluster: Cluster, place: Path) -> None:
-    part = "./work a sh -c 'echo part >>/tmp/one; mv /tmp/one /tmp/renamed'"
+PARENTS = {
+    "plain": "",
+    "listens": 'import socket; kept = socket.create_server(("127.0.0.1", 0))',
+    "has shared memory": 'import multiprocessing; kept = multiprocessing.RawValue("i")',
+}
+
+
+@pytest.mark.parametrize("parent", long_except(PARENTS, "plain"))
+async def test_a_part_sees_tmp_live_without_a_sign_that_it_must(cluster: Cluster, place: Path, parent: str) -> None:
+    calls = f"/usr/bin/python3 -c '{PARENTS[parent]}\nimport subprocess, sys; subprocess.call(sys.argv[1:])'"
+    part = f"{calls} ./work a sh -c 'echo part >>/tmp/one; mv /tmp/one /tmp/renamed'"
     job = start(cluster, place, f"{part} & read; read; read; echo job >>/tmp/one; :>go; wait")
     cluster.migrate(await child(place, "a"), "node2")
     assert job.communicate(b"\n", SECONDS)[1] == b""

@@ -127,10 +127,9 @@ class Parts:
         if not valid_job_id(name) or self._jobs.is_stored(name):
             raise UsageError("That part cannot be started twice.")
         part, token = self._create_part(whole, name, request.files)
+        live, unasked = self._live_everywhere(part), by != "you"
+        order = BeginPart(job, pid, name, token, request.allow_unknown, workers=True, live_tmp=live, unasked=unasked)
         # The caller may disconnect at any time, which must not leave a half-created part.
-        order = BeginPart(
-            job, pid, name, token, request.allow_unknown, workers=True, live_tmp=self._live_everywhere(part)
-        )
         work = asyncio.create_task(self._part(whole, part, order, to, by))
         self._context.tasks.keep(work)
         return await asyncio.shield(work)

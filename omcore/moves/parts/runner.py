@@ -72,17 +72,17 @@ class PartRunner:
     # -- looking
 
     async def look(
-        self, job: JobId, pid: int, workers: bool = True, unasked: bool = False, live: bool = False
+        self, job: JobId, pid: int, workers: bool = True, unasked: bool = False, live: bool = False, nests: bool = True
     ) -> Inspection:
         """Examine a local job's process as a possible part, with all checks; raises UsageError if it has ended.
 
         `workers`: the job's home supports workers.  `unasked`: the balancer is asking.  `live`: the part could mount
-        its job's /tmp on every node.
+        its job's /tmp on every node.  `nests`: if it has children it gets a copy all the same, so that they can leave.
         """
         account = self._jobs.records.owner(job)
-        question = replace(
-            await self._question(job, pid, workers), unasked=unasked, live_tmp="childless" if live else ""
-        )
+        question = replace(await self._question(job, pid, workers), unasked=unasked)
+        if live:
+            question = replace(question, live_tmp="childless" if nests else "any")
         inspection = await self._jobs.permissions.as_user(account).do(stand, question)
         if any(check.code == STOPPED for check in inspection.checks):
             async with self._turn(job):  # the first worker that leaves holds all of its pool for a moment
@@ -146,7 +146,7 @@ class PartRunner:
 
     async def _begin(self, sender: NodeId, order: BeginPart) -> PartBegun:
         pid = await asyncio.to_thread(_find, self._pod(order.job, sender).root_pid, order.pid)
-        inspection = await self.look(order.job, pid, order.workers, live=order.live_tmp)
+        inspection = await self.look(order.job, pid, order.workers, live=order.live_tmp, nests=not order.unasked)
         surroundings, question = inspection.standing, await self._question(order.job, pid, order.workers)
         question = replace(question, live_tmp="any" if surroundings.for_files else "")  # children come and go
         if (check := first_obstacle(inspection.checks, order.allow_unknown)) is not None:

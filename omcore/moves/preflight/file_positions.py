@@ -7,8 +7,10 @@ goes to the end of a file is carried by the deputy, which keeps the open file; s
 
 from __future__ import annotations
 
+import contextlib
 import os
 import stat as st
+from collections.abc import Container, Iterable, Iterator
 
 import msgspec
 
@@ -42,6 +44,11 @@ class Position(msgspec.Struct, frozen=True):
         return self.appends or self.offset >= self.size
 
     @property
+    def has_unread(self) -> bool:
+        """Whether a read would return something."""
+        return self.flags & os.O_ACCMODE != os.O_WRONLY and self.offset < self.size
+
+    @property
     def key(self) -> str:
         """The name by which CRIU identifies the file in an image."""
         return (self.path.removesuffix(procfs.DELETED) if self.unlinked else self.path).removeprefix("/")
@@ -64,6 +71,15 @@ def position(pid: int, fd: int, path: str) -> Position | None:
     info = procfs.fdinfo(pid, fd)
     flags, offset = int(info["flags"], 8), int(info["pos"])
     return Position(pid, fd, path, flags, offset, s.st_size, s.st_nlink == 0)
+
+
+def positions(pids: Iterable[int], only: Container[str] | None = None) -> Iterator[Position]:
+    """Yield the descriptors of regular files in these processes, or `only` of those paths."""
+    for pid, fd, link in procfs.descriptors(pids):
+        path = os.fsencode(link).decode("utf-8", "replace")
+        with contextlib.suppress(OSError):  # closed meanwhile
+            if path.startswith("/") and (only is None or path in only) and (file := position(pid, fd, path)):
+                yield file
 
 
 def is_carried(end: Position, others: list[Position]) -> bool:

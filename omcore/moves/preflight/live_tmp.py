@@ -1,16 +1,19 @@
 """Finds signs that a part must mount its job's /tmp (a live view), though it shares no pipes, sockets or semaphores.
 
-Without such a sign a part gets a copy where a live view is not possible, and also if it has children, because those
-could not leave it.  Blocking.
+Without such a sign a part gets a copy where a live view is not possible, and also if a user moves it with children,
+because those could not leave it.  Blocking.
 """
 
 from __future__ import annotations
 
 import contextlib
+import os
 import re
 
+from omcore.common.text import clean
 from omcore.host.linux import procfs
-from omcore.moves.preflight import script_logs
+from omcore.moves.preflight import script_logs, workers
+from omcore.moves.preflight.file_positions import positions
 from omcore.moves.preflight.surroundings import Surroundings
 from omcore.pods.shim.forwarding.holdings import is_forwarded
 from omcore.types import Check
@@ -43,7 +46,24 @@ def reason(surroundings: Surroundings) -> str:
     return ""
 
 
-def copied(why: str, obstacle: str) -> Check:
-    """Return the check for a process that needs a live /tmp but can only get a copy."""
+def why_not_by_default(surroundings: Surroundings, which: str) -> str:
+    """Return why a part without a `reason` is not offered a live view, or "".  `which` is `Look.live_tmp`."""
+    if not which:
+        return "a live /tmp is not possible on every node"
+    if which == "childless" and surroundings.has_children:
+        return "it starts programs, which could not leave it otherwise"
+    return "all calls of its own pool would be forwarded otherwise" if workers.has_own_pool(surroundings.pids) else ""
+
+
+def copied(surroundings: Surroundings, why: str, obstacle: str) -> Check:
+    """Return the check for a process that gets a copy of /tmp unasked.  `why` is its `reason` for a live view."""
+    if not why:
+        hint = f"If that does no harm, start it with {SWITCH}=copy."
+        for file in positions(surroundings.pids):
+            changes = file.flags & os.O_ACCMODE == os.O_RDWR and file.path not in surroundings.outputs
+            if changes and is_forwarded(file.path):
+                text = f"it would get a copy of {clean(file.path, 200)}, whose changes its job sees only at its end"
+                return Check.warning("tmp_copied", text, hint, loss=True)
+        return Check.warning("tmp_copied", f"it would get a copy of its job's /tmp: {obstacle}")
     text = f"it would get a copy of its job's /tmp, although {why}: {obstacle}"
     return Check(False, why == _ASKED, "tmp_copied", text, "Move all of the job.", loss=why != _ASKED)

@@ -114,6 +114,11 @@ class Surroundings(msgspec.Struct):
     unrest: float = 0.0  # the fraction of samples in which one of a worker's semaphores had changed
 
     @property
+    def outputs(self) -> set[str]:
+        """The paths of the output files that stay with the deputy, which writes them."""
+        return {end.path for end in self.ends if end.kind == "output"}
+
+    @property
     def tty_fds(self) -> tuple[int, ...]:
         """The standard descriptors that refer to the process's terminal."""
         return tuple(fd for fd, end in enumerate(self.ends) if end.kind == "tty")
@@ -297,7 +302,7 @@ def _pipes(found: Surroundings, part: bool) -> None:
     found.both = tuple(inode for inode in stdio if len(own.get(inode, ())) > 1)
     common = [file for file in files if not file.reads or (file.fd == 0 and not file.at_end)]
     # A child that the tree has got since it was listed is no outsider.
-    others = _in_pod(found.pid, skip=(found.pid,)) if part else neighbours(found.pid, False)
+    others = neighbours(found.pid, part, skip=(found.pid,))
     if own or fifos or common:
         found.outside, found.fifos, turns = _holders(own, fifos, common, found.pids, others)
         _outputs(found, files, turns, part)
@@ -307,8 +312,7 @@ def _pipes(found: Surroundings, part: bool) -> None:
                 # The descriptors of a user's shim cannot be listed; it relays such a pipe to the job's caller.
                 found.outside[inode] = [Holder(1, "omview-pod", False in own[inode])]
         found.network_log = script_logs.find(found.pids)
-        outputs = {end.path for end in found.ends if end.kind == "output"}
-        for path, pid, on_network in shared_files.find(found.pids, set(others) - set(found.pids), outputs):
+        for path, pid, on_network in shared_files.find(found.pids, set(others) - set(found.pids), found.outputs):
             shared = (SharedPosition(path, f"{_name(pid)} {pid}", False),)
             if on_network:
                 found.network_shared += shared
@@ -328,9 +332,12 @@ def _has_other_end(path: str, reads: bool) -> bool:
         os.close(fd)
 
 
-def neighbours(pid: int, part: bool) -> list[int]:
-    """Return the processes that `pid` may share resources with: its job's for a `part`, otherwise all but ours."""
-    return _in_pod(pid) if part else [one for one in procfs.pids() if one != os.getpid()]
+def neighbours(pid: int, part: bool, skip: tuple[int, ...] = ()) -> list[int]:
+    """Return the processes that `pid` may share resources with: its job's for a `part`, otherwise all but ours.
+
+    Of a job, the trees of `skip` are left out.
+    """
+    return _in_pod(pid, skip) if part else [one for one in procfs.pids() if one != os.getpid()]
 
 
 def _in_pod(pid: int, skip: tuple[int, ...] = ()) -> list[int]:

@@ -19,7 +19,7 @@ from omcore.host.linux import procfs
 from omcore.host.linux.proc import read_bytes
 from omcore.moves.preflight.job_facts import Findings
 from omcore.moves.preflight.shared_memory import Key, Shared, find_sharers
-from omcore.moves.preflight.surroundings import neighbours
+from omcore.moves.preflight.surroundings import Surroundings, neighbours
 from omcore.pods.shim.forwarding import holdings
 from omcore.pods.shim.processes import borrow_sockets
 from omcore.types import Check
@@ -36,6 +36,11 @@ def shares_semaphores(tree: tuple[int, ...]) -> bool:
     """Return whether a tree maps a POSIX semaphore that another process of its job maps too."""
     own = _semaphores(tree).keys()
     return bool(own) and any(own & _semaphores([pid]).keys() for pid in neighbours(tree[0], True) if pid not in tree)
+
+
+def has_own_pool(tree: tuple[int, ...]) -> bool:
+    """Return whether a process of a tree other than its first maps a POSIX semaphore."""
+    return bool(_semaphores(tree[1:]))
 
 
 def _semaphores(pids: Iterable[int]) -> dict[Key, Shared]:
@@ -103,12 +108,16 @@ def job_of(pid: int) -> list[int]:
     return [one.pid for one in found if one.name not in _OURS and procfs.inner_pid(one.pid) != 1]
 
 
-def in_its_job(findings: Findings, may_share_memory: bool) -> Iterator[Check]:
-    """Yield checks for resources that a departing tree shares with its job, or may share later."""
+def in_its_job(findings: Findings, surroundings: Surroundings) -> Iterator[Check]:
+    """Yield checks for resources that a departing tree shares with its job, or may share later.
+
+    A part that only sees /tmp live gets no tasks, and with a copy it would not reach the job's resources either.
+    """
     own, job = [task.pid for task in findings.tasks], job_of(findings.root_pid)
     nameless = {key: one for key, one in _semaphores(own).items() if one.name.endswith(procfs.DELETED)}
-    memory = _shared_memory([] if may_share_memory else job)
-    for found in (outsiders("a semaphore", nameless, own[0], job), memory, _listeners(job)):
+    concerned = own if surroundings.for_files and not surroundings.scratch_shared else job
+    memory = _shared_memory([] if surroundings.may_share_memory else concerned)
+    for found in (outsiders("a semaphore", nameless, own[0], job), memory, _listeners(concerned)):
         yield from islice(found, 1)
     yield Check.passed(
         "worker", "It would leave as a worker: its calls on pipes, semaphores and /tmp are made in its job"

@@ -134,8 +134,8 @@ class Loop:
             for stream in job.relay.streams.values():
                 if stream.fd == fd and not stream.full:
                     stream.read()
-            if fd == job.relay.input.fd and job.phase == "running" and job.relay.input.queue:
-                job.relay.input.write()
+            if fd == job.relay.input.fd and job.phase == "running":
+                job.relay.input.serve()
 
     def _watch(self) -> None:
         """Poll only the descriptors that can be served now, or poll() would spin on hang-ups."""
@@ -156,8 +156,8 @@ class Loop:
                 if stream.fd >= 0 and not stream.full and job.phase in ("running", "dumping", "ended"):
                     wanted[stream.fd] = select.POLLIN
             entry = relay.input
-            if entry.queue and entry.fd >= 0 and job.phase == "running":
-                wanted[entry.fd] = wanted.get(entry.fd, 0) | select.POLLOUT
+            if entry.awaited and entry.fd >= 0 and job.phase == "running":
+                wanted[entry.fd] = wanted.get(entry.fd, 0) | entry.awaited
         if channels := self._serving():
             wanted |= channels.watched()
         if wanted != self._watched:

@@ -8,9 +8,11 @@ from __future__ import annotations
 
 import fcntl
 import os
+import select
 
 from omcore.cluster.protocol.frames import MAX_DATA, STREAMS, WINDOW
 from omcore.pods.shim.inherited.channels import Channels
+from omcore.pods.shim.open_files import events
 from omcore.pods.shim.terminal import Pty
 
 TYPE_CHECKING = False
@@ -97,6 +99,18 @@ class Input:
     def received(self) -> int:
         """The offset of the next expected input byte."""
         return self.taken + len(self.queue)
+
+    @property
+    def awaited(self) -> int:
+        """The poll() event for which `serve` waits: room for queued input, or else the close of the job's end."""
+        return select.POLLOUT if self.queue else 0 if self.is_pty or self.refused else select.POLLERR
+
+    def serve(self) -> None:
+        """Write queued input, or note that the job has closed its end."""
+        if self.queue:
+            self.write()
+        elif not self.is_pty and events(self.fd) & select.POLLERR:
+            self.refused = True
 
     def accept(self, offset: int, data: bytes) -> None:
         """Queue input for the job, dropping bytes already received, data after a gap, and any beyond `MOST_QUEUED`."""

@@ -40,6 +40,7 @@ class BeginPart(msgspec.Struct, frozen=True):
     allow_unknown: bool = False  # it may hold what preflight does not know
     workers: bool = False  # the home's engine supports workers
     live_tmp: bool = False  # it could see its job's /tmp live on every node
+    unasked: bool = False  # the balancer takes it
 
 
 class PartBegun(msgspec.Struct, frozen=True):

@@ -1,0 +1,63 @@
+"""Names the open files in which a part would no longer share one position with its job.  Blocking.
+
+A position cannot be forwarded, because FUSE does not pass on lseek().  Most children never touch the files that they
+inherit, so it counts as a loss only with a sign that the part reads on.  `part_rules.py` refuses writers in turns.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import re
+from collections import defaultdict
+from collections.abc import Iterator
+
+from omcore.common.text import clean
+from omcore.host.linux import procfs
+from omcore.moves.preflight import script_logs
+from omcore.moves.preflight.file_positions import Position, is_shared, positions
+from omcore.moves.preflight.surroundings import Surroundings, neighbours
+from omcore.types import Check
+
+_NAMED = re.compile(r"""(?:<&|\b(?:read|mapfile|readarray)\b[^\n;|&]{0,80}?\s-[a-z]{0,9}u)\s?["']?(\d+|\$)""")
+"""A shell's read from a descriptor; "$" if a variable holds its number."""
+
+
+def checks(surroundings: Surroundings) -> Iterator[Check]:
+    """Yield one warning if the tree shares a position with the rest of its job."""
+    shared = list(_shared(surroundings))
+    read = _likely_read([file for file in shared if file.has_unread], surroundings)
+    for file in (read or shared)[:1]:
+        text = f"it will no longer share its position in {clean(file.path, 200)} (descriptor {file.fd}) with its job"
+        hint = "If both read there in turns, move all of the job. Otherwise close it in the child."
+        yield Check.warning("own_position", text, hint, loss=bool(read))
+
+
+def _shared(surroundings: Surroundings) -> Iterator[Position]:
+    settled = surroundings.outputs | {one.path for one in surroundings.turns}
+    settled |= {path + suffix for path, _ in surroundings.regions for suffix in ("", procfs.DELETED)}
+    own = defaultdict(list)
+    for file in positions(surroundings.pids):
+        if file.path not in settled:
+            own[file.path].append(file)
+    for other in positions(neighbours(surroundings.pid, True, skip=(surroundings.pid,)), own) if own else ():
+        yield from (file for file in own[other.path] if is_shared(file, other.pid, other.fd))
+
+
+def _likely_read(files: list[Position], surroundings: Surroundings) -> list[Position]:
+    """Return the files that the tree knows of: a shell by its script, and a fork because its own program opened them.
+
+    The worker of a pool is a fork too, but gets its input through the pool.
+    """
+    if not files:
+        return []
+    if _is_fork(surroundings) and not surroundings.worker and not any(script_logs.shell_scripts([surroundings.pid])):
+        return files
+    named = {word for text in script_logs.shell_scripts(surroundings.pids) for word in _NAMED.findall(text)}
+    return [file for file in files if named & {str(file.fd), "$"}]
+
+
+def _is_fork(surroundings: Surroundings) -> bool:
+    """Compare command lines: the kernel's flag for a fork without an exec is set in every restored process."""
+    with contextlib.suppress(OSError):  # it has ended
+        return procfs.read(surroundings.pid, "cmdline") == procfs.read(surroundings.ppid, "cmdline")
+    return False

@@ -1,0 +1,147 @@
+"""A part's input, its inherited files and its /tmp: it behaves as in a plain run, or the difference is named."""
+
+import subprocess
+import sys
+
+import pytest
+
+from omcore.adoption.balancer_rules import why_stays
+from omcore.scheduling.driver import busy_processes
+from tests.io.enginekit import meet, until
+from tests.io.test_balancing import balanced
+from tests.tiers import long_except
+from tests.workers.kit import MARKS, job
+
+pytestmark = MARKS
+
+PRELUDE = """
+import multiprocessing, os, select, signal, subprocess, time
+def until(name, pause=0.01):
+    while not os.path.exists(name):
+        time.sleep(pause) if pause else sum(range(10**6))
+def leave(pause=0.01):
+    os.write(1, b"worker %d\\n" % os.getpid())
+    until("stop", pause)
+"""
+
+
+def python(program):
+    return sys.executable, "-Suc", PRELUDE + program
+
+
+def plainly(root, command):
+    (place := root / "plain").mkdir()
+    (place / "stop").touch()
+    done = subprocess.run(command, cwd=place, capture_output=True, text=True, check=True, timeout=60)
+    return 0, [line for line in done.stdout.splitlines() if not line.startswith("worker ")]
+
+
+async def judged(ash, made, code):
+    """For each check of can-move with this code, whether it is a loss; and why balancing leaves the process."""
+    (inner,) = await made.workers()
+    plan = await ash.node.jobs.parting.plan(made.id, inner)
+    assert not [check for check in plan.checks if check.fatal]
+    look = await ash.node.jobs.part_runner.look(made.id, plan.pid, unasked=True)
+    return [check.loss for check in plan.checks if check.code == code], why_stays(look.standing, look.checks, 1.0)
+
+
+CLOSES = """
+out, into = os.pipe()
+if not (child := os.fork()):
+    os.dup2(out, 0), os.close(out), os.close(into)
+    leave()
+    print(os.read(0, 9))
+    os.close(0)
+    signal.pause()
+os.close(out)
+until("stop")
+os.write(into, b"last")
+poll = select.poll()
+poll.register(into, 0)
+assert poll.poll(20000), "the pipe still has a reader"
+try:
+    os.write(into, b"lost")
+except BrokenPipeError:
+    os.kill(child, signal.SIGTERM)
+    print("broken", os.wait()[1])
+"""
+
+
+@pytest.mark.parametrize("tmp", long_except(["live", "copy"], "live"))
+async def test_a_writer_that_writes_nothing_learns_that_the_input_is_closed(root, ash, birch, tmp):
+    await meet(ash, birch)
+    command = "env", f"OMVIEW_TMP={tmp}", *python(CLOSES)
+    async with job(ash, root, *command) as made:
+        part = await made.send(*await made.workers(), "birch")
+        await ash.client.migrate(part, "ash")  # the end of the old copy is no close
+        assert await made.end() == plainly(root, command)
+
+
+OPENS = "fd = os.open('/etc/passwd', os.O_RDONLY)\n"
+FORKS = "os.wait() if os.fork() else leave()"
+WAITS = "echo worker $$; until [ -e stop ]; do :; done"
+POSITIONS = {
+    "a fork": (python(OPENS + FORKS), [True]),
+    "a script that names it": (("bash", "-c", f"exec 3</etc/passwd; dash -c '{WAITS}; read x <&3'; :"), [True]),
+    "a loop's list": (("bash", "-c", f"{{ read -u 3 x; bash -c '{WAITS}' & wait; }} 3</etc/passwd"), [False]),
+    "a pool": (python(OPENS + "multiprocessing.get_context('fork').Pool(1).apply(leave)"), [False]),
+    "read to its end": (python(f"{OPENS}os.read(fd, 1 << 20)\n{FORKS}"), [False]),
+    "a log": (python(f"log = open('log', 'a')\n{FORKS}"), [False]),
+    "opened twice": (python(f"child = os.fork()\n{OPENS}os.wait() if child else leave()"), []),
+}
+
+
+@pytest.mark.parametrize("case", long_except(POSITIONS, "a fork", "a loop's list"))
+async def test_a_shared_position_is_named_and_a_likely_reader_stays(root, ash, case):
+    command, losses = POSITIONS[case]
+    async with job(ash, root, *command) as made:
+        found, why = await judged(ash, made, "own_position")
+        assert found == losses
+        assert "/etc/passwd" in why if any(losses) else not why
+        assert (await made.end())[0] == 0
+
+
+COPIES = {
+    "a file": ("file = open('scratch', 'w+')", [True]),
+    "a deleted file": ("file = open('scratch', 'w+'); os.unlink('scratch')", []),
+    "a child": ("os.system(':')", [False]),
+    "a directory": ("os.open('.', os.O_RDONLY)", [False]),
+}
+
+
+@pytest.mark.parametrize("case", long_except(COPIES, "a file"))
+async def test_a_copy_of_tmp_is_named_and_a_writer_there_stays(root, ash, case):
+    has, losses = COPIES[case]
+    async with job(ash, root, *python(f"if os.fork(): os.wait()\nelse: {has}; leave()")) as made:
+        found, why = await judged(ash, made, "tmp_copied")
+        assert found == losses
+        assert "/scratch" in why if any(losses) else not why
+        assert await made.end() == (0, [])
+
+
+WITH_CHILDREN = """
+for _ in range(4):
+    if not os.fork():
+        shell = subprocess.Popen("read x; echo $x >>log", shell=True, stdin=subprocess.PIPE)
+        leave(0)
+        shell.communicate(b"line\\n")
+        os._exit(0)
+print([os.wait()[1] for _ in range(4)], open("log").read().split())
+"""
+
+
+@pytest.mark.long
+async def test_balancing_gives_a_process_with_children_a_live_tmp(root, ash, birch, monkeypatch):
+    def arrived():
+        return [copy.pod for copy in birch.node.jobs.copies.values() if copy.pod and copy.pod.phase == "running"]
+
+    monkeypatch.setattr(busy_processes, "LEAST_CPU_S", 0.3)
+    await meet(ash, birch)
+    async with job(ash, root, *python(WITH_CHILDREN)) as made:
+        await made.workers(4)
+        await until(lambda: ash.node.jobs.jobs.host.units(ash.node.jobs.copies[made.id].root_pid()))
+        await balanced(birch, 0.0)
+        await balanced(ash, 4.0)
+        await until(arrived)
+        assert all(pod.is_worker for pod in arrived())
+        assert await made.end() == plainly(root, python(WITH_CHILDREN))
