@@ -15,7 +15,8 @@ from omcore.cluster.protocol.codec import MAX_PEER_BYTES, pack, unpack
 from omcore.cluster.protocol.messages import Launch, Launched, Reserve, Reserved, Unreserve
 from omcore.common.text import clean
 from omcore.engine.runtime.handlers import Handlers
-from omcore.errors import OmError, PeerUnreachable, PodError, Refused, UsageError
+from omcore.engine.runtime.rpc import AGAIN_S
+from omcore.errors import NotTrusted, OmError, PeerUnreachable, PodError, Refused, RemoteProtocolError, UsageError
 from omcore.host.linux.user_name import user_name
 from omcore.host.users.confinement import FREE, Confinement, within
 from omcore.jobs.addresses import candidates
@@ -48,7 +49,8 @@ from omcore.types import (
     replace,
 )
 
-LAUNCH_S, RESERVE_S = 20.0, 5.0
+LAUNCH_S, RESERVE_S, REPORT_S = 20.0, 5.0, 3.0
+_KNOWN_TO_OLDER = "That job cannot be started twice."
 LIFE_COST = 10.0
 """A job's start and end cost the loop about this many times as much as recording it.  Charged up front."""
 COMMAND_CHARS = 2048
@@ -219,7 +221,7 @@ class JobStarter:
             else:
                 places = await asyncio.to_thread(scratch.places)
                 launch = Launch(home.id, token, spec, actor, pack(home.about()), places)
-                home.streams.descriptors.unknown_to_runner = not (await self._launch_at(runner, launch)).descriptors
+                await self._launch_at(home, runner, launch)
         except PeerUnreachable as error:
             # The job may be running.  Its runner is asked later, and confirms or denies it.
             home.launching = False
@@ -285,7 +287,8 @@ class JobStarter:
         self._jobs.events.runs(job)
         return pid
 
-    async def _launch_at(self, runner: NodeId, launch: Launch) -> Launched:
+    async def _launch_at(self, home: HomeJob, runner: NodeId, launch: Launch) -> None:
+        """Start a job on another node.  Raises `PeerUnreachable` if it may have started, another `OmError` if not."""
         size = len(pack(launch.spec))
         if size > MAX_LAUNCH_BYTES:
             name = self._context.cluster.name(runner)
@@ -293,15 +296,27 @@ class JobStarter:
                 f"Arguments and environment have {size >> 10} KiB; {MAX_LAUNCH_BYTES >> 10} KiB can go to {name}.",
                 "Start it here without --on, then move it: omview migrate",
             )
-        return await self._context.ask(runner, launch, Launched, LAUNCH_S)
+        asked = self._context.now()
+        try:
+            answer = await self._context.ask(runner, launch, Launched, LAUNCH_S)
+        except OmError as error:
+            if _proves_no_start(error, repeated=self._context.now() - asked >= AGAIN_S):
+                raise
+            left_s = min(REPORT_S, asked + LAUNCH_S - self._context.now())
+            if not await until(self._context, lambda: _has_run(home), left_s):
+                raise PeerUnreachable(error.text) from error
+        else:
+            home.streams.descriptors.unknown_to_runner = not answer.descriptors
 
     async def _launch(self, sender: NodeId, launch: Launch) -> Launched:
         """Start a job here at the request of its home.  Raises `OmError`."""
-        if not valid_job_id(launch.job) or launch.job in self._jobs.copies:
-            raise UsageError("That job cannot be started twice.")
+        name = self._context.info.name
+        if not valid_job_id(launch.job):
+            raise UsageError("That is not the id of a job.")
+        if launch.job in self._jobs.copies:  # after any other error, an older home would forget the job
+            raise PeerUnreachable(f"The first answer of {name} was lost.")
         if sender != self._context.me:
             refuse_guest(self._jobs, launch.job, launch.actor.name if launch.actor else "")
-        name = self._context.info.name
         async with contextlib.AsyncExitStack() as undo:
             self._jobs.new_copy(launch.job, undo)
             account = account_for(self._jobs, sender, launch.actor)
@@ -317,6 +332,20 @@ class JobStarter:
             undo.pop_all()
         pid = await self._start_here(launch.job, launch.spec, sender, launch.token, account)
         return Launched(pid, descriptors=True)
+
+
+def _proves_no_start(error: OmError, repeated: bool) -> bool:
+    """Return whether this answer to `Launch` means that the job has not started.
+
+    A repeated request can reach the runner's next engine, which may refuse it without a look at its jobs.
+    """
+    if isinstance(error, PeerUnreachable | RemoteProtocolError) or error.text == _KNOWN_TO_OLDER:
+        return False
+    return not (repeated and isinstance(error, NotTrusted))
+
+
+def _has_run(home: HomeJob) -> bool:
+    return home.streams.started or bool(home.end and home.end.totals)
 
 
 def _is_directory(path: str) -> bool:

@@ -17,6 +17,7 @@ from omcore.jobs.runner.local_copy import LocalCopy
 from omcore.moves.state_machine import messages as handoff
 from omcore.types import JobState
 from tests.io.enginekit import Engine, attached, heard, pair, spec, until
+from tests.queueing.kit import GATE, lines, output, submit, wait
 
 pytestmark = [
     pytest.mark.slow,
@@ -69,16 +70,17 @@ async def test_a_job_whose_start_is_not_answered_is_found_again(
 ) -> None:
     await pair(ash, birch)
     monkeypatch.setattr(starting, "LAUNCH_S", 2.0)
-    post = birch.node.post
+    post = birch.node.context._post
 
     def lossy(node: Any, message: object) -> None:
-        if not isinstance(message, messages.Answer):
+        if not isinstance(message, messages.Answer | messages.Owner):
             post(node, message)
 
-    birch.node.calls._send = lossy
+    birch.node.context._post = lossy
     stream = ash.client.run(spec("sleep", "60", on="birch"))
     with pytest.raises(PeerUnreachable, match="may not have started"):
         await attached(stream)
+    birch.node.context._post = post
     (job,) = ash.node.jobs.homes
     await ash.until(lambda view: bool(view.jobs) and view.jobs[0].state is JobState.RUNNING)
     await ash.client.signal(job, 15)
@@ -97,3 +99,33 @@ async def test_a_job_that_never_started_is_lost_not_there_for_ever(
         await attached(stream)
     monkeypatch.setattr(birch.node.calls, "received", received)
     await ash.until(lambda view: bool(view.jobs) and view.jobs[0].state is JobState.LOST)
+
+
+@pytest.mark.parametrize("second_answer", ["its own", "an older engine's", "unsure of its roster"])
+@pytest.mark.parametrize("then", [GATE, ":"])
+async def test_a_task_runs_once_if_the_answer_dies_with_the_runners_engine(ash, birch, work, second_answer, then):
+    await pair(ash, birch)
+    lost, received = [], ash.node.calls.received
+    errors = {
+        "an older engine's": ("UsageError", "That job cannot be started twice."),
+        "unsure of its roster": ("NotTrusted", "birch was started a moment ago."),
+    }
+
+    def network(sender, message):
+        if isinstance(message, messages.Answer):
+            if message.body and isinstance(messages.PEER.decode(message.body), messages.Launched):
+                lost.append(message.number)
+                if message.number == lost[0]:
+                    return
+            elif message.number in lost and second_answer in errors:
+                message = messages.Answer(message.number, b"", *errors[second_answer])
+        received(sender, message)
+
+    ash.node.calls.received = network
+    job = await submit(ash, work, [f"echo x >>log; {then}; echo done"], on="birch")
+    await until(lambda: lost)
+    await birch.revive()
+    await until(lambda: not any(home.launching for home in ash.node.jobs.homes.values()))
+    (work / "go").touch()
+    assert (await wait(ash, job)).status == 0
+    assert (lines(work / "log"), await output(ash, job, 1)) == (["x"], (b"done\n", b""))

@@ -1,4 +1,8 @@
-"""Remote calls between nodes: resent until answered, and executed once however often they arrive."""
+"""Remote calls between nodes: resent until answered, and executed once however often they arrive.
+
+Answers are remembered only in memory.  After a restart of the answering engine a repeat is executed again, so an error
+does not prove that nothing was done.
+"""
 
 from __future__ import annotations
 
