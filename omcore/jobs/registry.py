@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import defaultdict, deque
-from collections.abc import Iterator, Mapping
+from collections.abc import Container, Iterator, Mapping
 from contextlib import AsyncExitStack
 from itertools import count
 from pathlib import Path
@@ -60,6 +60,7 @@ class Jobs(JobContext):
         self.homes: dict[JobId, HomeJob] = {}
         self.copies: dict[JobId, LocalCopy] = {}
         self.queued: Mapping[JobId, Queued] = {}
+        self.series: Container[JobId] = ()  # jobs that may yet take another task of their list
         self._unreadable = {view.id: view for view in unreadable_jobs(self.homes_store)}
         self._recent_first_pids: deque[int] = deque(maxlen=64)  # first PIDs of recent jobs, some still starting
 
@@ -142,9 +143,11 @@ class Jobs(JobContext):
         return next(name for n in range(2, 10_000) if (name := f"{wanted}-{n}") not in taken)
 
     def _listed(self) -> Iterator[HomeJob | Queued]:
-        """Yield the jobs to list.  Ended tasks appear only in the counts of their list."""
+        """Yield the jobs to list.  Ended tasks and those in a series appear only in the counts of their list."""
         yield from (entry for job, entry in self.queued.items() if job not in self.homes)
-        yield from (job for job in self.homes.values() if job.listed and not (job.meta.task_of and job.ended.is_set()))
+        for job in self.homes.values():
+            if job.listed and not (job.meta.task_of and (job.ended.is_set() or job.id in self.series)):
+                yield job
 
     def home_views(self) -> tuple[JobView, ...]:
         """Return the jobs whose home is here."""

@@ -224,3 +224,4 @@ class RunSpec(msgspec.Struct, frozen=True):
     processor: str = ""  # "auto", "any", "common" or "own"; "": as the setting says
     own_tmp: bool = False  # even at home it has an empty /tmp of its own, whose files reach the node's when it ends
     queue: Resources | None = None  # it waits until a node reserves this much; `on` "" then means any node
+    task: int = 0  # set by the queue: the number of a task that others may follow in the same pod

@@ -89,7 +89,7 @@ class TaskView(msgspec.Struct, frozen=True):
     command: str
     state: TaskState
     runs: int = 0  # how often it was started
-    job: JobId = JobId("")
+    job: JobId = JobId("")  # "" for a short task whose job runs others too
     status: int | None = None  # as in `JobView`
     node: str = ""
     started: float = 0.0  # seconds since 1970

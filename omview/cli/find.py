@@ -35,7 +35,10 @@ def find_job(view: ClusterView, word: str) -> JobView:
             ids = ", ".join(job.id[:SHORT_ID] for job in live[:6])
             raise UsageError(f"{ascii(word)} matches {len(live)} jobs.", f"name one by its id: {ids}")
     if task := _task(view, word):
-        raise UsageError(f"Task {task[1]} of {task[0].name} is not running.", f"See: omview tasks {task[0].name}")
+        raise UsageError(
+            f"Task {task[1]} of {task[0].name} is not running, or has only just started.",
+            f"See: omview tasks {task[0].name}",
+        )
     if any(node.name == word for node in view.nodes):
         raise UsageError(f"There is no job {word!a}.", f"{word} is a node. To list its jobs: omview jobs node={word}")
     names = [job.name for job in jobs if job.name]

@@ -14,7 +14,9 @@ from omcore.types import Resources, RunSpec
 from tests.chaos.hosts import IN_MEMORY, ChaosLab, end_on_sigterm, kill
 from tests.chaos.power import until
 
-TASKS, FAULTS, WAIT_S = 60, 4, 240
+TASKS, FAULTS, WAIT_S = 100, 4, 240
+ENDINGS = {"node1": ":", "node2": ": >/run/lock/x"}
+"""What a home's tasks do last, for odd seeds.  One that leaves a file in its pod shares its job with no later one."""
 
 
 def runs_in(log):
@@ -48,15 +50,16 @@ async def strike(host, fault):
 async def play(lab, seed):
     """Raises AssertionError or TimeoutError; returns what was done."""
     rng, log, lists, done, story = random.Random(seed), lab.shared / f"log{seed}", {}, {}, []
-    for name in ("node1", "node2"):
-        lines = (f"echo {name} {n} $(uname -n) >>{log}; cat; sleep 0.{n % 3}; echo {n}" for n in range(1, TASKS + 1))
+    for name, ending in ENDINGS.items():
+        task = "echo {0} {1} $(uname -n) >>{2}; cat; sleep 0.{3}; echo {1}; {4}".format
+        lines = (task(name, n, log, n % 3, ending if seed % 2 else ":") for n in range(1, TASKS + 1))
         async with await lab.hosts[name].ready() as client:
             lists[name] = (await client.submit(RunSpec((), "/", ("PATH=/usr/bin:/bin",)), lines)).job
     for step in range(FAULTS):
         await until("tasks run", lambda step=step: len(runs_in(log)) > step * 2 * TASKS / (FAULTS + 1), WAIT_S)
         for name, job in lists.items():
             for task in await tasks_of(lab.hosts[name], job, "done"):
-                done.setdefault((name, task.number), task.job)
+                done.setdefault((name, task.number), task.started)
         await asyncio.sleep(rng.random() / 4)
         story.append(
             (victim := rng.choice(list(lab.hosts)), fault := rng.choice(("engine", "engine", "power", "link")))
@@ -70,7 +73,7 @@ async def play(lab, seed):
                 *before, last = runs[name, task.number] or [None]
                 assert (task.state, task.node) == ("done", last), (task, story)
                 assert all((host, "power") in story for host in before), (task, before, story)
-                assert done.get((name, task.number), task.job) == task.job, (task, story)
+                assert done.get((name, task.number), task.started) == task.started, (task, story)
                 assert (await client.task_output(job, task.number)).streams[0] == (0, b"%d\n" % task.number), task
     assert len(runs) == 2 * TASKS
     async with asyncio.timeout(WAIT_S), await lab.hosts["node3"].ready() as client:

@@ -78,6 +78,8 @@ def no_nan() -> None:
         Resources,
         QueueView,
         messages.Reserve,
+        messages.NextTask,
+        messages.TaskDone,
         requests.SubmitList,
         requests.AskTasks,
         requests.AskTaskOutput,

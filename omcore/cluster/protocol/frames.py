@@ -49,11 +49,17 @@ K_OUT_EOF = 19  # OUT
 K_TAKEN = 20  # IN
 K_SIGNAL_TAKEN = 21  # SIGNAL
 K_STOPPED = 22  # one byte: the signal; 0: resumed
-K_ENDED = 23  # packed {"status", "totals", "lost"}
+K_ENDED = 23  # packed {"status", "totals", "lost", "task"}
 K_WHOLE = 24  # no payload: all pages of a lazy restore are here
 K_WANTED = 25  # WANTED: a part waits for input that it shares with its job
 K_HISTORY = 26  # the text of `omcore.host.processor.history`, when a wait for an instruction begins or ends
 K_IN_CLOSED = 27  # no payload: nobody reads the input any more
+K_TASK_DONE = 40  # packed {"task", "out", "err"}: see `omcore/pods/shim/lifecycle/series.py`
+
+SERIES_S = 3.0
+"""For so long after its start, a pod may take further tasks of its list."""
+MAX_TASK_OUTPUT = 32 << 10
+"""The most output that is sent with a task's result."""
 
 IMAGES_FD = 20
 """Descriptor of the images directory in criu."""

@@ -30,6 +30,7 @@ from omcore.cluster.protocol.messages import (
     RoomFree,
     Stranded,
     StreamOut,
+    TaskDone,
     Unreserve,
 )
 from omcore.common import faults
@@ -331,6 +332,8 @@ class JobManager:
                     copy.message(sender, message)
                     if copy.empty:
                         self.copies.pop(copy.id, None)
+        elif isinstance(message, TaskDone):
+            self.queue.task_done(sender, message)
         elif isinstance(message, Stranded):
             if home is not None:
                 self._stranded.heard(home, sender, message)

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any
 
 from omcore.cluster.protocol.frames import STREAMS
-from omcore.cluster.protocol.messages import AskOwner, PieceOut, Wished
+from omcore.cluster.protocol.messages import AskOwner, NextTask, PieceOut, TaskDone, Wished
 from omcore.common import faults
 from omcore.errors import OmError, PodError
 from omcore.host.linux import freezer
@@ -20,6 +20,7 @@ from omcore.jobs.handoff_driver import Driver
 from omcore.jobs.network_options import NetworkOptions, checked, network_options_for
 from omcore.jobs.runner.copy_pods import CopyPods, Part
 from omcore.jobs.runner.destination import RESTORE_S, Destination
+from omcore.jobs.runner.series import start_next
 from omcore.jobs.runner.source import Source
 from omcore.jobs.runner.streams import RunnerStreams
 from omcore.moves.state_machine import inputs, outputs
@@ -37,6 +38,7 @@ from omcore.pods.control.events import (
     SignalTaken,
     Stopped,
     Taken,
+    TaskSucceeded,
     Whole,
 )
 from omcore.pods.control.pod import Pod
@@ -370,6 +372,8 @@ class LocalCopy(CopyPods):
                 self.streams.output(event)
             case Piece():
                 self._context.post(record.authority, PieceOut(self.id, event.data))
+            case TaskSucceeded():
+                self._context.post(record.authority, TaskDone(self.id, event.task, event.out, event.err))
             case Taken() | SignalTaken():
                 self.streams.say_runner()
             case MissesInstruction():
@@ -402,7 +406,7 @@ class LocalCopy(CopyPods):
         totals = tuple(event.totals.get(stream, 0) for stream in STREAMS)
         if event.lost:
             return End(How.LOST, 255, totals, "the node it came from was lost before all of its memory was here")
-        return End(How.KILLED if event.status < 0 else How.EXITED, event.status, totals, self.farewell)
+        return End(How.KILLED if event.status < 0 else How.EXITED, event.status, totals, self.farewell, task=event.task)
 
     def rehome(self) -> None:
         """Report the stream offsets to the job's new home."""
@@ -416,6 +420,8 @@ class LocalCopy(CopyPods):
         match message:
             case AskOwner():
                 self.streams.say_runner(hello=True)
+            case NextTask() if pod:
+                self._context.spawn(start_next(self._jobs, pod, sender, message))
             case Wished():
                 self._jobs.settings.heard(message)
             case _:

@@ -78,6 +78,7 @@ class End(msgspec.Struct, frozen=True):
     totals: tuple[int, ...] = ()
     text: str = ""
     attested: bool = False
+    task: int = 0  # the last task that has started, if the job was a series of them and has never moved
 
     def cut(self) -> End:
         """Return this report of a job's end with oversized fields truncated."""

@@ -33,6 +33,7 @@ from omcore.pods.control.events import (
     SignalTaken,
     Stopped,
     Taken,
+    TaskSucceeded,
     Whole,
 )
 from omcore.pods.control.spawn import (
@@ -344,7 +345,10 @@ class PodConnection:
         elif kind == frames.K_ENDED:
             ended = frames.unpack(payload)
             self.phase, self.status, self.root_pid = "ended", ended["status"], 0
-            self._on_event(Ended(ended["status"], ended["totals"], ended.get("lost", False)))
+            self._on_event(Ended(ended["status"], ended["totals"], ended.get("lost", False), ended.get("task", 0)))
+        elif kind == frames.K_TASK_DONE:
+            done = frames.unpack(payload)
+            self._on_event(TaskSucceeded(done["task"], done["out"], done["err"]))
 
     def _replied(self, answer: dict[str, Any]) -> None:
         self._learn(answer["state"])

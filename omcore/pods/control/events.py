@@ -54,6 +54,15 @@ class Ended(msgspec.Struct, frozen=True):
     status: int
     totals: dict[str, int]
     lost: bool = False  # it was killed because a part of its memory never came
+    task: int = 0  # the last task of a series that has started in this pod
+
+
+class TaskSucceeded(msgspec.Struct, frozen=True):
+    """A task of a series has succeeded with this output, and the pod waits a moment for another."""
+
+    task: int
+    out: bytes
+    err: bytes
 
 
 class Whole(msgspec.Struct, frozen=True):
@@ -69,5 +78,16 @@ class Gone(msgspec.Struct, frozen=True):
 
 
 PodEvent = (
-    Output | OutputEof | Piece | Taken | SignalTaken | Stopped | Continued | Ended | Whole | MissesInstruction | Gone
+    Output
+    | OutputEof
+    | Piece
+    | Taken
+    | SignalTaken
+    | Stopped
+    | Continued
+    | Ended
+    | TaskSucceeded
+    | Whole
+    | MissesInstruction
+    | Gone
 )

@@ -7,7 +7,7 @@ it again, and talks to it in the frames of `cluster/protocol/frames.py`.  The ca
     running    feed..., signal, resize, acknowledge, system_v, pause, dump, retire
     frozen     undo, acknowledge, retire         the job is stopped; its relay state is in the images
     restored   resume, retire                    stopped; says nothing of its output before resume
-    ended      acknowledge, end, retire
+    ended      next_task, acknowledge, end, retire
 
 `feed`, `signal` and `resize` in another phase are ignored by the shim: after `undo` or `resume` send again from
 `taken` and `signals_taken` on.  Between `dump` and its answer they are accepted and wait.
@@ -105,6 +105,7 @@ class Pod(PodConnection):
                 "umask": run.umask,
                 "limits": run.limits,
                 "first": first,
+                "task": run.task,
                 "processor": history,
                 "ignored": run.ignored,
                 "blocked": run.blocked,
@@ -115,6 +116,10 @@ class Pod(PodConnection):
         if not answer["ok"]:
             raise _start_error(answer)
         return self.root_pid
+
+    async def next_task(self, after: int, task: int, command: tuple[str, ...]) -> bool:
+        """Answer `TaskSucceeded` with another task, or with 0.  Return whether one has started; raises PodError."""
+        return bool((await self._call("next", after=after, task=task, command=command))["ok"])
 
     async def configure(self, address: str, gateway: str) -> None:
         """Set the IP address of the network interface that was moved into this empty pod; raises PodError."""

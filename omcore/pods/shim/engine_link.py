@@ -52,6 +52,10 @@ class EngineConnection:
         """Queue a message that all of the job's memory has arrived after a lazy move."""
         self._waiting += frames.frame(frames.K_WHOLE)
 
+    def tell_result(self, result: dict[str, Any]) -> None:
+        """Queue the result of a task in a series."""
+        self._waiting += frames.frame(frames.K_TASK_DONE, frames.pack(result))
+
     def tell_history(self, history: History | None) -> None:
         """Queue a message that the job is, or is no longer, stopped at an instruction that this processor lacks."""
         if self.ready and history and history.waits_at != self._told_waits_at and len(self._waiting) < frames.WINDOW:
@@ -63,11 +67,13 @@ class EngineConnection:
         if len(self._waiting) < frames.WINDOW:
             self._waiting += frames.frame(frames.K_PIECE, piece)
 
-    def send(self, relay: Relay | None, stopped: int, status: int | None, quiet: bool, lost: bool) -> bool:
+    def send(
+        self, relay: Relay | None, stopped: int, status: int | None, quiet: bool, lost: bool, task: int = 0
+    ) -> bool:
         """Write as much as the socket takes; return True if data remains.  Raises OSError if the engine is gone.
 
         `quiet`: send no output (a restored copy that has not been resumed).  `lost`: the job ended because part of its
-        memory never arrived.
+        memory never arrived.  `task`: the last one of a series.
         """
         if not self.ready:
             return False
@@ -85,7 +91,7 @@ class EngineConnection:
                     status = status or int(relay.channels.failed)
                     totals = {s.name: s.made for s in relay.streams.values()}
                     self._waiting += frames.frame(
-                        frames.K_ENDED, frames.pack({"status": status, "totals": totals, "lost": lost})
+                        frames.K_ENDED, frames.pack({"status": status, "totals": totals, "lost": lost, "task": task})
                     )
                     self._told_end = True
                     continue

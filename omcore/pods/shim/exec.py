@@ -58,7 +58,7 @@ def start_job(
     os.close(theirs)
     if stopped:
         _stop_after_exec(pid)
-    with open(ours, "rb") as file:
+    with open(ours, "rb", buffering=0) as file:
         problem = file.read()
     if not problem:
         return pid, 0, "", ""

@@ -68,7 +68,8 @@ class Loop:
             stands = job.phase == "restored" and not pod.freezer.holds
             timeout = _ALONE_MS if alone else _STANDS_MS if stands else look_ms
             timeout = min(
-                (one for one in (timeout, channels_ms, tracer_ms, memory_ms) if one is not None), default=None
+                (one for one in (timeout, channels_ms, tracer_ms, memory_ms, pod.series.left_ms()) if one is not None),
+                default=None,
             )
             if job.phase == "running" and pod.files.watch.busy:
                 timeout = 0
@@ -169,13 +170,17 @@ class Loop:
             self._watched = wanted
 
     def _push(self) -> None:
-        job = self._job
+        job, series = self._job, self._pod.series
         self._blocked = False
+        if (result := series.advance()) and self._engine.link:
+            self._engine.link.tell_result(result)
         if self._engine.link:
             try:
                 self._engine.link.tell_history(job.tracer.history)
-                quiet = job.phase in ("restored", "restoring")
-                self._blocked = self._engine.link.send(job.relay, job.stopped, job.status, quiet, job.pages.lost)
+                quiet = job.phase in ("restored", "restoring") or series.is_open
+                self._blocked = self._engine.link.send(
+                    job.relay, job.stopped, job.status, quiet, job.pages.lost, series.task
+                )
             except OSError:
                 self._engine.drop()
 
@@ -220,6 +225,7 @@ class Loop:
             os.close(fd)
             return
         link = self._engine.connect(fd)
+        self._pod.series.close()
         for stream in self._job.relay.streams.values() if self._job.relay else ():
             stream.rewind()
         if not self._pod.criu.run:
@@ -245,6 +251,8 @@ class Loop:
 
     def _handle_frame(self, kind: int, payload: bytes) -> None:
         relay = self._job.relay
+        if kind not in (frames.K_CALL, frames.K_IN_EOF):
+            self._pod.series.close()
         if kind == frames.K_CALL:
             self._pod.call(frames.unpack(payload))
         elif relay is None:

@@ -247,10 +247,7 @@ def system_v(root: int) -> tuple[int, int, int]:
     """
     if os.readlink(f"/proc/{root}/ns/ipc") != os.readlink("/proc/self/ns/ipc"):
         return (1, 0, 0)
-    counts = []
-    for kind in ("shm", "msg", "sem"):
-        with open(f"/proc/sysvipc/{kind}", encoding="utf-8") as file:
-            counts.append(len(file.readlines()) - 1)  # the first line names the columns
+    counts = [procfs.read("sysvipc", kind).count(b"\n") - 1 for kind in ("shm", "msg", "sem")]  # each has a heading
     return counts[0], counts[1], counts[2]
 
 

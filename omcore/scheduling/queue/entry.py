@@ -11,15 +11,16 @@ from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any, NamedTuple, TypeVar
 
 from omcore.checkpoints.saved.suspension import Suspensions
+from omcore.cluster.protocol.messages import NextTask, TaskDone
 from omcore.common.text import clean
 from omcore.errors import CommandNotExecutable, CommandNotFound, OmError, Refused
 from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.job_settings import JobSettings
-from omcore.jobs.names import LONGEST
 from omcore.jobs.registry import Jobs
 from omcore.jobs.start import Granted, JobStarter
 from omcore.jobs.store import new_job_id
 from omcore.moves.state_machine import inputs
+from omcore.scheduling.queue import series
 from omcore.scheduling.queue.dispatch import Demand, Dispatcher, Waiter
 from omcore.scheduling.queue.outcome import outcome_of, output_of
 from omcore.scheduling.queue.store import Chunk, QueueStore, Settings, Summary
@@ -42,6 +43,7 @@ class Shared(NamedTuple):
     dispatcher: Dispatcher
     room_bytes: Callable[[int], float]  # returns the unused storage quota of a uid
     remove: Callable[[JobId], None]
+    series: dict[JobId, series.Series]
 
 
 class Queued(Waiter):
@@ -113,6 +115,7 @@ class Entry(Queued):
         self.last = summary.first  # latest task result; explains why a single job could not start
         self._lock = asyncio.Lock()
         self._trouble = ""
+        self._short = False  # the latest task has succeeded quickly
         self._took_s, self._timed = 0.0, 0  # total duration and number of the runs that ended under this engine
         self._places = 0.0  # moving average of the number of running tasks
         for task in summary.running:
@@ -185,15 +188,17 @@ class Entry(Queued):
                 self._count("waiting", "running")
             finally:
                 self._starting -= 1
-        settings, spec = self.settings, replace(how.spec, name=self.name)
+        settings, spec = self.settings, replace(how.spec, name=self.name, task=0)
         if settings.is_list:
-            name = f"{self.name[: LONGEST - 8]}.{task.number}"
-            spec = replace(spec, name=name, command=("/bin/sh", "-c", task.command), batch=True)
+            spec = replace(spec, name=series.name_of(self.name, task), command=series.command_of(task), batch=True)
+            if self._short and self.counts["waiting"] and series.is_possible(shared.jobs, spec):
+                spec, shared.series[job] = replace(spec, task=task.number), series.Series(node)
         granted = Granted(job, node, settings.wishes, settings.id)
         try:
             shared.jobs.permissions.check_runs(settings.actor)
             await shared.starter.run(spec, settings.actor, how.gid, how.caller, granted)
         except (CommandNotFound, CommandNotExecutable) as error:
+            shared.series.pop(job, None)
             status = 127 if isinstance(error, CommandNotFound) else 126
             await self._record(replace(task, state="failed", status=status, note=clean(error.text, 400)))
             return
@@ -204,7 +209,8 @@ class Entry(Queued):
 
     async def _follow(self, task: TaskView) -> None:
         if (home := self._shared.jobs.homes.get(task.job)) is None:
-            await self._record(replace(task, state="waiting", runs=task.runs - 1, node=""))
+            self._shared.series.pop(task.job, None)
+            await self._put_back(task)
             return
         self.running[task.number] = home
         if self.settings.cancelled and not home.terminal.signalled:
@@ -212,6 +218,9 @@ class Entry(Queued):
                 await self._end(home)
         if self.settings.is_list:
             home.terminal.type(0, b"", eof=True)  # the previous engine may have died before sending EOF
+            series.rename(home, self.name, task)
+            if home.id in self._shared.series:
+                task = await self._run_series(task, home)
             await home.ended.wait()
             await self._record_end(task, home)
         else:
@@ -221,8 +230,52 @@ class Entry(Queued):
             del self.running[task.number]
         home.in_queue = False
 
+    async def _run_series(self, task: TaskView, home: HomeJob) -> TaskView:
+        """Give a job one task after the other for as long as it takes them, and return its last."""
+        async for done in self._shared.series[home.id].results(home):
+            try:
+                following = await self._pass_on(task, home, done) if done.task == task.number else None
+            except Refused:  # the job's end brings the result again, and that waits for the disk
+                following = None
+            if following is None:
+                self._context.post(home.runner, NextTask(home.id, done.task))
+                break
+            self.running[following.number] = self.running.pop(task.number)
+            series.rename(home, self.name, task := following)
+            self._context.post(home.runner, series.order_for(home, done, task))
+        del self._shared.series[home.id]
+        return task
+
+    async def _pass_on(self, task: TaskView, home: HomeJob, done: TaskDone) -> TaskView | None:
+        """Store a task's result and return the next task for its job.  If there is none, nothing is stored."""
+        now = time.time()
+        task = replace(task, state="done", status=0, took_s=max(0.0, now - task.started))
+        output = [(stream, 0, data) for stream, data in enumerate((done.out, done.err)) if data]
+        async with self._lock:
+            if self.counts["waiting"] <= self._starting or not series.is_untouched(home):
+                return None
+            following = await self._shared.store.follow(self.settings.id, task, output, now)
+            self._count("waiting", "done")
+        self.size_bytes += len(done.out) + len(done.err)
+        self._note_time(task)
+        if not self.counts["waiting"]:
+            self._shared.dispatcher.changed()
+        return following
+
+    async def _put_back(self, task: TaskView) -> None:
+        """Queue a task again that has not started."""
+        await self._record(replace(task, state="waiting", runs=task.runs - 1, node=""))
+
+    def _note_time(self, task: TaskView) -> None:
+        self._took_s, self._timed = self._took_s + task.took_s, self._timed + 1
+        self._places += (self.counts["running"] - self._places) / min(self._timed, 20)
+        self._short = task.status == 0 and task.took_s < series.SHORT_S
+
     async def _record_end(self, task: TaskView, home: HomeJob) -> None:
         assert home.end is not None
+        if home.end.task not in (0, task.number):
+            await self._put_back(task)
+            return
         took_s, note = max(0.0, home.meta.ended - task.started), clean(home.farewell or home.end.text, 400)
         task = replace(task, status=home.status, node=self._context.cluster.name(home.runner), took_s=took_s, note=note)
         outcome, again = await outcome_of(home.end), False
@@ -233,8 +286,7 @@ class Entry(Queued):
             again = (
                 failures < self.settings.retries if outcome == "failed" else task.runs - failures < MOST_INTERRUPTIONS
             )
-        self._took_s, self._timed = self._took_s + took_s, self._timed + 1
-        self._places += (self.counts["running"] - self._places) / min(self._timed, 20)
+        self._note_time(task)
 
         async def read() -> list[Chunk]:
             return output_of(home)

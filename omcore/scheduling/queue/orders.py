@@ -12,7 +12,7 @@ from omcore.language.job_settings import changed
 from omcore.monitor.output import read_output
 from omcore.scheduling.queue.entry import Entry, Queued, Shared
 from omcore.scheduling.queue.limits import check_possible
-from omcore.types import JobOutput, TaskView, replace
+from omcore.types import JobId, JobOutput, TaskView, replace
 
 ENDING = (signal.SIGTERM, signal.SIGKILL, signal.SIGINT, signal.SIGHUP, signal.SIGQUIT)
 
@@ -23,7 +23,7 @@ async def obey(shared: Shared, entry: Queued, order: object) -> object:
         match order:
             case requests.AskTasks():
                 tasks = await shared.store.tasks(order.job, order.after, order.state)
-                return requests.Tasks(tuple(_as_now(entry, task) for task in tasks))
+                return requests.Tasks(tuple(_as_now(shared, entry, task) for task in tasks))
             case requests.AskTaskOutput():
                 return await _output(shared, entry, order)
             case requests.Retry():
@@ -39,10 +39,11 @@ async def obey(shared: Shared, entry: Queued, order: object) -> object:
     raise shared.jobs.has_no_process(entry.view(), NotMovable)
 
 
-def _as_now(entry: Entry, task: TaskView) -> TaskView:
+def _as_now(shared: Shared, entry: Entry, task: TaskView) -> TaskView:
     if task.state != "running":
         return task
-    task = replace(task, took_s=max(0.0, time.time() - task.started))
+    job = JobId("") if task.job in shared.series else task.job
+    task = replace(task, job=job, took_s=max(0.0, time.time() - task.started))
     if (home := entry.running.get(task.number)) is None:
         return task
     return replace(task, node=home.context.cluster.name(home.runner), note=home.notice[:150])

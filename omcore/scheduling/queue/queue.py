@@ -12,6 +12,7 @@ from collections.abc import AsyncIterator, Iterator
 from omcore.checkpoints.saved.suspension import Suspensions
 from omcore.cluster.protocol import requests
 from omcore.cluster.protocol.codec import pack
+from omcore.cluster.protocol.messages import NextTask, TaskDone
 from omcore.engine.runtime.handlers import Caller, Handlers
 from omcore.errors import Refused, RemoteProtocolError, UsageError
 from omcore.host.users.rules import ROOT
@@ -27,7 +28,7 @@ from omcore.scheduling.queue.displaced import Displaced
 from omcore.scheduling.queue.entry import Entry, Queued, Shared
 from omcore.scheduling.queue.foreground import Foreground
 from omcore.scheduling.queue.store import QueueStore, Settings, Start, Summary
-from omcore.types import JobId, Resources, RunSpec, replace
+from omcore.types import JobId, NodeId, Resources, RunSpec, replace
 
 KEEP_S, KEEP_ENDED, TIDY_S = 30 * 86400.0, 50, 60.0
 USER_BYTES = 1 << 30
@@ -47,7 +48,10 @@ class Queue:
         self.dispatcher = Dispatcher(jobs, settings, self._waiters)
         self.displaced = Displaced(jobs, self.dispatcher, suspensions, migrator)
         self._store = store = QueueStore(self._context.paths.state)
-        self._shared = Shared(jobs, settings, starter, suspensions, store, self.dispatcher, self._room, self._remove)
+        self._shared = Shared(
+            jobs, settings, starter, suspensions, store, self.dispatcher, self._room, self._remove, {}
+        )
+        jobs.series = self._shared.series
         self._arriving = Counter[int]()  # bytes of each user's partly received lists
         self._naming = asyncio.Lock()
         self._tidied = -math.inf
@@ -93,6 +97,13 @@ class Queue:
         work = asyncio.create_task(orders.obey(self._shared, self.entries[job], order))
         self._context.tasks.keep(work)
         return await asyncio.shield(work)
+
+    def task_done(self, sender: NodeId, result: TaskDone) -> None:
+        """Pass a task's result to its series.  If that is over, let the job end, which brings the result again."""
+        if (series := self._shared.series.get(result.job)) and not self._closed:
+            series.heard(sender, result)
+        else:
+            self._context.post(sender, NextTask(result.job, result.task))
 
     # -- new entries
 

@@ -17,7 +17,7 @@ from omcore.cluster.protocol.codec import CHUNK, pack, unpack
 from omcore.common import stored
 from omcore.errors import OmError, Refused
 from omcore.host.users.confinement import Confinement
-from omcore.types import Actor, JobId, JobWishes, Resources, RunSpec, TaskState, TaskView
+from omcore.types import Actor, JobId, JobWishes, Resources, RunSpec, TaskState, TaskView, replace
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -173,11 +173,7 @@ class QueueStore:
     @_transaction
     def begin(self, db: sqlite3.Connection, entry: JobId, job: JobId, node: str, now: float) -> tuple[Start, TaskView]:
         """Mark the first waiting task as running as `job`, and return its start parameters and the task."""
-        first = f"select number from tasks where key = {_KEY} and state = 'waiting' order by number limit 1"
-        (number,) = db.execute(first, (entry,)).fetchone()
-        fields = "state = 'running', runs = runs + 1, job = ?, node = ?, started = ?, status = null, note = ''"
-        db.execute(f"update tasks set {fields} where {_TASK}", (job, node, now, entry, number))
-        task = _task(db, entry, number)
+        task = _begin(db, entry, job, node, now)
         return unpack(db.execute("select start from entries where id = ?", (entry,)).fetchone()[0], Start), task
 
     @_transaction
@@ -190,13 +186,15 @@ class QueueStore:
         self, db: sqlite3.Connection, entry: JobId, task: TaskView, failed: bool, output: Sequence[Chunk]
     ) -> None:
         """Store the result and output of a task's run, replacing those of any earlier run."""
-        fields = "state = ?, runs = ?, status = ?, node = ?, took_s = ?, note = ?, failures = failures + ?"
-        values = task.state, task.runs, task.status, task.node, task.took_s, task.note, failed
-        db.execute(f"update tasks set {fields} where {_TASK}", (*values, entry, task.number))
-        db.execute(f"delete from output where {_TASK}", (entry, task.number))
-        db.executemany(
-            f"insert into output values ({_KEY}, ?, ?, ?, ?)", ((entry, task.number, *one) for one in output)
-        )
+        _finish(db, entry, task, failed, output)
+
+    @_transaction
+    def follow(
+        self, db: sqlite3.Connection, entry: JobId, done: TaskView, output: Sequence[Chunk], now: float
+    ) -> TaskView:
+        """Store the result of a task, and pass its job on to the first waiting one, which is returned."""
+        _finish(db, entry, replace(done, job=JobId("")), False, output)
+        return _begin(db, entry, done.job, done.node, now)
 
     @_transaction
     def tasks(self, db: sqlite3.Connection, entry: JobId, after: int, state: TaskState | None) -> list[TaskView]:
@@ -220,6 +218,22 @@ class QueueStore:
             begins, data = db.execute(query, (entry, number, stream, at - CHUNK)).fetchone() or (at, b"")
             found.append((max(at, begins), data[max(0, at - begins) :]))
         return _task(db, entry, number), found
+
+
+def _begin(db: sqlite3.Connection, entry: JobId, job: JobId, node: str, now: float) -> TaskView:
+    first = f"select number from tasks where key = {_KEY} and state = 'waiting' order by number limit 1"
+    (number,) = db.execute(first, (entry,)).fetchone()
+    fields = "state = 'running', runs = runs + 1, job = ?, node = ?, started = ?, status = null, note = ''"
+    db.execute(f"update tasks set {fields} where {_TASK}", (job, node, now, entry, number))
+    return _task(db, entry, number)
+
+
+def _finish(db: sqlite3.Connection, entry: JobId, task: TaskView, failed: bool, output: Sequence[Chunk]) -> None:
+    fields = "state = ?, runs = ?, job = ?, status = ?, node = ?, took_s = ?, note = ?, failures = failures + ?"
+    values = task.state, task.runs, task.job, task.status, task.node, task.took_s, task.note, failed
+    db.execute(f"update tasks set {fields} where {_TASK}", (*values, entry, task.number))
+    db.execute(f"delete from output where {_TASK}", (entry, task.number))
+    db.executemany(f"insert into output values ({_KEY}, ?, ?, ?, ?)", ((entry, task.number, *one) for one in output))
 
 
 def _task(db: sqlite3.Connection, entry: JobId, number: int) -> TaskView:

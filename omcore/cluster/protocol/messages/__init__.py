@@ -145,6 +145,8 @@ TABLE = (
     Row(152, queue.Unreserve, WORK, JOB),
     Row(153, queue.RoomFree, WORK, JOB),
     Row(154, queue.MakeWay, WORK, ORDER, begins=True),  # accepted from the job's runner only
+    Row(155, queue.TaskDone, WORK, JOB),  # likewise
+    Row(156, queue.NextTask, WORK, JOB, begins=True),  # accepted from the job's home only
     # moves
     Row(9, moves.Examine, WORK, TALK),
     Row(10, moves.Examined, WORK, TALK),

@@ -6,9 +6,12 @@ from typing import Annotated
 
 import msgspec
 
+from omcore.cluster.protocol.frames import MAX_TASK_OUTPUT
 from omcore.types import Actor, JobId, Resources
+from omcore.types.queue import MOST_TASKS
 
 MOST_LASTS_S = 3600.0
+TaskNumber = Annotated[int, msgspec.Meta(ge=0, le=MOST_TASKS)]
 
 
 class Reserve(msgspec.Struct, frozen=True):
@@ -53,3 +56,22 @@ class MakeWay(msgspec.Struct, frozen=True):
     job: JobId
     may_suspend: bool
     for_owner: bool = False  # of the machine; else for a waiting job
+
+
+class TaskDone(msgspec.Struct, frozen=True):
+    """From a job's runner to its home: a task has succeeded, and its pod could run another.  Not repeated."""
+
+    job: JobId
+    task: TaskNumber
+    out: Annotated[bytes, msgspec.Meta(max_length=MAX_TASK_OUTPUT)]
+    err: Annotated[bytes, msgspec.Meta(max_length=MAX_TASK_OUTPUT)]
+
+
+class NextTask(msgspec.Struct, frozen=True):
+    """Answers the `TaskDone` of the task `after`: run `task` in the same pod, or with 0 end the job.  Not repeated."""
+
+    job: JobId
+    after: TaskNumber
+    task: TaskNumber = 0
+    name: str = ""
+    command: tuple[str, ...] = ()

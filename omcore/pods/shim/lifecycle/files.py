@@ -38,8 +38,8 @@ class Files:
     def before_start(self, run: dict[str, Any]) -> None:
         """Refresh cached attributes of the paths on network file systems in a command submitted on another node."""
         if self.scratch.apart:
-            self._named = used.by_command(run["cwd"], run["command"], NetworkMounts())
-            refresh(self._named)
+            refresh(named := used.by_command(run["cwd"], run["command"], NetworkMounts()))
+            self._named = list(dict.fromkeys((*self._named, *named)))
 
     def watch_directories(self) -> None:
         """Start watching for changes in the directories that the job uses on network file systems."""

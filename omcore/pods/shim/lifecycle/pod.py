@@ -22,6 +22,7 @@ from omcore.pods.shim.lifecycle.parts import Parts
 from omcore.pods.shim.lifecycle.pause import Pause
 from omcore.pods.shim.lifecycle.reaper import Reaper
 from omcore.pods.shim.lifecycle.restore import Restorer
+from omcore.pods.shim.lifecycle.series import HARMLESS_CALLS, Series
 from omcore.pods.shim.lifecycle.worker import WorkerCalls
 from omcore.pods.shim.namespaces import Hardening, Host
 from omcore.pods.shim.processor.tracer import Tracer
@@ -43,6 +44,7 @@ class Pod:
         self.pause = Pause()
         self.engine = engine = Engine(self.state)
         self.job = job = Job(Tracer(lambda: self.reaper.reap()), Pages(pages))
+        self.series = Series(job, hardening.apart)
         self.criu = criu = Criu(host, hardening, kdat)
         self.files = files = Files(engine, host, hardening)
         self.freezer = freezer = Freezer(job, hardening.userns, lock)
@@ -76,6 +78,7 @@ class Pod:
             "merge": ("running", files.merge),
             "undo": ("frozen", self.dumper.undo),
             "resume": ("restored", self.restorer.resume),
+            "next": ("ended", self._next),
             "bring": ("ended", files.bring),
         }
 
@@ -83,6 +86,8 @@ class Pod:
         """Execute or refuse an engine's call.  A dump or restore is answered when criu has ended."""
         try:
             operation = call["op"]
+            if operation not in HARMLESS_CALLS:
+                self.series.close()
             phase, handler = self._calls.get(operation, (None, None))
             if handler is None or phase not in (None, self.job.phase):
                 raise Refused(f"cannot {operation}: the pod is {self.job.phase}")
@@ -109,7 +114,18 @@ class Pod:
         }
 
     def _start(self, call: dict[str, Any]) -> None:
-        run = call["run"]
+        if call["run"].get("task"):
+            self.series.open(call["run"])
+        self._run(call, call["run"])
+
+    def _next(self, call: dict[str, Any]) -> None:
+        awaited = self.series.awaits_task_after(call["after"])
+        self.series.close()
+        if not (awaited and call["task"] and call["command"]):
+            raise Refused("it takes no further task")
+        self._run(call, self.series.run | {"command": call["command"], "task": call["task"], "first": 0})
+
+    def _run(self, call: dict[str, Any], run: dict[str, Any]) -> None:
         self.files.before_start(run)
         relay = Relay(run["tty"])
         if relay.pty:
@@ -117,7 +133,7 @@ class Pod:
             relay.pty.apply(run["term"])
         if run["first"]:
             processes.count_from(run["first"] - 1)
-        if self._kind:
+        if self._kind and not self.series.task:
             self.job.tracer.begin(history_of(run.get("processor", "")) or History(self._kind))
         pid, number, step, subject = exec.start_job(run, relay, self._hardening, stopped=self.job.tracer.wanted)
         relay.close_job_ends()
@@ -125,7 +141,11 @@ class Pod:
             relay.close()
             self.engine.fail(call, "", errno=number, step=step, subject=subject)
             return
-        self.job.relay, self.job.root, self.job.phase = relay, pid, "running"
+        if task := run.get("task"):
+            self.series.started(task)
+            self.job.forget()
+            relay.input.end(0)
+        self.job.relay, self.job.root, self.job.phase, self.job.status = relay, pid, "running", None
         if self.job.tracer.wanted:
             self.freezer.wake(self.job.tasks())
         self.engine.succeed(call)

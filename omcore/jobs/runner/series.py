@@ -1,0 +1,23 @@
+"""Starts the next task in a pod that runs several; see `omcore/scheduling/queue/series.py`."""
+
+from __future__ import annotations
+
+import contextlib
+import time
+
+from omcore.cluster.protocol.messages import NextTask
+from omcore.errors import PodError
+from omcore.jobs.context import JobContext
+from omcore.jobs.info import checked_about
+from omcore.pods.control.pod import Pod
+from omcore.types import NodeId, replace
+
+
+async def start_next(jobs: JobContext, pod: Pod, home: NodeId, order: NextTask) -> None:
+    """Start the task, or let the job end.  If the task does not start, the job's end tells its home so."""
+    settings, guest = jobs.context.settings, home != jobs.context.me
+    closed = jobs.going_down or settings.drain or (guest and settings.guests_why_not)
+    with contextlib.suppress(PodError, OSError):
+        if await pod.next_task(order.after, 0 if closed else order.task, order.command) and guest:
+            about = checked_about(replace(jobs.records.about(order.job), name=order.name, command=order.command))
+            jobs.records.write_about(order.job, replace(about, noted=time.time()))

@@ -1,0 +1,88 @@
+"""Runs several short tasks of a list in one job, because a job costs far more than such a task.
+
+During its first `SERIES_S` seconds, such a job's pod reports a task that has succeeded, with its output (`TaskDone`).
+The home stores that result and assigns the next task to the job, in one transaction, and then answers (`NextTask`).
+Neither message is repeated.  A pod that gets no answer ends as that of any job, and `End.task` names the last task that
+it has started.  If the home has assigned a later one, that has not run, and is queued again.
+
+Meanwhile the job has no output, takes no signal and does not move, so only its name and command change.  It is not
+listed, or a command that was meant for one task could reach a later one.  After that it is an ordinary job.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator
+
+from omcore.cluster.protocol.frames import SERIES_S
+from omcore.cluster.protocol.messages import NextTask, TaskDone
+from omcore.jobs.home.home_job import HomeJob
+from omcore.jobs.names import LONGEST
+from omcore.jobs.registry import Jobs
+from omcore.jobs.start import shown_command
+from omcore.types import NodeId, RunSpec, TaskView, replace
+
+SHORT_S = SERIES_S / 3
+"""A list gets series while its latest task has succeeded within this time."""
+
+
+def name_of(entry: str, task: TaskView) -> str:
+    """Return the name of the job that runs a task of this list."""
+    return f"{entry[: LONGEST - 8]}.{task.number}"
+
+
+def command_of(task: TaskView) -> tuple[str, ...]:
+    """Return the command that runs a task."""
+    return "/bin/sh", "-c", task.command
+
+
+def is_possible(jobs: Jobs, spec: RunSpec) -> bool:
+    """Return whether such tasks may share a job.  A system engine charges its users' shares for whole jobs only."""
+    network = spec.net if spec.net_chosen or spec.net != "host" else jobs.context.config.net
+    return network == "host" and not (jobs.permissions.system or spec.checkpoints or spec.descriptors)
+
+
+class Series:
+    """The home's end of one series.  It exists before its job, whose first task may end before its start is known."""
+
+    def __init__(self, runner: NodeId) -> None:
+        self._runner = runner
+        self._results: asyncio.Queue[TaskDone | None] = asyncio.Queue()
+        self._ends_at = asyncio.get_running_loop().time() + SERIES_S
+
+    def heard(self, sender: NodeId, result: TaskDone) -> None:
+        """Accept a task's result from the job's runner."""
+        if sender == self._runner and self._results.empty():
+            self._results.put_nowait(result)
+
+    async def results(self, home: HomeJob) -> AsyncIterator[TaskDone]:
+        """Yield results until the job has ended or the time is over."""
+
+        async def close() -> None:
+            try:
+                async with asyncio.timeout_at(self._ends_at):
+                    await home.ended.wait()
+            except TimeoutError:
+                pass
+            self._results.put_nowait(None)
+
+        home.context.spawn(close())
+        while result := await self._results.get():
+            yield result
+
+
+def is_untouched(home: HomeJob) -> bool:
+    """Return whether nothing has happened to this job that concerns only its present task."""
+    terminal = home.terminal
+    return not (home.end or home.moving or terminal.attached or terminal.signal_seq or terminal.signalled)
+
+
+def rename(home: HomeJob, entry: str, task: TaskView) -> None:
+    """Show a job as that of this task.  The task's row is what is stored, so a new engine does this again."""
+    if home.meta.name != (name := name_of(entry, task)):
+        home.meta = replace(home.meta, name=name, command=shown_command(command_of(task)), started=task.started)
+
+
+def order_for(home: HomeJob, done: TaskDone, task: TaskView) -> NextTask:
+    """Return the message that starts this task."""
+    return NextTask(home.id, done.task, task.number, home.meta.name, command_of(task))
