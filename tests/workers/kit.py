@@ -91,6 +91,13 @@ def lines(engine):
     return [*calls.workers, *calls._deputies]
 
 
+async def break_a_line(engine, chance):
+    """Close a relay that has passed a call.  One whose other end was broken may close by itself meanwhile."""
+    while not (used := [line for line in lines(engine) if line.passed]):
+        await until(lambda: any(line.passed for line in lines(engine)))
+    chance.choice(used).close()
+
+
 def pod_of(engine, job):
     return engine.node.jobs.copies[job].pod
 

@@ -14,7 +14,7 @@ from omcore.pods.control.part import Departure
 from omcore.pods.control.pod import Pod
 from omcore.types import JobState, Leaving, Pace
 from tests.io.enginekit import meet, seen, until
-from tests.workers.kit import MARKS, again_in_a_moment, job, lines, pod_of
+from tests.workers.kit import MARKS, again_in_a_moment, break_a_line, job, pod_of
 
 pytestmark = MARKS
 BROKEN_POOL = "concurrent.futures.process.BrokenProcessPool"
@@ -30,9 +30,7 @@ async def test_lines_that_break_lose_no_call_and_repeat_none(root, ash, birch, c
         for pid in workers:
             await made.send(pid, "birch")
         for _ in range(60):
-            engine = chance.choice((ash, birch))
-            await until(lambda engine=engine: any(line.passed for line in lines(engine)))
-            chance.choice([line for line in lines(engine) if line.passed]).close()
+            await break_a_line(chance.choice((ash, birch)), chance)
         for pid in workers:
             await made.works_away(pid)
         assert await made.end() == (0, ["exact"])

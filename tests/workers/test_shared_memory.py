@@ -14,7 +14,7 @@ from omcore.pods.control.part import Departure
 from omcore.pods.control.pod import Pod
 from omcore.pods.shim.forwarding.memory import job_memory, regions
 from tests.io.enginekit import meet, until
-from tests.workers.kit import MARKS, again_in_a_moment, lines, pod_of, sharing_job
+from tests.workers.kit import MARKS, again_in_a_moment, break_a_line, lines, pod_of, sharing_job
 
 pytestmark = MARKS
 KINDS = ["array spawn", "array forkserver", "anonymous", "memfd", "named", "named spawn"]
@@ -136,9 +136,7 @@ async def test_sharers_outlive_broken_lines_and_a_restart(root, ash, birch):
             await made.send(pid, "birch")
         await ash.client.lock(made.id, True)
         for _ in range(60):
-            engine = chance.choice((ash, birch))
-            await until(lambda engine=engine: any(line.passed for line in lines(engine)))
-            chance.choice([line for line in lines(engine) if line.passed]).close()
+            await break_a_line(chance.choice((ash, birch)), chance)
         await birch.revive()
         await made.works_away(workers[0])
         assert await made.end() == (0, ["exact"])

@@ -105,8 +105,12 @@ class CpuShare:
         try:
             yield
         finally:
-            self.use(took := times * (time.thread_time() - began))
-            self._spent.take(time.monotonic(), took / (ALONE if self._is_alone(self) else 1))
+            self.charge(times * (time.thread_time() - began))
+
+    def charge(self, seconds: float) -> None:
+        """Count CPU time against the user's share."""
+        self.use(seconds)
+        self._spent.take(time.monotonic(), seconds / (ALONE if self._is_alone(self) else 1))
 
     def do(self, work: Callable[[], object]) -> None:
         """Call `work` now if the user is within their CPU share; otherwise queue it until they are."""

@@ -28,7 +28,8 @@ CHUNK = 64 << 10
 PING_S, DEAD_S = 5.0, 20.0
 _HEADER = struct.Struct(">IB")
 OFFSET = struct.Struct(">Q")
-_TAG = 16
+_NONCE = struct.Struct(">4xQ")
+_HEADER_BYTES, _TAG = _HEADER.size, 16
 
 
 class Broken(Exception):
@@ -40,27 +41,28 @@ class SealedConnection:
 
     def __init__(self, sock: socket.socket, key: bytes, nonces: bytes, ours: int) -> None:
         self.sock = sock
-        self._ciphers = [
+        ciphers = [
             AESGCM(hashlib.blake2b(nonces + bytes([way]), digest_size=32, key=key, person=b"omview-home-1").digest())
             for way in (TO_HOME, TO_GUEST)
         ]
-        self._ours = ours
-        self._counters = [0, 0]
+        self._encrypt, self._decrypt = ciphers[ours].encrypt, ciphers[1 - ours].decrypt
+        self._sealed = self._opened = 0  # frames so far, which make the nonces
         self.out = bytearray()
-        self._in = bytearray()
+        self._in = b""
         self.hello: int | None = None  # the offset in the client's HELLO, if the server has read it already
         self.heard = self.told = time.monotonic()
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         sock.setblocking(False)
 
-    def _nonce(self, way: int) -> bytes:
-        self._counters[way] += 1
-        return struct.pack(">IQ", 0, self._counters[way])
+    def seal(self, kind: int, plain: bytes) -> bytes:
+        """Return the next frame, which the caller must send."""
+        self._sealed += 1
+        header = _HEADER.pack(len(plain), kind)
+        return header + self._encrypt(_NONCE.pack(self._sealed), plain, header)
 
     def put(self, kind: int, plain: bytes | memoryview = b"") -> None:
         """Queue a frame."""
-        header = _HEADER.pack(len(plain), kind)
-        self.out += header + self._ciphers[self._ours].encrypt(self._nonce(self._ours), bytes(plain), header)
+        self.out += self.seal(kind, bytes(plain))
         self.told = time.monotonic()
 
     def flush(self) -> None:
@@ -81,25 +83,27 @@ class SealedConnection:
             return []
         except OSError as error:
             raise Broken from error
+        return self.unseal(data)
+
+    def unseal(self, data: bytes) -> list[tuple[int, bytes]]:
+        """Return the frames that these received bytes complete.  Raises Broken for b"" or an invalid frame."""
         if not data:
             raise Broken
-        self._in += data
         self.heard = time.monotonic()
-        frames = []
-        while len(self._in) >= _HEADER.size:
-            length, kind = _HEADER.unpack_from(self._in)
-            end = _HEADER.size + length + _TAG
+        data, start, frames = self._in + data, 0, []
+        while (body := start + _HEADER_BYTES) <= len(data):
+            length, kind = _HEADER.unpack(header := data[start:body])
             if length > CHUNK:
                 raise Broken
-            if len(self._in) < end:
+            if (end := body + length + _TAG) > len(data):
                 break
-            header, sealed = bytes(self._in[: _HEADER.size]), bytes(self._in[_HEADER.size : end])
-            del self._in[:end]
-            theirs = 1 - self._ours
+            self._opened += 1
             try:
-                frames.append((kind, self._ciphers[theirs].decrypt(self._nonce(theirs), sealed, header)))
+                frames.append((kind, self._decrypt(_NONCE.pack(self._opened), data[body:end], header)))
             except InvalidTag:
                 raise Broken from None
+            start = end
+        self._in = data[start:]
         return frames
 
 

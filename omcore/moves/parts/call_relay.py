@@ -1,20 +1,28 @@
 """Passes a worker's calls, or its deputy's answers, between a socket of this node and an encrypted connection.
 
 Nothing is stored or resent.  Any error closes both connections, and the two ends handle the recovery.
+
+Each direction has a thread that blocks.  A turn of the event loop would cost more than the call itself, and a worker
+that holds its pool's lock would wait for all else that the engine does.
 """
 
 from __future__ import annotations
 
 import asyncio
+import contextlib
+import queue
 import socket
+import struct
+import threading
 import time
 from collections.abc import Callable
 
 from omcore.engine.runtime.cpu_shares import CpuShare
+from omcore.host.linux.thread_settings import wake_promptly
 from omcore.moves.files.home_channel import CHUNK, DATA, DEAD_S, PING, PING_S, Broken, SealedConnection
 
-_MOST_WAITING = 1 << 20
-_ONLY_READING = [True, True, False, False]
+_ROUND = range(32)  # the pieces that a thread passes before it pays for them
+_READ = CHUNK + 4096  # a whole frame, and too little for malloc() to map it
 
 
 class CallRelay:
@@ -25,79 +33,83 @@ class CallRelay:
     ) -> None:
         self._local, self._line, self._share, self._ended = local, line, share, ended
         self._loop = asyncio.get_running_loop()
-        self._waiting = bytearray()  # for the local socket
-        self._watched = [False] * 4
+        self._threads: dict[threading.Thread, queue.SimpleQueue[None]] = {}  # with where each awaits its turn
+        self._closed = False
         self.passed = 0  # pieces from the local socket, which are about as many as calls
-        local.setblocking(False)
-        self._watch()
-
-    def _watch(self) -> None:
-        """Poll each socket for reading only while its buffer has room, and for writing only while data is queued."""
-        if self._local.fileno() < 0:
-            return
-        loop, local, far, free = self._loop, self._local, self._line.sock, not (self._share and self._share.over)
-        if self._share and not free:
-            self._share.do(self._watch)
-        wanted = [
-            free and len(self._line.out) < _MOST_WAITING,
-            free and len(self._waiting) < _MOST_WAITING,
-            bool(self._waiting),
-            bool(self._line.out),
-        ]
-        if wanted == self._watched:
-            return
-        for sock, reads, step in ((local, wanted[0], self._from_local), (far, wanted[1], self._from_far)):
-            loop.add_reader(sock, self._serve, step) if reads else loop.remove_reader(sock)
-        for sock, writes in ((local, wanted[2]), (far, wanted[3])):
-            loop.add_writer(sock, self._serve, None) if writes else loop.remove_writer(sock)
-        self._watched = wanted
-
-    def _serve(self, step: Callable[[], None] | None) -> None:
         try:
-            if self._share:
-                with self._share.timed():
-                    self._pass_on(step)
-            else:
-                self._pass_on(step)
-        except BlockingIOError:
-            pass
-        except (Broken, OSError):
-            self.close()
-        if self._share or self._waiting or self._line.out or self._watched != _ONLY_READING:
-            self._watch()
+            if (local.family, local.type) != (socket.AF_UNIX, socket.SOCK_STREAM):
+                raise Broken  # it comes from a user's pod, and `close` relies on shutdown() to wake a thread
+            local.setblocking(True)
+            line.sock.setblocking(True)
+            local.setsockopt(socket.SOL_SOCKET, socket.SO_RCVTIMEO, struct.pack("2l", int(PING_S), 0))
+            for one_round in (self._from_local, self._from_far):
+                turns = queue.SimpleQueue[None]()
+                thread = threading.Thread(target=self._run, args=(one_round, turns), name="calls", daemon=True)
+                thread.start()
+                self._threads[thread] = turns
+        except (Broken, OSError, RuntimeError):  # the last at a limit of tasks; the deputy dials again
+            self._loop.call_soon(self.close)
 
-    def _pass_on(self, step: Callable[[], None] | None) -> None:
-        if step:
-            step()
-        if self._line.out:
-            self._line.flush()
-        while self._waiting:
-            del self._waiting[: self._local.send(self._waiting)]
+    def _run(self, one_round: Callable[[], None], turns: queue.SimpleQueue[None]) -> None:
+        wake_promptly()
+        with contextlib.suppress(RuntimeError):  # the loop has ended
+            try:
+                while not self._closed:
+                    began = time.thread_time()
+                    one_round()
+                    if self._share:
+                        self._loop.call_soon_threadsafe(_pay, self._share, time.thread_time() - began, turns)
+                        turns.get()
+            except (Broken, OSError):
+                return
+            finally:
+                self._loop.call_soon_threadsafe(self.close)
 
     def _from_local(self) -> None:
-        if not (data := self._local.recv(CHUNK)):
-            raise Broken
-        self._line.put(DATA, data)
-        self.passed += 1
+        receive, seal, send = self._local.recv, self._line.seal, self._line.sock.sendall
+        for _ in _ROUND:
+            try:
+                data = receive(CHUNK)
+            except BlockingIOError:
+                send(seal(PING, b""))
+                continue
+            if not data:
+                raise Broken
+            self.passed += 1
+            send(seal(DATA, data))
 
     def _from_far(self) -> None:
-        for kind, data in self._line.take():
-            if kind == DATA:
-                self._waiting += data
+        receive, unseal, send = self._line.sock.recv, self._line.unseal, self._local.sendall
+        for _ in _ROUND:
+            for kind, data in unseal(receive(_READ)):
+                if kind == DATA:
+                    send(data)
 
     def tick(self, patience: float) -> None:
-        """Send a keepalive if one is due, and close the relay if the peer has timed out."""
-        now = time.monotonic()
-        if now - self._line.heard > DEAD_S * patience:
+        """Close the relay if the peer has timed out."""
+        if time.monotonic() - self._line.heard > DEAD_S * patience:
             self.close()
-        elif now - self._line.told > PING_S:
-            self._serve(lambda: self._line.put(PING))
 
     def close(self) -> None:
-        """Close both sockets of the relay."""
-        if self._local.fileno() >= 0:
-            for sock in (self._local, self._line.sock):
-                self._loop.remove_reader(sock)
-                self._loop.remove_writer(sock)
-                sock.close()
-            self._ended(self)
+        """Close both sockets of the relay, at once: CRIU refuses a deputy that is still connected."""
+        if self._closed:
+            return
+        self._closed = True
+        for sock in (self._local, self._line.sock):
+            with contextlib.suppress(OSError):
+                sock.shutdown(socket.SHUT_RDWR)
+        for thread, turns in self._threads.items():
+            turns.put(None)
+            thread.join()  # or it could use a descriptor's number after that has been given out again
+        self._local.close()
+        self._line.sock.close()
+        self._ended(self)
+
+
+def _pay(share: CpuShare, seconds: float, turns: queue.SimpleQueue[None]) -> None:
+    """Charge a thread's CPU time to the user, and let it go on once they are within their share."""
+    share.charge(seconds)
+    if share.over:
+        share.do(lambda: turns.put(None))
+    else:
+        turns.put(None)

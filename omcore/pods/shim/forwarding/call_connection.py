@@ -86,7 +86,9 @@ class CallConnection:
         while self._waiting and len(self.open) < _SLOTS and not self.paused:
             call = self._waiting.pop(0)
             self.made += 1
-            call.serial, call.slot = self.made, next(slot for slot in range(_SLOTS) if slot not in self.open)
+            call.serial, call.slot = self.made, 0
+            while call.slot in self.open:
+                call.slot += 1
             self.open[call.slot] = call
             self._send(call)
 
@@ -154,5 +156,6 @@ class CallConnection:
 
     def _answered(self, call: Call, result: int, back: bytes) -> None:
         del self.open[call.slot]
-        self.start()
+        if self._waiting:
+            self.start()
         call.then(result, back)

@@ -16,6 +16,7 @@ import time
 
 from omcore.cluster.protocol import frames
 from omcore.host.linux import procfs, syscalls
+from omcore.host.linux.thread_settings import wake_promptly
 from omcore.pods.shim import processes
 from omcore.pods.shim.forwarding import fuse, holdings, restarts, semaphores
 from omcore.pods.shim.forwarding.call_connection import Call, CallConnection
@@ -46,6 +47,7 @@ _AGAIN_MS = 10  # a cancel may reach the deputy before its call has begun to wai
 _SETTLE_S = 3.0
 _KILLED = 1 << 8  # SIGKILL among the pending signals
 _READY = select.POLLIN | select.POLLOUT
+_CONTROL, _RELEASES = {fuse.INIT, fuse.INTERRUPT, fuse.FORGET, fuse.BATCH_FORGET}, {fuse.RELEASE, fuse.RELEASEDIR}
 _OF_THE_KERNEL = (fuse.WRITE, fuse.FLUSH)  # these may come without a thread
 
 
@@ -89,13 +91,15 @@ class Server:
 
     def serve(self) -> None:
         """Serve FUSE requests until the shim hangs up, or the worker has ended and all its data has reached the job."""
+        wake_promptly()
         line, relays, children = self._line, self._relays, syscalls.watch_children()
         poll, watched = select.poll(), dict[int, int]()
         for fd in (self._device.fd, self._orders, children):
             poll.register(fd, select.POLLIN)
         while not (self._finishing and self._delivered()):
             pause_s = self._memory.advance() if self._memory else None
-            line.flush()
+            if line.outgoing:
+                line.flush()
             wanted = {line.fd: _READY if line.outgoing else select.POLLIN} if line.fd >= 0 else {}
             if relays.running:
                 wanted |= relays.events()
@@ -232,9 +236,9 @@ class Server:
     def _handle_request(self, request: fuse.Request) -> None:
         operation, node = request.operation, self._tree.nodes.get(request.node, self._tree.root)
         try:
-            if operation in (fuse.INIT, fuse.INTERRUPT, fuse.FORGET, fuse.BATCH_FORGET):
+            if operation in _CONTROL:
                 self._handle_control(request)
-            elif operation in (fuse.RELEASE, fuse.RELEASEDIR):
+            elif operation in _RELEASES:
                 self._release(request)
             elif (steps := self._steps(request, node)) is None:
                 self._device.reply(request.unique, self._local_reply(request, node))
