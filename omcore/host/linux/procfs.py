@@ -198,7 +198,7 @@ def fdinfo_rows(of: int | str, fd: int | str) -> list[tuple[str, str]]:
 
 
 class Mapping:
-    """One line of /proc/PID/maps, with its block of smaps if that was read."""
+    """One line of /proc/PID/maps, with its block of smaps if that was read.  Never change one: callers share it."""
 
     __slots__ = ("_details", "device", "end", "flags", "inode", "offset", "path", "permissions", "start")
 
@@ -248,9 +248,17 @@ class Mapping:
         return int(self._details[at + len(label) :].split(None, 1)[0]) << 10 if at >= 0 else 0
 
 
+_last_maps: list[tuple[bytes, list[Mapping]]] = [(b"", [])]
+
+
 def parse_maps(data: bytes) -> list[Mapping]:
-    """Parse /proc/PID/maps."""
-    return [Mapping(line) for line in data.split(b"\n") if line]
+    """Parse /proc/PID/maps.  The checks of a move read the same text many times, so the last result is kept."""
+    known, found = _last_maps[0]
+    if data != known:
+        found = [Mapping(line) for line in data.split(b"\n") if line]
+        if len(data) <= _CHUNK:
+            _last_maps[0] = data, found
+    return found.copy()
 
 
 def parse_smaps(data: bytes) -> list[Mapping]:

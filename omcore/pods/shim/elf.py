@@ -6,7 +6,7 @@ import struct
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Iterable
 
     Read = Callable[[int, int], bytes]  # offset, size
 
@@ -26,15 +26,21 @@ def symbols(read: Read) -> dict[bytes, int]:
     return {text[name : text.index(0, name)]: address for name, address in rows}
 
 
-def places(read: Read) -> dict[bytes, list[tuple[int, int]]]:
-    """Return, for each version of each symbol, the file offset of its address field and that address.
+def places(read: Read, wanted: Iterable[bytes]) -> dict[bytes, list[tuple[int, int]]]:
+    """Return, for each version of the wanted symbols, the file offset of its address field and that address.
 
     This holds for a library whose table of symbols is in its first segment.
     """
     text, (start, size) = names(read), _span(read, linked=False)
+    starts = {}
+    for word in wanted:
+        at = -1
+        while (at := text.find(word + b"\0", at + 1)) >= 0:  # a name may be the end of a longer one
+            starts[at] = word
     found: dict[bytes, list[tuple[int, int]]] = {}
     for index, (name, address) in enumerate(_SYMBOL.iter_unpack(read(start, size - size % _SYMBOL.size))):
-        found.setdefault(text[name : text.index(0, name)], []).append((start + index * _SYMBOL.size + 8, address))
+        if name in starts:
+            found.setdefault(starts[name], []).append((start + index * _SYMBOL.size + 8, address))
     return found
 
 

@@ -19,6 +19,7 @@ from omcore.host.linux import ptrace, syscalls
 from omcore.host.linux.ptrace import SeizeError
 from omcore.host.linux.seizure import Seizure
 from omcore.host.linux.thread_hold import ThreadHold
+from omcore.host.linux.thread_settings import wake_promptly
 from omcore.pods.shim import criu_images, exec, outsider, processes
 from omcore.pods.shim.caches import image as network_paths
 from omcore.pods.shim.caches.watch import Watch
@@ -37,7 +38,7 @@ from omcore.pods.shim.carried.state import CarriedState, criu_words
 from omcore.pods.shim.carried.stops import ChildNews
 from omcore.pods.shim.forwarding import sockets
 from omcore.pods.shim.forwarding.departure import IDLE, InCall, Shared
-from omcore.pods.shim.forwarding.semaphores import waits_for_one
+from omcore.pods.shim.forwarding.semaphores import SemaphoreWaits
 from omcore.pods.shim.namespaces import Hardening, Host
 from omcore.pods.shim.scratch.files import DEPUTY, Wanted
 from omcore.pods.shim.scratch.places import Scratch
@@ -47,15 +48,16 @@ if TYPE_CHECKING:
     from typing import Any
 
 _CONT, _KILL = 18, 9
-_SAID, _TOLD = 27, 28  # descriptors in criu: its script reports the dump on one, and waits on the other
+_SAID, _TOLD = 27, 28  # descriptors in criu: its script reports a step on one, and waits on the other
 _SCRIPT = f"""#!/bin/sh
-[ "$CRTOOLS_SCRIPT_ACTION" = post-dump ] || exit 0
+case $CRTOOLS_SCRIPT_ACTION in pre-dump|post-dump) ;; *) exit 0; esac
 echo >/proc/$PPID/fd/{_SAID}
-read go </proc/$PPID/fd/{_TOLD}
+read no </proc/$PPID/fd/{_TOLD} && [ -z "$no" ]
 """
-"""CRIU's action script.  It fails if the sender has died, which makes CRIU resume the part."""
+"""CRIU's action script.  It fails if the sender says no or has died, which makes CRIU resume the part."""
 _PARENT_S, _STOPS_S, _IDLE_S = 2.0, 5.0, 2.0
 _PAUSE_S = 0.0002
+_STARTS = 5  # of CRIU, for a worker that is between two tasks each time
 _NAME = "omview-part"
 
 
@@ -130,15 +132,6 @@ def _install_program(path: bytes, program: bytes) -> None:
         file.write(program)
         os.fchmod(file.fileno(), 0o755)
     os.replace(new, path)
-
-
-def _await_work(pids: list[int]) -> None:
-    """Wait a little for a worker that is between two tasks; raises Refused if it is idle."""
-    until = time.monotonic() + _IDLE_S
-    while any(map(waits_for_one, pids)):
-        if time.monotonic() > until:
-            raise Refused(IDLE, momentary=True)
-        time.sleep(10 * _PAUSE_S)
 
 
 def _forget_stops(hold: ThreadHold, asleep: list[int], waits: interrupted_calls.Waits, news: ChildNews) -> None:
@@ -221,11 +214,9 @@ class Departure:
         if inner_terminals.masters(task.pid for task in found):  # only a whole job carries their unread bytes exactly
             raise Refused("it has made a terminal of its own")
         parent = found[0].ppid
-        if self.shared:
-            _await_work([task.pid for task in found if not task.ended])
         images = self.host.open(call["images"], os.O_RDONLY | os.O_DIRECTORY)
         try:
-            held_s = self._dump(call, images, parent)
+            held_s = self._dump_at_work(call, images, parent)
             return {"tasks": len(self.pids), "parent": int(held_s * 1e6), "bytes": self._finish(call, images)}
         except InCall as error:
             self._let_go()
@@ -244,8 +235,22 @@ class Departure:
             found += [other for other in every if other.ppid == task.pid]
         return found
 
-    def _dump(self, call: dict[str, Any], images: int, parent: int) -> float:
-        """Dump the part with criu; returns for how many seconds the part's parent was stopped."""
+    def _dump_at_work(self, call: dict[str, Any], images: int, parent: int) -> float:
+        """Dump the part, but a worker only while it has a task; returns for how many seconds its parent was stopped."""
+        for _ in range(_STARTS):
+            waits = SemaphoreWaits([task.pid for task in self._found()] if self.shared else [])
+            if not waits.await_work(_IDLE_S):
+                break
+            if (held_s := self._dump(call, images, parent, waits)) is not None:
+                return held_s
+            self.carried = CarriedState(self.root, self.hardening.userns)
+        raise InCall(IDLE)
+
+    def _dump(self, call: dict[str, Any], images: int, parent: int, waits: SemaphoreWaits) -> float | None:
+        """Dump the part with criu; returns for how many seconds the part's parent was stopped.
+
+        None: a worker has finished its task while criu started, and criu has left it alone.
+        """
         found = self._found()
         self.carried.collect(found, interrupted_calls.Waits((task.pid for task in found), self.clock), self.usual)
         self.carried.prepare_images(images, found)
@@ -267,7 +272,13 @@ class Departure:
                 None,
                 self.carried.memory.lookups(self.root, found, thorough=True),
             )
-            if self._read(criu, said, call["timeout"]):
+            if started := self._read(criu, said, call["timeout"]):
+                if waits.any():
+                    os.write(told, b"no\n")
+                    self._status(criu)
+                    return None
+                os.write(told, b"\n")
+            if started and self._read(criu, said, call["timeout"]):
                 began = time.monotonic()
                 if parent > 1:
                     above.take(lambda: [parent], _PARENT_S * patience)
@@ -291,7 +302,7 @@ class Departure:
         return time.monotonic() - began
 
     def _read(self, criu: int, said: int, timeout: int) -> bool:
-        """Wait until criu has read all of the part; False: it has ended, or took too long.
+        """Wait until criu is about to stop the part, or has read all of it; False: it has ended, or took too long.
 
         CRIU is not killed if the engine disconnects, because that could kill the part too.
         """
@@ -355,6 +366,7 @@ class Departure:
         self.gone = True
         if self.shared:
             self.shared.close()
+            wake_promptly(self.root)
         seizure.drop_signals(self.signals)
         seizure.kill_others()
         seizure.leave()

@@ -29,7 +29,8 @@ _READ_WRITE, _SHARED = 3, 1
 _AS_GLIBC = (128).to_bytes(4, "little") + bytes(20)  # what follows the value and the waiters
 
 
-def _mapped(pids: Iterable[int]) -> dict[int, list[procfs.Mapping]]:
+def mapped(pids: Iterable[int]) -> dict[int, list[procfs.Mapping]]:
+    """Return the semaphores of each of these processes that still exists."""
     found = {}
     for pid in pids:
         try:
@@ -47,7 +48,7 @@ class SemaphoreFiles:
 
     def find(self, tree: list[int], clock: Clock) -> None:
         """Open a file for each semaphore of these running processes; raises OSError, ValueError or SeizeError."""
-        everybody = _mapped(processes.pids())
+        everybody = mapped(processes.pids())
         used = {nameless.key(one) for mappings in everybody.values() for one in mappings}
         for key in self.open.keys() - used:
             os.close(self.open.pop(key))
@@ -73,7 +74,7 @@ class SemaphoreFiles:
 
     def _replace(self, lost: set[nameless.Key], clock: Clock) -> None:
         def users() -> dict[int, list[procfs.Mapping]]:
-            found = _mapped(processes.pids())
+            found = mapped(processes.pids())
             return {pid: its for pid, all_ in found.items() if (its := [m for m in all_ if nameless.key(m) in lost])}
 
         waits = Waits(users(), clock)

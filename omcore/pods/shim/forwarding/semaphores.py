@@ -17,6 +17,7 @@ from omcore.pods.shim.carried.memory.calls import Inside
 from omcore.pods.shim.forwarding import fuse
 from omcore.pods.shim.forwarding.call_connection import Call
 from omcore.pods.shim.forwarding.holdings import MACHINE, is_semaphore
+from omcore.pods.shim.forwarding.semaphore_files import mapped
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -25,10 +26,12 @@ if TYPE_CHECKING:
 FUNCTIONS = ("sem_trywait", "sem_post", "sem_getvalue", "sem_wait", "sem_timedwait", "sem_clockwait", "sem_close")
 MOST = 250
 """The maximum number of semaphores in a process, because the wrappers' table has one page."""
+_SYMBOLS = [name.encode() for name in (*FUNCTIONS, "__errno_location")]
 _WAIT, _TIMED_WAIT = 3, 4
 _PAGE, _ENTRY = 4096, 16
 _READ_WRITE, _READ_EXECUTE = 3, 5
 _NEAR_STACK = 256  # bytes in which a function that sem_wait() calls has saved its registers
+_LOOK_S = 0.004
 _X86 = ptrace.MACHINES[MACHINE]
 _SEM_WAIT = Call("sem_wait").number
 
@@ -61,8 +64,8 @@ class _Libc:
             raise ValueError("it uses semaphores, and its C library is unknown or was replaced by an update")
         self.base = self.mappings[0].start
         with open(self.mappings[0].path, "rb") as file:
-            self.symbols = elf.places(lambda offset, size: os.pread(file.fileno(), size, offset))
-        found = [self.symbols.get(name.encode(), [(0, 0)])[0][1] for name in (*FUNCTIONS, "__errno_location")]
+            self.symbols = elf.places(lambda offset, size: os.pread(file.fileno(), size, offset), _SYMBOLS)
+        found = [self.symbols.get(name, [(0, 0)])[0][1] for name in _SYMBOLS]
         if not all(found):
             raise ValueError("it uses semaphores, and its C library is older than glibc 2.34")
         *self.functions, self.errno_location = (self.base + address for address in found)
@@ -93,14 +96,42 @@ def _is_in_other_call(registers: bytes, pages: set[int]) -> bool:
     return _X86.get(registers, "asked") >> 63 == 0 and _X86.get(registers, "first") not in pages
 
 
-def waits_for_one(pid: int) -> bool:
-    """Return whether a thread of a running process sleeps on a semaphore; raises OSError."""
+class SemaphoreWaits:
+    """Watches whether running processes sleep on the semaphores that they have now.  Raises OSError."""
+
+    def __init__(self, pids: list[int]) -> None:
+        self._pages = {pid: {b"%#x" % one.start for one in its} for pid, its in mapped(pids).items() if its}
+
+    def any(self) -> bool:
+        """Return whether a thread sleeps on a semaphore."""
+        return any(pages.intersection(call[1:2]) for pid, pages in self._pages.items() for call in _calls(pid))
+
+    def await_work(self, within_s: float) -> bool:
+        """Wait until no thread sleeps on a semaphore; False on timeout."""
+        until = time.monotonic() + within_s
+        while self.any():
+            if time.monotonic() > until:
+                return False
+            time.sleep(_LOOK_S)
+        return True
+
+
+def _calls(pid: int) -> list[list[bytes]]:
     try:
-        pages = {b"%#x" % one.start for one in procfs.shared_for_writing(pid) if is_semaphore(one)}
-        calls = (procfs.read(f"{pid}/task/{thread}", "syscall").split() for thread in procfs.threads(pid) if pages)
-        return any(pages.intersection(words[1:2]) for words in calls)
+        return [procfs.read(f"{pid}/task/{thread}", "syscall").split() for thread in procfs.threads(pid)]
     except (FileNotFoundError, ProcessLookupError):
-        return False
+        return []
+
+
+def pointers_to(addresses: list[int], data: bytes) -> list[tuple[int, int]]:
+    """Return the offset of each aligned pointer to one of these addresses, and the index of that address."""
+    wanted, found = {struct.pack("<Q", address): index for index, address in enumerate(addresses)}, []
+    for middle in {word[2:5] for word in wanted}:  # neighbours share it, and it lacks the zeros that slow a search
+        at = 1
+        while (at := data.find(middle, at + 1)) >= 0:
+            if at % 8 == 2 and (word := data[at - 2 : at + 6]) in wanted:
+                found.append((at - 2, wanted[word]))
+    return found
 
 
 def wrap(pid: int, code: bytes, far: list[list[int]]) -> None:
@@ -119,12 +150,8 @@ def wrap(pid: int, code: bytes, far: list[list[int]]) -> None:
         agent.call("mprotect", start, _PAGE, _READ_EXECUTE)
         agent.keep(start, 2 * _PAGE)
     for mapping in (one for one in loaded if one.permissions in ("r--p", "rw-p")):
-        data = processes.peek(pid, mapping.start, mapping.size)
-        for index, function in enumerate(libc.functions):
-            at = -1
-            while (at := data.find(struct.pack("<Q", function), at + 1)) >= 0:
-                if at % 8 == 0:
-                    processes.poke(pid, mapping.start + at, struct.pack("<Q", start + _ENTRY * index))
+        for at, index in pointers_to(libc.functions, processes.peek(pid, mapping.start, mapping.size)):
+            processes.poke(pid, mapping.start + at, struct.pack("<Q", start + _ENTRY * index))
     for index, name in enumerate(FUNCTIONS):
         for place, _ in libc.symbols[name.encode()]:
             processes.poke(pid, libc.base + place, struct.pack("<q", start + _ENTRY * index - libc.base))
