@@ -12,7 +12,7 @@ from pathlib import Path
 
 import msgspec
 
-from omcore.adoption import image, own_positions, paged_memory, shared_ports
+from omcore.adoption import family_signs, image, own_positions, paged_memory, shared_ports
 from omcore.adoption.part_rules import may_leave, needs_forwarding
 from omcore.adoption.rules import replaceable
 from omcore.errors import CheckpointFailed
@@ -122,6 +122,8 @@ def _inspection(surroundings: Surroundings, question: Look) -> Inspection:
             *workers.in_its_job(findings, surroundings),
             *paged_memory.obstacles(surroundings),
         )
+    if question.part and question.unasked:
+        checks += tuple(family_signs.losses(question.pid, surroundings.ppid))
     waits = () if question.part else interrupted_calls.before_freeze(surroundings.pids)
     return Inspection(surroundings, checks, judged(findings, question), waits)
 

@@ -21,7 +21,8 @@ def task(seconds):
         if sys.argv[2:]:
             with places:
                 sum(range(20))
-    return os.getpid(), os.getppid() == 1
+    return os.getpid(), not os.path.exists(f"/proc/{main}")
+main = os.getpid()
 places = multiprocessing.Semaphore(9)
 with multiprocessing.get_context("fork").Pool(3) as pool:
     print(*(f"worker {one.pid}" for one in multiprocessing.active_children()), sep="\\n", flush=True)

@@ -24,6 +24,10 @@ STREAMS = ("out", "err", "tty")
 """Output streams; their index is their number in frames."""
 ALONE = 0x80
 """Added to a signal that is for the job's first process, and not for its group."""
+STOPPED_ALONE = "A"
+"""In place of the state letter "T": a deputy is stopped, and its process group is not."""
+PARENT_SIGNALS = 64
+"""How many of a part's last signals to its parent are kept for its deputy."""
 
 HEAD = struct.Struct("<IB")
 OUT = struct.Struct("<BQ")  # stream, offset
@@ -54,6 +58,7 @@ K_WHOLE = 24  # no payload: all pages of a lazy restore are here
 K_WANTED = 25  # WANTED: a part waits for input that it shares with its job
 K_HISTORY = 26  # the text of `omcore.host.processor.history`, when a wait for an instruction begins or ends
 K_IN_CLOSED = 27  # no payload: nobody reads the input any more
+K_FAMILY = 28  # packed list: the fields of the message `Family`
 K_TASK_DONE = 40  # packed {"task", "out", "err"}: see `omcore/pods/shim/lifecycle/series.py`
 
 SERIES_S = 3.0

@@ -21,6 +21,7 @@ from omcore.adoption.deputy_registry import DeputyRegistry
 from omcore.cluster.protocol import frames, requests
 from omcore.cluster.protocol.frames import STREAMS
 from omcore.cluster.protocol.messages import MOST_PARTS, DeputyBytes
+from omcore.common.text import clean
 from omcore.engine.runtime.control_socket import bind_socket, peer_pid
 from omcore.errors import RemoteProtocolError
 from omcore.jobs.attach import Attach
@@ -112,8 +113,13 @@ class DeputyServer:
             line = _PartConnection(reader, writer)
             job, offsets = await line.greeting()
             if home := self._jobs.part_known_as(whole, job):
-                line.part = home
-                await self._relay(home, line, offsets)
+                line.part, line.on_end = home, lambda: self._name_killed(home)
+                line.tell_family()
+                home.streams.on_family.add(line.tell_family)
+                try:
+                    await self._relay(home, line, offsets)
+                finally:
+                    home.streams.on_family.discard(line.tell_family)
             elif self._jobs.is_stored(job):
                 return
             else:  # its part had another home, which is gone: the parent must not wait for ever
@@ -121,6 +127,14 @@ class DeputyServer:
             while True:  # the deputy hangs up when it has read all
                 await line.next()
         self._watch.ask_soon(whole)
+
+    def _name_killed(self, part: HomeJob) -> None:
+        """Tell the user which processes an ended part has taken with it."""
+        if names := clean(part.streams.family.killed, 200):
+            whole = self._jobs.ancestry(part)[-1]
+            text = f"{part.meta.name} has ended away from its job, so what it left running was killed: {names}"
+            self._jobs.context.cluster.event("error", whole.meta.name, text)
+            whole.terminal.tell(requests.Notice(f"{text}. To prevent that, run the job with --together."))
 
     async def _relay(self, home: HomeJob, line: _DeputyConnection, offsets: tuple[int, int, int]) -> None:
         line.write(requests.Attached(home.id, home.terminal.next_typed, home.meta.tty, home.meta.name))
@@ -210,6 +224,14 @@ class _PartConnection(_DeputyConnection):
     """The connection of a part's deputy.  It breaks with every move of the job, so signals are numbered."""
 
     part: HomeJob
+    on_end: Callable[[], None] | None = None  # called before the deputy learns of its part's end
+
+    def tell_family(self) -> None:
+        """Tell the deputy whether its part has had a child, and which signals it has sent to its parent."""
+        family = self.part.streams.family
+        if (family.forked or family.count) and not self._writer.is_closing():
+            head = wire.FAMILY.pack(family.count % (1 << 63), family.forked)
+            self._writer.write(frames.frame(wire.K_FAMILY, head, family.signals[-frames.PARENT_SIGNALS :]))
 
     @property
     def pid(self) -> int:
@@ -233,6 +255,8 @@ class _PartConnection(_DeputyConnection):
             return
         if isinstance(message, requests.JobEnded) and message.text:  # lost or given up: to its parent it was killed
             message = requests.JobEnded(None, "")
+        if isinstance(message, requests.JobEnded) and self.on_end:
+            self.on_end()
         super().write(message)
         if isinstance(message, requests.InputState) and message.typed >= 0:
             self._writer.write(frames.frame(wire.K_WANTED, frames.WANTED.pack(message.typed, message.wanted)))

@@ -249,14 +249,30 @@ def watch_children() -> int:
     return checked(libc.signalfd(-1, only, _SFD_CLOEXEC_NONBLOCK), "signalfd")
 
 
+def watch_other_signals() -> int:
+    """Return a descriptor for the signals that `watch_children` blocks and does not report."""
+    others = ctypes.create_string_buffer(128)
+    libc.sigfillset(others)
+    libc.sigdelset(others, SIGCHLD)
+    libc.sigdelset(others, _SIGURG)
+    return checked(libc.signalfd(-1, others, _SFD_CLOEXEC_NONBLOCK), "signalfd")
+
+
+def read_signals(fd: int) -> list[tuple[int, int]]:
+    """Read a signalfd without waiting; return the number and the sender's PID of each signal."""
+    try:
+        told = os.read(fd, _SIGINFO * 64)
+    except BlockingIOError:
+        return []
+    return [struct.unpack_from("=I8xI", told, at) for at in range(0, len(told), _SIGINFO)]
+
+
 def heard(fd: int) -> bool:
     """Read the signalfd of `watch_children`; True if it held the signal that announces a shutdown (SIGURG).
 
     The sender of a shutdown is outside the pod, so its PID is 0 here.  A signal from the job carries a real PID.
     """
-    told = os.read(fd, _SIGINFO * 16)
-    numbers = [struct.unpack_from("=IiiI", told, at) for at in range(0, len(told), _SIGINFO)]
-    return any(number == _SIGURG and sender == 0 for number, _, _, sender in numbers)
+    return (_SIGURG, 0) in read_signals(fd)
 
 
 def reset_signals(ignored: tuple[int, ...] = (), blocked: tuple[int, ...] = ()) -> None:

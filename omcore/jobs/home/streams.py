@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+from collections.abc import Callable
 
 from omcore.cluster.protocol import requests
 from omcore.cluster.protocol.frames import ALONE, STREAMS
@@ -20,6 +21,7 @@ from omcore.cluster.protocol.messages import (
     StreamSignal,
     Welcome,
 )
+from omcore.cluster.protocol.messages.terminal import Family
 from omcore.common.file_server import Stalled, stalled
 from omcore.common.text import clean
 from omcore.jobs.home.descriptors import DescriptorRelay
@@ -55,6 +57,8 @@ class HomeStreams:
         self.stopped = 0  # signal by which its user stopped it
         self.started = False  # the runner has confirmed that the job runs
         self.older_runner = False  # the runner's engine does not support parts
+        self.family = Family()  # of a part
+        self.on_family: set[Callable[[], None]] = set()
         self.heard = 0.0
         self._asked = 0.0
         self._urgent = False  # query the runner at the next tick
@@ -128,6 +132,10 @@ class HomeStreams:
         self.terminal.want(*message.wanted or (0, 0))
         self.terminal.closed(message.closed)
         self._home.files_are(clean(message.note, 600), clean(message.notice, 900))
+        if message.family and message.family != self.family:
+            self.family = message.family
+            for tell in self.on_family:
+                tell()
         if message.stopped != self.stopped:
             self.stopped = message.stopped
             if message.stopped:

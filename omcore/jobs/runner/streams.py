@@ -22,6 +22,7 @@ from omcore.cluster.protocol.messages import (
     StreamSignal,
     Welcome,
 )
+from omcore.cluster.protocol.messages.terminal import Family
 from omcore.engine.runtime.context import Context
 from omcore.host.linux import procfs
 from omcore.jobs.runner.copy_pods import CopyPods
@@ -56,6 +57,7 @@ class RunnerStreams:
         self._welcome = True  # home knows our stream offsets
         self._flushing: asyncio.TimerHandle | None = None
         self._flushed = 0.0
+        self._family: Family | None = None  # as last reported
         self.stopped = 0  # signal by which its user stopped it
         self._closed: dict[str, int] = {}  # where each stream has ended that the job has closed
         self._stored: Counters | None = None  # of an ended job whose pod is gone
@@ -140,7 +142,9 @@ class RunnerStreams:
         closed = self._closed.get("in", -1), self._closed.get("out", -1), self._closed.get("err", -1)
         last = counters.wanted, ending.note, ending.notice, closed
         said = Owner(self._copy.id, generation, number, taken, signals, self.stopped, hello, self.acked, cut, *last)
-        self._context.post(record.authority, said)
+        if counters.family != self._family:  # repeated until home answers
+            self._family, self._welcome = counters.family, False
+        self._context.post(record.authority, replace(said, family=counters.family))
 
     def say_stranded(self) -> None:
         """Tell home if the job waits for an instruction that this processor lacks."""

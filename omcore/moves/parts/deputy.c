@@ -16,7 +16,8 @@ typedef unsigned char B;
 #if defined(__x86_64__)
 enum { READ = 0, WRITE = 1, CLOSE = 3, LSEEK = 8, SIGACTION = 13, SIGMASK = 14, GETPID = 39, SOCKET = 41, CONNECT = 42,
        WAIT = 61, KILL = 62, CHDIR = 80, CLOCK = 228, EXIT = 231, OPEN = 257, POLL = 271, SIGNALFD = 289, PRLIMIT = 302,
-       IOCTL = 16, FSTAT = 5, CLONE = 56, SET_GROUP = 109, GET_GROUP = 121, PRCTL = 157, GETPPID = 110, DUP3 = 292 };
+       IOCTL = 16, FSTAT = 5, CLONE = 56, SET_GROUP = 109, GET_GROUP = 121, PRCTL = 157, GETPPID = 110, DUP3 = 292,
+       PENDING = 127 };
 static L call(L n, L a, L b, L c, L d, L e) {
     register L r10 __asm__("r10") = d;
     register L r8 __asm__("r8") = e;
@@ -29,7 +30,7 @@ __asm__(".globl _start\n_start: mov %rsp,%rdi\n and $-16,%rsp\n call begin\n");
 enum { READ = 63, WRITE = 64, CLOSE = 57, LSEEK = 62, SIGACTION = 134, SIGMASK = 135, GETPID = 172, SOCKET = 198,
        CONNECT = 203, WAIT = 260, KILL = 129, CHDIR = 49, CLOCK = 113, EXIT = 94, OPEN = 56, POLL = 73, SIGNALFD = 74,
        PRLIMIT = 261, IOCTL = 29, FSTAT = 80, CLONE = 220, SET_GROUP = 154, GET_GROUP = 155, PRCTL = 167, GETPPID = 173,
-       DUP3 = 24 };
+       DUP3 = 24, PENDING = 136 };
 static L call(L n, L a, L b, L c, L d, L e) {
     register L x8 __asm__("x8") = n;
     register L x0 __asm__("x0") = a;
@@ -45,7 +46,7 @@ __asm__(".globl _start\n_start: mov x0,sp\n and sp,x0,#-16\n bl begin\n");
 enum { CLOSE_RANGE = 436 };
 enum { HELLO = 32, TYPED = 33, TYPED_EOF = 34, WROTE = 35, SIGNALLED = 36, WINDOW = 37, BROKEN = 38 };
 enum { ATTACHED = 48, PRINTED = 49, REWOUND = 50, INPUT = 51, STOPPED = 52, ENDED = 54, SIGNAL_TAKEN = 55, WANTED = 56,
-       CLOSED = 57 };
+       CLOSED = 57, FAMILY = 63 };
 enum { SIGKILL_ = 9, SIGPIPE_ = 13, SIGCHLD_ = 17, SIGCONT_ = 18, SIGSTOP_ = 19, SIGTSTP_ = 20, SIGWINCH_ = 28 };
 enum { EAGAIN_ = 11, EINTR_ = 4, EIO_ = 5, ENOSPC_ = 28, EDQUOT_ = 122 };
 enum { IN = 1, OUT = 4, GONE = 8 | 16, FRAME = 65536, LINE_MS = 50, FULL_MS = 1000, PAUSE_MS = 50, MOST_PAUSE_MS = 500 };
@@ -312,8 +313,18 @@ static void signalled(void) {
     if (n == SIGPIPE_ || n == SIGCHLD_ || n == SIGWINCH_ || n == 21 || n == 22) return;
     told_to_stop = n == SIGTSTP_ || (told_to_stop && n != SIGCONT_);
     passing.number++;
-    passing.signal = alone && n != SIGTSTP_ && n != SIGCONT_ ? n | ALONE : n;  /* SIGSTOP stops all of a part, too */
+    passing.signal = alone && n != SIGCONT_ ? n | ALONE : n;  /* an older engine or pod has stopped all of the part */
     say(SIGNALLED, &passing, 9, 0, 0);
+}
+
+static void family(L size) {  /* it comes again on each new line, so the signals are counted */
+    static U passed;
+    U count;
+    memcpy(&count, frame, 8);
+    if (frame[8]) call_witness_late();
+    for (L at = 9; at < size; at++)
+        if (count >= passed + (U)(size - at)) call(KILL, call(GETPPID, 0, 0, 0, 0, 0), frame[at], 0, 0, 0);
+    if (count > passed) passed = count;
 }
 
 static L value(L size, const char *word, int *none) {  /* what `pack` wrote behind this key */
@@ -390,6 +401,7 @@ static void hear(void) {
         memcpy(&size, frame + 8, 4);
         wanted = size;
     } else if (head[4] == CLOSED && size == 24) closed();
+    else if (head[4] == FAMILY && size >= 9) family(size);
     else if (head[4] == SIGNAL_TAKEN) passing.signal = goes_on = 0;
     else if (head[4] == STOPPED && size == 1) stop(frame[0]);
     else if (head[4] == ENDED) finish(size);
@@ -429,7 +441,8 @@ __attribute__((noreturn, used)) void begin(L *stack) {
     call(CHDIR, (L) "/", 0, 0, 0, 0);
     if (stack[0] < 5) end(255);
     job = words[1];
-    for (const char *c = words[4]; *c; c++) if (*c == '+') call_witness(words);
+    first_word = words[0];
+    for (const char *c = words[4]; *c; c++) if (*c == '+') call_witness();
     int carries = 0;
     for (const char *c = words[3]; *c; c++) carries |= call(LSEEK, *c - '0', 0, 1, 0, 0) < 0;
     if (stack[0] > 5) begin_calls(carries);

@@ -9,6 +9,7 @@ import contextlib
 import signal
 
 from omcore.cluster.protocol import requests
+from omcore.cluster.protocol.frames import ALONE
 from omcore.cluster.protocol.messages import AskDeputies, DeputyStates
 from omcore.errors import OmError
 from omcore.jobs.home.home_job import HomeJob
@@ -25,7 +26,7 @@ class DeputyWatch:
         self._jobs = jobs
         self._context = jobs.context
         self.leaving: set[JobId] = set()  # parts whose first move is not over
-        self._stopped: set[JobId] = set()  # parts that we stopped because their deputy was
+        self._stopped: dict[JobId, int] = {}  # the signal by which we stopped a part because its deputy was
         self._asking: set[JobId] = set()
         self._waiting: set[JobId] = set()  # jobs with a part on a silent node
 
@@ -68,26 +69,26 @@ class DeputyWatch:
         """Query the state of a job's deputies, and stop, continue or kill their parts to match."""
         whole = self._jobs.homes.get(job)
         parts = [part for part in self._jobs.parts_of(job) if part.id not in self.leaving and not part.launching]
-        states = ""
+        told = DeputyStates("")
         if not self._jobs.is_stored(job) or (whole is not None and whole.given_up):
-            states = "X" * len(parts)
+            told = DeputyStates("X" * len(parts))
         elif whole is not None and parts and not self._context.is_lost(whole.runner):
             question = AskDeputies(job, tuple((part.id, part.meta.deputy) for part in parts))
             with contextlib.suppress(OmError):
-                states = (await self._context.ask(whole.runner, question, DeputyStates, ASK_S)).states
-        for part, state in zip(parts, states, strict=False):
+                told = await self._context.ask(whole.runner, question, DeputyStates, ASK_S)
+        for part, state in zip(parts, told.states, strict=False):
             if part.terminal.awaited:
-                self._follow(part, state)
+                self._follow(part, state, signal.SIGSTOP | (ALONE if part.meta.deputy in told.alone else 0))
 
-    def _follow(self, part: HomeJob, state: str) -> None:
+    def _follow(self, part: HomeJob, state: str, stop: int) -> None:
         if state == "X":
-            self._stopped.discard(part.id)
+            self._stopped.pop(part.id, None)
             part.terminal.abandon()
             if not part.given_up:
                 part.signal(signal.SIGKILL)
-        elif state == "T" and not part.streams.stopped and part.id not in self._stopped:
-            self._stopped.add(part.id)
-            part.signal(signal.SIGSTOP)
+        elif state == "T" and part.streams.stopped in (0, signal.SIGSTOP) and self._stopped.get(part.id) != stop:
+            self._stopped[part.id] = stop
+            part.signal(stop)
         elif state != "T" and part.id in self._stopped:
-            self._stopped.discard(part.id)
+            del self._stopped[part.id]
             part.signal(signal.SIGCONT)  # the deputy's own may have come before our SIGSTOP

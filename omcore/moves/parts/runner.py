@@ -10,6 +10,7 @@ from weakref import WeakValueDictionary
 from omcore.adoption.part_rules import STOPPED
 from omcore.adoption.steps import Inspection, stand
 from omcore.cluster.protocol.codec import pack
+from omcore.cluster.protocol.frames import STOPPED_ALONE
 from omcore.cluster.protocol.messages import (
     AskDeputies,
     BeginPart,
@@ -244,7 +245,10 @@ class PartRunner:
         for part, _ in question.parts:
             if part in self._leavers and self._leavers[part].whole == question.job:
                 await self._finish(part)
-        return DeputyStates(await self._pod(question.job, sender).deputies([pid for _, pid in question.parts]))
+        pids = [pid for _, pid in question.parts]
+        states = await self._pod(question.job, sender).deputies(pids)
+        alone = tuple(pid for pid, state in zip(pids, states, strict=False) if state == STOPPED_ALONE)
+        return DeputyStates(states.replace(STOPPED_ALONE, "T"), alone)
 
     def tick(self, now: float) -> None:
         """Clean up departures that are finished or abandoned; called once a second."""

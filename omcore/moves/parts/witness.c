@@ -3,25 +3,30 @@
 Linux does not say which it was.  So the deputy has a child in the same group, the witness, which only sleeps with all
 signals blocked.  A signal that is pending there too was for the group.  A new witness then takes its place.
 
-Only the deputy of a process with children has one: when a deputy is killed, the job's first process inherits the
-witness, as it would inherit those children.  */
+A deputy has one only from its part's first child on: when a deputy is killed, the job's first process inherits the
+witness, as it would inherit that child.  The shim tells the two kinds of SIGSTOP apart by the witness's state.  */
 
 enum { ALONE = 0x80, DEATH_SIGNAL = 1, SET_NAME = 15 };
 
 static L witness;
 static U for_group;  /* signals that a witness has seen, and the deputy not yet */
-static char **words_of_deputy;
+static char *first_word;
 
-static void call_witness(char **words) {
+static void call_witness(void) {
     L deputy = call(GETPID, 0, 0, 0, 0, 0);
-    words_of_deputy = words;
     if ((witness = call(CLONE, SIGCHLD_, 0, 0, 0, 0))) return;
     call(PRCTL, DEATH_SIGNAL, SIGKILL_, 0, 0, 0);
     call(PRCTL, SET_NAME, (L) "omview-witness", 0, 0, 0);
-    memcpy(words[0], "omview-group ", 13);  /* as long as "omview-deputy", by which engines know a deputy */
+    memcpy(first_word, "omview-group ", 13);  /* as long as "omview-deputy", by which engines know a deputy */
     call(CLOSE_RANGE, 0, 0xffffffff, 0, 0, 0);
     while (call(GETPPID, 0, 0, 0, 0, 0) == deputy) call(POLL, 0, 0, 0, 0, 0);
     for (;;) call(EXIT, 0, 0, 0, 0, 0);
+}
+
+static void call_witness_late(void) {  /* nobody knows whom the pending signals were for */
+    if (witness > 0) return;
+    call_witness();
+    call(PENDING, (L)&for_group, 8, 0, 0, 0);
 }
 
 static void dismiss(L pid) {  /* SIGCHLD is ignored, so the wait ends when nothing is left of it */
@@ -54,7 +59,7 @@ static B is_alone(int signal) {
     call(SET_GROUP, old, call(GET_GROUP, 0, 0, 0, 0, 0), 0, 0, 0);
     U seen = pending_for(old);
     if (seen) {
-        call_witness(words_of_deputy);
+        call_witness();
         for_group |= seen == ~0UL ? bit : pending_for(old);
         dismiss(old);
     }

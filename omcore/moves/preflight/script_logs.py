@@ -61,11 +61,14 @@ def find(pids: Iterable[int]) -> str:
     return ""
 
 
-def shell_scripts(pids: Iterable[int]) -> Iterator[str]:
-    """Yield the command lines of the shells among these processes, and the scripts that those name as arguments."""
+def shell_scripts(pids: Iterable[int], interpreters: bool = False) -> Iterator[str]:
+    """Yield the command lines of the shells among these processes, and the scripts that those name as arguments.
+
+    `interpreters`: also those of Python, Perl and the like.
+    """
     for pid in pids:
         with contextlib.suppress(OSError):  # it has ended
-            if _SHELL.fullmatch(_program(pid)):
+            if _SHELL.fullmatch(program := _program(pid)) or (interpreters and _INTERPRETER.fullmatch(program)):
                 yield (line := os.fsdecode(procfs.read(pid, "cmdline")))
                 places = os.readlink(f"/proc/{pid}/cwd"), *_started_in(pid)
                 for path in _paths(places, line.split("\0")[1:_FIRST_WORDS]):

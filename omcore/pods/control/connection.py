@@ -15,6 +15,7 @@ from typing import Any, Literal, Self
 import msgspec
 
 from omcore.cluster.protocol import frames
+from omcore.cluster.protocol.messages.terminal import Family
 from omcore.engine.runtime.cpu_shares import CpuShare
 from omcore.errors import PodError
 from omcore.host.criu import (
@@ -64,6 +65,7 @@ class Counters(msgspec.Struct):
     signals_taken: int = 0
     began: dict[str, int] = {}  # the output offsets at which this copy began to run
     wanted: tuple[int, int] = (0, 0)  # the offset and size of the input that a part waits for
+    family: Family | None = None
 
 
 class _ShimProtocol(asyncio.Protocol):
@@ -328,6 +330,10 @@ class PodConnection:
             self._on_event(Taken(self.counters.taken))
         elif kind == frames.K_WANTED:
             self.counters.wanted = frames.WANTED.unpack(payload)
+            self._on_event(Taken(self.counters.taken))
+        elif kind == frames.K_FAMILY:
+            forked, count, signals, killed = msgspec.convert(frames.unpack(payload), tuple[bool, int, bytes, str])
+            self.counters.family = Family(forked, count % (1 << 63), signals[-frames.PARENT_SIGNALS :], killed[:200])
             self._on_event(Taken(self.counters.taken))
         elif kind == frames.K_SIGNAL_TAKEN:
             self.counters.signals_taken, _ = frames.SIGNAL.unpack(payload)

@@ -28,6 +28,7 @@ class EngineConnection:
         self._told_wanted = (0, 0)
         self._told_end = self._told_refused = False
         self._told_waits_at = 0
+        self.family = self._told_family = (False, 0, b"", "")
 
     def read(self) -> bytes:
         """Read from the engine; return b"" at EOF, and raise BlockingIOError if no data is ready."""
@@ -119,6 +120,9 @@ class EngineConnection:
         if relay and relay.input.refused and not self._told_refused:
             self._told_refused = True
             self._waiting += frames.frame(frames.K_IN_CLOSED)
+        if self.family != self._told_family:
+            self._told_family = self.family
+            self._waiting += frames.frame(frames.K_FAMILY, frames.pack(list(self.family)))
         if stopped != self._told_stop:
             self._told_stop = stopped
             self._waiting += frames.frame(frames.K_STOPPED, bytes((stopped,)))

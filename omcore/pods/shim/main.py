@@ -55,6 +55,7 @@ class Loop:
         while True:
             if self._pause.until:
                 self._stay_paused()
+            family_ms = pod.reaper.tend_family() if job.phase == "running" else None
             look_ms = self._demand.look(job.relay) if job.relay and job.phase == "running" else None
             channels_ms = self._look_at_channels()
             tracer_ms = job.tracer.tick() if job.phase == "running" else None
@@ -67,10 +68,8 @@ class Loop:
             alone = self._engine.link is None and job.phase == "empty"
             stands = job.phase == "restored" and not pod.freezer.holds
             timeout = _ALONE_MS if alone else _STANDS_MS if stands else look_ms
-            timeout = min(
-                (one for one in (timeout, channels_ms, tracer_ms, memory_ms, pod.series.left_ms()) if one is not None),
-                default=None,
-            )
+            due = timeout, channels_ms, tracer_ms, memory_ms, family_ms, pod.series.left_ms()
+            timeout = min((one for one in due if one is not None), default=None)
             if job.phase == "running" and pod.files.watch.busy:
                 timeout = 0
             if pod.criu.run:
@@ -119,6 +118,8 @@ class Loop:
             pod.reaper.reap()
         elif fd == self._listener:
             self._accept()
+        elif fd == job.family.fd:
+            job.family.hear(job.root)
         elif fd == job.pages.status:
             pod.reaper.pages_ready()
         elif fd == pod.dumper.rounds.fd and job.phase == "running":
@@ -142,6 +143,8 @@ class Loop:
         """Poll only the descriptors that can be served now, or poll() would spin on hang-ups."""
         pod, job = self._pod, self._job
         wanted = {self._children: select.POLLIN, self._listener: select.POLLIN}
+        if job.family.fd >= 0:
+            wanted[job.family.fd] = select.POLLIN
         if job.pages.status >= 0:
             wanted[job.pages.status] = select.POLLIN
         if pod.dumper.rounds.fd >= 0 and job.phase == "running":  # lifting the protection would lengthen the freeze
@@ -177,6 +180,7 @@ class Loop:
         if self._engine.link:
             try:
                 self._engine.link.tell_history(job.tracer.history)
+                self._engine.link.family = job.family.report()
                 quiet = job.phase in ("restored", "restoring") or series.is_open
                 self._blocked = self._engine.link.send(
                     job.relay, job.stopped, job.status, quiet, job.pages.lost, series.task

@@ -61,6 +61,7 @@ class DeputyStates(msgspec.Struct, frozen=True):
     """Answer to `AskDeputies`: for each part the state letter of its deputy, as in /proc; "X" where there is none."""
 
     states: str
+    alone: tuple[int, ...] = ()  # the PIDs of the deputies that were stopped without their process group
 
 
 class DeputyBytes(msgspec.Struct, frozen=True):

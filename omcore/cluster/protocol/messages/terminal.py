@@ -73,6 +73,15 @@ class PieceIn(msgspec.Struct, frozen=True):
     data: bytes
 
 
+class Family(msgspec.Struct, frozen=True):
+    """What a part's job must learn about the part's processes; see `omcore/pods/shim/lifecycle/family.py`."""
+
+    forked: bool = False  # it has had a child
+    count: int = 0  # of the signals that it has sent to its parent
+    signals: bytes = b""  # the last of those
+    killed: str = ""  # the names of the processes that it has left running
+
+
 class Owner(msgspec.Struct, frozen=True):
     """From runner to home: the job's epoch, and the input and signals consumed so far.
 
@@ -92,6 +101,7 @@ class Owner(msgspec.Struct, frozen=True):
     note: str = ""  # of a job that has ended: where its files in /tmp are, to be shown beside it
     notice: str = ""  # the same for its terminal, if the user must hear it
     closed: tuple[int, int, int] = (-1, -1, -1)  # where the job has closed its input, output and errors; -1: not
+    family: Family | None = None
 
 
 class Welcome(msgspec.Struct, frozen=True):

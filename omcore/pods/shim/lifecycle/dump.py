@@ -257,6 +257,7 @@ class Dumper:
             "last": processes.last_number(),
             "outsider": False,
             "stopped": self._job.stopped,
+            "family": self._job.family.save(self._job.root),
             "orphans": processes.has_orphans(found, self._job.root),
             "relay": relay.save(),
             "tcp": work.call["tcp"],

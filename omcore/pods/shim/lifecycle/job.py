@@ -9,6 +9,7 @@ from omcore.pods.shim import processes
 from omcore.pods.shim.carried import clocks
 from omcore.pods.shim.forwarding.forwarder import Forwarder
 from omcore.pods.shim.lazy_pages import Pages
+from omcore.pods.shim.lifecycle.family import Family
 from omcore.pods.shim.processor.tracer import Tracer
 from omcore.pods.shim.stdio import Relay
 
@@ -25,6 +26,7 @@ class Job:
 
     def __init__(self, tracer: Tracer, pages: Pages) -> None:
         self.tracer, self.pages, self.forwarder = tracer, pages, Forwarder()
+        self.family = Family()
         self.phase = "empty"
         self.root = 0
         self.stopped = 0  # signal that stopped the root; 0: it runs

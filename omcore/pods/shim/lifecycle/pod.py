@@ -6,6 +6,7 @@ import os
 import termios
 import time
 
+from omcore.cluster.protocol.frames import STOPPED_ALONE
 from omcore.host.linux import procfs
 from omcore.host.processor.history import History, history_of
 from omcore.host.processor.kind import Kind
@@ -173,8 +174,13 @@ class Pod:
         self.engine.succeed(call)
 
     def _deputies(self, call: dict[str, Any]) -> None:
-        def state(pid: int) -> str:
-            found = part.deputy_state(self.job.tracer.as_untraced(procfs.stats([pid])))
+        def unpaused(pid: int, found: str) -> str:
             return "S" if found == "T" and self.pause.in_effect and pid not in self.freezer.carried.asleep else found
+
+        def state(pid: int) -> str:
+            found = unpaused(pid, part.deputy_state(self.job.tracer.as_untraced(procfs.stats([pid]))))
+            witnesses = self.job.tracer.as_untraced(procfs.stats(procfs.children(pid))) if found == "T" else []
+            states = {unpaused(one.pid, one.state) for one in witnesses if not one.ended}
+            return STOPPED_ALONE if states and "T" not in states else found
 
         self.engine.succeed(call, states="".join(map(state, call["pids"])))

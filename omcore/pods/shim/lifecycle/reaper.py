@@ -71,8 +71,16 @@ class Reaper:
                 os._exit(3)  # a part of a stopped copy was killed: as with its root
         else:
             self.unreaped = True
+        if self._job.family.root_status is not None and self._job.phase == "running":
+            self._root_changed(self._job.family.root_status)
         if self._job.phase == "ended" and self._job.relay and self._job.relay.pty:
             self._job.relay.pty.close_slave()
+
+    def tend_family(self) -> int | None:
+        """Watch a running part's processes; return the milliseconds until the next call, or None."""
+        if self._job.family.root_status is not None:
+            self.reap()
+        return self._job.family.look()
 
     def pages_ready(self) -> None:
         """Proceed with a lazy move once criu has written the images, or its page daemon is ready."""
@@ -119,6 +127,8 @@ class Reaper:
         elif os.WIFCONTINUED(status):
             if job.phase == "running":
                 job.stopped = 0
+        elif job.phase == "running" and job.family.waits_for_leftovers(job.root, status, job.pages.pid):
+            return
         elif job.phase in ("running", "dumping"):
             served = not job.forwarder.pid or job.forwarder.lives()  # else it may have ended over an error of ours
             if served and (job.forwarder.relays or job.forwarder.pages) and job.phase == "running":

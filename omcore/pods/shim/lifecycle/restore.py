@@ -82,6 +82,7 @@ class Restorer:
             if self._hardening.tap >= 0:
                 round_trips.teach(saved.get("peers", []))
             busy = criu_images.rows(saved.get("busy_ports", []), 2)
+            self._job.family.load(saved)
             relay = Relay.load(saved["relay"])
             self._freezer.carried.before_restore(images, saved, call.get("last_copy", False))
         except (ValueError, LookupError, TypeError) as error:

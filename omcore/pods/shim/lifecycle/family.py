@@ -1,0 +1,84 @@
+"""What a part's job must learn about the part's processes: its first child, its signals to its parent, its leftovers.
+
+The report is a state and not a series of events, so it can be repeated after any move or restart.
+"""
+
+from __future__ import annotations
+
+import os
+import time
+
+from omcore.cluster.protocol import frames
+from omcore.host.linux import procfs, syscalls
+from omcore.pods.shim import processes
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from typing import Any
+
+_LOOK_MS = 250  # nothing announces a fork
+_GRACE_S = 2.0  # for a `tee` or a signal handler to finish; a daemon delays the part's exit by as much
+_MOST_NAMES = 5
+
+
+class Family:
+    """Watches the processes of a part.  In any other pod it does nothing."""
+
+    def __init__(self) -> None:
+        self.fd = -1  # of the signals for PID 1, which the part takes for its parent; -1: this is no part
+        self.root_status: int | None = None  # the wait status of a root whose leftovers still run
+        self._until = 0.0
+        self._forked = False
+        self._count, self._signals = 0, b""  # for the parent: how many in all, and the last ones
+        self._killed = ""
+
+    def load(self, saved: dict[str, Any]) -> None:
+        """Continue from relay.img; raises ValueError or TypeError if it is damaged."""
+        just_left = saved.get("outsider") and "shared" in saved["relay"]  # an adopted program has no such key
+        if state := saved.get("family", [False, 0, b""] if just_left else None):
+            forked, count, signals = state
+            self._forked, self._count = bool(forked), int(count) % (1 << 63)
+            self._signals = bytes(signals[-frames.PARENT_SIGNALS :])
+            self.fd = self.fd if self.fd >= 0 else syscalls.watch_other_signals()
+
+    def save(self, root: int) -> list[Any] | None:
+        """Return the entry for relay.img; the part must be stopped."""
+        self.hear(root)
+        return [self._forked, self._count, self._signals] if self.fd >= 0 else None
+
+    def report(self) -> tuple[bool, int, bytes, str]:
+        """Return the fields of the message `Family`."""
+        return self._forked, self._count, self._signals, self._killed
+
+    def hear(self, root: int) -> None:
+        """Collect the signals that the part's root has sent to its parent."""
+        for number, sender in syscalls.read_signals(self.fd) if self.fd >= 0 else ():
+            if sender == root:
+                self._count += 1
+                self._signals = (self._signals + bytes([number]))[-frames.PARENT_SIGNALS :]
+
+    def look(self) -> int | None:
+        """Look for the running part's first child; return the milliseconds until the next call, or None."""
+        if self.fd < 0:
+            return None
+        self._forked = self._forked or len(processes.pids()) > 1
+        return _LOOK_MS if not self._forked or self.root_status is not None else None
+
+    def waits_for_leftovers(self, root: int, status: int, pager: int) -> bool:
+        """Return whether a part whose root has exited must not end yet.  If time is up, note what will be killed.
+
+        `pager`: the process that fetches pages after a lazy move, or 0.
+        """
+        if self.fd < 0:
+            return False
+        self.hear(root)
+        self._until = self._until or time.monotonic() + _GRACE_S
+        pids = set(processes.pids()) - {pager, *procfs.children(pager)}
+        left = [one["Name"] for one in map(procfs.status_or_empty, pids) if "Name" in one]
+        if left and time.monotonic() < self._until:
+            self.root_status = status
+            return True
+        names = sorted({os.fsencode(name.strip()).decode("utf-8", "replace") for name in left})
+        self.root_status = None
+        self._killed = ", ".join(names[:_MOST_NAMES]) + " and more" * (len(names) > _MOST_NAMES)
+        return False
