@@ -142,29 +142,52 @@ class Dumper:
             waits.use_remainders()
         freezer.collect(found, waits)
         images = self._files.open_images(call) if call["images"] else self._take_quick()
-        self._criu.fetch_kdat()
-        freezer.carried.prepare_images(images, found)
-        more = job.pages.ends() if call["lazy"] else None
+        pages: dict[int, int] = {}
+
+        def start(argv: list[str]) -> int:
+            def spawn(first: Callable[[], None] | None) -> int:
+                more = {number: pages.pop(number) for number in list(pages)}  # `start_criu` closes them
+                return exec.start_criu(argv, images, None, own_ipc, more, first)
+
+            return self.criu_calls.start(spawn, skipping.serve if skipping else None, lookups)
+
+        try:
+            self._criu.fetch_kdat()
+            freezer.carried.prepare_images(images, found)
+            if call["lazy"]:
+                pages.update(job.pages.ends())
+            pid = self._hand_to_criu(call, found, waits, start)
+        except BaseException:
+            for fd in (images, *pages.values()):
+                os.close(fd)
+            if call["lazy"]:
+                job.pages.over()
+            raise
+        work = self._criu.begin(call, pid, images)
+        work.started = began
+        work.saved, work.skipping = {"tasks": len(found)}, skipping
+        job.phase = "dumping"
+        faults.point("source.dump.start")
+
+    def _hand_to_criu(
+        self,
+        call: dict[str, Any],
+        found: list[processes.Task],
+        waits: interrupted_calls.Waits,
+        start: Callable[[list[str]], int],
+    ) -> int:
+        """Stop the job if necessary, take out what CRIU cannot save, and `start` CRIU; return its PID."""
+        job, freezer, pids = self._job, self._freezer, [task.pid for task in found]
         # To look for a build-id CRIU opens each file again, which breaks a write lease.  Preflight has compared those.
         # Nor can it read a file of a worker's server.
         leased, worker = bool(leased_by(pids)), bool(job.forwarder.pid)
         unopened = ["--file-validation=filesize"] if leased or worker else []
-
-        def start(first: Callable[[], None] | None) -> int:
-            argv = [*self._criu.argv(call), *criu_words(found, job.root, call["tcp"]), *unopened]
-            argv += job.forwarder.criu_words(pids)
-            return exec.start_criu(argv, images, None, own_ipc, more, first)
-
         terminals = bool(inner_terminals.masters(pids))
         ringed = not call["lazy"] and bool(rings.used(pids))
         connected = call["tcp"] == "keep"
         delicate = terminals or ringed or connected or leased or worker or job.tracer.wanted or freezer.reads_clocks
         stop_first = not call["lazy"] and (delicate or waits.endangered(pids) or stops.parent_listens(found))
-        try:
-            freezer.stop_if(stop_first, waits)
-        except Refused:
-            os.close(images)
-            raise
+        freezer.stop_if(stop_first, waits)
         if terminals:
             freezer.empty_terminals()
         try:
@@ -178,16 +201,11 @@ class Dumper:
                 freezer.take_out_rings()
             if connected:
                 freezer.silence_connections()
-            pid = self.criu_calls.start(start, skipping.serve if skipping else None, lookups)
+            argv = [*self._criu.argv(call), *criu_words(found, job.root, call["tcp"]), *unopened]
+            return start([*argv, *job.forwarder.criu_words(pids)])
         except (OSError, Refused):
-            os.close(images)
             freezer.undo_failed_dump(criu_resumed=False)
             raise
-        work = self._criu.begin(call, pid, images)
-        work.started = began
-        work.saved, work.skipping = {"tasks": len(found)}, skipping
-        job.phase = "dumping"
-        faults.point("source.dump.start")
 
     def finish(self, work: CriuRun, failed: bool, took: float, killed: bool = False) -> None:
         """Complete the images once criu has written them, or resume the job; answers the call."""

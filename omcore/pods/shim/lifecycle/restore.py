@@ -83,31 +83,45 @@ class Restorer:
                 round_trips.teach(saved.get("peers", []))
             busy = criu_images.rows(saved.get("busy_ports", []), 2)
             self._job.family.load(saved)
-            relay = Relay.load(saved["relay"])
+            relay = self._job.relay = Relay.load(saved["relay"])
             self._freezer.carried.before_restore(images, saved, call.get("last_copy", False))
-        except (ValueError, LookupError, TypeError) as error:
+        except BaseException as error:
             os.close(images)
-            raise Refused(f"the relay state is damaged: {error}") from error
-        except (OSError, Unfit):
-            os.close(images)
+            self._job.forget()
+            if isinstance(error, (ValueError, LookupError, TypeError)):
+                raise Refused(f"the relay state is damaged: {error}") from error
             raise
         if self._hardening.own_net:
             network.narrow(True)
-        self._let_resets_pass()
-        self._resets = both_ends.hold_back_resets(busy)
-        if call["fetch"]:  # the daemon first; the restore begins when it is ready
-            pid = self._job.pages.fetch(lambda more: exec.start_criu(call["fetch"], images, None, more=more), images)
-        else:
-            pid = self._start_restore(call, saved, images, relay)
+        try:
+            self._resets = both_ends.hold_back_resets(busy)
+            if call["fetch"]:  # the daemon first; the restore begins when it is ready
+                pid = self._job.pages.fetch(
+                    lambda more: exec.start_criu(call["fetch"], images, None, more=more), images
+                )
+            else:
+                pid = self._start_restore(call, saved, images, relay)
+        except BaseException:
+            os.close(images)
+            self._end_preparations()
+            self._clear()
+            raise
         work = self._criu.begin(call, pid, images)
         work.saved = saved
-        self._job.relay = relay
         self._job.phase = "restoring"
         faults.point("dest.restore.start")
         try:
             work.original = fingerprint.read(images)
         except (OSError, ValueError):
             return  # `finish` gets the same error, and can then empty the pod
+
+    def _end_preparations(self) -> None:
+        """Undo what is needed only while CRIU restores."""
+        self._stand_ins.end()
+        deleted_files.remove_parents(self._deleted_parents)
+        self._let_resets_pass()
+        if self._hardening.own_net:
+            network.narrow(False)
 
     def pages_ready(self, work: CriuRun) -> None:
         """Start the restore of a lazy move, now that the page daemon is ready."""
@@ -187,11 +201,7 @@ class Restorer:
         """Complete and check the copy after criu has exited, and answer the call.  If this raises, call `abandon`."""
         job = self._job
         relay, saved = job.relay, work.saved
-        self._stand_ins.end()
-        deleted_files.remove_parents(self._deleted_parents)
-        self._let_resets_pass()
-        if self._hardening.own_net:
-            network.narrow(False)
+        self._end_preparations()
         found = [] if failed else job.tasks()
         doctored = "" if failed else self._tampering(saved, found)
         faults.point("dest.restore.failed" if failed else "dest.restore.done")
