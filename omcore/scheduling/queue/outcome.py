@@ -8,11 +8,11 @@ from typing import Literal
 
 from omcore.cluster.protocol.codec import CHUNK
 from omcore.host.linux import systemd
+from omcore.jobs.home.exit_messages import kind_of_end
 from omcore.jobs.home.home_job import HomeJob
 from omcore.moves.state_machine.records import End, How
 from omcore.scheduling.driver.job_fates import is_farewell
 from omcore.scheduling.queue.store import Chunk
-from omcore.types import SAVED_STATUS
 
 MOST_KEPT = 64 << 20
 Outcome = Literal["done", "failed", "interrupted", "taken away"]
@@ -26,7 +26,7 @@ async def outcome_of(end: End) -> Outcome:
     """
     if end.how is How.LOST:
         return "interrupted"
-    if end.how in (How.DROPPED, How.SUPERSEDED) or (end.status == SAVED_STATUS and end.text):
+    if kind_of_end(end) in ("dropped", "superseded", "saved"):
         return "taken away"
     if end.status == 0:
         return "done"
