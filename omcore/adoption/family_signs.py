@@ -1,6 +1,6 @@
-"""Finds signs in a process's script that it counts on its parent's PID, or leaves work in the background.  Blocking.
+"""Finds signs in a process's script that it needs its parent's PID, stops itself, or leaves work in the background.
 
-A part can do neither.  These are guesses from text, so they only keep the balancer away.
+None of that works for a part.  These are guesses from text, so they only keep the balancer away.  Blocking.
 """
 
 from __future__ import annotations
@@ -14,14 +14,17 @@ from omcore.types import Check
 
 _PARENT = re.compile(r"\bgetppid\b|\$\{?PPID\b|\b[Pp]rocess\.ppid\b")
 _BACKGROUND = re.compile(r"(?<![&|<>;\\])&[ \t)]{0,40}(?:$|\0|disown\b|exit\b|echo\b)", re.MULTILINE)
+_STOPS = re.compile(r"STOP\W{1,6}(?:\$\$|BASHPID)|(?:getpid\(\),|raise_signal\() ?(?:signal\.)?SIGSTOP")
 _WAITS = re.compile(r"\bwait\b")
 _WHOLE = "Move all of the job."
 
 
 def losses(pid: int, parent: int) -> list[Check]:
     """Return what this process's script suggests that it would lose as a part."""
-    texts = []
-    if found := _PARENT.search("\n".join(script_logs.shell_scripts([pid], interpreters=True))):
+    texts, source = [], "\n".join(script_logs.shell_scripts([pid], interpreters=True))
+    if _STOPS.search(source):
+        texts.append("its script stops itself, which its parent would not see from another node")
+    if found := _PARENT.search(source):
         texts.append(f"its script uses {found[0].lstrip('${')}, and elsewhere it would not see its parent")
     with contextlib.suppress(OSError):  # it has ended
         script = "\n".join(script_logs.shell_scripts([pid]))
