@@ -18,7 +18,6 @@ import time
 from collections.abc import Callable
 
 from omcore.engine.runtime.cpu_shares import CpuShare
-from omcore.host.linux.thread_settings import wake_promptly
 from omcore.moves.files.home_channel import CHUNK, DATA, DEAD_S, PING, PING_S, Broken, SealedConnection
 
 _ROUND = range(32)  # the pieces that a thread passes before it pays for them
@@ -51,7 +50,6 @@ class CallRelay:
             self._loop.call_soon(self.close)
 
     def _run(self, one_round: Callable[[], None], turns: queue.SimpleQueue[None]) -> None:
-        wake_promptly()
         with contextlib.suppress(RuntimeError):  # the loop has ended
             try:
                 while not self._closed:

@@ -19,7 +19,6 @@ from omcore.host.linux import ptrace, syscalls
 from omcore.host.linux.ptrace import SeizeError
 from omcore.host.linux.seizure import Seizure
 from omcore.host.linux.thread_hold import ThreadHold
-from omcore.host.linux.thread_settings import wake_promptly
 from omcore.pods.shim import criu_images, exec, outsider, processes
 from omcore.pods.shim.caches import image as network_paths
 from omcore.pods.shim.caches.watch import Watch
@@ -366,7 +365,6 @@ class Departure:
         self.gone = True
         if self.shared:
             self.shared.close()
-            wake_promptly(self.root)
         seizure.drop_signals(self.signals)
         seizure.kill_others()
         seizure.leave()

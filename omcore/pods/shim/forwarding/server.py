@@ -16,7 +16,6 @@ import time
 
 from omcore.cluster.protocol import frames
 from omcore.host.linux import procfs, syscalls
-from omcore.host.linux.thread_settings import wake_promptly
 from omcore.pods.shim import processes
 from omcore.pods.shim.forwarding import fuse, holdings, restarts, semaphores
 from omcore.pods.shim.forwarding.call_connection import Call, CallConnection
@@ -91,7 +90,6 @@ class Server:
 
     def serve(self) -> None:
         """Serve FUSE requests until the shim hangs up, or the worker has ended and all its data has reached the job."""
-        wake_promptly()
         line, relays, children = self._line, self._relays, syscalls.watch_children()
         poll, watched = select.poll(), dict[int, int]()
         for fd in (self._device.fd, self._orders, children):

@@ -12,7 +12,6 @@ import time
 
 from omcore.cluster.protocol import frames
 from omcore.host.linux import syscalls
-from omcore.host.linux.thread_settings import wake_promptly
 from omcore.pods.shim.forwarding.memory import directory
 from omcore.pods.shim.forwarding.memory.blocks import Blocks
 from omcore.pods.shim.forwarding.memory.directory import BLOCK, GATHER, GIVE, WANT, Directory
@@ -42,7 +41,6 @@ class Keeper:
 
     def serve(self) -> None:
         """Serve block requests until the shim hangs up."""
-        wake_promptly()
         children = syscalls.watch_children()
         for fd in (*self._pager.descriptors, self._orders, children):
             self._poll.register(fd, select.POLLIN)
