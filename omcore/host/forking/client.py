@@ -44,11 +44,16 @@ class ForkClient:
             self._socket = socket.socket(fileno=ours.detach())
             return self.process
 
-    def fork(self, *descriptors: int) -> socket.socket:
-        """Ask for a child that gets these descriptors; return a socket to it.  Raises OSError."""
+    def keep_running(self) -> None:
+        """Start the server unless it runs.  Raises OSError."""
         with self._lock:
             if not self.is_running():
                 self.start()
+
+    def fork(self, *descriptors: int) -> socket.socket:
+        """Ask for a child that gets these descriptors; return a socket to it.  Raises OSError."""
+        with self._lock:
+            self.keep_running()
             assert self._socket is not None
             ours, theirs = socket.socketpair()
             with ours, theirs:

@@ -119,6 +119,11 @@ class PodForkServer:
                 return b""  # the fork server was exiting
             return said
 
+    def warm_up(self) -> None:
+        """Start the fork server now, because a move is likely to follow."""
+        with contextlib.suppress(OSError):  # that move then starts its shim directly
+            self._client.keep_running()
+
     def reap(self) -> None:
         """Reap the fork server if it has exited.  Called once a second; does not block."""
         self._client.is_running()

@@ -30,6 +30,7 @@ from omcore.jobs.ownership import account_for
 from omcore.jobs.registry import Jobs
 from omcore.monitor.overview import Overview
 from omcore.moves.driver.migrate import Migrator
+from omcore.moves.driver.retry import momentary
 from omcore.moves.parts.home import Parts
 from omcore.moves.parts.runner import PartRunner
 from omcore.moves.preflight.obstacles import STAYS
@@ -153,6 +154,7 @@ class Balancing:
         answer = self._balancer.offered(offer, self._here(), self._context.now())
         if answer.refusal is None:
             self._context.spawn(self._jobs.fork_server.warm_up())
+            self._context.spawn(asyncio.to_thread(self._jobs.pod_fork_server.warm_up))
         return messages.Room(answer.load, "" if answer.refusal is None else answer.refusal.value)
 
     def _decided(self, _: NodeId, __: messages.AskDecisions) -> messages.Decisions:
@@ -315,7 +317,7 @@ class Balancing:
 
     async def _move(self, job: JobId, dest: int) -> None:
         key = self._context.cluster.numbers.get(dest)
-        process, outcome = self._processes.get(job), Step.DONE.value
+        process, outcome, hint = self._processes.get(job), Step.DONE.value, ""
         home, _ = self._home_and_owner(job)
         try:
             if home is None or key is None:
@@ -325,16 +327,17 @@ class Balancing:
             else:
                 await self._move_process(process, home, key)
         except OmError as error:
-            outcome = error.text
+            outcome, hint = error.text, error.hint
         self._ended(job, dest, outcome)
         if process is not None:
-            self._processes.ended(process, outcome)
+            self._processes.ended(process, outcome, momentary(hint))
 
     async def _move_process(self, process: Process, home: NodeId, dest: NodeId) -> None:
         process.leaving = True
         if process.job is None:
             await self._processes.adopt(process, dest)
         else:
+            self._context.spawn(asyncio.to_thread(self._jobs.pod_fork_server.warm_up))  # for the trial restore
             question = messages.AskMove(process.job, dest, part=(process.id, process.unit.pid))
             async with self._turns.setdefault(process.job, asyncio.Semaphore(self._at_once())):
                 await self._context.ask(home, question, messages.Nothing, MOVE_S)
