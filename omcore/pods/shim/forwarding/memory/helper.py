@@ -25,6 +25,7 @@ GONE = b"y"
 _WRITE_AT, _MAP, _PRESENT, _FUTEX = 18, 9, 27, 202  # system calls of x86-64
 _WAITS, _REAL_TIME, _WAKE, _EVERYBODY = (0, 9), 256, 1, 0x7FFFFFFF  # of futex(), without its flag for private ones
 _LEAST_PAUSE_S, _PAUSE_FOR_WORK = 0.02, 30
+_MOST_PAUSE_S, _PAUSE_FOR_CALM = 0.5, 0.05  # the longer nobody has slept there, the rarer the search
 
 
 def _call(*words: int) -> int:
@@ -68,15 +69,18 @@ class Helper:
 
     def _wake_sleepers(self) -> None:
         """Keep waking futex waiters in paged memory: wake-ups do not cross nodes, and futex() allows spurious ones."""
+        found_at = time.monotonic()
         while True:
             began = time.thread_time()
             for pid in processes.pids():
                 try:
                     for region, offset in _awaited(pid):
                         _call(_FUTEX, self._file(region)[1] + offset, _WAKE, _EVERYBODY)
+                        found_at = time.monotonic()
                 except OSError:
                     continue  # it has ended
-            time.sleep(max(_LEAST_PAUSE_S, _PAUSE_FOR_WORK * (time.thread_time() - began)))
+            calm_s = min(_MOST_PAUSE_S, _PAUSE_FOR_CALM * (time.monotonic() - found_at))
+            time.sleep(max(_LEAST_PAUSE_S, calm_s, _PAUSE_FOR_WORK * (time.thread_time() - began)))
 
 
 def _awaited(pid: int) -> set[tuple[int, int]]:
