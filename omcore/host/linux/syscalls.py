@@ -279,8 +279,9 @@ def reset_signals(ignored: tuple[int, ...] = (), blocked: tuple[int, ...] = ()) 
     """Ignore and block exactly these signals, whatever this process has inherited; for a child about to exec."""
     mask = ctypes.create_string_buffer(128)
     libc.sigemptyset(mask)
+    handlers = None, ctypes.c_void_p(1)  # SIG_DFL and SIG_IGN
     for number in range(1, 65):
-        libc.signal(number, ctypes.c_void_p(number in ignored))  # SIG_IGN is 1, SIG_DFL is 0
+        libc.signal(number, handlers[number in ignored])
         if number in blocked:
             libc.sigaddset(mask, number)
     for number in SIGNALS_OF_LIBC:

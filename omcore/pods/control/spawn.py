@@ -236,7 +236,7 @@ def _pod_error(text: str, directory: Path) -> PodError:
 def outer_pid(shim: int, inner: int) -> int:
     """Return the host PID of the shim's child with PID `inner` in the pod, or 0 if it is gone."""
     with contextlib.suppress(OSError, ValueError):
-        for child in Path(f"/proc/{shim}/task/{shim}/children").read_text().split():
+        for child in map(int, procfs.read(shim, f"task/{shim}/children").split()):
             if procfs.inner_pid(child) == inner:
-                return int(child)
+                return child
     return 0

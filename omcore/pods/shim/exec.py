@@ -29,6 +29,13 @@ _TRACE_EXEC = 0x10
 _ENOEXEC, _EINVAL = 8, 22
 
 
+def prepared(run: dict[str, Any]) -> dict[str, Any]:
+    """Return an engine's description of a job as `start_job` takes it.  After the fork, this work would cost more."""
+    environment = dict(os.fsencode(item).partition(b"=")[::2] for item in run["env"])
+    environment.pop(b"", None)  # os.execve() refuses a variable without a name
+    return run | {"env": environment}
+
+
 def start_job(
     run: dict[str, Any], relay: Relay, hardening: Hardening, stopped: bool = False
 ) -> tuple[int, int, str, str]:
@@ -102,10 +109,8 @@ def _become_job(run: dict[str, Any], relay: Relay, hardening: Hardening, step: l
         first_process.take_descriptors(run["descriptors"], relay.channels, report)
     _limits(files, step)  # only now: a descriptor may be above it
     syscalls.reset_signals(run.get("ignored", ()), run.get("blocked", ()))
-    environment = dict(item.partition("=")[::2] for item in run["env"])
-    environment.pop("", None)  # os.execve() refuses a variable without a name
     step[:] = ["exec", run["command"][0]]
-    _exec(run["command"], environment)
+    _exec(run["command"], run["env"])
 
 
 def _limits(limits: list[list[int]], step: list[str]) -> None:
@@ -124,10 +129,10 @@ def _limit(number: int, soft: int, hard: int) -> None:
         resource.setrlimit(number, (soft if 0 <= soft < hard else hard, hard))
 
 
-def _exec(command: list[str], environment: dict[str, str]) -> None:
+def _exec(command: list[str], environment: dict[bytes, bytes]) -> None:
     """Execute a command, searching the job's own PATH as a shell would; a script without #! is run by sh."""
     name = command[0]
-    places = [""] if "/" in name else environment.get("PATH", os.defpath).split(":")
+    places = [""] if "/" in name else os.fsdecode(environment.get(b"PATH", os.defpath)).split(":")
     problem = FileNotFoundError(2, "not found")
     for place in places:
         path = os.path.join(place or ".", name) if "/" not in name else name

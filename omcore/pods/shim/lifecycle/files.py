@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import time
 
+from omcore.host.linux import procfs
 from omcore.pods.shim import processes
 from omcore.pods.shim.caches import image as network_paths
 from omcore.pods.shim.caches import used
@@ -30,6 +31,7 @@ class Files:
         self.watch = Watch()
         self._named: list[str] = []  # paths on network file systems that the job is known to have used here
         self._made_at = time.time()
+        self._table, self._mounts = b"", NetworkMounts([])  # parsed once for all tasks of a series
 
     def open_images(self, call: dict[str, Any]) -> int:
         """Open the host's directory of images that a call names."""
@@ -38,7 +40,9 @@ class Files:
     def before_start(self, run: dict[str, Any]) -> None:
         """Refresh cached attributes of the paths on network file systems in a command submitted on another node."""
         if self.scratch.apart:
-            refresh(named := used.by_command(run["cwd"], run["command"], NetworkMounts()))
+            if (table := procfs.read("self", "mountinfo")) != self._table:
+                self._table, self._mounts = table, NetworkMounts(procfs.parse_mounts(table))
+            refresh(named := used.by_command(run["cwd"], run["command"], self._mounts))
             self._named = list(dict.fromkeys((*self._named, *named)))
 
     def watch_directories(self) -> None:

@@ -115,9 +115,10 @@ class Pod:
         }
 
     def _start(self, call: dict[str, Any]) -> None:
-        if call["run"].get("task"):
-            self.series.open(call["run"])
-        self._run(call, call["run"])
+        run = exec.prepared(call["run"])
+        if run.get("task"):
+            self.series.open(run)
+        self._run(call, run)
 
     def _next(self, call: dict[str, Any]) -> None:
         awaited = self.series.awaits_task_after(call["after"])
