@@ -12,7 +12,7 @@ from omcore.host.linux.proc import tree
 from omcore.host.sensors.busy_processes import Unit
 from omcore.scheduling.decisions.facts import Candidate
 from omcore.scheduling.driver import busy_processes
-from omcore.scheduling.driver.busy_processes import nearly_old_enough, old_enough
+from omcore.scheduling.driver.busy_processes import old_enough
 from omcore.types import replace
 from tests.io.enginekit import Engine, attached, meet, spec, until
 from tests.io.test_balancing import balanced
@@ -96,9 +96,3 @@ def test_one_that_a_crowded_node_has_hardly_served_is_as_old_as_its_sibling():
     lucky, starved, young = (Unit(1, 0, 1.0, cpu_s, 0, busy_s) for cpu_s, busy_s in ((0.2, 5), (0.07, 5), (0.2, 3)))
     assert old_enough((lucky, starved, young)) == [lucky, starved]
     assert old_enough((starved, young)) == []
-
-
-def test_only_children_that_may_soon_leave_are_inspected_ahead():
-    old, soon, short = (Unit(pid, 0, 1.0, 0.2, 0, busy_s) for pid, busy_s in enumerate((5, 2.5, 1)))
-    assert nearly_old_enough((old, soon, short)) == [soon]
-    assert nearly_old_enough((replace(soon, cpu_s=0.02),)) == []

@@ -36,7 +36,6 @@ CROWDED_BUSY_S, CROWDED_CPU_S = 4.0, 0.15
 ADOPT_BUSY_S, ADOPT_CPU_S = 60.0, 10.0
 NEW_S = 3.0  # until the meters tell a new job's children apart
 START_CPU_S = 0.1  # CPU time that a script may use before it starts its first child
-AHEAD_S = 2.0  # a child is inspected this long before it may leave, since that takes seconds on a crowded node
 SEARCH_S, LOOK_AGAIN_S = 3.0, 60.0
 AGAIN_S, AGAIN_MOST_S = 5.0, 600.0  # after a move that failed, doubling each time
 COUNTED_CPU_S = 0.5  # over which a worker's calls are counted
@@ -84,13 +83,13 @@ class BusyProcesses:
         """Return jobs and single processes as balancer candidates.  A movable process's load is taken off its job."""
         before, self._known = self._known, {key: one for key, one in self._known.items() if one.leaving}
 
-        def candidate(unit: Unit, job: Candidate | None, young: bool = False) -> Candidate:
+        def candidate(unit: Unit, job: Candidate | None) -> Candidate:
             key = unit.pid, unit.start
             one = self._known[key] = before.get(key) or Process(new_job_id(), unit, job.id if job else None)
             one.unit = unit
             if now >= one.look_at and not one.leaving:
                 one.look_at = math.inf
-                self._context.spawn(self._look(one, young))
+                self._context.spawn(self._look(one))
             found = replace(job or Candidate(one.id), id=one.id, pinned=one.why_stays, moved_s=None)
             return replace(found, load=unit.load, cpu_s=unit.cpu_s, rss_bytes=unit.rss_bytes)
 
@@ -100,8 +99,6 @@ class BusyProcesses:
         for job in (job for job in jobs if job.id not in leaving):
             units = self._units(job)
             old = [candidate(unit, job) for unit in old_enough(units)]
-            for unit in nearly_old_enough(units):
-                candidate(unit, job, young=True)
             able = [one for one in old if one.pinned in ("", UNKNOWN)]
             # Children that account for all of the job's CPU may yet qualify; a job of many short ones moves whole.
             growing = len(old) < len(units) and job.cpu_s < sum(unit.cpu_s for unit in units) + LEAST_BUSY_S
@@ -139,7 +136,7 @@ class BusyProcesses:
         finally:
             self._search_at = now + SEARCH_S
 
-    async def _look(self, one: Process, young: bool) -> None:
+    async def _look(self, one: Process) -> None:
         async with self._one_look:
             try:
                 one.why_stays = await self._why_stays(one)
@@ -147,8 +144,6 @@ class BusyProcesses:
                 one.why_stays = error.text.rstrip(".")
             except OSError:
                 one.why_stays = "it changed while it was checked"
-            if young and one.why_stays:  # it may still be starting
-                one.why_stays, one.soon = UNKNOWN, True
             one.look_at = self._context.now() + (LEAST_BUSY_S if one.soon else LOOK_AGAIN_S)
 
     async def _why_stays(self, one: Process) -> str:
@@ -222,11 +217,3 @@ def old_enough(units: tuple[Unit, ...]) -> list[Unit]:
         if (one.busy_s >= LEAST_BUSY_S and one.cpu_s >= LEAST_CPU_S)
         or (crowded and one.busy_s >= CROWDED_BUSY_S and one.cpu_s >= CROWDED_CPU_S / 3)
     ]
-
-
-def nearly_old_enough(units: tuple[Unit, ...]) -> list[Unit]:
-    """Return the busy processes of a job that will be old enough within `AHEAD_S`, at their present pace."""
-    busy = [one for one in units if one.busy_s >= LEAST_BUSY_S]
-    later = (replace(one, busy_s=one.busy_s + AHEAD_S, cpu_s=one.cpu_s * (1 + AHEAD_S / one.busy_s)) for one in busy)
-    soon = {one.pid for one in old_enough(tuple(later))} - {one.pid for one in old_enough(units)}
-    return [one for one in units if one.pid in soon]
