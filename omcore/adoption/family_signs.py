@@ -5,7 +5,6 @@ None of that works for a part.  These are guesses from text, so they only keep t
 
 from __future__ import annotations
 
-import contextlib
 import re
 
 from omcore.host.linux import procfs
@@ -26,9 +25,7 @@ def losses(pid: int, parent: int) -> list[Check]:
         texts.append("its script stops itself, which its parent would not see from another node")
     if found := _PARENT.search(source):
         texts.append(f"its script uses {found[0].lstrip('${')}, and elsewhere it would not see its parent")
-    with contextlib.suppress(OSError):  # it has ended
-        script = "\n".join(script_logs.shell_scripts([pid]))
-        subshell = procfs.read(pid, "cmdline") == procfs.read(parent, "cmdline")  # the `&` may have started it
-        if not subshell and _BACKGROUND.search(script) and not _WAITS.search(script):
-            texts.append("its script leaves a program in the background, which elsewhere would end with it")
+    unawaited = script_logs.is_shell(pid) and _BACKGROUND.search(source) and not _WAITS.search(source)
+    if unawaited and not procfs.is_fork(pid, parent):  # the `&` may have started a subshell itself
+        texts.append("its script leaves a program in the background, which elsewhere would end with it")
     return [Check(False, False, "family", text, _WHOLE, loss=True) for text in texts]

@@ -6,7 +6,6 @@ inherit, so it counts as a loss only with a sign that the part reads on.  `part_
 
 from __future__ import annotations
 
-import contextlib
 import re
 from collections import defaultdict
 from collections.abc import Iterator
@@ -50,14 +49,8 @@ def _likely_read(files: list[Position], surroundings: Surroundings) -> list[Posi
     """
     if not files:
         return []
-    if _is_fork(surroundings) and not surroundings.worker and not any(script_logs.shell_scripts([surroundings.pid])):
+    pid = surroundings.pid
+    if procfs.is_fork(pid, surroundings.ppid) and not surroundings.worker and not script_logs.is_shell(pid):
         return files
     named = {word for text in script_logs.shell_scripts(surroundings.pids) for word in _NAMED.findall(text)}
     return [file for file in files if named & {str(file.fd), "$"}]
-
-
-def _is_fork(surroundings: Surroundings) -> bool:
-    """Compare command lines: the kernel's flag for a fork without an exec is set in every restored process."""
-    with contextlib.suppress(OSError):  # it has ended
-        return procfs.read(surroundings.pid, "cmdline") == procfs.read(surroundings.ppid, "cmdline")
-    return False

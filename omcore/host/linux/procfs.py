@@ -39,6 +39,17 @@ def read_file(path: str, most: int = 1 << 62) -> bytes:
         os.close(fd)
 
 
+def is_fork(pid: int, parent: int) -> bool:
+    """Return whether a process has its parent's command line; False if either has ended.
+
+    The kernel's flag for a fork without an exec is of no use, because it is set in every restored process.
+    """
+    try:
+        return read(pid, "cmdline") == read(parent, "cmdline")
+    except OSError:
+        return False
+
+
 def environment(of: int | str) -> dict[str, str]:
     """Return the environment that a process was started with."""
     return dict(item.partition("=")[::2] for item in os.fsdecode(read(of, "environ")).split("\0") if item)

@@ -77,6 +77,13 @@ def shell_scripts(pids: Iterable[int], interpreters: bool = False) -> Iterator[s
                         break
 
 
+def is_shell(pid: int) -> bool:
+    """Return whether a process runs a shell."""
+    with contextlib.suppress(OSError):  # it has ended
+        return bool(_SHELL.fullmatch(_program(pid)))
+    return False
+
+
 def _program(pid: int) -> str:
     return os.path.basename(os.readlink(f"/proc/{pid}/exe").removesuffix(procfs.DELETED))
 
