@@ -1,4 +1,4 @@
-"""Names the open files in which a part would no longer share one position with its job.  Blocking.
+"""Names the open files in which a part would not share one position with its job.  Blocking.
 
 A position cannot be forwarded, because FUSE does not pass on lseek().  Most children never touch the files that they
 inherit, so it counts as a loss only with a sign that the part reads on.  `part_rules.py` refuses writers in turns.
@@ -26,7 +26,7 @@ def checks(surroundings: Surroundings) -> Iterator[Check]:
     shared = list(_shared(surroundings))
     read = _likely_read([file for file in shared if file.has_unread], surroundings)
     for file in (read or shared)[:1]:
-        text = f"it will no longer share its position in {clean(file.path, 200)} (descriptor {file.fd}) with its job"
+        text = f"it will not share its position in {clean(file.path, 200)} (descriptor {file.fd}) with its job"
         hint = "If both read there in turns, move all of the job. Otherwise close it in the child."
         yield Check.warning("own_position", text, hint, loss=bool(read))
 
