@@ -135,14 +135,16 @@ async def test_an_answer_counts_only_from_the_node_that_was_asked() -> None:
         await asked
 
 
-async def test_a_bug_in_an_answer_is_logged_not_spread(caplog: pytest.LogCaptureFixture) -> None:
+async def test_a_bug_is_logged_and_answered_as_an_unknown_outcome(caplog: pytest.LogCaptureFixture) -> None:
     def bug(question: Any) -> object:
-        raise ZeroDivisionError
+        raise ZeroDivisionError("private")
 
-    wire = Wire(bug)
-    with pytest.raises(PeerUnreachable):
-        await wire.calls[A].ask(B, AskRoster(1), RosterPage, 0.01)
-    assert "a question was not answered" in caplog.text
+    wire, copies = Wire(bug), iter((1, 0))
+    wire.copies = lambda: next(copies, 1)
+    with pytest.raises(PeerUnreachable, match="ZeroDivisionError") as caught:
+        await wire.calls[A].ask(B, AskRoster(1), RosterPage, 5)
+    assert "private" in caplog.text
+    assert "private" not in caught.value.text + caught.value.hint
     assert len(wire.asked) == 1
 
 

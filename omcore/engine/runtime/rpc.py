@@ -113,6 +113,12 @@ class Calls:
             PEER.encode(answer)  # both must fit
         except OmError as error:
             answer = Answer(call.number, b"", type(error).__name__, error.text[:400], error.hint[:1000])
+        except Exception as error:
+            log.exception("a question failed")
+            # Callers take any other error to mean that nothing was done.  The error's own text may be private.
+            text = f"The node that was asked had an internal error ({type(error).__name__})."
+            hint = "The request may have been carried out. See the log of that node's engine."
+            answer = Answer(call.number, b"", PeerUnreachable.__name__, text, hint)
         if call.number in seen:
             seen[call.number] = answer
         self._send(sender, answer)
