@@ -9,22 +9,19 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import secrets
-from collections.abc import Callable, Coroutine
 from hashlib import blake2b
 from pathlib import Path
-from typing import Any
 
 from omcore.cluster.protocol import messages, requests
 from omcore.cluster.protocol.messages import PEER
 from omcore.common.file_server import deferred
 from omcore.common.stored import replace_file
+from omcore.engine.runtime.rpc import Answerer
 from omcore.errors import PeerUnreachable
 from omcore.types import NodeId
 
 MOST_KEPT = 256
 _BEGUN = b""
-
-Answerer = Callable[[NodeId, Any], Coroutine[Any, Any, object]]
 
 
 def new_receipt() -> bytes:

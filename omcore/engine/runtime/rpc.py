@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections import OrderedDict
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable, Coroutine
 from typing import Any, TypeVar
 
 from omcore import errors
@@ -27,7 +27,7 @@ AGAIN_S = 0.5
 REMEMBERED = 256
 """Answers kept for repeats, per node."""
 
-Answerer = Callable[[NodeId, Any], Awaitable[object]]
+Answerer = Callable[[NodeId, Any], Coroutine[Any, Any, object]]
 
 
 class Calls:
