@@ -8,6 +8,7 @@ class OmError(Exception):
 
     title = "Something failed"
     exit_code = 1
+    repeated = False  # it ended a call to another node that was sent more than once
 
     def __init__(self, text: str, hint: str = "") -> None:
         super().__init__(text)

@@ -15,7 +15,6 @@ from omcore.cluster.protocol.codec import MAX_PEER_BYTES, pack, unpack
 from omcore.cluster.protocol.messages import Launch, Launched, Reserve, Reserved, Unreserve
 from omcore.common.text import clean
 from omcore.engine.runtime.handlers import Handlers
-from omcore.engine.runtime.rpc import AGAIN_S
 from omcore.errors import NotTrusted, OmError, PeerUnreachable, PodError, Refused, RemoteProtocolError, UsageError
 from omcore.host.linux.user_name import user_name
 from omcore.host.users.confinement import FREE, Confinement, within
@@ -300,7 +299,7 @@ class JobStarter:
         try:
             answer = await self._context.ask(runner, launch, Launched, LAUNCH_S)
         except OmError as error:
-            if _proves_no_start(error, repeated=self._context.now() - asked >= AGAIN_S):
+            if _proves_no_start(error):
                 raise
             left_s = min(REPORT_S, asked + LAUNCH_S - self._context.now())
             if not await until(self._context, lambda: _has_run(home), left_s):
@@ -334,14 +333,14 @@ class JobStarter:
         return Launched(pid, descriptors=True)
 
 
-def _proves_no_start(error: OmError, repeated: bool) -> bool:
+def _proves_no_start(error: OmError) -> bool:
     """Return whether this answer to `Launch` means that the job has not started.
 
     A repeated request can reach the runner's next engine, which may refuse it without a look at its jobs.
     """
     if isinstance(error, PeerUnreachable | RemoteProtocolError) or error.text == _KNOWN_TO_OLDER:
         return False
-    return not (repeated and isinstance(error, NotTrusted))
+    return not (error.repeated and isinstance(error, NotTrusted))
 
 
 def _has_run(home: HomeJob) -> bool:

@@ -11,7 +11,7 @@ import pytest
 from omcore.client import connect
 from omcore.cluster.protocol import messages
 from omcore.common.paths import SHARED_MEMORY
-from omcore.errors import PeerUnreachable
+from omcore.errors import NotTrusted, PeerUnreachable
 from omcore.jobs import start as starting
 from omcore.jobs.runner.local_copy import LocalCopy
 from omcore.moves.state_machine import messages as handoff
@@ -129,3 +129,22 @@ async def test_a_task_runs_once_if_the_answer_dies_with_the_runners_engine(ash, 
     (work / "go").touch()
     assert (await wait(ash, job)).status == 0
     assert (lines(work / "log"), await output(ash, job, 1)) == (["x"], (b"done\n", b""))
+
+
+async def test_a_refusal_is_final_although_the_launch_waited_for_its_turn(ash, birch, monkeypatch):
+    await pair(ash, birch)
+    context = ash.node.context
+    now = context.now
+
+    async def wait_turn(node, kind):
+        if kind is messages.Launch:
+            context.now = lambda: now() + 1
+
+    def refuse(*_):
+        raise NotTrusted("Not here.")
+
+    monkeypatch.setattr("omcore.engine.runtime.rpc.AGAIN_S", 60)  # a slow machine must not cause a repeat
+    context.wait_turn, birch.node.answers.nodes[messages.Launch] = wait_turn, refuse
+    with pytest.raises(NotTrusted, match="Not here"):
+        await attached(ash.client.run(spec("true", on="birch")))
+    assert not ash.node.jobs.homes

@@ -56,6 +56,7 @@ class Calls:
         """Return a node's answer; raises its error, or `PeerUnreachable` after `timeout` seconds.
 
         Slow nodes get more time.  With `foreign`, the hint in an error is prefixed with the node that gave it.
+        An error's `repeated` says whether the question was sent more than once.
         """
         if why := self._hopeless(node, question):
             raise PeerUnreachable(why, UPDATE)
@@ -65,7 +66,7 @@ class Calls:
         message = Call(number, PEER.encode(question))
         timeout *= self._patience(node)
         deadline = asyncio.get_running_loop().time() + timeout
-        pause = AGAIN_S
+        pause, repeated = AGAIN_S, False
         try:
             while True:
                 self._send(node, message)
@@ -77,7 +78,10 @@ class Calls:
                     raise PeerUnreachable(
                         f"{name or node[:8]} did not answer within {timeout:.0f} s.", "Is it up? See: omview nodes"
                     )
-                pause = min(pause * 2, AGAIN_S * 8)
+                pause, repeated = min(pause * 2, AGAIN_S * 8), True
+        except OmError as error:
+            error.repeated = repeated
+            raise
         finally:
             self._waiting.pop((node, number), None)
 
