@@ -95,6 +95,29 @@ async def test_a_move_that_succeeded_is_reported_as_such(ash, birch, job):
     assert (await across_restart(ash, messages.Forwarded, birch.client.migrate(job.id, "birch"))).ok
 
 
+@pytest.mark.parametrize("asker", ["balancer", "queue"])
+async def test_a_runner_learns_that_the_job_has_left_as_it_asked(ash, birch, asker):
+    await pair(ash, birch)
+    job = await attached(ash.client.run(spec("sleep", "1000", on="birch")))
+    ask, answers = birch.node.context.ask, []
+
+    async def interrupted(node, question, *more):
+        if not isinstance(question, messages.AskMove | messages.MakeWay):
+            return await ask(node, question, *more)
+        lost = lose(ash, messages.Nothing, lambda _: ash.node.jobs.homes[job].runner == ash.node.me)
+        asking = asyncio.create_task(ask(node, question, *more))
+        await until(lambda: lost and not ash.node.calls._tasks)
+        await ash.revive()
+        return answers.extend(await asyncio.gather(asking, return_exceptions=True))
+
+    birch.node.context.ask = interrupted
+    if asker == "balancer":
+        await birch.node.balancer._move(job, 1)
+    else:
+        await birch.node.lending._evictions._ask(messages.MakeWay(job, True, for_owner=True))
+    assert answers == [messages.Nothing()]
+
+
 async def test_one_checkpoint_is_taken(ash, birch, job):
     await across_restart(ash, messages.Forwarded, birch.client.checkpoint(job.id))
     assert [one.number for one in await ash.client.checkpoints()] == [1]

@@ -89,4 +89,4 @@ def _may_begin_again(order: object) -> bool:
         # With `Resolve` and `Restore` a user vouches for one situation, which the first attempt may have changed.
         once = requests.Signal, requests.Retry, requests.Resolve, requests.Restore
         return not isinstance(requests.CONTROL.decode(order.request), once)
-    return isinstance(order, messages.BringFiles)
+    return isinstance(order, messages.BringFiles | messages.AskMove | messages.MakeWay)

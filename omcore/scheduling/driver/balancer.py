@@ -23,6 +23,7 @@ from omcore.cluster.protocol import messages
 from omcore.cluster.protocol.requests import Migrate, MovePart
 from omcore.engine.runtime.context import Context
 from omcore.engine.runtime.handlers import Handlers
+from omcore.engine.runtime.receipts import new_receipt
 from omcore.errors import OmError, Refused
 from omcore.jobs import processors
 from omcore.jobs.guests import guests_most
@@ -323,7 +324,9 @@ class Balancing:
             if home is None or key is None:
                 outcome = "the job has ended"
             elif process is None:
-                await self._context.ask(home, messages.AskMove(job, key), messages.Nothing, MOVE_S)
+                await self._context.ask(
+                    home, messages.AskMove(job, key, receipt=new_receipt()), messages.Nothing, MOVE_S
+                )
             else:
                 await self._move_process(process, home, key)
         except OmError as error:
@@ -338,7 +341,7 @@ class Balancing:
             await self._processes.adopt(process, dest)
         else:
             self._context.spawn(asyncio.to_thread(self._jobs.pod_fork_server.warm_up))  # for the trial restore
-            question = messages.AskMove(process.job, dest, part=(process.id, process.unit.pid))
+            question = messages.AskMove(process.job, dest, part=(process.id, process.unit.pid), receipt=new_receipt())
             async with self._turns.setdefault(process.job, asyncio.Semaphore(self._at_once())):
                 await self._context.ask(home, question, messages.Nothing, MOVE_S)
 

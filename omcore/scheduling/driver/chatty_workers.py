@@ -8,6 +8,7 @@ import msgspec
 
 from omcore.adoption.balancer_rules import CALL_S, RETURNS_ABOVE
 from omcore.cluster.protocol import messages
+from omcore.engine.runtime.receipts import new_receipt
 from omcore.errors import OmError
 from omcore.jobs.registry import Jobs
 from omcore.moves.parts.call_lines import CallLines
@@ -64,7 +65,9 @@ class TalkingWorkers:
     async def _return(self, job: JobId, node: NodeId) -> None:
         if (copy := self._jobs.copies.get(job)) is not None and (home := copy.home()) is not None:
             try:
-                await self._context.ask(home, messages.AskMove(job, node), messages.Nothing, MOVE_S)
+                await self._context.ask(
+                    home, messages.AskMove(job, node, receipt=new_receipt()), messages.Nothing, MOVE_S
+                )
             except OmError as error:
                 log.info("worker stays job=%s error=%s", job[:8], error)
 

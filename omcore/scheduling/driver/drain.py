@@ -19,6 +19,7 @@ from typing import Any
 from omcore.cluster.protocol import messages, requests
 from omcore.engine.runtime.context import Context
 from omcore.engine.runtime.handlers import Handlers
+from omcore.engine.runtime.receipts import new_receipt
 from omcore.errors import OmError, Refused, RemoteProtocolError, UsageError
 from omcore.jobs.end_all import end_all
 from omcore.jobs.registry import Jobs
@@ -371,7 +372,7 @@ class Draining:
                 )
             else:
                 why = "drain" if self._what in EMPTIES else self._what
-                question = messages.AskMove(one.job, dest, why, one.choice, one.most_freeze_s)
+                question = messages.AskMove(one.job, dest, why, one.choice, one.most_freeze_s, receipt=new_receipt())
                 await context.ask(one.home, question, messages.Nothing, MOVE_S)
         except OmError as error:
             if (node := await self._plan.gone_to(one)) not in (None, dest):  # somebody else has moved it

@@ -5,11 +5,12 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from omcore.cluster.protocol.messages import AskMove, MakeWay, Nothing
+from omcore.engine.runtime.receipts import new_receipt
 from omcore.errors import OmError
 from omcore.jobs.registry import Jobs
 from omcore.jobs.reservations import Reservations
 from omcore.scheduling.decisions.admission import enough
-from omcore.types import KNOWS_QUEUE, JobId, NodeId
+from omcore.types import KNOWS_QUEUE, JobId, NodeId, replace
 
 MOVE_AFTER_S = 5.0  # short jobs make room by ending
 AGAIN_S, AGAIN_MOST_S, LEAVE_S = 10.0, 600.0, 3600.0
@@ -82,4 +83,6 @@ class Evictions:
 
     def _question(self, asked: MakeWay, home: NodeId) -> MakeWay | AskMove:
         """Return the eviction request for a home.  An older home without a queue is asked to take the job back."""
-        return asked if self._context.cluster.infos[home].knows >= KNOWS_QUEUE else AskMove(asked.job, home)
+        if self._context.cluster.infos[home].knows >= KNOWS_QUEUE:
+            return replace(asked, receipt=new_receipt())
+        return AskMove(asked.job, home, receipt=new_receipt())

@@ -235,6 +235,7 @@ class AskMove(msgspec.Struct, frozen=True):
     choice: MoveChoice = NO_CHOICE
     max_freeze_s: float = 0.0
     part: tuple[JobId, int] | None = None  # only this process of the job is to go: the id that it gets, its PID
+    receipt: bytes = b""  # see `omcore.engine.runtime.receipts`
 
 
 class AskDecisions(msgspec.Struct, frozen=True):

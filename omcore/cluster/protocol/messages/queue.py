@@ -56,6 +56,7 @@ class MakeWay(msgspec.Struct, frozen=True):
     job: JobId
     may_suspend: bool
     for_owner: bool = False  # of the machine; else for a waiting job
+    receipt: bytes = b""  # see `omcore.engine.runtime.receipts`
 
 
 class TaskDone(msgspec.Struct, frozen=True):
