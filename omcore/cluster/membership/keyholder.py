@@ -25,7 +25,7 @@ from omcore.cluster.membership.signers import ASK_S, Signers
 from omcore.cluster.protocol import messages, requests
 from omcore.engine.runtime.context import Context
 from omcore.engine.runtime.handlers import Caller, Handlers
-from omcore.errors import NotTrusted, OmError, RemoteProtocolError, UsageError
+from omcore.errors import NotTrusted, OmError, PeerUnreachable, RemoteProtocolError, UsageError
 from omcore.types import Keyholder, KeysView, NodeId
 
 FAREWELL_S = 0.3
@@ -176,16 +176,23 @@ class ClusterSigner:
                 "Send them home first, or lose them: omview leave --anyway",
             )
         await asyncio.to_thread(own_key.prepare, context.paths.state)
+        refusing, closed = self._signers.refusing, False
+        accepting = [key for key in self._signers.keyholders() if context.is_up(key) and not refusing.get(key)]
         try:
             granted = await self._announce_leave(anyway)
-        except OmError:
-            own_key.drop(context.paths.state)
-            raise
+        except OmError as error:
+            # A keyholder that has signed refuses this node's key, so it cannot repeat a lost answer.
+            granted, closed = False, isinstance(error, PeerUnreachable) and any(map(refusing.get, accepting))
+            if not closed:
+                own_key.drop(context.paths.state)
+                raise
         own_key.commit(context.paths.state)
         context.audit.note("left", key=context.audit.key(context.me), granted=granted)
         self._restart()
         if granted:
             return "This machine has left; it starts again, alone, with new keys."
+        if closed:
+            return "This machine starts again, alone, with new keys. If the others still list it, forget it there."
         return "This machine starts again, alone, with new keys. The others were not notified: forget it there."
 
     async def _announce_leave(self, anyway: bool) -> bool:
