@@ -16,8 +16,10 @@ from collections.abc import AsyncIterator
 
 from omcore.cluster.protocol.frames import SERIES_S
 from omcore.cluster.protocol.messages import NextTask, TaskDone
+from omcore.errors import UsageError
 from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.names import LONGEST
+from omcore.jobs.network_options import network_options_for
 from omcore.jobs.registry import Jobs
 from omcore.jobs.start import shown_command
 from omcore.types import NodeId, RunSpec, TaskView, replace
@@ -38,8 +40,11 @@ def command_of(task: TaskView) -> tuple[str, ...]:
 
 def is_possible(jobs: Jobs, spec: RunSpec) -> bool:
     """Return whether such tasks may share a job.  A system engine charges its users' shares for whole jobs only."""
-    network = spec.net if spec.net_chosen or spec.net != "host" else jobs.context.config.net
-    return network == "host" and not (jobs.permissions.system or spec.checkpoints or spec.descriptors)
+    try:
+        network = network_options_for(spec, jobs.context.config.net)
+    except UsageError:  # the default has changed since the list was queued; the job's start reports it
+        return False
+    return not (network.own_net or jobs.permissions.system or spec.checkpoints or spec.descriptors)
 
 
 class Series:
