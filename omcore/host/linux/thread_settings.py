@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 
-from omcore.host.linux import syscalls
+from omcore.host.linux import procfs, syscalls
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -18,23 +18,19 @@ PERSONALITY, SLACK, DUMP = "personality", "slack", "core"
 FILES = {PERSONALITY: "personality", SLACK: "timerslack_ns", DUMP: "coredump_filter", OOM: "oom_score_adj"}
 
 
-def look(thread: int) -> Settings:
-    """Read the settings of a thread (0: our own); unreadable ones are left out."""
+def look(thread: int, names: tuple[str, ...] = ()) -> Settings:
+    """Read these settings of a thread (0: our own), by default all; unreadable ones are left out."""
     found: Settings = {}
-    for name, read in _READ.items():
+    for name in names or _READ:
         try:
-            found[name] = read(thread)
+            found[name] = _READ[name](thread)
         except OSError:
             continue
     return found
 
 
 def _file(name: str) -> Callable[[int], str]:
-    def read(thread: int) -> str:
-        with open(f"/proc/{thread or 'self'}/{name}", encoding="ascii") as file:
-            return file.read().strip()
-
-    return read
+    return lambda thread: procfs.read(thread or "self", name).decode().strip()
 
 
 def _cpus(thread: int) -> str:

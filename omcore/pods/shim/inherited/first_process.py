@@ -7,8 +7,8 @@ from __future__ import annotations
 
 import os
 
-from omcore.host.linux import procfs, syscalls
-from omcore.host.linux.thread_settings import CPUS, DUMP, FILES, IO, OOM, PERSONALITY, SCHEDULER, SLACK, Settings
+from omcore.host.linux import syscalls
+from omcore.host.linux.thread_settings import CPUS, DUMP, IO, OOM, PERSONALITY, SCHEDULER, SLACK, Settings, look
 from omcore.pods.shim.carried import in_child, settings
 
 TYPE_CHECKING = False
@@ -34,19 +34,13 @@ def take_settings(wanted: Settings) -> None:
 
 
 def _write_to_proc(wanted: Settings) -> None:
-    if given := {name: wanted[name] for name in _BY_PROC if name in wanted and wanted[name] != _own(name)}:
+    own = look(0, _BY_PROC)
+    if given := {name: wanted[name] for name in _BY_PROC if name in wanted and wanted[name] != own.get(name)}:
         syscalls.set_dumpable()  # or our own files in /proc are root's; nothing of the job is in this pod yet
         try:
             settings.give(os.getpid(), given)
         finally:
             syscalls.set_undumpable()
-
-
-def _own(name: str) -> str | None:
-    try:
-        return procfs.read("self", FILES[name]).decode().strip()
-    except OSError:
-        return None
 
 
 def apart(fd: int, descriptors: list[dict[str, Any]]) -> int:
