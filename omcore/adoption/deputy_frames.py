@@ -28,8 +28,10 @@ K_JOB_ENDED = 54  # packed {"status": number or None, "text"}
 K_SIGNAL_TAKEN = 55  # to the deputy of a part, no payload
 K_WANTED = 56  # frames.WANTED, to the deputy of a part: read this much of a shared input, once
 K_CLOSED = 57  # CLOSED, to the deputy of a part
+K_OWN_STOP = 62  # OWN_STOP, to the deputy of a part
 K_FAMILY = 63  # FAMILY and the last signals for the parent, to the deputy of a part
 
+OWN_STOP = struct.Struct("<3QB")  # how much the part has printed on each stream; the signal that has stopped it
 FAMILY = struct.Struct("<Q?")  # how many signals the part has sent to its parent; whether it has had a child
 CLOSED = struct.Struct("<3q")  # where the part has closed its input, output and errors; -1: it has not
 INPUT = struct.Struct("<QqB")  # acknowledged offset, next offset (-1: unknown), 1 to resend from there

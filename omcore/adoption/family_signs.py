@@ -1,6 +1,7 @@
 """Finds signs in a process's script that it needs its parent's PID, stops itself, or leaves work in the background.
 
-None of that works for a part.  These are guesses from text, so they only keep the balancer away.  Blocking.
+None of that works for a part, except a stop while nothing below it runs.  These are guesses from text, so they only
+keep the balancer away.  Blocking.
 """
 
 from __future__ import annotations
@@ -21,8 +22,8 @@ _WHOLE = "Move all of the job."
 def losses(pid: int, parent: int) -> list[Check]:
     """Return what this process's script suggests that it would lose as a part."""
     texts, source = [], "\n".join(script_logs.shell_scripts([pid], interpreters=True))
-    if _STOPS.search(source):
-        texts.append("its script stops itself, which its parent would not see from another node")
+    if _STOPS.search(source) and procfs.children(pid):
+        texts.append("its script stops itself, and elsewhere its parent would not see that while its children run")
     if found := _PARENT.search(source):
         texts.append(f"its script uses {found[0].lstrip('${')}, and elsewhere it would not see its parent")
     unawaited = script_logs.is_shell(pid) and _BACKGROUND.search(source) and not _WAITS.search(source)

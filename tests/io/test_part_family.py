@@ -169,12 +169,13 @@ async def test_the_terminal_names_what_a_part_has_left_running(root, ash, birch,
     [
         (sys.executable, "import os\nprint(flush=True)\nwhile os.getppid() != 1: pass", "uses getppid"),
         ("bash", "echo; while kill -0 ${PPID}; do :; done", "uses PPID"),
-        ("bash", "echo; while :; do :; done; kill -s STOP $$", "stops itself"),
+        ("bash", "echo; while :; do :; done; kill -s STOP $$", ""),
+        ("bash", "exec > >(exec cat); echo; while :; do :; done; kill -s STOP $$", "stops itself"),
         ("bash", "echo; while :; do :; done\nnohup gzip result >log 2>&1 &\n", "in the background"),
         ("bash", "echo; while :; do :; done\ngzip result &\nwait", ""),
         ("bash", "echo; while :; do : $((3 & 1)); done &&\necho done >&2", ""),
     ],
-    ids=["getppid", "PPID", "stops", "background", "waits", "neither"],
+    ids=["getppid", "PPID", "stops", "stops_with_child", "background", "waits", "neither"],
 )
 async def test_the_balancer_leaves_a_script_that_would_notice(root, ash, program, text, why):
     (root / "script").write_text(text)

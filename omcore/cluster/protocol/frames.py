@@ -24,6 +24,8 @@ STREAMS = ("out", "err", "tty")
 """Output streams; their index is their number in frames."""
 ALONE = 0x80
 """Added to a signal that is for the job's first process, and not for its group."""
+STOPPED_LIKE_PART = "M"
+"""The state letter of a deputy that has stopped itself because its part had stopped."""
 STOPPED_ALONE = "A"
 """In place of the state letter "T": a deputy is stopped, and its process group is not."""
 PARENT_SIGNALS = 64

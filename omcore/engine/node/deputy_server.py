@@ -21,6 +21,7 @@ from omcore.adoption.deputy_registry import DeputyRegistry
 from omcore.cluster.protocol import frames, requests
 from omcore.cluster.protocol.frames import STREAMS
 from omcore.cluster.protocol.messages import MOST_PARTS, DeputyBytes
+from omcore.cluster.protocol.messages.terminal import PartStop
 from omcore.common.text import clean
 from omcore.engine.runtime.control_socket import bind_socket, peer_pid
 from omcore.errors import RemoteProtocolError
@@ -113,13 +114,15 @@ class DeputyServer:
             line = _PartConnection(reader, writer)
             job, offsets = await line.greeting()
             if home := self._jobs.part_known_as(whole, job):
-                line.part, line.on_end = home, lambda: self._name_killed(home)
+                line.part, line.watch, line.on_end = home, self._watch, lambda: self._name_killed(home)
                 line.tell_family()
                 home.streams.on_family.add(line.tell_family)
+                self._watch.stoppers.add((home.id, line.stop))
                 try:
                     await self._relay(home, line, offsets)
                 finally:
                     home.streams.on_family.discard(line.tell_family)
+                    self._watch.stoppers.discard((home.id, line.stop))
             elif self._jobs.is_stored(job):
                 return
             else:  # its part had another home, which is gone: the parent must not wait for ever
@@ -224,6 +227,7 @@ class _PartConnection(_DeputyConnection):
     """The connection of a part's deputy.  It breaks with every move of the job, so signals are numbered."""
 
     part: HomeJob
+    watch: DeputyWatch
     on_end: Callable[[], None] | None = None  # called before the deputy learns of its part's end
 
     def tell_family(self) -> None:
@@ -232,6 +236,13 @@ class _PartConnection(_DeputyConnection):
         if (family.forked or family.count) and not self._writer.is_closing():
             head = wire.FAMILY.pack(family.count % (1 << 63), family.forked)
             self._writer.write(frames.frame(wire.K_FAMILY, head, family.signals[-frames.PARENT_SIGNALS :]))
+        self.watch.family_changed(self.part)
+
+    def stop(self, stop: PartStop) -> None:
+        """Ask the deputy to stop as its part has."""
+        with contextlib.suppress(struct.error):  # the numbers come from another node
+            if not self._writer.is_closing():
+                self._writer.write(frames.frame(wire.K_OWN_STOP, wire.OWN_STOP.pack(*stop.printed, stop.signum)))
 
     @property
     def pid(self) -> int:
@@ -246,12 +257,12 @@ class _PartConnection(_DeputyConnection):
             number, signum = frames.SIGNAL.unpack(payload)
             if number != self.part.deputy_signals and self.part.end is None and 1 <= signum & ~frames.ALONE <= 64:
                 self.part.deputy_signals = number
-                self.part.signal(signum)
+                self.watch.pass_on(self.part, signum)
             self._writer.write(frames.frame(wire.K_SIGNAL_TAKEN))
             await self._writer.drain()
 
     def write(self, message: object) -> None:
-        if self._writer.is_closing() or message == requests.Stopped(signal.SIGSTOP):  # the deputy was stopped first
+        if self._writer.is_closing() or message == requests.Stopped(signal.SIGSTOP):  # `DeputyWatch` handles that
             return
         if isinstance(message, requests.JobEnded) and message.text:  # lost or given up: to its parent it was killed
             message = requests.JobEnded(None, "")

@@ -46,7 +46,7 @@ __asm__(".globl _start\n_start: mov x0,sp\n and sp,x0,#-16\n bl begin\n");
 enum { CLOSE_RANGE = 436 };
 enum { HELLO = 32, TYPED = 33, TYPED_EOF = 34, WROTE = 35, SIGNALLED = 36, WINDOW = 37, BROKEN = 38 };
 enum { ATTACHED = 48, PRINTED = 49, REWOUND = 50, INPUT = 51, STOPPED = 52, ENDED = 54, SIGNAL_TAKEN = 55, WANTED = 56,
-       CLOSED = 57, FAMILY = 63 };
+       CLOSED = 57, OWN_STOP = 62, FAMILY = 63 };
 enum { SIGKILL_ = 9, SIGPIPE_ = 13, SIGCHLD_ = 17, SIGCONT_ = 18, SIGSTOP_ = 19, SIGTSTP_ = 20, SIGWINCH_ = 28 };
 enum { EAGAIN_ = 11, EINTR_ = 4, EIO_ = 5, ENOSPC_ = 28, EDQUOT_ = 122 };
 enum { IN = 1, OUT = 4, GONE = 8 | 16, FRAME = 65536, LINE_MS = 50, FULL_MS = 1000, PAUSE_MS = 50, MOST_PAUSE_MS = 500 };
@@ -305,13 +305,16 @@ static void stop(int signal) {
     goes_on = 1;
 }
 
+#include "own_stop.c"
+
 static void signalled(void) {
     B what[128];
-    if (call(READ, signals, (L)what, 128, 0, 0) != 128) return;
+    if (call(READ, signals, (L)what, 128, 0, 0) != 128 || is_wake_up(what)) return;
     B n = what[0], alone = is_alone(n);
     if (n == SIGWINCH_ && out[2].used && !call(IOCTL, out[2].fd, TIOCGWINSZ_, (L)what, 0, 0)) say(WINDOW, what, 4, 0, 0);
     if (n == SIGPIPE_ || n == SIGCHLD_ || n == SIGWINCH_ || n == 21 || n == 22) return;
     told_to_stop = n == SIGTSTP_ || (told_to_stop && n != SIGCONT_);
+    goes_on |= n == SIGCONT_;
     passing.number++;
     passing.signal = alone && n != SIGCONT_ ? n | ALONE : n;  /* an older engine or pod has stopped all of the part */
     say(SIGNALLED, &passing, 9, 0, 0);
@@ -404,6 +407,7 @@ static void hear(void) {
     else if (head[4] == FAMILY && size >= 9) family(size);
     else if (head[4] == SIGNAL_TAKEN) passing.signal = goes_on = 0;
     else if (head[4] == STOPPED && size == 1) stop(frame[0]);
+    else if (head[4] == OWN_STOP && size == 25) stop_like_part();
     else if (head[4] == ENDED) finish(size);
 }
 

@@ -1,16 +1,21 @@
 """Stops or kills a part along with its deputy.  Polls the runner to detect signals that a deputy cannot forward.
 
 Only a reply counts, never silence: a deputy is assumed alive while its job moves or its node is not responding.
+
+A part that stops first has its deputy stop too (`own_stop.c`).  That is ordered only after a reply, so that the wake-up
+for one stop, which goes with a question, does not end the next.
 """
 
 from __future__ import annotations
 
 import contextlib
 import signal
+from collections.abc import Callable
 
 from omcore.cluster.protocol import requests
-from omcore.cluster.protocol.frames import ALONE
+from omcore.cluster.protocol.frames import ALONE, STOPPED_LIKE_PART
 from omcore.cluster.protocol.messages import AskDeputies, DeputyStates
+from omcore.cluster.protocol.messages.terminal import PartStop
 from omcore.errors import OmError
 from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.registry import Jobs
@@ -27,6 +32,8 @@ class DeputyWatch:
         self._context = jobs.context
         self.leaving: set[JobId] = set()  # parts whose first move is not over
         self._stopped: dict[JobId, int] = {}  # the signal by which we stopped a part because its deputy was
+        self.stoppers: set[tuple[JobId, Callable[[PartStop], None]]] = set()  # one for each connection of a deputy
+        self._mirrored: set[JobId] = set()  # parts whose deputies may have stopped like them
         self._asking: set[JobId] = set()
         self._waiting: set[JobId] = set()  # jobs with a part on a silent node
 
@@ -34,6 +41,7 @@ class DeputyWatch:
         """Once a second: ask about all deputies, and forget parts whose end has reached their job."""
         parts = [home for home in self._jobs.homes.values() if home.meta.part_of]
         self._name_silent([part for part in parts if part.terminal.awaited and part.hearing.silent_s is not None])
+        self._mirrored &= {part.id for part in parts}
         for part in parts:
             if part.terminal.awaited:
                 self.ask_soon(part.meta.part_of)
@@ -59,6 +67,16 @@ class DeputyWatch:
                     )
         self._waiting = set(silent)
 
+    def pass_on(self, part: HomeJob, signum: int) -> None:
+        """Send a part a signal that its deputy has got."""
+        if part.signal(signum) and signum == signal.SIGCONT:
+            self._stopped.pop(part.id, None)  # a second SIGCONT could end a stop of its own
+
+    def family_changed(self, part: HomeJob) -> None:
+        """Act before the next tick if a part's stop has begun or ended."""
+        if part.streams.family.stop or part.id in self._mirrored:
+            self.ask_soon(part.meta.part_of)
+
     def ask_soon(self, job: JobId) -> None:
         """Query the state of a job's deputies in the background, unless a query is already running."""
         if job not in self._asking:
@@ -73,12 +91,27 @@ class DeputyWatch:
         if not self._jobs.is_stored(job) or (whole is not None and whole.given_up):
             told = DeputyStates("X" * len(parts))
         elif whole is not None and parts and not self._context.is_lost(whole.runner):
-            question = AskDeputies(job, tuple((part.id, part.meta.deputy) for part in parts))
+            wake = tuple(part.meta.deputy for part in parts if part.id in self._mirrored and _stop_is_over(part))
+            question = AskDeputies(job, tuple((part.id, part.meta.deputy) for part in parts), wake)
             with contextlib.suppress(OmError):
                 told = await self._context.ask(whole.runner, question, DeputyStates, ASK_S)
         for part, state in zip(parts, told.states, strict=False):
             if part.terminal.awaited:
                 self._follow(part, state, signal.SIGSTOP | (ALONE if part.meta.deputy in told.alone else 0))
+                if told.wakes:
+                    self._mirror(part, state)
+
+    def _mirror(self, part: HomeJob, state: str) -> None:
+        """Have a running deputy stop if its part has."""
+        if state == STOPPED_LIKE_PART:
+            self._mirrored.add(part.id)
+        elif state in "RSD" and (stop := _lasting_stop(part)):
+            self._mirrored.add(part.id)
+            for job, tell in self.stoppers:
+                if job == part.id:
+                    tell(stop)
+        else:
+            self._mirrored.discard(part.id)
 
     def _follow(self, part: HomeJob, state: str, stop: int) -> None:
         if state == "X":
@@ -92,3 +125,16 @@ class DeputyWatch:
         elif state != "T" and part.id in self._stopped:
             del self._stopped[part.id]
             part.signal(signal.SIGCONT)  # the deputy's own may have come before our SIGSTOP
+
+
+def _stop_is_over(part: HomeJob) -> bool:
+    return part.end is not None or part.given_up or bool(part.streams.heard and not part.streams.stopped)
+
+
+def _lasting_stop(part: HomeJob) -> PartStop | None:
+    """Return a part's stop, unless a signal for it is under way or its deputy has yet to hear of a closed stream."""
+    stop = part.streams.family.stop
+    if stop is None or _stop_is_over(part) or part.moving or stop.sig_taken != part.terminal.signal_seq:
+        return None
+    offsets = part.terminal.input_state().closed[1:]
+    return None if any(closed and at < 0 for closed, at in zip(stop.closed, offsets, strict=True)) else stop

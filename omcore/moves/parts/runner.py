@@ -246,9 +246,9 @@ class PartRunner:
             if part in self._leavers and self._leavers[part].whole == question.job:
                 await self._finish(part)
         pids = [pid for _, pid in question.parts]
-        states = await self._pod(question.job, sender).deputies(pids)
+        states, wakes = await self._pod(question.job, sender).deputies(pids, list(question.wake))
         alone = tuple(pid for pid, state in zip(pids, states, strict=False) if state == STOPPED_ALONE)
-        return DeputyStates(states.replace(STOPPED_ALONE, "T"), alone)
+        return DeputyStates(states.replace(STOPPED_ALONE, "T"), alone, wakes)
 
     def tick(self, now: float) -> None:
         """Clean up departures that are finished or abandoned; called once a second."""

@@ -15,7 +15,7 @@ from typing import Any, Literal, Self
 import msgspec
 
 from omcore.cluster.protocol import frames
-from omcore.cluster.protocol.messages.terminal import Family
+from omcore.cluster.protocol.messages.terminal import Family, PartStop
 from omcore.engine.runtime.cpu_shares import CpuShare
 from omcore.errors import PodError
 from omcore.host.criu import (
@@ -332,8 +332,7 @@ class PodConnection:
             self.counters.wanted = frames.WANTED.unpack(payload)
             self._on_event(Taken(self.counters.taken))
         elif kind == frames.K_FAMILY:
-            forked, count, signals, killed = msgspec.convert(frames.unpack(payload), tuple[bool, int, bytes, str])
-            self.counters.family = Family(forked, count % (1 << 63), signals[-frames.PARENT_SIGNALS :], killed[:200])
+            self.counters.family = _family(payload)
             self._on_event(Taken(self.counters.taken))
         elif kind == frames.K_SIGNAL_TAKEN:
             self.counters.signals_taken, _ = frames.SIGNAL.unpack(payload)
@@ -464,3 +463,11 @@ class PodConnection:
             return await answer
         finally:
             self._calls.pop(number, None)
+
+
+def _family(payload: bytes) -> Family:
+    fields = [*msgspec.convert(frames.unpack(payload), list), None][:5]  # an older pod reports no stop
+    forked, count, signals, killed, stop = msgspec.convert(fields, tuple[bool, int, bytes, str, PartStop | None])
+    if stop and not all(0 <= number < 1 << 63 for number in (stop.signum, stop.sig_taken, *stop.printed)):
+        stop = None
+    return Family(forked, count % (1 << 63), signals[-frames.PARENT_SIGNALS :], killed[:200], stop)

@@ -261,9 +261,13 @@ class Pod(PodConnection):
         if not answer["ok"]:
             raise PodError(answer["text"], answer["hint"])
 
-    async def deputies(self, pids: list[int]) -> str:
-        """Return the state letters of the deputies with these PIDs in the job, "X" for none; raises OmError."""
-        return str((await self._checked_call("deputies", pids=pids))["states"])
+    async def deputies(self, pids: list[int], wake: list[int]) -> tuple[str, bool]:
+        """Return the state letters of the deputies with these PIDs in the job, "X" for none; raises OmError.
+
+        Those in `wake` are resumed if they have stopped like their parts.  Also returns whether the pod can do that.
+        """
+        answer = await self._checked_call("deputies", pids=pids, wake=wake)
+        return str(answer["states"]), answer.get("wakes") is True
 
     async def merge(self, images: Path) -> tuple[str, ...]:
         """Give the running job the scratch files of a part that has ended; returns notices for the user."""

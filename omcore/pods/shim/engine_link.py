@@ -28,7 +28,8 @@ class EngineConnection:
         self._told_wanted = (0, 0)
         self._told_end = self._told_refused = False
         self._told_waits_at = 0
-        self.family = self._told_family = (False, 0, b"", "")
+        self.family: tuple[object, ...] = (False, 0, b"", "", None)
+        self._told_family: tuple[object, ...] = self.family
 
     def read(self) -> bytes:
         """Read from the engine; return b"" at EOF, and raise BlockingIOError if no data is ready."""

@@ -55,6 +55,7 @@ class AskDeputies(msgspec.Struct, frozen=True):
 
     job: JobId
     parts: Annotated[tuple[tuple[JobId, int], ...], msgspec.Meta(max_length=MOST_PARTS)]
+    wake: Annotated[tuple[int, ...], msgspec.Meta(max_length=MOST_PARTS)] = ()  # deputies whose parts' stops are over
 
 
 class DeputyStates(msgspec.Struct, frozen=True):
@@ -62,6 +63,7 @@ class DeputyStates(msgspec.Struct, frozen=True):
 
     states: str
     alone: tuple[int, ...] = ()  # the PIDs of the deputies that were stopped without their process group
+    wakes: bool = False  # the runner and the pod support `AskDeputies.wake`
 
 
 class DeputyBytes(msgspec.Struct, frozen=True):

@@ -73,6 +73,15 @@ class PieceIn(msgspec.Struct, frozen=True):
     data: bytes
 
 
+class PartStop(msgspec.Struct, frozen=True, array_like=True):
+    """A stop of all of a part's processes, with what must have reached its job before the parent sees the stop."""
+
+    signum: int
+    sig_taken: int  # a later signal may have ended the stop
+    printed: tuple[int, int, int]  # on each stream
+    closed: tuple[bool, bool]  # its output and its errors
+
+
 class Family(msgspec.Struct, frozen=True):
     """What a part's job must learn about the part's processes; see `omcore/pods/shim/lifecycle/family.py`."""
 
@@ -80,6 +89,7 @@ class Family(msgspec.Struct, frozen=True):
     count: int = 0  # of the signals that it has sent to its parent
     signals: bytes = b""  # the last of those
     killed: str = ""  # the names of the processes that it has left running
+    stop: PartStop | None = None
 
 
 class Owner(msgspec.Struct, frozen=True):

@@ -1,4 +1,4 @@
-"""What a part's job must learn about the part's processes: its first child, its signals to its parent, its leftovers.
+"""What a part's job must learn about the part: its first child, its signals to its parent, its stops, its leftovers.
 
 The report is a state and not a series of events, so it can be repeated after any move or restart.
 """
@@ -6,6 +6,7 @@ The report is a state and not a series of events, so it can be repeated after an
 from __future__ import annotations
 
 import os
+import select
 import time
 
 from omcore.cluster.protocol import frames
@@ -14,10 +15,14 @@ from omcore.pods.shim import processes
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
+    from collections.abc import Callable
     from typing import Any
+
+    from omcore.pods.shim.stdio import Relay
 
 _LOOK_MS = 250  # nothing announces a fork
 _GRACE_S = 2.0  # for a `tee` or a signal handler to finish; a daemon delays the part's exit by as much
+_SETTLES_MS = 100  # close() does not wait for the deputy, which must make that call before it stops
 _MOST_NAMES = 5
 
 
@@ -31,6 +36,8 @@ class Family:
         self._forked = False
         self._count, self._signals = 0, b""  # for the parent: how many in all, and the last ones
         self._killed = ""
+        self._stop: list[Any] | None = None  # the fields of the message `PartStop`
+        self._stop_seen, self._stop_due = (0, 0), 0.0
 
     def load(self, saved: dict[str, Any]) -> None:
         """Continue from relay.img; raises ValueError or TypeError if it is damaged."""
@@ -46,9 +53,9 @@ class Family:
         self.hear(root)
         return [self._forked, self._count, self._signals] if self.fd >= 0 else None
 
-    def report(self) -> tuple[bool, int, bytes, str]:
+    def report(self) -> tuple[bool, int, bytes, str, list[Any] | None]:
         """Return the fields of the message `Family`."""
-        return self._forked, self._count, self._signals, self._killed
+        return self._forked, self._count, self._signals, self._killed, self._stop
 
     def hear(self, root: int) -> None:
         """Collect the signals that the part's root has sent to its parent."""
@@ -63,6 +70,29 @@ class Family:
             return None
         self._forked = self._forked or len(processes.pids()) > 1
         return _LOOK_MS if not self._forked or self.root_status is not None else None
+
+    def look_at_stop(self, number: int, relay: Relay | None, needs_no_deputy: Callable[[], bool]) -> int | None:
+        """Report the root's stop by signal `number` once its deputy may stop too; return a pause as `look` does."""
+        if self.fd < 0 or relay is None:
+            return None
+        now, seen = time.monotonic(), (number, relay.signals_taken)
+        if seen != self._stop_seen:
+            self._stop_seen, self._stop_due = seen, now + _SETTLES_MS / 1000
+        self._stop = None
+        if not number:
+            return None
+        if now < self._stop_due:
+            return int((self._stop_due - now) * 1000) + 1
+        streams, unread = [relay.streams.get(name) for name in frames.STREAMS], select.poll()
+        for stream in streams:
+            if stream and stream.fd >= 0:
+                unread.register(stream.fd, select.POLLIN)
+        if not needs_no_deputy() or unread.poll(0):
+            self._stop_due = now + _LOOK_MS / 1000
+            return _LOOK_MS
+        closed = [one is not None and one.fd < 0 for one in streams[:2]]
+        self._stop = [*seen, [one.made if one else 0 for one in streams], closed]
+        return None
 
     def waits_for_leftovers(self, root: int, status: int, pager: int) -> bool:
         """Return whether a part whose root has exited must not end yet.  If time is up, note what will be killed.

@@ -67,6 +67,14 @@ class Job:
         other = self.pages.pid or -1
         return [task for task in processes.tasks() if other not in (task.pid, task.ppid)]
 
+    def needs_no_deputy(self) -> bool:
+        """Return whether all of a part is stopped, and it holds no socket data or memory that its job may wait for."""
+        if self.forwarder.relays or self.forwarder.pages:
+            return False
+        if self.tracer.traced:
+            return all(task.state in "TZX" for task in self.tracer.as_untraced(self.tasks()))
+        return processes.all_stopped()
+
     def clock(self) -> clocks.Clock:
         """Return the clock of the job's time namespace."""
         return clocks.Clock(self.own_time, self.root)
@@ -93,6 +101,8 @@ class Job:
                 self._signal(number)
 
     def _signal(self, number: int) -> None:
+        if number & ~frames.ALONE == processes.SIGCONT:
+            self.stopped = 0  # before wait() says so, or the old stop would pass for one that followed this signal
         try:
             if number == KILL:
                 self.killed = True

@@ -6,8 +6,8 @@ import os
 import termios
 import time
 
-from omcore.cluster.protocol.frames import STOPPED_ALONE
-from omcore.host.linux import procfs
+from omcore.cluster.protocol.frames import STOPPED_ALONE, STOPPED_LIKE_PART
+from omcore.host.linux import procfs, syscalls
 from omcore.host.processor.history import History, history_of
 from omcore.host.processor.kind import Kind
 from omcore.host.processor.rules import Unfit
@@ -34,6 +34,8 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable
     from typing import Any
+
+_BLOCKED = 32  # the field of /proc/PID/stat
 
 
 class Pod:
@@ -179,9 +181,18 @@ class Pod:
             return "S" if found == "T" and self.pause.in_effect and pid not in self.freezer.carried.asleep else found
 
         def state(pid: int) -> str:
-            found = unpaused(pid, part.deputy_state(self.job.tracer.as_untraced(procfs.stats([pid]))))
+            tasks = self.job.tracer.as_untraced(procfs.stats([pid]))
+            found = unpaused(pid, part.deputy_state(tasks))
             witnesses = self.job.tracer.as_untraced(procfs.stats(procfs.children(pid))) if found == "T" else []
             states = {unpaused(one.pid, one.state) for one in witnesses if not one.ended}
+            if found == "T" and "T" not in states and not tasks[0].field(_BLOCKED) >> processes.SIGCHLD - 1 & 1:
+                return STOPPED_LIKE_PART  # see moves/parts/own_stop.c
             return STOPPED_ALONE if states and "T" not in states else found
 
-        self.engine.succeed(call, states="".join(map(state, call["pids"])))
+        for pid in () if self.pause.in_effect else call.get("wake", ()):
+            try:
+                if state(pid) == STOPPED_LIKE_PART:
+                    syscalls.signal_thread(pid, pid, processes.SIGCONT)
+            except ProcessLookupError:
+                continue
+        self.engine.succeed(call, states="".join(map(state, call["pids"])), wakes=True)

@@ -80,7 +80,9 @@ class Reaper:
         """Watch a running part's processes; return the milliseconds until the next call, or None."""
         if self._job.family.root_status is not None:
             self.reap()
-        return self._job.family.look()
+        job = self._job
+        due = job.family.look_at_stop(job.stopped, job.relay, job.needs_no_deputy), job.family.look()
+        return min((one for one in due if one is not None), default=None)
 
     def pages_ready(self) -> None:
         """Proceed with a lazy move once criu has written the images, or its page daemon is ready."""
