@@ -70,6 +70,14 @@ class Host:
         pid = str(self._agent_pid())
         self._adopt(pid)
 
+    async def close(self) -> None:
+        """Wait for the agent and its pipes, which cannot be closed once the event loop has ended."""
+        if self._agent is not None:
+            self._agent.stdin.close()
+            if self._agent.returncode is None:
+                kill(self._agent.pid)
+            await self._agent.wait()
+
     def _adopt(self, pid: str) -> None:
         """What we start belongs to the host, as what its init starts."""
         for group in self._groups:
@@ -267,6 +275,8 @@ class ChaosLab:
     async def __aexit__(self, *_: object) -> None:
         self.on_hit = None
         await asyncio.to_thread(lab.down, self.name)
+        for host in self.hosts.values():
+            await host.close()
         self._pipes.close()
         if self._server:
             self._server.close()
