@@ -323,6 +323,7 @@ def _result_lines(job: JobView, result: MoveResult) -> list[Ink]:
             (fmt.freeze(result.freeze_s), "text b"),
             (f"   {fmt.size(result.bytes)} in {fmt.about(result.total_s)}", "muted"),
         ],
+        *[[(line, "busy")] for loss in result.losses[:2] for line in fmt.wrap(f"Warning: {loss}.", 50, 3)],
         [
             (key_for("job.undo"), "accent b"),
             (" bring it back   ", "muted"),

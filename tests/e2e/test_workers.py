@@ -126,3 +126,33 @@ async def test_why_says_what_has_gathered_a_sharer(cluster):
     assert "a worker that has returned" in cluster.omview("node1", "migrate", "sharers", "node3").stderr
     (place / "stop").touch()
     assert (finish(job)[0], log.read_text().split()[-1]) == (0, "exact")
+
+
+LISTENS = """
+import os, pathlib, socket, sys, tempfile, time
+place = tempfile.mkdtemp(dir="/tmp")
+if not os.fork():
+    server = socket.create_server(("127.0.0.1", 0))
+    pathlib.Path(sys.argv[1]).write_text(str(os.getpid()))
+    while os.uname().nodename != "node3":
+        time.sleep(0.02)
+    socket.create_connection(server.getsockname()).send(b"heard")
+    os.mkdir(name := f"{place}/{server.accept()[0].recv(9).decode()}")
+    while os.path.exists(name):
+        time.sleep(0.02)
+else:
+    while not os.listdir(place):
+        time.sleep(0.02)
+    os.rmdir(f"{place}/heard")
+    print(os.wait()[1])
+"""
+
+
+@pytest.mark.long
+async def test_a_part_that_listens_at_a_port_sees_tmp_live(cluster):
+    (child := cluster.shared / "of-workers" / "listener").parent.mkdir(exist_ok=True)
+    job = cluster.start("node1", "--name", "listener", "--", sys.executable, "-c", LISTENS, str(child))
+    await until(lambda: child.exists() and child.read_text())
+    for node in "node2", "node3":
+        assert "a copy" not in str(cluster.migrate(f"listener/{child.read_text()}", node))
+    assert finish(job)[:2] == (0, b"0\n")

@@ -197,6 +197,17 @@ async def test_a_running_move_shows_steps_and_bytes() -> None:
         await shows(app, pilot, "Moved ffmpeg")
 
 
+async def test_the_toast_names_what_a_move_has_lost() -> None:
+    class Loses(demo.DemoClient):
+        async def migrate(self, *words, **options):
+            return replace(await super().migrate(*words, **options), losses=("its port stays behind",))
+
+    async with running(Loses(STILL), "3", "m") as (app, pilot):
+        await shows(app, pilot, "Yes, move it")
+        await pilot.press("y")
+        await shows(app, pilot, "Warning: its port stays behind.")
+
+
 async def test_a_process_that_is_no_job_is_adopted_if_it_may_be() -> None:
     client = demo.DemoClient(STILL)
     async with running(client, "3", "slash", *"sshd: ana", "enter", "m") as (app, pilot):

@@ -36,7 +36,7 @@ from omcore.moves.driver.reachability import Reachability
 from omcore.moves.driver.retry import MOST_TRIES, with_looks, with_retries
 from omcore.moves.files import scratch
 from omcore.moves.preflight.needs import Needs, still
-from omcore.moves.preflight.obstacles import first_obstacle
+from omcore.moves.preflight.obstacles import first_obstacle, named_after_move
 from omcore.moves.state_machine.records import MOST_RSS_BYTES
 from omcore.pods.control.pod import Scratch
 from omcore.pods.shim.scratch.files import PLACES
@@ -328,7 +328,7 @@ class Migrator:
             files_bytes=parcel.lacking_bytes,
             ahead=progress.ahead,
             verified=terms.pace.verify,
-            losses=tuple(check.text for check in (*examined.checks, *answer.checks) if check.loss),
+            losses=named_after_move((*examined.checks, *answer.checks)),
         )
 
     async def _check_destination(

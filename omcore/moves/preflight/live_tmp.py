@@ -14,6 +14,7 @@ from omcore.common.text import clean
 from omcore.host.linux import procfs
 from omcore.moves.preflight import script_logs, workers
 from omcore.moves.preflight.file_positions import positions
+from omcore.moves.preflight.obstacles import GETS_A_COPY, TMP_COPIED
 from omcore.moves.preflight.surroundings import Surroundings
 from omcore.pods.shim.forwarding.holdings import is_forwarded
 from omcore.types import Check
@@ -62,8 +63,8 @@ def copied(surroundings: Surroundings, why: str, obstacle: str) -> Check:
         for file in positions(surroundings.pids):
             changes = file.flags & os.O_ACCMODE == os.O_RDWR and file.path not in surroundings.outputs
             if changes and is_forwarded(file.path):
-                text = f"it would get a copy of {clean(file.path, 200)}, whose changes its job sees only at its end"
-                return Check.warning("tmp_copied", text, hint, loss=True)
-        return Check.warning("tmp_copied", f"it would get a copy of its job's /tmp: {obstacle}")
-    text = f"it would get a copy of its job's /tmp, although {why}: {obstacle}"
-    return Check(False, why == _ASKED, "tmp_copied", text, "Move all of the job.", loss=why != _ASKED)
+                text = f"{GETS_A_COPY} {clean(file.path, 200)}, whose changes its job sees only at its end"
+                return Check.warning(TMP_COPIED, text, hint, loss=True)
+        return Check.warning(TMP_COPIED, f"{GETS_A_COPY} its job's /tmp: {obstacle}")
+    text = f"{GETS_A_COPY} its job's /tmp, although {why}: {obstacle}"
+    return Check(False, why == _ASKED, TMP_COPIED, text, "Move all of the job.", loss=why != _ASKED)

@@ -117,7 +117,8 @@ def in_its_job(findings: Findings, surroundings: Surroundings) -> Iterator[Check
     nameless = {key: one for key, one in _semaphores(own).items() if one.name.endswith(procfs.DELETED)}
     concerned = own if surroundings.for_files and not surroundings.scratch_shared else job
     memory = _shared_memory([] if surroundings.may_share_memory else concerned)
-    for found in (outsiders("a semaphore", nameless, own[0], job), memory, _listeners(concerned)):
+    listeners = _listeners(concerned, ports=concerned is job)  # its own port moves with it, as it does with a copy
+    for found in (outsiders("a semaphore", nameless, own[0], job), memory, listeners):
         yield from islice(found, 1)
     yield Check.passed(
         "worker", "It would leave as a worker: its calls on pipes, semaphores and /tmp are made in its job"
@@ -148,8 +149,10 @@ def _shared_memory(job: list[int]) -> Iterator[Check]:
                 yield _no("shared_memory", text, SHARE_OR_STAY)
 
 
-def _listeners(job: list[int]) -> Iterator[Check]:
+def _listeners(job: list[int], ports: bool) -> Iterator[Check]:
     for pid, _, sock in borrow_sockets(procfs.sockets(job)):
+        if sock.family != socket.AF_UNIX and not ports:
+            continue
         if sock.getsockopt(socket.SOL_SOCKET, socket.SO_ACCEPTCONN) and not _is_fork_server(pid):
             name = sock.getsockname()
             place = f"port {name[1]}" if isinstance(name, tuple) else os.fsdecode(name).replace("\0", "@")
