@@ -187,7 +187,11 @@ def is_capable(*capabilities: int) -> bool:
 
 def inner_pid(pid: int | str) -> int:
     """Return the PID of a process in its own PID namespace; 0 if it has ended."""
-    return int(status_or_empty(pid).get("NSpid", "0").split()[-1])
+    try:
+        numbers = read(pid, "status").partition(b"\nNSpid:")[2].partition(b"\n")[0].split()
+    except OSError:
+        return 0
+    return int(numbers[-1]) if numbers else 0
 
 
 def fdinfo(of: int | str, fd: int | str) -> dict[str, str]:
@@ -291,7 +295,10 @@ def maps(of: int | str) -> list[Mapping]:
 
 def shared_for_writing(of: int | str) -> list[Mapping]:
     """Read only the shared, writable mappings; parsing the others would take most of the time."""
-    found = (Mapping(line) for line in read(of, "maps").split(b"\n") if b" rw-s " in line)
+    data, found, end = read(of, "maps") + b"\n", [], 0
+    while (at := data.find(b" rw-s ", end)) >= 0:
+        end = data.index(b"\n", at)
+        found.append(Mapping(data[data.rfind(b"\n", 0, at) + 1 : end]))
     return [one for one in found if one.permissions == "rw-s"]
 
 
@@ -304,7 +311,7 @@ def smaps(of: int | str) -> list[Mapping]:
 
 
 class Mount:
-    """One line of /proc/PID/mountinfo."""
+    """One line of /proc/PID/mountinfo.  Never change one: callers share it."""
 
     __slots__ = ("device", "id", "kind", "options", "parent", "point", "root", "source", "super_options")
 
@@ -327,15 +334,21 @@ def unescape(word: bytes) -> str:
     return os.fsdecode(first)
 
 
+_last_mounts: list[tuple[bytes, list[Mount]]] = [(b"", [])]
+
+
 def parse_mounts(data: bytes) -> list[Mount]:
-    """Parse /proc/PID/mountinfo; a line that is cut off or damaged is left out."""
-    found = []
-    for line in data.split(b"\n"):
-        try:
-            found.append(Mount(line))
-        except ValueError:
-            continue
-    return found
+    """Parse /proc/PID/mountinfo; a line that is cut off or damaged is left out.  The last result is kept."""
+    known, found = _last_mounts[0]
+    if data != known:
+        found = []
+        for line in data.split(b"\n"):
+            try:
+                found.append(Mount(line))
+            except ValueError:
+                continue
+        _last_mounts[0] = data, found
+    return found.copy()
 
 
 def mounts(of: int | str = "self") -> list[Mount]:

@@ -342,9 +342,7 @@ def neighbours(pid: int, part: bool, skip: tuple[int, ...] = ()) -> list[int]:
 
 def _in_pod(pid: int, skip: tuple[int, ...] = ()) -> list[int]:
     """Return the processes in the pod of `pid`, without the trees of `skip` and of omview's that send parts away."""
-    while (
-        (now := stat(pid)) is not None and now.ppid and procfs.status_or_empty(pid).get("NSpid", "1").split()[-1] != "1"
-    ):
+    while (now := stat(pid)) is not None and now.ppid and procfs.inner_pid(pid) > 1:
         pid = now.ppid
     firsts = [one for one in children(pid) if one not in skip and _name(one) not in _SENDERS]
     return [pid, *(one for first in firsts for one in tree(first, skip))]
@@ -427,7 +425,7 @@ def _unless_gone(pid: int) -> Iterator[None]:
 
 def _link(path: str) -> str:
     """Return the target of a symbolic link as valid UTF-8."""
-    return os.fsencode(os.readlink(path)).decode("utf-8", "replace")
+    return os.readlink(path.encode()).decode("utf-8", "replace")
 
 
 def _reads(pid: int, fd: str) -> bool:

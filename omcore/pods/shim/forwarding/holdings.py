@@ -24,9 +24,11 @@ _LEAST_FILES = FIRST_KEPT + 2 * MOST_KEPT  # RLIMIT_NOFILE that a deputy needs t
 
 def is_semaphore(mapping: procfs.Mapping) -> bool:
     """Return whether a mapping is one that sem_open() has made, also after a move."""
+    if mapping.permissions != "rw-s":
+        return False
     name = mapping.path.removeprefix("/memfd:").rpartition("/")[2]
     place = mapping.path.startswith(("/dev/shm/", "/memfd:"))
-    return place and name.startswith("sem.") and mapping.permissions == "rw-s" and mapping.size == _PAGE
+    return place and name.startswith("sem.") and mapping.size == _PAGE
 
 
 def is_in_view(path: str) -> bool:
