@@ -6,7 +6,9 @@ from tools.bench_parts import BALANCE, moves, timed
 from tools.bench_pools import DEBIANS
 from tools.benchlab import OMVIEW, Number, hosts, wait_for
 
-LAB, SIDE = "bench-memory", 2600
+LAB = "bench-memory"
+SIDES = 2600, 3200
+"""Moving a worker takes about as long for both, so the two show how the gain grows with the work."""
 PRODUCT = """
 import multiprocessing, numpy, sys
 side = int(sys.argv[1])
@@ -53,12 +55,12 @@ def block_ms() -> float:
         return float(said("EACH")) * 1e3
 
 
-def product(cpu: float) -> list[Number]:
+def product(cpu: float, side: int) -> Number:
     """Integers, so that the result is exact.  The balancer must find and move a worker within that time."""
-    command = OMVIEW, "run", "--no-tty", "--share-memory", "--", DEBIANS, "-c", PRODUCT, str(SIDE)
+    command = OMVIEW, "run", "--no-tty", "--share-memory", "--", DEBIANS, "-c", PRODUCT, str(side)
     with hosts(LAB, 2, cpu) as made:
         one = timed(made.words("node1", *command))
     with hosts(LAB, 2, cpu, BALANCE) as made:
         two, moved = timed(made.words("node1", *command)), moves(made)
     why = f"{two:.1f} s on two hosts, {moved} moves; {one:.1f} s on one; {block_ms():.1f} ms for a block"
-    return [Number(f"product of shared matrices of {SIDE} x {SIDE}", two / one, 1 / 1.5, "x one host", why)]
+    return Number(f"product of shared matrices of {side} x {side}", two / one, 1 / 1.5, "x one host", why)

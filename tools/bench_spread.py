@@ -184,7 +184,7 @@ def main() -> int:
             case "make":
                 found = bench_parts.compilers(asked.cpu)
             case "matrix":
-                found = bench_shared_memory.product(asked.cpu)
+                found = [bench_shared_memory.product(asked.cpu, side) for side in bench_shared_memory.SIDES]
             case "pool":
                 found = bench_pools.pool(asked.cpu, 180.0)
             case "task":
