@@ -32,6 +32,8 @@ class Part(Protocol):
     pid: int
     worker: bool
     gone: bool  # a deputy has its place, and the images are the job
+    over: bool  # it has been replaced or resumed
+    whole: JobId  # the job that it leaves
 
     def seen(self) -> Seen:
         """Return what the part needs on another node."""

@@ -147,7 +147,7 @@ class Preflight:
             if job in self._jobs.copies:
                 paths = {file.path for file in looked.needs.files}
                 self._paths[job] = [paths, *self._paths.get(job, ())][:LOOKS_KEPT]
-                if tcp in ("", self._jobs.records.network(job).tcp):
+                if tcp in ("", self._jobs.records.network(job).tcp) and job not in self._parting():
                     self._looked[job] = looked
                     self._jobs.usage.resting.pop(job, None)  # its figures say whether it can move
             return looked
@@ -206,12 +206,16 @@ class Preflight:
 
     def _look_again(self, jobs: Iterable[JobId], old_s: float = math.inf) -> None:
         """Start preflight for those jobs that have no result newer than `old_s` and no check in progress."""
-        now = self._context.now()
-        for job in jobs:
+        now, parting = self._context.now(), self._parting()
+        for job in (job for job in jobs if job not in parting):
             known = self._looked.get(job)
             if job not in self._looking and (known is None or now - known.at > old_s):
                 self._looking.add(job)
                 self._context.spawn(self._look_quietly(job))
+
+    def _parting(self) -> set[JobId]:
+        """Return the jobs that a process is just leaving.  That one is traced, so they only seem unable to move."""
+        return {copy.part.whole for copy in self._jobs.copies.values() if copy.part and not copy.part.over}
 
     async def _look_quietly(self, job: JobId) -> None:
         with contextlib.suppress(NotMovable):
