@@ -131,6 +131,11 @@ class Overview:
             )
         return tuple(sorted(moves, key=lambda move: move.started_age_s))
 
+    def job_names(self) -> dict[JobId, str]:
+        """Return the names of all homes' jobs.  Unlike `jobs`, this does not have the local jobs inspected."""
+        told = {view.id: view.name for answer in self._remote_jobs.values() for view in answer.homes}
+        return told | {job: home.meta.name for job, home in self._jobs.homes.items()}
+
     def jobs(self) -> tuple[JobView, ...]:
         """Return the jobs of all homes, with metrics from the nodes that run them."""
         now = self._context.now()

@@ -1,13 +1,17 @@
 """The balancer takes workers whose calls are cheap beside their work, and no others."""
 
 import asyncio
+import os
+import signal
 import sys
 from functools import partial
 
 import pytest
 
 from omcore.adoption import balancer_rules
+from omcore.moves.parts.leaver import Leaver
 from omcore.scheduling.driver import busy_processes, chatty_workers
+from omcore.types import Movable
 from tests.io.enginekit import meet, until
 from tests.io.test_balancing_parts import balanced
 from tests.workers.kit import MARKS, again_in_a_moment, job
@@ -47,6 +51,61 @@ async def test_workers_with_long_tasks_leave(root, ash, birch):
         await balanced(birch, 0.0)
         await balanced(ash, 6.0)
         await until(lambda: "away" in made.said)
+        assert await made.end() == (0, [])
+
+
+async def test_a_worker_that_waits_for_its_job_keeps_its_place_for_a_while(root, ash, birch, monkeypatch):
+    monkeypatch.setattr(chatty_workers, "BUSY_FOR_S", 600.0, raising=False)
+    await meet(ash, birch)
+    async with job(ash, root, sys.executable, "-c", POOL, "0.1") as made:
+        workers = await made.workers()
+        (parent,) = ash.node.jobs.jobs.roots()
+        part = await made.send(workers[0], "birch")
+        await birch.client.set_node("birch", ("stay", "on"))
+        await balanced(birch, 0.0)
+        there, pid = birch.node, birch.node.jobs.copies[part].root_pid()
+        os.kill(parent, signal.SIGSTOP)
+        await until(lambda: there.balancer._candidates(there.now()) and there.host.runnable(pid) < 0.1)
+        assert [round(there.balancer._candidates(there.now() + later)[0].load) for later in (0, 601)] == [1, 0]
+        os.kill(parent, signal.SIGCONT)
+        assert await made.end() == (0, [])
+
+
+async def test_a_job_still_counts_as_movable_while_a_worker_leaves_it(root, ash, birch, monkeypatch):
+    preflight, replace, seen = ash.node.jobs.preflight, Leaver.replace, []
+
+    async def list_jobs_first(leaver):
+        monkeypatch.setattr("omcore.moves.driver.preflight.EXAMINE_AGAIN_S", 0.0)
+        preflight.figures()
+        await until(lambda: not preflight._looking)
+        seen.append(preflight._looked[leaver.whole].movable)
+        await replace(leaver)
+
+    monkeypatch.setattr(Leaver, "replace", list_jobs_first)
+    await meet(ash, birch)
+    async with job(ash, root, sys.executable, "-c", POOL, "0.1") as made:
+        workers = await made.workers()
+        await until(lambda: preflight._looked)
+        await made.send(workers[0], "birch")
+        assert set(seen) == {Movable.YES}
+        assert await made.end() == (0, [])
+
+
+@pytest.mark.long
+async def test_workers_are_not_inspected_again_after_a_pause(root, ash, monkeypatch):
+    monkeypatch.setattr(busy_processes, "REMEMBER_S", 600.0, raising=False)
+    async with job(ash, root, sys.executable, "-c", POOL, "0.1") as made:
+        await made.workers()
+        await balanced(ash, 6.0)
+        processes, (parent,) = ash.node.balancer._processes, ash.node.jobs.jobs.roots()
+        await until(lambda: len(processes._known) == 3)
+        before = {one.id for one in processes._known.values()}
+        os.kill(parent, signal.SIGSTOP)
+        await until(lambda: len(ash.node.balancer._candidates(ash.node.now())) < 2)
+        assert all(map(processes.get, before))
+        processes.beside([], ash.node.now() + 601)
+        assert not any(map(processes.get, before))
+        os.kill(parent, signal.SIGCONT)
         assert await made.end() == (0, [])
 
 

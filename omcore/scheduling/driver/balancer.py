@@ -227,7 +227,7 @@ class Balancing:
             found.append(
                 Candidate(
                     id=job,
-                    load=max(1.0, load) if known.hint == "cpu" else self._workers.load(job, load),
+                    load=max(1.0, load) if known.hint == "cpu" else self._workers.load(job, load, now),
                     cpu_s=jobs.usage.cpu_time_s(job),
                     rss_bytes=figures.rss_bytes or 0,
                     guest=record.authority != self._context.me,
@@ -246,6 +246,7 @@ class Balancing:
             self._balancer.arrived(candidate.id)  # a guest that was promised room is here
         for job in [job for job in self._since if job not in jobs.copies]:
             del self._since[job]
+            self._workers.forget(job)
             self._balancer.forget(job)
         return self._processes.beside(found, now) if self._settings.balances else found
 
@@ -264,7 +265,7 @@ class Balancing:
                     self._keep(output)
 
     def _keep(self, decision: Decision) -> None:
-        names = {view.id: view.name for view in self._overview.jobs()}
+        names = self._overview.job_names()
         about = self._jobs.records.about  # a guest's home may not have reported its name recently
 
         def name_of(job: JobId) -> str:

@@ -36,6 +36,7 @@ CROWDED_BUSY_S, CROWDED_CPU_S = 4.0, 0.15
 ADOPT_BUSY_S, ADOPT_CPU_S = 60.0, 10.0
 NEW_S = 3.0  # until the meters tell a new job's children apart
 START_CPU_S = 0.1  # CPU time that a script may use before it starts its first child
+REMEMBER_S = 5.0  # a process that is not busy any more: all of a pool pauses when its first worker leaves
 SEARCH_S, LOOK_AGAIN_S = 3.0, 60.0
 AGAIN_S, AGAIN_MOST_S = 5.0, 600.0  # after a move that failed, doubling each time
 COUNTED_CPU_S = 0.5  # over which a worker's calls are counted
@@ -52,6 +53,7 @@ class Process(msgspec.Struct):
     uid: int = 0
     why_stays: str = UNKNOWN
     look_at: float = 0.0
+    busy_at: float = 0.0
     pause_s: float = 0.0
     leaving: bool = False
     counted: tuple[int, int, float] | None = None  # a worker's I/O calls, bytes and CPU time at the last check
@@ -70,6 +72,7 @@ class BusyProcesses:
         self._forget = forget
         self._known: dict[tuple[int, int], Process] = {}  # by PID and start
         self._seen: dict[JobId, float] = {}  # when each job was first seen
+        self._rests: dict[JobId, float] = {}  # each job's load without the processes that can leave it
         self._one_look = asyncio.Lock()
         self._long_runners = LongRunners()
         self._outside: list[Unit] = []
@@ -81,12 +84,14 @@ class BusyProcesses:
 
     def beside(self, jobs: list[Candidate], now: float) -> list[Candidate]:
         """Return jobs and single processes as balancer candidates.  A movable process's load is taken off its job."""
-        before, self._known = self._known, {key: one for key, one in self._known.items() if one.leaving}
+        before, rests = self._known, self._rests
+        self._known = {key: one for key, one in before.items() if one.leaving or now < one.busy_at + REMEMBER_S}
+        self._rests = {}
 
         def candidate(unit: Unit, job: Candidate | None) -> Candidate:
             key = unit.pid, unit.start
             one = self._known[key] = before.get(key) or Process(new_job_id(), unit, job.id if job else None)
-            one.unit = unit
+            one.unit, one.busy_at = unit, now
             if now >= one.look_at and not one.leaving:
                 one.look_at = math.inf
                 self._context.spawn(self._look(one))
@@ -94,7 +99,7 @@ class BusyProcesses:
             return replace(found, load=unit.load, cpu_s=unit.cpu_s, rss_bytes=unit.rss_bytes)
 
         self._seen = {job.id: self._seen.get(job.id, now) for job in jobs}
-        leaving = {one.id for one in self._known.values()}
+        leaving = {one.id: one.job for one in self._known.values() if one.leaving}
         found = [candidate(unit, None) for unit in self._programs(now)]
         for job in (job for job in jobs if job.id not in leaving):
             units = self._units(job)
@@ -103,8 +108,11 @@ class BusyProcesses:
             # Children that account for all of the job's CPU may yet qualify; a job of many short ones moves whole.
             growing = len(old) < len(units) and job.cpu_s < sum(unit.cpu_s for unit in units) + LEAST_BUSY_S
             rest = max(0.0, job.load - sum(one.load for one in able))
+            if parting := job.id in leaving.values():  # saving a process counts as its job's load, but will soon end
+                rest = min(rest, rests.get(job.id, rest))
+            self._rests[job.id] = rest
             found += [one if one in able else replace(one, load=0.0) for one in old]
-            whole = replace(job, load=rest, scattered=bool(able) or growing)
+            whole = replace(job, load=rest, scattered=bool(able) or growing or parting)
             found.append(self._new(whole) if now - self._seen[job.id] < NEW_S * self._context.patience() else whole)
         for key in before.keys() - self._known.keys():
             self._forget(before[key].id)

@@ -18,6 +18,7 @@ from omcore.types import JobId, NodeId
 log = logging.getLogger(__name__)
 
 COUNT_S, REST_S, MOVE_S = 10.0, 600.0, 600.0
+BUSY_FOR_S = 10.0
 LEAST_CALLS = 1000
 """Minimum calls per `COUNT_S` for a worker to be moved back.  An idle worker also uses no CPU, but does no harm."""
 WHY = "its tasks have become so short that it stays beside its job"
@@ -39,14 +40,26 @@ class TalkingWorkers:
         self._jobs, self._lines, self._context = jobs, lines, jobs.context
         self._counts: dict[JobId, Count] = {}
         self._rest_until: dict[JobId, float] = {}
+        self._busy_at: dict[JobId, float] = {}
 
     def why_stays(self, job: JobId) -> str:
         """Return why the balancer must not move this worker to an idle node, or ""."""
         return WHY if job in self._rest_until else ""
 
-    def load(self, job: JobId, measured: float) -> float:
-        """Return a job's load; at least 1 for a busy worker, whose node only seems idle while it awaits its job."""
-        return max(1.0, measured) if job in self._counts and measured >= LEAST_LOAD else measured
+    def load(self, job: JobId, measured: float, now: float) -> float:
+        """Return a job's load; at least 1 for a worker that has just arrived or was busy lately.
+
+        Its node only seems idle while it awaits its job, and that takes longest while its siblings are leaving.
+        """
+        if (pod := self._jobs.copies[job].pod) is None or not pod.is_worker:
+            return measured
+        if measured >= LEAST_LOAD or job not in self._busy_at:
+            self._busy_at[job] = now
+        return max(1.0, measured) if now < self._busy_at[job] + BUSY_FOR_S else measured
+
+    def forget(self, job: JobId) -> None:
+        """Forget a job that has left this node."""
+        self._busy_at.pop(job, None)
 
     def tick(self, now: float) -> None:
         """Move workers that make too many calls to their job's node; called once a second while balancing."""
