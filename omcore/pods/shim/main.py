@@ -81,7 +81,7 @@ class Loop:
             if pod.reaper.unreaped:
                 pod.reaper.reap()
                 timeout, alone, stands = 0, False, False
-            ready = self._poll.poll(timeout)
+            ready = job.family.wait(self._poll, timeout) if job.phase == "running" else self._poll.poll(timeout)
             if alone and not ready:
                 return
             if stands and not ready:

@@ -69,7 +69,17 @@ class Family:
         if self.fd < 0:
             return None
         self._forked = self._forked or len(processes.pids()) > 1
-        return _LOOK_MS if not self._forked or self.root_status is not None else None
+        return None if self.root_status is None else _LOOK_MS
+
+    def wait(self, poll: select.poll, timeout_ms: float | None) -> list[tuple[int, int]]:
+        """Poll, but return early for the part's first child.  A turn of the main loop for each look would cost more."""
+        if self.fd < 0 or self._forked:
+            return poll.poll(timeout_ms)
+        if timeout_ms is not None:
+            return poll.poll(min(timeout_ms, _LOOK_MS))
+        while not (ready := poll.poll(_LOOK_MS)) and len(processes.pids()) < 2:
+            pass
+        return ready
 
     def look_at_stop(self, number: int, relay: Relay | None, needs_no_deputy: Callable[[], bool]) -> int | None:
         """Report the root's stop by signal `number` once its deputy may stop too; return a pause as `look` does."""
