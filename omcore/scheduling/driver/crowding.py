@@ -39,7 +39,6 @@ class Crowding:
                 self._made = crowd_group.make(cores)
                 log.info("crowded grouped=%s", self._made)
                 jobs.context.spawn(jobs.fork_server.warm_up())
-                jobs.context.spawn(asyncio.to_thread(jobs.pod_fork_server.warm_up))
             self._until = now + CALM_S
         if self._until is not None and now > self._until:
             self._until, self._made = None, False
