@@ -10,6 +10,7 @@ import pytest
 
 from omcore.adoption import balancer_rules
 from omcore.moves.parts.leaver import Leaver
+from omcore.scheduling.decisions.balancer import Balancer
 from omcore.scheduling.driver import busy_processes, chatty_workers
 from omcore.types import Movable
 from tests.io.enginekit import meet, until
@@ -68,6 +69,21 @@ async def test_a_worker_that_waits_for_its_job_keeps_its_place_for_a_while(root,
         await until(lambda: there.balancer._candidates(there.now()) and there.host.runnable(pid) < 0.1)
         assert [round(there.balancer._candidates(there.now() + later)[0].load) for later in (0, 601)] == [1, 0]
         os.kill(parent, signal.SIGCONT)
+        assert await made.end() == (0, [])
+
+
+@pytest.mark.long
+async def test_a_worker_is_offered_with_the_load_that_it_will_count_for(root, ash, birch, monkeypatch):
+    offers, offered = [], Balancer.offered
+    monkeypatch.setattr(Balancer, "offered", lambda *words: offers.append(words[1]) or offered(*words))
+    await meet(ash, birch)
+    rests = POOL.replace("    until =", "    time.sleep(0.03)\n    until =")
+    async with job(ash, root, sys.executable, "-c", rests, "0.1") as made:
+        await made.workers()
+        await balanced(birch, 0.0)
+        await balanced(ash, 6.0)
+        await until(lambda: "away" in made.said)
+        assert min(offer.load for offer in offers if offer.job != made.id) >= 1.0
         assert await made.end() == (0, [])
 
 

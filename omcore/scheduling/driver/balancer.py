@@ -288,9 +288,10 @@ class Balancing:
         key = self._context.cluster.numbers.get(offer.dest)
         answer = Answer(offer.job, offer.dest, 0.0, Refusal.SILENT)
         if key is not None:
+            process = self._processes.get(offer.job)
             question = messages.AskRoom(
                 offer.job,
-                offer.load,
+                max(1.0, offer.load) if process and process.worker else offer.load,  # as it will count there
                 offer.rss_bytes,
                 offer.left_load,
                 offer.usher,

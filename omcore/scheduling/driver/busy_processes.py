@@ -56,6 +56,7 @@ class Process(msgspec.Struct):
     busy_at: float = 0.0
     pause_s: float = 0.0
     leaving: bool = False
+    worker: bool = False
     counted: tuple[int, int, float] | None = None  # a worker's I/O calls, bytes and CPU time at the last check
     soon: bool = False  # check again soon: the counts are inconclusive
 
@@ -159,6 +160,7 @@ class BusyProcesses:
         if one.job is not None:
             one.name, one.soon = str(inner_pid(pid)), False
             inspection = await self._runner.look(one.job, pid, unasked=True)
+            one.worker = inspection.standing.worker
             why = balancer_rules.why_stays(inspection.standing, inspection.checks, one.unit.cpu_s)
             return why or (self._why_worker_stays(one, inspection.standing) if inspection.standing.worker else "")
         # Inspections are slow and take turns, so those of excluded programs would delay the ones that can leave.
