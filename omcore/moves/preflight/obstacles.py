@@ -11,7 +11,7 @@ STAYS = (Movable.NO, Movable.FIX, Movable.LOCKED, Movable.LOSS)
 """Jobs that balancing leaves where they are."""
 ON_REQUEST = "cpu_lacks"
 """The code of a warning that prevents automatic moves but not manual ones."""
-TMP_COPIED, GETS_A_COPY = "tmp_copied", "it would get a copy of"
+TMP_COPIED, GETS_A_COPY = "tmp_copied", "it gets a copy of"
 """The code and the first words of the warning that a part gets a copy of /tmp unasked."""
 
 
