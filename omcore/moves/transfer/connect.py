@@ -19,7 +19,8 @@ from omcore.common.listen import listen_first
 from omcore.moves.transfer.frames import HEADER, HELLO, STREAM, TAG, TO_DEST, Frames, TransferError, Unanswered
 from omcore.moves.transfer.reports import Say
 
-Lines = queue.SimpleQueue[dict[str, Any]]
+Lines = queue.Queue[dict[str, Any]]
+"""Not `SimpleQueue`: in Python 3.11 its `get` can wait for ever if the timeout passes before it begins to sleep."""
 
 CONNECT_S = 3.5
 """The connect timeout.  Trying both directions must end before the destination gives up, so the source learns why."""

@@ -28,7 +28,6 @@ import encodings.idna  # noqa: F401  # getaddrinfo would import it later, when w
 import gc
 import json
 import os
-import queue
 import resource
 import signal
 import socket
@@ -94,7 +93,7 @@ def _work(engine: socket.socket) -> int:
     task = json.loads(first)
     if task["account"]:
         become(*task["account"])
-    lines: Lines = queue.SimpleQueue()
+    lines = Lines()
     threading.Thread(target=_listen, args=(reader, lines), daemon=True).start()
     for _ in range(_TASKS):
         status = _do(task, lines, say)
