@@ -14,6 +14,7 @@ from omcore.jobs.addresses import GATEWAY
 from omcore.jobs.context import JobContext
 from omcore.jobs.runner.ending import Ending
 from omcore.jobs.runner.frozen_check import SecondLook
+from omcore.jobs.runner.move_steps import MoveSteps
 from omcore.jobs.runner.network import RunnerNetwork
 from omcore.jobs.runner.pod_options import PodOptions
 from omcore.moves.preflight.steps import Seen
@@ -30,6 +31,7 @@ class Part(Protocol):
     """A job that is still a process in another job's pod, until its first move; see `moves/parts/leaver.py`."""
 
     pid: int
+    shim_pid: int  # of the pod that it leaves
     worker: bool
     gone: bool  # a deputy has its place, and the images are the job
     over: bool  # it has been replaced or resumed
@@ -63,6 +65,8 @@ class CopyPods(ABC):
         self.pod_options = PodOptions(jobs, job)
         self.network = RunnerNetwork(jobs, job)
         self.pods: dict[Epoch, Pod] = {}
+        self.trial: Pod | None = None  # of a rehearsal in progress
+        self.steps = MoveSteps(self._context, job, self._shims)
         self._reapers: dict[Epoch, asyncio.Task[None]] = {}
         self.starter: NodeId | None = None  # its home, until there is a record
         self.address_lock = asyncio.Lock()  # serializes changes to who answers for the job's own address
@@ -105,6 +109,9 @@ class CopyPods(ABC):
         return self.record.authority if self.record else None
 
     # -- pods
+
+    def _shims(self) -> list[int]:
+        return [one.shim_pid for one in (*self.pods.values(), self.part, self.trial) if one]
 
     async def create(self, epoch: Epoch, fork_server: PodForkServer | None = None) -> Pod:
         """Create a pod for the job, through `fork_server` if given; raises `OmError` or `OSError`."""

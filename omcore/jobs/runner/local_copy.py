@@ -24,8 +24,9 @@ from omcore.jobs.runner.series import start_next
 from omcore.jobs.runner.source import Source
 from omcore.jobs.runner.streams import RunnerStreams
 from omcore.moves.state_machine import inputs, outputs
-from omcore.moves.state_machine.messages import Drop
+from omcore.moves.state_machine.messages import Drop, Reclaim
 from omcore.moves.state_machine.records import CopyState, End, Epoch, How, Record, first_record
+from omcore.moves.state_machine.source import LATE
 from omcore.pods.control.events import (
     Continued,
     Ended,
@@ -225,6 +226,8 @@ class LocalCopy(CopyPods):
             self.ending.hurry.set()  # the job has ended anyway; save its files first, home will repeat the message
             return
         if self._recovered and not self.beginning and self._jobs.events.may_hear(self.id, message):
+            if isinstance(message, Reclaim) and message.why == LATE and self.record:
+                self.steps.report_late(self.record.move if self.record.move == message.epoch else None)
             self.feed(inputs.Received(sender, message, secrets.token_bytes(16)))
 
     def _act(self, action: outputs.Output) -> bool:
@@ -238,7 +241,7 @@ class LocalCopy(CopyPods):
             case outputs.ForgetRecord():
                 self._jobs.events.dropped(self.id)
             case outputs.PreparePod():
-                self._context.spawn(self.destination.prepare(action))
+                self.steps.first("receive", self.destination.prepare(action))
             case outputs.KillPod():
                 faults.destroying(self.record, "before_kill")
                 self.kill(action.pod)
@@ -247,13 +250,13 @@ class LocalCopy(CopyPods):
                 faults.destroying(self.record, "before_delete")
                 self._delete_images(action.epoch)
             case outputs.StartDump():
-                self.source.dumping = self._context.spawn(self.source.dump(action))
+                self.source.dumping = self.steps.first("dump", self.source.dump(action))
             case outputs.StartShip():
-                self._context.spawn(self.source.ship(action))
+                self.steps.then("ship", self.source.ship(action))
             case outputs.SendSeal():
-                self._context.spawn(self.source.seal())
+                self.steps.then("seal", self.source.seal())
             case outputs.StartRestore():
-                self._context.spawn(self.destination.restore(action))
+                self.steps.then("restore", self.destination.restore(action))
             case outputs.Resume():
                 self._context.spawn(self._resume(action))
             case outputs.UndoFreeze():
@@ -277,6 +280,8 @@ class LocalCopy(CopyPods):
         return True
 
     def _write(self, record: Record) -> bool:
+        if record.reason == LATE:
+            self.steps.report_late(record.move)
         try:
             faults.recording(record, "before")
             self._jobs.records.write(record)

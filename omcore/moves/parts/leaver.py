@@ -63,6 +63,7 @@ class Leaver:
         self._lock = asyncio.Lock()  # it is replaced or let go, never both
         self.whole = order.job
         self.pid = inspection.standing.pid
+        self.shim_pid = line.shim_pid
         self.began = jobs.context.now()
         self.worker = inspection.standing.worker
         self.gone = False

@@ -34,13 +34,14 @@ class Departure:
     """The connection to the shim's child that saves a departing part.  Closing it before `replace` resumes the part."""
 
     def __init__(
-        self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, inner: int, userns: bool, patience: int
+        self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, inner: int, pod: Pod, patience: int
     ) -> None:
         self._reader = reader
         self._writer = writer
         self._splitter = frames.Splitter()
         self.inner = inner
-        self._userns = userns
+        self.shim_pid = pod.shim_pid
+        self._userns = pod.userns
         self._patience = patience  # the factor for timeouts on this machine
 
     @classmethod
@@ -61,7 +62,7 @@ class Departure:
                 sock.close()
                 raise error if isinstance(error, PodError) else PodError(f"its pod does not answer: {error}") from error
         reader, writer = await asyncio.open_unix_connection(sock=sock)
-        return cls(reader, writer, inner, pod.userns, round(patience))
+        return cls(reader, writer, inner, pod, round(patience))
 
     async def save(
         self, criu: Criu, images: Path, streams: Streams, scratch: Scratch | None, first: int, timeout: float
