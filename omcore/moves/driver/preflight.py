@@ -21,6 +21,7 @@ from omcore.jobs.ownership import account_for, check_policy
 from omcore.jobs.processors import kinds
 from omcore.jobs.registry import Jobs
 from omcore.jobs.runner.ahead import has_room
+from omcore.jobs.runner.copy_pods import Part
 from omcore.jobs.runner.frozen_check import outline
 from omcore.jobs.runner.local_copy import LocalCopy
 from omcore.moves.driver.reachability import Reachability
@@ -73,6 +74,7 @@ class Preflight:
         self._paths: dict[JobId, list[set[str]]] = {}  # of files that may leave this node, and no others
         self._beside: dict[JobId, tuple[str, ...]] = {}  # scratch files that programs beside a job use
         self._looking: set[JobId] = set()
+        self._leavers: dict[JobId, tuple[Part, ...]] = {}  # the latest always stays, to show that there was one
         self._quiet = 0.0  # the last time at which no move was active
 
     def handlers(self) -> Handlers:
@@ -123,12 +125,18 @@ class Preflight:
         self._looked.pop(job, None)
         self._paths.pop(job, None)
         self._beside.pop(job, None)
+        self._leavers.pop(job, None)
+
+    def note_departure(self, part: Part) -> None:
+        """Keep no result that overlaps this departure: the process is traced, so its job only seems unable to move."""
+        self._leavers[part.whole] = (*self._parting(part.whole), part)
 
     async def _look(self, job: JobId, tcp: str = "", glance: bool = False) -> PreflightResult:
         copy = self._jobs.copies.get(job)
         if copy is not None:
             await copy.checkpointed()  # meanwhile it looks traced
         pid = copy.root_pid() if copy else 0
+        parting, leavers = self._parting(job), self._leavers.get(job)
         try:
             if not pid:
                 raise NotMovable("The job does not run here.")
@@ -147,9 +155,10 @@ class Preflight:
             if job in self._jobs.copies:
                 paths = {file.path for file in looked.needs.files}
                 self._paths[job] = [paths, *self._paths.get(job, ())][:LOOKS_KEPT]
-                if tcp in ("", self._jobs.records.network(job).tcp) and job not in self._parting():
+                disturbed = parting or self._leavers.get(job) != leavers
+                if tcp in ("", self._jobs.records.network(job).tcp) and not disturbed:
                     self._looked[job] = looked
-                    self._jobs.usage.resting.pop(job, None)  # its figures say whether it can move
+                self._jobs.usage.resting.pop(job, None)  # the next tick reports the result, or checks again
             return looked
         finally:
             self._looking.discard(job)
@@ -206,16 +215,16 @@ class Preflight:
 
     def _look_again(self, jobs: Iterable[JobId], old_s: float = math.inf) -> None:
         """Start preflight for those jobs that have no result newer than `old_s` and no check in progress."""
-        now, parting = self._context.now(), self._parting()
-        for job in (job for job in jobs if job not in parting):
+        now = self._context.now()
+        for job in jobs:
             known = self._looked.get(job)
-            if job not in self._looking and (known is None or now - known.at > old_s):
+            if job not in self._looking and (known is None or now - known.at > old_s) and not self._parting(job):
                 self._looking.add(job)
                 self._context.spawn(self._look_quietly(job))
 
-    def _parting(self) -> set[JobId]:
-        """Return the jobs that a process is just leaving.  That one is traced, so they only seem unable to move."""
-        return {copy.part.whole for copy in self._jobs.copies.values() if copy.part and not copy.part.over}
+    def _parting(self, job: JobId) -> list[Part]:
+        """Return the processes that are just leaving a job."""
+        return [part for part in self._leavers.get(job, ()) if not part.over]
 
     async def _look_quietly(self, job: JobId) -> None:
         with contextlib.suppress(NotMovable):

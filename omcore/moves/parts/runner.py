@@ -184,6 +184,7 @@ class PartRunner:
         copy = self._jobs.copies[order.part] = LocalCopy(self._jobs, order.part)
         copy.begin_as_part(first_record(order.part, home, order.token), leaver)
         self._leavers[order.part] = leaver
+        self._preflight.note_departure(leaver)
         self._jobs.events.runs(order.part)
 
     async def _finish(self, part: JobId) -> None:
