@@ -55,6 +55,14 @@ def test_mount_points_are_unescaped():
     assert "proc" in {mount.kind for mount in procfs.mounts() if mount.point == "/proc"}
 
 
+@pytest.mark.parametrize(("parse", "name"), [(procfs.parse_maps, "maps"), (procfs.parse_mounts, "mountinfo")])
+def test_only_a_small_table_is_kept(parse, name):
+    line = procfs.read("self", name).splitlines(keepends=True)[0]
+    first = parse(line).pop()
+    assert parse(line * 3000)[0] is not parse(line * 3000)[0]
+    assert parse(line)[0] is first
+
+
 def test_what_is_no_stat_line_is_refused():
     for data in (b"", b"1 (a) R 0", b"1 a R" + b" 0" * 50):
         with pytest.raises(ValueError, match="not a stat line"):

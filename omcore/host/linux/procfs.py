@@ -11,7 +11,10 @@ import os
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator
+    from collections.abc import Callable, Iterable, Iterator
+    from typing import TypeVar
+
+    T = TypeVar("T")
 
 DELETED = " (deleted)"
 """What the kernel appends to the path of a file that has lost that name."""
@@ -263,17 +266,26 @@ class Mapping:
         return int(self._details[at + len(label) :].split(None, 1)[0]) << 10 if at >= 0 else 0
 
 
-_last_maps: list[tuple[bytes, list[Mapping]]] = [(b"", [])]
+def _keeping_last(parse: Callable[[bytes], list[T]]) -> Callable[[bytes], list[T]]:
+    """Make a parser keep its last result unless that is large.  The checks of a move read the same text many times."""
+    last: tuple[bytes, list[T]] = b"", []
+
+    def parse_once(data: bytes) -> list[T]:
+        nonlocal last
+        known, found = last
+        if data != known:
+            found = parse(data)
+            if len(data) <= _CHUNK:
+                last = data, found
+        return found.copy()
+
+    return parse_once
 
 
+@_keeping_last
 def parse_maps(data: bytes) -> list[Mapping]:
-    """Parse /proc/PID/maps.  The checks of a move read the same text many times, so the last result is kept."""
-    known, found = _last_maps[0]
-    if data != known:
-        found = [Mapping(line) for line in data.split(b"\n") if line]
-        if len(data) <= _CHUNK:
-            _last_maps[0] = data, found
-    return found.copy()
+    """Parse /proc/PID/maps."""
+    return [Mapping(line) for line in data.split(b"\n") if line]
 
 
 def parse_smaps(data: bytes) -> list[Mapping]:
@@ -334,21 +346,16 @@ def unescape(word: bytes) -> str:
     return os.fsdecode(first)
 
 
-_last_mounts: list[tuple[bytes, list[Mount]]] = [(b"", [])]
-
-
+@_keeping_last
 def parse_mounts(data: bytes) -> list[Mount]:
-    """Parse /proc/PID/mountinfo; a line that is cut off or damaged is left out.  The last result is kept."""
-    known, found = _last_mounts[0]
-    if data != known:
-        found = []
-        for line in data.split(b"\n"):
-            try:
-                found.append(Mount(line))
-            except ValueError:
-                continue
-        _last_mounts[0] = data, found
-    return found.copy()
+    """Parse /proc/PID/mountinfo; a line that is cut off or damaged is left out."""
+    found = []
+    for line in data.split(b"\n"):
+        try:
+            found.append(Mount(line))
+        except ValueError:
+            continue
+    return found
 
 
 def mounts(of: int | str = "self") -> list[Mount]:
