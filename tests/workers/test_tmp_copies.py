@@ -38,7 +38,8 @@ async def test_a_manual_move_names_a_copy(root, ash, birch, case):
 
 
 @pytest.mark.long
-async def test_the_terminal_names_the_first_copy_that_balancing_makes(root, ash, birch):
+async def test_the_terminal_names_the_first_copy_that_balancing_makes(root, ash, birch, monkeypatch):
+    monkeypatch.setattr("omcore.moves.preflight.live_tmp.GETS_A_COPY", "in another version's words, a copy of")
     await meet(ash, birch)
     async with job(ash, root, *python(TWO_CHILDREN.format("os.open('.', os.O_RDONLY)"))) as made:
         for pid in await made.workers(2):

@@ -315,6 +315,7 @@ class Migrator:
             spared = max(0, examined.rss_bytes - progress.bytes_total)
             said = times.parts(Outlook(True, progress.ahead.bytes_done, spared) if progress.ahead else PLAIN)
             self._past_times.learn((source, dest, lazy), said, (progress.freeze_s, ended - began), ended)
+        losses = named_after_move((*examined.checks, *answer.checks))
         return MoveResult(
             job,
             name(source),
@@ -328,7 +329,8 @@ class Migrator:
             files_bytes=parcel.lacking_bytes,
             ahead=progress.ahead,
             verified=terms.pace.verify,
-            losses=named_after_move((*examined.checks, *answer.checks)),
+            losses=tuple(check.text for check in losses),
+            loss_codes=tuple(check.code for check in losses),
         )
 
     async def _check_destination(

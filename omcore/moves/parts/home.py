@@ -25,7 +25,7 @@ from omcore.jobs.store import Meta, new_job_id, valid_job_id
 from omcore.moves.driver.migrate import Migrator
 from omcore.moves.driver.retry import MOST_TRIES, with_retries
 from omcore.moves.parts.deputy_watch import DeputyWatch
-from omcore.moves.preflight.obstacles import GETS_A_COPY
+from omcore.moves.preflight.obstacles import TMP_COPIED
 from omcore.types import Check, Files, JobId, MovePlan, MoveResult, Pace, replace
 
 ASK_S = 20.0
@@ -185,10 +185,10 @@ class Parts:
     def _name_copy(self, part: HomeJob, result: MoveResult) -> None:
         """Tell the user, once for each job, that balancing has given a part a copy of /tmp."""
         job = self._jobs.ancestry(part)[-1]
-        warning = next((text for text in result.losses if text.startswith(GETS_A_COPY)), "")
-        if warning and job not in self._told_of_copy:
+        if TMP_COPIED in result.loss_codes and job not in self._told_of_copy:
             self._told_of_copy.add(job)
-            text = f"{part.meta.name} has left with a copy of{clean(warning.removeprefix(GETS_A_COPY), 400)}"
+            warning = result.losses[result.loss_codes.index(TMP_COPIED)]
+            text = f"{part.meta.name} has left its job, and {clean(warning, 400)}"
             self._context.cluster.event("copied", job.meta.name, text)
             hint = "OMVIEW_TMP=live rules out a copy, and OMVIEW_TMP=copy accepts it."
             job.terminal.tell(Notice(f"{text}. {hint}", routine=True))

@@ -14,11 +14,12 @@ from omcore.common.text import clean
 from omcore.host.linux import procfs
 from omcore.moves.preflight import script_logs, workers
 from omcore.moves.preflight.file_positions import positions
-from omcore.moves.preflight.obstacles import GETS_A_COPY, TMP_COPIED
+from omcore.moves.preflight.obstacles import TMP_COPIED
 from omcore.moves.preflight.surroundings import Surroundings
 from omcore.pods.shim.forwarding.holdings import is_forwarded
 from omcore.types import Check
 
+GETS_A_COPY = "it gets a copy of"
 SWITCH = "OMVIEW_TMP"
 _MEETS, _IN_TMP = re.compile(r"\b(flock|mkfifo)\s"), re.compile(r"\bmktemp\b|TMPDIR|/tmp/|/dev/shm/")
 _ASKED = f"{SWITCH}=live is in its environment"

@@ -11,13 +11,13 @@ STAYS = (Movable.NO, Movable.FIX, Movable.LOCKED, Movable.LOSS)
 """Jobs that balancing leaves where they are."""
 ON_REQUEST = "cpu_lacks"
 """The code of a warning that prevents automatic moves but not manual ones."""
-TMP_COPIED, GETS_A_COPY = "tmp_copied", "it gets a copy of"
-"""The code and the first words of the warning that a part gets a copy of /tmp unasked."""
+TMP_COPIED = "tmp_copied"
+"""The code of the warning that a part gets a copy of /tmp unasked."""
 
 
-def named_after_move(checks: Iterable[Check]) -> tuple[str, ...]:
+def named_after_move(checks: Iterable[Check]) -> tuple[Check, ...]:
     """Return the warnings that a move repeats: its losses, and a copy of /tmp even where that is none."""
-    return tuple(check.text for check in checks if check.loss or check.code == TMP_COPIED)
+    return tuple(check for check in checks if check.loss or check.code == TMP_COPIED)
 
 
 def first_obstacle(checks: Iterable[Check], allow_unknown: bool = False, unasked: bool = False) -> Check | None:
