@@ -21,6 +21,7 @@ from collections.abc import Awaitable, Callable
 from pathlib import Path
 
 from aiohttp import web
+from textual_serve.app_service import AppService
 from textual_serve.server import Server
 
 from omcore.errors import Refused
@@ -123,6 +124,18 @@ class WebView(Server):
         self.public_url = f"http://{request.headers['Host']}"
         page: web.StreamResponse = await super().handle_index(request)
         return page
+
+    async def _process_messages(self, websocket: web.WebSocketResponse, app_service: AppService) -> None:
+        """Serve a page, then wait for its app to exit.
+
+        textual-serve stops reading at the first output that a closed page refuses, so the app could block on its pipe.
+        """
+        try:
+            await super()._process_messages(websocket, app_service)
+        finally:
+            await app_service.stop()
+            if app_service._process is not None:
+                await app_service._process.communicate()
 
     async def on_startup(self, app: web.Application) -> None:
         """Print the address, without textual-serve's greeting."""

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import os
+import shlex
 import shutil
 import socket
 import subprocess
 import sys
 import tempfile
 from collections.abc import AsyncIterator, Iterator
+from contextlib import asynccontextmanager
 from http import HTTPStatus
 from pathlib import Path
 
@@ -40,16 +42,24 @@ def places(monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
     shutil.rmtree(place)
 
 
-@pytest.fixture
-async def view(places: Path) -> AsyncIterator[WebView]:
-    """The server, on an engine with places of its own."""
+@asynccontextmanager
+async def serving(app: str) -> AsyncIterator[WebView]:
     port = _free_port()
-    made = WebView(command(control=False), port, RequestGuard(port))
+    made = WebView(app, port, RequestGuard(port))
     runner = web.AppRunner(await made._make_app())
     await runner.setup()
     await web.TCPSite(runner, ADDRESS, port).start()
-    yield made
-    await runner.cleanup()
+    try:
+        yield made
+    finally:
+        await runner.cleanup()
+
+
+@pytest.fixture
+async def view(places: Path) -> AsyncIterator[WebView]:
+    """The server, on an engine with places of its own."""
+    async with serving(command(control=False)) as made:
+        yield made
 
 
 @pytest.fixture
@@ -117,6 +127,28 @@ async def test_the_page_reaches_the_app(view: WebView, browser: aiohttp.ClientSe
                 message = await line.receive()
                 assert message.type in (aiohttp.WSMsgType.TEXT, aiohttp.WSMsgType.BINARY)
                 said += message.data if isinstance(message.data, bytes) else b""
+
+
+DRAWS_AS_IT_QUITS = """
+import sys
+out, packet = sys.stdout.buffer, b"D" + (4096).to_bytes(4, "big") + bytes(4096)
+out.write(b"__GANGLION__\\n" + packet)
+out.flush()
+sys.stdin.buffer.read(1)
+out.write(packet * 1000)
+open(sys.argv[1], "w").close()
+"""
+
+
+async def test_an_app_that_still_draws_ends_with_its_page(tmp_path: Path) -> None:
+    ended = tmp_path / "ended"
+    async with (
+        serving(shlex.join((sys.executable, "-c", DRAWS_AS_IT_QUITS, str(ended)))) as view,
+        aiohttp.ClientSession() as browser,
+        browser.ws_connect(f"{view.guard.address}ws", origin=f"http://{ADDRESS}:{view.port}") as line,
+    ):
+        await line.receive_bytes()
+    assert ended.exists()
 
 
 async def until_tab(page: Page, after: int) -> int:
