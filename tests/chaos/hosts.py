@@ -26,6 +26,7 @@ from omcore.moves.state_machine.journal import SLOT_BYTES, decode_file, decode_s
 from omcore.moves.state_machine.records import Journal
 from omcore.setup import lab
 from omcore.setup.lab.record import HostStatus
+from omcore.types import ClusterView
 from tests.chaos.watch import Watch
 from tests.pipes import wide_pipes
 
@@ -122,14 +123,35 @@ class Host:
                         return await question(client)
                 await asyncio.sleep(0.05)
 
+    async def sees(self, true: Callable[[ClusterView], object]) -> None:
+        """Follow its engine's views until one is as wished."""
+
+        async def follow(client: SocketClient) -> None:
+            async for view in client.snapshots():
+                if true(view):
+                    return
+            raise EngineUnreachable("The views have ended.")
+
+        await self.ask(follow)
+
+    async def engine_gone(self, pid: int) -> None:
+        """Wait until this killed engine has closed its socket, which takes a while on a busy machine."""
+        with contextlib.suppress(OSError), socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as sock:
+            if self._dial(sock) == pid:
+                sock.setblocking(False)
+                await asyncio.get_running_loop().sock_recv(sock, 1)
+
     def engine(self) -> int:
         """PID of its engine, as seen here; 0: none runs."""
         with contextlib.suppress(OSError), socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as sock:
-            sock.settimeout(1)
-            sock.connect(str(self.root / SOCKET.lstrip("/")))
-            pid, _, _ = struct.unpack("iII", sock.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, 12))
-            return int(pid)
+            return self._dial(sock)
         return 0
+
+    def _dial(self, sock: socket.socket) -> int:
+        """Connect to its engine and return that one's PID; raises OSError."""
+        sock.settimeout(1)
+        sock.connect(str(self.root / SOCKET.lstrip("/")))
+        return struct.unpack("iII", sock.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, 12))[0]
 
     async def serve(self) -> None:
         """Start an engine, unless one runs."""

@@ -40,10 +40,11 @@ async def strike(host, fault):
         await asyncio.sleep(3)
         host.link(True)
         return
-    kill(host.engine())
+    kill(pid := host.engine())
     if fault == "power":
         await host.do("reboot", IN_MEMORY)
-    await until("it is down", lambda: not host.engine())
+    async with asyncio.timeout(WAIT_S):
+        await host.engine_gone(pid)
     await host.serve()
 
 

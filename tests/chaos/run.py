@@ -17,7 +17,7 @@ from typing import Any, TypeVar
 
 from omcore.client import SocketClient
 from omcore.errors import EngineUnreachable, OmError
-from omcore.types import JobId, JobState, JobView
+from omcore.types import JobId, JobState, JobView, NodeState, NodeView
 from tests.chaos.hosts import IN_MEMORY, LOG, OTHER_LOG, ROOT, ChaosLab, Host, kill
 from tests.chaos.plan import HALVES, Fault, Plan
 
@@ -138,11 +138,20 @@ class Run:
         """All engines know each other."""
         for host in self.lab.hosts.values():
             async with asyncio.timeout(30):
-                while True:
-                    view = await host.ask(SocketClient.snapshot)
-                    if len([node for node in view.nodes if node.state.value == "up"]) == len(self.lab.hosts):
-                        break
-                    await asyncio.sleep(0.1)
+                await host.sees(
+                    lambda view: sum(one.state is NodeState.UP for one in view.nodes) == len(self.lab.hosts)
+                )
+
+    async def _hear_anew(self) -> None:
+        """Wait until the home has newer figures of all nodes, unless a late fault prevents it."""
+        began = time.monotonic()
+
+        def fresh(node: NodeView) -> bool:
+            return node.age_s is not None and node.age_s < time.monotonic() - began
+
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(QUIET_S):
+                await self.home.sees(lambda view: all(node.me or fresh(node) for node in view.nodes))
 
     async def _begin(self) -> None:
         plan = self.plan
@@ -221,7 +230,7 @@ class Run:
             self.note(f"move: {self.result.moves[-1]}")
             if self.result.fired or self.ending or "in" in self.result.moves[-1].split():
                 return
-            await asyncio.sleep(1.0)  # refused before any fault: engines that have just started may not know it all yet
+            await self._hear_anew()  # refused before any fault: engines that have just started may not know it all yet
 
     async def _settle(self) -> None:
         """All faults are taken back; the job runs, or it has ended, or it is in doubt."""
@@ -385,10 +394,8 @@ class Run:
         self._later(fault.seconds, self._serve(host, pid))
 
     async def _serve(self, host: Host, killed: int = 0) -> None:
-        while True:
-            if not killed or host.engine() != killed:  # on a busy machine it takes a while to die
-                break
-            await asyncio.sleep(0.01)
+        if killed:
+            await host.engine_gone(killed)
         self.note(f"{host.name} engine starts")
         await host.serve()
 
