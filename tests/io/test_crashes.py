@@ -180,8 +180,8 @@ async def test_a_connection_to_the_pod_that_breaks_in_a_move_harms_nobody(
     moving = asyncio.create_task(ash.client.migrate(job, "birch"))
     await until(lambda: copy.machine.state is when)
     assert copy.pod is not None
-    assert copy.pod._link.transport is not None
-    copy.pod._link.transport.abort()
+    assert copy.pod.link._socket.transport is not None
+    copy.pod.link._socket.transport.abort()
     if when is CopyState.SEALED:
         await ash.client.cancel_move(job)
     with contextlib.suppress(MigrationError):

@@ -313,7 +313,7 @@ async def test_a_broken_connection_is_no_death() -> None:
         job = await here.start(["sh", "-c", "echo one; read x; echo $x; exit 4"])
         await job.sink.until(lambda: job.sink.out() == b"one\n")
         for _ in range(2):
-            link = job.pod._link
+            link = job.pod.link._socket
             assert link.transport is not None
             link.transport.abort()
             await link.lost.wait()
@@ -328,9 +328,9 @@ async def test_a_broken_connection_is_no_death() -> None:
 async def test_a_shim_that_dies_after_the_connection_broke_is_dead() -> None:
     async with home() as here:
         job = await here.start(["sleep", "1000"])
-        assert job.pod._link.transport is not None
-        job.pod._link.transport.abort()
-        await job.pod._link.lost.wait()
+        assert job.pod.link._socket.transport is not None
+        job.pod.link._socket.transport.abort()
+        await job.pod.link._socket.lost.wait()
         os.kill(job.pod.shim_pid, signal.SIGKILL)
         await job.sink.until(lambda: job.sink.gone)
         assert not await job.pod.back()
@@ -375,5 +375,5 @@ async def test_a_shim_that_hangs_up_before_its_greeting_leaks_no_descriptor(tmp_
         async with await asyncio.start_unix_server(lambda _, writer: writer.close(), f"{place}/{SOCKET}"):
             pod = Pod(tmp_path, None, lambda _: None)
             with pytest.raises(PodError, match="gone"):
-                await pod._connect(30)
-    assert pod._pidfd == -1
+                await pod.link.connect(30)
+    assert pod.link.pidfd == -1

@@ -91,8 +91,8 @@ class PodOptions:
         """Charge a pod's messages to its user's CPU share, and kill it as that user if the engine may not."""
         account = self._jobs.records.owner(self._id)
         if account is not None:
-            pod.cpu_share = self._context.cpu.of(account.uid)
-            pod.on_forbidden = lambda pidfd: self._jobs.permissions.kill(account, pidfd)
+            pod.link.cpu_share = self._context.cpu.of(account.uid)
+            pod.link.on_forbidden = lambda pidfd: self._jobs.permissions.kill(account, pidfd)
 
     def user(self) -> int | None:
         """Return the uid of the job's owner on a system engine, otherwise None."""

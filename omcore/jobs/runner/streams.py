@@ -121,7 +121,7 @@ class RunnerStreams:
         if record is None:
             return
         generation, number = record.epoch
-        with pod.cpu_share.timed() if pod and pod.cpu_share else contextlib.nullcontext():
+        with pod.link.cpu_share.timed() if pod and pod.link.cpu_share else contextlib.nullcontext():
             for stream, offset, data in self._relay.outgoing():
                 message = StreamOut(self._copy.id, generation, number, stream, offset, data)
                 self._context.post(record.authority, message)

@@ -1,13 +1,8 @@
-"""The engine's connection to the shim of a pod: creation, reconnection, events, standard streams and exit."""
+"""A pod as the engine knows it: the state and events that its shim reports, and its standard streams."""
 
 from __future__ import annotations
 
 import asyncio
-import contextlib
-import os
-import signal
-import socket
-import struct
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any, Literal, Self
@@ -16,7 +11,6 @@ import msgspec
 
 from omcore.cluster.protocol import frames
 from omcore.cluster.protocol.messages.terminal import Family, PartStop
-from omcore.engine.runtime.cpu_shares import CpuShare
 from omcore.errors import PodError
 from omcore.host.criu import (
     Criu,
@@ -37,23 +31,17 @@ from omcore.pods.control.events import (
     TaskSucceeded,
     Whole,
 )
+from omcore.pods.control.shim_link import FIND_S, ShimLink
 from omcore.pods.control.spawn import (
     CREATE_S,
-    LOCK,
-    LOG,
-    SOCKET,
     PodForkServer,
     PodSpec,
     is_alive,
     outer_pid,
-    short_name,
     spawn,
 )
 
 Phase = Literal["empty", "running", "frozen", "restored", "ended"]
-
-_AGAIN_S, _AGAIN_MOST_S = 0.1, 5.0  # pauses between attempts to reach a pod that lives but hung up
-_FIND_S = 600.0  # criu may be at work in the pod and must not be disturbed
 
 
 class Counters(msgspec.Struct):
@@ -68,40 +56,6 @@ class Counters(msgspec.Struct):
     family: Family | None = None
 
 
-class _ShimProtocol(asyncio.Protocol):
-    """The socket to a shim: splits the stream into frames and detects disconnection."""
-
-    def __init__(self, pod: PodConnection) -> None:
-        self._pod = pod
-        self._splitter = frames.Splitter()
-        self.transport: asyncio.Transport | None = None
-        self.lost = asyncio.Event()
-
-    def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        assert isinstance(transport, asyncio.Transport)
-        self.transport = transport
-
-    def data_received(self, data: bytes) -> None:
-        share = self._pod.cpu_share
-        with share.timed() if share else contextlib.nullcontext():
-            self._take(data)
-        if share and share.over and self.transport:
-            self.transport.pause_reading()
-            share.do(self.transport.resume_reading)
-
-    def _take(self, data: bytes) -> None:
-        try:
-            for kind, payload in self._splitter.feed(data):
-                self._pod._heard(kind, payload)
-        except (ValueError, KeyError, struct.error):
-            if self.transport:
-                self.transport.abort()  # not our shim
-
-    def connection_lost(self, exc: Exception | None) -> None:
-        self.lost.set()
-        self._pod._lost()
-
-
 class PodConnection:
     """The connection to one pod, made by `create` or `find`.  Events are delivered in order on the event loop."""
 
@@ -109,7 +63,6 @@ class PodConnection:
         self.directory = directory
         self.phase: Phase = "empty"
         self.root_pid = 0
-        self.shim_pid = 0
         self.tty: tuple[int, ...] = ()
         self.counters = Counters()
         self.stopped = 0  # signal that stopped the root; 0: it runs
@@ -126,18 +79,7 @@ class PodConnection:
         self.stranded = False  # a thread is held at an instruction that this processor lacks
         self.criu = criu
         self._on_event = on_event
-        self._link = _ShimProtocol(self)
-        self._greeted: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        self._calls: dict[int, asyncio.Future[dict[str, Any]]] = {}
-        self._next_call = int.from_bytes(os.urandom(4), "little")
-        self._pidfd = -1
-        self.on_forbidden: Callable[[int], None] = lambda pidfd: None  # kills the pod if we lack permission
-        self._kill_requested = False
-        self.cpu_share: CpuShare | None = None  # its owner's, in an engine for all users
-        self._dead = asyncio.Event()
-        self._leaving = False
-        self._up = asyncio.Event()  # the shim has greeted us, or will never do so again
-        self._again: asyncio.Task[None] | None = None
+        self.link = ShimLink(directory, self._heard, self._reconnected, lambda: self._on_event(Gone()))
         self._inner_root = 0
         self._key = ""
         self._userns = False
@@ -157,7 +99,7 @@ class PodConnection:
         listener = await asyncio.to_thread(spawn, spec, fork_server)
         listener.close()
         pod = cls(spec.directory, spec.criu, on_event)
-        await pod._connect(CREATE_S)
+        await pod.link.connect(CREATE_S)
         return pod
 
     @classmethod
@@ -170,60 +112,17 @@ class PodConnection:
             return None
         pod = cls(directory, criu, on_event)
         try:
-            await pod._connect(_FIND_S)
+            await pod.link.connect(FIND_S)
         except PodError:
             if not is_alive(directory):
                 return None
             raise
         return pod
 
-    async def _connect(self, timeout: float) -> None:
-        try:
-            await self._dial(timeout)
-        except (OSError, TimeoutError) as error:
-            self._close()
-            raise PodError("the pod does not answer", f"See {self.directory / LOG}.") from error
-        except PodError:  # the shim hung up before it sent its state
-            self._close()
-            raise
-
-    async def _dial(self, timeout: float) -> None:
-        with short_name(self.directory) as place:
-            sock = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
-            try:
-                sock.setblocking(False)
-                sock.connect(f"{place}/{SOCKET}")
-                pid = struct.unpack("iII", sock.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, 12))[0]
-                if self._pidfd < 0:
-                    self.shim_pid = pid
-                    self._pidfd = os.pidfd_open(pid)
-                elif pid != self.shim_pid:
-                    raise ConnectionRefusedError("another pod answers there")
-            except OSError:
-                sock.close()
-                raise
-        await asyncio.get_running_loop().create_connection(lambda: self._link, sock=sock)
-        async with asyncio.timeout(timeout):
-            await self._greeted
-
-    async def _dial_again(self) -> None:
-        """Reconnect to a live pod after the connection broke.  Only the pod's death ends the job."""
-        pause = _AGAIN_S
-        while not self._leaving:
-            await asyncio.sleep(pause)
-            pause = min(2 * pause, _AGAIN_MOST_S)
-            if self._leaving:
-                return
-            self._link, self._greeted = _ShimProtocol(self), asyncio.get_running_loop().create_future()
-            try:
-                await self._dial(_FIND_S)
-            except (OSError, TimeoutError, PodError):
-                if self._link.transport:
-                    self._link.transport.abort()
-                continue
-            asyncio.get_running_loop().remove_reader(self._pidfd)
-            self._on_event(Taken(self.counters.taken))  # data in flight is lost, so report the offset
-            return
+    @property
+    def shim_pid(self) -> int:
+        """The host PID of the pod's first process."""
+        return self.link.shim_pid
 
     @property
     def inner_root(self) -> int:
@@ -232,63 +131,23 @@ class PodConnection:
 
     async def back(self) -> bool:
         """Wait for a broken connection to be restored.  Return False if it was not broken or the pod is dead."""
-        if self._up.is_set():
-            return False
-        await self._up.wait()
-        return not self._leaving
+        return await self.link.back()
 
     async def close(self) -> None:
         """Disconnect from the pod, which keeps running the job."""
-        self._close()
-
-    def _close(self) -> None:
-        self._leaving = True
-        self._up.set()
-        if self._link.transport:
-            self._link.transport.abort()
-        if self._again:
-            self._again.cancel()
-        if self._pidfd >= 0:
-            asyncio.get_running_loop().remove_reader(self._pidfd)
-            os.close(self._pidfd)
-            self._pidfd = -1
+        self.link.close()
 
     def listen(self, on_event: Callable[[PodEvent], None]) -> None:
         """Replace the callback that receives the pod's events."""
         self._on_event = on_event
 
     def kill(self) -> None:
-        """Kill PID 1, and with it the pod.  `retire` waits until all of it is gone."""
-        self._leaving = True
-        if self._pidfd >= 0:
-            try:
-                signal.pidfd_send_signal(self._pidfd, signal.SIGKILL)
-            except PermissionError:  # root without CAP_KILL, and a shim of another user
-                if not self._kill_requested:
-                    self._request_kill()
-            except ProcessLookupError:
-                pass
-            # PID 1 is reaped only after all of its namespace
-            asyncio.get_running_loop().add_reader(self._pidfd, self._clean_up)
-
-    def _request_kill(self) -> None:
-        """Have `on_forbidden` kill another user's pod.  There is no reply, so repeat until the pod is dead."""
-        self._kill_requested = True
-        if self._pidfd >= 0:
-            self.on_forbidden(self._pidfd)
-            asyncio.get_running_loop().call_later(_AGAIN_MOST_S, self._request_kill)
-
-    def _clean_up(self) -> None:
-        self._close()
-        for name in (SOCKET, LOCK):
-            (self.directory / name).unlink(missing_ok=True)
-        self._dead.set()
+        """Kill the pod without waiting."""
+        self.link.kill()
 
     async def retire(self) -> None:
-        """Kill PID 1, and with it everything in the pod; returns when all of it is gone.  Any phase."""
-        self.kill()
-        if self._pidfd >= 0:
-            await self._dead.wait()
+        """Kill the pod in any phase, and wait until all of it is gone."""
+        await self.link.retire()
 
     async def end(self) -> None:
         """Kill the pod of an ended job and wait for its exit.  Raises PodError in any other phase."""
@@ -306,14 +165,13 @@ class PodConnection:
             self.counters.made[stream] = max(self.counters.made.get(stream, 0), offset + len(data))
             self._on_event(Output(stream, offset, data))
         elif kind == frames.K_REPLY:
-            self._replied(frames.unpack(payload))
+            answer = frames.unpack(payload)
+            self._learn(answer["state"])
+            self.link.replied(answer)
         elif kind == frames.K_STATE:
             self._learn(frames.unpack(payload))
-            if not self._greeted.done():
-                self._greeted.set_result(None)
-                self._up.set()
-                if self.stopped:
-                    self._on_event(Stopped(self.stopped))
+            if self.link.greeted() and self.stopped:
+                self._on_event(Stopped(self.stopped))
         else:
             self._heard_small(kind, payload)
 
@@ -355,12 +213,6 @@ class PodConnection:
             done = frames.unpack(payload)
             self._on_event(TaskSucceeded(done["task"], done["out"], done["err"]))
 
-    def _replied(self, answer: dict[str, Any]) -> None:
-        self._learn(answer["state"])
-        waiting = self._calls.pop(answer["id"], None)
-        if waiting and not waiting.done():
-            waiting.set_result(answer)
-
     def _learn_history(self, text: str) -> None:
         if text != self.history and (history := history_of(text)):
             self.history, self.stranded = text, bool(history.waits_at)
@@ -390,24 +242,8 @@ class PodConnection:
             self._inner_root = state["root"]
             self.root_pid = outer_pid(self.shim_pid, self._inner_root) if self._inner_root else 0
 
-    def _lost(self) -> None:
-        waiting: list[asyncio.Future[Any]] = [self._greeted, *self._calls.values()]
-        for future in waiting:
-            if not future.done():
-                future.set_exception(PodError("the pod is gone", f"See {self.directory / LOG}."))
-                future.exception()  # nobody may be waiting any more
-        self._calls.clear()
-        if not self._leaving and self._pidfd >= 0 and self._up.is_set():
-            self._up.clear()
-            # the socket closes first; PID 1 is dead only when all of its namespace is
-            loop = asyncio.get_running_loop()
-            loop.add_reader(self._pidfd, self._gone)
-            self._again = loop.create_task(self._dial_again())
-
-    def _gone(self) -> None:
-        if not self._leaving:
-            self._close()
-            self._on_event(Gone())
+    def _reconnected(self) -> None:
+        self._on_event(Taken(self.counters.taken))  # data in flight is lost, so report the offset
 
     # -- stdio
 
@@ -415,54 +251,34 @@ class PodConnection:
         """Send input from `offset` on.  The shim drops overlap, data after a gap, and what overflows its queue."""
         for start in range(0, len(data), frames.MAX_DATA):
             piece = data[start : start + frames.MAX_DATA]
-            self._write(frames.frame(frames.K_IN, frames.IN.pack(offset + start), piece))
+            self.link.write(frames.frame(frames.K_IN, frames.IN.pack(offset + start), piece))
 
     def feed_eof(self, offset: int) -> None:
         """End the job's input at `offset`.  This closes a pipe, but not a pty."""
-        self._write(frames.frame(frames.K_IN_EOF, frames.IN.pack(offset)))
+        self.link.write(frames.frame(frames.K_IN_EOF, frames.IN.pack(offset)))
 
     def acknowledge(self, stream: str, offset: int) -> None:
         """Let the shim discard output before `offset`."""
         self.counters.acked[stream] = max(self.counters.acked.get(stream, 0), offset)
-        self._write(frames.frame(frames.K_ACK, frames.OUT.pack(frames.STREAMS.index(stream), offset)))
+        self.link.write(frames.frame(frames.K_ACK, frames.OUT.pack(frames.STREAMS.index(stream), offset)))
 
     def signal(self, seq: int, signum: int, alone: bool = False) -> None:
         """Signal the job's root `alone` or its group (SIGKILL: the whole job).  Ignored if `seq` is out of order."""
         signum |= frames.ALONE if alone and self.knows_workers else 0
-        self._write(frames.frame(frames.K_SIGNAL, frames.SIGNAL.pack(seq, signum)))
+        self.link.write(frames.frame(frames.K_SIGNAL, frames.SIGNAL.pack(seq, signum)))
 
     def close_output(self, stream: str) -> None:
         """Close an output pipe, so that the job's next write to it gets SIGPIPE.  A pty stays open."""
-        self._write(frames.frame(frames.K_CLOSE, frames.OUT.pack(frames.STREAMS.index(stream), 0)))
+        self.link.write(frames.frame(frames.K_CLOSE, frames.OUT.pack(frames.STREAMS.index(stream), 0)))
 
     def answer_piece(self, piece: bytes) -> None:
         """Forward to the shim a reply of `omview run`: input or an acknowledgement for a descriptor above 2."""
-        self._write(frames.frame(frames.K_PIECE, piece))
+        self.link.write(frames.frame(frames.K_PIECE, piece))
 
     def resize(self, rows: int, cols: int) -> None:
         """Set the window size of the pty; the kernel sends SIGWINCH."""
         size = frames.SIZE.pack(min(rows, 0xFFFF), min(cols, 0xFFFF))
-        self._write(frames.frame(frames.K_RESIZE, size))
-
-    def _write(self, data: bytes) -> None:
-        if self._link.transport and not self._link.lost.is_set():
-            self._link.transport.write(data)
-
-    # -- calls
-
-    async def _call(self, operation: str, **arguments: Any) -> dict[str, Any]:
-        if self._link.lost.is_set():
-            raise PodError("the pod is gone", f"See {self.directory / LOG}.")
-        self._next_call = (self._next_call + 1) & 0xFFFFFFFF
-        number = self._next_call
-        answer: asyncio.Future[dict[str, Any]] = asyncio.get_running_loop().create_future()
-        self._calls[number] = answer
-        call = {"id": number, "op": operation, **arguments}
-        self._write(frames.frame(frames.K_CALL, frames.pack(call)))
-        try:
-            return await answer
-        finally:
-            self._calls.pop(number, None)
+        self.link.write(frames.frame(frames.K_RESIZE, size))
 
 
 def _family(payload: bytes) -> Family:

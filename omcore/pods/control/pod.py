@@ -92,7 +92,7 @@ class Pod(PodConnection):
         numbers = {one.number for one in run.descriptors if 2 < one.number < 1 << 31}
         if len(numbers) != len(run.descriptors) or len(numbers) > pieces.MOST_DESCRIPTORS:
             raise PodError(f"a job can be given up to {pieces.MOST_DESCRIPTORS} different descriptors above 2")
-        answer = await self._call(
+        answer = await self.link.call(
             "start",
             run={
                 "command": run.command,
@@ -119,11 +119,11 @@ class Pod(PodConnection):
 
     async def next_task(self, after: int, task: int, command: tuple[str, ...]) -> bool:
         """Answer `TaskSucceeded` with another task, or with 0.  Return whether one has started; raises PodError."""
-        return bool((await self._call("next", after=after, task=task, command=command))["ok"])
+        return bool((await self.link.call("next", after=after, task=task, command=command))["ok"])
 
     async def configure(self, address: str, gateway: str) -> None:
         """Set the IP address of the network interface that was moved into this empty pod; raises PodError."""
-        answer = await self._call("address", address=address, gateway=gateway)
+        answer = await self.link.call("address", address=address, gateway=gateway)
         if not answer["ok"]:
             raise PodError(f"the job's address cannot be set: {answer['text']}", answer["hint"])
 
@@ -133,11 +133,11 @@ class Pod(PodConnection):
         Raises OmError or OSError.
         """
         handed = await self._handed_over("tap", 3)
-        return [os.dup(self._pidfd), *handed]
+        return [os.dup(self.link.pidfd), *handed]
 
     async def before_freeze(self) -> None:
         """Let the shim record the system calls that a cgroup freeze would hide.  Older shims decline, harmlessly."""
-        await self._call("before_freeze")
+        await self.link.call("before_freeze")
 
     async def quick_images(self) -> int:
         """Return a descriptor of a tmpfs for the next `dump`, freed at its last close.  Raises OmError or OSError."""
@@ -162,13 +162,13 @@ class Pod(PodConnection):
         """Have CRIU probe the kernel's features in a pod that is still empty; raises PodError."""
         if self.criu is not None:
             argv = probe_argv(self.criu, self._userns)
-            answer = await self._call("probe", argv=argv, timeout=_seconds(_PROBE_S))
+            answer = await self.link.call("probe", argv=argv, timeout=_seconds(_PROBE_S))
             if not answer["ok"]:
                 raise PodError(answer["text"], answer["hint"])
 
     async def system_v(self) -> tuple[int, int, int]:
         """Count the running job's System V segments, queues and semaphore sets; raises PodError in other phases."""
-        answer = await self._call("system_v")
+        answer = await self.link.call("system_v")
         if not answer["ok"]:
             raise PodError(answer["text"], answer["hint"])
         segments, queues, semaphores = map(int, answer["counts"])
@@ -257,7 +257,7 @@ class Pod(PodConnection):
 
     async def part(self, inner: int, worker: bool = False, memory: bool = False) -> None:
         """Have the shim start moving one process out of the job as a part, over an open connection; see `part.py`."""
-        answer = await self._call("part", root=inner, worker=worker, memory=memory)
+        answer = await self.link.call("part", root=inner, worker=worker, memory=memory)
         if not answer["ok"]:
             raise PodError(answer["text"], answer["hint"])
 
@@ -325,7 +325,7 @@ class Pod(PodConnection):
         await self._checked_call("resume")
 
     async def _checked_call(self, operation: str, **arguments: Any) -> dict[str, Any]:
-        answer = await self._call(operation, **arguments)
+        answer = await self.link.call(operation, **arguments)
         if not answer["ok"]:
             raise _checkpoint_error(answer)
         return answer
