@@ -101,7 +101,7 @@ def _inspection(surroundings: Surroundings, question: Look) -> Inspection:
             End("null") if end.kind == "pipe" or end.path in links else end for end in surroundings.ends
         )
         surroundings.ends = first, second, third
-        surroundings.unrest = workers.unrest(question.pid) if question.unasked else 0.0
+        surroundings.unrest = workers.unrest(question.pid) if question.samples else 0.0
     findings.files = [file for file in findings.files if file.path not in surroundings.outputs]
     if question.part and not forwards_streams and stdin_at_eof(question.pid):  # its copy's input is at EOF too
         surroundings.outside.pop(surroundings.ends[0].inode, None)

@@ -3,6 +3,7 @@
 import pytest
 
 from omcore.cluster.protocol.requests import MovePart
+from omcore.jobs.store import new_job_id
 from tests.io.enginekit import meet
 from tests.tiers import long_except
 from tests.workers.kit import MARKS, job, pod_of
@@ -43,7 +44,8 @@ async def test_the_terminal_names_the_first_copy_that_balancing_makes(root, ash,
     await meet(ash, birch)
     async with job(ash, root, *python(TWO_CHILDREN.format("os.open('.', os.O_RDONLY)"))) as made:
         for pid in await made.workers(2):
-            moved = await ash.node.jobs.parting.part(MovePart(made.id, pid, "birch"), "balancer")
+            with ash.node.jobs.part_runner.unless(part := new_job_id(), lambda *_: ""):
+                moved = await ash.node.jobs.parting.part(MovePart(made.id, pid, "birch"), "balancer", part)
             assert not pod_of(birch, moved.job).is_worker
         await ash.client.signal(made.id, 9)
         await made.end()

@@ -46,6 +46,19 @@ class Stat(msgspec.Struct, frozen=True):
     rss_pages: int
 
 
+class IoCounters(msgspec.Struct, frozen=True):
+    """What a process has read and written, on descriptors of any kind."""
+
+    read_bytes: int
+    written_bytes: int
+    calls: int
+
+    @property
+    def totals(self) -> tuple[int, int]:
+        """The calls and the bytes of both directions."""
+        return self.calls, self.read_bytes + self.written_bytes
+
+
 def read_bytes(path: str, size: int = 8192) -> bytes | None:
     """Return the first `size` bytes of a file of /proc; None when it is gone or may not be read."""
     try:
@@ -84,6 +97,12 @@ def stat(pid: int) -> Stat | None:
     """Read /proc/PID/stat; return None if there is no such process."""
     data = read_bytes(f"/proc/{pid}/stat", 1024)
     return parse_stat(data) if data else None
+
+
+def io_counters(pid: int) -> IoCounters | None:
+    """Read /proc/PID/io; return None if the process is gone or belongs to another user."""
+    words = (read_bytes(f"/proc/{pid}/io", 256) or b"").split()
+    return IoCounters(int(words[1]), int(words[3]), int(words[5]) + int(words[7])) if len(words) > 7 else None
 
 
 def owner(pid: int) -> str:

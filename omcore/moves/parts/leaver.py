@@ -12,6 +12,7 @@ import contextlib
 import logging
 import os
 import shutil
+from collections.abc import Callable, Iterable
 from pathlib import Path
 
 import msgspec
@@ -34,11 +35,14 @@ from omcore.moves.state_machine.records import FIRST, CopyState, Record
 from omcore.moves.state_machine.source_restart import part_record
 from omcore.pods.control.part import Departure, Streams
 from omcore.pods.control.pod import DumpReport, Scratch
-from omcore.types import replace
+from omcore.types import Check, replace
 
 log = logging.getLogger(__name__)
 
 ORIGIN = "origin"
+
+Objection = Callable[[Surroundings, Iterable[Check]], str]
+"""Returns why a process must stay although it could leave, or ""."""
 
 
 class Origin(msgspec.Struct, frozen=True):
@@ -52,7 +56,15 @@ class Origin(msgspec.Struct, frozen=True):
 class Leaver:
     """A process that is leaving its job; `jobs/runner/source.py` has it saved and replaced during its move."""
 
-    def __init__(self, jobs: Jobs, order: BeginPart, question: Look, inspection: Inspection, line: Departure) -> None:
+    def __init__(
+        self,
+        jobs: Jobs,
+        order: BeginPart,
+        question: Look,
+        inspection: Inspection,
+        line: Departure,
+        objection: Objection | None,
+    ) -> None:
         self._jobs = jobs
         self._job = order.part
         self._allow_unknown = order.allow_unknown
@@ -60,6 +72,7 @@ class Leaver:
         self._question = question
         self._inspection = inspection
         self._line = line
+        self._objection = objection
         self._lock = asyncio.Lock()  # it is replaced or let go, never both
         self.whole = order.job
         self.pid = inspection.standing.pid
@@ -106,13 +119,14 @@ class Leaver:
         """Raise CheckpointFailed if the process's ties to its job changed between the preflight and the stop."""
         owner = self._jobs.permissions.as_user(self._jobs.records.owner(self._job))
         inspection = await owner.do(stand, self._question)
-        if check := first_obstacle(
-            (check for check in inspection.checks if check.code != STOPPED), self._allow_unknown
-        ):
+        checks = [check for check in inspection.checks if check.code != STOPPED]
+        if check := first_obstacle(checks, self._allow_unknown):
             raise CheckpointFailed(check.text, check.hint)
         before, now = self._inspection.standing, inspection.standing
         if _ties(now) != _ties(before):
             raise CheckpointFailed("it has just changed what it is connected to", IN_A_MOMENT)
+        if self._objection is not None and (why := self._objection(now, checks)):
+            raise CheckpointFailed(why)
 
     async def replace(self) -> None:
         """Replace the process with its deputy; on OmError the process is unchanged."""

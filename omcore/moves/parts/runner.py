@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
+from collections.abc import Iterator
 from weakref import WeakValueDictionary
 
 from omcore.adoption.part_rules import STOPPED
@@ -33,7 +34,7 @@ from omcore.jobs.runner.local_copy import LocalCopy
 from omcore.jobs.store import valid_job_id
 from omcore.moves.driver.preflight import Preflight
 from omcore.moves.parts.deputy_listeners import DeputyListeners
-from omcore.moves.parts.leaver import Leaver
+from omcore.moves.parts.leaver import Leaver, Objection
 from omcore.moves.preflight.needs import NO_FUSE
 from omcore.moves.preflight.obstacles import first_obstacle
 from omcore.moves.preflight.steps import Look
@@ -58,6 +59,7 @@ class PartRunner:
         self._context = jobs.context
         self._leavers: dict[JobId, Leaver] = {}
         self._turns: WeakValueDictionary[JobId, asyncio.Lock] = WeakValueDictionary()
+        self._objections: dict[JobId, Objection] = {}
         self.listeners = DeputyListeners(jobs)
 
     def handlers(self) -> Handlers:
@@ -73,15 +75,23 @@ class PartRunner:
     # -- looking
 
     async def look(
-        self, job: JobId, pid: int, workers: bool = True, unasked: bool = False, live: bool = False, nests: bool = True
+        self,
+        job: JobId,
+        pid: int,
+        workers: bool = True,
+        unasked: bool = False,
+        live: bool = False,
+        nests: bool = True,
+        samples: bool = False,
     ) -> Inspection:
         """Examine a local job's process as a possible part, with all checks; raises UsageError if it has ended.
 
         `workers`: the job's home supports workers.  `unasked`: the balancer is asking.  `live`: the part could mount
         its job's /tmp on every node.  `nests`: if it has children it gets a copy all the same, so that they can leave.
+        `samples`: see `Look`.
         """
         account = self._jobs.records.owner(job)
-        question = replace(await self._question(job, pid, workers), unasked=unasked)
+        question = replace(await self._question(job, pid, workers), unasked=unasked, samples=samples)
         if live:
             question = replace(question, live_tmp="childless" if nests else "any")
         inspection = await self._jobs.permissions.as_user(account).do(stand, question)
@@ -145,11 +155,28 @@ class PartRunner:
 
     # -- leaving
 
+    @contextlib.contextmanager
+    def unless(self, part: JobId, objection: Objection) -> Iterator[None]:
+        """Within this context, a process does not become this part if `objection` gives a reason against it."""
+        self._objections[part] = objection
+        try:
+            yield
+        finally:
+            del self._objections[part]
+
     async def _begin(self, sender: NodeId, order: BeginPart) -> PartBegun:
         pid = await asyncio.to_thread(_find, self._pod(order.job, sender).root_pid, order.pid)
-        inspection = await self.look(order.job, pid, order.workers, live=order.live_tmp, nests=not order.unasked)
+        objection = self._objections.get(order.part)
+        if order.unasked and objection is None:
+            raise Refused("The balancer no longer waits for this move.")
+        unasked = objection is not None
+        inspection = await self.look(order.job, pid, order.workers, unasked, order.live_tmp, nests=not order.unasked)
         surroundings, question = inspection.standing, await self._question(order.job, pid, order.workers)
-        question = replace(question, live_tmp="any" if surroundings.for_files else "")  # children come and go
+        # Children come and go, so the choice of /tmp is not made again.
+        question = replace(question, unasked=unasked, live_tmp="any" if surroundings.for_files else "")
+        if objection is not None and (why := objection(surroundings, inspection.checks)):
+            obstacle = first_obstacle(inspection.checks)
+            raise NotMovable(f"{why}.", obstacle.hint if obstacle else "")
         if (check := first_obstacle(inspection.checks, order.allow_unknown)) is not None:
             raise NotMovable(f"{clean(surroundings.name, 40)} {pid} cannot leave its job: {check.text}.", check.hint)
         about = checked_about(
@@ -167,7 +194,7 @@ class PartRunner:
             )
             try:
                 self.listeners.open(order.job, pod)  # or nobody would hear its deputy
-                self._hold(sender, order, Leaver(self._jobs, order, question, inspection, line))
+                self._hold(sender, order, Leaver(self._jobs, order, question, inspection, line, objection))
             except OSError as error:
                 self._jobs.events.dropped(order.part)
                 await line.close()

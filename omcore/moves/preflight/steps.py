@@ -34,10 +34,11 @@ class Look(msgspec.Struct, frozen=True):
     history: str = ""  # of its processors
     mixed: bool = False  # the cluster has several kinds of processors
     workers: bool = False  # the job's home and its pod support workers
-    unasked: bool = False  # the balancer asks, which wants to know how busy a worker's semaphores are
+    unasked: bool = False  # the balancer asks, which also heeds signs in a script
     no_live_tmp: str = ""  # why no process can leave this job as a worker
     live_tmp: Literal["", "childless", "any"] = ""  # which part gets a live /tmp without a sign that it needs one
     paging: bool = False  # its pod can share memory with workers
+    samples: bool = False  # measure how busy a worker's semaphores are, which takes 50 ms
 
 
 class Seen(msgspec.Struct, frozen=True):

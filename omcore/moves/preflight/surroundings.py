@@ -19,7 +19,7 @@ from functools import cache
 import msgspec
 
 from omcore.host.linux import cgroups, procfs
-from omcore.host.linux.proc import Stat, children, read_bytes, stat, tree
+from omcore.host.linux.proc import Stat, children, io_counters, read_bytes, stat, tree
 from omcore.moves.preflight import process_state, script_logs, shared_files
 from omcore.moves.preflight.file_positions import Position, SharedPosition, is_carried, is_shared, position
 from omcore.pods.shim.carried.memory import first_code
@@ -254,12 +254,11 @@ def _read_behaviour(found: Surroundings) -> None:
                 found.jobserver = os.stat(f"/proc/{pid}/root{fifo}").st_ino
             elif not fifo and os.path.samefile(path := f"/proc/{pid}/fd/{first}", f"/proc/{pid}/fd/{second}"):
                 found.jobserver = inode if (inode := os.stat(path).st_ino) in found.outside else 0
-    words = (read_bytes(f"/proc/{pid}/io", 256) or b"").split()
-    if len(words) > 7:
-        found.io = int(words[5]) + int(words[7]), int(words[1]) + int(words[3])
+    if (counters := io_counters(pid)) is not None:
+        found.io = counters.totals
         carried = {*found.pipe_fds, *found.tty_fds}
         fed = found.ends[0].kind == "pipe" and not any(one.reads for one in found.outside.get(found.ends[0].inode, ()))
-        found.traffic_bytes = (int(words[1]) if fed else 0) + (int(words[3]) if 1 in carried else 0)
+        found.traffic_bytes = (counters.read_bytes if fed else 0) + (counters.written_bytes if 1 in carried else 0)
     if 0 in found.tty_fds and found.tty_group == found.group:
         with contextlib.suppress(OSError, termios.error):
             fd = os.open(f"/proc/{pid}/fd/0", os.O_RDONLY | os.O_NOCTTY | os.O_NONBLOCK)

@@ -42,7 +42,7 @@ from omcore.scheduling.decisions.facts import Candidate, Here
 from omcore.scheduling.decisions.offers import Answer, Offer, Refusal
 from omcore.scheduling.decisions.outputs import Ask, Cancel, Decision, Move, Output
 from omcore.scheduling.driver.busy_processes import BusyProcesses, Process
-from omcore.scheduling.driver.chatty_workers import TalkingWorkers
+from omcore.scheduling.driver.chatty_workers import TalkingWorkers, busy_load
 from omcore.scheduling.driver.node_settings import NodeSettingsStore
 from omcore.scheduling.driver.recalled_workers import RecalledWorkers
 from omcore.scheduling.driver.seen_nodes import seen_nodes
@@ -291,7 +291,7 @@ class Balancing:
             process = self._processes.get(offer.job)
             question = messages.AskRoom(
                 offer.job,
-                max(1.0, offer.load) if process and process.worker else offer.load,  # as it will count there
+                busy_load(offer.load) if process and process.child.worker else offer.load,
                 offer.rss_bytes,
                 offer.left_load,
                 offer.usher,
@@ -345,7 +345,8 @@ class Balancing:
             self._context.spawn(asyncio.to_thread(self._jobs.pod_fork_server.warm_up))  # for the trial restore
             question = messages.AskMove(process.job, dest, part=(process.id, process.unit.pid), receipt=new_receipt())
             async with self._turns.setdefault(process.job, asyncio.Semaphore(self._at_once())):
-                await self._context.ask(home, question, messages.Nothing, MOVE_S)
+                with self._processes.guarded(process):
+                    await self._context.ask(home, question, messages.Nothing, MOVE_S)
 
     def _at_once(self) -> int:
         """Return how many processes may leave a job at once.  More would compete for cores and all arrive late."""

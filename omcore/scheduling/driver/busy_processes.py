@@ -1,6 +1,6 @@
 """Single processes as balancer candidates: busy children of jobs and, with `adopt = "auto"`, other programs.
 
-Each gets its future job id up front, so that a reservation made for it stays valid, and is inspected before it is
+Each gets its future job id up front, so that a reservation made for it stays valid, and is checked before it is
 offered.  A job whose busy processes cannot leave it remains a candidate as a whole.
 """
 
@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import math
 from collections.abc import Callable
+from contextlib import AbstractContextManager
 
 import msgspec
 
@@ -24,9 +25,10 @@ from omcore.host.users.accounts import is_ordinary
 from omcore.jobs.registry import Jobs
 from omcore.jobs.store import new_job_id
 from omcore.moves.parts.runner import PartRunner
-from omcore.moves.preflight.surroundings import Surroundings, identify
+from omcore.moves.preflight.surroundings import identify
 from omcore.pods.control.part import inner_pid
 from omcore.scheduling.decisions.facts import Candidate
+from omcore.scheduling.driver.child_checks import UNKNOWN, Child, ChildChecks, objection
 from omcore.types import JobId, NodeId, replace
 
 LEAST_BUSY_S, LEAST_CPU_S = 2.0, 0.9
@@ -39,8 +41,6 @@ START_CPU_S = 0.1  # CPU time that a script may use before it starts its first c
 REMEMBER_S = 5.0  # a process that is not busy any more: all of a pool pauses when its first worker leaves
 SEARCH_S, LOOK_AGAIN_S = 3.0, 60.0
 AGAIN_S, AGAIN_MOST_S = 5.0, 600.0  # after a move that failed, doubling each time
-COUNTED_CPU_S = 0.5  # over which a worker's calls are counted
-UNKNOWN = "it has not been checked yet"
 
 
 class Process(msgspec.Struct):
@@ -56,9 +56,7 @@ class Process(msgspec.Struct):
     busy_at: float = 0.0
     pause_s: float = 0.0
     leaving: bool = False
-    worker: bool = False
-    counted: tuple[int, int, float] | None = None  # a worker's I/O calls, bytes and CPU time at the last check
-    soon: bool = False  # check again soon: the counts are inconclusive
+    child: Child = msgspec.field(default_factory=Child)
 
 
 class BusyProcesses:
@@ -69,6 +67,7 @@ class BusyProcesses:
         self._jobs = jobs
         self._context = jobs.context
         self._runner = runner
+        self._children = ChildChecks(runner)
         self._adoptions = adoptions
         self._forget = forget
         self._known: dict[tuple[int, int], Process] = {}  # by PID and start
@@ -153,16 +152,13 @@ class BusyProcesses:
                 one.why_stays = error.text.rstrip(".")
             except OSError:
                 one.why_stays = "it changed while it was checked"
-            one.look_at = self._context.now() + (LEAST_BUSY_S if one.soon else LOOK_AGAIN_S)
+            one.look_at = self._context.now() + (LEAST_BUSY_S if one.child.soon else LOOK_AGAIN_S)
 
     async def _why_stays(self, one: Process) -> str:
         pid = one.unit.pid
         if one.job is not None:
-            one.name, one.soon = str(inner_pid(pid)), False
-            inspection = await self._runner.look(one.job, pid, unasked=True)
-            one.worker = inspection.standing.worker
-            why = balancer_rules.why_stays(inspection.standing, inspection.checks, one.unit.cpu_s)
-            return why or (self._why_worker_stays(one, inspection.standing) if inspection.standing.worker else "")
+            one.name = str(inner_pid(pid))
+            return await self._children.why_stays(one.job, one.unit, one.child, self._context.now())
         # Inspections are slow and take turns, so those of excluded programs would delay the ones that can leave.
         if why := await asyncio.to_thread(self._why_excluded, one):
             return why
@@ -172,19 +168,6 @@ class BusyProcesses:
             look.standing, self._context.config, user_name(one.uid), is_ordinary(one.uid)
         )
         return why or balancer_rules.why_stays(look.standing, look.checks, one.unit.cpu_s)
-
-    def _why_worker_stays(self, one: Process, standing: Surroundings) -> str:
-        """Return why a worker's I/O rules out a move, or "".  Distrusts the first sample: startup reads many files."""
-        (transfers, size), cpu_s, first = standing.io, one.unit.cpu_s, one.counted is None
-        before = one.counted or (0, 0, 0.0)
-        one.counted = transfers, size, cpu_s
-        why = balancer_rules.why_worker_stays(
-            transfers - before[0], size - before[1], cpu_s - before[2], standing.unrest
-        )
-        if why and (first or cpu_s - before[2] < COUNTED_CPU_S):
-            one.counted, one.soon = one.counted if first else before, True
-            return UNKNOWN if first else why
-        return why
 
     def _why_excluded(self, one: Process) -> str:
         """Return why a process is excluded from adoption; "" if not, or if unreadable (the inspection says why)."""
@@ -196,6 +179,12 @@ class BusyProcesses:
             return ""
         one.name, one.uid = clean(f"{found.name} {found.pid}", 60), found.uids[0]
         return balancer_rules.why_excluded(found, self._context.config, user_name(one.uid), is_ordinary(one.uid))
+
+    def guarded(self, one: Process) -> AbstractContextManager[None]:
+        """Within this context the balancer's rules are applied to a process again as it leaves its job."""
+        return self._runner.unless(
+            one.id, lambda standing, checks: objection(one.child, one.unit.cpu_s, standing, checks)
+        )
 
     async def adopt(self, one: Process, dest: NodeId) -> None:
         """Make a program a job and move it, if it still passes all guards; raises OmError."""
@@ -211,6 +200,7 @@ class BusyProcesses:
         """
         self._forget(one.id)
         one.id, one.leaving, one.why_stays = new_job_id(), False, outcome.rstrip(".")
+        one.child.stayed = True
         one.pause_s = min(AGAIN_MOST_S, 2 * one.pause_s or AGAIN_S)
         one.look_at = self._context.now() + (0.0 if momentary and one.pause_s == AGAIN_S else one.pause_s)
 

@@ -55,7 +55,7 @@ class TalkingWorkers:
             return measured
         if measured >= LEAST_LOAD or job not in self._busy_at:
             self._busy_at[job] = now
-        return max(1.0, measured) if now < self._busy_at[job] + BUSY_FOR_S else measured
+        return busy_load(measured) if now < self._busy_at[job] + BUSY_FOR_S else measured
 
     def forget(self, job: JobId) -> None:
         """Forget a job that has left this node."""
@@ -83,6 +83,11 @@ class TalkingWorkers:
                 )
             except OmError as error:
                 log.info("worker stays job=%s error=%s", job[:8], error)
+
+
+def busy_load(measured: float) -> float:
+    """Return the load that a busy worker counts for on another node than its job's."""
+    return max(1.0, measured)
 
 
 def _talks(calls: int, cpu_s: float) -> bool:

@@ -1,0 +1,87 @@
+"""Finds out whether the balancer may take a busy process out of its job.
+
+An inspection takes CPU time that a crowded node lacks, so one that finds no obstacle also stands for the process's
+siblings of the same name.  That decides only what is offered: `objection` judges each process itself as it leaves.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+import msgspec
+
+from omcore.adoption import balancer_rules
+from omcore.host.linux.proc import io_counters, stat
+from omcore.host.sensors.busy_processes import Unit
+from omcore.moves.parts.runner import PartRunner
+from omcore.moves.preflight.surroundings import Surroundings
+from omcore.types import Check, JobId
+
+UNKNOWN = "it has not been checked yet"
+NOT_COUNTED = "it shares pipes, sockets or semaphores with its job, and its calls have not been counted yet"
+COUNTED_CPU_S = 0.5  # over which a worker's calls are counted
+STANDS_FOR_S = 30.0
+
+
+class Child(msgspec.Struct):
+    """What the checks of one process have found."""
+
+    worker: bool = False
+    counted: tuple[int, int, float] | None = None  # a worker's I/O calls, bytes and CPU time at the last check
+    soon: bool = False  # check again soon: the counts are inconclusive
+    stayed: bool = False  # so a sibling's inspection does not stand for it
+
+
+class Example(msgspec.Struct, frozen=True):
+    """An inspection that found no obstacle."""
+
+    until: float
+    worker: bool
+    unrest: float
+
+
+class ChildChecks:
+    """Checks the busy processes of the jobs on this node."""
+
+    def __init__(self, runner: PartRunner) -> None:
+        self._runner = runner
+        self._examples: dict[tuple[JobId, int, str], Example] = {}  # by job, parent and name
+
+    async def why_stays(self, job: JobId, unit: Unit, child: Child, now: float) -> str:
+        """Return why a process must not be offered to other nodes, or "".  Raises OmError or OSError."""
+        self._examples = {key: one for key, one in self._examples.items() if now < one.until}
+        found, counters, child.soon = stat(unit.pid), io_counters(unit.pid), False
+        example = self._examples.get((job, found.ppid, found.comm)) if found else None
+        if example is not None and counters is not None and not child.stayed:
+            io = counters.totals
+        else:
+            child.stayed = True
+            inspection = await self._runner.look(job, unit.pid, unasked=True, samples=True)
+            standing = inspection.standing
+            if why := balancer_rules.why_stays(standing, inspection.checks, unit.cpu_s):
+                return why
+            example, io = Example(now + STANDS_FOR_S, standing.worker, standing.unrest), standing.io
+            if example.unrest <= balancer_rules.MOST_UNREST:  # otherwise the next sample may be calmer
+                self._examples[job, standing.ppid, standing.name] = example
+        child.worker = example.worker
+        why = _why_worker_stays(child, io, unit.cpu_s, example.unrest) if child.worker else ""
+        child.stayed = bool(why) and not child.soon
+        return why
+
+
+def objection(child: Child, cpu_s: float, standing: Surroundings, checks: Iterable[Check]) -> str:
+    """Return why a process that is about to leave must stay after all, or "".  It may run another program by now."""
+    uncounted = standing.worker and not standing.for_files and not child.worker
+    return balancer_rules.why_stays(standing, checks, cpu_s) or (NOT_COUNTED if uncounted else "")
+
+
+def _why_worker_stays(child: Child, io: tuple[int, int], cpu_s: float, unrest: float) -> str:
+    """Return why a worker's I/O rules out a move, or "".  Distrusts the first sample: startup reads many files."""
+    (transfers, size), first = io, child.counted is None
+    before = child.counted or (0, 0, 0.0)
+    child.counted = transfers, size, cpu_s
+    why = balancer_rules.why_worker_stays(transfers - before[0], size - before[1], cpu_s - before[2], unrest)
+    if why and (first or cpu_s - before[2] < COUNTED_CPU_S):
+        child.counted, child.soon = child.counted if first else before, True
+        return UNKNOWN if first else why
+    return why

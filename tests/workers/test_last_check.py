@@ -1,0 +1,107 @@
+"""The balancer offers a process on an old or a sibling's inspection, but takes it only after one of its own."""
+
+import os
+import signal
+import sys
+
+import pytest
+
+from omcore.moves.parts.leaver import Leaver
+from omcore.moves.parts.runner import PartRunner
+from omcore.scheduling.decisions.facts import Candidate
+from omcore.scheduling.driver import busy_processes
+from tests.io.enginekit import meet, until
+from tests.io.test_balancing import balanced
+from tests.workers.kit import MARKS, job
+
+pytestmark = MARKS
+BUSY = "import os\nwhile not os.path.exists('stop'): pass\n"
+CHANGES = f"""import os, signal, sys
+signal.signal(signal.SIGUSR1, lambda *_: os.execvp("env", ["env", *sys.argv[1:], sys.executable, "second.py"]))
+{BUSY}"""
+SECOND = f"import os\nopen('changed', 'w').close()\n{BUSY}"
+NEEDS_PARENT = f"{SECOND}assert os.getppid() != 1"
+
+
+@pytest.fixture(autouse=True)
+def soon(monkeypatch):
+    monkeypatch.setattr(busy_processes, "LEAST_CPU_S", 0.3)
+
+
+def script(ash, root, line, **files):
+    (root / "work").mkdir()
+    for name, text in files.items():
+        (root / "work" / f"{name}.py").write_text(text)
+    return job(ash, root, "sh", "-c", line, sys.executable)
+
+
+async def offered(ash, count):
+    """The processes that the balancer would offer, if it were not told to keep them."""
+    await ash.client.set_node("ash", ("stay", "on"))
+    await balanced(ash, 6.0)
+    processes = ash.node.balancer._processes
+    await until(lambda: [one.why_stays for one in processes._known.values()] == [""] * count)
+    return sorted(processes._known.values(), key=lambda one: int(one.name))
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("when", ["before the move", "before the freeze"])
+@pytest.mark.parametrize(
+    ("second", "setting", "why"),
+    [(NEEDS_PARENT, "", "uses getppid"), (SECOND, "OMVIEW_STAY=1", "OMVIEW_STAY=1")],
+    ids=["getppid", "stay"],
+)
+async def test_a_process_that_has_become_another_program_stays(
+    root, ash, birch, monkeypatch, when, second, setting, why
+):
+    await meet(ash, birch)
+    line = f"$0 first.py {setting} & $0 first.py & wait"
+    async with script(ash, root, line, first=CHANGES, second=second) as made:
+        (one, _), save = await offered(ash, 2), Leaver.save
+
+        async def change(*words):
+            os.kill(one.unit.pid, signal.SIGUSR1)
+            await until((made.place / "changed").exists)
+            return await save(*words) if words else None
+
+        if when == "before the move":
+            await change()
+        else:
+            monkeypatch.setattr(Leaver, "save", change)
+        await ash.node.balancer._move(one.id, birch.node.info.number)
+        assert why in one.why_stays
+        assert await made.end() == (0, [])
+
+
+async def test_one_inspection_stands_for_siblings_until_they_leave(root, ash, birch, monkeypatch):
+    monkeypatch.setattr("omcore.scheduling.driver.child_checks.STANDS_FOR_S", 600.0)
+    looks, look = [], PartRunner.look
+    monkeypatch.setattr(PartRunner, "look", lambda *words, **more: looks.append(words) or look(*words, **more))
+    await meet(ash, birch)
+    line = "$0 first.py & $0 first.py & until [ -e go ]; do sleep 0.2; done; $0 second.py & wait"
+    async with script(ash, root, line, first=BUSY, second=NEEDS_PARENT) as made:
+        await offered(ash, 2)
+        (made.place / "go").touch()
+        _, like, unlike = await offered(ash, 3)
+        assert len(looks) == 1
+        await ash.node.balancer._move(unlike.id, birch.node.info.number)
+        assert "uses getppid" in unlike.why_stays
+        assert "uses getppid" in await ash.node.balancer._processes._why_stays(unlike)
+        await ash.node.balancer._move(part := like.id, birch.node.info.number)
+        assert ash.node.jobs.homes[part].runner == birch.node.me
+        assert await made.end() == (0, [])
+
+
+@pytest.mark.long
+async def test_saving_a_process_does_not_count_as_load_of_its_job(root, ash):
+    async with script(ash, root, "$0 first.py & $0 first.py & wait", first=BUSY) as made:
+        one, _ = await offered(ash, 2)
+
+        def rest(load):
+            return ash.node.balancer._processes.beside([Candidate(made.id, load=load)], ash.node.now())[-1].load
+
+        before, one.leaving = rest(3.0), True
+        assert rest(5.0) == before
+        one.leaving = False
+        assert rest(5.0) == pytest.approx(before + 2)
+        assert await made.end() == (0, [])
