@@ -11,7 +11,7 @@ import os
 import time
 
 from omcore.pods.shim.forwarding.memory import helper
-from omcore.pods.shim.forwarding.memory.directory import BLOCK, GIVE, WANT
+from omcore.pods.shim.forwarding.memory.directory import BLOCK, GIVE, MOST_AHEAD, WANT, following
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -21,18 +21,20 @@ if TYPE_CHECKING:
 
 _STAYS_S = 0.003  # or it could leave before the thread that wanted it has run
 _FIRST_PATIENCE_S, _MOST_TRIES = 0.1, 1000
+_USED_FOR_ONE_AHEAD = 4  # so at most a fifth of the blocks is fetched in vain
 _RECENT_S, _PERIOD_S, _BAD_PERIODS, _BAD_SHARE = 2.0, 1.0, 10, 0.25
 
 
 class _State:
     """The state of one block of shared memory in this pod."""
 
-    __slots__ = ("changed", "faults", "here", "pages", "since", "tries")
+    __slots__ = ("ahead", "changed", "faults", "here", "pages", "since", "tries")
 
     def __init__(self) -> None:
         self.here = self.changed = False
         self.since = time.monotonic()
         self.pages = self.tries = 0  # a bit for each page that the kernel may have
+        self.ahead = 0  # how many of the following blocks were requested with it
         self.faults: list[tuple[int, Callable[[], None]]] = []
 
 
@@ -72,8 +74,9 @@ class Blocks:
         self._states: dict[Block, _State] = {}
         self._recalled: dict[Block, _State] = {}
         self._contention = Contention()
-        self._dropping: Block | None = None
-        self._give_in_at = 0.0  # 0: faults on that block have been served, so this try does not count
+        self._dropping: list[Block] = []
+        self._withheld: dict[Block, _State] = {}  # those of them on which no fault was served, so that this try counts
+        self._give_in_at = 0.0
 
     def __len__(self) -> int:
         return len(self._states)
@@ -84,7 +87,7 @@ class Blocks:
             self._states[block] = _State()
             self._say(WANT, block, False)
         (state := self._states[block]).faults.append((offset, serve))
-        if state.here and not (block == self._dropping and self._give_in_at):
+        if state.here and block not in self._withheld:
             self._serve(state)
 
     def _serve(self, state: _State) -> None:
@@ -104,12 +107,39 @@ class Blocks:
         """Return whether a block was requested and has not arrived."""
         return block in self._states and not self._states[block].here
 
-    def came(self, block: Block) -> None:
-        """Take ownership of a requested block and serve its waiting faults."""
+    def look_ahead(self, block: Block) -> int:
+        """Await the blocks after a requested one too, if those before it were all used; return how many."""
+        state, used = self._states[block], 0
+        while used < MOST_AHEAD * _USED_FOR_ONE_AHEAD:
+            if not (before := self._states.get((block[0], block[1] - (used + 1) * BLOCK))) or not before.pages:
+                break
+            used += 1
+        for one in following(block, used // _USED_FOR_ONE_AHEAD):
+            if one in self._states:
+                break
+            self._states[one] = _State()
+            state.ahead += 1
+        return state.ahead
+
+    def came(self, block: Block, granted: int = 0) -> None:
+        """Take ownership of a requested block and serve its waiting faults; raises ValueError.
+
+        `granted`: how many of the blocks from `look_ahead` will come too.
+        """
         state, now = self._states[block], time.monotonic()
-        self.contended |= self._contention.came(block, state.since, now)
+        if granted > state.ahead:
+            raise ValueError("more blocks were granted than requested")
+        if state.faults:
+            self.contended |= self._contention.came(block, state.since, now)
         state.here, state.since = True, now
         self._serve(state)
+        for one in following(block, state.ahead)[granted:]:
+            self._forget(one)
+
+    def _forget(self, block: Block) -> None:
+        """Forget a block that is not here, and request it anew if faults wait for it."""
+        for offset, serve in self._states.pop(block).faults:
+            self.fault(block[0], offset, serve)
 
     def recall(self, block: Block) -> None:
         """Start releasing a block of shared memory for another pod, unless it has been released already."""
@@ -118,38 +148,44 @@ class Blocks:
 
     def recall_all(self) -> None:
         """Start giving up all blocks; call repeatedly until none is left."""
-        for block in () if self._recalled else self._states:
+        for block in () if self._recalled else sorted(self._states):
             self.recall(block)
 
     def advance(self) -> float | None:
         """Make progress on giving up recalled blocks, and return the seconds until the next step, if any."""
         now = time.monotonic()
-        if self._dropping is None and self._recalled:
-            block, state = next(iter(self._recalled.items()))
-            if now < state.since + _STAYS_S:
-                return state.since + _STAYS_S - now
-            self._dropping, self._give_in_at = block, now + _FIRST_PATIENCE_S * (1 + state.tries)
-            os.write(self.helper_fd, helper.ORDER.pack(*block, state.pages))
-        if self._dropping is None or not self._give_in_at or not self._states[self._dropping].faults:
-            return None
-        if now < self._give_in_at:
-            return self._give_in_at - now
-        self._give_in_at = 0.0
-        self._serve(self._states[self._dropping])
+        if not self._dropping and self._recalled:
+            first = next(iter(self._recalled.values()))
+            if now < first.since + _STAYS_S:
+                return first.since + _STAYS_S - now
+            self._give_in_at = now + _FIRST_PATIENCE_S * (1 + first.tries)
+            self._begin_dropping(now)
+        for block in [block for block, state in self._withheld.items() if state.faults]:
+            if now < self._give_in_at:
+                return self._give_in_at - now
+            self._serve(self._withheld.pop(block))
         return None
+
+    def _begin_dropping(self, now: float) -> None:
+        for block, state in self._recalled.items():
+            if now < state.since + _STAYS_S or len(self._withheld) == helper.MOST_ORDERS:
+                break
+            self._withheld[block] = state
+        self._dropping = list(self._withheld)
+        os.write(self.helper_fd, b"".join(helper.ORDER.pack(*one, self._states[one].pages) for one in self._dropping))
 
     def hear_helper(self) -> None:
         """Handle the helper's reply to a request to drop pages; raises ValueError if it has exited or keeps failing."""
-        block, answer = self._dropping, os.read(self.helper_fd, 1)
-        if block is None or not answer or self._states[block].tries > _MOST_TRIES:
+        answers = os.read(self.helper_fd, helper.MOST_ORDERS)
+        if not 0 < len(answers) <= len(self._dropping) or self._states[self._dropping[0]].tries > _MOST_TRIES:
             raise ValueError("pages of shared memory cannot be taken from the kernel")
-        state, self._dropping = self._states[block], None
-        if answer != helper.GONE or not self._give_in_at:
-            state.tries, state.since = state.tries + 1, time.monotonic()
-            self._serve(state)
-            return
-        del self._states[block], self._recalled[block]
-        self._contention.left(block, time.monotonic())
-        self._say(GIVE, block, state.changed)
-        for offset, serve in state.faults:
-            self.fault(block[0], offset, serve)
+        for answer in answers:
+            state = self._states[block := self._dropping.pop(0)]
+            if self._withheld.pop(block, None) and answer == helper.GONE[0]:
+                del self._recalled[block]
+                self._contention.left(block, time.monotonic())
+                self._say(GIVE, block, state.changed)
+                self._forget(block)
+            else:
+                state.tries, state.since = state.tries + 1, time.monotonic()
+                self._serve(state)

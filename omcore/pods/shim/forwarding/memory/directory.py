@@ -1,7 +1,14 @@
 """Tracks which pod owns each block of shared memory, and defines the messages that transfer blocks.  Pure.
 
 A pod sends `WANT` and receives `GIVE` in its turn.  It keeps the block until it receives `RECALL` or leaves, and then
-sends `GIVE` itself, with the data if it changed any.  Each pod's messages stay in order.
+sends `GIVE` itself, with the data if it changed any.  Each pod's messages about one block stay in order.
+
+A worker's `WANT` carries one byte: how many of the following blocks it would take too.  The answer is then `GRANT` in
+place of `GIVE`.  Only blocks that no pod has are added, so fetching ahead never takes one from a neighbour.  A worker
+that has seen a `GRANT` returns unchanged blocks by `RELEASE`, many at once.
+
+An older keeper ignores that byte, and an older worker sends none.  A worker awaits every `GRANT` before it moves, so
+none is left in the socket for an older server.
 """
 
 from __future__ import annotations
@@ -15,10 +22,21 @@ if TYPE_CHECKING:
 
 BLOCK = 64 << 10
 """The unit of transfer, in bytes.  A round trip costs much more than copying a block."""
-WANT, GIVE, RECALL, GATHER = range(4)
+WANT, GIVE, RECALL, GATHER, GRANT, RELEASE = range(6)
 """Message types.  The payload of `GATHER` is the reason for gathering the workers."""
 _HEAD = struct.Struct("<BIQ")
-MOST_BYTES = _HEAD.size + BLOCK
+MOST_AHEAD = 16
+GRANTED = struct.Struct("<BH")
+"""Precedes the data of `GRANT`: how many blocks are added, and a bit for each that is all zeros and gets no `GIVE`."""
+RELEASED = struct.Struct("<IQ")
+"""The payload of `RELEASE` is a list of these blocks."""
+MOST_BYTES = _HEAD.size + GRANTED.size + BLOCK
+"""For a packet of two blocks the kernel needs contiguous memory, which it may not find."""
+
+
+def following(block: Block, count: int) -> list[Block]:
+    """Return the `count` blocks after this one."""
+    return [(block[0], block[1] + BLOCK * step) for step in range(1, count + 1)]
 
 
 def pack(kind: int, block: Block = (0, 0), data: bytes = b"") -> bytes:
@@ -44,6 +62,10 @@ class Directory:
             raise ValueError("a block was asked for twice")
         turns.append(pod)
         return [(turns[0], GIVE if len(turns) == 1 else RECALL, block)] if len(turns) <= 2 else []
+
+    def take_if_free(self, pod: int, block: Block) -> bool:
+        """Make a pod the owner of a block that has none; return whether it had none."""
+        return block not in self._turns and bool(self.want(pod, block))
 
     def give(self, pod: int, block: Block) -> list[Order]:
         """Take a block back from a pod, and return the messages to send once its data is stored."""

@@ -15,7 +15,7 @@ from omcore.pods.shim.forwarding.call_connection import OUT, RESULT, Call, CallC
 from omcore.pods.shim.forwarding.memory import directory
 from omcore.pods.shim.forwarding.memory.blocks import Blocks
 from omcore.pods.shim.forwarding.memory.direct_reads import DirectReads
-from omcore.pods.shim.forwarding.memory.directory import BLOCK, GATHER, GIVE, RECALL
+from omcore.pods.shim.forwarding.memory.directory import BLOCK, GATHER, GIVE, GRANT, RECALL, RELEASE, WANT
 from omcore.pods.shim.forwarding.memory.pager import Pager, store_whole
 from omcore.pods.shim.forwarding.restarts import Restarts
 
@@ -26,6 +26,8 @@ if TYPE_CHECKING:
     from omcore.pods.shim.forwarding.memory.directory import Block
 
 _PUNCH_HOLE = 3
+_MOST_WRITES = 4  # each takes a thread of the deputy
+_FULL_RELEASE_BYTES = 4000  # the deputy writes up to a page without a thread
 
 
 class WorkerPager:
@@ -45,7 +47,8 @@ class WorkerPager:
         self.sent_at = 0.0
         self._outgoing: list[bytes] = []
         self._reading: Call | None = None
-        self._writing = self._gathering = False
+        self._writes = 0
+        self._gathering = self._may_release = False
         for region, size in saved["regions"]:
             os.ftruncate(store := os.memfd_create("blocks"), size)
             self.pager.add(region, store)
@@ -53,7 +56,7 @@ class WorkerPager:
     @property
     def delivered(self) -> bool:
         """Whether the pager is closed, and has returned all blocks of shared memory to the job's pod."""
-        return self.pager.closed and not len(self.pager.blocks) and not self._outgoing
+        return self.pager.closed and not len(self.pager.blocks) and not self._outgoing and not self._writes
 
     def advance(self) -> float | None:
         """Advance the pager and exchange messages with the keeper; return the seconds until the next step, if any."""
@@ -61,9 +64,9 @@ class WorkerPager:
         if self.pager.gathers and not self._gathering:
             self._gathering = True
             self._outgoing.append(directory.pack(GATHER, data=self.pager.gathers.encode()))
-        if self._outgoing and not self._writing:
-            self._writing, message = True, self._outgoing[0]
-            self._line.ask(Call("write", self._socket, message, len(message), blocks=True), self._written)
+        # The deputy makes open calls in any order, and a WANT must not overtake the return of its block.
+        while self._outgoing and self._writes < (1 if self._outgoing[0][0] == WANT else _MOST_WRITES):
+            self._write(self._outgoing.pop(0))
         if not self._reading and not self.delivered:
             self._reading = Call("read", self._socket, OUT, directory.MOST_BYTES, back=RESULT, blocks=True)
             self._line.ask(self._reading, self._read)
@@ -79,16 +82,28 @@ class WorkerPager:
             os.close(fd)
 
     def _say(self, kind: int, block: Block, changed: bool) -> None:
+        if kind == WANT:
+            self._outgoing.append(directory.pack(WANT, block, bytes([self.pager.blocks.look_ahead(block)])))
+            return
         store, offset = self.pager.stores[block[0]], block[1]
-        self._outgoing.append(directory.pack(kind, block, os.pread(store, BLOCK, offset) if changed else b""))
+        if changed or not self._may_release:
+            self._outgoing.append(directory.pack(GIVE, block, os.pread(store, BLOCK, offset) if changed else b""))
+        elif self._outgoing and self._outgoing[-1][0] == RELEASE and len(self._outgoing[-1]) < _FULL_RELEASE_BYTES:
+            self._outgoing[-1] += directory.RELEASED.pack(*block)
+        else:
+            self._outgoing.append(directory.pack(RELEASE, data=directory.RELEASED.pack(*block)))
         # A block comes without the zeros at its end, so it must find a hole.
-        if kind == GIVE and libc.fallocate(store, _PUNCH_HOLE, ctypes.c_long(offset), ctypes.c_long(BLOCK)):
+        if libc.fallocate(store, _PUNCH_HOLE, ctypes.c_long(offset), ctypes.c_long(BLOCK)):
             raise OSError(ctypes.get_errno(), "fallocate")
 
-    def _written(self, result: int, _: bytes) -> None:
-        if result != len(self._outgoing.pop(0)):
-            raise ValueError("the keeper of its shared memory has ended")
-        self._writing, self.sent_at = False, time.monotonic()
+    def _write(self, message: bytes) -> None:
+        def written(result: int, _: bytes) -> None:
+            if result != len(message):
+                raise ValueError("the keeper of its shared memory has ended")
+            self._writes, self.sent_at = self._writes - 1, time.monotonic()
+
+        self._writes += 1
+        self._line.ask(Call("write", self._socket, message, len(message), blocks=True), written)
 
     def _read(self, result: int, message: bytes) -> None:
         self._reading = None
@@ -101,8 +116,18 @@ class WorkerPager:
             self.pager.gathers, self._gathering = data[:100].decode(errors="replace"), True
         elif kind == RECALL:
             self.pager.blocks.recall(block)
-        elif self.pager.blocks.awaits(block):
-            store_whole(self.pager.stores[block[0]], data[:BLOCK], block[1])
-            self.pager.blocks.came(block)
+        elif kind == GRANT:
+            self._may_release = True
+            granted, zeros = directory.GRANTED.unpack_from(data)
+            self._take(block, data[directory.GRANTED.size :], granted)
+            for at, one in enumerate(directory.following(block, granted)):
+                if zeros >> at & 1:
+                    self._take(one, b"")
         else:
+            self._take(block, data)
+
+    def _take(self, block: Block, data: bytes, granted: int = 0) -> None:
+        if not self.pager.blocks.awaits(block):
             raise ValueError("a block arrived that was not requested")
+        store_whole(self.pager.stores[block[0]], data[:BLOCK], block[1])
+        self.pager.blocks.came(block, granted)

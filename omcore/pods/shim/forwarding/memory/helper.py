@@ -22,6 +22,8 @@ PAGE = 4096
 ORDER = struct.Struct("<IQI")
 """Region and offset of a block, and a bit for each page to drop.  The answer is `GONE` if none of the block is left."""
 GONE = b"y"
+MOST_ORDERS = 32
+"""So many can be sent in one write, and are answered in one."""
 _WRITE_AT, _MAP, _PRESENT, _FUTEX = 18, 9, 27, 202  # system calls of x86-64
 _WAITS, _REAL_TIME, _WAKE, _EVERYBODY = (0, 9), 256, 1, 0x7FFFFFFF  # of futex(), without its flag for private ones
 _LEAST_PAUSE_S, _PAUSE_FOR_WORK = 0.02, 30
@@ -43,8 +45,9 @@ class Helper:
         """Drop pages on request until the pager hangs up."""
         _thread.start_new_thread(self._wake_sleepers, ())
         try:
-            while order := os.read(self._orders, ORDER.size):
-                os.write(self._orders, GONE if self._drop(*ORDER.unpack(order)) else b"n")
+            while orders := os.read(self._orders, MOST_ORDERS * ORDER.size):
+                answers = [GONE if self._drop(*order) else b"n" for order in ORDER.iter_unpack(orders)]
+                os.write(self._orders, b"".join(answers))
         except ConnectionError:
             return
 

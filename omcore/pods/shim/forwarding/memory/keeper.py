@@ -14,7 +14,7 @@ from omcore.cluster.protocol import frames
 from omcore.host.linux import syscalls
 from omcore.pods.shim.forwarding.memory import directory
 from omcore.pods.shim.forwarding.memory.blocks import Blocks
-from omcore.pods.shim.forwarding.memory.directory import BLOCK, GATHER, GIVE, WANT, Directory
+from omcore.pods.shim.forwarding.memory.directory import BLOCK, GATHER, GIVE, GRANT, RELEASE, WANT, Directory
 from omcore.pods.shim.forwarding.memory.pager import Pager, store_whole
 from omcore.pods.shim.forwarding.restarts import Restarts
 
@@ -26,6 +26,7 @@ REGION, WORKER, LOOK, OPENED, CLOSE, REOPEN = (bytes([letter]) for letter in b"r
 """The shim's commands, all of which are answered.  A descriptor follows the first two."""
 BY_NAME = "shared memory that was opened by its name"
 _HERE = -1
+_ZEROS = bytes(BLOCK)
 _REPEAT_S = 1.0  # a worker that moves forgets that it must return to the job's node
 
 
@@ -37,6 +38,7 @@ class Keeper:
         self._own: list[tuple[int, Block]] = []  # what our own pager has said
         self._pager = Pager(device, Blocks(helper, self._note), self._restarts)
         self._outgoing: dict[int, list[bytes]] = {}
+        self._ahead: dict[int, dict[Block, int]] = {}  # how many more blocks a pod would take with one that it awaits
         self._poll, self._repeat_at = select.poll(), 0.0
 
     def serve(self) -> None:
@@ -67,7 +69,7 @@ class Keeper:
         elif order == WORKER:
             (pod,) = syscalls.receive_fds(self._orders, 1)
             os.set_blocking(pod, False)
-            self._outgoing[pod] = []
+            self._outgoing[pod], self._ahead[pod] = [], {}
             self._poll.register(pod, select.POLLIN)
         elif order == OPENED:
             pager.gathers = pager.gathers or BY_NAME
@@ -91,12 +93,16 @@ class Keeper:
             self._hear(pod, *directory.unpack(message))
         self._directory.forget(pod)
         self._poll.unregister(pod)
-        del self._outgoing[pod]
+        del self._outgoing[pod], self._ahead[pod]
         os.close(pod)
 
     def _hear(self, pod: int, kind: int, block: Block, data: bytes) -> None:
         if kind == GATHER:
             self._pager.gathers = self._pager.gathers or data[:100].decode(errors="replace")
+            return
+        if kind == RELEASE:
+            for one in directory.RELEASED.iter_unpack(data):
+                self._hear(pod, GIVE, one, b"")
             return
         store, offset = self._pager.stores[block[0]], block[1]
         if offset % BLOCK or offset + max(1, len(data)) > os.fstat(store).st_size:
@@ -104,18 +110,37 @@ class Keeper:
         orders = self._directory.want(pod, block) if kind == WANT else self._directory.give(pod, block)
         if data and kind == GIVE:
             store_whole(store, data, offset)
+        elif data and kind == WANT:
+            self._ahead[pod][block] = min(data[0], directory.MOST_AHEAD)
         for order in orders:
             self._carry_out(order)
 
     def _carry_out(self, order: Order) -> None:
         pod, kind, block = order
-        if pod != _HERE:
-            data = os.pread(self._pager.stores[block[0]], BLOCK, block[1]).rstrip(b"\0") if kind == GIVE else b""
-            self._outgoing[pod].append(directory.pack(kind, block, data))
+        if pod != _HERE and kind == GIVE and block in self._ahead[pod]:
+            self._grant(pod, block, self._ahead[pod].pop(block))
+        elif pod != _HERE:
+            self._outgoing[pod].append(directory.pack(kind, block, self._content(block) if kind == GIVE else b""))
         elif kind == GIVE:
             self._pager.blocks.came(block)
         else:
             self._pager.blocks.recall(block)
+
+    def _grant(self, pod: int, block: Block, ahead: int) -> None:
+        """Send a pod its block, and up to `ahead` free ones that follow it."""
+        size, added = os.fstat(self._pager.stores[block[0]]).st_size, {}
+        for one in directory.following(block, ahead):
+            if one[1] >= size or not self._directory.take_if_free(pod, one):
+                break
+            added[one] = self._content(one)
+        head = directory.GRANTED.pack(len(added), sum(1 << at for at, data in enumerate(added.values()) if not data))
+        self._outgoing[pod].append(directory.pack(GRANT, block, head + self._content(block)))
+        self._outgoing[pod] += [directory.pack(GIVE, one, data) for one, data in added.items() if data]
+
+    def _content(self, block: Block) -> bytes:
+        """Read a block without the zeros at its end."""
+        data = os.pread(self._pager.stores[block[0]], BLOCK, block[1])
+        return b"" if data == _ZEROS else data.rstrip(b"\0")  # comparing is much faster than stripping
 
     def _send(self) -> None:
         if self._pager.gathers and time.monotonic() > self._repeat_at:
