@@ -14,6 +14,9 @@ if TYPE_CHECKING:
     from collections.abc import Callable
     from typing import NoReturn
 
+KEEP_S = 300.0
+"""How long a fork server outlasts its last use.  A job that has spread often moves again as its first parts end."""
+
 
 def serve(work: Callable[..., int], descriptors: int = 1, idle_s: float | None = None) -> NoReturn:
     """Fork a child for each request, until the engine hangs up or sends nothing for `idle_s` seconds.

@@ -20,6 +20,7 @@ from typing import Any
 from omcore.common import file_server
 from omcore.errors import PeerUnreachable, TransportError
 from omcore.host.forking.client import ForkClient
+from omcore.host.forking.loop import KEEP_S
 from omcore.types import Account
 
 _LINE_BYTES = 4 * 1024 * 1024  # one line carries the relay state, 1 MiB, in base64
@@ -84,7 +85,7 @@ class WorkerConnection:
 class ForkServer:
     """Manages the process that forks transfer workers: starts it on demand, and stops it after an idle period."""
 
-    def __init__(self, keep_s: float = 60.0) -> None:
+    def __init__(self, keep_s: float = KEEP_S) -> None:
         self.waiting: dict[bytes, Worker] = {}  # receivers that await a connection, by transfer ID
         self._keep_s = keep_s
         self._client = ForkClient("transfer.fork_server", site_packages=True)

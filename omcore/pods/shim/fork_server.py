@@ -14,19 +14,17 @@ import codecs
 import gc
 import os
 
-from omcore.host.forking.loop import serve
+from omcore.host.forking.loop import KEEP_S, serve
 from omcore.host.linux import syscalls
 from omcore.pods.shim import main as shim_main
 
-_IDLE_S = 60.0
-
 
 def main() -> None:
-    """Make pods until the engine closes descriptor 0 or there was none to make for a minute."""
+    """Make pods until the engine closes descriptor 0 or there was none to make for `KEEP_S`."""
     syscalls.set_name(b"omview-pods")
     codecs.lookup("ascii")  # or each pod would import it
     gc.freeze()  # what is loaded stays shared with the pods
-    serve(_run_shim, descriptors=4, idle_s=_IDLE_S)
+    serve(_run_shim, descriptors=4, idle_s=KEEP_S)
 
 
 def _run_shim(engine: int, log: int, listener: int, pages: int) -> int:
