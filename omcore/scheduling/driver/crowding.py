@@ -19,6 +19,7 @@ from omcore.pods.shim.scratch.files import DEPUTY
 log = logging.getLogger(__name__)
 
 CROWDED, CALM_S = 2.0, 10.0  # runnable job tasks per core; time below that until the group is removed
+SORT_AGAIN_S = 10.0  # even if the processes are the same: freezing a job can move it to another group
 
 
 class Crowding:
@@ -28,6 +29,8 @@ class Crowding:
         self._jobs = jobs
         self._until: float | None = None
         self._made = False
+        self._members: list[tuple[list[int], bool]] = []
+        self._sort_at = 0.0
 
     async def tick(self, balances: bool, now: float) -> None:
         """Update the jobs' shared control group.  Call once a second, after the sensors were read."""
@@ -36,7 +39,7 @@ class Crowding:
         wanted = balances and not jobs.permissions.system and jobs.host.raw_load > CROWDED
         if wanted and sum(map(jobs.host.runnable, jobs.roots())) > CROWDED * cores:
             if self._until is None:
-                self._made = crowd_group.make(cores)
+                self._made, self._sort_at = crowd_group.make(cores), now
                 log.info("crowded grouped=%s", self._made)
                 jobs.context.spawn(jobs.fork_server.warm_up())
             self._until = now + CALM_S
@@ -44,6 +47,14 @@ class Crowding:
             self._until, self._made = None, False
             await asyncio.to_thread(crowd_group.remove)
         if self._made:
+            await self._sort(now)
+
+    async def _sort(self, now: float) -> None:
+        """Put each process into its group, unless the jobs have the same processes as a moment ago."""
+        trees, before = self._jobs.host.trees, self._members
+        self._members = [(trees.processes(copy.root_pid()), bool(copy.part)) for copy in self._jobs.copies.values()]
+        if self._members != before or now >= self._sort_at or any(leaves for _, leaves in self._members):
+            self._sort_at = now + SORT_AGAIN_S
             await asyncio.to_thread(crowd_group.sort, *self._sorted())
 
     def _sorted(self) -> tuple[set[int], set[int]]:
