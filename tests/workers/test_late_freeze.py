@@ -8,7 +8,7 @@ import pytest
 from omcore.errors import MigrationError
 from omcore.moves.state_machine.machine import Timer
 from omcore.pods.control.pod import Pod
-from tests.io.enginekit import meet
+from tests.io.enginekit import meet, until
 from tests.workers.kit import MARKS, job
 
 pytestmark = MARKS
@@ -37,6 +37,7 @@ async def test_the_log_names_the_late_step(root, ash, birch, monkeypatch, caplog
             assert len(late) == lines
             for words in (f"ended=[{before} ", f"Pod.{step}:", f"{stuck[0].shim_pid} 'omview-pod'"):
                 assert words in late[0]
+            await until(lambda: stuck[0].link.pidfd < 0)
             assert await made.end() == (0, ["exact"])
         finally:
             for pod in stuck:

@@ -65,7 +65,7 @@ class CopyPods(ABC):
         self.pod_options = PodOptions(jobs, job)
         self.network = RunnerNetwork(jobs, job)
         self.pods: dict[Epoch, Pod] = {}
-        self.trial: Pod | None = None  # of a rehearsal in progress
+        self.trial: Pod | None = None  # of a move's rehearsal in progress
         self.steps = MoveSteps(self._context, job, self._shims)
         self._reapers: dict[Epoch, asyncio.Task[None]] = {}
         self.starter: NodeId | None = None  # its home, until there is a record

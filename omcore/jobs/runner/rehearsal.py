@@ -44,7 +44,9 @@ async def rehearse(
         spec = await copy.pod_options.spec(move, context.me, None)
         # In a network of its own the copy finds its ports free, and nobody can reach it.
         spec = replace(spec, own_net=True, apart=tuple({*spec.apart, *apart}))
-        pod = copy.trial = await Pod.create(spec, lambda _: None, jobs.pod_fork_server)
+        pod = await Pod.create(spec, lambda _: None, jobs.pod_fork_server)
+        if images is None:  # a move's rollback must not end the rehearsal of a save
+            copy.trial = pod
         copy.pod_options.tie_to_owner(pod)
         dest = context.cluster.infos.get(copy.record.peer) if copy.record and copy.record.peer else None
         images = images or records.images(copy.id, move)
@@ -61,5 +63,6 @@ async def rehearse(
     finally:
         if pod is not None:
             await pod.retire()
-        copy.trial = None
+        if copy.trial is pod:
+            copy.trial = None
         records.drop_pod(copy.id, move)

@@ -226,6 +226,8 @@ class Source:
         """Resume the local copy after a rollback."""
         self._slots.leave(self._copy.id)  # the dump that we await below may still be waiting for a slot
         self.ahead.stop()
+        if self._copy.trial is not None:
+            self._copy.trial.kill()  # it may hang, with a copy of the job's memory
         if self.dumping is not None:
             # CRIU must release the tree first.  Whatever its result, only the pod's phase matters.
             await asyncio.wait({self.dumping})
