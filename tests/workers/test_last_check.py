@@ -6,6 +6,7 @@ import sys
 
 import pytest
 
+from omcore.adoption.balancer_rules import TALKS
 from omcore.moves.parts.leaver import Leaver
 from omcore.moves.parts.runner import PartRunner
 from omcore.scheduling.decisions.facts import Candidate
@@ -13,6 +14,7 @@ from omcore.scheduling.driver import busy_processes
 from tests.io.enginekit import meet, until
 from tests.io.test_balancing import balanced
 from tests.workers.kit import MARKS, job
+from tests.workers.test_balancing import POOL
 
 pytestmark = MARKS
 BUSY = "import os\nwhile not os.path.exists('stop'): pass\n"
@@ -73,10 +75,25 @@ async def test_a_process_that_has_become_another_program_stays(
         assert await made.end() == (0, [])
 
 
-async def test_one_inspection_stands_for_siblings_until_they_leave(root, ash, birch, monkeypatch):
+@pytest.fixture
+def looks(monkeypatch):
     monkeypatch.setattr("omcore.scheduling.driver.child_checks.STANDS_FOR_S", 600.0)
     looks, look = [], PartRunner.look
     monkeypatch.setattr(PartRunner, "look", lambda *words, **more: looks.append(words) or look(*words, **more))
+    return looks
+
+
+@pytest.mark.long
+async def test_a_pool_of_short_tasks_is_inspected_once(root, ash, looks):
+    async with job(ash, root, sys.executable, "-c", POOL, "0.001") as made:
+        await balanced(ash, 6.0)
+        processes = ash.node.balancer._processes
+        await until(lambda: [one.why_stays for one in processes._known.values()].count(TALKS) >= 2)
+        assert len(looks) == 1
+        assert await made.end() == (0, [])
+
+
+async def test_one_inspection_stands_for_siblings_until_they_leave(root, ash, birch, looks):
     await meet(ash, birch)
     line = "$0 first.py & $0 first.py & until [ -e go ]; do sleep 0.2; done; $0 second.py & wait"
     async with script(ash, root, line, first=BUSY, second=NEEDS_PARENT) as made:

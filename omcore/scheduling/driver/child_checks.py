@@ -52,7 +52,7 @@ class ChildChecks:
         self._examples = {key: one for key, one in self._examples.items() if now < one.until}
         found, counters, child.soon = stat(unit.pid), io_counters(unit.pid), False
         example = self._examples.get((job, found.ppid, found.comm)) if found else None
-        if example is not None and counters is not None and not child.stayed:
+        if example is not None and counters is not None and _stands_for(example, child, counters.totals, unit.cpu_s):
             io = counters.totals
         else:
             child.stayed = True
@@ -61,8 +61,7 @@ class ChildChecks:
             if why := balancer_rules.why_stays(standing, inspection.checks, unit.cpu_s):
                 return why
             example, io = Example(now + STANDS_FOR_S, standing.worker, standing.unrest), standing.io
-            if example.unrest <= balancer_rules.MOST_UNREST:  # otherwise the next sample may be calmer
-                self._examples[job, standing.ppid, standing.name] = example
+            self._examples[job, standing.ppid, standing.name] = example
         child.worker = example.worker
         why = _why_worker_stays(child, io, unit.cpu_s, example.unrest) if child.worker else ""
         child.stayed = bool(why) and not child.soon
@@ -75,13 +74,23 @@ def objection(child: Child, cpu_s: float, standing: Surroundings, checks: Iterab
     return balancer_rules.why_stays(standing, checks, cpu_s) or (NOT_COUNTED if uncounted else "")
 
 
+def _stands_for(example: Example, child: Child, io: tuple[int, int], cpu_s: float) -> bool:
+    """Return whether a process needs no inspection.  Busy semaphores are sampled again if only they keep it here."""
+    calm = example.unrest <= balancer_rules.MOST_UNREST
+    return not child.stayed and (calm or bool(balancer_rules.why_worker_stays(*_since(child, io, cpu_s), 0.0)))
+
+
+def _since(child: Child, io: tuple[int, int], cpu_s: float) -> tuple[int, int, float]:
+    """Return a worker's I/O calls, bytes and CPU time since they were last counted."""
+    before = child.counted or (0, 0, 0.0)
+    return io[0] - before[0], io[1] - before[1], cpu_s - before[2]
+
+
 def _why_worker_stays(child: Child, io: tuple[int, int], cpu_s: float, unrest: float) -> str:
     """Return why a worker's I/O rules out a move, or "".  Distrusts the first sample: startup reads many files."""
-    (transfers, size), first = io, child.counted is None
-    before = child.counted or (0, 0, 0.0)
-    child.counted = transfers, size, cpu_s
-    why = balancer_rules.why_worker_stays(transfers - before[0], size - before[1], cpu_s - before[2], unrest)
-    if why and (first or cpu_s - before[2] < COUNTED_CPU_S):
-        child.counted, child.soon = child.counted if first else before, True
-        return UNKNOWN if first else why
-    return why
+    (transfers, size, used_s), first = _since(child, io, cpu_s), child.counted is None
+    why = balancer_rules.why_worker_stays(transfers, size, used_s, unrest)
+    child.soon = bool(why) and (first or used_s < COUNTED_CPU_S)
+    if first or not child.soon:
+        child.counted = *io, cpu_s
+    return UNKNOWN if why and first else why
