@@ -9,6 +9,7 @@ import pytest
 from omcore.adoption.balancer_rules import TALKS
 from omcore.moves.parts.leaver import Leaver
 from omcore.moves.parts.runner import PartRunner
+from omcore.moves.preflight import workers
 from omcore.scheduling.decisions.facts import Candidate
 from omcore.scheduling.driver import busy_processes
 from tests.io.enginekit import meet, until
@@ -90,6 +91,18 @@ async def test_a_pool_of_short_tasks_is_inspected_once(root, ash, looks):
         processes = ash.node.balancer._processes
         await until(lambda: [one.why_stays for one in processes._known.values()].count(TALKS) >= 2)
         assert len(looks) == 1
+        assert await made.end() == (0, [])
+
+
+@pytest.mark.long
+async def test_one_calm_sample_does_not_decide_for_a_pool(root, ash, monkeypatch):
+    """On a busy machine no worker may run while the semaphores are sampled."""
+    samples = iter([0.0])
+    monkeypatch.setattr(workers, "unrest", lambda _: next(samples, 1.0))
+    async with job(ash, root, sys.executable, "-c", POOL, "0.1", "takes a semaphore all the time") as made:
+        await balanced(ash, 6.0)
+        processes = ash.node.balancer._processes
+        await until(lambda: [one.why_stays for one in processes._known.values()].count(TALKS) >= 2, 30)
         assert await made.end() == (0, [])
 
 

@@ -37,7 +37,6 @@ class Example(msgspec.Struct, frozen=True):
 
     until: float
     worker: bool
-    unrest: float
 
 
 class ChildChecks:
@@ -53,17 +52,17 @@ class ChildChecks:
         found, counters, child.soon = stat(unit.pid), io_counters(unit.pid), False
         example = self._examples.get((job, found.ppid, found.comm)) if found else None
         if example is not None and counters is not None and _stands_for(example, child, counters.totals, unit.cpu_s):
-            io = counters.totals
+            io, unrest = counters.totals, 0.0
         else:
             child.stayed = True
             inspection = await self._runner.look(job, unit.pid, unasked=True, samples=True)
             standing = inspection.standing
             if why := balancer_rules.why_stays(standing, inspection.checks, unit.cpu_s):
                 return why
-            example, io = Example(now + STANDS_FOR_S, standing.worker, standing.unrest), standing.io
+            example, io, unrest = Example(now + STANDS_FOR_S, standing.worker), standing.io, standing.unrest
             self._examples[job, standing.ppid, standing.name] = example
         child.worker = example.worker
-        why = _why_worker_stays(child, io, unit.cpu_s, example.unrest) if child.worker else ""
+        why = _why_worker_stays(child, io, unit.cpu_s, unrest) if child.worker else ""
         child.stayed = bool(why) and not child.soon
         return why
 
@@ -75,9 +74,12 @@ def objection(child: Child, cpu_s: float, standing: Surroundings, checks: Iterab
 
 
 def _stands_for(example: Example, child: Child, io: tuple[int, int], cpu_s: float) -> bool:
-    """Return whether a process needs no inspection.  Busy semaphores are sampled again if only they keep it here."""
-    calm = example.unrest <= balancer_rules.MOST_UNREST
-    return not child.stayed and (calm or bool(balancer_rules.why_worker_stays(*_since(child, io, cpu_s), 0.0)))
+    """Return whether a process needs no inspection.  A worker does unless its reads and writes alone keep it here.
+
+    One sample of busy semaphores can look calm by chance, and must not send a whole pool away.
+    """
+    talks = bool(balancer_rules.why_worker_stays(*_since(child, io, cpu_s), 0.0))
+    return not child.stayed and (talks or not example.worker)
 
 
 def _since(child: Child, io: tuple[int, int], cpu_s: float) -> tuple[int, int, float]:
