@@ -38,7 +38,7 @@ class Look(msgspec.Struct, frozen=True):
     no_live_tmp: str = ""  # why no process can leave this job as a worker
     live_tmp: Literal["", "childless", "any"] = ""  # which part gets a live /tmp without a sign that it needs one
     paging: bool = False  # its pod can share memory with workers
-    samples: bool = False  # measure how busy a worker's semaphores are, which takes 50 ms
+    samples: bool = False  # measure how busy a worker's semaphores are, which takes 50 to 500 ms
 
 
 class Seen(msgspec.Struct, frozen=True):

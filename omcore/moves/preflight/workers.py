@@ -16,7 +16,7 @@ from itertools import islice, pairwise
 from omcore.common.text import clean
 from omcore.errors import IN_A_MOMENT
 from omcore.host.linux import procfs
-from omcore.host.linux.proc import read_bytes
+from omcore.host.linux.proc import cpu_ns, read_bytes
 from omcore.moves.preflight.job_facts import Findings
 from omcore.moves.preflight.shared_memory import Key, Shared, find_sharers
 from omcore.moves.preflight.surroundings import Surroundings, neighbours
@@ -29,7 +29,7 @@ LOSSES = ("relayed_socket", "forwarded_file")
 _WHOLE = "Move all of the job."
 SHARE_OR_STAY = "Move all of the job, or start it with: omview run --share-memory"
 _OURS = (holdings.SERVER, "omview-part")
-_LOOKS, _BETWEEN_S = 50, 0.001
+_LOOKS, _MOST_LOOKS, _BETWEEN_S = 50, 500, 0.001
 
 
 def shares_semaphores(tree: tuple[int, ...]) -> bool:
@@ -49,18 +49,25 @@ def _semaphores(pids: Iterable[int]) -> dict[Key, Shared]:
 
 
 def unrest(pid: int) -> float:
-    """Sample a process's semaphores, and return the fraction of samples in which one had changed.
+    """Sample a process's semaphores, and return how often one had changed, as a fraction of `_LOOKS`.
 
     A call that does not block leaves no other trace.  A pool's semaphores rarely appear to change, because each is
-    released within microseconds.
+    released within microseconds.  On a crowded node, sampling goes on until the job has run as long as on a free core.
     """
     places = [one.start for one in _maps(pid) if holdings.is_semaphore(one)]
-    seen = []
+    seen, clocks = [], {one: cpu_ns(one) for one in (pid, *neighbours(pid, True))}
     with contextlib.suppress(OSError), open(f"/proc/{pid}/mem", "rb", buffering=0) as memory:
-        for _ in range(_LOOKS if places else 0):
+        for count in range(_MOST_LOOKS if places else 0):
+            if count >= _LOOKS and not count % 10 and _used_s(clocks) >= _LOOKS * _BETWEEN_S:
+                break
             seen.append([os.pread(memory.fileno(), 4, place) for place in places])
             time.sleep(_BETWEEN_S)
     return sum(before != after for before, after in pairwise(seen)) / _LOOKS
+
+
+def _used_s(clocks: dict[int, int]) -> float:
+    """Return the CPU time that processes have used since their clocks had these readings."""
+    return sum(max(0, cpu_ns(pid) - before) for pid, before in clocks.items()) / 1e9
 
 
 def obstacles(findings: Findings, away: bool) -> Iterator[Check]:
