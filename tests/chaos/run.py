@@ -142,7 +142,7 @@ class Run:
                     lambda view: sum(one.state is NodeState.UP for one in view.nodes) == len(self.lab.hosts)
                 )
 
-    async def _hear_anew(self) -> None:
+    async def _await_newer_figures(self) -> None:
         """Wait until the home has newer figures of all nodes, unless a late fault prevents it."""
         began = time.monotonic()
 
@@ -230,7 +230,7 @@ class Run:
             self.note(f"move: {self.result.moves[-1]}")
             if self.result.fired or self.ending or "in" in self.result.moves[-1].split():
                 return
-            await self._hear_anew()  # refused before any fault: engines that have just started may not know it all yet
+            await self._await_newer_figures()  # refused before any fault: new engines may not know all nodes yet
 
     async def _settle(self) -> None:
         """All faults are taken back; the job runs, or it has ended, or it is in doubt."""

@@ -168,7 +168,7 @@ class PartRunner:
         pid = await asyncio.to_thread(_find, self._pod(order.job, sender).root_pid, order.pid)
         objection = self._objections.get(order.part)
         if order.unasked and objection is None:
-            raise Refused("The balancer no longer waits for this move.")
+            raise Refused("The balancer is not waiting for this move.")
         unasked = objection is not None
         inspection = await self.look(order.job, pid, order.workers, unasked, order.live_tmp, nests=not order.unasked)
         surroundings, question = inspection.standing, await self._question(order.job, pid, order.workers)

@@ -137,7 +137,7 @@ class Blocks:
             self._forget(one)
 
     def _forget(self, block: Block) -> None:
-        """Forget a block that is not here, and request it anew if faults wait for it."""
+        """Forget a block that is not here, and request it again if faults wait for it."""
         for offset, serve in self._states.pop(block).faults:
             self.fault(block[0], offset, serve)
 
