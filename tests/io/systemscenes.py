@@ -26,7 +26,7 @@ from omcore.engine.node.node import Node
 from omcore.errors import ConfigError, EngineUnreachable, OmError
 from omcore.host.linux.procfs import start_of
 from omcore.jobs.store import new_job_id
-from omcore.moves.driver.migrate import Migrator
+from omcore.moves.driver.node_checks import NodeChecks
 from omcore.pods.shim.scratch.files import PLACES
 from omcore.setup.local.doctor_pods import CAPABILITIES
 from omcore.setup.local.doctor_security import _engine_lines, file_lines
@@ -99,9 +99,9 @@ async def a_users_job_goes_and_comes() -> None:
 
 async def a_users_scratch_files_come_home() -> None:
     """As if the other machine had a /tmp of its own."""
-    true_places = Migrator._places
+    true_places = NodeChecks.places
 
-    async def places(self: Migrator, examined: messages.Examined) -> dict[str, str]:
+    async def places(self: NodeChecks, examined: messages.Examined) -> dict[str, str]:
         return await true_places(self, examined) if examined.apart else dict.fromkeys(PLACES, "another machine's")
 
     async with system_engines() as (ash, birch):
@@ -112,7 +112,7 @@ async def a_users_scratch_files_come_home() -> None:
             job = await attached(stream)
             out = b""
             with pytest.MonkeyPatch.context() as patch:
-                patch.setattr(Migrator, "_places", places)
+                patch.setattr(NodeChecks, "places", places)
                 async for item in stream:
                     if isinstance(item, requests.Output):
                         out += item.data

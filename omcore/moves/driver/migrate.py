@@ -6,40 +6,33 @@ import asyncio
 import contextlib
 from collections import deque
 from collections.abc import Iterator
-from typing import NamedTuple
 
-from omcore.cluster.protocol.codec import pack, unpack
-from omcore.cluster.protocol.messages import CheckNeeds, Examine, Examined, NeedsChecked
+from omcore.cluster.protocol.messages import Examined
 from omcore.cluster.protocol.requests import Migrate
-from omcore.common.text import mib
 from omcore.engine.runtime.node_views import node_views
-from omcore.errors import NotMovable, OmError, Refused, RemoteProtocolError
+from omcore.errors import NotMovable, OmError, Refused
 from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.home.progress import BY_ITSELF, NEED_CORES, MoveProgress
 from omcore.jobs.job_settings import JobSettings
 from omcore.jobs.known_settings import AGE_MOST_S
-from omcore.jobs.network_options import MoveTerms, NetworkOptions, checked_pace, checked_tcp
+from omcore.jobs.network_options import MoveTerms, checked_pace, checked_tcp
 from omcore.jobs.ownership import check_leaves
 from omcore.jobs.registry import Jobs
 from omcore.language.node_settings import how_to_open
 from omcore.moves.driver.ahead import PLAIN, Outlook, outlook
 from omcore.moves.driver.family_turns import wait_for_family
-from omcore.moves.driver.file_parcels import NO_PARCEL, Parcel, Parcels
+from omcore.moves.driver.file_parcels import NO_PARCEL, Parcels
 from omcore.moves.driver.forecast import Target, crowding, forecast, plan_targets
 from omcore.moves.driver.home_files import HomeFiles
-from omcore.moves.driver.left_behind import left_behind
 from omcore.moves.driver.move_times import MoveTimes
+from omcore.moves.driver.node_checks import ASK_S, LOOKS, PASSING, NodeChecks, Route, without_transient_files
 from omcore.moves.driver.options import HAS_GPUS, check_options
 from omcore.moves.driver.past_times import NOTHING, PastTimes
 from omcore.moves.driver.queue import Queue
 from omcore.moves.driver.reachability import Reachability
 from omcore.moves.driver.retry import MOST_TRIES, with_looks, with_retries
-from omcore.moves.files import scratch
-from omcore.moves.preflight.needs import Needs, still
-from omcore.moves.preflight.obstacles import first_obstacle, named_after_move
-from omcore.moves.state_machine.records import MOST_RSS_BYTES
-from omcore.pods.control.pod import Scratch
-from omcore.pods.shim.scratch.files import PLACES
+from omcore.moves.preflight.needs import Needs
+from omcore.moves.preflight.obstacles import named_after_move
 from omcore.types import (
     NO_CHOICE,
     Check,
@@ -60,32 +53,10 @@ from omcore.types import (
 
 KEEP_TRACKS = 50
 AT_WORK = 2  # moves typically active at once; any others wait for a freeze slot
-ASK_S = 10.0
-LOOKS = 3  # checks of files that appear, vanish or grow, before a move is refused
-PASSING = ("file_missing", "file_size")
 ASK_STALE_S = 2.0
 MOST_FREEZE_S = 600.0
-_TMPDIR = "Start it with TMPDIR on a disk that both nodes share."
 _WAIT_FOR_IT = "Wait until it responds again: omview nodes"
 LAZY_AT_HOME = "a job cannot move lazily with home's files as its root", "omview migrate --plain"
-
-
-class Taken(NamedTuple):
-    """How a job's files in scratch directories such as /tmp are moved, with their size and number."""
-
-    how: Scratch | None = None
-    size: int = 0
-    files: int = 0
-
-
-class Route(NamedTuple):
-    """The two nodes of a move, and how the job finds its files at the destination."""
-
-    source: NodeId | None
-    dest: NodeId
-    dest_name: str
-    files: Files
-    places: dict[str, str]  # scratch directories for the destination to compare with its own
 
 
 class Migrator:
@@ -95,7 +66,7 @@ class Migrator:
         self._jobs = jobs
         self._settings = settings
         self._home_files = home_files
-        self._reachability = reachability
+        self._checks = NodeChecks(jobs, home_files, reachability)
         self._context = jobs.context
         self._tracks: deque[MoveProgress] = deque(maxlen=KEEP_TRACKS)
         self._queue = Queue(jobs.context.cpu)
@@ -121,23 +92,23 @@ class Migrator:
             check = Check.refusal("lost", unheard.text, f"omview resolve {home.meta.name} {unheard.choices[0].word}")
             return MovePlan(job, unheard.missing, 0, (), (check,), home.meta.name)
         tcp = checked_tcp(choice.tcp) if choice.tcp else ""
-        examined = await with_looks(lambda: self._examine(home, tcp, lazy, sample=True))
+        examined = await with_looks(lambda: self._checks.examine(home, tcp, lazy, sample=True))
         with contextlib.suppress(OmError):  # only the forecast depends on it
-            counted = await self._examine(home, tcp, lazy, int(self._jobs.ancestry(home)[-1].meta.started * 1e9))
+            counted = await self._checks.examine(home, tcp, lazy, int(self._jobs.ancestry(home)[-1].meta.started * 1e9))
             examined = replace(examined, scratch_bytes=counted.scratch_bytes, scratch_files=counted.scratch_files)
         views = node_views(self._context)
         source = next((view for view in views if view.id == home.runner), None)
         terms = MoveTerms(network, lazy=lazy)
         before: Needs | None = None
         for _ in range(LOOKS):
-            examined, before = _without_transient_files(examined, before)
-            parcels, parted = Parcels(self._context, home, examined), self._parted(home)
+            examined, before = without_transient_files(examined, before)
+            parcels, parted = Parcels(self._context, home, examined), self._checks.parted(home)
             targets = await asyncio.gather(
                 *(self._target(examined, terms, view, source, home, parted, choice.files, parcels) for view in views)
             )
             if not any(check.code in PASSING for target in targets for check in target.forecast.checks):
                 break
-            examined = await with_looks(lambda: self._examine(home, tcp, lazy))
+            examined = await with_looks(lambda: self._checks.examine(home, tcp, lazy))
         found = plan_targets(list(targets))
         number = self._context.cluster.number(home.runner)
         checks = (*self._own_checks(home), *examined.checks)
@@ -161,22 +132,9 @@ class Migrator:
         """Forecast moves of a process that is not yet a job: a local one, or one in the job `whole`."""
         views = node_views(self._context)
         source = next((view for view in views if view.id == (whole.runner if whole else self._context.me)), None)
-        examined, _ = _without_transient_files(examined, None)
+        examined, _ = without_transient_files(examined, None)
         targets = (self._target(examined, MoveTerms(), view, source, whole, parted=whole is not None) for view in views)
         return plan_targets(await asyncio.gather(*targets))
-
-    def _parted(self, home: HomeJob) -> bool:
-        """Test if a job is a part, or has some."""
-        return bool(home.meta.part_of or self._jobs.parts_of(home.id))
-
-    async def _examine(
-        self, home: HomeJob, tcp: str = "", lazy: bool = False, since: int = 0, sample: bool = False
-    ) -> Examined:
-        name = self._context.cluster.name(home.runner)
-        examined = await self._context.ask(home.runner, Examine(home.id, tcp, lazy, since, sample), Examined, ASK_S)
-        if not (0 <= examined.rss_bytes <= MOST_RSS_BYTES and 0 <= examined.scratch_bytes <= MOST_RSS_BYTES):
-            raise RemoteProtocolError(f"{name} reported an impossible size: {examined.rss_bytes} bytes.")
-        return examined
 
     def _policy(self, home: HomeJob, view: NodeView, files: Files | None) -> Files:
         """Return the file policy a move would use, or the requested one if that is refused."""
@@ -217,8 +175,10 @@ class Migrator:
             # Ask even a stale node, but with a shorter timeout, because the user is waiting.
             patience = ASK_S if view.state is NodeState.UP else ASK_STALE_S
             try:
-                route = Route(source.id if source else None, view.id, view.name, files, await self._places(examined))
-                answer, checks = await self._check_destination(examined, terms, route, parted, patience)
+                route = Route(
+                    source.id if source else None, view.id, view.name, files, await self._checks.places(examined)
+                )
+                answer, checks = await self._checks.check_destination(examined, terms, route, parted, patience)
                 ahead = outlook(examined, answer, view.name, learned)
                 if not (answer.apart or examined.apart):
                     examined = replace(examined, scratch_bytes=0, scratch_files=0)
@@ -284,7 +244,9 @@ class Migrator:
                 policy = self._home_files.policy(home, dest, request.files)
                 if lazy and policy == "home":
                     raise Refused(f"{home.meta.name}: {LAZY_AT_HOME[0]}.", LAZY_AT_HOME[1])
-                examined, answer, parcel, taken = await self._checked(request, home, dest, terms, policy, progress)
+                examined, answer, parcel, taken = await self._checks.prepare(
+                    request, home, dest, terms, policy, progress
+                )
                 await wait_for_family(self._jobs, home, examined, progress)
                 self._check_request(home, dest, by)  # again: meanwhile another move may have begun or ended
                 if not progress.running:  # cancelled
@@ -332,33 +294,6 @@ class Migrator:
             losses=tuple(check.text for check in losses),
             loss_codes=tuple(check.code for check in losses),
         )
-
-    async def _check_destination(
-        self, examined: Examined, terms: MoveTerms, route: Route, parted: bool, within_s: float
-    ) -> tuple[NeedsChecked, tuple[Check, ...]]:
-        """Ask a destination whether it can run the job.  Return its answer, and its checks together with home's."""
-        network, files = terms.ties, route.files
-        question = CheckNeeds(
-            examined.needs, network.address, files, terms.lazy, route.source, route.places, network.at_home
-        )
-        answer, closed = await asyncio.gather(
-            self._context.ask(route.dest, question, NeedsChecked, within_s),
-            self._check_home_reachable(route.dest, files, network, route.source if terms.park else None),
-        )
-        return answer, (
-            *closed,
-            *answer.checks,
-            *left_behind(examined, answer, route.dest_name, parted, network, files),
-        )
-
-    async def _check_home_reachable(
-        self, dest: NodeId, files: Files, network: NetworkOptions, parks: NodeId | None
-    ) -> tuple[Check, ...]:
-        """Check that `dest` can reach home's files or network, and that the source can park images here."""
-        closed = await self._reachability.why_no_stream(dest) if files == "home" or network.at_home else ()
-        if parks not in (None, dest) and self._context.me != dest:
-            closed += await self._reachability.why_no_stream(parks)
-        return closed
 
     def _crowd(self, source: NodeId, dest: NodeId, examined: Examined) -> float:
         """Return the factor by which the busier of both nodes slows a move."""
@@ -409,71 +344,12 @@ class Migrator:
         number, rows = self._context.cluster.number(node), self._context.gossip.view(self._context.now())
         return any(one == number and state is NodeState.LOST and age for one, state, _, age in rows)
 
-    async def _checked(
-        self, request: Migrate, home: HomeJob, dest: NodeId, terms: MoveTerms, files: Files, progress: MoveProgress
-    ) -> tuple[Examined, NeedsChecked, Parcel, Taken]:
-        """Run preflight on both nodes, then ship any missing files while the job still runs."""
-        name, unasked = self._context.cluster.name(dest), progress.by in BY_ITSELF
-        before: Needs | None = None
-        for _ in range(LOOKS):
-            examined, before = _without_transient_files(await self._examine(home, terms.tcp, terms.lazy), before)
-            fatal = first_obstacle(examined.checks, request.allow_unknown, unasked)
-            if fatal is not None:
-                raise NotMovable(f"{home.meta.name} cannot move: {fatal.text}.", fatal.hint)
-            places = await self._places(examined)
-            if home.meta.part_of:  # its files stay its own until they return to its job, wherever that is by then
-                places |= dict.fromkeys(examined.apart or (), "")
-            route = Route(home.runner, dest, name, files, places)
-            answer, checks = await self._check_destination(examined, terms, route, self._parted(home), ASK_S)
-            fatal = first_obstacle(checks, unasked=unasked)
-            if fatal is None or fatal.code not in PASSING:
-                break  # else the file may have been renamed or deleted between the checks
-        if fatal is not None:
-            raise Refused(f"{home.meta.name} cannot move to {name}: {fatal.text}.", fatal.hint)
-        taken = await self._taken(home, terms, examined, answer, name)
-        examined = replace(examined, scratch_bytes=taken.size, scratch_files=taken.files)
-        parcel = NO_PARCEL
-        if files == "home":
-            parcel = Parcel(home_token=await self._home_files.offer(home, dest, examined))
-        elif answer.lacking:
-            parcel = await Parcels(self._context, home, examined).send(dest, answer.lacking, progress)
-        return examined, answer, parcel, taken
-
-    async def _places(self, examined: Examined) -> dict[str, str]:
-        """Return this node's scratch directories for a destination to compare; none if the source cannot move them."""
-        return {} if examined.apart is None else await asyncio.to_thread(scratch.places)
-
-    async def _taken(
-        self, home: HomeJob, terms: MoveTerms, examined: Examined, answer: NeedsChecked, name: str
-    ) -> Taken:
-        """Return how the job's scratch files move, and their size; raises `Refused` if they cannot."""
-        if examined.apart is None or answer.apart is None:
-            if not examined.apart:
-                return Taken()
-            text = f"{name} has an older omview, which takes no files in {examined.apart[0]} along"
-            raise Refused(f"{home.meta.name} cannot move there: {text}.", f"Update omview on {name}.")
-        how = Scratch(answer.apart, int(self._jobs.ancestry(home)[-1].meta.started * 1e9))
-        if not (answer.apart or examined.apart):
-            return Taken(how)
-        found = await self._examine(home, terms.tcp, terms.lazy, how.since)
-        size = found.scratch_bytes
-        if 2 * size + examined.rss_bytes > answer.room_bytes:  # once in the image, and once unpacked
-            text = f"{mib(size)} of its files in {' or '.join(PLACES)} would go along"
-            raise Refused(f"{home.meta.name} cannot move to {name}: {text}, and there is no room.", _TMPDIR)
-        return Taken(how, size, found.scratch_files)
-
 
 def _check_runs(home: HomeJob) -> None:
     if home.suspended:
         raise NotMovable(f"{home.meta.name} is suspended.", f"omview resume {home.meta.name}")
     if home.end is not None:
         raise NotMovable(f"{home.meta.name} has ended.")
-
-
-def _without_transient_files(examined: Examined, before: Needs | None) -> tuple[Examined, Needs]:
-    """Return a preflight result without short-lived and scratch files, and the `before` for the next call."""
-    now = scratch.elsewhere(unpack(examined.needs, Needs), examined.apart or ())
-    return replace(examined, needs=pack(still(before, now))), now
 
 
 def _closed(name: str, settings: NodeSettings) -> tuple[str, str, str]:

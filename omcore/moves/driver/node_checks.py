@@ -1,0 +1,165 @@
+"""Asks both nodes of a move whether it is possible, and which files must go along."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import NamedTuple
+
+from omcore.cluster.protocol.codec import pack, unpack
+from omcore.cluster.protocol.messages import CheckNeeds, Examine, Examined, NeedsChecked
+from omcore.cluster.protocol.requests import Migrate
+from omcore.common.text import mib
+from omcore.errors import NotMovable, Refused, RemoteProtocolError
+from omcore.jobs.home.home_job import HomeJob
+from omcore.jobs.home.progress import BY_ITSELF, MoveProgress
+from omcore.jobs.network_options import MoveTerms, NetworkOptions
+from omcore.jobs.registry import Jobs
+from omcore.moves.driver.file_parcels import NO_PARCEL, Parcel, Parcels
+from omcore.moves.driver.home_files import HomeFiles
+from omcore.moves.driver.left_behind import left_behind
+from omcore.moves.driver.reachability import Reachability
+from omcore.moves.files import scratch
+from omcore.moves.preflight.needs import Needs, still
+from omcore.moves.preflight.obstacles import first_obstacle
+from omcore.moves.state_machine.records import MOST_RSS_BYTES
+from omcore.pods.control.pod import Scratch
+from omcore.pods.shim.scratch.files import PLACES
+from omcore.types import (
+    Check,
+    Files,
+    NodeId,
+    replace,
+)
+
+ASK_S = 10.0
+LOOKS = 3  # checks of files that appear, vanish or grow, before a move is refused
+PASSING = ("file_missing", "file_size")
+_TMPDIR = "Start it with TMPDIR on a disk that both nodes share."
+
+
+class Taken(NamedTuple):
+    """How a job's files in scratch directories such as /tmp are moved, with their size and number."""
+
+    how: Scratch | None = None
+    size: int = 0
+    files: int = 0
+
+
+class Route(NamedTuple):
+    """The two nodes of a move, and how the job finds its files at the destination."""
+
+    source: NodeId | None
+    dest: NodeId
+    dest_name: str
+    files: Files
+    places: dict[str, str]  # scratch directories for the destination to compare with its own
+
+
+class NodeChecks:
+    """The questions that a job's home puts to other nodes, for a forecast or before a move."""
+
+    def __init__(self, jobs: Jobs, home_files: HomeFiles, reachability: Reachability) -> None:
+        self._jobs = jobs
+        self._context = jobs.context
+        self._home_files = home_files
+        self._reachability = reachability
+
+    async def prepare(
+        self, request: Migrate, home: HomeJob, dest: NodeId, terms: MoveTerms, files: Files, progress: MoveProgress
+    ) -> tuple[Examined, NeedsChecked, Parcel, Taken]:
+        """Run preflight on both nodes, then ship any missing files while the job still runs."""
+        name, unasked = self._context.cluster.name(dest), progress.by in BY_ITSELF
+        before: Needs | None = None
+        for _ in range(LOOKS):
+            examined, before = without_transient_files(await self.examine(home, terms.tcp, terms.lazy), before)
+            fatal = first_obstacle(examined.checks, request.allow_unknown, unasked)
+            if fatal is not None:
+                raise NotMovable(f"{home.meta.name} cannot move: {fatal.text}.", fatal.hint)
+            places = await self.places(examined)
+            if home.meta.part_of:  # its files stay its own until they return to its job, wherever that is by then
+                places |= dict.fromkeys(examined.apart or (), "")
+            route = Route(home.runner, dest, name, files, places)
+            answer, checks = await self.check_destination(examined, terms, route, self.parted(home), ASK_S)
+            fatal = first_obstacle(checks, unasked=unasked)
+            if fatal is None or fatal.code not in PASSING:
+                break  # else the file may have been renamed or deleted between the checks
+        if fatal is not None:
+            raise Refused(f"{home.meta.name} cannot move to {name}: {fatal.text}.", fatal.hint)
+        taken = await self._taken(home, terms, examined, answer, name)
+        examined = replace(examined, scratch_bytes=taken.size, scratch_files=taken.files)
+        parcel = NO_PARCEL
+        if files == "home":
+            parcel = Parcel(home_token=await self._home_files.offer(home, dest, examined))
+        elif answer.lacking:
+            parcel = await Parcels(self._context, home, examined).send(dest, answer.lacking, progress)
+        return examined, answer, parcel, taken
+
+    async def examine(
+        self, home: HomeJob, tcp: str = "", lazy: bool = False, since: int = 0, sample: bool = False
+    ) -> Examined:
+        """Ask the node that runs a job whether it can move, and what it needs elsewhere."""
+        name = self._context.cluster.name(home.runner)
+        examined = await self._context.ask(home.runner, Examine(home.id, tcp, lazy, since, sample), Examined, ASK_S)
+        if not (0 <= examined.rss_bytes <= MOST_RSS_BYTES and 0 <= examined.scratch_bytes <= MOST_RSS_BYTES):
+            raise RemoteProtocolError(f"{name} reported an impossible size: {examined.rss_bytes} bytes.")
+        return examined
+
+    async def check_destination(
+        self, examined: Examined, terms: MoveTerms, route: Route, parted: bool, within_s: float
+    ) -> tuple[NeedsChecked, tuple[Check, ...]]:
+        """Ask a destination whether it can run the job.  Return its answer, and its checks together with home's."""
+        network, files = terms.ties, route.files
+        question = CheckNeeds(
+            examined.needs, network.address, files, terms.lazy, route.source, route.places, network.at_home
+        )
+        answer, closed = await asyncio.gather(
+            self._context.ask(route.dest, question, NeedsChecked, within_s),
+            self._check_home_reachable(route.dest, files, network, route.source if terms.park else None),
+        )
+        return answer, (
+            *closed,
+            *answer.checks,
+            *left_behind(examined, answer, route.dest_name, parted, network, files),
+        )
+
+    async def _check_home_reachable(
+        self, dest: NodeId, files: Files, network: NetworkOptions, parks: NodeId | None
+    ) -> tuple[Check, ...]:
+        """Check that `dest` can reach home's files or network, and that the source can park images here."""
+        closed = await self._reachability.why_no_stream(dest) if files == "home" or network.at_home else ()
+        if parks not in (None, dest) and self._context.me != dest:
+            closed += await self._reachability.why_no_stream(parks)
+        return closed
+
+    def parted(self, home: HomeJob) -> bool:
+        """Test if a job is a part, or has some."""
+        return bool(home.meta.part_of or self._jobs.parts_of(home.id))
+
+    async def places(self, examined: Examined) -> dict[str, str]:
+        """Return this node's scratch directories for a destination to compare; none if the source cannot move them."""
+        return {} if examined.apart is None else await asyncio.to_thread(scratch.places)
+
+    async def _taken(
+        self, home: HomeJob, terms: MoveTerms, examined: Examined, answer: NeedsChecked, name: str
+    ) -> Taken:
+        """Return how the job's scratch files move, and their size; raises `Refused` if they cannot."""
+        if examined.apart is None or answer.apart is None:
+            if not examined.apart:
+                return Taken()
+            text = f"{name} has an older omview, which takes no files in {examined.apart[0]} along"
+            raise Refused(f"{home.meta.name} cannot move there: {text}.", f"Update omview on {name}.")
+        how = Scratch(answer.apart, int(self._jobs.ancestry(home)[-1].meta.started * 1e9))
+        if not (answer.apart or examined.apart):
+            return Taken(how)
+        found = await self.examine(home, terms.tcp, terms.lazy, how.since)
+        size = found.scratch_bytes
+        if 2 * size + examined.rss_bytes > answer.room_bytes:  # once in the image, and once unpacked
+            text = f"{mib(size)} of its files in {' or '.join(PLACES)} would go along"
+            raise Refused(f"{home.meta.name} cannot move to {name}: {text}, and there is no room.", _TMPDIR)
+        return Taken(how, size, found.scratch_files)
+
+
+def without_transient_files(examined: Examined, before: Needs | None) -> tuple[Examined, Needs]:
+    """Return a preflight result without short-lived and scratch files, and the `before` for the next call."""
+    now = scratch.elsewhere(unpack(examined.needs, Needs), examined.apart or ())
+    return replace(examined, needs=pack(still(before, now))), now
