@@ -53,7 +53,8 @@ from omcore.jobs.store import Meta, new_job_id
 from omcore.moves.driver.migrate import Migrator
 from omcore.moves.driver.preflight import Preflight, PreflightResult
 from omcore.moves.preflight.obstacles import first_obstacle
-from omcore.moves.preflight.surroundings import Surroundings, group_path, machine_spaces
+from omcore.moves.preflight.surroundings import Surroundings
+from omcore.moves.preflight.survey import group_path, machine_spaces
 from omcore.moves.state_machine.records import FIRST, first_record
 from omcore.pods.shim.carried import interrupted_calls
 from omcore.types import Account, Check, Files, JobId, JobWishes, MovePlan, MoveResult, NodeId, replace

@@ -13,8 +13,9 @@ from collections.abc import Iterator
 from omcore.common.text import clean
 from omcore.host.linux import procfs
 from omcore.moves.preflight import script_logs
+from omcore.moves.preflight.connections import neighbours
 from omcore.moves.preflight.file_positions import Position, is_shared, positions
-from omcore.moves.preflight.surroundings import Surroundings, neighbours
+from omcore.moves.preflight.surroundings import Surroundings
 from omcore.types import Check
 
 _NAMED = re.compile(r"""(?:<&|\b(?:read|mapfile|readarray)\b[^\n;|&]{0,80}?\s-[a-z]{0,9}u)\s?["']?(\d+|\$)""")

@@ -20,11 +20,13 @@ from omcore.host.criu import Criu, explain, last_errors
 from omcore.host.linux import freezer
 from omcore.host.users.run_as import DUMP_S
 from omcore.moves.preflight import live_tmp, relayed_sockets, workers
+from omcore.moves.preflight.connections import neighbours, stdin_at_eof
 from omcore.moves.preflight.descriptors import READS_KEYS
 from omcore.moves.preflight.findings import examine
 from omcore.moves.preflight.shared_objects import WITH_STATE, add_shared_objects
 from omcore.moves.preflight.steps import Look, Seen, judged
-from omcore.moves.preflight.surroundings import End, Surroundings, look_at, neighbours, stdin_at_eof
+from omcore.moves.preflight.surroundings import End, Surroundings
+from omcore.moves.preflight.survey import look_at
 from omcore.pods.shim.carried import interrupted_calls
 from omcore.pods.shim.criu_images import log_of
 from omcore.pods.shim.exec import CRIU_ENVIRONMENT

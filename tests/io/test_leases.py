@@ -13,8 +13,8 @@ from omcore.checkpoints.recovery.file_plan import Restart
 from omcore.checkpoints.recovery.saved_files import Saved, SavedFiles
 from omcore.errors import Refused
 from omcore.moves.files import checksum_worker
+from omcore.moves.preflight.connections import stdin_at_eof
 from omcore.moves.preflight.findings import examine
-from omcore.moves.preflight.surroundings import stdin_at_eof
 
 HOLDER = """
 import ctypes, fcntl, os, sys

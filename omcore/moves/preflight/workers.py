@@ -17,9 +17,10 @@ from omcore.common.text import clean
 from omcore.errors import IN_A_MOMENT
 from omcore.host.linux import procfs
 from omcore.host.linux.proc import cpu_ns, read_bytes
+from omcore.moves.preflight.connections import neighbours
 from omcore.moves.preflight.job_facts import Findings
 from omcore.moves.preflight.shared_memory import Key, Shared, find_sharers
-from omcore.moves.preflight.surroundings import Surroundings, neighbours
+from omcore.moves.preflight.surroundings import Surroundings
 from omcore.pods.shim.forwarding import holdings
 from omcore.pods.shim.processes import borrow_sockets
 from omcore.types import Check

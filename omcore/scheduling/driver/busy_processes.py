@@ -25,7 +25,7 @@ from omcore.host.users.accounts import is_ordinary
 from omcore.jobs.registry import Jobs
 from omcore.jobs.store import new_job_id
 from omcore.moves.parts.runner import PartRunner
-from omcore.moves.preflight.surroundings import identify
+from omcore.moves.preflight.survey import identify
 from omcore.pods.control.part import inner_pid
 from omcore.scheduling.decisions.facts import Candidate
 from omcore.scheduling.driver.child_checks import UNKNOWN, Child, ChildChecks, objection
