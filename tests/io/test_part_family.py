@@ -181,7 +181,7 @@ async def test_the_balancer_leaves_a_script_that_would_notice(root, ash, program
     (root / "script").write_text(text)
     async with job(ash, root, f"cd $1; {program} script & wait") as made:
         await until(lambda: made.said)
-        found = await ash.node.balancer._processes._runner.look(made.id, made.find("script"), unasked=True)
+        found = await ash.node.balancer._processes._runner.look(made.id, made.find("script"))
         await ash.client.signal(made.id, signal.SIGKILL)
     said = why_stays(found.standing, found.checks, 1.0)
     assert why in said if why else not said

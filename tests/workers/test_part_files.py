@@ -41,7 +41,7 @@ async def judged(ash, made, code):
     (inner,) = await made.workers()
     plan = await ash.node.jobs.parting.plan(made.id, inner)
     assert not [check for check in plan.checks if check.fatal]
-    look = await ash.node.jobs.part_runner.look(made.id, plan.pid, unasked=True)
+    look = await ash.node.jobs.part_runner.look(made.id, plan.pid)
     return [check.loss for check in plan.checks if check.code == code], why_stays(look.standing, look.checks, 1.0)
 
 

@@ -74,32 +74,20 @@ class PartRunner:
 
     # -- looking
 
-    async def look(
-        self,
-        job: JobId,
-        pid: int,
-        workers: bool = True,
-        unasked: bool = False,
-        live: bool = False,
-        nests: bool = True,
-        samples: bool = False,
-    ) -> Inspection:
-        """Examine a local job's process as a possible part, with all checks; raises UsageError if it has ended.
+    async def look(self, job: JobId, pid: int) -> Inspection:
+        """Examine a local job's process as a candidate for the balancer; raises UsageError if it has ended."""
+        question = await self._question(job, pid, workers=True)
+        return await self._inspect(job, replace(question, unasked=True, samples=True))
 
-        `workers`: the job's home supports workers.  `unasked`: the balancer is asking.  `live`: the part could mount
-        its job's /tmp on every node.  `nests`: if it has children it gets a copy all the same, so that they can leave.
-        `samples`: see `Look`.
-        """
+    async def _inspect(self, job: JobId, question: Look) -> Inspection:
+        """Run all checks of a possible part; raises UsageError if it has ended."""
         account = self._jobs.records.owner(job)
-        question = replace(await self._question(job, pid, workers), unasked=unasked, samples=samples)
-        if live:
-            question = replace(question, live_tmp="childless" if nests else "any")
         inspection = await self._jobs.permissions.as_user(account).do(stand, question)
         if any(check.code == STOPPED for check in inspection.checks):
             async with self._turn(job):  # the first worker that leaves holds all of its pool for a moment
                 inspection = await self._jobs.permissions.as_user(account).do(stand, question)
         if inspection.seen is None:
-            raise UsageError(f"Process {pid} has ended.")
+            raise UsageError(f"Process {question.pid} has ended.")
         checks = [*inspection.checks, *self._preflight.answered(inspection.seen).checks]
         if inspection.standing.users != (account.uid if account else os.getuid(),):
             checks.append(Check.refusal("user", "it runs as another user than its job", "Move all of the job."))
@@ -120,6 +108,7 @@ class PartRunner:
         return replace(inspection, checks=tuple(checks))
 
     async def _question(self, job: JobId, pid: int, workers: bool) -> Look:
+        """Build the request to inspect a process.  `workers` says whether its job's home supports workers."""
         pod = self._jobs.running_pod(job)
         workers = workers and pod is not None and pod.knows_workers and os.uname().machine == MACHINE
         history = pod.history if pod else ""
@@ -143,7 +132,8 @@ class PartRunner:
 
     async def _examine(self, sender: NodeId, question: ExaminePart) -> PartExamined:
         pid = await asyncio.to_thread(_find, self._pod(question.job, sender).root_pid, question.pid)
-        inspection = await self.look(question.job, pid, question.workers, live=question.live_tmp)
+        look = await self._question(question.job, pid, question.workers)
+        inspection = await self._inspect(question.job, replace(look, live_tmp="childless" if question.live_tmp else ""))
         seen = inspection.seen
         assert seen is not None
         load = self._jobs.host.runnable_below(pid) / self._context.sample.cores
@@ -169,16 +159,18 @@ class PartRunner:
         objection = self._objections.get(order.part)
         if order.unasked and objection is None:
             raise Refused("The balancer is not waiting for this move.")
-        unasked = objection is not None
-        inspection = await self.look(order.job, pid, order.workers, unasked, order.live_tmp, nests=not order.unasked)
-        surroundings, question = inspection.standing, await self._question(order.job, pid, order.workers)
-        # Children come and go, so the choice of /tmp is not made again.
-        question = replace(question, unasked=unasked, live_tmp="any" if surroundings.for_files else "")
+        question = replace(await self._question(order.job, pid, order.workers), unasked=objection is not None)
+        if order.live_tmp:  # in a manual move a parent gets a copy, so that its children can leave it in turn
+            question = replace(question, live_tmp="any" if order.unasked else "childless")
+        inspection = await self._inspect(order.job, question)
+        surroundings, obstacle = inspection.standing, first_obstacle(inspection.checks, order.allow_unknown)
         if objection is not None and (why := objection(surroundings, inspection.checks)):
-            obstacle = first_obstacle(inspection.checks)
             raise NotMovable(f"{why}.", obstacle.hint if obstacle else "")
-        if (check := first_obstacle(inspection.checks, order.allow_unknown)) is not None:
-            raise NotMovable(f"{clean(surroundings.name, 40)} {pid} cannot leave its job: {check.text}.", check.hint)
+        if obstacle is not None:
+            name = clean(surroundings.name, 40)
+            raise NotMovable(f"{name} {pid} cannot leave its job: {obstacle.text}.", obstacle.hint)
+        # Children come and go, so the choice of /tmp is not made again.
+        question = replace(question, live_tmp="any" if surroundings.for_files else "")
         about = checked_about(
             About(surroundings.name, surroundings.command, cwd=surroundings.cwd, tty=surroundings.tty_fds)
         )

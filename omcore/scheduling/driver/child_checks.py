@@ -55,7 +55,7 @@ class ChildChecks:
             io, unrest = counters.totals, 0.0
         else:
             child.stayed = True
-            inspection = await self._runner.look(job, unit.pid, unasked=True, samples=True)
+            inspection = await self._runner.look(job, unit.pid)
             standing = inspection.standing
             if why := balancer_rules.why_stays(standing, inspection.checks, unit.cpu_s):
                 return why
