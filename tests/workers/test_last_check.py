@@ -1,17 +1,23 @@
 """The balancer offers a process on an old or a sibling's inspection, but takes it only after one of its own."""
 
+import asyncio
+import itertools
 import os
 import signal
 import sys
+import time
+from types import SimpleNamespace
 
 import pytest
 
 from omcore.adoption.balancer_rules import TALKS
+from omcore.host.linux.proc import stat, tree
 from omcore.moves.parts.leaver import Leaver
 from omcore.moves.parts.runner import PartRunner
 from omcore.moves.preflight import workers
 from omcore.scheduling.decisions.facts import Candidate
 from omcore.scheduling.driver import busy_processes
+from omcore.scheduling.driver.child_checks import NOT_COUNTED
 from tests.io.enginekit import meet, until
 from tests.io.test_balancing import balanced
 from tests.workers.kit import MARKS, job
@@ -103,6 +109,55 @@ async def test_one_calm_sample_does_not_decide_for_a_pool(root, ash, monkeypatch
         await balanced(ash, 6.0)
         processes = ash.node.balancer._processes
         await until(lambda: [one.why_stays for one in processes._known.values()].count(TALKS) >= 2, 30)
+        assert await made.end() == (0, [])
+
+
+async def test_semaphores_are_sampled_until_the_workers_have_run(root, ash, monkeypatch):
+    """Stopped workers stand for those that a crowded node does not run during the first hundred samples."""
+    async with job(ash, root, sys.executable, "-c", POOL, "0.1", "takes a semaphore all the time") as made:
+        await until(lambda: "here" in made.said)
+        (parent,), samples = ash.node.jobs.jobs.roots(), itertools.count()
+        pool = tree(parent)[1:]
+
+        def send(signum):
+            for pid in pool:
+                os.kill(pid, signum)
+
+        def pause(seconds):
+            if next(samples) == 100:
+                send(signal.SIGCONT)
+            time.sleep(seconds)
+
+        send(signal.SIGSTOP)
+        await until(lambda: all(stat(pid).state == "T" for pid in pool))
+        monkeypatch.setattr(workers, "time", SimpleNamespace(sleep=pause))
+        assert await asyncio.to_thread(workers.unrest, pool[0]) > 0
+        assert await made.end() == (0, [])
+
+
+LATER_WORKER = f"""import os, time
+def start():
+    if not os.fork():
+        exec({BUSY!r})
+        os._exit(0)
+start(), start()
+while not os.path.exists("go"):
+    time.sleep(0.1)
+os.pipe()
+start()
+os.wait(), os.wait(), os.wait()
+"""
+
+
+async def test_a_worker_does_not_leave_on_the_inspection_of_a_plain_sibling(root, ash, birch, looks):
+    await meet(ash, birch)
+    async with script(ash, root, "exec $0 first.py", first=LATER_WORKER) as made:
+        await offered(ash, 2)
+        (made.place / "go").touch()
+        *_, worker = await offered(ash, 3)
+        assert len(looks) == 1
+        await ash.node.balancer._move(worker.id, birch.node.info.number)
+        assert NOT_COUNTED in worker.why_stays
         assert await made.end() == (0, [])
 
 

@@ -56,9 +56,11 @@ def unrest(pid: int) -> float:
     released within microseconds.  On a crowded node, sampling goes on until the job has run as long as on a free core.
     """
     places = [one.start for one in _maps(pid) if holdings.is_semaphore(one)]
+    if not places:
+        return 0.0
     seen, clocks = [], {one: cpu_ns(one) for one in (pid, *neighbours(pid, True))}
     with contextlib.suppress(OSError), open(f"/proc/{pid}/mem", "rb", buffering=0) as memory:
-        for count in range(_MOST_LOOKS if places else 0):
+        for count in range(_MOST_LOOKS):
             if count >= _LOOKS and not count % 10 and _used_s(clocks) >= _LOOKS * _BETWEEN_S:
                 break
             seen.append([os.pread(memory.fileno(), 4, place) for place in places])
