@@ -75,8 +75,15 @@ async def test_a_request_that_waits_holds_no_common_lock_and_can_be_ended(monkey
 async def test_one_users_threads_hold_up_no_others(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(cpu_shares, "COMMON_THREADS", 2)
     shares, free = CpuShares(divided=True), threading.Event()
-    blocked = asyncio.gather(*(shares.run(BOB, asyncio.to_thread(free.wait)) for _ in range(20)))
+    begun = []
+
+    def block():
+        begun.append(True)
+        free.wait()
+
+    blocked = asyncio.gather(*(shares.run(BOB, asyncio.to_thread(block)) for _ in range(20)))
     try:
+        await until(lambda: len(begun) >= cpu_shares.USER_THREADS)
         for user in (ANA, None):
             async with asyncio.timeout(10):
                 await asyncio.create_task(shares.run(user, asyncio.to_thread(compute)))
