@@ -77,6 +77,32 @@ async def test_a_writer_that_writes_nothing_learns_that_the_input_is_closed(root
         assert await made.end() == plainly(root, command)
 
 
+RESIZED = """
+import fcntl
+out, into = os.pipe2(os.O_NONBLOCK)
+fcntl.fcntl(into, fcntl.F_SETPIPE_SZ, 8192)
+os.close(out)
+if not os.fork():
+    out, own = os.pipe()
+    fcntl.fcntl(own, fcntl.F_SETPIPE_SZ, 16384)
+    os.close(out)
+    leave()
+    try:
+        os.write(into, b"lost")
+    except BrokenPipeError:
+        print("broken", os.get_blocking(into), fcntl.fcntl(own, fcntl.F_GETPIPE_SZ))
+else:
+    print(os.wait()[1], fcntl.fcntl(into, fcntl.F_GETPIPE_SZ))
+"""
+
+
+async def test_a_worker_leaves_with_resized_pipes_that_have_no_reader(root, ash, birch):
+    await meet(ash, birch)
+    async with job(ash, root, *python(RESIZED)) as made:
+        await made.send(*await made.workers(), "birch")
+        assert await made.end() == (0, ["broken False 16384", "0 8192"])
+
+
 OPENS = "fd = os.open('/etc/passwd', os.O_RDONLY)\n"
 FORKS = "os.wait() if os.fork() else leave()"
 WAITS = "echo worker $$; until [ -e stop ]; do :; done"

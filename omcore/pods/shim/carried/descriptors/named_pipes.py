@@ -109,6 +109,8 @@ def give(readers: list[Reader]) -> None:
     """Restore the blocking mode and size of the restored job's pipes; raises OSError."""
     for pid, fd, blocks, size in readers:
         with Duplicate(pid, fd) as file:
+            if not stat.S_ISFIFO(os.fstat(file).st_mode):
+                continue  # a worker's calls on it are forwarded, and the pipe itself has stayed in the job
             os.set_blocking(file, bool(blocks))
             if fcntl.fcntl(file, fcntl.F_GETPIPE_SZ) != size:
                 fcntl.fcntl(file, fcntl.F_SETPIPE_SZ, min(size, 1 << 30))
