@@ -27,7 +27,7 @@ _TOGETHER = "Close it in one of them, or move all of the job."
 
 
 def may_leave(surroundings: Surroundings, findings: Findings, arch: str) -> Iterator[Check]:
-    """Yield the reasons why this process or a descendant must stay with its job."""
+    """Yield the reasons why this process or a descendant must stay with its job, or loses something by leaving."""
     who = clean(f"{surroundings.name} {surroundings.pid}", 60)
     if arch not in MACHINES:
         yield Check.refusal("arch", f"On {clean(arch, 20)} no deputy can be put in a program's place", _WHOLE)
@@ -70,6 +70,9 @@ def may_leave(surroundings: Surroundings, findings: Findings, arch: str) -> Iter
             f"{who} may append to {clean(surroundings.network_log, 120)}, and over the network that loses others' lines"
         )
         yield Check.refusal(UNKNOWN, text, _OWN_LOG)
+    for path in findings.watched[:1]:
+        text = f"{who} watches {clean(path, 120) or 'a file'} (inotify), and would not be told of its job's changes"
+        yield Check.warning("watches_files", text, "If it waits for those, move all of the job.", loss=True)
     yield from _terminal(surroundings, who)
     yield from _descriptors(surroundings, who)
 

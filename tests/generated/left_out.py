@@ -37,6 +37,8 @@ def documented(name, expected, got, steps):
     in_tmp = name != "locks" or any(map(_in_tmp, filter(is_operation, steps)))
     if any(step[0] == "part" for step in steps) and (name, got) in _OF_WORKERS and in_tmp:
         return "what is different for a worker, in docs/spread.md"
+    if any(step[0] == "part" for step in steps) and (name, expected) == ("lease", "EINVAL"):
+        return "a worker's pipes are regular files, in docs/spread.md"
     if "ECONNRESET" in str(expected) or (name in ("ready", "events") and _without_reset(expected) == got):
         return "an unread reset of a unix connection"
     if (expected, got) == ("ECONNREFUSED", "ENOTCONN"):

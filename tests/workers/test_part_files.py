@@ -103,6 +103,39 @@ async def test_a_worker_leaves_with_resized_pipes_that_have_no_reader(root, ash,
         assert await made.end() == (0, ["broken False 16384", "0 8192"])
 
 
+WATCHES = """
+import ctypes, sys, tempfile
+libc = ctypes.CDLL(None)
+with tempfile.TemporaryDirectory(dir=sys.argv[1]) as place:
+    if not os.fork():
+        held, events = os.open(f"{place}/held", os.O_CREAT), libc.inotify_init()
+        assert libc.inotify_add_watch(events, place.encode(), 0x100) == 1
+        leave()
+        os.mkdir(f"{place}/new")
+        print(b"new" in os.read(events, 4096))
+        os._exit(0)
+    os.wait()
+"""
+
+
+@pytest.mark.parametrize("place", long_except(["/tmp", "."], "/tmp"))
+async def test_a_child_that_watches_files_leaves_only_on_request(root, ash, birch, place):
+    await meet(ash, birch)
+    async with job(ash, root, *python(WATCHES), place) as made:
+        losses, why = await judged(ash, made, "watches_files")
+        assert losses == [True]
+        assert "inotify" in why
+        await made.send(*await made.workers(), "birch")
+        assert await made.end() == (0, ["True"])
+
+
+async def test_a_worker_that_watches_tmp_is_refused_beforehand(root, ash):
+    async with job(ash, root, *python(f"os.pipe(){WATCHES}"), "/tmp") as made:
+        plan = await ash.node.jobs.parting.plan(made.id, *await made.workers())
+        assert ["watches /tmp/" in check.text for check in plan.checks if check.fatal] == [True]
+        assert await made.end() == (0, ["True"])
+
+
 OPENS = "fd = os.open('/etc/passwd', os.O_RDONLY)\n"
 FORKS = "os.wait() if os.fork() else leave()"
 WAITS = "echo worker $$; until [ -e stop ]; do :; done"

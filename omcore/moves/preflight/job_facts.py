@@ -78,6 +78,7 @@ class Findings(msgspec.Struct):
     mapped: list[MappedFile] = []
     files: list[OpenFile] = []
     directories: list[str] = []  # working directories
+    watched: list[str] = []  # paths with an inotify watch; "" for one whose name was not found
     sockets: list[Sock] = []
     holds: dict[str, dict[Held, None]] = {}  # by key of the table: who holds that, in the order seen
     sharers: list[Held] = []  # outside processes that share memory with the job

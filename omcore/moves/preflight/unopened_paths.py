@@ -26,6 +26,7 @@ def add_watched(found: Findings, pids: list[int]) -> None:
     root = f"/proc/{found.root_pid}/root"
     wanted = inotify.watched(pids)
     names = inotify.names(wanted, pids, root)
+    found.watched = sorted((names.get(key, "") for key in wanted), reverse=True)
     if len(names) != len(wanted) and (found.rootless or not _can_be_found(pids, wanted - names.keys())):
         for held in watching:
             found.hold("watch_nameless" if found.rootless else "watch_gone", held.owner, "inotify")

@@ -75,8 +75,11 @@ def _used_s(clocks: dict[int, int]) -> float:
 
 def obstacles(findings: Findings, away: bool) -> Iterator[Check]:
     """Yield a refusal if the tree holds something that a worker cannot.  `away` means that it is a worker already."""
+    pids = [task.pid for task in findings.tasks]
+    watches = [] if away else [path for path in findings.watched if holdings.is_in_view(path)]
+    held = [(findings.root_pid, f"watches {path} (inotify)") for path in watches]
     with contextlib.suppress(OSError):  # the findings say what cannot be read
-        for pid, text in holdings.obstacles([task.pid for task in findings.tasks], away, dict(findings.regions)):
+        for pid, text in held or holdings.obstacles(pids, away, dict(findings.regions)):
             yield _no(
                 "worker_holds",
                 f"{_who(pid)} {text}; a worker on another node cannot have that",
