@@ -42,6 +42,7 @@ class _Worker:
         self.queue: queue.SimpleQueue[tuple[Callable[[], Any], Future[Any]] | None] = queue.SimpleQueue()
         self.last: Future[Any] = Future()
         self.last.set_result(None)
+        self._probe = self.last
         self.began = 0.0  # when the thread last went from idle to busy
         threading.Thread(target=self._run, name="file server", daemon=True).start()
 
@@ -58,11 +59,14 @@ class _Worker:
         return self.last
 
     def ask(self) -> Future[Any]:
-        """Probe the file server with an uncached call, unless work is already pending."""
-        return self.submit(lambda: list(map(os.statvfs, self.places))) if self.last.done() else self.last
+        """Probe the file server with an uncached call, unless a probe that has not begun is queued already."""
+        if self._probe.running() or self._probe.done():
+            self._probe = self.submit(lambda: list(map(os.statvfs, self.places)))
+        return self._probe
 
     def _run(self) -> None:
         for work, result in iter(self.queue.get, None):
+            result.set_running_or_notify_cancel()
             try:
                 result.set_result(work())
             except Exception as error:

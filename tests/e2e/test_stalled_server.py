@@ -32,6 +32,10 @@ def homes(shared):
         yield made
 
 
+def is_stopped(process):
+    return process.status() == psutil.STATUS_STOPPED
+
+
 @contextmanager
 def stall(homes):
     children = (one for host in lab.status(homes.name).hosts for one in psutil.Process(host.pid).children())
@@ -40,6 +44,10 @@ def stall(homes):
     for one in servers:
         one.suspend()
     try:
+        until = time.monotonic() + SECONDS
+        while not all(map(is_stopped, servers)):  # other threads answer until the first has taken the signal
+            assert time.monotonic() < until
+            time.sleep(0.01)
         yield
     finally:
         for one in servers:

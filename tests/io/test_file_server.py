@@ -35,6 +35,15 @@ async def test_nothing_overtakes_what_hangs_and_what_was_refused_never_happens(b
     assert done == ["in a thread", "late", "queued", "next"]
 
 
+async def test_earlier_work_does_not_count_as_a_fresh_answer(back, monkeypatch):
+    monkeypatch.setattr(file_server, "WAIT_S", 0.01)
+    monkeypatch.setattr(os, "statvfs", lambda _: back.wait())
+    deferred((cached := threading.Event()).wait)()
+    asyncio.get_running_loop().call_soon(cached.set)
+    with pytest.raises(Stalled):
+        await file_server.answers(0.3)
+
+
 @pytest.mark.parametrize("way", [bounded, deferred])
 def test_an_error_of_a_server_that_answers_reaches_the_caller(back, tmp_path, way):
     with pytest.raises(FileNotFoundError):
