@@ -136,6 +136,27 @@ async def test_a_worker_that_watches_tmp_is_refused_beforehand(root, ash):
         assert await made.end() == (0, ["True"])
 
 
+READS_STAT = """
+def start():
+    with open("/proc/self/stat") as file:
+        return file.read().split()[21]
+if not os.fork():
+    before = start()
+    leave()
+    began = time.monotonic()
+    print(all(start() == before and time.monotonic() - began < 20 for _ in range(5000)))
+else:
+    os.wait()
+"""
+
+
+async def test_a_part_reads_its_start_time_without_waiting(root, ash, birch):
+    await meet(ash, birch)
+    async with job(ash, root, "env", "OMVIEW_START_TIMES=1", *python(READS_STAT)) as made:
+        await made.send(*await made.workers(), "birch")
+        assert await made.end() == (0, ["True"])
+
+
 OPENS = "fd = os.open('/etc/passwd', os.O_RDONLY)\n"
 FORKS = "os.wait() if os.fork() else leave()"
 WAITS = "echo worker $$; until [ -e stop ]; do :; done"

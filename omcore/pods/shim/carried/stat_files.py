@@ -15,6 +15,7 @@ import _thread
 import fcntl
 import os
 import resource
+import sys
 import time
 
 from omcore.host.linux import procfs, syscalls
@@ -27,7 +28,10 @@ _REAL = f"{PLACE}/proc"
 _START = 22 - 3  # among the fields behind the name
 _REFRESH_S = 0.1
 _SPARE_FDS = 512
+_F_SETOWN_EX, _F_OWNER_TID = 15, bytes(4)
 
+# SIGIO goes to the thread itself.  The pod of a part reads signals for its parent, and could take one for the process.
+_server: dict[str, int] = {}  # its "ident" in Python and its "tid" in the kernel
 _lock = _thread.allocate_lock()  # for the three below
 _starts: dict[int, int] = {}
 _leased: dict[int, int] = {}  # by PID: the file that the next reader gets
@@ -41,11 +45,13 @@ def start() -> None:
     os.makedirs(_REAL, exist_ok=True)
     for directory in (os.path.dirname(PLACE), PLACE):
         os.chmod(directory, 0o755)
+    (started := _thread.allocate_lock()).acquire()
     try:
-        _thread.start_new_thread(_serve, ())
+        _thread.start_new_thread(_serve, (started,))
     except RuntimeError as error:
         os.rmdir(_REAL)
         raise OSError(11, f"the pod cannot start a thread: {error}") from error
+    started.acquire()
 
 
 def cover(starts: dict[int, int]) -> None:
@@ -90,7 +96,8 @@ def take_over_open_files() -> None:
                 _given[file] = ours[target]
         elif target in kernels and (info := procfs.fdinfo(holder, fd))["pos"] == "0":
             _replace(holder, fd, int(info["flags"], 8), kernels[target])
-    os.kill(os.getpid(), _signal.SIGIO)
+    if _server:
+        _signal.pthread_kill(_server["ident"], _signal.SIGIO)
 
 
 def _replace(holder: int, fd: int, flags: int, pid: int) -> None:
@@ -108,8 +115,10 @@ def _replace(holder: int, fd: int, flags: int, pid: int) -> None:
         os.close(file)
 
 
-def _serve() -> None:
+def _serve(started: _thread.LockType) -> None:
     """Fill in a stat file whenever a reader's open() breaks its lease.  The shim has all signals blocked."""
+    _server.update(ident=_thread.get_ident(), tid=_thread.get_native_id())
+    started.release()
     due, failed = 0.0, False
     while True:
         if _given or failed:
@@ -142,6 +151,7 @@ def _renew(pid: int) -> None:
     try:
         os.fchmod(new, 0o644)
         _fill(new, pid)  # for a reader that comes just as the process is reaped
+        fcntl.fcntl(new, _F_SETOWN_EX, _F_OWNER_TID + _server["tid"].to_bytes(4, sys.byteorder))
         fcntl.fcntl(new, fcntl.F_SETLEASE, fcntl.F_WRLCK)
         os.rename(f"{PLACE}/new", f"{PLACE}/{pid}")
     except OSError:
