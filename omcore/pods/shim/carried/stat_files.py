@@ -31,7 +31,7 @@ _SPARE_FDS = 512
 _F_SETOWN_EX, _F_OWNER_TID = 15, bytes(4)
 
 # SIGIO goes to the thread itself.  The pod of a part reads signals for its parent, and could take one for the process.
-_server: dict[str, int] = {}  # its "ident" in Python and its "tid" in the kernel
+_server: list[int] = []  # its thread ID, once it runs
 _lock = _thread.allocate_lock()  # for the three below
 _starts: dict[int, int] = {}
 _leased: dict[int, int] = {}  # by PID: the file that the next reader gets
@@ -97,7 +97,7 @@ def take_over_open_files() -> None:
         elif target in kernels and (info := procfs.fdinfo(holder, fd))["pos"] == "0":
             _replace(holder, fd, int(info["flags"], 8), kernels[target])
     if _server:
-        _signal.pthread_kill(_server["ident"], _signal.SIGIO)
+        syscalls.signal_thread(os.getpid(), _server[0], _signal.SIGIO)
 
 
 def _replace(holder: int, fd: int, flags: int, pid: int) -> None:
@@ -117,7 +117,7 @@ def _replace(holder: int, fd: int, flags: int, pid: int) -> None:
 
 def _serve(started: _thread.LockType) -> None:
     """Fill in a stat file whenever a reader's open() breaks its lease.  The shim has all signals blocked."""
-    _server.update(ident=_thread.get_ident(), tid=_thread.get_native_id())
+    _server.append(_thread.get_native_id())
     started.release()
     due, failed = 0.0, False
     while True:
@@ -151,7 +151,7 @@ def _renew(pid: int) -> None:
     try:
         os.fchmod(new, 0o644)
         _fill(new, pid)  # for a reader that comes just as the process is reaped
-        fcntl.fcntl(new, _F_SETOWN_EX, _F_OWNER_TID + _server["tid"].to_bytes(4, sys.byteorder))
+        fcntl.fcntl(new, _F_SETOWN_EX, _F_OWNER_TID + _server[0].to_bytes(4, sys.byteorder))
         fcntl.fcntl(new, fcntl.F_SETLEASE, fcntl.F_WRLCK)
         os.rename(f"{PLACE}/new", f"{PLACE}/{pid}")
     except OSError:
