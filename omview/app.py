@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import os
 import time
+import weakref
 from collections.abc import Callable, Coroutine
 from importlib import import_module
 from typing import TYPE_CHECKING, Any, ClassVar
@@ -28,6 +29,7 @@ from omcore.types import (
 )
 from omview import commands
 from omview import format as fmt
+from omview.background import start_worker
 from omview.commands import key_for
 from omview.context import ProcessesToShow, Undo
 from omview.dialogs import job_actions
@@ -162,7 +164,7 @@ class OmView(App[int]):
         if self._first is not None:
             self.book = self._first.look.book
             self.feed.pass_on(self._first.look.view)
-        self.run_worker(self.feed.follow(), group="feed", exclusive=True)
+        start_worker(self, self.feed.follow, group="feed", exclusive=True)
 
     def on_mount(self) -> None:
         """Start the app's only timer."""
@@ -420,7 +422,8 @@ class OmView(App[int]):
             except OmError as error:
                 self.sentence(f"error {name}", f"{error.title}: {fmt.with_hint(error.text, error.hint)}", spec="bad")
 
-        self.run_worker(guarded(), name=name, group="verbs")
+        weakref.finalize(guarded, work.close)  # a worker that is cancelled before it starts never awaits it
+        start_worker(self, guarded, name=name, group="verbs")
 
     async def action_quit(self) -> None:
         """Quit like `q`; Textual calls this for `ctrl+q`."""

@@ -128,7 +128,7 @@ class Feed:
         """Pass a node's hardware report and sessions to `take` every two seconds; None for a request that failed."""
         while True:
             client = self.client
-            take(*await asyncio.gather(_or_none(client.hardware(number)), _or_none(client.sessions(number))))
+            take(*await asyncio.gather(_or_none(client.hardware, number), _or_none(client.sessions, number)))
             await asyncio.sleep(POLL_S)
 
     async def output(
@@ -158,9 +158,9 @@ class Feed:
             await asyncio.sleep(POLL_S)
 
 
-async def _or_none(asked: Awaitable[T]) -> T | None:
+async def _or_none(ask: Callable[[int], Awaitable[T]], node: int) -> T | None:
     try:
-        return await asked
+        return await ask(node)
     except OmError:
         return None
 

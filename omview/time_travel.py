@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Coroutine
-from typing import TYPE_CHECKING, Any
+from collections.abc import Awaitable, Callable
+from typing import TYPE_CHECKING
 
 from omcore.errors import OmError
 from omcore.types import PastView, replace
@@ -27,7 +27,7 @@ class Travel:
         self,
         clock: Callable[[], float],
         feed: Feed,
-        start: Callable[[Coroutine[Any, Any, None]], object],
+        start: Callable[[Callable[[], Awaitable[None]]], object],
         redraw: Callable[[], None],
     ) -> None:
         """`start` runs a request in the background, in place of the one before."""
@@ -114,4 +114,4 @@ class Travel:
                 self.error, self._asked, self._failed_at = error.text, 0.0, self._clock()
             self._redraw()
 
-        self._start(fetch())
+        self._start(fetch)

@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 import signal
-from collections.abc import Coroutine
-from typing import Any
+from collections.abc import Awaitable, Callable
 
 from omcore.errors import OmError
 from omcore.language.signals import signal_name
@@ -114,11 +113,11 @@ def tell_progress(om: AppContext, view: ClusterView) -> None:
 
 def cancel_move(om: AppContext, job: JobView) -> None:
     """Cancel the running move of a job."""
-    om.ask(_show_reply(om, f"cancel {job.id}", om.feed.client.cancel_move(job.id)), "cancel")
+    om.ask(_show_reply(om, f"cancel {job.id}", lambda: om.feed.client.cancel_move(job.id)), "cancel")
 
 
-async def _show_reply(om: AppContext, note: str, answer: Coroutine[Any, Any, str]) -> None:
-    om.sentence(note, await answer)
+async def _show_reply(om: AppContext, note: str, ask: Callable[[], Awaitable[str]]) -> None:
+    om.sentence(note, await ask())
 
 
 # ---- adopt
@@ -207,7 +206,8 @@ def ask_decision(om: AppContext, job: JobView) -> None:
         if word is not None:
             choice, _, node = word.partition(" ")
             number = str(doubt.missing) if node else ""  # numbers are unique; names may not be
-            om.ask(_show_reply(om, f"decide {job.id}", om.feed.client.resolve(job.id, choice, number)), "decide")
+            reply = _show_reply(om, f"decide {job.id}", lambda: om.feed.client.resolve(job.id, choice, number))
+            om.ask(reply, "decide")
 
     om.push_screen(DecideDialog(job, doubt, om.view), decided)
 

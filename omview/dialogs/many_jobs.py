@@ -11,6 +11,7 @@ from omcore.language.fields import Seen
 from omcore.language.signals import signal_name
 from omcore.types import NO_CHOICE, JobView, NodeView
 from omview import format as fmt
+from omview.background import start_worker
 from omview.commands import key_for
 from omview.context import AppContext
 from omview.dialogs.base import ListQuestion
@@ -44,7 +45,7 @@ class ManyDialog(ListQuestion[tuple[list[Item], int], Item]):
     def on_mount(self) -> None:
         super().on_mount()
         if self.action in {"move", "home"}:
-            self.run_worker(self._plan(), group="plans")
+            start_worker(self, self._plan, group="plans")
 
     async def _plan(self) -> None:
         gate = asyncio.Semaphore(PLANS_AT_ONCE)

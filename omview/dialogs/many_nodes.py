@@ -11,6 +11,7 @@ import msgspec
 from omcore.errors import OmError
 from omcore.types import ClusterView, DrainView, NodeState, NodeView, replace
 from omview import format as fmt
+from omview.background import start_worker
 from omview.dialogs.base import ListQuestion
 from omview.dialogs.drain import summary
 from omview.model.cluster import jobs_on
@@ -72,7 +73,7 @@ class NodesDialog(ListQuestion[list[NodeView], Subject]):
     def on_mount(self) -> None:
         super().on_mount()
         if self.what == ("drain", True):
-            self.run_worker(self._plan(), group="plans")
+            start_worker(self, self._plan, group="plans")
 
     async def _plan(self) -> None:
         gate = asyncio.Semaphore(PLANS_AT_ONCE)

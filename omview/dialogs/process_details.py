@@ -9,6 +9,7 @@ from textual.binding import Binding, BindingType
 from omcore.errors import OmError
 from omcore.types import ProcSection, ProcView
 from omview import format as fmt
+from omview.background import start_worker
 from omview.dialogs.text_input import ScrolledDialog, draw_keys
 from omview.model.cluster import node_name
 from omview.widgets.sheet import Ink, Sheet
@@ -36,7 +37,7 @@ class ProcessDetailsDialog(ScrolledDialog):
 
     def action_ask(self) -> None:
         """Fetch the current details of the process."""
-        self.run_worker(self._ask(), group="inside", exclusive=True)
+        start_worker(self, self._ask, group="inside", exclusive=True)
 
     async def _ask(self) -> None:
         try:

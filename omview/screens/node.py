@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 from contextlib import suppress
+from functools import partial
 from typing import TYPE_CHECKING
 
 from omcore.errors import OmError
 from omcore.types import VIEW_ONLY, HardwareView, JobView, NodeState, NodeView, replace
 from omview import format as fmt
+from omview.background import start_worker
 from omview.commands import by_id, key_for
 from omview.model.cluster import (
     WINDOW_S,
@@ -83,7 +85,7 @@ class NodeScreen(PollingScreen):
             self.om.book.look_at(self._asked, hardware, self.om.clock())
         if self._recalled != self._asked:  # after the node's own history, which has a finer resolution
             self._recalled = self._asked
-            self.run_worker(self._recall(self._asked), group="recall", exclusive=True)
+            start_worker(self, partial(self._recall, self._asked), group="recall", exclusive=True)
         if first:
             self.redraw()  # later updates wait for the next tick
 

@@ -10,6 +10,7 @@ from textual.timer import Timer
 
 from omcore.types import JobView, replace
 from omview import commands
+from omview.background import start_worker
 from omview.dialogs import job_actions
 from omview.model.cluster import live_job, live_jobs, node_name, refusal
 from omview.screens.picture import PictureScreen
@@ -130,7 +131,7 @@ class PointingScreen(PictureScreen):
         elif offer.screen:
             self.app.screen.call_after_refresh(self.app.screen.run_action, offer.command.action)
         else:
-            self.run_worker(self.run_action(offer.command.action), exit_on_error=True)
+            start_worker(self, partial(self.run_action, offer.command.action))
 
     def on_paste(self, event: events.Paste) -> None:
         """Ignore pasted text, which would act like keys."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import json
 import re
 import time
@@ -1362,3 +1363,19 @@ async def test_a_dialog_that_is_clicked_twice_answers_once_and_closes_nothing_el
         dialog.dismiss()
         await pilot.pause()
         assert app.screen is below
+
+
+@pytest.mark.parametrize("turns", [0, 1, 2])
+async def test_quitting_right_after_a_request_prints_no_warning(turns, recwarn):
+    client = demo.DemoClient()
+    async with running(client) as (app, _):
+        app.ask(client.hardware(1), "hardware")
+        polling = asyncio.create_task(app.feed.node(1, lambda hardware, sessions: None))
+        for _ in range(turns):
+            await asyncio.sleep(0)
+        polling.cancel()
+        app.workers.cancel_all()
+        await asyncio.wait([polling])
+    del app, polling
+    gc.collect()
+    assert [str(one.message) for one in recwarn if "never awaited" in str(one.message)] == []
