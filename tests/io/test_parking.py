@@ -87,15 +87,22 @@ async def test_home_has_the_images_before_the_copy_is_killed_and_no_longer_than_
     assert reader.numbers() == list(range(len(reader.numbers())))
 
 
+@pytest.mark.parametrize("unsynced", [0, pytest.param(10, marks=pytest.mark.long)])
 async def test_a_job_whose_nodes_both_lost_power_goes_on_from_what_home_has(
-    ash: Engine, birch: Engine, root: Path
+    ash: Engine, birch: Engine, root: Path, unsynced: int
 ) -> None:
     await pair(ash, birch)
     home, reader = await locking(ash, root / "stop")
+    home.terminal.on_ack = lambda stream, offset: None  # so the image holds output that home has received
+    acknowledged = len(reader.numbers_so_far())
+    await until(lambda: len(reader.numbers_so_far()) > acknowledged + 20)
     deaf_to(birch, messages.Ready)  # nothing is decided when the power fails
     moving = asyncio.create_task(ash.client.migrate(home.id, "birch", park=True))
     await until(lambda: state_at(birch, home.id) is CopyState.READY)
-    seen = reader.numbers_so_far()
+    log, shown = home.terminal.logs["out"], bytes(reader.text)
+    if unsynced:
+        log.rewind(len(shown) - unsynced)
+        home.terminal.deliver = lambda stream, offset, data: None
     await asyncio.gather(ash.reboot(), birch.reboot())
     for watcher in (moving, reader.task):
         with pytest.raises(EngineUnreachable):
@@ -116,11 +123,13 @@ async def test_a_job_whose_nodes_both_lost_power_goes_on_from_what_home_has(
     (new,) = [job for job in ash.node.jobs.homes.values() if job.end is None]
     assert parked_files(ash, home) == parked_files(ash, new) == []
     again = Reader(ash.client.attach(Attach(new.id, (-1, -1, -1))))
-    await until(lambda: len(again.numbers_so_far()) > 3)
+    await until(lambda: len(again.text) > 30)
     (root / "stop").touch()
     assert (await again.ended()).status == 5
-    first = again.numbers()[1]
-    assert seen[-1] - 1 <= first <= seen[-1] + 50
+    logs = [job.terminal.logs["out"] for job in (old, new)]
+    printed = b"".join(log.read(log.floor, log.end - log.floor) for log in logs)
+    assert printed.startswith(shown)
+    assert [int(line) for line in printed.split()] == list(range(int(again.text.split()[-1]) + 1))
 
 
 @pytest.mark.long

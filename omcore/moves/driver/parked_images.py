@@ -16,6 +16,7 @@ import shutil
 from pathlib import Path
 
 from omcore.cluster.keys.vault import load_images, store_images, vault_key
+from omcore.cluster.protocol.frames import STREAMS
 from omcore.cluster.protocol.messages import ParkDoor, ParkImages
 from omcore.common import faults
 from omcore.engine.runtime.handlers import Handlers
@@ -30,6 +31,7 @@ from omcore.moves.state_machine.inputs import NotParked
 from omcore.moves.state_machine.messages import Held
 from omcore.moves.state_machine.records import FIRST, CopyState, Epoch, Phase, first_journal, first_record
 from omcore.moves.transfer.stream import ImageReceiver, reserve_bytes
+from omcore.pods.control.connection import Counters
 from omcore.pods.shim.criu_images import RELAY
 from omcore.types import JobId, NodeId, replace
 
@@ -197,7 +199,8 @@ class ParkedImages:
             async def begin() -> None:
                 """Hand the parked images to the new job, which keeps them until it runs."""
                 journal = first_journal(job, me, token)
-                home = HomeJob(jobs, replace(meta, began=copy.streams.acked), journal, new=True)
+                began = _first_new_output(old, copy.pods[record.pod].counters)
+                home = HomeJob(jobs, replace(meta, began=began), journal, new=True)
                 home.write_down(home.meta)
                 try:
                     file.replace(home.parking_place(FIRST))
@@ -217,6 +220,15 @@ class ParkedImages:
         self._context.cluster.event("back", home.meta.name, "has resumed from its parked images")
         self._context.changed()
         return home
+
+
+def _first_new_output(lost: HomeJob, image: Counters) -> tuple[int, int, int]:
+    """Return where a salvaged job's logs begin.  Its image may hold unacknowledged output that the old logs have."""
+    out, err, tty = (
+        max(image.acked.get(stream, 0), min(image.made.get(stream, 0), lost.terminal.received(stream)))
+        for stream in STREAMS
+    )
+    return out, err, tty
 
 
 def parked_of(home: HomeJob) -> str:
