@@ -21,6 +21,7 @@ SCENES = (
     "makes_pipe",
     "named_semaphore",
     "tmpfile",
+    "watches",
     "relative",
 )
 
@@ -59,17 +60,18 @@ async def test_it_leaves_again_and_follows_its_job(root, ash, birch, cedar):
 
 
 @pytest.mark.long
-async def test_neither_moves_while_both_use_the_memory(root, ash, birch):
+@pytest.mark.parametrize(("scene", "place"), [("held_memory", "/dev/shm"), ("held_watch", "/tmp.* together")])
+async def test_neither_moves_while_both_use_a_file(root, ash, birch, scene, place):
     await meet(ash, birch)
-    async with job(ash, root, "scenes.py", "held_memory") as made:
+    async with job(ash, root, "scenes.py", scene) as made:
         (pid,) = await made.workers()
         part = await made.send(pid, "birch")
         await made.works_away(pid)
         for moved in (part, made.id):
-            with pytest.raises(OmError, match="/dev/shm"):
+            with pytest.raises(OmError, match=place):
                 await ash.client.migrate(moved, "birch")
         await go_on(made, pid)
-        assert await made.end() == (0, plainly(["held_memory"]))
+        assert await made.end() == (0, plainly([scene]))
 
 
 @pytest.mark.long

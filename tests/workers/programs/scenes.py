@@ -370,6 +370,23 @@ def makes_pipe(child):
     return named_pipe(child, maker=True)
 
 
+def watches(child, between=None):
+    created = 0x100
+    with open(libc.inotify_init1(os.O_NONBLOCK), "rb", buffering=0) as events:
+        yield libc.inotify_add_watch(events.fileno(), place.encode(), created) if child else 0
+        if between:
+            yield from between(child)
+        meet(child)
+        if not child:
+            os.mkdir(f"{place}/news")
+        meet(child)
+        yield b"news" in (events.read(4096) or b"")
+
+
+def held_watch(child):
+    return watches(child, between=pause)
+
+
 def named_semaphore(child):
     libc.sem_open.restype, name = ctypes.c_void_p, os.path.basename(place).encode()
     semaphore = ctypes.c_void_p(libc.sem_open(name, os.O_CREAT, 0o600, 0))

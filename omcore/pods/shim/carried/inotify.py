@@ -29,15 +29,21 @@ def prepare_images(tree: Tree) -> None:
         write(tree.images, names(wanted, tree.pids))
 
 
+def instances(pids: Iterable[int]) -> Iterator[tuple[int, int]]:
+    """Yield the PID and the descriptor of each inotify instance of these processes."""
+    for pid, fd, link in procfs.descriptors(pids):
+        if link in ("anon_inode:inotify", "anon_inode:[inotify]"):
+            yield pid, fd
+
+
 def watched(pids: Iterable[int]) -> set[Key]:
     """Return the device and inode of every file that these processes watch."""
     found: set[Key] = set()
-    for pid, fd, link in procfs.descriptors(pids):
-        if link in ("anon_inode:inotify", "anon_inode:[inotify]"):
-            try:
-                found.update(_numbers(procfs.read(pid, f"fdinfo/{fd}")))
-            except OSError:
-                continue  # closed meanwhile
+    for pid, fd in instances(pids):
+        try:
+            found.update(_numbers(procfs.read(pid, f"fdinfo/{fd}")))
+        except OSError:
+            continue  # closed meanwhile
     return found
 
 
@@ -59,7 +65,7 @@ def names(wanted: Iterable[Key], pids: Iterable[int], top: str = "") -> dict[Key
             break
         queue = [place] if not place.startswith(("/proc", "/sys")) else []
         for path in queue:  # grows: near ones first
-            if (key := _key(top + path)) in missing:
+            if (key := key_of(top + path)) in missing:
                 missing.discard(key)
                 found[key] = path
             if not missing or room <= 0:
@@ -73,7 +79,7 @@ def names(wanted: Iterable[Key], pids: Iterable[int], top: str = "") -> dict[Key
                             queue.append(below)
                         elif (
                             any(entry.inode() == inode for _, inode in missing)
-                            and (key := _key(top + below)) in missing
+                            and (key := key_of(top + below)) in missing
                         ):
                             missing.discard(key)
                             found[key] = below
@@ -111,7 +117,8 @@ def _used(pid: int) -> list[str]:
     return [*found, *(os.path.normpath(os.path.join(cwd, word)) for word in words), cwd]
 
 
-def _key(path: str) -> Key | None:
+def key_of(path: str) -> Key | None:
+    """Return the device and inode of a path, or None if it cannot be examined."""
     try:
         status = os.lstat(path)
     except (OSError, ValueError):

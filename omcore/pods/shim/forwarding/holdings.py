@@ -9,6 +9,7 @@ import stat
 
 from omcore.host.linux import procfs, syscalls
 from omcore.pods.shim import processes
+from omcore.pods.shim.carried import inotify
 from omcore.pods.shim.scratch.files import PAGED, PLACES, SEMAPHORES, SERVED, place_of
 
 TYPE_CHECKING = False
@@ -95,6 +96,17 @@ def _borrowed(pid: int) -> Iterator[str]:
         path = syscalls.unix_path(sock.fileno()) if sock.family == _socket.AF_UNIX else ""
         if path and (is_in_view(path) or not os.path.isabs(path)):
             yield path
+    yield from _borrowed_watches(pid)
+
+
+def _borrowed_watches(pid: int) -> Iterator[str]:
+    """Yield what a worker watches in its job's real temporary directories; these may share a device with others."""
+    if watched := inotify.watched([pid]):
+        top = f"/proc/{pid}/root"
+        served, *places = (key and key[0] for key in (inotify.key_of(top + path) for path in (SERVED, *PLACES)))
+        wanted = [key for key in watched if key[0] in places and key[0] != served]
+        names = inotify.names(wanted, [pid], top)
+        yield from filter(is_in_view, (names.get(key, "/tmp") for key in wanted))
 
 
 def _of_mappings(pid: int, away: bool, paged: Container[str]) -> Iterator[str]:

@@ -55,8 +55,8 @@ class Names:
 
     def _entry(self, parent: Node, name: bytes, lookup: fuse.Request | None = None) -> Steps:
         _, data = yield Call("fstatat", HERE, parent.path(name), OUT, _NO_FOLLOW, back=STAT.size)
-        if lookup and stat.S_ISSOCK(STAT.unpack(data)[3]):
-            self._recall.finds_socket(lookup, parent.shown(name))
+        if lookup:
+            self._recall.finds(lookup, parent.shown(name), stat.S_ISSOCK(STAT.unpack(data)[3]))
         return self._tree.found(parent, name, data).entry()
 
     def _lookup(self, request: fuse.Request, node: Node) -> Steps:

@@ -1,7 +1,7 @@
 """Holds back the calls that only the job's own kernel can make, until the worker is on its job's node.
 
-Those are: to bind or reach a socket, to make a named pipe, and to open a file for both reading and writing.  The last
-could be forwarded, but a shared mapping may follow, and FUSE does not ask before that fails.
+Those are: to bind or reach a socket, to make a named pipe, to watch a file, and to open one for both reading and
+writing.  The last could be forwarded, but a shared mapping may follow, and FUSE does not ask before that fails.
 
 Such a call has no effect here, and the kernel keeps restarting it.  It cannot simply wait, because it holds
 the lock of its directory.  The engine asks what is needed, and moves the worker; `places.py` does the rest.
@@ -13,13 +13,16 @@ import os
 import time
 
 from omcore.host.linux import procfs
+from omcore.pods.shim.carried import inotify
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from omcore.pods.shim.forwarding.fuse import Request
 
 _AGAIN_S, _RECENT_S, _WAIVED_S = 0.05, 0.9, 60.0
-_SENDING = (b"42", b"44", b"46", b"307", b"running")  # connect, sendto, sendmsg, sendmmsg; or not known
+_UNKNOWN = b"running"
+_SENDING = (b"42", b"44", b"46", b"307", _UNKNOWN)  # connect, sendto, sendmsg, sendmmsg
+_ADD_WATCH = b"254"
 
 
 class Held(Exception):
@@ -52,9 +55,14 @@ class Recall:
         if flags & os.O_ACCMODE == os.O_RDWR:
             self.require(request, path, vital=os.path.dirname(path) == b"/dev/shm" or path.endswith(b"-shm"))
 
-    def finds_socket(self, request: Request, path: bytes) -> None:
-        """Hold a lookup that found a socket, if the caller is connecting or sending rather than just listing."""
-        if procfs.read(request.thread, "syscall").split()[0] in _SENDING:
+    def finds(self, request: Request, path: bytes, is_socket: bool) -> None:
+        """Hold a successful lookup whose caller wants to watch a file or to reach a socket.  FUSE reports neither."""
+        try:
+            call = procfs.read(request.thread, "syscall").partition(b" ")[0].strip()
+        except OSError:
+            call = _UNKNOWN
+        watches = any(inotify.instances([request.thread])) if call == _UNKNOWN else call == _ADD_WATCH
+        if watches or (is_socket and call in _SENDING):
             self.require(request, path)
 
     def due(self) -> list[Request]:
