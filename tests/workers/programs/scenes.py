@@ -232,8 +232,13 @@ def open_files(child):
         yield file.read()
 
 
+def lock_description(file, how):
+    command = fcntl.F_OFD_SETLK if how & fcntl.LOCK_NB else fcntl.F_OFD_SETLKW
+    fcntl.fcntl(file, command, fcntl.F_WRLCK.to_bytes(32, "little"))
+
+
 def locks(child):
-    for take in (fcntl.flock, fcntl.lockf):
+    for take in (fcntl.flock, fcntl.lockf, lock_description):
         for holder in (True, False):
             with open(f"{place}/lock", "w") as file:
                 if child == holder:

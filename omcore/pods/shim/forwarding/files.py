@@ -60,7 +60,8 @@ class Files:
 
     def __init__(self, tree: Tree, recall: Recall) -> None:
         self._tree, self._recall = tree, recall
-        self.lockers: dict[tuple[int, int], int] = {}  # by node and process: a descriptor that holds its fcntl() locks
+        # By node and owner: a descriptor that holds the owner's fcntl() locks, and the handle of the first of them.
+        self.lockers: dict[tuple[int, int], tuple[int, Handle]] = {}
 
     def handlers(self) -> dict[int, Callable[[fuse.Request, Node], Steps]]:
         """Return the handlers for open files, by FUSE opcode."""
@@ -140,7 +141,7 @@ class Files:
         if (node.number, owner) not in self.lockers:
             yield from self._add_locker(node, owner, handle)
         wanted = _RANGE.pack(kind, os.SEEK_SET, start, 0 if end == _TO_THE_END else end - start + 1, 0)
-        fd, command = self.lockers[node.number, owner], _COMMANDS[request.operation]
+        fd, command = self.lockers[node.number, owner][0], _COMMANDS[request.operation]
         data = (yield Call("fcntl", fd, command, wanted, back=_RANGE.size, blocks=waits))[1]
         kind, _, start, length, _ = _RANGE.unpack(data)
         found = struct.pack("<qqII", start, start + length - 1 if length else _TO_THE_END, kind, 0)
@@ -153,12 +154,20 @@ class Files:
             fd, _ = yield Call("openat", HERE, path, os.O_RDWR)
         except PermissionError:
             fd, _ = yield Call("openat", HERE, path, handle.flags & os.O_ACCMODE)
-        if self.lockers.setdefault((node.number, owner), fd) != fd:  # another thread was quicker
+        if self.lockers.setdefault((node.number, owner), (fd, handle))[0] != fd:  # another thread was quicker
             yield Call("close", fd)
         return b""
 
     def _flush(self, request: fuse.Request, node: Node) -> Steps:
         number, owner = struct.unpack_from("<Q8xQ", request.body)
-        if number != NO_HANDLE and (fd := self.lockers.pop((node.number, owner), None)) is not None:
-            yield Call("close", fd)
+        if number != NO_HANDLE and (locker := self.lockers.pop((node.number, owner), None)):
+            yield Call("close", locker[0])
         return b""
+
+    def release_locks(self, handle: Handle) -> list[int]:
+        """Forget the locks of a closed handle, and return the descriptors that hold them.
+
+        These are locks of F_OFD_SETLK, for which the kernel sends no unlock.  Those of a process end with FLUSH.
+        """
+        keys = [key for key, (_, first) in self.lockers.items() if first is handle]
+        return [self.lockers.pop(key)[0] for key in keys]

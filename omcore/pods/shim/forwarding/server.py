@@ -358,5 +358,6 @@ class Server:
         self._tree.close(handle)
         handle.pollers.clear()
         self._closing.add(handle)
-        self._line.ask(Call("close", handle.fd), lambda *_: None)
+        for fd in (*self._files.release_locks(handle), handle.fd):
+            self._line.ask(Call("close", fd), lambda *_: None)
         self._cancel()
