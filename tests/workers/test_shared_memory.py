@@ -1,6 +1,7 @@
 """With --share-memory, processes on several nodes write to the same memory."""
 
 import os
+import resource
 import signal
 from pathlib import Path
 from random import Random
@@ -76,6 +77,27 @@ async def test_sharers_gather_for_what_needs_the_real_file(root, ash, birch, cas
             with pytest.raises(OmError, match="memory|together|separate copy"):
                 await ash.client.migrate(one, "birch")
         assert await made.end() == (0, ["done", "exact"])
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("who", ["parent", "worker"])
+async def test_gathering_waits_for_a_process_without_free_descriptors(root, ash, birch, who):
+    await meet(ash, birch)
+    async with sharing_job(ash, root, "memory.py", "memfd") as made:
+        pid, _ = await made.workers(2)
+        part = await made.send(pid, "birch")
+        await made.works_away(pid)
+        await again_in_a_moment(lambda: ash.client.migrate(part, "ash"))
+        await made.works_away(pid)
+        limited = pod_of(ash, part if who == "worker" else made.id).root_pid
+        limits = resource.prlimit(limited, resource.RLIMIT_NOFILE)
+        resource.prlimit(limited, resource.RLIMIT_NOFILE, (len(os.listdir(f"/proc/{limited}/fd")) + 2, limits[1]))
+        (made.place / "parent").symlink_to("reads")
+        await until(lambda: made.rest)
+        assert {"parent": "Too many open files", "worker": "a worker cannot map"}[who] in made.rest[0]
+        resource.prlimit(limited, resource.RLIMIT_NOFILE, limits)
+        status, said = await made.end()
+        assert (status, said[1:]) == (0, ["done", "exact"])
 
 
 @pytest.mark.long

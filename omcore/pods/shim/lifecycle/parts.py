@@ -12,6 +12,7 @@ from omcore.pods.shim.carried.interrupted_calls import Waits
 from omcore.pods.shim.forwarding.departure import Shared
 from omcore.pods.shim.forwarding.memory import worker_memory
 from omcore.pods.shim.forwarding.memory.job_memory import JobMemory, MemoryLost
+from omcore.pods.shim.forwarding.memory.remap import CannotRemap
 from omcore.pods.shim.forwarding.places import Loans
 from omcore.pods.shim.forwarding.semaphore_files import SemaphoreFiles
 from omcore.pods.shim.lifecycle.criu import Criu
@@ -40,6 +41,7 @@ class Parts:
         self._loans = Loans(hardening.userns)
         self._memory = JobMemory(self._loans.outstanding, self._loans.sharers)
         self._semaphores = SemaphoreFiles()
+        self._told_obstacle = False
 
     @property
     def busy(self) -> bool:
@@ -135,6 +137,13 @@ class Parts:
                 self._freezer.change_worker(self._job.forwarder.join_memory)
             elif link < 0 and self._memory.watch() and not self.senders:
                 self._memory.reunite(self._freezer.while_stopped)
+        except CannotRemap as error:
+            if not self._told_obstacle:
+                self._told_obstacle = True
+                self._job.tell_user(
+                    f"the job is slow or waits, because its shared memory cannot be made local ({error}). "
+                    "Raise that process's limits with prlimit, or start the job again with --together."
+                )
         except (Refused, OSError):  # the job tries again
             worker_memory.say(link, worker_memory.BUSY)
         except MemoryLost as lost:

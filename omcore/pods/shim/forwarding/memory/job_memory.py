@@ -15,7 +15,7 @@ from omcore.pods.shim.carried import stops
 from omcore.pods.shim.carried.interrupted_calls import Waits
 from omcore.pods.shim.forwarding.holdings import SERVER
 from omcore.pods.shim.forwarding.memory import keeper, pager, real_files, regions, worker_memory
-from omcore.pods.shim.forwarding.memory.remap import HalfDone, remap
+from omcore.pods.shim.forwarding.memory.remap import CannotRemap, HalfDone, rehearse, remap
 from omcore.pods.shim.scratch.files import PAGED
 
 TYPE_CHECKING = False
@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 
 LOST = "some of its shared memory was lost with a worker, that worker's node, or one of omview's processes"
 APART = "its shared memory was opened by name, and its workers could not return to its node in time"
-_READY_S, _WHOLE_S, _AGAIN_S = 5.0, 4.0, 2.0
+_READY_S, _WHOLE_S, _AGAIN_S, _LATER_S = 5.0, 4.0, 2.0, 60.0
 
 
 class MemoryLost(Exception):
@@ -48,6 +48,7 @@ class JobMemory:
         self._orders = -1
         self._files: list[int] = []  # by the number of their region
         self._try_at = 0.0
+        self._idle_until = 0.0  # each attempt stops the job, so one that nothing waits for is rare
 
     @property
     def paged(self) -> bool:
@@ -139,20 +140,29 @@ class JobMemory:
         broken = self.leases.broken()
         if broken and self.leases.run_out():
             raise MemoryLost(APART)
-        workers = self.ask(keeper.OPENED if broken else keeper.LOOK)["workers"]
-        return workers == len(self._sharers()) and time.monotonic() > self._try_at
+        state = self.ask(keeper.OPENED if broken else keeper.LOOK)
+        due = self._try_at if state["gathers"] else max(self._try_at, self._idle_until)
+        return state["workers"] == len(self._sharers()) and time.monotonic() > due
 
     def reunite(self, while_stopped: Callable[[Callable[[], None]], None]) -> None:
         """Switch the job and its workers back to the original shared memory files, if all can be stopped now.
 
         The job is stopped last, because the workers need their deputies in order to stop.
+        Raises CannotRemap, but only if a call of the job may be waiting for the switch.
         """
         links, until = self._sharers(), time.monotonic() + _READY_S
         for link in links:
             worker_memory.say(link, worker_memory.STOP)
         try:
-            if all(worker_memory.hear(link, until - time.monotonic()) == worker_memory.READY for link in links):
+            answers = {worker_memory.hear(link, until - time.monotonic()) for link in links}
+            if worker_memory.UNABLE in answers:
+                raise CannotRemap("a worker cannot map it again")
+            if answers <= {worker_memory.READY}:
                 while_stopped(lambda: self._switch(links))
+        except CannotRemap:
+            if self.ask()["gathers"]:
+                raise
+            self._idle_until = time.monotonic() + _LATER_S
         finally:
             if self.paged:
                 self._try_at = time.monotonic() + _AGAIN_S
@@ -163,6 +173,7 @@ class JobMemory:
         pids = processes.pids()
         if not processes.all_stopped() or real_files.passes_descriptors(pids):
             return
+        rehearse(pids)
         if self.ask()["workers"] != len(links) or not self.collect():
             self.ask(keeper.REOPEN)
             return

@@ -25,7 +25,23 @@ class HalfDone(Exception):
     """A shared memory file was replaced in only some of its processes, so none of them may run again."""
 
 
-def remap(pids: list[int], files: dict[Region, str]) -> None:
+class CannotRemap(Exception):
+    """A process cannot be given other shared memory files for now.  Nothing has changed."""
+
+
+def rehearse(pids: list[int]) -> None:
+    """Raise CannotRemap if paged memory could not be replaced, as in a process that has no free descriptor.
+
+    The real change cannot be taken back, because it spans the pods of a job and its workers.
+    """
+    try:
+        with open(os.memfd_create("omview-rehearsal"), "rb", buffering=0) as empty:
+            remap(pids, dict.fromkeys(regions.paged(pids), f"/proc/self/fd/{empty.fileno()}"), commit=False)
+    except (OSError, SeizeError) as error:
+        raise CannotRemap(str(error)) from error
+
+
+def remap(pids: list[int], files: dict[Region, str], commit: bool = True) -> None:
     """Replace regions with the files at these paths.  Raises HalfDone, or OSError or SeizeError if nothing changed."""
     with Helpers(frozen=False) as helpers:
         change = _Change(helpers)
@@ -36,7 +52,9 @@ def remap(pids: list[int], files: dict[Region, str]) -> None:
             for which, pid, fd in list(regions.descriptors(pids)):
                 if which in files:
                     change.add_descriptor(pid, fd, files[which])
-            change.commit()
+            if commit:
+                change.copy_private_pages()
+                change.commit()
         finally:
             change.close()
 
@@ -64,8 +82,6 @@ class _Change:
             agent.call("madvise", new, old.size, _ADVICE[word])
         if old.key:
             agent.call("pkey_mprotect", new, old.size, old.protection, old.key)
-        for start, end in View(pid, old.start, old.size, 0, old.shared).own_pages(old.size):
-            processes.poke(pid, new + start, processes.peek(pid, old.start + start, end - start))
         self._mappings.append((agent, new, old))
 
     def add_descriptor(self, pid: int, fd: int, path: str) -> None:
@@ -78,6 +94,11 @@ class _Change:
             if position := int(info["pos"]):
                 os.lseek(ours, position, os.SEEK_SET)
         self._descriptors.append((*self._hand(pid, ours), fd, flags))
+
+    def copy_private_pages(self) -> None:
+        for agent, new, old in self._mappings:
+            for start, end in View(agent.pid, old.start, old.size, 0, old.shared).own_pages(old.size):
+                processes.poke(agent.pid, new + start, processes.peek(agent.pid, old.start + start, end - start))
 
     def commit(self) -> None:
         try:

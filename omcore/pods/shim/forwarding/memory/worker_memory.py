@@ -2,7 +2,7 @@
 
 It speaks to the job's shim on the socket that came with the job's temporary directories (`forwarding/places.py`):
 
-    worker: `HERE`    job: `STOP`    worker: `READY` or `BUSY`    job: `RESUME`, or `FILES` and their descriptors
+    worker: `HERE`    job: `STOP`    worker: `READY`, `BUSY` or `UNABLE`    job: `RESUME`, or `FILES` and descriptors
 """
 
 from __future__ import annotations
@@ -15,10 +15,10 @@ from omcore.host.linux import syscalls
 from omcore.host.linux.ptrace import SeizeError
 from omcore.pods.shim import processes
 from omcore.pods.shim.forwarding.memory import regions
-from omcore.pods.shim.forwarding.memory.remap import HalfDone, remap
+from omcore.pods.shim.forwarding.memory.remap import CannotRemap, HalfDone, rehearse, remap
 from omcore.pods.shim.open_files import events
 
-HERE, STOP, READY, BUSY, RESUME, FILES = (bytes([letter]) for letter in b"hsrbgf")
+HERE, STOP, READY, BUSY, UNABLE, RESUME, FILES = (bytes([letter]) for letter in b"hsrbugf")
 
 
 def say(link: int, word: bytes) -> None:
@@ -47,7 +47,12 @@ def is_called(link: int) -> bool:
 
 
 def take_real_files(link: int, pids: list[int]) -> bool:
-    """Switch a stopped worker that owns no blocks to the original shared memory files; False if the job gave up."""
+    """Switch a stopped worker that owns no blocks to the original shared memory files; False if that must wait."""
+    try:
+        rehearse(pids)
+    except CannotRemap:
+        say(link, UNABLE)
+        return False
     if hear(link, 0):  # it has taken too long
         return False
     say(link, READY)
