@@ -69,7 +69,7 @@ class Drawer:
             if chance.random() < 0.4:
                 self.steps.append((chance.choice(list(self.made)), "look"))
             self.operations(chance.randint(4, 16))
-        return comparable(self.steps)
+        return self.steps
 
     def moves(self):
         chance = self.random
@@ -173,10 +173,11 @@ class Drawer:
 
 def draw(seed, topics=(), events=()):
     steps = Drawer(seed, topics, events).case()
-    return [("start", "copy"), *steps] if seed % 3 == 0 and any(step[0] == "part" for step in steps) else steps
+    tmp = ("copy", "live", "")[seed % 3] if any(step[0] == "part" for step in steps) else ""
+    return comparable([("start", tmp), *steps] if tmp else steps)
 
 
 def sharing(steps):
     """The case with --share-memory, and with children that inherit all mappings."""
-    inheriting = ((*step[:3], "inheriting") if step[1:2] == ("fork",) else step for step in steps)
+    inheriting = ((*step[:3], "sharing") if step[1:2] + step[3:] == ("fork", "bare") else step for step in steps)
     return comparable([("start", "sharing"), *(step for step in inheriting if step[0] not in ("move", "rollback"))])

@@ -8,8 +8,14 @@ from tests.generated.program.table import OPERATIONS, Makes
 from tests.generated.steps import child_of, is_operation, process_of, traits, within
 
 _TAKE_NAMES = ("remove", "unlink", "rename", "put", "directory", "symlink")
-_SETTINGS = {"copy": ("OMVIEW_TMP", "copy"), "sharing": ("OMVIEW_SHARE_MEMORY", "1")}
-_OF_WORKERS = (("capacity", "EBADF"), ("pipe_size", "EBADF"), ("map_file", "ENODEV"), ("locks", []))
+_SETTINGS = {"copy": ("OMVIEW_TMP", "copy"), "live": ("OMVIEW_TMP", "live"), "sharing": ("OMVIEW_SHARE_MEMORY", "1")}
+_OF_WORKERS = (
+    ("capacity", "EBADF"),
+    ("pipe_size", "EBADF"),
+    ("map_file", "ENODEV"),
+    ("locks", []),
+    ("seal_file", "EINVAL"),
+)
 
 
 def comparable(steps):
@@ -135,6 +141,8 @@ def _faults_of_parts_not_fixed_yet(step, left, leaving, steps):
         if target not in left or not forks:
             return False
         return step[1] == "stop" or step[3] == "CONT" or forks[0] > [one[:2] for one in steps].index(("part", target))
+    if _in_live_tmp(step, steps):
+        return False
     if step[1] == "named_pipe":  # part and job each get a pipe of their own
         users = (process_of(one) for one in filter(is_operation, steps) if step[2] in one[2:])
         return _in_tmp(step) or len({tuple(within(user, part) for part in leaving) for user in users}) > 1
@@ -155,6 +163,8 @@ def _what_is_different_for_a_part(step, left, leaving, steps):
         heirs = {child_of(process_of(one), one[2]) for one in steps if one[1:2] + one[3:] == ("fork", "inheriting")}
         if any(part in heirs and not within(process_of(step), part) for part in leaving):
             return True  # it gets a position of its own in an inherited file that is read or appended to
+    if _in_live_tmp(step, steps):
+        return False
     if step[1] in _TAKE_NAMES and any(_held_on_both_sides(path, part, steps) for path in step[2:4] for part in left):
         return True  # the one that moves next gets a copy of the deleted file
     if _in_tmp(step) and left:  # part and job do not see each other's changes in /tmp
@@ -190,6 +200,10 @@ def _stays_on_disk(step, in_tmp):
 
 def _in_tmp(step):
     return step[1] != "nameless" and any(word.partition("/")[0] == "tmp" for word in step[2:])
+
+
+def _in_live_tmp(step, steps):
+    return ("start", "live") in steps and _in_tmp(step)
 
 
 def _with_parts(steps):

@@ -134,6 +134,17 @@ def test_a_sharer_moves_on_until_it_locks_the_memory():
     assert "has locked shared memory" in said
 
 
+@pytest.mark.criu
+@pytest.mark.lab
+@pytest.mark.long
+@pytest.mark.skipif(not fuse.may_mount() or os.uname().machine != "x86_64", reason="it takes /dev/fuse and x86-64")
+def test_a_job_outlives_its_sharer_although_its_memory_cannot_be_mapped_again():
+    case = "start sharing; / map_anonymous 5 4 shared 4; / fork a sharing; / key_allocate l 0; part /a node2; "
+    status, said = generate("--shrink", "0", "--replay", f"{case}/ key_protect l 5; / key_free l; / end a 0; / load 5")
+    assert status == 0, said
+    assert "Refusals: 0" in said
+
+
 def test_a_seed_is_one_case_and_its_printed_form_is_that_case():
     for seed in range(100):
         steps = draw(seed)

@@ -368,8 +368,8 @@ def _use_up():
 
 
 @member(AFTER_FORK)
-def _forked(bare):
-    if bare:
+def _forked(how):
+    if how != "inheriting":
         os.closerange(FDS.start, FDS.stop)
         if roots["inherited"]:
             os.close(INHERITED)

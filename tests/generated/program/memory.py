@@ -255,8 +255,8 @@ def _use_up():
 
 
 @member(AFTER_FORK)
-def _forked(bare):
-    if bare:
+def _forked(how):
+    if how == "bare":
         for page in range(PAGES):
             attempt(unmap, page, 1)
         while mutexes:

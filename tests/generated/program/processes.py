@@ -182,6 +182,7 @@ def end_wait(name):
 
 @operation("children", Makes("child"), ("inheriting", "inheriting", "bare"), weight=4)
 def fork(name, how):
+    """`how` can also be "sharing": the child keeps its mappings, and closes its descriptors."""
     if name in children:
         return "exists"
     (their_orders, orders), (answers, their_answers) = os.pipe(), os.pipe()
@@ -194,7 +195,7 @@ def fork(name, how):
         os.closerange(OWN_FDS, 2 * OWN_FDS)
         ancestors.append(parent)
         for function in AFTER_FORK:
-            function(how == "bare")
+            function(how)
         serve()
     os.close(their_orders)
     os.close(their_answers)
@@ -405,7 +406,7 @@ def use_up():
 
 
 @member(AFTER_FORK)
-def _forked(_bare):
+def _forked(_how):
     children.clear()
     threads.clear()
     waits.clear()

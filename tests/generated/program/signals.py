@@ -168,6 +168,6 @@ def use_up():
 
 
 @member(AFTER_FORK)
-def _forked(_bare):
+def _forked(_how):
     caught.clear()
     timers.clear()
