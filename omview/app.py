@@ -423,7 +423,7 @@ class OmView(App[int]):
                 self.sentence(f"error {name}", f"{error.title}: {fmt.with_hint(error.text, error.hint)}", spec="bad")
 
         weakref.finalize(guarded, work.close)  # a worker that is cancelled before it starts never awaits it
-        start_worker(self, guarded, name=name, group="verbs")
+        start_worker(self, guarded, name=name, group="commands")
 
     async def action_quit(self) -> None:
         """Quit like `q`; Textual calls this for `ctrl+q`."""

@@ -111,7 +111,8 @@ def test_picture(case: str, snap_compare: Callable[..., bool]) -> None:
         while wanted and wanted not in drawn():
             await pilot.pause()
         while any(
-            worker.group in {"forecast", "recall", "adoptable", "verbs"} and worker.is_running for worker in app.workers
+            worker.group in {"forecast", "recall", "adoptable", "commands"} and worker.is_running
+            for worker in app.workers
         ):
             await pilot.pause()
         app.redraw()

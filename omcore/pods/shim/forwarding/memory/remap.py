@@ -32,7 +32,7 @@ class CannotRemap(Exception):
 def rehearse(pids: list[int]) -> None:
     """Raise CannotRemap if paged memory could not be replaced, as in a process that has no free descriptor.
 
-    The real change cannot be taken back, because it spans the pods of a job and its workers.
+    The real change cannot be rolled back, because it spans the pods of a job and its workers.
     """
     try:
         with open(os.memfd_create("omview-rehearsal"), "rb", buffering=0) as empty:
