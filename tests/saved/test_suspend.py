@@ -6,8 +6,10 @@ import signal
 import psutil
 import pytest
 
+from omcore.checkpoints.saved.suspension import Suspensions
 from omcore.cluster.protocol.requests import Resume, SendSignal, Suspend
 from omcore.errors import NotMovable, OmError, Refused
+from omcore.jobs.home.home_job import HomeJob
 from omcore.types import replace
 from tests.io.enginekit import ended, pair, until
 from tests.recovery.kit import Job
@@ -46,6 +48,27 @@ async def test_it_survives_a_reboot_and_is_not_forgotten(ash, work):
     await ash.revive()
     await job.do("n + 1")
     assert job.lines == ["ready", "42", "43"]
+
+
+@pytest.mark.parametrize("resumes", [True, False], ids=["resume", "kill"])
+async def test_a_request_waits_for_a_new_engine_to_sync_the_journal(ash, work, monkeypatch, resumes):
+    job = await start(ash, work, "n = 41")
+    await ash.client.suspend(Suspend(job.id))
+    asked, sync, find = asyncio.Event(), HomeJob._sync, Suspensions._suspended
+
+    async def sync_once_asked(home, sequence):
+        await asked.wait()
+        await sync(home, sequence)
+
+    monkeypatch.setattr(HomeJob, "_sync", sync_once_asked)
+    monkeypatch.setattr(Suspensions, "_suspended", lambda *given: asked.set() or find(*given))
+    await ash.reboot()
+    if resumes:
+        await ash.client.resume(Resume(job.id))
+        assert await job.do("n + 1") == "42"
+    else:
+        await ash.client.signal(job.id, signal.SIGKILL)
+        assert (job.home.status, file_of(job).exists()) == (-signal.SIGKILL, False)
 
 
 async def test_another_node_suspends_its_guest_and_gets_it_back(ash, birch, work):

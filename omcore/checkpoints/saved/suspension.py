@@ -85,21 +85,23 @@ class Suspensions:
 
     async def discard(self, job: JobId) -> None:
         """End a suspended job as SIGKILL would."""
-        home = self._suspended(job)
+        home = await self._suspended(job)
         home.reopen(replace(home.machine.book, end=End(How.KILLED, -signal.SIGKILL, text="discarded")))
         await self._written(home)
         await asyncio.to_thread(self.file_of(job).unlink, True)
 
-    def _suspended(self, job: JobId) -> HomeJob:
+    async def _suspended(self, job: JobId) -> HomeJob:
         home = self._jobs.home_of(job)
+        if home.suspended and not home.launching:
+            await self._written(home)  # an engine answers before it has synced the journals that it found
         if not home.suspended:
             raise UsageError(f"{home.meta.name} is not suspended.", "See: omview jobs --all")
-        if home.launching or not home.durable or holds_copy(self._jobs.copies.get(job)):
+        if home.launching or holds_copy(self._jobs.copies.get(job)):
             raise Refused(f"{home.meta.name} is being suspended or resumed.", "Try again in a moment.")
         return home
 
     async def _resume(self, request: Resume) -> str:
-        home = self._suspended(request.job)
+        home = await self._suspended(request.job)
         name, path = home.meta.name, self.file_of(home.id)
         with (
             home.relaunching(),
