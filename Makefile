@@ -38,8 +38,8 @@ test-fast: venv ## The tests that need neither CRIU nor root: three minutes at m
 
 test: venv apt criu ## What every change must pass: make check, the fast tests, real moves; 12 to 20 minutes on two cores
 	@$(MAKE) -j2 check compile-tests
-	@bash tools/apt.sh g++ $(SLURM)
-	@$(PYTEST) -m "not long"
+	@bash tools/apt.sh g++
+	@$(PYTEST) -rfEs -m "not long"
 
 test-all: venv apt criu ## Every test, also those marked `long`
 	@$(MAKE) -j2 check compile-tests

@@ -110,7 +110,7 @@ def test_a_frame_of_intel_becomes_one_of_amd_and_back():
         in_layout(bytes(old), XEON, HASWELL)
 
 
-@pytest.mark.skipif(platform.machine() != "x86_64", reason="CPUID")
+@pytest.mark.skipif(platform.machine() != "x86_64", reason="only x86-64 has CPUID")
 def test_cpuid_agrees_with_the_kernel():
     flags = set(Path("/proc/cpuinfo").read_text().split())
     for name in ("AVX", "AVX2", "FMA", "BMI2", "ADX", "AVX512F", "AVX512VL", "SSE4a", "XSAVEC", "GFNI", "RDTSCP"):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import shlex
 import shutil
 import sys
@@ -92,6 +93,8 @@ def distribution(cluster: Cluster) -> Iterator[str]:
 def served(distribution: str) -> str:
     if shutil.which("sshfs") is None or not sftp_server():
         pytest.skip("no sshfs or no sftp-server: make apt")
+    if not os.access("/dev/fuse", os.W_OK):
+        pytest.skip("sshfs needs /dev/fuse")
     return distribution
 
 

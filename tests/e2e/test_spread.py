@@ -13,6 +13,7 @@ import pytest
 from tests.e2e.kit import SECONDS, Cluster, Screen, finish
 from tests.io.enginekit import until
 from tests.tiers import long_except
+from tests.workers.kit import needs_forwarding
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.slow]
 
@@ -188,6 +189,7 @@ PARENTS = {
 }
 
 
+@needs_forwarding
 @pytest.mark.parametrize("parent", long_except(PARENTS, "plain"))
 async def test_a_part_sees_tmp_live_without_a_sign_that_it_must(cluster: Cluster, place: Path, parent: str) -> None:
     calls = f"/usr/bin/python3 -c '{PARENTS[parent]}\nimport subprocess, sys; subprocess.call(sys.argv[1:])'"

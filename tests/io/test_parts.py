@@ -30,6 +30,7 @@ from tests.io.adoptkit import parent_of, pss_bytes
 from tests.io.enginekit import Engine, attached, meet, pair, seen, spec, until
 from tests.io.test_killed_copies import spoil_rehearsals
 from tests.io.userkit import as_nobody
+from tests.workers.kit import needs_forwarding
 
 pytestmark = [pytest.mark.criu, pytest.mark.slow]
 
@@ -223,7 +224,7 @@ async def test_the_reboot_of_its_node_is_a_death_by_sigkill(root: Path, ash: Eng
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("tmp", ["copy", "live"])
+@pytest.mark.parametrize("tmp", ["copy", pytest.param("live", marks=needs_forwarding)])
 async def test_a_stopped_deputy_stops_its_part_and_moves_with_its_job(root: Path, ash: Engine, birch: Engine, tmp):
     def stands():
         """With a live /tmp it may be in a call that the deputy does not answer, and then the stop is pending."""

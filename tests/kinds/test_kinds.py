@@ -71,7 +71,7 @@ def carry_out(pairs: Pairs, who: Who, name: str) -> None:
 
 
 @pytest.mark.xdist_group("kinds-root")
-@pytest.mark.skipif(os.geteuid() != 0, reason="root's pods")
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root makes pods without a user namespace")
 @pytest.mark.parametrize("name", long_except([kind.name for kind in LIGHT], *ALWAYS_AS_ROOT))
 def test_as_root(pairs: Pairs, name: str) -> None:
     carry_out(pairs, "root", name)

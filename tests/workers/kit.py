@@ -18,11 +18,10 @@ from omcore.types import BY_SHARING, SHARE_MEMORY, Step, replace
 from tests.io.enginekit import attached, spec, until
 
 PROGRAMS = Path(__file__).with_name("programs")
-MARKS = [
-    pytest.mark.criu,
-    pytest.mark.slow,
-    pytest.mark.skipif(not fuse.may_mount() or os.uname().machine != "x86_64", reason="it takes /dev/fuse and x86-64"),
-]
+needs_forwarding = pytest.mark.skipif(
+    not fuse.may_mount() or os.uname().machine != "x86_64", reason="it takes /dev/fuse and x86-64"
+)
+MARKS = [pytest.mark.criu, pytest.mark.slow, needs_forwarding]
 
 
 class Job:
