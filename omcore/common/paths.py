@@ -48,6 +48,7 @@ class Paths(msgspec.Struct, frozen=True):
     config: Path  # config.toml; need not exist
     data: Path  # what can be fetched again, e.g. criu/
     images: Path  # on a tmpfs: images of moving jobs
+    single_use: bool = False  # no later engine uses these directories
 
     @property
     def socket(self) -> Path:
@@ -222,7 +223,7 @@ def claim_images(paths: Paths) -> Paths:
     """
     if paths.images.parent != SHARED_MEMORY:
         return paths
-    place = _noted_images(paths.runtime) or paths.images
+    place = claimed_images(paths)
     with contextlib.suppress(OSError):  # `make_images` says what is wrong
         os.mkdir(place, 0o700)
     if is_taken(place):
@@ -231,6 +232,11 @@ def claim_images(paths: Paths) -> Paths:
         (paths.runtime / IMAGES_NOTE).unlink(missing_ok=True)
         (paths.runtime / IMAGES_NOTE).symlink_to(place.name)
     return msgspec.structs.replace(paths, images=place)
+
+
+def claimed_images(paths: Paths) -> Path:
+    """Return the image directory that `claim_images` last chose."""
+    return _noted_images(paths.runtime) or paths.images
 
 
 def is_taken(place: Path) -> bool:

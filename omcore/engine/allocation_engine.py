@@ -1,4 +1,4 @@
-"""An engine for one Slurm allocation: new keys, all state in memory, and no process or file left afterwards."""
+"""An engine for one Slurm allocation: new keys, all state on the node, and no process or file left afterwards."""
 
 from __future__ import annotations
 
@@ -20,10 +20,13 @@ from omcore.engine.launch import engine_inside
 from omcore.errors import OmError, Refused
 from omcore.host.criu import find_criu
 from omcore.host.get_criu import MINIMUM
-from omcore.host.linux import syscalls
+from omcore.host.linux import procfs, syscalls
 from omcore.pods.control.pod import Pod
+from omcore.pods.shim.caches.network_mounts import NetworkMounts
 
 _PREFIX = "omview-batch-"
+_ON_DISK = Path("/var/tmp")
+_ROOM_BYTES = 256 << 20  # for journals, the ends of the jobs' output, and saved libraries
 _TERMINATED = "terminated"
 _WATCHDOG = f"""exec 3<&0
 (trap ': >"$2/{_TERMINATED}"' TERM; trap '' USR1
@@ -58,8 +61,10 @@ class AllocationEngine:
 
     def __init__(self, place: Path) -> None:
         self._place = place
-        usual = paths.find_paths()
-        self.paths = paths.Paths(place / "state", place / "omview", place / "config.toml", usual.data, place / "images")
+        data, images = paths.find_paths().data, paths.SHARED_MEMORY / f"{place.name}-images"
+        self.paths = paths.Paths(
+            place / "state", place / "omview", place / "config.toml", data, images, single_use=True
+        )
 
     @property
     def jobs_terminated(self) -> bool:
@@ -72,6 +77,12 @@ class AllocationEngine:
             with contextlib.suppress(OmError, OSError):
                 if pod := await Pod.find(directory, lambda _: None):
                     await pod.retire()
+        self.delete_files()
+
+    def delete_files(self) -> None:
+        """Delete the engine's directories."""
+        if not paths.is_taken(images := paths.claimed_images(self.paths)):
+            shutil.rmtree(images, ignore_errors=True)
         shutil.rmtree(self._place, ignore_errors=True)
 
 
@@ -99,12 +110,14 @@ async def allocation_engine(node: str, balance: bool) -> AsyncIterator[Allocatio
 
 
 def _new_place(stack: contextlib.AsyncExitStack) -> Path:
-    for state in paths.SHARED_MEMORY.glob(f"{_PREFIX}*/state"):  # of allocations that were killed
+    found = [state for parent in (_ON_DISK, paths.SHARED_MEMORY) for state in _states_in(parent)]
+    for state in found:  # of allocations that were killed
         with contextlib.suppress(OSError):
             if state.parent.lstat().st_uid == os.geteuid():
                 os.close(_lock(state.parent))
-                shutil.rmtree(state.parent)
-    place = tempfile.mkdtemp(prefix=_PREFIX, dir=paths.SHARED_MEMORY)
+                AllocationEngine(state.parent).delete_files()
+    on_disk = not _has_own_shared_memory() and _is_usable(_ON_DISK)
+    place = tempfile.mkdtemp(prefix=_PREFIX, dir=_ON_DISK if on_disk else paths.SHARED_MEMORY)
     stack.callback(os.close, _lock(Path(place)))
     theirs, ours = os.pipe()
     stack.callback(os.close, ours)
@@ -112,6 +125,35 @@ def _new_place(stack: contextlib.AsyncExitStack) -> Path:
         words, null = ["/bin/sh", "-c", _WATCHDOG, "omview-watchdog", sys.executable, place], subprocess.DEVNULL
         subprocess.run(words, stdin=pipe, stdout=null, stderr=null, cwd="/", start_new_session=True, check=False)
     return Path(place)
+
+
+def _states_in(parent: Path) -> list[Path]:
+    """Return the state directories of allocations.  On a file server a lock may not show that one is in use."""
+    return list(parent.glob(f"{_PREFIX}*/state")) if _is_local(parent) else []
+
+
+def _has_own_shared_memory() -> bool:
+    """Return whether the allocation has a /dev/shm of its own.
+
+    logind deletes a user's files in the node's at their last logout (RemoveIPC), so the engine avoids that one.  A
+    private one is the safest place, because such a site may empty /var/tmp too as early as it sends SIGTERM.
+    """
+    try:
+        ours, nodes = (
+            [mount.device for mount in procfs.mounts(of) if mount.point == str(paths.SHARED_MEMORY)][-1:]
+            for of in ("self", 1)
+        )
+    except OSError:  # hidepid
+        return False
+    return ours != nodes
+
+
+def _is_usable(parent: Path) -> bool:
+    return os.access(parent, os.W_OK) and _is_local(parent) and shutil.disk_usage(parent).free >= _ROOM_BYTES
+
+
+def _is_local(parent: Path) -> bool:
+    return not NetworkMounts().kind_at(os.path.realpath(parent))
 
 
 def _lock(place: Path) -> int:

@@ -6,12 +6,15 @@ A job does not know other jobs, or the code that moves, adopts or takes it over.
 from __future__ import annotations
 
 import asyncio
+import errno
 from collections import defaultdict
 from collections.abc import Callable
 from pathlib import Path
 from typing import Protocol
 
+from omcore.common.paths import claim_images, is_taken, make_images
 from omcore.engine.runtime.context import Context
+from omcore.errors import OmError
 from omcore.host.criu import Criu
 from omcore.host.sensors.host import HostSensor
 from omcore.host.users.permissions import Permissions
@@ -143,11 +146,10 @@ class JobContext:
         self.context = context
         self.permissions = permissions
         self.host = host
-        self.images = images
         self.events = events
         paths = context.paths
         self.homes_store = HomeStore(paths.state)
-        volatile = volatile_directory(paths.runtime, images)
+        volatile = volatile_directory(paths)
         self.records = RecordStore(volatile, images)
         self.grants = Grants(paths.state)
         self.incarnation = incarnation(volatile).encode()
@@ -169,6 +171,21 @@ class JobContext:
         self.going_down = False  # the machine is shutting down
         self._criu = criu
         self._machine: asyncio.Task[Machine] | None = None
+
+    @property
+    def images(self) -> Path:
+        """The directory for images; raises OSError if it is gone and cannot be made again."""
+        self.ensure_images()
+        return self.records.image_root
+
+    def ensure_images(self) -> None:
+        """Make the directory for images again if it is gone: logind empties /dev/shm at a user's last logout."""
+        records = self.records
+        if is_taken(records.image_root) or not records.image_root.is_dir():
+            try:
+                records.image_root = make_images(claim_images(self.context.paths), self.permissions.system)
+            except OmError as error:
+                raise OSError(errno.ENOENT, error.text) from error
 
     @property
     def criu(self) -> Criu | None:

@@ -23,7 +23,7 @@ def rename_node(places: Paths, old: NodeId, new: NodeId) -> None:
                 file.sync()
         finally:
             file.close()
-    records = RecordStore(volatile_directory(places.runtime, places.images), places.images)
+    records = RecordStore(volatile_directory(places), places.images)
     for record in tuple(records.load()):
         records.write(unpack(_renamed(pack(record), old, new), Record))
 

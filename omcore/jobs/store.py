@@ -22,7 +22,7 @@ from omcore.cluster.keys.private_files import sync_path
 from omcore.cluster.protocol.codec import pack, unpack
 from omcore.common import stored
 from omcore.common.file_server import bounded, deferred
-from omcore.common.paths import is_tmpfs
+from omcore.common.paths import Paths, is_tmpfs
 from omcore.common.stored import replace_file
 from omcore.common.writing import write_all
 from omcore.errors import RemoteProtocolError
@@ -279,13 +279,12 @@ class RecordStore:
 
     def tidy(self) -> None:
         """At engine exit, remove empty directories from tmpfs.  Keep what the next engine needs."""
-        with contextlib.suppress(OSError):
-            self.root.rmdir()
-            if self.root.parent == self.image_root:
-                (self.image_root / INCARNATION).unlink(missing_ok=True)
         for path in self.image_root.glob(f"{USER}-*"):
             shutil.rmtree(path, ignore_errors=True)
         with contextlib.suppress(OSError):
+            self.root.rmdir()  # fails while pods remain, whose mask would vanish with the image directory
+            if self.root.parent == self.image_root:
+                (self.image_root / INCARNATION).unlink(missing_ok=True)
             self.image_root.rmdir()
 
     def write(self, record: Record) -> None:
@@ -391,9 +390,9 @@ def _read_packed(path: Path, kind: type[T], if_missing: D) -> T | D:
         return if_missing
 
 
-def volatile_directory(runtime: Path, images: Path) -> Path:
-    """Return where records are kept.  They describe pods, so they must not survive a reboot on a disk."""
-    return runtime if is_tmpfs(runtime) else images
+def volatile_directory(paths: Paths) -> Path:
+    """Return where records are kept.  They describe pods, so no engine may find them on a disk after a reboot."""
+    return paths.runtime if paths.single_use or is_tmpfs(paths.runtime) else paths.images
 
 
 def incarnation(runtime: Path) -> str:

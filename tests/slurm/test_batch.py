@@ -241,8 +241,7 @@ def test_several_nodes_are_a_cluster(site):
     assert list(work.path.glob("*.omview")) == []
 
 
-@long
-def test_a_job_on_several_nodes_is_saved_with_its_parts(site):
+def is_saved_with_its_parts(site, meanwhile=":"):
     work = Work(site)
     spin = "import os\nwhile not os.path.exists('hurry'):\n    sum(range(10**6))\n"
     spin += "    if os.uname().nodename != os.environ['SLURMD_NODENAME']: open('away', 'w').close()\n"
@@ -250,10 +249,32 @@ def test_a_job_on_several_nodes_is_saved_with_its_parts(site):
     script = "for n in 1 2 3; do python spin.py & done; wait; echo one; until [ -e end ]; do sleep 1; done; echo two"
     work.submit("-N 2", f"taskset -c {min(os.sched_getaffinity(0))} omview batch -- sh -c '{script}'")
     work.until((work.path / "away").exists)
+    for node in NODES:
+        site.root(meanwhile, node)
     work.type(f"scancel --batch --signal=USR1 {work.job}")
     work.logged("resumed")
     work.type("touch hurry end")
     assert (work.ends(), work.read("out")) == (0, "one\ntwo\n")
+
+
+@long
+def test_a_job_on_several_nodes_is_saved_with_its_parts(site):
+    is_saved_with_its_parts(site)
+
+
+@long
+def test_a_logout_from_its_nodes_does_not_keep_a_job_from_being_saved():
+    with slurm_site(f"logout{os.getpid()}", strict=False) as site:
+        is_saved_with_its_parts(site, "find /dev/shm -xdev -user ana -delete")
+        wait_for(lambda: "omview-batch-" not in leftovers(site))
+
+
+@long
+@needs_strict
+def test_with_a_private_dev_shm_the_engine_stays_in_memory(site):
+    work = Work(site).submit().works()
+    assert site.root("find /var/tmp -name 'omview-batch-*'", work.state("BatchHost")) == ""
+    work.ends_as_undisturbed()
 
 
 @long
@@ -273,7 +294,7 @@ def test_where_slurm_tracks_by_parents_no_process_escapes():
         work.works()
         site.root("pkill -KILL -u ana -f '[o]mview batch'", work.state("BatchHost"))
         work.ends()
-        work.until(lambda: not any(word in leftovers(site) for word in ("python", "/dev/shm")))
+        work.until(lambda: not any(word in leftovers(site) for word in ("python", "omview-batch-")))
         work.type(f"scontrol requeue {work.job}")
         work.ends_as_undisturbed()
 

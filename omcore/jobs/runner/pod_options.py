@@ -101,6 +101,7 @@ class PodOptions:
 
     async def images(self, epoch: Epoch) -> Path:
         """Create a directory for a move's images that belongs to the job's owner; raises OSError."""
+        self._jobs.ensure_images()
         account = self._jobs.records.owner(self._id)
         if account is None:
             return self._jobs.records.make_images(self._id, epoch)

@@ -128,7 +128,7 @@ class ParkedImages:
         """Open a listener for the images, which stay in memory until they are on disk."""
         if not 0 <= size <= self._jobs.room():
             raise Refused(f"{self._context.info.name} has no room for {size >> 20} MiB of images.")
-        directory = self._jobs.records.images(home.id, epoch).with_name(f"{home.id}-parking")
+        directory = self._jobs.images / f"{home.id}-parking"
         shutil.rmtree(directory, ignore_errors=True)
         directory.mkdir(mode=0o700)
         async with contextlib.AsyncExitStack() as undo:

@@ -91,7 +91,7 @@ class ScratchHome:
         size = question.size
         if not 0 <= size <= self._jobs.room():
             raise Refused(f"{self._context.info.name} has no room for {size >> 20} MiB of files.")
-        directory = self._jobs.records.image_root / f"{question.job}-scratch{question.into}"
+        directory = self._jobs.images / f"{question.job}-scratch{question.into}"
         self._discard(directory)
         if account is None:
             directory.mkdir(mode=0o700)
