@@ -60,8 +60,8 @@ check: venv ## Format, lint, types, import contracts, generated pages
 docs: venv ## Write the reference pages and the man pages from the code
 	@$(BIN)/python -m tools.docs
 
-test-install: venv apt criu ## Install the last commit by pipx, uv and a wheel, and move a job: INSTALL_PYTHON=/path/to/python
-	@INSTALL_WAYS="pipx uv wheel" $(BIN)/python -m pytest tests/e2e/test_install.py
+test-install: venv apt criu ## Install the last commit by pipx, uv, a wheel and on conda's Python, and move jobs: INSTALL_PYTHON=/path/to/python INSTALL_CONDA="3.11 newest"
+	@INSTALL_WAYS="pipx uv wheel conda" $(BIN)/python -m pytest -rsP tests/e2e/test_install.py
 
 format: venv ## Rewrite the code in the house format
 	@$(BIN)/ruff format .

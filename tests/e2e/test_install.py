@@ -5,6 +5,8 @@ from __future__ import annotations
 import json
 import os
 import re
+import shlex
+import shutil
 import subprocess
 import sys
 import tempfile
@@ -14,6 +16,7 @@ from pathlib import Path
 import pytest
 
 from omcore.common.paths import find_paths
+from omcore.moves.files.home_mount import sftp_server
 
 pytestmark = [pytest.mark.long, pytest.mark.lab, pytest.mark.criu, pytest.mark.slow]
 
@@ -27,11 +30,47 @@ WAYS = {
         "rm -r env .local/bin/omview",
     ),
 }
+WAYS["conda"] = WAYS["pipx"]
+CONDA_PYTHONS = os.environ.get("INSTALL_CONDA", "3.11 newest").split()
+CASES = [
+    pytest.param(way, version, id=f"{way}-{version}".rstrip("-"))
+    for way in os.environ.get("INSTALL_WAYS", "pipx").split()
+    for version in (CONDA_PYTHONS if way == "conda" else [""])
+]
+POOL = """
+import mmap, multiprocessing, os, time
+shared = mmap.mmap(-1, 4096)
+def count(place):
+    shared[place] += 1
+with multiprocessing.get_context("fork").Pool(2) as pool:
+    pool.map(count, range(3))
+    print("ready", flush=True)
+    while os.uname().nodename != "node2":
+        time.sleep(0.1)
+    pool.map(count, range(3))
+print(*shared[:3])
+"""
 Shell = Callable[[str], str]
 
 
 @pytest.fixture
-def shell() -> Iterator[Shell]:
+def python(version: str) -> Iterator[str]:
+    """The Python on which omview is installed: with a `version`, that of conda-forge."""
+    if not version:
+        yield os.environ.get("INSTALL_PYTHON") or os.path.realpath(sys.executable)
+        return
+    conda = next(filter(None, map(shutil.which, ("micromamba", "mamba", "conda"))), None)
+    if conda is None:
+        pytest.skip("conda-forge's Python takes micromamba, mamba or conda, and none is on PATH")
+    with tempfile.TemporaryDirectory(prefix=".omv", dir=Path.home()) as place:  # a lab's hosts have their own /tmp
+        package = "python" if version == "newest" else f"python={version}"
+        options = ["-qy", "-p", f"{place}/env", "--override-channels", "-c", "conda-forge"]
+        subprocess.run([conda, "create", *options, package], check=True)
+        yield f"{place}/env/bin/python"
+
+
+@pytest.fixture
+def shell(python: str) -> Iterator[Shell]:
     """Runs a line in a fresh home directory, and returns what it prints."""
     if not (PROJECT / ".git").exists() or not find_paths().criu.is_dir():
         pytest.skip("it takes a clone, and `make criu`")
@@ -43,7 +82,7 @@ def shell() -> Iterator[Shell]:
             "PATH": f"{home}/.local/bin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin",
             "XDG_RUNTIME_DIR": f"{home}/run",
             "OMVIEW_CRIU": str(find_paths().criu),
-            "PYTHON": os.environ.get("INSTALL_PYTHON") or os.path.realpath(sys.executable),
+            "PYTHON": python,
             "TOOLS": str(TOOLS),
             "PROJECT": str(PROJECT),
             "URL": f"git+file://{PROJECT}",
@@ -57,10 +96,11 @@ def shell() -> Iterator[Shell]:
         yield run
 
 
-@pytest.mark.parametrize("way", os.environ.get("INSTALL_WAYS", "pipx").split())
+@pytest.mark.parametrize(("way", "version"), CASES)
 def test_installed_it_works_and_removed_it_is_gone(shell: Shell, way: str) -> None:
     install, uninstall = WAYS[way]
     shell(install)
+    print(shell("omview version"))
     assert re.fullmatch(r"omview [\d.]+(dev\d+\+g\w+)?\n", shell("omview --version"))
     assert shell("omview --version").split()[1] == json.loads(shell("omview version --json"))["omview"]
     assert "4632 to 4664" in shell("omview help firewall")
@@ -76,6 +116,17 @@ def test_installed_it_works_and_removed_it_is_gone(shell: Shell, way: str) -> No
         assert shell(f"{on} bash -c '. .local/share/bash-completion/completions/omview; {tab}'") == "waits\n"
         shell(f"{on} omview migrate waits node2")
         assert shell(f"{on} omview logs --follow waits") == "there\n"
+        shell(f"{on} omview run -d --name pool -- $PYTHON -c {shlex.quote(POOL)}")
+        assert shell(f"head -n 1 < <({on} omview logs --follow pool 2>&1)") == "ready\n"
+        shell(f"{on} omview migrate pool node2")
+        assert shell(f"{on} omview logs --follow pool") == "ready\n2 2 2\n"
+        # Every other descriptor is closed for a job that inherits one.
+        assert shell(f"{on} sh -c 'timeout 60 omview run -- sh -c \"echo three >&3\" 3>&1'") == "three\n"
+        if shutil.which("sshfs") and sftp_server() and os.access("/dev/fuse", os.W_OK):
+            waits = "until [ $(uname -n) = node2 ]; do sleep 0.1; done; grep -c omview-home /proc/mounts"
+            shell(f"{on} omview run -d --name rooted --files home -- sh -c '{waits}'")
+            shell(f"{on} omview migrate rooted node2")
+            assert shell(f"{on} omview logs --follow rooted") == "1\n"
     finally:
         shell(f"omview lab down {lab}")
     shell(f"omview serve --daemon; omview serve --stop; omview completion --remove; {uninstall}")

@@ -58,7 +58,7 @@ _SIGACTION = {"x86_64": 13, "aarch64": 134}
 _TGKILL = {"x86_64": 234, "aarch64": 131}
 _GETDENTS = {"x86_64": 217, "aarch64": 61}
 _PIDFD_GETFD = 438  # the same number on every architecture
-_OPEN_TREE, _MOVE_MOUNT = 428, 429  # these too
+_OPEN_TREE, _MOVE_MOUNT, _CLOSE_RANGE = 428, 429, 436  # these too
 _HERE, _COPY_ALL, _FROM_DESCRIPTOR = -100, 0x8001, 4
 _PUNCH_HOLE = 3
 
@@ -66,6 +66,14 @@ _PUNCH_HOLE = 3
 def signal_thread(pid: int, thread: int, number: int) -> None:
     """Send a signal that only this thread of a process can take."""
     checked(libc.syscall(_TGKILL.get(os.uname().machine, -1), pid, thread, number))
+
+
+def close_range(low: int, high: int) -> None:
+    """Close the descriptors from `low` to below `high`.  On Pythons of conda and uv, os.closerange tries each one."""
+    if low < high and libc.syscall(_CLOSE_RANGE, low, high - 1, 0) < 0:  # a container's filter may forbid the call
+        for fd in map(int, os.listdir("/proc/self/fd")):
+            if low <= fd < high:
+                libc.close(fd)
 
 
 def unshare(flags: int) -> None:

@@ -22,7 +22,6 @@ CRIU = "/run/omview/criu"
 WORKER_FD = 5
 _STAGE = "/tmp"  # a directory that every system has; what is on it is out of sight a moment later
 _OWN = ("proc", "dev", "sys", "run")
-_SIGPIPE = 13
 
 
 class HomeRoot:
@@ -47,8 +46,15 @@ class HomeRoot:
         os.write(feed, task.encode() + b"\n")
         os.close(feed)
         null = os.open("/dev/null", os.O_RDWR | os.O_CLOEXEC)
-        actions = [(os.POSIX_SPAWN_DUP2, line, 0), (os.POSIX_SPAWN_DUP2, null, 1), (os.POSIX_SPAWN_DUP2, fd, WORKER_FD)]
-        os.posix_spawn(argv[0], argv, {}, file_actions=actions, setsid=True, setsigdef=(_SIGPIPE,))
+        if os.fork() == 0:  # on Pythons of conda and uv, posix_spawn() cannot start a session
+            try:
+                os.setsid()
+                for source, target in ((line, 0), (null, 1), (fd, WORKER_FD)):
+                    os.dup2(source, target)
+                    os.set_inheritable(target, True)  # dup2() does nothing if the two are equal
+                os.execve(argv[0], argv, {})
+            finally:
+                os._exit(1)
         os.close(line)
         os.close(null)
 

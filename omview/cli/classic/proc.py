@@ -130,8 +130,8 @@ def _serve(point: Path, socket: Path, engine: int, everybody: bool, pipe: int) -
     null = os.open(os.devnull, os.O_RDWR)
     for source, target in ((null, 0), (null, 1), (pipe, 2)):
         os.dup2(source, target)
-    os.closerange(3, engine)
-    os.closerange(engine + 1, os.sysconf("SC_OPEN_MAX"))
+    syscalls.close_range(3, engine)
+    syscalls.close_range(engine + 1, os.sysconf("SC_OPEN_MAX"))
 
     def mounted() -> None:
         threading.Thread(target=_end_with, args=(engine, point), daemon=True).start()

@@ -56,8 +56,7 @@ def take_descriptors(descriptors: list[dict[str, Any]], channels: Channels, keep
     ends = {number: apart(channel.job_end, descriptors) for number, channel in channels.open.items()}
     kept = sorted({2, keep, *ends.values(), _ABOVE_ALL})
     for low, high in zip(kept, kept[1:], strict=False):  # noqa: RUF007
-        if high > low + 1:
-            os.closerange(low + 1, high)
+        syscalls.close_range(low + 1, high)
     placed = {0, 1, 2}
     for one in descriptors:
         number = one["number"]

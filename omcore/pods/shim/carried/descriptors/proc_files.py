@@ -91,8 +91,7 @@ def _fork_idle(files: list[int]) -> int:
             syscalls.set_dumpable()  # or its files would be root's; nothing of the job runs while it lives
             edges = [-1, *sorted(files), os.sysconf("SC_OPEN_MAX")]
             for low, high in zip(edges, edges[1:], strict=False):
-                if high > low + 1:  # an empty range would close all from there on
-                    os.closerange(low + 1, high)
+                syscalls.close_range(low + 1, high)
             os.read(os.pipe()[0], 1)
         finally:
             os._exit(0)
