@@ -24,6 +24,10 @@ on() { local node=$1; shift; omview lab exec --name $lab "$node" -- "$@"; }
 on node1 omview run --name printed -- sh -c 'echo first line; echo "grün, 漢字"; echo to stderr >&2' >/dev/null 2>&1
 on node1 omview run --name failed -- sh -c 'echo it went wrong; exit 3' >/dev/null || true
 on node1 omview run --name long -- sh -c 'seq 20000' >/dev/null           # more than is kept: its end counts
+# a list that has ended, with one failure
+printf '%s\n' 'echo one' 'echo two; exit 4' 'echo three' >"$HOME/list"
+on node1 omview run --detach --name sweep --each list >/dev/null
+on node1 omview wait sweep >/dev/null 2>&1 || true
 # jobs that run: at home, away, a guest, one with files that came along, wishes, locks
 on node1 omview run --detach --name counts -- sh -c 'i=0; while :; do i=$((i+1)); echo $i; sleep 1; done'
 on node1 omview run --detach --name stays --not node2 --priority 3 --max-moves 2 -- sleep 100000
@@ -65,6 +69,7 @@ done
 on node1 omview nodes --json >"$work/nodes.json"
 on node1 omview key show --json >"$work/keys.json"
 on node1 omview checkpoints --json >"$work/checkpoints.json"
+on node1 omview tasks sweep --json >"$work/tasks.json"
 for node in node1 node2; do on $node omview serve --stop >/dev/null; done
 mkdir "$work/pack"
 for node in node1 node2; do

@@ -5,7 +5,7 @@
 Both nodes run in one network namespace made for it (`unshare --net`), with their old addresses on its loopback, so
 that nothing leaves it.  The times in the copy are moved on to now, for an engine rightly drops what is old.  It knows
 no module of omview, only its verbs, their documented JSON, and the names of two files whose times it moves.
-Prints a line for each check; exit status 1 if one failed.  Needs Python 3.11, xz, iproute2.
+Prints a line for each check; exit status 1 if one failed.  Needs Python 3.11 with msgspec, xz, iproute2.
 """
 
 import contextlib
@@ -20,6 +20,8 @@ import tempfile
 import time
 from pathlib import Path
 from typing import Any
+
+import msgspec
 
 PASSPHRASES = "state fixture\n", "another one\n"
 NODES = ("node1", "node2")
@@ -88,6 +90,12 @@ def move_times(state: Path, by: int) -> None:
         for name in ("started", "ended", "cut"):
             meta[name] = meta[name] + by if meta.get(name) else meta.get(name, 0.0)
         path.write_text(json.dumps(meta))
+    if (state / "queue.db").exists():  # lists are deleted 30 days after their end
+        with contextlib.closing(sqlite3.connect(state / "queue.db")) as db, db:
+            for key, packed in db.execute("select key, settings from entries").fetchall():
+                settings = msgspec.msgpack.decode(packed)
+                settings |= {name: settings[name] + by for name in ("submitted", "ended") if settings[name]}
+                db.execute("update entries set settings = ? where key = ?", (msgspec.msgpack.encode(settings), key))
 
 
 def rows(state: Path) -> dict[str, int]:
@@ -109,6 +117,17 @@ def check_jobs(node: Node, was: list[dict[str, Any]], settled: dict[str, set[str
         if kept is not None:
             good = kept["state"] in settled[job["state"]]
             check(f"{node.name}: job {job['name']}, {job['state']} then, is {kept['state']}", good)
+
+
+def check_tasks(node: Node, was: list[dict[str, Any]]) -> None:
+    """The list has its tasks, their results and their output."""
+    then, kept = (
+        [(task["number"], task["command"], task["state"], task["status"]) for task in tasks]
+        for tasks in (was, node.json("tasks", "sweep") or [])
+    )
+    check(f"all {len(then)} tasks are listed", bool(then) and then == kept, (then, kept))
+    text = node.say("logs", "sweep.2").stdout
+    check("a task's output is kept", text == "two\n", text)
 
 
 def main(archive: str, omview: str) -> int:
@@ -172,6 +191,8 @@ def main(archive: str, omview: str) -> int:
             lists = json.loads((pack / "checkpoints.json").read_text()), first.json("checkpoints") or []
             then, kept = ({(one["job"], one["number"], one["size_bytes"]) for one in each} for each in lists)
             check(f"all {len(then)} checkpoints are listed", bool(then) and then <= kept, (then, kept))
+        if (pack / "tasks.json").exists():  # the first two releases had no lists
+            check_tasks(first, json.loads((pack / "tasks.json").read_text()))
 
         rules = first.json("alerts") or []
         check("both alert rules are read from config.toml", len(rules) == 2, rules)

@@ -1,4 +1,4 @@
-"""A job goes on with today's omview from the checkpoints that the last release took and stored."""
+"""A job goes on with today's omview from the checkpoints that a release took and stored."""
 
 from __future__ import annotations
 
@@ -9,7 +9,9 @@ import time
 import pytest
 
 from tests.e2e.kit import OMVIEW, SECONDS
-from tests.released.test_mixed_cluster import LATEST, install
+from tests.released.test_mixed_cluster import install
+from tests.released.unpack import LATEST, SECOND
+from tests.tiers import long_except
 
 pytestmark = [pytest.mark.lab, pytest.mark.slow, pytest.mark.xdist_group("mixed")]
 
@@ -26,8 +28,9 @@ print(given.read())
 """
 
 
-def test_a_checkpoint_of_the_last_release_is_restored(mixed):
-    released, work = install(mixed, LATEST), mixed.shared / "checkpointed"
+@pytest.mark.parametrize("commit", long_except((SECOND, LATEST), LATEST))
+def test_a_checkpoint_of_a_release_is_restored(mixed, commit):
+    released, work = install(mixed, commit), mixed.shared / f"checkpointed-{commit}"
     work.mkdir()
     (work / "input").write_text("data")
 
@@ -59,9 +62,11 @@ def test_a_checkpoint_of_the_last_release_is_restored(mixed):
     assert "node1" in json.loads(mixed.omview("node1", "checkpoints", "--json").stdout)[0]["goes_on"]
 
     (work / "input").write_text("news")
-    assert "input may have changed" in mixed.omview("node1", "restore", "--yes", "sim").stderr
+    # The older release kept nothing to compare a file's content with.
+    doubt, options = ("may have changed", ["--as-is"]) if commit == SECOND else ("has other content", [])
+    assert f"input {doubt}" in mixed.omview("node1", "restore", "--yes", "sim").stderr
     (work / "input").write_text("data")
-    said = mixed.omview("node1", "restore", "--yes", "--at", number, "--as-is", "sim")
+    said = mixed.omview("node1", "restore", "--yes", "--at", number, *options, "sim")
     assert said.returncode == 0, said.stderr
     assert mixed.omview("node1", "checkpoint", "sim").returncode == 0
     for word in ("two", "three"):

@@ -8,7 +8,7 @@ import time
 import pytest
 
 from tests.e2e.kit import SECONDS, Cluster, counted, finish
-from tests.released.unpack import FIRST, LATEST, unpack
+from tests.released.unpack import FIRST, LATEST, SECOND, unpack
 
 pytestmark = [pytest.mark.lab, pytest.mark.slow, pytest.mark.xdist_group("mixed")]
 
@@ -29,10 +29,11 @@ def moves(mixed: Cluster, job: str, to: str, home: str = "node1") -> None:
     ("commit", "version"),
     [
         pytest.param(FIRST, "older omview", marks=pytest.mark.long),
-        (LATEST, "0.1.0+9fb4ecb"),
+        pytest.param(SECOND, f"0.1.0+{SECOND}", marks=pytest.mark.long),
+        (LATEST, f"0.1.0+{LATEST}"),
         pytest.param("HEAD", "9.0", marks=pytest.mark.long),
     ],
-    ids=[FIRST, LATEST, "ahead"],
+    ids=[FIRST, SECOND, LATEST, "ahead"],
 )
 def test_jobs_move_between_versions_and_outlive_the_update(mixed: Cluster, commit: str, version: str) -> None:
     other = install(mixed, commit)

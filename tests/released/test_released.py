@@ -12,10 +12,11 @@ import pytest
 
 from omcore.host.criu import find_criu
 from tests.released import surface
+from tests.released.unpack import LATEST
 from tests.tiers import long_except
 
 HERE = Path(__file__).parent
-LATEST = "state-9fb4ecb.tar.xz"
+STATES = sorted(path.name for path in HERE.glob("state-*.tar.xz"))
 PROMISED = {line for path in HERE.glob("surface-*.txt") for line in path.read_text("utf-8").splitlines()}
 PRINTED = {line for line in PROMISED if line.startswith("printed ")}
 OF_FAILURES = {f"printed omview migrate surface node2: .{field}" for field in ("error", "hint")}  # ours succeeds
@@ -41,7 +42,7 @@ def test_every_json_field_is_still_printed_and_is_in_the_manual() -> None:
 
 @as_root
 @pytest.mark.lab
-@pytest.mark.parametrize("state", long_except(sorted(path.name for path in HERE.glob("state-*.tar.xz")), LATEST))
+@pytest.mark.parametrize("state", long_except(STATES, f"state-{LATEST}.tar.xz"))
 def test_stored_state_opens_whole(state: str) -> None:
     words = [
         sys.executable,
