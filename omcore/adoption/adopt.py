@@ -51,6 +51,7 @@ from omcore.jobs.registry import Jobs
 from omcore.jobs.start import shown_command
 from omcore.jobs.store import Meta, new_job_id
 from omcore.moves.driver.migrate import Migrator
+from omcore.moves.driver.node_checks import no_way_back
 from omcore.moves.driver.preflight import Preflight, PreflightResult
 from omcore.moves.preflight.obstacles import first_obstacle
 from omcore.moves.preflight.surroundings import Surroundings
@@ -152,7 +153,7 @@ class Adoptions:
         name = self._context.cluster.name(dest)
         question = CheckNeeds(pack_wire(look.looked.needs), "", files, source=self._context.me)
         answer = await self._context.ask(dest, question, NeedsChecked, ASK_S)
-        fatal = first_obstacle(answer.checks, unasked=unasked)
+        fatal = first_obstacle((*answer.checks, *no_way_back(self._context, None, dest)), unasked=unasked)
         if fatal is not None:
             raise Refused(f"{_name(look.standing)} cannot move to {name}: {fatal.text}.", fatal.hint)
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 import re
 import shutil
@@ -15,7 +16,7 @@ import msgspec
 from omcore.cluster.protocol.frames import IMAGES_FD, JOB_FDS, PAGES_FD, STATUS_FD, TTY_FD
 from omcore.common.paths import find_paths
 from omcore.errors import IN_A_MOMENT, OTHER_FILES
-from omcore.host.get_criu import MINIMUM, prefix_command, version
+from omcore.host.get_criu import MINIMUM, dotted, prefix_command, version
 
 SAME_VERSION = "Install the same version on both nodes."
 SAME_FILES = "Have the same files on both nodes: same system, shared home."
@@ -69,6 +70,16 @@ def find_criu(environ: Mapping[str, str] | None = None, private: Path | None = N
     return None
 
 
+def stamp(criu: Criu | None, private: Path) -> tuple[int, ...]:
+    """Return numbers that change when this CRIU is replaced, or one is installed in `private`."""
+    found: list[int] = []
+    for program in (f"{private}/root/usr/sbin/criu", *(criu.command[-1:] if criu else ())):
+        with contextlib.suppress(OSError):
+            what = os.stat(program)
+            found += what.st_ino, what.st_ctime_ns
+    return tuple(found)
+
+
 def _candidates(env: Mapping[str, str], private: Path) -> Iterator[tuple[str, ...]]:
     yield prefix_command(private)
     path = os.pathsep.join(("/usr/local/sbin", "/usr/local/bin", env.get("PATH", ""), *_SYSTEM_PLACES))
@@ -96,7 +107,7 @@ def check(criu: Criu) -> list[str]:
     """
     problems = []
     if criu.version < MINIMUM:
-        wanted, have = (".".join(map(str, numbers)) for numbers in (MINIMUM, criu.version))
+        wanted, have = dotted(MINIMUM), dotted(criu.version)
         problems.append(f"CRIU {have} is too old: {wanted} or newer is needed on current kernels")
     if os.geteuid():
         return problems + _userns_problems()

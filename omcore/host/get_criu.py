@@ -15,15 +15,18 @@ import shutil
 import subprocess
 import sys
 import tempfile
+import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from omcore.common import remedies
 from omcore.common.paths import find_paths
+from omcore.common.stored import replace_file
 from omcore.errors import OmError
 
 MINIMUM = (4, 2)  # older ones cannot dump sockets on current kernels
+NEWEST_TESTED = (4, 2, 1)  # omview reads and edits CRIU's images, and any release may change them
 SUITES = ("forky", "sid")  # the first Debian releases whose CRIU is new enough
 KEYRINGS = (
     Path("/usr/share/keyrings/debian-archive-keyring.gpg"),
@@ -37,6 +40,7 @@ BY_HAND = "install CRIU 4.2 or newer yourself and set OMVIEW_CRIU to its path"
 _ABSENT = "Unable to locate package|no installation candidate"
 PASST = ("usr/share/doc/passt/copyright", "usr/bin/pesto", "usr/bin/passt.avx2", "usr/bin/passt")
 APT_SECONDS = 300.0
+WANTED_S = 7 * 86400.0  # then the user has evidently found another way
 Say = Callable[[str], None]
 
 
@@ -46,15 +50,27 @@ class NoCriu(OmError):
     title = "No CRIU"
 
 
-def get_criu(prefix: Path | None = None, say: Say = lambda _line: None) -> Path:
-    """Ensure that CRIU 4.2 or newer is installed in `prefix` (default: this user's), and return the prefix.
+def dotted(version: tuple[int, ...]) -> str:
+    """Format a version: (4, 2, 1) becomes "4.2.1"."""
+    return ".".join(map(str, version))
+
+
+def untested(version: tuple[int, ...]) -> str:
+    """Return a warning if this CRIU is newer than any that omview was tested with, else ""."""
+    if version <= NEWEST_TESTED:
+        return ""
+    return f"CRIU {dotted(version)} is newer than {dotted(NEWEST_TESTED)}, the newest that this omview was tested with"
+
+
+def get_criu(prefix: Path | None = None, say: Say = lambda _line: None, least: tuple[int, ...] = MINIMUM) -> Path:
+    """Ensure that CRIU `least` or newer is installed in `prefix` (default: this user's), and return the prefix.
 
     Does nothing when it is already there.  The new tree appears whole or not at all, and two callers at once
     do the work once.  `say` receives progress messages.  Raises NoCriu.
     """
     target = prefix if prefix is not None else find_paths().criu
     with workshop(target) as scratch:
-        if prefix_version(target) >= MINIMUM:
+        if prefix_version(target) >= least:
             return target
         for program in ("apt-get", "dpkg-deb"):
             if shutil.which(program) is None:
@@ -62,10 +78,28 @@ def get_criu(prefix: Path | None = None, say: Say = lambda _line: None) -> Path:
         mirror = find_mirror()
         for suite in SUITES:
             say(f"getting CRIU from Debian {suite} (about 10 MB) ...")
-            if _install(scratch, target, mirror, suite):
-                say(f"CRIU {'.'.join(map(str, prefix_version(target)))} is in {target}")
+            if _install(scratch, target, mirror, suite, least):
+                say(f"CRIU {dotted(found := prefix_version(target))} is in {target}")
+                if warning := untested(found):
+                    say(f"warning: {warning}")
                 return target
-    raise NoCriu(f"the Debian mirror {mirror} has no CRIU 4.2 yet", BY_HAND)
+    raise NoCriu(f"the Debian mirror {mirror} has no CRIU {dotted(least)} yet", BY_HAND)
+
+
+def note_wanted(prefix: Path, wanted: tuple[int, ...]) -> None:
+    """Leave word for `omview doctor --fix` that a job was refused because it needs this CRIU or a newer one."""
+    with suppress(OSError):
+        prefix.parent.mkdir(parents=True, exist_ok=True)
+        replace_file(prefix.with_suffix(".wanted"), dotted(wanted).encode(), sync=False, mode=0o644)
+
+
+def noted_wanted(prefix: Path) -> tuple[int, ...]:
+    """Return the version of the last `note_wanted`; () if there was none lately."""
+    note = prefix.with_suffix(".wanted")
+    try:
+        return tuple(map(int, note.read_text().split("."))) if time.time() - note.stat().st_mtime < WANTED_S else ()
+    except (OSError, ValueError):
+        return ()
 
 
 def get_passt(prefix: Path, say: Say = lambda _line: None) -> None:
@@ -169,8 +203,18 @@ def workshop(target: Path) -> Iterator[Path]:
 
 
 def settle(scratch: Path, target: Path) -> None:
-    """Replace the CRIU installation at `target` with the new one, `criu` in the scratch directory."""
-    if target.exists():
+    """Replace the CRIU installation at `target` with the new one, `criu` in the scratch directory.
+
+    One that worked stays as TARGET-VERSION: pods that have mounted it could not dump their jobs without its files.
+    """
+    for folder, _, _ in os.walk(scratch / "criu"):
+        os.chmod(folder, 0o755)  # regardless of umask: all users of a system engine run it
+    before = prefix_version(target)
+    if before >= MINIMUM:
+        aside = target.with_name(f"{target.name}-{dotted(before)}")
+        shutil.rmtree(aside, ignore_errors=True)
+        target.rename(aside)
+    elif target.exists():
         target.rename(scratch / "old")  # goes with the scratch directory
     (scratch / "criu").rename(target)
 
@@ -185,7 +229,7 @@ def _kind(program: Path) -> bytes:
     return head[4:6] + head[18:] if head.startswith(b"\x7fELF") else b""
 
 
-def _install(work: Path, target: Path, mirror: str, suite: str) -> bool:
+def _install(work: Path, target: Path, mirror: str, suite: str, least: tuple[int, ...] = MINIMUM) -> bool:
     """Fetch and unpack one suite's CRIU; False when it is too old. The target changes in one rename."""
     for folder in ("lists", "cache", "criu", "keys"):
         shutil.rmtree(work / folder, ignore_errors=True)  # of the suite before
@@ -208,7 +252,7 @@ def _install(work: Path, target: Path, mirror: str, suite: str) -> bool:
     for package in sorted((work / "cache/archives").glob("*.deb")):
         _unpack(package, root)
     _thin_out(root)
-    if prefix_version(work / "criu") < MINIMUM:
+    if prefix_version(work / "criu") < least:
         return False
     settle(work, target)
     return True
@@ -319,7 +363,7 @@ def main() -> int:
     except OmError as error:
         print(f"omview: {error.text}\n  hint: {error.hint}", file=sys.stderr)
         return 1
-    print(f"CRIU {'.'.join(map(str, prefix_version(prefix)))}: {prefix}")
+    print(f"CRIU {dotted(prefix_version(prefix))}: {prefix}")
     return 0
 
 

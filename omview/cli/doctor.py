@@ -11,7 +11,9 @@ STYLES = {"ok": "good", "warn": "busy", "bad": "bad"}
 
 
 @click.command()
-@click.option("--fix", is_flag=True, help="Fetch CRIU and passt, and make omview's directories private.")
+@click.option(
+    "--fix", is_flag=True, help="Fetch CRIU and passt, match a newer CRIU of other nodes, and make directories private."
+)
 @click.option("--security", is_flag=True, help="Check the security of keys, ports and files instead.")
 @as_json
 def doctor(fix: bool, security: bool, as_json: bool) -> int:

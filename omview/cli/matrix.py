@@ -22,6 +22,7 @@ WORDS = {
     "criu_missing": ("v", "no CRIU there"),
     "criu_old": ("v", "older CRIU there"),
     "cpu": ("c", "its CPU lacks instructions"),
+    "criu_one_way": ("n", "newer CRIU there: there is no way back"),
     "cpu_one_way": ("w", "a much newer processor: there is no way back"),
     "cpu_lacks": ("f", "fewer instructions there: the balancer needs run --processor any"),
     "cpu_differs": ("p", "another processor"),

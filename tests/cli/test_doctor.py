@@ -11,6 +11,7 @@ from omcore.common import remedies
 from omcore.common.paths import Paths, find_paths
 from omcore.errors import PodError
 from omcore.host.criu import Criu
+from omcore.host.get_criu import note_wanted
 from omcore.pods.control.spawn import PodSpec, spawn
 from omcore.setup.local import doctor
 from omcore.types import DoctorLine
@@ -126,6 +127,25 @@ def test_a_criu_that_cannot_save_is_not_called_ok(tmp_path: Path, monkeypatch: p
     fake_program(tmp_path, "criu", '[ "$1" = --version ] && echo Version: 4.2')
     monkeypatch.setenv("OMVIEW_CRIU", str(tmp_path / "criu"))
     assert [(line.subject, line.level) for line in doctor.criu_lines()] == [("CRIU", "ok"), ("CRIU check", "bad")]
+
+
+def test_an_untested_criu_is_worth_a_warning(tmp_path: Path, places: Paths, monkeypatch: pytest.MonkeyPatch) -> None:
+    fake_program(tmp_path, "criu", '[ "$1" = --version ] && echo Version: 99.0')
+    monkeypatch.setenv("OMVIEW_CRIU", str(tmp_path / "criu"))
+    (line,) = (line for line in doctor.criu_lines(places) if line.level == "warn")
+    assert line.text.startswith("CRIU 99.0 is newer than 4.")
+
+
+def test_a_criu_that_the_user_chose_is_not_updated(
+    tmp_path: Path, places: Paths, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    fake_program(tmp_path, "criu", "echo Version: 4.2.1")
+    monkeypatch.setenv("OMVIEW_CRIU", str(tmp_path / "criu"))
+    monkeypatch.setattr(doctor, "wants_passt", lambda _: False)
+    note_wanted(places.criu, (4, 3))
+    said: list[str] = []
+    doctor.mend(said.append, places)
+    assert [line.partition(" or ")[0] for line in said] == ["CRIU 4.2.1 is not updated; unset OMVIEW_CRIU"]
 
 
 @pytest.mark.criu

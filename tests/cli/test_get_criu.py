@@ -12,8 +12,10 @@ from omcore.common.paths import find_paths
 from omcore.host.get_criu import (
     KEYRINGS,
     MINIMUM,
+    NEWEST_TESTED,
     NoCriu,
     _thin_out,
+    dotted,
     find_mirror,
     get_criu,
     main,
@@ -153,6 +155,36 @@ def test_a_suite_without_criu_leads_to_the_next(tmp_path: Path, monkeypatch: pyt
     with pytest.raises(NoCriu, match="has no CRIU 4.2"):
         get_criu(tmp_path / "criu", said.append)
     assert "sid" in said[-1]
+
+
+def offer(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, version: str) -> None:
+    """From now on apt finds one package, which holds this CRIU."""
+    fake_prefix(tmp_path / "offered", version)
+    monkeypatch.setattr("omcore.host.get_criu.find_mirror", lambda: "http://mirror/debian")
+    download = 'for word; do case $word in Dir::Cache=*) touch "${word#*=}/archives/criu.deb";; esac; done'
+    fake_program(tmp_path / "bin", "apt-get", download)
+    fake_program(tmp_path / "bin", "dpkg-deb", f'cp -a {tmp_path}/offered/root/. "$3"')
+    monkeypatch.setenv("PATH", f"{tmp_path}/bin:/usr/bin:/bin")
+
+
+@pytest.mark.parametrize(("version", "warned"), [(dotted(NEWEST_TESTED), False), ("99.0", True)])
+def test_an_untested_criu_comes_with_a_warning(tmp_path, monkeypatch, version, warned):
+    offer(tmp_path, monkeypatch, version)
+    said: list[str] = []
+    get_criu(tmp_path / "criu", said.append)
+    assert said[-1].startswith(f"warning: CRIU {version} is newer") == warned
+
+
+def test_an_update_keeps_the_files_that_pods_have_mounted(tmp_path, monkeypatch):
+    offer(tmp_path, monkeypatch, "4.3")
+    fake_prefix(prefix := tmp_path / "criu", "4.2.1")
+    with pytest.raises(NoCriu, match="has no CRIU 4.4"):
+        get_criu(prefix, least=(4, 4))
+    assert prefix_version(prefix) == (4, 2, 1)
+    mounted = prefix.stat().st_ino
+    get_criu(prefix, least=(4, 2, 2))
+    assert (prefix_version(prefix), prefix_version(tmp_path / "criu-4.2.1")) == ((4, 3), (4, 2, 1))
+    assert (tmp_path / "criu-4.2.1").stat().st_ino == mounted
 
 
 @pytest.mark.skipif(not shutil.which("apt-get"), reason="there is no apt here")

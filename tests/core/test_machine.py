@@ -34,10 +34,11 @@ def test_a_cpu_may_have_more_instructions_but_not_fewer() -> None:
 
 def test_criu_may_be_newer_but_not_older() -> None:
     newer = replace(BIRCH, criu=(4, 3))
-    assert codes(BIRCH, newer) == []
+    assert codes(BIRCH, newer) == ["criu_one_way"]
+    assert verdict(compare(BIRCH, newer)) is Verdict.YES
     assert codes(newer, BIRCH) == ["criu_old"]
     assert codes(BIRCH, replace(BIRCH, criu=())) == ["criu_missing"]
-    assert codes(replace(BIRCH, criu=(4, 0)), replace(BIRCH, criu=(4, 1))) == ["criu_old"]
+    assert codes(replace(BIRCH, criu=(4, 0)), replace(BIRCH, criu=(4, 1)))[0] == "criu_old"
 
 
 def test_an_older_kernel_and_another_system_are_worth_a_note() -> None:

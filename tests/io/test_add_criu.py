@@ -12,6 +12,7 @@ from omcore.host.criu import find_criu
 from omcore.host.get_criu import MINIMUM, prefix_version
 from omcore.setup.remote import bring_criu
 from omcore.setup.remote.bring_criu import Parcel
+from tests.cli.test_get_criu import fake_prefix
 from tests.io.addkit import MARKS, OMVIEW, There, admit, begin
 from tests.io.enginekit import Engine
 
@@ -62,6 +63,15 @@ async def test_an_engine_that_runs_there_takes_it_up(
     assert await admit(program=None) == DONE
     assert LACKS not in capsys.readouterr().err
     await mine.until(lambda view: any(node.name == "cedar" and node.info.criu >= MINIMUM for node in view.nodes))
+
+
+async def test_an_older_one_is_replaced_and_its_engine_says_so(mine: Engine, there: There) -> None:
+    fake_prefix(find_paths(there.env).criu, "4.2")
+    await asyncio.to_thread(begin, there)
+    assert await admit(program=None) == DONE
+    ours = prefix_version(find_paths().criu)
+    assert prefix_version(find_paths(there.env).criu) == ours > (4, 2)
+    await mine.until(lambda view: any(node.name == "cedar" and node.info.criu == ours for node in view.nodes))
 
 
 async def test_a_damaged_one_is_refused_and_leaves_nothing(

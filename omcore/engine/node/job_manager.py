@@ -232,6 +232,9 @@ class JobManager:
     def equip(self, criu: Criu) -> None:
         """Give a newly installed CRIU to existing pods, and check unmovable jobs again."""
         self.jobs.criu = criu
+        while self.jobs.probed:  # another version cannot read what the one before has cached about the kernel
+            with contextlib.suppress(OSError):
+                self.jobs.probed.pop().unlink()
         for copy in self.copies.values():
             for pod in copy.pods.values():
                 pod.criu = criu

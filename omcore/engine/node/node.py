@@ -48,7 +48,7 @@ from omcore.engine.runtime.control_socket import ControlServer
 from omcore.engine.runtime.handlers import Handlers
 from omcore.engine.runtime.receipts import Receipts
 from omcore.engine.runtime.rpc import Calls
-from omcore.host.criu import Criu, find_criu
+from omcore.host.criu import Criu, find_criu, stamp
 from omcore.host.linux.firewall import firewall_here
 from omcore.host.processor.cpuid import this_kind
 from omcore.host.sensors.gpus import cuda_devices
@@ -78,7 +78,7 @@ log = logging.getLogger(__name__)
 RESTART_S = 0.1  # lets pending answers go out
 NO_CRIU = "no CRIU here: jobs start but cannot move. omview doctor --fix gets it"
 NO_SETTINGS = NodeSettings()
-CRIU_S = 5.0  # interval of searching for CRIU while there is none
+CRIU_S = 5.0  # interval of looking for a new or updated CRIU
 TWIN = "another engine uses this node's key: on a copied disk, remove the state directory before the first start"
 DROPS = {
     Verdict.UNKNOWN: Drop.MALFORMED,
@@ -154,8 +154,7 @@ class Node(Components):
             *self.finder.work(),
         ):
             self.context.spawn(work)
-        if self.criu is None:
-            self.context.spawn(self._await_criu())
+        self.context.spawn(self._follow_criu())
         if self.config.metrics:
             self.context.spawn(MetricsServer(self.context, self.news).run())
         self._watching.enter_context(file_server.watching(stalls.places_on_servers(self.places)))
@@ -171,6 +170,7 @@ class Node(Components):
         state = await asyncio.to_thread(open_state, places.state, time.time())
         await refuse_copy(state)
         self.criu = await asyncio.to_thread(self._find_criu)
+        self._criu_stamp = await asyncio.to_thread(stamp, self.criu, places.criu)
         info = own_info(state, config, self.criu, int(time.time()), system=self.permissions.system)
         self.duplicate_key.said(info.serial)
         cluster = Cluster(info, places.state)
@@ -190,16 +190,20 @@ class Node(Components):
     def _find_criu(self) -> Criu | None:
         return find_criu(None, self.places.criu if self.permissions.system else None)
 
-    async def _await_criu(self) -> None:
-        """Wait for the user to install CRIU, then start using it, also for running jobs."""
-        while self.criu is None:
+    async def _follow_criu(self) -> None:
+        """Take up a CRIU that is installed or updated, also for running jobs: images must carry their true version."""
+        known = self._criu_stamp
+        while True:
             await asyncio.sleep(CRIU_S)
-            self.criu = await asyncio.to_thread(self._find_criu)
-        log.info("criu found version=%s", self.criu.version)
-        self.context.warnings = tuple(text for text in self.context.warnings if text != NO_CRIU)
-        self.jobs.equip(self.criu)
-        self.node_settings.tell()
-        self.context.changed()
+            with contextlib.suppress(file_server.Stalled):
+                now = file_server.bounded(stamp)(self.criu, self.places.criu)
+                if (self.criu is None or now != known) and (found := await asyncio.to_thread(self._find_criu)):
+                    self.criu, known = found, now
+                    log.info("criu found version=%s", found.version)
+                    self.context.warnings = tuple(text for text in self.context.warnings if text != NO_CRIU)
+                    self.jobs.equip(found)
+                    self.node_settings.tell()
+                    self.context.changed()
 
     def _lock(self) -> None:
         """Lock the state directory, because two engines must never load the same key."""

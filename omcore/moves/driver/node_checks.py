@@ -9,6 +9,7 @@ from omcore.cluster.protocol.codec import pack, unpack
 from omcore.cluster.protocol.messages import CheckNeeds, Examine, Examined, NeedsChecked
 from omcore.cluster.protocol.requests import Migrate
 from omcore.common.text import mib
+from omcore.engine.runtime.context import Context
 from omcore.errors import NotMovable, Refused, RemoteProtocolError
 from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.home.progress import BY_ITSELF, MoveProgress
@@ -19,6 +20,7 @@ from omcore.moves.driver.home_files import HomeFiles
 from omcore.moves.driver.left_behind import left_behind
 from omcore.moves.driver.reachability import Reachability
 from omcore.moves.files import scratch
+from omcore.moves.preflight.compatibility import way_back
 from omcore.moves.preflight.needs import Needs, still
 from omcore.moves.preflight.obstacles import first_obstacle
 from omcore.moves.state_machine.records import MOST_RSS_BYTES
@@ -116,6 +118,7 @@ class NodeChecks:
             self._context.ask(route.dest, question, NeedsChecked, within_s),
             self._check_home_reachable(route.dest, files, network, route.source if terms.park else None),
         )
+        answer = replace(answer, checks=(*answer.checks, *no_way_back(self._context, route.source, route.dest)))
         return answer, (
             *closed,
             *answer.checks,
@@ -157,6 +160,14 @@ class NodeChecks:
             text = f"{mib(size)} of its files in {' or '.join(PLACES)} would go along"
             raise Refused(f"{home.meta.name} cannot move to {name}: {text}, and there is no room.", _TMPDIR)
         return Taken(how, size, found.scratch_files)
+
+
+def no_way_back(context: Context, source: NodeId | None, dest: NodeId) -> tuple[Check, ...]:
+    """Warn if a job of this home could not return from `dest`.  Nothing speaks against coming home."""
+    there, here = context.cluster.infos.get(source or context.me), context.cluster.infos.get(dest)
+    if there is None or here is None or dest == context.me:
+        return ()
+    return tuple(way_back(there.criu, here.criu, f"on {there.name}", f"on {here.name}"))
 
 
 def without_transient_files(examined: Examined, before: Needs | None) -> tuple[Examined, Needs]:

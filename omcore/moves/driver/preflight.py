@@ -14,6 +14,7 @@ from omcore.cluster.protocol.messages import CheckNeeds, Examine, Examined, Figu
 from omcore.common.text import clean
 from omcore.engine.runtime.handlers import Handlers
 from omcore.errors import NotMovable, PodError, Refused
+from omcore.host.get_criu import note_wanted
 from omcore.host.linux import freezer
 from omcore.host.processor.history import new_history
 from omcore.jobs.network_options import checked_tcp
@@ -286,6 +287,8 @@ class Preflight:
         except Refused as no:
             check = Check.refusal("user_refused", no.text.rstrip("."), no.hint)
             return NeedsChecked((check,), self._jobs.room(), ())
+        if question.source is None and machine.criu < needs.criu:  # of a saved file or checkpoint: no node may have it
+            await asyncio.to_thread(note_wanted, self._context.paths.criu, needs.criu[:4])
         apart = await asyncio.to_thread(scratch.apart, question.places)
         if question.files == "home":
             apart = tuple(place for place in apart if place.startswith("/dev/"))  # the others are home's then

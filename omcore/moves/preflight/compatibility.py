@@ -23,10 +23,11 @@ from pathlib import Path
 from omcore.common.text import clean
 from omcore.host.criu import Criu, last_errors
 from omcore.host.forking.client import STANDALONE
-from omcore.host.get_criu import MINIMUM
+from omcore.host.get_criu import MINIMUM, dotted
 from omcore.host.processor.history import History, history_of, new_history
 from omcore.host.processor.kind import kind_of
 from omcore.moves.preflight import processors
+from omcore.moves.preflight.obstacles import NO_WAY_BACK
 from omcore.moves.preflight.processors import ProcessorUse
 from omcore.types import Check, Machine
 
@@ -80,6 +81,7 @@ def compare(source: Machine, dest: Machine, use: ProcessorUse | None = None, laz
     history, kind = history_of(use.history), kind_of(dest.processor)
     return (
         *versions(source.arch, source.criu, dest.arch, dest.criu),
+        *way_back(source.criu, dest.criu, "there", "here"),
         *_kernels(source, dest),
         *(processors.checks(history, use, kind, lazy) if history and kind else _cpus(source, dest, history)),
         *_systems(source, dest),
@@ -97,7 +99,17 @@ def versions(arch: str, criu: tuple[int, ...], arch_here: str, criu_here: tuple[
     elif criu_here < criu or criu_here < MINIMUM:
         least = max(MINIMUM, criu)
         text = f"CRIU {dotted(criu_here)} here is older than {dotted(least)}, which is required"
-        yield Check.refusal("criu_old", text, "Install the same version here.")
+        yield Check.refusal("criu_old", text, "Run here: omview doctor --fix")
+
+
+def way_back(criu: tuple[int, ...], criu_dest: tuple[int, ...], source: str, dest: str) -> Iterator[Check]:
+    """Warn if a job could not return, because a CRIU cannot read the images of a newer one.
+
+    `source` and `dest` say where the two are: "there", "on ash".
+    """
+    if criu and criu < criu_dest:
+        text = f"CRIU {dotted(criu_dest)} {dest} is newer than {dotted(criu)} {source}, so there is no way back"
+        yield Check.warning(NO_WAY_BACK, f"{text} until you run omview doctor --fix {source}")
 
 
 FATAL_KERNEL = ("page_size", "no_clocks")
@@ -256,8 +268,3 @@ def _libc() -> str:
 def _numbers(release: str) -> tuple[int, int] | None:
     words = release.split("-")[0].split(".")
     return (int(words[0]), int(words[1])) if len(words) > 1 and all(w.isdecimal() for w in words[:2]) else None
-
-
-def dotted(version: tuple[int, ...]) -> str:
-    """Format a version: (4, 2, 1) becomes "4.2.1"."""
-    return ".".join(map(str, version))

@@ -11,13 +11,15 @@ STAYS = (Movable.NO, Movable.FIX, Movable.LOCKED, Movable.LOSS)
 """Jobs that balancing leaves where they are."""
 ON_REQUEST = "cpu_lacks"
 """The code of a warning that prevents automatic moves but not manual ones."""
+NO_WAY_BACK = "criu_one_way"
+"""The code of the warning that the destination has a newer CRIU.  It prevents automatic moves too."""
 TMP_COPIED = "tmp_copied"
 """The code of the warning that a part gets a copy of /tmp unasked."""
 
 
 def named_after_move(checks: Iterable[Check]) -> tuple[Check, ...]:
-    """Return the warnings that a move repeats: its losses, and a copy of /tmp even where that is none."""
-    return tuple(check for check in checks if check.loss or check.code == TMP_COPIED)
+    """Return the warnings that a move repeats: its losses, a copy of /tmp, and that the job cannot return."""
+    return tuple(check for check in checks if check.loss or check.code in (TMP_COPIED, NO_WAY_BACK))
 
 
 def first_obstacle(checks: Iterable[Check], allow_unknown: bool = False, unasked: bool = False) -> Check | None:
@@ -28,4 +30,5 @@ def first_obstacle(checks: Iterable[Check], allow_unknown: bool = False, unasked
     checks = tuple(checks)
     waived = UNKNOWN if allow_unknown and not unasked else None
     fatal = next((check for check in checks if check.fatal and check.code != waived), None)
-    return fatal or next((check for check in checks if unasked and (check.loss or check.code == ON_REQUEST)), None)
+    asking = (check for check in checks if check.loss or check.code in (ON_REQUEST, NO_WAY_BACK))
+    return fatal or (next(asking, None) if unasked else None)

@@ -129,7 +129,7 @@ class Balancing:
         parts = {candidate.id: candidate.load / capacity for candidate in candidates}
         self._balancer.measure(self._jobs.host.raw_load / sample.speed, parts)
         if self._settings.balances and candidates and self._context.settings.takes_part:
-            others = seen_nodes(self._context, LOOKED_AT, self._rng)
+            others = seen_nodes(self._context, LOOKED_AT, self._rng, and_back=True)
             self._perform(self._balancer.tick(self._here(), others, candidates, now))
 
     def decisions(self, most: int = KEPT) -> tuple[DecisionView, ...]:

@@ -11,8 +11,13 @@ from omcore.types import LoadSample, NodeState
 from omcore.types.balance import Price
 
 
-def seen_nodes(context: Context, most: int | None = None, rng: Random | None = None) -> tuple[Seen, ...]:
-    """Return all other nodes that have reported their load, or a random sample of `most` of them."""
+def seen_nodes(
+    context: Context, most: int | None = None, rng: Random | None = None, and_back: bool = False
+) -> tuple[Seen, ...]:
+    """Return all other nodes that have reported their load, or a random sample of `most` of them.
+
+    With `and_back`, a node from which no job could return here counts as closed.
+    """
     cluster, me = context.cluster, context.info.number
     rows = [row for row in context.gossip.view(context.now()) if row[0] != me and row[0] in cluster.numbers]
     if most is not None and rng is not None and len(rows) > most:
@@ -27,6 +32,8 @@ def seen_nodes(context: Context, most: int | None = None, rng: Random | None = N
             why_not = f"it is {state.value}"
         elif info.settings.quiet:
             why_not = "it takes no part in balancing (quiet)"
+        elif and_back and () < context.info.criu < info.criu:
+            why_not = why_not or "its CRIU is newer, so there is no way back"
         found.append(seen_node(number, sample, age_s, why_not, prices.get(number)))
     return tuple(found)
 

@@ -23,7 +23,7 @@ from omcore.common.paths import ASIDE, Paths, find_paths, is_taken, is_tmpfs, pl
 from omcore.common.text import clean
 from omcore.errors import OmError
 from omcore.host.criu import check, find_criu
-from omcore.host.get_criu import MINIMUM, get_criu, get_passt
+from omcore.host.get_criu import MINIMUM, dotted, get_criu, get_passt
 from omcore.host.linux import cgroups
 from omcore.host.linux.user_name import user_name
 from omcore.moves.files.home_mount import prefix_of
@@ -33,6 +33,7 @@ from omcore.setup.local.doctor_ports import port_lines
 from omcore.setup.local.doctor_security import memory_lines, read_or_empty
 from omcore.setup.local.doctor_site import account_lines, sharing_lines, site_lines
 from omcore.setup.local.doctor_trial import why_no_move
+from omcore.setup.local.doctor_versions import update_criu, version_lines
 from omcore.setup.local.node_map import map_lines
 from omcore.types import DoctorLine
 
@@ -94,6 +95,7 @@ def mend(say: Say, paths: Paths | None = None) -> None:
             get_criu(places.criu, say)
         if wants_passt(in_use):
             get_passt(in_use.criu, say)
+        update_criu(in_use, say)
     except OmError as error:
         say(f"{error.text}; {error.hint}")
 
@@ -112,11 +114,12 @@ def criu_lines(in_use: Paths | None = None) -> Lines:
         text = f"OMVIEW_CRIU={named} does not run" if named else "not found: jobs run here, but none can move"
         yield _bad("CRIU", text, "unset OMVIEW_CRIU" if named else "omview doctor --fix")
         return
-    version = ".".join(map(str, criu.version))
+    version = dotted(criu.version)
     if criu.version < MINIMUM:
         yield _bad("CRIU", f"{version} is too old to move programs", "omview doctor --fix")
         return
     yield _ok("CRIU", f"{version} in {criu.command[-1]}")
+    yield from version_lines(criu, in_use or find_paths())
     if why := why_no_move(criu):
         fix = "fix the other bad lines first; otherwise this kernel may lack CONFIG_CHECKPOINT_RESTORE"
         yield _bad("CRIU check", f"a program could not be saved and restored: {clean(why, 200)}", fix)

@@ -36,7 +36,7 @@ def site_lines(paths: Paths, mounts: list[procfs.Mount] | None = None) -> Iterat
     named += [f"{place} (served by this node)" for place in network.exported]
     automatic = [mount for mount in visible if mount.kind == "autofs" and not mount.point.startswith(_SYSTEM)]
     named += [f"{mount.point} (mounted on demand)" for mount in automatic]
-    yield DoctorLine("ok", "shared files", _some(named) or "no network file system is mounted")
+    yield DoctorLine("ok", "shared files", some_names(named) or "no network file system is mounted")
     for mount in shares:
         if option := min(_LOCAL_LOCKS.intersection(mount.super_options), default=""):
             text = f"{clean(mount.point, 120)} is mounted with {option}: a job's file locks hold on one node only"
@@ -60,7 +60,7 @@ def sharing_lines(paths: Paths) -> Iterator[DoctorLine]:
         for path, has in node.shared:
             nodes.setdefault(path, {one: [] for one in _HAS_IT})[has].append(node.name)
     for path, answers in nodes.items():
-        said = [f"{_HAS_IT[has]} {_some(names)}" for has, names in answers.items() if names]
+        said = [f"{_HAS_IT[has]} {some_names(names)}" for has, names in answers.items() if names]
         said += [f"{matrix.left_out} nodes were not asked"] if matrix.left_out else []
         yield DoctorLine("ok", "shared files", f"{clean(path, 120)}: {'; '.join(said)}")
 
@@ -73,7 +73,8 @@ async def _ask_nodes(paths: Paths) -> MatrixView:
         return MatrixView((), ())
 
 
-def _some(names: list[str]) -> str:
+def some_names(names: list[str]) -> str:
+    """List the first few of these nodes, and count the others."""
     more = f", and {len(names) - _SHOWN} more" if names[_SHOWN:] else ""
     return ", ".join(clean(one, 120) for one in names[:_SHOWN]) + more
 

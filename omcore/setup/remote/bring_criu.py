@@ -1,4 +1,4 @@
-"""Bringing CRIU to a machine that has none, while `omview add` installs omview there.
+"""Bringing CRIU to a machine that has none or an older one, while `omview add` installs omview there.
 
 Our own CRIU includes its loader and libraries, so it runs on any Linux of the same architecture.  It is packed on the
 machine where `omview add` is typed, and `omview seat` unpacks it on the other.  Otherwise apt is tried there.
@@ -12,6 +12,7 @@ import hashlib
 import io
 import os
 import platform
+import re
 import tarfile
 from pathlib import Path
 from typing import BinaryIO
@@ -23,7 +24,7 @@ from omcore.common.ssh import LOGIN_S, Session
 from omcore.common.text import clean
 from omcore.errors import OmError
 from omcore.host.criu import find_criu
-from omcore.host.get_criu import MINIMUM, NoCriu, get_criu, prefix_version, settle, workshop
+from omcore.host.get_criu import MINIMUM, NoCriu, dotted, get_criu, prefix_version, settle, untested, workshop
 from omcore.setup.remote import installer
 from omcore.setup.remote.install import INSTALL_S, InstallerSession, Say
 
@@ -62,7 +63,7 @@ class Supply:
 
 async def _fetch(say: Say) -> None:
     try:
-        if target := await asyncio.to_thread(place):
+        if (target := await asyncio.to_thread(place)) and not await asyncio.to_thread(_usable, target):
             say("first getting CRIU for this machine")
             await asyncio.to_thread(get_criu, target)
     except (OmError, OSError):
@@ -70,17 +71,24 @@ async def _fetch(say: Say) -> None:
 
 
 async def equip(session: Session, supply: Supply, say: Say) -> None:
-    """Send CRIU to the machine being added if it has none.  A failure is reported, but the machine still joins."""
+    """Send CRIU to the machine being added if it has none, or an older one than this machine.
+
+    A failure is reported, but the machine still joins.
+    """
     await supply.stock(say)
     talk = InstallerSession(session, say)
-    machine = (await talk.answer(LOGIN_S)).get("lacks")
-    if not machine:
+    told = await talk.answer(LOGIN_S)
+    if not (machine := told.get("machine")):
         return
-    parcel = await supply.parcel(str(machine))
+    theirs = tuple(map(int, re.findall(r"[0-9]{1,6}", str(told.get("criu")))))
+    _, ours = await asyncio.to_thread(_own)
+    parcel = await supply.parcel(str(machine)) if theirs < ours else None
     if parcel is None:
         await talk.order(size=0)
     else:
         say(f"bringing CRIU {parcel.version} from here")
+        if warning := untested(ours):
+            say(f"warning: {warning}")
         await talk.order(size=len(parcel.data), sha256=parcel.sha256)
         await talk.write(parcel.data)
     if fault := (await talk.answer(INSTALL_S)).get("fault"):
@@ -88,19 +96,21 @@ async def equip(session: Session, supply: Supply, say: Say) -> None:
 
 
 def be_equipped(source: BinaryIO) -> bool:
-    """On the machine being added, receive or download CRIU if it has none; return True if CRIU was installed."""
+    """On the machine being added, receive a newer CRIU, or download one if it has none; return True if it got one."""
     try:
         target = place()
     except OmError:  # the engine's start will report that
         target = None
-    installer.say(lacks=platform.machine() if target else "")
     if target is None:
+        installer.say(machine="")
         return False
+    found = _usable(target)
+    installer.say(machine=platform.machine(), criu=dotted(found))
     order = installer.line(source)
     try:
         if size := int(order["size"]):
             take(target, source.read(min(size, MAX_BYTES)), str(order["sha256"]))
-        else:
+        elif not found:
             get_criu(target, lambda text: installer.say(note=text))
     except OmError as error:
         installer.say(fault=error.text)
@@ -108,27 +118,37 @@ def be_equipped(source: BinaryIO) -> bool:
         installer.say(fault=f"{error.filename or target}: {error.strerror}")
     else:
         installer.say(fault="")
-        return True
+        return bool(size or not found)
     return False
 
 
 def place() -> Path | None:
-    """Return where to install CRIU; None if the engine has one, or this user cannot install it."""
+    """Return where to install CRIU; None if the user has chosen one, or cannot install it."""
     places = places_in_use()
     if os.environ.get("OMVIEW_CRIU") or (os.geteuid() and places == system_paths({})):
         return None
-    found = find_criu(None, places.criu)
-    return None if found and found.version >= MINIMUM else places.criu
+    return places.criu
+
+
+def _usable(target: Path) -> tuple[int, ...]:
+    """Return the version of the CRIU that the engine would use; () if there is none that is new enough."""
+    found = find_criu(None, target)
+    return found.version if found and found.version >= MINIMUM else ()
+
+
+def _own() -> tuple[Path, tuple[int, ...]]:
+    """Return the newer of this user's own CRIU and that of all users, with its version or ()."""
+    prefixes = find_paths().criu, system_paths({}).criu
+    return max(((prefix, prefix_version(prefix)) for prefix in prefixes), key=lambda one: one[1])
 
 
 def pack() -> Parcel | None:
     """Pack this user's own CRIU, or that of all users; None if neither runs and is new enough."""
-    for prefix in (find_paths().criu, system_paths({}).criu):
-        version = prefix_version(prefix)
-        if version >= MINIMUM:
-            with contextlib.suppress(OSError):  # somebody replaces it just now, or it cannot be read whole
-                data = _packed(prefix)
-                return Parcel(".".join(map(str, version)), data, hashlib.sha256(data).hexdigest())
+    prefix, version = _own()
+    if version >= MINIMUM:
+        with contextlib.suppress(OSError):  # somebody replaces it just now, or it cannot be read whole
+            data = _packed(prefix)
+            return Parcel(dotted(version), data, hashlib.sha256(data).hexdigest())
     return None
 
 
@@ -157,7 +177,6 @@ def take(target: Path, data: bytes, sha256: str) -> None:
     with workshop(target) as scratch:
         coming = scratch / "criu"
         coming.mkdir()
-        coming.chmod(0o755)  # regardless of umask: all users of a system engine run it
         with tarfile.open(fileobj=io.BytesIO(data), mode="r:gz") as archive:
             # Nothing outside the directory; the first releases of Python 3.11 have no such filter.
             archive.extraction_filter = getattr(tarfile, "tar_filter", None)
