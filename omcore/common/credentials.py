@@ -20,6 +20,16 @@ def become(uid: int, gid: int, groups: list[int] | None) -> None:
     os.setresuid(uid, uid, uid)
 
 
+def add_groups(groups: range) -> None:
+    """Add supplementary groups to this process; raises OSError unless it is root."""
+    os.setgroups([*os.getgroups(), *groups])
+
+
+def leave_groups() -> None:
+    """Drop all supplementary groups of this process; raises OSError unless it is root."""
+    os.setgroups([])
+
+
 class EffectiveUser:
     """A context in which all threads have another effective UID.  That user still cannot signal this process."""
 

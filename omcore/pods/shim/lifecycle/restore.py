@@ -12,7 +12,7 @@ from omcore.host.processor.kind import Kind, kind_of
 from omcore.host.processor.rules import TRACED_WORKER, Unfit
 from omcore.pods.shim import criu_images, exec, network, processes
 from omcore.pods.shim.ahead.fill import Store
-from omcore.pods.shim.carried import both_ends, clocks, listings, round_trips, socket_names, start_times, tcp
+from omcore.pods.shim.carried import both_ends, clocks, groups, listings, round_trips, socket_names, start_times, tcp
 from omcore.pods.shim.carried.descriptors import deleted_files, named_pipes, proc_files, unnamed_files
 from omcore.pods.shim.carried.memory import vdso
 from omcore.pods.shim.lifecycle.criu import Criu, CriuRun
@@ -76,6 +76,7 @@ class Restorer:
             self._deleted_parents = deleted_files.prepare(images)
             unnamed_files.prepare(images, self._stand_ins.hold)
             start_times.prepare(images, saved.get("starts"))
+            groups.prepare(images, saved["papers"], self._hardening.userns)
             self._freezer.begin_restore(saved["root"])
             if self._hardening.userns:
                 clocks.go_on(images)
@@ -306,8 +307,8 @@ class Restorer:
         """Describe how the restored tasks differ from those that were saved; "" if they do not."""
         if self._hardening.userns and (mighty := processes.overprivileged(found, os.getuid())):
             return f"it gives rights to {mighty[0]} that no job has"
-        groups = processes.own_groups() if self._hardening.userns else None
-        return processes.difference(saved["papers"], processes.credentials(found), groups)
+        own = processes.own_groups() if self._hardening.userns else None
+        return processes.difference(saved["papers"], processes.credentials(found), own)
 
     def _clear(self) -> None:
         """Empty the pod after a failed restore."""

@@ -68,6 +68,7 @@ class Scratch:
     def __init__(self, apart: list[str]) -> None:
         self.apart = apart
         self._history: History = {}
+        self._groups: dict[str, int] = {}  # of files whose group the user lacks on this node, by path
 
     @property
     def is_empty(self) -> bool:
@@ -88,6 +89,8 @@ class Scratch:
                     if entry.path in wanted.named:
                         raise OSError(errno.EBUSY, "a copy would break another program's lease on", entry.path)
                     continue
+                if entry.gid == os.getegid():
+                    entry.gid = self._groups.get(entry.path, entry.gid)
                 if add(entry, fd, names, wanted.leased.get(entry.inode)):
                     entries.append(entry)
             now = {entry.path: entry.state() for entry in entries if place_of(entry.path) in PLACES}
@@ -118,6 +121,8 @@ class Scratch:
         try:
             entries, self._history = read(fd)
             own = [entry for entry in entries if place_of(entry.path) in (*self.apart, RUN)]
+            ours = {os.getegid(), *os.getgroups()}
+            self._groups = {entry.path: entry.gid for entry in own if os.geteuid() and entry.gid not in ours}
             if problem := _lay_out(fd, own) or _compare(own):
                 raise problem
             merge = _merge(fd, entries, self._history, [place for place in PLACES if place not in self.apart])
