@@ -8,6 +8,7 @@ import pytest
 
 from omcore.errors import CopyDiffers
 from omcore.host.linux import procfs
+from omcore.moves.preflight import resource_limits
 from tests.io.podkit import CRIU, home
 from tests.io.test_pod_rootless import ROOT
 from tests.io.userkit import as_nobody
@@ -39,7 +40,30 @@ async def test_a_limit_that_could_end_the_job_rolls_the_move_back():
             await moved(place, resource.RLIMIT_FSIZE, 1 << 30)
 
 
+@pytest.mark.parametrize(
+    ("number", "soft", "hard_there", "locked_kib", "refused"),
+    [
+        (resource.RLIMIT_NPROC, 500_000, 30_000, 0, False),
+        (resource.RLIMIT_NPROC, 500_000, 100, 0, True),
+        (resource.RLIMIT_SIGPENDING, -1, 30_000, 0, False),
+        (resource.RLIMIT_MEMLOCK, -1, 65536, 64, False),
+        (resource.RLIMIT_MEMLOCK, -1, 65536, 68, True),
+        (14, 95, 0, 0, False),  # real-time priority, which desktops allow
+        (resource.RLIMIT_STACK, 8 << 20, 8 << 20, 0, False),
+        (resource.RLIMIT_STACK, -1, 8 << 20, 0, True),
+        (resource.RLIMIT_FSIZE, -1, -1, 0, False),
+    ],
+)
+def test_what_is_refused_beforehand(monkeypatch, number, soft, hard_there, locked_kib, refused):
+    limits = {7: [(number, soft, -1)], "self": [(number, 0, hard_there)]}
+    monkeypatch.setattr(procfs, "limits", limits.get)
+    resource_limits.add(needed := {}, 7, "sim 7", {"VmLck": f"{locked_kib} kB"})
+    assert [check.fatal for check in resource_limits.too_low(needed.values(), of_root=False)] == [True] * refused
+
+
 @pytest.mark.skipif(os.geteuid() != 0, reason="the tests above have run")
 def test_as_an_ordinary_user():
-    done = as_nobody([sys.executable, "-m", "pytest", "-p", "no:cacheprovider", __file__], ROOT, 300)
+    done = as_nobody(
+        [sys.executable, "-m", "pytest", "-p", "no:cacheprovider", "-k", "not beforehand", __file__], ROOT, 300
+    )
     assert "2 passed" in done.stdout, done.stdout[-4000:]

@@ -80,6 +80,8 @@ class Prospects:
         planned = {file.path for file in saved.inputs or ()} | saved.nodes.keys()
         files = tuple(file for file in needs.files if file.path not in planned)
         needs = replace(needs, files=files, directories=tuple(set(needs.directories) - planned))
+        if look.as_is and not look.running:  # the job then gets lower limits, and its user is told
+            needs = replace(needs, limits=())
         if owner.account is not None:  # the home decides which user is checked, not the runner
             needs = replace(needs, uid=owner.account.uid, user=about_of(manifest).user)
         for check in (await self._preflight.check(CheckNeeds(pack(needs)), home)).checks:

@@ -26,7 +26,7 @@ from omcore.host.linux.user_name import user_name
 from omcore.host.processor.history import history_of
 from omcore.host.processor.kind import kind_of
 from omcore.host.processor.rules import TRACED_WORKER
-from omcore.moves.preflight import priorities
+from omcore.moves.preflight import priorities, resource_limits
 from omcore.moves.preflight.compatibility import FATAL_KERNEL, compare, cpu_checks, criu_says, versions
 from omcore.moves.preflight.elf import build_id
 from omcore.moves.preflight.inventory import DEPUTY
@@ -55,6 +55,7 @@ _PORT_HINT = "End what listens there, or choose another node; or start the job w
 _PRIVATE = ("/proc/", "/sys/", "/dev/")  # each pod has its own
 _MACHINE_BYTES = 14000  # of `Needs.machine`, and what else is not in lists
 _OF_MACHINES = ("cpu", "cpu_differs", "cpu_one_way", ON_REQUEST, "kernel_older", *FATAL_KERNEL)
+_GROUPS = "Give the user the same groups here, or let the job work on home's files: omview migrate --files home"
 _SHIP = "Take it along: omview migrate --files ship. Or install the same version here."
 
 
@@ -93,6 +94,7 @@ class Needs(msgspec.Struct, frozen=True):
     processor: ProcessorUse = ProcessorUse()
     worker: bool = False  # its calls on what it shares with its job are forwarded
     has_workers: bool = False
+    limits: tuple[resource_limits.Needed, ...] = ()
 
 
 def needs_of(findings: Findings, criu: tuple[int, ...] = (), machine: Machine | None = None) -> Needs:
@@ -143,6 +145,7 @@ def needs_of(findings: Findings, criu: tuple[int, ...] = (), machine: Machine | 
         databases=tuple({place_of(path): clean(path, 200) for path in findings.databases}.values()),
         worker=findings.worker,
         has_workers=any(task.name == DEPUTY and task.threads > 1 for task in findings.tasks),
+        limits=tuple(findings.limits.values()),
     )
 
 
@@ -214,6 +217,7 @@ def check_needs(
         *(_as_worker(needs, machine, lazy) if needs.worker else ()),
         *_ports(needs),
         *_places_of_datagrams(needs),
+        *resource_limits.too_low(needs.limits, of_root=needs.uid == 0),
         *priorities.missing(needs.asked),
     )
 
@@ -259,6 +263,9 @@ def differs(file: NeededFile, root: str = "") -> Check | None:
 def _differs(file: NeededFile, root: str) -> Check | None:
     s = _stat(root, file.path)
     name = clean(file.path, 200)
+    if _is_denied(root, file.path, os.W_OK if file.inode else os.R_OK):
+        text = f"{name} cannot be {'written' if file.inode else 'read'} here: permission denied"
+        return Check.refusal("file_missing" if s is None else "file_mode", text, _GROUPS)
     if s is None:
         return Check.refusal("file_missing", f"{name} is not here", _SHIP)
     if file.mode >= 0 and s.st_mode != file.mode:
@@ -349,7 +356,10 @@ def _directories(needs: Needs, root: str) -> Iterator[Check]:
     refresh(root + path for path in needs.directories)
     for path in needs.directories:
         s = _stat(root, path)
-        if s is None or not st.S_ISDIR(s.st_mode):
+        if _is_denied(root, path, os.X_OK):
+            text = f"Its directory {clean(path, 200)} cannot be entered here: permission denied"
+            yield Check.refusal("cwd_missing", text, _GROUPS)
+        elif s is None or not st.S_ISDIR(s.st_mode):
             text = f"Its directory {clean(path, 200)} is not here"
             yield Check.refusal(
                 "cwd_missing",
@@ -417,6 +427,18 @@ def _stat(root: str, path: str) -> os.stat_result | None:
         return os.stat(root + path)
     except (OSError, ValueError):
         return None
+
+
+def _is_denied(root: str, path: str, access: int) -> bool:
+    """Return whether a path is closed to the user, as it is on a node where they lack the group that opens it."""
+    if not path.startswith("/"):
+        return False
+    try:
+        s = os.stat(root + path)
+    except (OSError, ValueError) as error:
+        return isinstance(error, PermissionError)
+    for_group = bool(s.st_mode >> 3 & ~s.st_mode & access) and os.geteuid() not in (0, s.st_uid)
+    return for_group and not os.access(root + path, access, effective_ids=True)
 
 
 def _available_memory() -> int:

@@ -24,13 +24,18 @@ _OF_A_STOP = (17, 18, 19, 20, 21, 22, 28)  # SIGCHLD, SIGCONT, the four that sto
 _HANG_UP, _EVENTS = 0x18, 0x0FFFFFE7  # of an epoll entry: EPOLLERR and EPOLLHUP; all others that it can wait for
 _OF_LIBC = 0b11 << 31  # signals 32 and 33
 _EXCL_UNLINK = 0x4000000  # of an inotify watch
-_MAY_SINK_TO = {
+MAY_SINK_TO = {
     "processes": 1024,
     "pending signals": 1024,
     "locked memory": 0,
     "core file size": 0,
     "open files": 65536,
+    "nice priority": 0,
+    "realtime priority": 0,
+    "resident set": 0,  # Linux enforces neither this nor the next
+    "file locks": 0,
 }
+"""How far a soft limit may drop on a node with a lower hard limit.  The others may not drop at all."""
 _OF_TIMERS = (14, 26, 27)  # SIGALRM, SIGVTALRM, SIGPROF
 
 
@@ -206,7 +211,7 @@ def _limit_of_node(one: Difference, _: Surroundings) -> bool:
     soft, hard, new_soft, new_hard = map(int, words.split(":"))
     ours = (line.split()[len(name.split()) + 2] for line in _own_limits() if line.startswith(f"Max {name} "))
     capped = new_hard < hard and str(new_hard) in ours and new_soft == min(soft, new_hard)
-    return capped and new_soft >= min(soft, _MAY_SINK_TO.get(name, soft))
+    return capped and new_soft >= min(soft, MAY_SINK_TO.get(name, soft))
 
 
 def _own_limits() -> list[str]:
@@ -315,8 +320,19 @@ TABLE = (
     Expected(
         "A hard limit (`ulimit -H`) that is lower on the new node; it stays so afterwards",
         "Linux derives some from the size of the memory. A soft limit may drop with it only for locked memory, core "
-        "files, processes and pending signals (to 1024), and open files (to 65536).",
+        "files, priorities, `ulimit -m` and `-x`, processes and pending signals (to 1024), and open files (to 65536). "
+        "A job that needs more, or has locked more memory than the node allows, is refused before the freeze.",
         _limit_of_node,
+    ),
+    Expected(
+        "The supplementary groups, unless the job is root's",
+        "The job has exactly those that its user has on the new node: the engine's, or with "
+        "[one engine for all users](all-users.md) those of the user database. They decide which files it can open.",
+    ),
+    Expected(
+        "The local time zone, unless `TZ` is set",
+        "It is the node's `/etc/localtime`, which a program may read again at any time. To keep one zone, start the "
+        "job with it: `TZ=Europe/Rome omview run …`.",
     ),
     Expected(
         "Processor affinity, priorities and similar settings that the new node cannot apply",
