@@ -285,7 +285,7 @@ class ChaosLab:
         os.environ[faults.VARIABLE] = str(door)
         try:
             self.lazy = self._pipes.enter_context(wide_pipes()) == ""
-            status = await asyncio.to_thread(lab.up, self.name, 3, None, None, MEMORY, cached=self._cached)
+            status = await asyncio.to_thread(lab.up, self.name, 3, None, None, MEMORY, cached=self._cached, varied=True)
             for one in status.hosts:
                 host = self.hosts[one.name] = Host(one, status.holder, status.rootless, self.name)
                 await host.start()

@@ -9,6 +9,7 @@ import sys
 import tempfile
 import uuid
 from collections.abc import Iterator
+from ctypes.util import find_library
 from pathlib import Path
 
 import pytest
@@ -18,6 +19,7 @@ from omcore.errors import LabError
 from omcore.host.criu import find_criu
 from omcore.moves.files.home_mount import sftp_server
 from omcore.pods.home_network.requirements import find_passt, tun_checks
+from omcore.pods.shim.forwarding import fuse
 from omcore.setup import lab
 from tests.covering import cover
 from tests.e2e.filekit import PLACE, READER
@@ -45,17 +47,21 @@ def cluster(shared: Path) -> Iterator[Cluster]:
 
 
 def lab_of_three(shared: Path, cached: str = "") -> Iterator[Cluster]:
-    """For tests that need one of their own."""
+    """For tests that need one of their own.  `cached` takes the place of `Cluster.mounted`."""
     if find_criu() is None:
         pytest.skip("no CRIU: make criu")
     name = f"e2e-{uuid.uuid4().hex[:8]}"
+    mounted = None
+    if not cached and fuse.may_mount() and (find_library("fuse3") or find_library("fuse")):
+        (mounted := shared / f"mounted-{name}").mkdir()
+        (mounted / "ticker.py").write_text(TICKER)
     try:
-        lab.up(name, 3, cpu=2.0, cached=cached)
+        lab.up(name, 3, cpu=2.0, cached=str(mounted or cached), varied=True)
     except LabError as error:
         if "user namespaces" in error.text or "iproute2" in error.hint or "/dev/fuse" in error.text:
             pytest.skip(f"{error.text}: {error.hint}")
         raise
-    made = Cluster(name, shared)
+    made = Cluster(name, shared, mounted)
     try:
         yield made
     finally:

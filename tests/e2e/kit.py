@@ -25,7 +25,10 @@ OMVIEW = (sys.executable, "-P", "-m", "omview")
 SECONDS = 60.0
 
 TICKER = """
-import os, sys, time
+import mmap, os, sys, time
+if sys.argv[3:]:
+    script, log = open(sys.argv[0]), open(sys.argv[3], "w")
+    mapped = mmap.mmap(script.fileno(), 0, mmap.MAP_PRIVATE, mmap.PROT_READ)
 number = 0
 while not os.path.exists(sys.argv[1]):
     print(number, flush=True)
@@ -35,15 +38,23 @@ while not os.path.exists(sys.argv[1]):
     time.sleep(0.005)
 sys.exit(int(sys.argv[2]))
 """
-"""Counts until a file appears, so that no test depends on how fast the machine is."""
+"""Counts until a file appears, so that no test depends on how fast the machine is.
+
+With a third argument it holds that file open for writing, and its script open and mapped.
+"""
 
 
 @dataclass(frozen=True)
 class Cluster:
-    """The lab, by name, with a directory that all its hosts see."""
+    """The lab, by name, with a directory that all its hosts see.
+
+    `mounted` is a directory in it that each host has mounted as from a file server: with its own device number, cache
+    and locks.  Tickers work there.  None if FUSE cannot be used.
+    """
 
     name: str
     shared: Path
+    mounted: Path | None = None
     doors: dict[str, Door] = field(default_factory=dict)
 
     def words(self, node: str, *command: str) -> list[str]:
@@ -68,13 +79,14 @@ class Cluster:
     def start(self, node: str, *words: str, **streams: Any) -> subprocess.Popen[bytes]:
         """Start `omview run WORDS` on a host with pipes as its streams."""
         streams = {"stdin": subprocess.DEVNULL, "stdout": subprocess.PIPE, "stderr": subprocess.PIPE, **streams}
-        return subprocess.Popen(self.words(node, "omview", "run", *words), cwd=self.shared, **streams)
+        return subprocess.Popen(self.words(node, "omview", "run", *words), **{"cwd": self.shared, **streams})
 
     def ticker(self, name: str, status: int = 0, *options: str) -> subprocess.Popen[bytes]:
         """Start a counting job and wait until it runs; `stop` ends it."""
         stop = self.shared / f"stop-{name}"
         stop.unlink(missing_ok=True)
-        job = self.start("node1", "--name", name, *options, "--", "python3", "ticker.py", str(stop), str(status))
+        command = ["python3", "ticker.py", str(stop), str(status), *([f"log-{name}"] if self.mounted else [])]
+        job = self.start("node1", "--name", name, *options, "--", *command, cwd=self.mounted or self.shared)
         self.until(name, state="running")
         return job
 

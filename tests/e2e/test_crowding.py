@@ -16,7 +16,7 @@ OMVIEW = str(Path(sys.executable).with_name("omview"))
 
 
 async def test_they_are_grouped_still_move_and_are_set_free():
-    status = lab.up(name := f"crowd-{os.getpid()}", 2, 1.0)
+    status = lab.up(name := f"crowd-{os.getpid()}", 2, 1.0, varied=True)
 
     def omview(*words):
         command = [OMVIEW, "lab", "exec", "--name", name, "node1", "--", OMVIEW, *words]

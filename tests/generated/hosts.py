@@ -86,7 +86,7 @@ class Hosts:
         signal.signal(signal.SIGHUP, signal.SIG_DFL)
         signal.signal(signal.SIGINT, signal.default_int_handler)
         signal.signal(signal.SIGQUIT, signal.SIG_IGN)  # as after `omview serve &` in a script: no job may inherit it
-        self.lab = lab.up(self.name, len(NODES), cpu=None)
+        self.lab = lab.up(self.name, len(NODES), cpu=None, varied=True)
         del os.environ[faults.VARIABLE]
         self.at_home(ARGUMENT).write_text("input\n")
         self.client = self.wait(connect(self.at_home(engine_socket(host_environment(os.environ, NODES[0])))))

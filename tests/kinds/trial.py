@@ -157,7 +157,7 @@ class Hosts:
         if self.status is None:
             with contextlib.suppress(LabError):
                 lab.down(self.name)
-            self.status = lab.up(self.name, 2)
+            self.status = lab.up(self.name, 2, varied=True)
         return self.status
 
     def down(self) -> None:

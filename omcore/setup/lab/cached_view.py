@@ -17,8 +17,10 @@ from pathlib import Path
 
 from omcore.common import remedies
 from omcore.errors import LabError
+from omcore.host.linux import syscalls
 
 KIND = "nfs-lab"
+PROCESS_NAME = "omview-cache"
 TRUST_S = 60
 _MOUNTED = b"mounted\n"
 _COPIED = ("st_ino", "st_mode", "st_nlink", "st_uid", "st_gid", "st_size", "st_blocks", "st_rdev")
@@ -171,6 +173,7 @@ def mount(directory: str) -> None:
 def _serve(directory: str) -> None:
     import mfusepy  # raises OSError without libfuse
 
+    syscalls.set_name(PROCESS_NAME.encode())
     os.umask(0)
     with contextlib.suppress(RuntimeError):  # libfuse has said why
         mfusepy.FUSE(

@@ -40,6 +40,7 @@ class Plan(msgspec.Struct, frozen=True):
     memory_bytes: int | None = None
     settings: tuple[str, ...] = ()  # more lines for each config.toml
     cached: str = ""  # see `cached_view.py`
+    varied: bool = False  # see `variety.py`
 
     @property
     def numbers(self) -> range:

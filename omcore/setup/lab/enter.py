@@ -18,6 +18,7 @@ from contextlib import suppress
 from omcore.errors import LabError
 from omcore.host.linux import syscalls
 from omcore.host.linux.procfs import start_of
+from omcore.setup.lab import variety
 from omcore.setup.lab.cluster import host_environment
 from omcore.setup.lab.host import go_to
 from omcore.setup.lab.manage import status
@@ -105,6 +106,8 @@ def _join(lab: LabStatus, host: HostStatus) -> None:
     finally:
         for fd, _ in ns_fds:
             os.close(fd)
+    if lab.varied:
+        variety.vary_process(host.number)
 
 
 def _supervise(child: int, terminal: int | None) -> int:

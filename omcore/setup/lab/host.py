@@ -14,7 +14,7 @@ from omcore.common.paths import find_paths
 from omcore.errors import OmError
 from omcore.host.linux import syscalls
 from omcore.host.users.namespace import enter_user_namespace
-from omcore.setup.lab import cached_view
+from omcore.setup.lab import cached_view, variety
 from omcore.setup.lab import namespaces as ns
 from omcore.setup.lab.cluster import (
     COVERED,
@@ -86,6 +86,9 @@ def _set_up(plan: Plan, number: int) -> None:
         os.close(state)
         write_settings(plan, number, env)
     os.umask(before)
+    if plan.varied:
+        variety.vary_time_zone(number)
+        variety.vary_process(number)
 
 
 def _mount(kept: tuple[str, ...]) -> None:

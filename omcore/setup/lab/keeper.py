@@ -54,6 +54,7 @@ class Keeper:
             rootless=plan.rootless,
             engine_command=plan.command,
             created_at=time.time(),
+            varied=plan.varied,
         )
 
     def run(self) -> None:

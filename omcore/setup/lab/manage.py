@@ -53,6 +53,7 @@ def up(
     say: Callable[[str], None] = lambda _line: None,
     settings: Sequence[str] = (),
     cached: str = "",
+    varied: bool = False,
 ) -> LabStatus:
     """Make a lab of `n` hosts (1..100), each limited to `cpu` cores and `memory_bytes` where cgroups allow.
 
@@ -60,10 +61,11 @@ def up(
     hosts then get neither keys nor settings).  Returns when all engines run, and the real ones answer.  Raises
     LabError, ConfigError, and KeyboardInterrupt after ^C; nothing is left in any case.
 
-    Each host sees the directory `cached` through a cache of its own, as an NFS client would.
+    Each host sees the directory `cached` through a cache of its own, as an NFS client would, and with a device
+    number of its own.  `varied` hosts differ in groups, hard limits, umask and time zone.
     """
     plan = replace(_plan(name, n, cpu, tuple(engine_command or ()), memory_bytes), settings=tuple(settings))
-    plan = replace(plan, cached=_cacheable(cached))
+    plan = replace(plan, cached=_cacheable(cached), varied=varied)
     check_settings(plan)
     directory, lock = record.claim(name)
     with contextlib.ExitStack() as undo:  # cleans up if the start fails

@@ -59,6 +59,7 @@ class LabStatus(msgspec.Struct, frozen=True):
     engine_command: tuple[str, ...] = ()
     created_at: float = 0.0  # seconds since the epoch
     leftovers: tuple[str, ...] = ()  # directories to remove when all is over
+    varied: bool = False  # see `variety.py`
 
     def host(self, which: str) -> HostStatus:
         """Return the host of this name or number. Raises LabError."""

@@ -1,0 +1,145 @@
+"""A user's jobs on hosts where that user has different groups and limits, outside of any user namespace.
+
+Each test runs with the user's own engines, and with root's engines for all users.
+"""
+
+import json
+import os
+import shlex
+import subprocess
+from contextlib import contextmanager
+
+import pytest
+
+from omcore.pods.shim.forwarding import fuse
+from tests.e2e.kit import OMVIEW
+from tests.io.userkit import _OPEN_FUSE
+from tests.shared_lab import SHARED, shared_lab
+from tools.benchlab import wait_for
+
+pytestmark = [
+    pytest.mark.lab,
+    pytest.mark.criu,
+    pytest.mark.slow,
+    pytest.mark.skipif(os.geteuid() != 0, reason="only root can give a user other groups on each host"),
+]
+
+OPENS = {"node1": ["music"], "node2": ["films", "games"]}
+"""The groups of ana, as the files of `SHARED` that she can read."""
+ANSWERS = f"""
+import json, os, sys, threading
+threading.Thread(target=threading.Event().wait, daemon=True).start()
+for line in sys.stdin:
+    readable = [name for name in ("films", "games", "music") if os.access("{SHARED}/" + name, os.R_OK)]
+    print(json.dumps([os.uname().nodename, readable, os.getpid()]), flush=True)
+"""
+PROGRAM = f"/usr/bin/python3 -c {shlex.quote(ANSWERS)}"
+
+
+@pytest.fixture(scope="module", params=["ana", ""], ids=["own engines", "engines for all"])
+def lab(request):
+    with shared_lab(f"real{os.getpid()}", owner=request.param, files=(8192, 4096)) as made:
+        files = f"for group in music films games; do install -m640 -g $group /dev/null {SHARED}/$group; done"
+        made.type("root", files, "node2")
+        yield made
+
+
+@contextmanager
+def started(lab, command, node="node1"):
+    """Run a command as ana, and yield its process; it must end well when its input ends."""
+    words = lab.words("ana", f"ulimit -Sn 1024; exec {command}", node)
+    with subprocess.Popen(words, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as job:
+        yield job
+    assert job.returncode in (0, os.EX_TEMPFAIL)
+
+
+def runs_on(job, node):
+    """Check where the program runs, and that it has ana's groups of that node and no others; return its PID."""
+    print(file=job.stdin, flush=True)
+    *seen, pid = json.loads(job.stdout.readline())
+    assert seen == [node, OPENS[node]]
+    return pid
+
+
+def test_the_engines_are_in_the_initial_user_namespace_and_their_groups_differ(lab):
+    engines = [lab.engine(number).pid for number in (1, 2)]
+    assert {os.readlink(f"/proc/{pid}/ns/user") for pid in engines} == {os.readlink("/proc/self/ns/user")}
+    assert [lab.type("ana", "id -Gn", node).split()[1:] for node in OPENS] == list(OPENS.values())
+
+
+def test_a_job_has_its_users_groups_of_each_node(lab):
+    with started(lab, f"omview run --name trip -- {PROGRAM}") as job:
+        runs_on(job, "node1")
+        for option, node in (("", "node2"), ("--verify", "node1")):
+            lab.type("ana", f"omview migrate {option} trip {node}")
+            runs_on(job, node)
+
+
+def test_so_has_a_part(lab):
+    with started(lab, f"omview run --name whole -- sh -c {shlex.quote(PROGRAM + '; true')}") as job:
+        lab.type("ana", f"omview migrate whole/{runs_on(job, 'node1')} node2")
+        runs_on(job, "node2")
+        lab.type("ana", "omview migrate whole home")
+        runs_on(job, "node1")
+
+
+def test_so_has_a_saved_job(lab):
+    if lab.engine().uids().real == 0:
+        pytest.skip("the engine for all users does not save jobs")
+    with started(lab, f"omview run --name kept -- {PROGRAM}") as job:
+        runs_on(job, "node1")
+        lab.type("ana", f"omview save kept {SHARED}/kept.saved")
+    with started(lab, f"omview resume --new-input {SHARED}/kept.saved", "node2") as job:
+        runs_on(job, "node2")
+
+
+@pytest.mark.skipif(not fuse.may_mount(), reason="no /dev/fuse")
+def test_so_has_a_worker(lab):
+    for node in OPENS:
+        lab.type("root", _OPEN_FUSE, node)
+    script = (
+        f"import multiprocessing as m; m.Pool(1).apply(exec, [{'import sys; sys.stdin = open(0)' + ANSWERS!r}, {{}}])"
+    )
+    with started(lab, f"omview run --name pool -- /usr/bin/python3 -c {shlex.quote(script)}") as job:
+        worker = runs_on(job, "node1")
+        assert "as a worker" in lab.type("ana", f"omview can-move pool/{worker}")
+        lab.type("ana", f"omview migrate pool/{worker} node2")
+        runs_on(job, "node2")
+
+
+def test_a_job_is_refused_where_its_user_cannot_open_its_file(lab):
+    with started(lab, f"omview run --name reads -- sh -c {shlex.quote(f'exec {PROGRAM} 3<{SHARED}/music')}") as job:
+        runs_on(job, "node1")
+        said = lab.type("ana", "omview migrate --dry-run reads node2", fails=True)
+        assert f"{SHARED}/music cannot be read on node2" in " ".join(said.split())
+
+
+def test_a_file_in_tmp_may_belong_to_a_group_that_the_other_node_lacks(lab):
+    lab.type("ana", "echo old >/tmp/tune; chgrp music /tmp/tune")
+    with started(
+        lab, f"omview run --name tune -- sh -c {shlex.quote(f'exec 3>>/tmp/tune; {PROGRAM}; echo new >&3')}"
+    ) as job:
+        runs_on(job, "node1")
+        lab.type("ana", "omview migrate tune node2")
+        runs_on(job, "node2")
+    assert lab.type("ana", "cat /tmp/tune; stat -c %G /tmp/tune").split() == ["old", "new", "music"]
+
+
+def test_a_job_is_refused_before_the_freeze_if_a_hard_limit_could_end_it(lab):
+    with started(lab, f"omview run --name large -- prlimit --nofile=8192 {PROGRAM}") as job:
+        runs_on(job, "node1")
+        said = " ".join(lab.type("ana", "omview migrate --dry-run large node2", fails=True).split())
+        assert "needs a limit of 8192 on open files, and the hard limit on node2 is 4096" in said
+
+
+def test_a_checkpoint_is_restored_with_the_groups_of_the_other_node(lab):
+    """The last test, since node2 stays off."""
+    script = f"while [ $(uname -n) = node2 ]; do sleep 0.1; done; cd {SHARED}; find [fgm]* -readable"
+    lab.type(
+        "ana", f"omview run -d --on node2 --name safe --checkpoint 1h --restart ask -- sh -c {shlex.quote(script)}"
+    )
+    lab.type("ana", "omview checkpoint safe")
+    subprocess.run([*OMVIEW, "lab", "off", "--name", lab.hosts.name, "node2"], check=True)
+    wait_for(lambda: '"lost"' in lab.type("ana", "omview nodes --json"), 120)
+    lab.type("ana", "omview restore --yes safe")
+    assert lab.type("ana", "omview logs --follow safe").split() == OPENS["node1"]
