@@ -8,7 +8,7 @@ import pytest
 
 from omcore.errors import CopyDiffers
 from omcore.host.linux import procfs
-from omcore.moves.preflight import resource_limits
+from omcore.moves.preflight import priorities
 from tests.io.podkit import CRIU, home
 from tests.io.test_pod_rootless import ROOT
 from tests.io.userkit import as_nobody
@@ -57,8 +57,8 @@ async def test_a_limit_that_could_end_the_job_rolls_the_move_back():
 def test_what_is_refused_beforehand(monkeypatch, number, soft, hard_there, locked_kib, refused):
     limits = {7: [(number, soft, -1)], "self": [(number, 0, hard_there)]}
     monkeypatch.setattr(procfs, "limits", limits.get)
-    resource_limits.add(needed := {}, 7, "sim 7", {"VmLck": f"{locked_kib} kB"})
-    assert [check.fatal for check in resource_limits.too_low(needed.values(), of_root=False)] == [True] * refused
+    priorities.add_limits(needed := {}, 7, "sim 7", {"VmLck": f"{locked_kib} kB"})
+    assert [check.fatal for check in priorities.lower_limits(needed.values(), of_root=False)] == [True] * refused
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="the tests above have run")

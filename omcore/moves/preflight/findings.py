@@ -20,7 +20,6 @@ from omcore.moves.preflight import (
     priorities,
     process_state,
     relayed_sockets,
-    resource_limits,
     unopened_paths,
 )
 from omcore.moves.preflight.descriptors import Descriptors
@@ -252,7 +251,7 @@ class _Examination:
         if stat.tty_nr and stat.session not in (pid, self._session) and _controls_jobs(status):
             found.hold("inner_shell", who)
         try:
-            resource_limits.add(found.limits, pid, who, status)
+            priorities.add_limits(found.limits, pid, who, status)
             self._surroundings(pid, who)
             flags = not self._glance or stat.rss_pages * PAGE_BYTES < _GLANCE_BYTES
             self._mappings.add(pid, who, flags)

@@ -7,8 +7,7 @@ import os
 import msgspec
 
 from omcore.host.linux.sockets import Sock
-from omcore.moves.preflight.priorities import Asked
-from omcore.moves.preflight.resource_limits import Needed
+from omcore.moves.preflight.priorities import Asked, NeededLimit
 from omcore.pods.shim.forwarding.memory.regions import is_paged, region
 
 
@@ -93,7 +92,7 @@ class Findings(msgspec.Struct):
     worker: bool = False  # its calls on what it shares are forwarded, or would be: see `pods/shim/forwarding`
     regions: tuple[tuple[str, int], ...] = ()  # of shared memory that would be paged: see `pods/shim/forwarding/memory`
     paging: bool = False  # its pod has a pager
-    limits: dict[int, Needed] = {}  # by resource
+    limits: dict[int, NeededLimit] = {}  # by resource
 
     def pages(self, path: str, inode: int) -> bool:
         """Return whether a worker's mapped file is shared memory that stays with its job and is paged from there."""

@@ -26,13 +26,13 @@ from omcore.host.linux.user_name import user_name
 from omcore.host.processor.history import history_of
 from omcore.host.processor.kind import kind_of
 from omcore.host.processor.rules import TRACED_WORKER
-from omcore.moves.preflight import priorities, resource_limits
+from omcore.moves.preflight import priorities
 from omcore.moves.preflight.compatibility import FATAL_KERNEL, compare, cpu_checks, criu_says, versions
 from omcore.moves.preflight.elf import build_id
 from omcore.moves.preflight.inventory import DEPUTY
 from omcore.moves.preflight.job_facts import Findings, OpenFile
 from omcore.moves.preflight.obstacles import ON_REQUEST
-from omcore.moves.preflight.priorities import Asked
+from omcore.moves.preflight.priorities import Asked, NeededLimit
 from omcore.moves.preflight.processors import ProcessorUse
 from omcore.moves.preflight.table import row_of
 from omcore.pods.shim.caches.network_mounts import refresh
@@ -94,7 +94,7 @@ class Needs(msgspec.Struct, frozen=True):
     processor: ProcessorUse = ProcessorUse()
     worker: bool = False  # its calls on what it shares with its job are forwarded
     has_workers: bool = False
-    limits: tuple[resource_limits.Needed, ...] = ()
+    limits: tuple[NeededLimit, ...] = ()
 
 
 def needs_of(findings: Findings, criu: tuple[int, ...] = (), machine: Machine | None = None) -> Needs:
@@ -217,7 +217,7 @@ def check_needs(
         *(_as_worker(needs, machine, lazy) if needs.worker else ()),
         *_ports(needs),
         *_places_of_datagrams(needs),
-        *resource_limits.too_low(needs.limits, of_root=needs.uid == 0),
+        *priorities.lower_limits(needs.limits, of_root=needs.uid == 0),
         *priorities.missing(needs.asked),
     )
 

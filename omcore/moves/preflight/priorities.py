@@ -1,29 +1,53 @@
-"""Finds the settings of a job (`taskset`, `nice`, `ionice`, `chrt`) that a destination cannot give.
+"""Finds the settings of a job (`taskset`, `nice`, `ionice`, `chrt`, `ulimit`) that a destination cannot give.
 
 `omcore/pods/shim/carried/settings.py` carries these settings.  Those that cannot be applied are reported as losses.
+A hard limit that is too low is a refusal: only root can raise one, and `MAY_SINK_TO` says what a job can do without.
 """
 
 from __future__ import annotations
 
 import os
 import resource
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 
 from omcore.common.text import clean
 from omcore.host.linux import procfs
 from omcore.host.linux.proc import stat
 from omcore.pods.shim.carried import settings
+from omcore.pods.shim.proof.expected import MAY_SINK_TO
 from omcore.types import Check
 
 Asked = tuple[str, str, str]
 """A process ("blender 31290"), the name of a setting (from `settings`, or `_TIME`), and its value."""
+NeededLimit = tuple[int, int, str]
+"""A resource, the lowest hard limit that the job can live with, and the process that needs it ("blender 31290")."""
 
 _TIME = "time"  # only older engines send it; now the source names that loss
 _MOST = 16
-_CAP_SYS_NICE, _CAP_SYS_RESOURCE = 23, 24
+_CAP_IPC_LOCK, _CAP_SYS_NICE, _CAP_SYS_RESOURCE = 14, 23, 24
 _RLIMIT_NICE, _RLIMIT_RTPRIO = 13, 14  # Python has no names for them
 _REAL_TIME, _RESET_ON_FORK = (1, 2), 0x40000000
 _AT_ONCE = 1  # the real-time class of I/O priorities
+_UNLIMITED = 2**63 - 1
+_MEMLOCK = 8
+_RESOURCES = {  # the name in /proc/PID/limits, the option of ulimit, and the unit
+    0: ("cpu time", "t", " s"),
+    1: ("file size", "f", " bytes"),
+    2: ("data size", "d", " bytes"),
+    3: ("stack size", "s", " bytes"),
+    4: ("core file size", "c", " bytes"),
+    5: ("resident set", "m", " bytes"),
+    6: ("processes", "u", ""),
+    7: ("open files", "n", ""),
+    _MEMLOCK: ("locked memory", "l", " bytes"),
+    9: ("address space", "v", " bytes"),
+    10: ("file locks", "x", ""),
+    11: ("pending signals", "i", ""),
+    12: ("msgqueue size", "q", " bytes"),
+    13: ("nice priority", "e", ""),
+    14: ("realtime priority", "r", ""),
+    15: ("realtime timeout", "R", " us"),
+}
 
 
 def of_tree(named: Iterable[tuple[int, str]], root: int) -> list[Asked]:
@@ -73,6 +97,34 @@ def _lacks(name: str, value: str) -> str:
         if nice < os.getpriority(os.PRIO_PROCESS, 0) and not _may(_CAP_SYS_NICE) and nice < 20 - _limit(_RLIMIT_NICE):
             return f"has the priority {nice} (nice), which this engine may not give"
     return ""
+
+
+def add_limits(needed: dict[int, NeededLimit], pid: int, who: str, status: Mapping[str, str]) -> None:
+    """Raise `needed`, by resource, to what this process needs; raises OSError."""
+    for number, soft, _ in procfs.limits(pid)[: len(_RESOURCES)]:
+        least = MAY_SINK_TO.get(_RESOURCES[number][0], _UNLIMITED)
+        if number == _MEMLOCK:  # what it has locked must be locked again
+            least = int(status.get("VmLck", "0").split()[0]) << 10
+        least = least if soft < 0 else min(soft, least)
+        if least > (needed[number][1] if number in needed else 0):
+            needed[number] = number, least, clean(who, 40)
+
+
+def lower_limits(needed: Iterable[NeededLimit], of_root: bool) -> Iterator[Check]:
+    """Refuse each limit that the pods of this engine could not give.  `of_root`: the job is root's."""
+    if of_root and _may(_CAP_SYS_RESOURCE):
+        return
+    here = {number: hard for number, _, hard in procfs.limits("self") if hard >= 0 and number in _RESOURCES}
+    if of_root and _may(_CAP_IPC_LOCK):
+        here.pop(_MEMLOCK, None)
+    for number, least, who in needed:
+        if least > here.get(number, least):
+            name, option, unit = _RESOURCES[number]
+            wanted = "no limit" if least == _UNLIMITED else f"a limit of {least}{unit}"
+            text = f"{clean(who, 40)} needs {wanted} on {name}, and the hard limit here is {here[number]}{unit}"
+            yield Check.refusal(
+                "limit_lower", text, f"Restart the engine here with a higher limit (ulimit -H -{option})."
+            )
 
 
 def _may(capability: int) -> bool:

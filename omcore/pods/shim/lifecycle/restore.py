@@ -12,9 +12,10 @@ from omcore.host.processor.kind import Kind, kind_of
 from omcore.host.processor.rules import TRACED_WORKER, Unfit
 from omcore.pods.shim import criu_images, exec, network, processes
 from omcore.pods.shim.ahead.fill import Store
-from omcore.pods.shim.carried import both_ends, clocks, groups, listings, round_trips, socket_names, start_times, tcp
+from omcore.pods.shim.carried import both_ends, clocks, listings, round_trips, socket_names, start_times, tcp
 from omcore.pods.shim.carried.descriptors import deleted_files, named_pipes, proc_files, unnamed_files
 from omcore.pods.shim.carried.memory import vdso
+from omcore.pods.shim.lifecycle import groups
 from omcore.pods.shim.lifecycle.criu import Criu, CriuRun
 from omcore.pods.shim.lifecycle.engine import Engine, Refused, micro
 from omcore.pods.shim.lifecycle.files import Files
