@@ -92,6 +92,11 @@ def test_a_job_keeps_its_umask_its_groups_and_its_own_time_zone(cluster):
     assert away["signals"] == back["signals"] <= first["signals"]
 
 
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root can set groups")
+def test_a_job_of_root_without_groups_does_not_get_those_of_an_engine(cluster):
+    assert [seen["groups"] for seen in journey(cluster, "bare", "setpriv", "--clear-groups")] == [[], [], []]
+
+
 @ZONES
 def test_without_tz_a_job_has_the_time_zone_of_its_node(cluster):
     first, away, back = journey(cluster, "zones", "env", "-u", "TZ")

@@ -1,6 +1,7 @@
 """Makes the hosts of a lab differ as real machines do: in groups, hard limits, umask and time zone.
 
-The first host stays like the machine.  Only root can give a host other groups.
+Host N has N more groups than the machine, if root makes the lab.  Even the first has one, because older releases cannot
+move root's job without groups to an engine with some.  In all else the first host is like the machine.
 """
 
 from __future__ import annotations
@@ -12,7 +13,7 @@ from contextlib import suppress
 from omcore.common.credentials import add_groups
 from omcore.host.linux import syscalls
 
-_FIRST_GROUP = 60_000
+_FIRST_GROUP = 60_001
 _OF_MEMORY = (resource.RLIMIT_NPROC, resource.RLIMIT_SIGPENDING, resource.RLIMIT_MEMLOCK)
 _INSTEAD_OF_UNLIMITED = 1 << 34
 _UMASKS = (0o077, 0o002)
@@ -22,10 +23,10 @@ _LOCAL_TIME = "/etc/localtime"
 
 def vary_process(number: int) -> None:
     """Give this process the groups, limits and umask of a host, as a login there would."""
+    with suppress(OSError):  # an ordinary user, or root of a container that lacks these groups
+        add_groups(range(_FIRST_GROUP, _FIRST_GROUP + number))
     if number == 1:
         return
-    with suppress(OSError):  # an ordinary user, or root of a container that lacks these groups
-        add_groups(range(_FIRST_GROUP + 2, _FIRST_GROUP + number + 1))
     for which in _OF_MEMORY:
         soft, hard = (_INSTEAD_OF_UNLIMITED if one < 0 else one for one in resource.getrlimit(which))
         hard = hard // 2 + hard // (2 * number)
