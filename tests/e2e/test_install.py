@@ -70,7 +70,19 @@ def python(version: str) -> Iterator[str]:
 
 
 @pytest.fixture
-def shell(python: str) -> Iterator[Shell]:
+def as_user(version: str) -> Iterator[list[str]]:
+    """What goes before a command.  On conda's Python root poses as a user, whose pods need more of their Python."""
+    if not version or os.geteuid():
+        yield []
+        return
+    words = ["unshare", "--map-user=1", "--map-group=1", "sh", "-c", "echo; read -r _"]
+    with subprocess.Popen(words, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as holder:
+        assert holder.stdout.readline()
+        yield ["nsenter", f"--target={holder.pid}", "--user", "--preserve-credentials"]
+
+
+@pytest.fixture
+def shell(python: str, as_user: list[str]) -> Iterator[Shell]:
     """Runs a line in a fresh home directory, and returns what it prints."""
     if not (PROJECT / ".git").exists() or not find_paths().criu.is_dir():
         pytest.skip("it takes a clone, and `make criu`")
@@ -89,7 +101,8 @@ def shell(python: str) -> Iterator[Shell]:
         }
 
         def run(line: str) -> str:
-            done = subprocess.run(["bash", "-ec", line], env=env, cwd=home, capture_output=True, text=True, check=False)
+            words = [*as_user, "bash", "-ec", line]
+            done = subprocess.run(words, env=env, cwd=home, capture_output=True, text=True, check=False)
             assert done.returncode == 0, f"{line}\n{done.stdout}{done.stderr}"
             return done.stdout
 
@@ -100,7 +113,7 @@ def shell(python: str) -> Iterator[Shell]:
 def test_installed_it_works_and_removed_it_is_gone(shell: Shell, way: str) -> None:
     install, uninstall = WAYS[way]
     shell(install)
-    print(shell("omview version"))
+    print(shell("id -u; omview version"))
     assert re.fullmatch(r"omview [\d.]+(dev\d+\+g\w+)?\n", shell("omview --version"))
     assert shell("omview --version").split()[1] == json.loads(shell("omview version --json"))["omview"]
     assert "4632 to 4664" in shell("omview help firewall")
