@@ -15,6 +15,7 @@ import msgspec
 
 from omcore.cluster.protocol.frames import IMAGES_FD, JOB_FDS, PAGES_FD, STATUS_FD, TTY_FD
 from omcore.common.paths import find_paths
+from omcore.common.text import clean
 from omcore.errors import IN_A_MOMENT, OTHER_FILES
 from omcore.host.get_criu import MINIMUM, dotted, prefix_command, version
 
@@ -171,7 +172,8 @@ def restore_argv(criu: Criu, stdio: Stdio, unprivileged: bool) -> list[str]:
     return argv + (["--unprivileged"] if unprivileged else [])
 
 
-SEE_LOG = "What CRIU said: omview logs --criu JOB"
+_REPORT = "Report this with the output of `omview doctor`."
+_QUOTED, _QUOTED_CHARS = 3, 120
 _HARMLESS = ("RLIMIT_NOFILE", "net.c:1253", "Unable to create tun", "Dumping FAILED", "Restoring FAILED")
 _FOLLOWS = re.compile(r"^Dump \w+ \(pid: \d+\) failed with|^Unable to (?:open fd|detach)")
 _OF_NETWORK = re.compile(r"\b(sk-(inet|tcp|packet|netlink)|soccr|net|tun)\.c:")  # CRIU's source files
@@ -325,7 +327,8 @@ def code_of(log: str) -> str:
 def explain(log: str) -> tuple[str, str]:
     """Return a one-sentence explanation of a CRIU log, and a hint.  The first known error is taken as the cause.
 
-    A log of no known error gives its last error line; an empty log a sentence that says so.
+    Unknown errors are quoted, because the log does not outlive a failed adoption or resume, or an engine.
+    An empty log gives a sentence that says so.
     """
     errors = last_errors(log)
     for error in errors:
@@ -333,5 +336,7 @@ def explain(log: str) -> tuple[str, str]:
             if match := re.search(pattern, error):
                 return meaning(match)
     if errors:
-        return f"CRIU: {next((error for error in errors if not _FOLLOWS.match(error)), errors[0])}", SEE_LOG
+        cause = next((error for error in errors if not _FOLLOWS.match(error)), errors[0])
+        more = "; ".join([clean(error, _QUOTED_CHARS) for error in errors if error != cause][-_QUOTED:])
+        return f"CRIU: {cause}", f"{_REPORT} CRIU also said: {more}" if more else _REPORT
     return "CRIU failed without a message", "Run `omview doctor`."

@@ -51,6 +51,14 @@ def test_directories_open_to_others_are_found_and_mended(places: Paths, monkeypa
     assert not [line for line in doctor.place_lines(places) if line.subject == "files"]
 
 
+def test_the_log_of_the_engine_is_named_if_there_is_one(places: Paths) -> None:
+    line = DoctorLine("ok", "engine log", str(places.engine_log))
+    assert line not in doctor.place_lines(places)
+    places.state.mkdir(parents=True, mode=0o700)
+    places.engine_log.touch()
+    assert line in doctor.place_lines(places)
+
+
 def test_a_key_that_others_can_read_is_bad(places: Paths) -> None:
     places.state.mkdir(parents=True, mode=0o700)
     key = places.state / "node.key"

@@ -66,6 +66,14 @@ def test_an_unknown_error_is_shown_as_it_is() -> None:
     assert last_errors(log) == ["something: new went wrong"]
 
 
+def test_the_hint_quotes_the_log_and_does_not_send_the_user_to_it() -> None:
+    log = "".join(f"Error (criu/new.c:1): trouble {number}\n" for number in range(100))
+    assert explain(log) == (
+        "CRIU: trouble 0",
+        "Report this with the output of `omview doctor`. CRIU also said: trouble 97; trouble 98; trouble 99",
+    )
+
+
 def test_the_first_known_cause_counts() -> None:
     log = "Error (a.c:1): No space left on device\nError (b.c:2): Unseizable non-zombie 5 found\n"
     assert "no space" in explain(log)[0]

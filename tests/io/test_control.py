@@ -238,7 +238,7 @@ async def test_errors_come_back_as_what_they_are(client: SocketClient) -> None:
     with pytest.raises(NotMovable) as caught:
         await client.lock(JOB, True)
     assert (caught.value.text, caught.value.hint) == ("It is locked.", "Unlock it.")
-    with pytest.raises(OmError, match="The engine failed: ValueError"):
+    with pytest.raises(OmError, match=r"The engine failed: ValueError in test_control.py:\d+\."):
         await client.signal(JOB, 9)
     assert await client.snapshot() == VIEW
 

@@ -22,6 +22,7 @@ from omcore.cluster.protocol import requests
 from omcore.cluster.protocol.codec import CHUNK, MAX_CONTROL_BYTES, understands
 from omcore.cluster.protocol.requests import CONTROL, Cancel, Done, Failed, Hello
 from omcore.engine.runtime.cpu_shares import CpuShares
+from omcore.engine.runtime.tasks import origin
 from omcore.engine.runtime.user_shares import OPEN_REQUESTS, Share, decoded_bytes
 from omcore.errors import ConfigError, OmError, Refused, RemoteProtocolError
 from omcore.host.users.accounts import person_of
@@ -318,9 +319,8 @@ class _Connection:
         channel.end()
         if not task.cancelled() and (error := task.exception()) is not None:
             log.error("a request failed", exc_info=error)
-            channel.write(
-                Failed("OmError", f"The engine failed: {type(error).__name__}.", "Its log says more: omview doctor")
-            )
+            hint = "Report this with the output of `omview doctor`."
+            channel.write(Failed("OmError", f"The engine failed: {origin(error)}.", hint))
 
 
 async def _answer(handler: Handler, message: Any, channel: Channel) -> None:

@@ -16,6 +16,7 @@ from omcore import errors
 from omcore.cluster.protocol.codec import UPDATE
 from omcore.cluster.protocol.messages import PEER, Answer, Call
 from omcore.engine.runtime.peer_text import said_by
+from omcore.engine.runtime.tasks import origin
 from omcore.errors import OmError, PeerUnreachable, RemoteProtocolError
 from omcore.types import NodeId
 
@@ -120,8 +121,8 @@ class Calls:
         except Exception as error:
             log.exception("a question failed")
             # Callers take any other error to mean that nothing was done.  The error's own text may be private.
-            text = f"The node that was asked had an internal error ({type(error).__name__})."
-            hint = "The request may have been carried out. See the log of that node's engine."
+            text = f"The node that was asked had an internal error ({origin(error)})."
+            hint = "The request may have been carried out. Report this with the output of `omview doctor` there."
             answer = Answer(call.number, b"", PeerUnreachable.__name__, text, hint)
         if call.number in seen:
             seen[call.number] = answer

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import os
+import traceback
 from collections.abc import Coroutine
 from typing import Any
 
@@ -47,3 +49,12 @@ class Tasks:
 def _log_failure(task: asyncio.Task[None]) -> None:
     if not task.cancelled() and (error := task.exception()) is not None:
         log.error("task failed", exc_info=error)
+
+
+def origin(error: BaseException) -> str:
+    """Name an unexpected error and the line that raised it, but not its text, which may be private.
+
+    That must do for a report: the log of a batch job's engine ends with it, and some engines have none.
+    """
+    places = [(frame.f_code.co_filename, line) for frame, line in traceback.walk_tb(error.__traceback__)]
+    return type(error).__name__ + "".join(f" in {os.path.basename(file)}:{line}" for file, line in places[-1:])

@@ -46,7 +46,9 @@ class Helper:
                 ours.sendall(body)
                 on_failure.pop_all()
         except OSError as error:
-            raise OmError("The engine cannot act as its users: its helper does not answer.", "See its log.") from error
+            raise OmError(
+                "The engine cannot act as its users: its helper does not answer.", "See its log: omview doctor"
+            ) from error
         return ours
 
     def ask(
@@ -70,7 +72,7 @@ class Helper:
             except OSError:
                 pass  # it is gone
         if not said:
-            raise OmError("The engine cannot act as its users: its helper failed.", "See its log.")
+            raise OmError("The engine cannot act as its users: its helper failed.", "See its log: omview doctor")
         answer: dict[str, Any] = frames.unpack(said)
         return answer
 

@@ -120,6 +120,8 @@ def _pod(task: dict[str, Any], descriptors: list[int]) -> dict[str, Any]:
             syscalls.set_dumpable()
             maps = [shim_says, shim_hears]
             shim.serve({**config, "lock": held, "maps": maps}, listener, pages)
+        except BaseException:
+            sys.excepthook(*sys.exc_info())
         finally:
             os._exit(1)
     os.close(shim_says)

@@ -15,7 +15,7 @@ from typing import Any
 from omcore.cluster.protocol import frames
 from omcore.engine.runtime.cpu_shares import CpuShare
 from omcore.errors import PodError
-from omcore.pods.control.spawn import LOCK, LOG, SOCKET, short_name
+from omcore.pods.control.spawn import LOCK, SOCKET, short_name, with_last_words
 
 _AGAIN_S, _AGAIN_MOST_S = 0.1, 5.0  # pauses between attempts to reach a pod that lives but hung up
 FIND_S = 600.0  # criu may be at work in the pod and must not be disturbed
@@ -89,7 +89,7 @@ class ShimLink:
             await self._dial(timeout)
         except (OSError, TimeoutError) as error:
             self.close()
-            raise PodError("the pod does not answer", f"See {self.directory / LOG}.") from error
+            raise with_last_words("the pod does not answer", self.directory) from error
         except PodError:  # the shim hung up before it sent its state
             self.close()
             raise
@@ -151,7 +151,7 @@ class ShimLink:
         waiting: list[asyncio.Future[Any]] = [self._greeted, *self._calls.values()]
         for future in waiting:
             if not future.done():
-                future.set_exception(PodError("the pod is gone", f"See {self.directory / LOG}."))
+                future.set_exception(with_last_words("the pod is gone", self.directory))
                 future.exception()  # nobody may be waiting any more
         self._calls.clear()
         if not self._leaving and self.pidfd >= 0 and self._up.is_set():
@@ -220,7 +220,7 @@ class ShimLink:
     async def call(self, operation: str, **arguments: Any) -> dict[str, Any]:
         """Have the shim carry out an operation and return its reply; raises PodError if the connection breaks."""
         if self._socket.lost.is_set():
-            raise PodError("the pod is gone", f"See {self.directory / LOG}.")
+            raise with_last_words("the pod is gone", self.directory)
         self._next_call = (self._next_call + 1) & 0xFFFFFFFF
         number = self._next_call
         answer: asyncio.Future[dict[str, Any]] = asyncio.get_running_loop().create_future()

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import fcntl
+import logging
 import os
 import socket
 import subprocess
@@ -16,6 +17,7 @@ import msgspec
 
 from omcore.cluster.protocol import frames
 from omcore.common import remedies
+from omcore.common.text import clean
 from omcore.errors import OmError, PodError
 from omcore.host.criu import Criu
 from omcore.host.forking.client import STANDALONE, ForkClient
@@ -30,6 +32,9 @@ SOCKET, PAGES, LOCK, LOG = "shim.sock", "pages.sock", "pod.lock", "shim.log"
 CREATE_S = 60.0  # a pod takes 40 ms, on an emulated machine seconds; a failure is reported at once
 SHIM = ("-I", "-S", str(STANDALONE), "shim.main")
 _MADE = b"ok"
+_END_BYTES = 4096
+
+_log = logging.getLogger(__name__)
 
 
 class TapSpec(msgspec.Struct, frozen=True):
@@ -230,7 +235,24 @@ def _pod_error(text: str, directory: Path) -> PodError:
             f"this system does not let you make a pod ({text})",
             "User namespaces may be switched off: see `omview doctor`.",
         )
-    return PodError(f"a pod cannot be made ({text or 'the shim died'})", f"See {directory / LOG}.")
+    return with_last_words(f"a pod cannot be made ({text or 'the shim died'})", directory)
+
+
+def with_last_words(text: str, directory: Path) -> PodError:
+    """Return an error that quotes the end of the shim's log, which is about to be deleted with its pod.
+
+    More of it goes into the engine's log.
+    """
+    try:
+        with open(os.open(directory / LOG, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK), "rb") as file:
+            file.seek(max(0, os.fstat(file.fileno()).st_size - _END_BYTES))
+            lines = file.read(_END_BYTES).decode(errors="replace").strip().splitlines()
+    except OSError:
+        lines = []
+    if not lines:
+        return PodError(text, "It may have been killed; if not, run `omview doctor`.")
+    _log.info("shim failed pod=%s log=%s", directory, " | ".join(clean(line.strip(), 200) for line in lines))
+    return PodError(f"{text}: {clean(lines[-1].strip(), 200)}", "Report this with the output of `omview doctor`.")
 
 
 def outer_pid(shim: int, inner: int) -> int:

@@ -250,6 +250,10 @@ def place_lines(paths: Paths, in_use: Paths | None = None) -> Lines:
         yield _ok("engine", f"its socket is {paths.socket}")
     else:
         yield _ok("engine", "none runs; omview starts one automatically")
+    if service is not None:  # hints send the user here for it
+        yield _ok("engine log", f"{service.engine_log}, which only root may read")
+    elif paths.engine_log.exists():
+        yield _ok("engine log", str(paths.engine_log))
 
 
 def aside_lines(paths: Paths) -> Lines:
