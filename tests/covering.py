@@ -16,11 +16,11 @@ def needed() -> list[Path]:
     return sorted(place for place in found if not found.intersection(place.parents))
 
 
-def cover(directory: str | Path) -> str:
-    """A shell command that mounts a tmpfs on `directory`, empty but for what `needed` names below it."""
+def cover(directory: str | Path, source: str = "-t tmpfs -o mode=755 none") -> str:
+    """A shell command that mounts `source` on `directory`, and keeps what `needed` names below it visible."""
     kept = [shlex.quote(str(place)) for place in needed() if Path(directory).resolve() in place.parents]
     steps = [f"exec {fd}<{place}" for fd, place in enumerate(kept, 3)]
-    steps += ["umask 022", f"mount -t tmpfs -o mode=755 none {shlex.quote(str(directory))}"]
+    steps += ["umask 022", f"mount {source} {shlex.quote(str(directory))}"]
     steps += [f"mkdir -p {place} && mount -c --rbind /proc/self/fd/{fd} {place}" for fd, place in enumerate(kept, 3)]
     return f'({" && ".join(steps)}) && cd "$PWD"'
 

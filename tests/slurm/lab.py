@@ -68,7 +68,8 @@ _FILES = {
     "group": GROUP,
 }
 _HOST = """
-mount --bind {disk} /srv; umask 022; export PATH=/usr/sbin:/usr/bin:/sbin:/bin
+{shared}
+umask 022; export PATH=/usr/sbin:/usr/bin:/sbin:/bin
 for place in /var/tmp /mnt; do mkdir -pm1777 /srv/$HOSTNAME$place; mount --bind /srv/$HOSTNAME$place $place; done
 {accounts}
 cp /srv/etc/* /etc/slurm; rm -f /etc/resolv.conf /etc/machine-id; echo $HOSTNAME | md5sum | cut -c-32 >/etc/machine-id
@@ -121,7 +122,7 @@ def slurm_site(name, strict=CAN_BE_STRICT):
             for place in covering.needed()
         }
         script = "".join(f"{covering.cover(above)}\n" for above in closed if above) + _HOST.format(
-            disk=disk,
+            shared=covering.cover("/srv", f"--bind {disk}"),
             accounts=covering.accounts("/srv/etc"),
             groups=shlex.join(map(str, groups)),
             controllers=" ".join(controllers),
