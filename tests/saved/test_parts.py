@@ -6,9 +6,11 @@ import sys
 import pytest
 
 from omcore.checkpoints.saved import parts
+from omcore.checkpoints.saved.gathering import Gathering
 from omcore.checkpoints.saved.saving import FileSaver
 from omcore.cluster.protocol.requests import Resume, Save, Suspend
 from omcore.errors import CheckpointFailed, OmError
+from omcore.pods.control.part import Departure
 from omview.cli.drain_to_disk import DrainToDisk
 from tests.io.enginekit import meet, until
 from tests.saved.kit import kill, resume, save, start
@@ -62,6 +64,31 @@ async def test_a_signal_between_the_two_freezes_arrives_once(ash, birch, work, m
     await save(job, work / "job")
     job = await resume(birch, work / "job")
     assert await job.do("child.communicate(b'x')[0].strip()") == "b'[1]'"
+
+
+@long
+async def test_a_save_waits_for_a_part_that_is_just_leaving(ash, birch, work, monkeypatch):
+    await meet(ash, birch)
+    job = await start(ash, work, "import subprocess as s; child = s.Popen('cat', stdin=-1, stdout=-1, stderr=-3)")
+    held, awaited, replace, await_rest = asyncio.Event(), asyncio.Event(), Departure.replace, Gathering._await_rest
+
+    async def replace_once_awaited(*arguments):
+        held.set()
+        await awaited.wait()
+        await replace(*arguments)
+
+    async def release_part(self, one):
+        if one.meta.part_of:
+            awaited.set()
+        await await_rest(self, one)
+
+    monkeypatch.setattr(Departure, "replace", replace_once_awaited)
+    monkeypatch.setattr(Gathering, "_await_rest", release_part)
+    leaving = asyncio.create_task(ash.client.move_part(job.id, int(await job.do("child.pid")), "birch"))
+    await until(held.is_set)
+    await save(job, work / "job")
+    assert (await leaving).ok
+    assert await (await resume(birch, work / "job")).do("child.communicate(b'x')[0]") == "b'x'"
 
 
 @long

@@ -36,6 +36,8 @@ class Gathering:
         try:
             self._check()
             await self._fetch(self._order.home)
+            for part in self._parts():  # one that is just leaving is traced, which would fail the job's preflight
+                await self._await_rest(part)
             self._check()
             yield
         finally:
