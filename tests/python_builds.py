@@ -42,6 +42,7 @@ ALL_HAVE = {
         walk write writev
     """,
     "resource": """
+        RLIMIT_MEMLOCK RLIMIT_NPROC RLIMIT_SIGPENDING
         RLIMIT_AS RLIMIT_CORE RLIMIT_CPU RLIMIT_DATA RLIMIT_NOFILE RLIM_INFINITY getrlimit prlimit setrlimit
     """,
     "select": """
