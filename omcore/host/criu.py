@@ -237,6 +237,17 @@ _MEANINGS: tuple[tuple[str, Explain], ...] = (
         r"proper root mount|nested|Can't dump nested|different namespaces|pid namespaces",
         _words("the job made namespaces of its own (a container or sandbox)", "Keep such jobs here."),
     ),
+    (
+        r"rseq.*lacks|lacks.*rseq",
+        _words(
+            "the job uses restartable sequences (rseq), which Linux lets CRIU save only from version 5.13 on",
+            "Start it with GLIBC_TUNABLES=glibc.pthread.rseq=0, or boot a newer kernel.",
+        ),
+    ),
+    (
+        r"remote mmap\(\) failed: Resource temporarily unavailable",
+        _words("the job locks all of its memory, and may lock no more", "Start it with a higher `ulimit -l`."),
+    ),
     (  # a plain move hides these from CRIU (`stop_reports.make_plain`)
         r"unsupported stop signal",
         _words("a process of the job is stopped by SIGTTIN or SIGTTOU", "Continue it, or move the job without --lazy."),

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import os
 from random import Random
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from omcore.host.linux import kernel
 from omcore.host.linux.process_numbers import LOWEST, choose_first, limit, share
 
 
@@ -42,5 +42,5 @@ def test_no_two_nodes_begin_a_job_with_the_same_number(nodes: int, below: int) -
 
 @pytest.mark.parametrize("release", ["6.16.3-1-amd64", "6.16-amd64", "6.16+unreleased-amd64"])
 def test_the_kernel_release_may_have_any_suffix(release: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(os, "uname", lambda: os.uname_result(("Linux", "ash", release, "#1", "x86_64")))
+    monkeypatch.setattr(kernel, "VERSION", kernel.version_of(release))
     assert limit() == 2**22

@@ -210,7 +210,7 @@ async def held() -> None:
             for moves in (True, True, False):
                 now, found = await told(job), examine(job.pod.root_pid)
                 assert now == before, {name: (was, now[name]) for name, was in before.items() if now[name] != was}
-                assert [check.text for check in judge(found)[1] if check.fatal] == []
+                assert not (refusals := [check.text for check in judge(found)[1] if check.fatal]), refusals
                 assert made - inventory(found).keys() == set(), made - inventory(found).keys()
                 made -= {"map named"}  # the table says that it changes
                 if moves:

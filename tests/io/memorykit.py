@@ -62,7 +62,7 @@ def block(address):
             found[name[:-1]] = value.strip()
     return found
 def flags(address):
-    return set(block(address)["VmFlags"].split()) - {"sd", "ac", "gu"}  # the kernel's own notes
+    return set(block(address)["VmFlags"].replace("??", "lf").split()) - {"sd", "ac", "gu"}  # the kernel's own notes
 def in_child(work):
     if not (child := os.fork()):
         os._exit(work())

@@ -444,7 +444,7 @@ def options(sock):
     if sock.type == socket.SOCK_STREAM and not sock.getsockopt(1, socket.SO_ACCEPTCONN):
         left_out |= OF_THE_CONNECTION
     if sock.family == socket.AF_NETLINK:
-        left_out |= {(1, 2)}
+        left_out |= {(1, 2), (1, 15)}
     for option in sorted({(level, number) for level, end in LEVELS.items() for number in range(end)} - left_out):
         try:
             found[option] = sock.getsockopt(*option, 64)

@@ -9,6 +9,7 @@ from io import FileIO
 
 import pytest
 
+from omcore.host.linux import kernel
 from omcore.host.linux.proc import lock_rows
 from omcore.moves.preflight.findings import examine
 from omcore.pods.shim.proof import descriptors
@@ -41,6 +42,7 @@ async def test_a_writer_of_a_file_in_tmp_is_named(other_has, named):
             assert (str(os.getpid()) in str(examine(job.pod.root_pid).holds.get("scratch_shared"))) == named
 
 
+@pytest.mark.skipif(kernel.VERSION < (5, 13), reason="this kernel lists only the first process that waits for a lock")
 @pytest.mark.parametrize("call", ["flock", "lockf"])
 async def test_a_lock_that_another_waits_for_keeps_the_job_here(tmp_path, call):
     (file := tmp_path / "lock").touch()

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from omcore.host.linux import procfs
+from omcore.host.linux import kernel, procfs
 from omcore.host.linux.proc import tree
 from omcore.moves.preflight.preflight import examine, judge
 
@@ -142,12 +142,14 @@ def reasons(code: str, place: Path) -> set[str]:
             assert all(check.hint for check in checks if check.fatal)
             return {check.code for check in checks if check.fatal}
         finally:
-            for pid in reversed(tree(process.pid)):
+            for pid in reversed(tree(process.pid) if process.returncode is None else []):
                 os.kill(pid, 9)
 
 
 @pytest.mark.parametrize("reason", REFUSED)
 def test_what_cannot_be_saved_is_told_beforehand(reason: str, tmp_path: Path) -> None:
+    if reason == "event_semaphore" and kernel.VERSION < (6, 5):
+        pytest.skip("this kernel does not show it; test_old_kernels.py finds it in the frozen job")
     assert reasons(REFUSED[reason], tmp_path) == {reason}
 
 

@@ -8,7 +8,7 @@ import pytest
 
 from omcore.errors import CheckpointFailed
 from omcore.host.linux import io_uring, procfs
-from omcore.moves.preflight.preflight import check_needs, examine, needs_of
+from omcore.moves.preflight.preflight import check_needs, examine, judge, needs_of
 from omcore.types import replace
 from tests.io.podkit import CRIU, home
 
@@ -41,6 +41,10 @@ async def test_a_busy_event_loop_goes_on_after_moves_and_undone_dumps() -> None:
     async with home() as here:
         job = await here.start([sys.executable, "-c", BUSY_LOOP])
         await job.sink.more("out", 1)
+        if not any("SqMask" in procfs.fdinfo(pid, fd) for pid, fd, _ in procfs.descriptors([job.pod.root_pid])):
+            (reason,) = {check.text for check in judge(examine(job.pod.root_pid))[1] if check.fatal}
+            assert "on a kernel that does not show its state" in reason
+            pytest.skip("refused, because this kernel does not show the state of a ring")
         for _ in range(3):
             before = rings(job.pod.root_pid)
             assert len(before) == 4

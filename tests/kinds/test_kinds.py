@@ -10,6 +10,7 @@ import pytest
 
 from omcore.common.paths import SHARED_MEMORY
 from omcore.host.criu import find_criu
+from omcore.moves.preflight.table import ROWS
 from tests.kinds.judge import faults, promised, root_is_weak
 from tests.kinds.pair import Pair, Unable, Who, pair
 from tests.kinds.table import IMPOSSIBLE, KINDS, LIGHT
@@ -27,6 +28,8 @@ USER_TOO = (
     " tcp-inside unix-inside signals daemon beside seccomp traced"
 ).split()
 """What an ordinary user's pods do otherwise, and some of what they must do the same; all of it: make test-kinds."""
+OF_TABLE = [row.test.rpartition("[")[2][:-1] for row in ROWS if row.test.startswith("tests/kinds/test_kinds.py")]
+"""`make test-kernels` runs these on each kernel, as an ordinary user."""
 ALWAYS_AS_ROOT = "python-threads fork-storm locks epoll-eventfd tcp-listener unix-outside terminal-inside".split()
 ALWAYS_AS_USER = "python-processes sqlite inotify".split()
 
@@ -78,7 +81,7 @@ def test_as_root(pairs: Pairs, name: str) -> None:
 
 
 @pytest.mark.xdist_group("kinds-user")
-@pytest.mark.parametrize("name", long_except(USER_TOO, *ALWAYS_AS_USER))
+@pytest.mark.parametrize("name", long_except(dict.fromkeys(USER_TOO + OF_TABLE), *ALWAYS_AS_USER))
 def test_as_an_ordinary_user(pairs: Pairs, name: str) -> None:
     carry_out(pairs, "user", name)
 

@@ -12,7 +12,7 @@ import os
 import struct
 
 from omcore.common.libc import libc
-from omcore.host.linux import procfs
+from omcore.host.linux import kernel, procfs
 
 LINK = "anon_inode:[io_uring]"
 _SETUP, _ENTER = 425, 426  # the same numbers on every architecture
@@ -23,7 +23,8 @@ _REQUESTS_AT = 0x10000000  # IORING_OFF_SQES
 _NOP, _READV, _WRITEV, _EPOLL_CTL = 0, 1, 2, 29
 _LIBUV_ENTRIES = 256
 _MOST_REQUESTS = 50_000_000  # a new ring counts up to the old one while the job is frozen
-_WORKERS_END = int(os.uname().release.partition(".")[0]) >= 7  # earlier, workers outlive their thread's last ring
+HAS_OWN_INODE = kernel.VERSION >= (5, 12)
+_WORKERS_END = kernel.VERSION >= (7, 0)  # earlier, workers outlive their thread's last ring
 _PLAIN = {"SqThread": "-1", "UserFiles": "0", "UserBufs": "0"}
 
 

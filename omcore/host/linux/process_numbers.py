@@ -5,10 +5,10 @@ Each job counts in a PID namespace of its own, which would begin with 2 for all 
 
 from __future__ import annotations
 
-import os
-import re
 from collections.abc import Iterable
 from random import Random
+
+from omcore.host.linux import kernel
 
 LOWEST = 300
 """RESERVED_PIDS: the kernel does not reuse lower PIDs after wrapping around."""
@@ -18,7 +18,7 @@ _OWN_LIMIT = 6, 14  # from this Linux version on, a new namespace ignores the ho
 
 def limit() -> int:
     """Return the upper limit of PIDs in a new namespace on this machine, exclusive."""
-    if tuple(map(int, re.findall(r"\d+", os.uname().release)[:2])) >= _OWN_LIMIT:
+    if kernel.VERSION >= _OWN_LIMIT:
         return _MOST
     with open("/proc/sys/kernel/pid_max", encoding="utf-8") as file:
         return int(file.read())

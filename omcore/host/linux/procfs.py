@@ -9,6 +9,8 @@ from __future__ import annotations
 
 import os
 
+from omcore.host.linux import kernel
+
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator
@@ -19,6 +21,7 @@ if TYPE_CHECKING:
 DELETED = " (deleted)"
 """What the kernel appends to the path of a file that has lost that name."""
 _FLAGS, _KEY = b"\nVmFlags:", b"\nProtectionKey:"
+_NAMES_LOCK_ON_FAULT = kernel.VERSION >= (6, 2)  # earlier, VmFlags shows it as "??"
 _PAGE, _CHUNK = 4096, 1 << 16
 
 
@@ -295,6 +298,8 @@ def parse_smaps(data: bytes) -> list[Mapping]:
     for piece in rest:
         flags, _, following = piece.partition(b"\n")
         end = block.index(b"\n")
+        if not _NAMES_LOCK_ON_FAULT and b" lo " in flags:
+            flags = flags.replace(b" ?? ", b" lf ", 1)
         found.append(Mapping(block[:end], block[end:], flags.strip().decode()))
         block = following
     return found

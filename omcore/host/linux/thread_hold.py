@@ -19,6 +19,7 @@ import sys
 import time
 
 from omcore.host.linux import procfs, ptrace
+from omcore.host.linux.kernel import thread_starter
 from omcore.host.linux.ptrace import SeizeError
 
 TYPE_CHECKING = False
@@ -52,8 +53,8 @@ class ThreadHold:
         taking = _thread.allocate_lock()
         with taking:
             try:
-                _thread.start_new_thread(self._reap_while, (taking,))
-            except RuntimeError as error:  # a limit of tasks, or a time namespace on an old kernel
+                thread_starter.start(lambda: self._reap_while(taking))
+            except RuntimeError as error:  # a limit of tasks
                 print(f"an exec() could block the hold: {error}", file=sys.stderr, flush=True)
             while self.take_stopped(pids(), within_s) or self._forget_replaced():
                 pass

@@ -24,6 +24,8 @@ from omcore.common.text import clean
 from omcore.host.criu import Criu, last_errors
 from omcore.host.forking.client import STANDALONE
 from omcore.host.get_criu import MINIMUM, dotted
+from omcore.host.linux import kernel
+from omcore.host.linux.kernel import rseq
 from omcore.host.processor.history import History, history_of, new_history
 from omcore.host.processor.kind import kind_of
 from omcore.moves.preflight import processors
@@ -139,10 +141,13 @@ def _cpus(source: Machine, dest: Machine, history: History | None) -> Iterator[C
 
 
 def _systems(source: Machine, dest: Machine) -> Iterator[Check]:
-    ours, theirs = _numbers(dest.kernel), _numbers(source.kernel)
+    ours, theirs = kernel.version_of(dest.kernel), kernel.version_of(source.kernel)
     if ours and theirs and ours < theirs:
         text = f"Kernel {clean(dest.kernel, 40)} here is older than {clean(source.kernel, 40)} there"
-        yield Check.warning("kernel_older", text, "Calls that only the newer one has will fail here.")
+        hint = "Calls that only the newer one has will fail here."
+        if ours < rseq.READABLE_FROM <= theirs:
+            hint += " A job that uses rseq, as glibc does from 2.35 on, cannot leave this node or be saved here."
+        yield Check.warning("kernel_older", text, hint)
     if (source.libc, source.distro) != (dest.libc, dest.distro):
         here, there = (clean(f"{one.distro}, {one.libc}".strip(", "), 80) for one in (dest, source))
         text = f"{here} here, {there} there: programs and libraries may differ"
@@ -263,8 +268,3 @@ def _libc() -> str:
         return clean(os.confstr("CS_GNU_LIBC_VERSION") or "", 32)
     except (ValueError, OSError):
         return "musl" if any(Path("/lib").glob("ld-musl-*")) else ""
-
-
-def _numbers(release: str) -> tuple[int, int] | None:
-    words = release.split("-")[0].split(".")
-    return (int(words[0]), int(words[1])) if len(words) > 1 and all(w.isdecimal() for w in words[:2]) else None

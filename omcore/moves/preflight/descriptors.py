@@ -9,6 +9,7 @@ import stat as st
 from collections.abc import Container
 
 from omcore.host.linux import io_uring, kcmp, procfs, ptrace
+from omcore.host.linux.kernel import eventfd
 from omcore.host.linux.procfs import DELETED
 from omcore.moves.preflight import losses
 from omcore.moves.preflight.job_facts import Findings, Held, OpenFile
@@ -96,7 +97,7 @@ class Descriptors:
         inode = os.stat(f"/proc/{pid}/fd/{fd}").st_ino
         self.rings.add((pid, inode))
         thing = "io_uring"
-        if self._first_rings.setdefault(inode, (pid, fd)) != (pid, fd):
+        if io_uring.HAS_OWN_INODE and self._first_rings.setdefault(inode, (pid, fd)) != (pid, fd):
             thing = "io_uring together with its parent"
         elif self._found.in_pod and HELPED and (copy := borrow(pid, fd)) >= 0:
             with contextlib.suppress(OSError, ValueError):
@@ -128,7 +129,7 @@ class Descriptors:
         if kind == "timerfd":
             return (f"clock {info['clockid']}" if "clockid" in info else ""), ""
         if kind == "eventfd":
-            return ("event_semaphore" if info.get("eventfd-semaphore") == "1" else ""), ""
+            return {None: "event_kind_hidden", "1": "event_semaphore"}.get(info.get(eventfd.FIELD), ""), ""
         if flags & _PIDFD_THREAD:
             return "thread_descriptor", ""
         watched = int(info.get("Pid", "-1"))

@@ -9,6 +9,8 @@ import resource
 from collections.abc import Iterator, Mapping
 
 from omcore.host.linux import kcmp, procfs
+from omcore.host.linux.kernel import rseq
+from omcore.pods.shim import elf, processes
 
 _SIGTRAP = 1 << 4
 _EXITING = 0x4 | 0x400  # PF_EXITING and PF_SIGNALED of include/linux/sched.h
@@ -37,6 +39,8 @@ def holds(pid: int, parent: int, status: Mapping[str, str], usual: Mapping[str, 
         yield "program_in_memory", program.removeprefix("/memfd:").removesuffix(procfs.DELETED)
     if any(int(status.get(name, "0"), 16) & _SIGTRAP for name in ("SigPnd", "ShdPnd")):
         yield "trap_pending", ""
+    if not rseq.can_be_saved() and _glibc_has_registered_rseq(pid):
+        yield "rseq", ""
     if parent and kcmp.shared(parent, pid, kcmp.VM):
         if not _waits(parent):  # else it has just been started (vfork), and becomes another program now
             yield "shared_process", "memory"
@@ -71,6 +75,17 @@ def _threads(pid: int, threads: list[int]) -> Iterator[tuple[str, str]]:
         for what, name in ((kcmp.FILES, "descriptors"), (kcmp.FS, "working directory")):
             if kcmp.shared(pid, thread, what) is False and not (ends(thread) or ends(pid)):
                 yield "thread_apart", name
+
+
+def _glibc_has_registered_rseq(pid: int) -> bool:
+    """Ask glibc's loader in the process.  Other users of rseq are found only by CRIU, which then fails harmlessly."""
+    loader = next((one for one in procfs.maps(pid) if os.path.basename(one.path).startswith("ld-linux")), None)
+    with contextlib.suppress(OSError, ValueError, KeyError):
+        if loader is not None:
+            with open(f"/proc/{pid}/root{loader.path}", "rb", buffering=0) as file:
+                size_at = elf.symbols(lambda offset, size: os.pread(file.fileno(), size, offset))[b"__rseq_size"]
+            return any(processes.peek(pid, loader.start + size_at, 4))
+    return False
 
 
 def _timers(pid: int) -> Iterator[str]:

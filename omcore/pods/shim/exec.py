@@ -8,6 +8,7 @@ import resource
 
 from omcore.cluster.protocol.frames import IMAGES_FD, JOB_FDS, TTY_FD
 from omcore.host.linux import ptrace, syscalls
+from omcore.host.linux.kernel import rseq
 from omcore.pods.shim.inherited import first_process
 from omcore.pods.shim.namespaces import Hardening
 from omcore.pods.shim.stdio import Relay
@@ -33,6 +34,8 @@ def prepared(run: dict[str, Any]) -> dict[str, Any]:
     """Return an engine's description of a job as `start_job` takes it.  After the fork, this work would cost more."""
     environment = dict(os.fsencode(item).partition(b"=")[::2] for item in run["env"])
     environment.pop(b"", None)  # os.execve() refuses a variable without a name
+    if not rseq.can_be_saved():
+        rseq.switch_off(environment)
     return run | {"env": environment}
 
 
@@ -185,7 +188,7 @@ def start_criu(
                     setsigdef=(_SIGPIPE, _SIGXFSZ),
                 )
             except OSError as error:
-                if error.errno != _EINVAL:  # kernels before 6.1 want a fork into another time namespace
+                if error.errno != _EINVAL:  # kernels before 6.2 want a fork into another time namespace
                     raise
         return _fork_criu(argv, [(fd, target) for target, fd in moved.items()], null, own_ipc, first)
     finally:
@@ -196,20 +199,37 @@ def start_criu(
 def _fork_criu(
     argv: list[str], moved: list[tuple[int, int]], null: int, own_ipc: bool, first: Callable[[], None] | None
 ) -> int:
-    """Start criu by fork and exec, which lets it leave our IPC namespace first; returns its PID."""
-    pid = os.fork()
-    if pid == 0:
+    """Start criu by fork and exec, which lets it leave our IPC namespace first; returns its PID.
+
+    Like posix_spawn, it returns only after the exec.  Until then the child is undumpable, and cannot be traced.
+    """
+    ours, low = os.pipe2(os.O_CLOEXEC)
+    theirs = fcntl.fcntl(low, fcntl.F_DUPFD_CLOEXEC, 1 + max(target for _, target in moved))
+    os.close(low)
+    with open(ours, "rb", buffering=0) as until_exec:
         try:
-            if own_ipc:
-                syscalls.unshare(syscalls.CLONE_NEWIPC)
-            if first:
-                first()
-            for number in (0, 1, 2):
-                os.dup2(null, number)
-            for fd, target in moved:
-                os.dup2(fd, target)
-            syscalls.reset_signals()
-            os.execve(argv[0], argv, CRIU_ENVIRONMENT)
+            pid = os.fork()
+            if pid == 0:
+                _become_criu(argv, moved, null, own_ipc, first)
         finally:
-            os._exit(127)
+            os.close(theirs)
+        until_exec.read()
     return pid
+
+
+def _become_criu(
+    argv: list[str], moved: list[tuple[int, int]], null: int, own_ipc: bool, first: Callable[[], None] | None
+) -> None:
+    try:
+        if own_ipc:
+            syscalls.unshare(syscalls.CLONE_NEWIPC)
+        if first:
+            first()
+        for number in (0, 1, 2):
+            os.dup2(null, number)
+        for fd, target in moved:
+            os.dup2(fd, target)
+        syscalls.reset_signals()
+        os.execve(argv[0], argv, CRIU_ENVIRONMENT)
+    finally:
+        os._exit(127)

@@ -177,6 +177,14 @@ ROWS = (
         refusal("trap_pending"),
     ),
     refused(
+        "rseq",
+        "restartable sequences before Linux 5.13",
+        "{owner} uses restartable sequences (rseq), which Linux lets CRIU save only from version 5.13 on",
+        "Start it with GLIBC_TUNABLES=glibc.pthread.rseq=0, or boot a newer kernel.",
+        io("old_kernels", "a_job_with_restartable_sequences_moves_or_is_refused_beforehand"),
+        never=True,
+    ),
+    refused(
         words("clock", "8 9"),
         "timers that wake the machine",
         "{owner} has a timer that wakes the machine from sleep, which cannot be saved",

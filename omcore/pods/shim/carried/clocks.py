@@ -11,6 +11,7 @@ import os
 import time
 
 from omcore.host.linux import syscalls
+from omcore.host.linux.kernel import thread_starter
 from omcore.pods.shim import criu_images
 
 TYPE_CHECKING = False
@@ -53,6 +54,7 @@ def go_on(images: int) -> None:
     saved = dict(next(iter(criu_images.messages(images, _SAVED)), ()))
     wanted = {name: _nanoseconds(saved[field]) for name, (field, _) in _CLOCKS.items()}
     ours = dict(_offsets())
+    thread_starter.prepare()
     syscalls.unshare(syscalls.CLONE_NEWTIME)
     lines = []
     for name, (_, clock) in _CLOCKS.items():

@@ -16,8 +16,8 @@ import time
 
 from omcore.host.linux import procfs, syscalls
 from omcore.host.linux.ptrace import SeizeError
-from omcore.pods.shim import criu_images
-from omcore.pods.shim.carried import clocks, in_child, stat_files
+from omcore.pods.shim import criu_images, in_child
+from omcore.pods.shim.carried import clocks, stat_files
 from omcore.pods.shim.carried.kind import Kind, Tree
 
 TYPE_CHECKING = False

@@ -34,6 +34,7 @@ from omcore.pods.shim.carried.descriptors import (
     datagrams,
     deleted_files,
     epoll_sets,
+    eventfds,
     leases,
     named_pipes,
     nfs_links,
@@ -124,7 +125,9 @@ class CarriedState:
             Entry("epolls", _epoll_sets, epoll_sets.give, epoll_sets.SAVED),
             start_times.StartTimes(),
             Step(Kind.save, save_memory),
-            proc_reads.ProcReads(),  # last: it may refuse, and the kinds above repair what CRIU did to the original
+            # Last: these may refuse, and the kinds above repair what CRIU did to the original.
+            Step(Kind.save, lambda tree: eventfds.refuse_semaphores(tree.pids)),
+            proc_reads.ProcReads(),
         ]
 
     def _run(self, step: Callable[[Kind, Tree], None], **known: Any) -> None:

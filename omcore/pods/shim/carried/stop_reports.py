@@ -9,20 +9,24 @@ from __future__ import annotations
 
 import _thread
 import os
+import struct
 import time
 
-from omcore.host.linux import procfs, ptrace
+from omcore.host.linux import kernel, procfs, ptrace
+from omcore.host.linux.kernel import thread_starter
 from omcore.host.linux.ptrace import SeizeError
 from omcore.host.linux.thread_hold import ThreadHold
 from omcore.pods.shim import criu_images, processes
 from omcore.pods.shim.carried import holding, stops
 from omcore.pods.shim.carried.kind import Kind, Tree
+from omcore.pods.shim.carried.memory.calls import Inside
 from omcore.pods.shim.processes import SIGCHLD, SIGSTOP
 
 _FROM_TERMINAL = (20, 21, 22)  # SIGTSTP, SIGTTIN, SIGTTOU
 _EXIT_CODE = 52  # field of /proc/PID/stat: the stop signal, until the parent has collected it
 _SHOWN_SINCE = (5, 17)
 _WALL = 0x40000000
+_SIGINFO = struct.Struct("24xi100x")  # si_status
 
 
 class StopReports(Kind):
@@ -48,10 +52,8 @@ class StopReports(Kind):
 
     def save(self, tree: Tree) -> None:
         """Save the wait() reports; a dump does not change the report of a stopped child."""
-        shown = tuple(int(part) for part in os.uname().release.partition("-")[0].split(".")[:2]) >= _SHOWN_SINCE
         stopped = [
-            [task.pid, task.field(_EXIT_CODE) if shown else SIGSTOP, int(self._told[task.pid])]
-            for task in procfs.stats(self._told)
+            [task.pid, _report(task, tree.frozen), int(self._told[task.pid])] for task in procfs.stats(self._told)
         ]
         listed = {"continued": self.continued, "heard": self.news.heard, "unread": self.news.unread}
         rows = {name: [[pid] for pid in pids] for name, pids in listed.items()}
@@ -115,6 +117,21 @@ class UserStops(Kind):
         self.pids = tree.saved["asleep"]
 
 
+def _report(child: procfs.Stat, frozen: bool) -> int:
+    """Return the signal that a stopped child's parent has yet to collect, or 0; raises OSError or ValueError."""
+    if kernel.VERSION >= _SHOWN_SINCE:
+        return child.field(_EXIT_CODE)
+    if frozen:
+        raise ValueError("before Linux 5.17 a job with a stopped child cannot move lazily")
+    try:
+        with Inside(child.ppid) as agent:
+            info = agent.argument(bytes(_SIGINFO.size))
+            agent.call("waitid", os.P_PID, child.pid, info, os.WSTOPPED | os.WNOHANG | os.WNOWAIT | _WALL, 0)
+            return int(_SIGINFO.unpack(agent.read(info, _SIGINFO.size))[0])
+    except SeizeError as error:
+        raise ValueError(f"the parent of a stopped child cannot be asked: {error}") from error
+
+
 def _continued(pids: list[int]) -> list[int]:
     """Return the processes whose parent has not yet collected their WCONTINUED report.
 
@@ -144,8 +161,8 @@ def _continued(pids: list[int]) -> list[int]:
         return []
     done.acquire()
     try:
-        _thread.start_new_thread(ask, ())
-    except RuntimeError:  # a limit of tasks, or a time namespace on an old kernel
+        thread_starter.start(ask)
+    except RuntimeError:  # a limit of tasks
         return []
     done.acquire()
     while os.path.exists(f"/proc/self/task/{tracer[0]}"):

@@ -64,7 +64,7 @@ def look(found: Iterable[tuple[int, int]], clock: Clock) -> list[Timer]:
         try:
             # The kernel counts here what ran out unread, as it does when the program reads it.
             left, every = syscalls.timer(fd)
-            fields = procfs.fdinfo("self", fd)
+            fields = procfs.fdinfo(pid, number)
             kind, flags, ticks = int(fields["clockid"]), int(fields["settime flags"], 8), int(fields["ticks"])
             if every and ticks and not left:  # not disarmed, which clears the ticks: it ran out while we asked
                 left = every

@@ -9,7 +9,8 @@ import os
 
 from omcore.host.linux import syscalls
 from omcore.host.linux.thread_settings import CPUS, DUMP, IO, OOM, PERSONALITY, SCHEDULER, SLACK, Settings, look
-from omcore.pods.shim.carried import in_child, settings
+from omcore.pods.shim import in_child
+from omcore.pods.shim.carried import settings
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

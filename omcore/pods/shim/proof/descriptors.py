@@ -11,6 +11,7 @@ import struct
 import termios
 
 from omcore.host.linux import io_uring, kcmp, procfs, syscalls
+from omcore.host.linux.kernel import eventfd
 from omcore.pods.shim import pipe_ends, processes, socket_options, terminal
 from omcore.pods.shim.proof import databases, messages
 from omcore.pods.shim.scratch.files import PAGED
@@ -21,7 +22,7 @@ Facts = dict[str, str]
 _NUMBERED = ("pipe:[", "socket:[")
 _OURS = "/run/omview/"  # such as what `carried/stat_files.py` shows in place of /proc/PID/stat
 _GET_PIPE_SIZE, _GET_SEALS = 1032, 1034
-_OF_COUNTERS = ("eventfd-count", "eventfd-semaphore")
+_OF_COUNTERS = ("eventfd-count", eventfd.FIELD)
 _UNDEFINED_FLAGS = 0o100000 if os.uname().machine == "x86_64" else 0o400000  # O_LARGEFILE, which each open() adds
 _UNDEFINED_FLAGS |= os.O_NOFOLLOW | os.O_DIRECTORY | os.O_TMPFILE  # these say how it was opened, and do nothing later
 _OF_THE_MOMENT = frozenset({"mnt_id", "ino", "eventfd-id", "NSpid", "it_value", "ticks", "settime flags"})
@@ -149,7 +150,7 @@ def _of_open_file(pid: int, fd: int, facts: Facts, options: socket_options.Reade
             named = {} if facts["file"] == "pipe" else {"other end": pipe_ends.other_end(ours)}
             return {"capacity": str(fcntl.fcntl(ours, _GET_PIPE_SIZE)), "unread bytes": _unread(ours), **named}
         if kind == "s":
-            return options.facts(ours) | _of_socket(pid, ours)
+            return options.facts(ours) | _of_socket(pid, ours, procfs.fdinfo(pid, fd))
         return {"seals": f"{fcntl.fcntl(ours, _GET_SEALS):#x}"}
     finally:
         os.close(ours)
@@ -165,7 +166,7 @@ def _of_database(pid: int, fd: int, facts: Facts, of_copy: bool) -> Facts:
     return {}
 
 
-def _of_socket(pid: int, fd: int) -> Facts:
+def _of_socket(pid: int, fd: int, info: dict[str, str]) -> Facts:
     facts = {}
     for name, option in _SOCKET_OPTIONS.items():
         try:
@@ -175,9 +176,10 @@ def _of_socket(pid: int, fd: int) -> Facts:
     if facts["SO_TYPE"] == str(_socket.SOCK_STREAM):
         facts["urgent data"] = "some" if _events(fd) & select.POLLPRI else "none"
     if facts["SO_DOMAIN"] in (str(_socket.AF_UNIX), str(_socket.AF_NETLINK)):
-        facts.pop("SO_REUSEADDR", None)  # it does nothing there, and CRIU drops it
+        for name in ("SO_REUSEADDR", "SO_REUSEPORT"):  # they do nothing there, and CRIU drops them
+            facts.pop(name, None)
     if facts["SO_DOMAIN"] == str(_socket.AF_UNIX) and facts["SO_ACCEPTCONN"] == "0":
-        facts |= _of_unread(fd, int(facts["SO_TYPE"]))
+        facts |= _of_unread(fd, int(facts["SO_TYPE"]), info.get("scm_fds") != "0")
     elif facts["SO_DOMAIN"] == str(_socket.AF_UNIX):
         path = syscalls.unix_path(fd)
         facts["address"] = path if os.path.exists(os.path.join(f"/proc/{pid}/cwd", path)) else ""
@@ -186,7 +188,7 @@ def _of_socket(pid: int, fd: int) -> Facts:
     return facts
 
 
-def _of_unread(fd: int, kind: int) -> Facts:
+def _of_unread(fd: int, kind: int, brings_descriptors: bool) -> Facts:
     """Return the facts about the unread data in a unix socket."""
     facts, events = {"unread bytes": _unread(fd)}, _events(fd)
     waiting = events & (select.POLLIN | select.POLLERR | select.POLLRDHUP) == select.POLLIN
@@ -195,7 +197,7 @@ def _of_unread(fd: int, kind: int) -> Facts:
     if kind == _socket.SOCK_DGRAM:
         peek = waiting
     else:
-        peek = not events & (select.POLLERR | select.POLLPRI) and procfs.fdinfo("self", fd).get("scm_fds", "0") != "0"
+        peek = not events & (select.POLLERR | select.POLLPRI) and brings_descriptors
     if peek:
         unread = messages.Unread(fd, int(facts["unread bytes"]))
         rows = [row for descriptor in unread.descriptors for row in descriptor]

@@ -6,7 +6,9 @@ import _socket  # `socket` would load much more into every pod
 import os
 import struct
 
-from omcore.host.linux import procfs
+from omcore.host.linux import procfs, syscalls
+from omcore.host.linux.kernel import eventfd
+from omcore.pods.shim import in_child
 
 _PEEK_OFFSET = _socket.SOL_SOCKET, 42
 _PEEK = _socket.MSG_PEEK | _socket.MSG_DONTWAIT | _socket.MSG_CMSG_CLOEXEC
@@ -42,10 +44,29 @@ class Unread:
             for ours in (
                 fd for _, kind, note in notes if kind in _DESCRIPTORS for (fd,) in struct.iter_unpack("i", note)
             ):
-                self.descriptors.append(procfs.fdinfo_rows("self", ours))
-                os.close(ours)
+                try:
+                    self.descriptors.append(_describe(ours))
+                finally:
+                    os.close(ours)
             if not (data or datagrams):
                 return
             self.size += len(data)
             if sender and datagrams:
                 self.senders.append(ascii(os.fsdecode(sender)))
+
+
+def _describe(fd: int) -> list[tuple[str, str]]:
+    """Return the fdinfo of a descriptor that was passed, with the line that older kernels leave out for an eventfd."""
+    try:
+        rows = procfs.fdinfo_rows("self", fd)
+    except PermissionError:  # before Linux 5.14, because the shim is undumpable
+        rows = [(name, value) for name, value in in_child.run(lambda: _rows_when_dumpable(fd))]
+    info = dict(rows)
+    if "eventfd-count" in info and eventfd.FIELD not in info:
+        rows.append((eventfd.FIELD, str(int(eventfd.is_semaphore(fd, info)))))
+    return rows
+
+
+def _rows_when_dumpable(fd: int) -> list[list[str]]:
+    syscalls.set_dumpable()  # the job still cannot trace this process, whose capabilities it lacks
+    return [list(row) for row in procfs.fdinfo_rows("self", fd)]

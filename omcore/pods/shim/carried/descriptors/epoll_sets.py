@@ -19,8 +19,7 @@ import termios
 
 from omcore.host.linux import epoll, kcmp, procfs, syscalls
 from omcore.host.linux.epoll import Entry
-from omcore.pods.shim import criu_images, processes
-from omcore.pods.shim.carried import in_child
+from omcore.pods.shim import criu_images, in_child, processes
 from omcore.pods.shim.open_files import events
 
 TYPE_CHECKING = False

@@ -12,7 +12,7 @@ import os
 from omcore.common.libc import libc
 from omcore.host.linux import procfs
 from omcore.pods.shim import criu_images
-from omcore.pods.shim.carried.memory import nameless, page_images
+from omcore.pods.shim.carried.memory import nameless, page_images, segment_numbers
 from omcore.pods.shim.carried.memory.calls import Inside
 
 TYPE_CHECKING = False
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from omcore.pods.shim.carried.agent import Agent
 
 MARK = "/memfd:omview-system-v-"
-_CREATE, _EXCLUSIVE, _REMOVE = 0o1000, 0o2000, 0
+_REMOVE = 0
 _DESTROYED = 0o1000  # of the mode: it goes with the last process that has it
 _HUGE_PAGES, _READ_ONLY, _IN_PLACE_OF = 0o4000, 0o10000, 0o40000
 _PAGE = os.sysconf("SC_PAGE_SIZE")
@@ -87,10 +87,14 @@ def restore(images: int, saved: Any, pids: list[int]) -> None:
     huge = {(pid, one.start) for pid, its in restored.items() for one in its if "ht" in one.flags}
     sizes = {number: -(-size // _PAGE) * _PAGE for _, number, size, _ in known}
     first = {number: (pid, start) for pid, start, _, number, _ in places}
-    for key, number, size, mode in known:
-        _make(key, number, size, mode & 0o777 | _HUGE_PAGES * (first.get(number) in huge))
-        if number in first:
-            _fill(number, images, _shmid(images, *first[number]))
+    segment_numbers.make(
+        [
+            (key, number, size, mode & 0o777 | _HUGE_PAGES * (first.get(number) in huge))
+            for key, number, size, mode in known
+        ]
+    )
+    for number in sizes.keys() & first.keys():
+        _fill(number, images, _shmid(images, *first[number]))
     for pid, its in restored.items():
         attachments: dict[tuple[int, int, int], list[procfs.Mapping]] = {}  # mprotect() and munmap() make pieces
         for _, start, size, number, writes in (place for place in places if place[0] == pid):
@@ -120,14 +124,6 @@ def _attach(agent: Agent, number: int, flags: int, size: int, pieces: list[procf
                 agent.call("madvise", piece.start, piece.size, _ADVICE[word])
             elif word == "lo":
                 agent.call("mlock2", piece.start, piece.size, 0)
-
-
-def _make(key: int, number: int, size: int, mode: int) -> None:
-    with open("/proc/sys/kernel/shm_next_id", "w", encoding="ascii") as file:
-        file.write(str(number))
-    got = libc.shmget(int(key), ctypes.c_size_t(size), _CREATE | _EXCLUSIVE | mode)
-    if got != number:
-        raise OSError(ctypes.get_errno(), f"System V memory {number} cannot be recreated")
 
 
 def _shmid(images: int, pid: int, start: int) -> int:
