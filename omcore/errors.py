@@ -87,10 +87,14 @@ class NotMovable(MigrationError):
 
 
 class CheckpointFailed(MigrationError):
-    """CRIU could not dump or restore; `log_tail` holds the end of its log."""
+    """CRIU could not dump or restore; `log_tail` holds the end of its log.
 
-    def __init__(self, text: str, hint: str = "", log_tail: str = "") -> None:
+    `in_criu`: CRIU was started and did not succeed, whether or not it left a log.
+    """
+
+    def __init__(self, text: str, hint: str = "", log_tail: str = "", in_criu: bool = False) -> None:
         super().__init__(text, hint)
+        self.in_criu = in_criu
         self.log_tail = log_tail
 
 

@@ -32,7 +32,7 @@ from omcore.jobs.home.exit_messages import SAVED_IN
 from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.registry import Jobs
 from omcore.jobs.runner.local_copy import LocalCopy
-from omcore.jobs.runner.rehearsal import rehearse
+from omcore.jobs.runner.rehearsal import check_restores, rehearse
 from omcore.jobs.runner.source import holds_what_others_wait_for
 from omcore.jobs.waiting import until
 from omcore.moves.driver.migrate import Migrator
@@ -170,6 +170,8 @@ class FileSaver:
                 self._connect_again(pieces)
             elif request.trial:
                 await self._try(pieces, images)
+            else:
+                await check_restores(self._jobs)
             await asyncio.to_thread(_finish_images, files, images, len(pieces))
             label, whole = await asyncio.to_thread(file_format.write, label, images, opened)
             if order.suspension:

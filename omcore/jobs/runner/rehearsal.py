@@ -11,6 +11,7 @@ from omcore.jobs.context import JobContext
 from omcore.jobs.runner.copy_pods import CopyPods
 from omcore.moves.state_machine.records import Epoch
 from omcore.pods.control.pod import Pod
+from omcore.pods.control.trial import save_and_restore
 from omcore.types import replace
 
 log = logging.getLogger(__name__)
@@ -28,9 +29,9 @@ async def rehearse(
 ) -> None:
     """Raise `CheckpointFailed` if the images of this move would not give the original back.
 
-    `apart`: the places whose files travel in the images.  A rehearsal that cannot be set up, or that lacks the node's
-    addresses, proves nothing and stops nothing: the destination still compares.  But a worker must pass one, because
-    its images were edited, and only a restore shows that any node can use them.
+    `apart`: the places whose files travel in the images.  If the rehearsal cannot be set up, or lacks the node's
+    addresses, `check_restores` takes its place.  But a worker must pass one, because its images were edited, and only a
+    restore shows that any node can use them.
     `images` and `rss_bytes` are for a saved job, whose `move` only names the pod.
     """
     records, context, needed = jobs.records, jobs.context, copy.part is not None and copy.part.worker
@@ -38,6 +39,7 @@ async def rehearse(
         if needed:
             raise CheckpointFailed("there is too little memory here for a trial restore", "End something here.")
         log.info("no rehearsal job=%s reason=memory", copy.id[:8])
+        await check_restores(jobs)
         return
     pod = None
     try:
@@ -51,10 +53,11 @@ async def rehearse(
         dest = context.cluster.infos.get(copy.record.peer) if copy.record and copy.record.peer else None
         images = images or records.images(copy.id, move)
         await pod.rehearse(images, REHEARSAL_S * context.patience(), dest.processor if dest else "")
+        return
     except (CopyDiffers, WrongProcessor):
         raise
     except (OmError, OSError) as error:
-        if isinstance(error, CheckpointFailed) and error.log_tail and not failed_at_network(error.log_tail):
+        if isinstance(error, CheckpointFailed) and error.in_criu and not failed_at_network(error.log_tail):
             jobs.criu_logs.note(copy.id, copy.home(), error)
             raise  # once the original has ended, no node could restore these images either
         if needed:
@@ -66,3 +69,14 @@ async def rehearse(
         if copy.trial is pod:
             copy.trial = None
         records.drop_pod(copy.id, move)
+    await check_restores(jobs)
+
+
+async def check_restores(jobs: JobContext) -> None:
+    """Raise `CheckpointFailed` unless a small program can be saved and restored on this node."""
+    try:
+        await save_and_restore(jobs.criu)
+    except (OmError, OSError) as error:
+        why = error.text if isinstance(error, OmError) else error.strerror
+        node = jobs.context.info.name
+        raise CheckpointFailed(f"restores do not work on {node} ({why})", f"Run on {node}: omview doctor") from error

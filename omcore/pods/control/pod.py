@@ -389,9 +389,11 @@ def _checkpoint_error(answer: dict[str, Any]) -> CheckpointFailed:
         hint = IN_A_MOMENT if answer["momentary"] else "Leave it where it is, or try again when it no longer has that."
         return CopyDiffers(f"the copy would not be the same: {clean(answer['text'], 360)}", hint)
     log = answer["log"]
+    if not log and answer.get("in_criu"):
+        return CheckpointFailed(answer["text"], "Run `omview doctor`.", in_criu=True)
     if not log:
         return CheckpointFailed(answer["text"], answer["hint"])
     sentence, hint = explain(log)
     if "took longer" in answer["text"]:
         sentence = answer["text"]
-    return CheckpointFailed(sentence, hint, log)
+    return CheckpointFailed(sentence, hint, log, in_criu=True)
