@@ -13,6 +13,7 @@ import pytest
 
 from omcore.cluster.protocol.requests import ResumeFile
 from omcore.errors import CheckpointFailed, CopyDiffers, ImageRefused, NotMovable, Refused
+from omcore.host.linux import procfs
 from tests.io.enginekit import ended, pair
 from tests.recovery.kit import Job
 from tests.saved.kit import contents, kill, resume, save, start
@@ -272,3 +273,14 @@ async def test_the_jobs_files_count_for_the_room_in_memory(ash, work, monkeypatc
     with pytest.raises(Refused, match=r"it needs|is in memory"):
         await save(job, work / "job")
     assert await job.do("1 + 1") == "2"
+
+
+async def test_a_limit_that_this_node_cannot_give_stops_a_resume_unless_as_is(ash, work, monkeypatch):
+    job = await start(ash, work, "n = 41")
+    await save(job, work / "job")
+    low = [(number, 8, 8) for number in range(16)]
+    monkeypatch.setattr("omcore.moves.preflight.priorities._may", lambda _: False)
+    monkeypatch.setattr(procfs, "limits", lambda of, real=procfs.limits: low if of == "self" else real(of))
+    with pytest.raises(Refused, match="the hard limit here is 8"):
+        await resume(ash, work / "job")
+    assert await (await resume(ash, work / "job", as_is=True)).do("n + 1") == "42"

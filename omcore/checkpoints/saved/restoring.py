@@ -91,6 +91,8 @@ class FileRestorer:
         here = self._context.info.name
         if self._context.settings.drain:
             raise Refused(f"{here} is drained: nothing starts on it.", f"omview undrain {here}")
+        if choices.as_is:  # the job then gets lower limits, and its user is told
+            needs = replace(needs, limits=())
         for check in (await self._preflight.check(CheckNeeds(pack(needs)), self._context.me)).checks:
             if check.fatal and check.code not in IN_MEMORY:
                 of_files = check.code.startswith(("file_", "cwd_"))  # their hints are for a move
