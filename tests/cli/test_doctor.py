@@ -124,6 +124,8 @@ def test_logging_out_is_warned_of_where_systemd_cleans_up(tmp_path: Path, monkey
     paths = Paths(tmp_path, runtime, tmp_path, tmp_path, tmp_path)
     (line,) = doctor.logout_lines(paths, tmp_path / "run", tmp_path / "linger")
     assert (line.level, line.fix) == ("warn", "loginctl enable-linger nobody")
+    on_disk = Paths(tmp_path, Path("/usr/omview"), tmp_path, tmp_path, Path("/dev/shm/omview-test"))
+    assert list(doctor.logout_lines(on_disk, tmp_path / "run", tmp_path / "linger")) == [line]
     (tmp_path / "linger/nobody").touch()
     (line,) = doctor.logout_lines(paths, tmp_path / "run", tmp_path / "linger")
     assert line.level == "ok"

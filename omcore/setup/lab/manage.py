@@ -198,7 +198,9 @@ def _wait_for_engines(directory: Path, plan: Plan) -> None:
             if os.path.exists(root + engine_socket(host_environment(plan.environ, host.name))):
                 waiting.discard(host.number)
         if found is None or time.monotonic() > deadline:
-            raise LabError("the engines of the lab do not answer", f"their log is {ENGINE_LOG} in each host")
+            silent = [host for host in found.hosts if host.number in waiting] if found else []
+            said = "".join(f" ({one.name}: {_tail(Path(f'/proc/{one.pid}/root{ENGINE_LOG}'))})" for one in silent[:1])
+            raise LabError(f"the engines of the lab do not answer{said}", "try again when the machine is less busy")
         time.sleep(_STEP_S)
 
 

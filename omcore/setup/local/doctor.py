@@ -19,13 +19,24 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 
 from omcore.common import remedies
-from omcore.common.paths import ASIDE, Paths, find_paths, is_taken, is_tmpfs, places_in_use, private_fault
+from omcore.common.paths import (
+    ASIDE,
+    SHARED_MEMORY,
+    Paths,
+    find_paths,
+    is_taken,
+    is_tmpfs,
+    places_in_use,
+    private_fault,
+)
 from omcore.common.text import clean
 from omcore.errors import OmError
 from omcore.host.criu import check, find_criu
 from omcore.host.get_criu import MINIMUM, dotted, get_criu, get_passt
-from omcore.host.linux import cgroups
+from omcore.host.linux import cgroups, kernel
+from omcore.host.linux.kernel import rseq
 from omcore.host.linux.user_name import user_name
+from omcore.jobs.store import volatile_directory
 from omcore.moves.files.home_mount import prefix_of
 from omcore.pods.shim.forwarding import fuse
 from omcore.setup.local.doctor_network import network_lines, wants_passt
@@ -42,7 +53,7 @@ TRY_SECONDS = 120.0
 ROOM_BYTES = 512 * 1024 * 1024  # below this a move of an ordinary program may not fit
 SMALLEST = (60, 16)  # columns and rows of the app's full screens
 MAY_WORK = "programs that do not use it can still move"
-KERNEL = (5, 9)  # CAP_CHECKPOINT_RESTORE and clone3 with a chosen PID
+KERNEL = (5, 10)  # the oldest that is tested; CAP_CHECKPOINT_RESTORE came with 5.9
 PROGRAMS = {"ip": "iproute2", "nft": "nftables", "unshare": "util-linux", "nsenter": "util-linux"}
 
 Say = Callable[[str], None]
@@ -121,7 +132,7 @@ def criu_lines(in_use: Paths | None = None) -> Lines:
     yield _ok("CRIU", f"{version} in {criu.command[-1]}")
     yield from version_lines(criu, in_use or find_paths())
     if why := why_no_move(criu):
-        fix = "fix the other bad lines first; otherwise this kernel may lack CONFIG_CHECKPOINT_RESTORE"
+        fix = "fix the other bad lines first; otherwise report this output"
         yield _bad("CRIU check", f"a program could not be saved and restored: {clean(why, 200)}", fix)
         return
     yield _ok("CRIU check", "a program was saved and restored in a pod")
@@ -154,9 +165,11 @@ def pod_lines(proc: Path = PROC) -> Lines:
 def kernel_lines(proc: Path = PROC) -> Lines:
     """Check the features of the kernel."""
     release = platform.release()
-    found = re.match(r"(\d+)\.(\d+)", release)
-    if found and (int(found[1]), int(found[2])) < KERNEL:
-        yield _bad("kernel", f"{release} is older than {KERNEL[0]}.{KERNEL[1]}", "boot a newer kernel")
+    if kernel.VERSION < KERNEL:
+        yield _bad("kernel", f"{release} is older than {dotted(KERNEL)}", "boot a newer kernel")
+    elif not rseq.can_be_saved():
+        text = f"{release} cannot save programs that use rseq; omview switches it off in glibc, and others do not move"
+        yield _warn("kernel", text, f"boot Linux {dotted(rseq.READABLE_FROM)} or newer")
     else:
         yield _ok("kernel", release)
     absent = [
@@ -269,8 +282,9 @@ def aside_lines(paths: Paths) -> Lines:
 
 
 def logout_lines(paths: Paths, run: Path = Path("/run"), lingers: Path = Path("/var/lib/systemd/linger")) -> Lines:
-    """Check whether systemd deletes the runtime directory at logout, without which jobs cannot be reached."""
-    if os.geteuid() == 0 or not (run / "systemd/system").is_dir() or not paths.runtime.is_relative_to(run / "user"):
+    """Check whether systemd deletes the records of jobs at logout, without which they cannot be reached."""
+    deleted = paths.runtime.is_relative_to(run / "user") or volatile_directory(paths).is_relative_to(SHARED_MEMORY)
+    if os.geteuid() == 0 or not (run / "systemd/system").is_dir() or not deleted:
         return
     user = user_name(os.geteuid())
     if (lingers / user).exists():
