@@ -13,7 +13,7 @@ PYTEST := $(BIN)/python -m pytest -n 3 --dist loadgroup --durations=8
 SLURM := slurmctld slurmd sbatch=slurm-client munged=munge
 FAST_TESTS := $(addprefix tests/,core cli view snapshots contract sim test_rules.py test_mechanisms.py test_attack_cases.py)
 
-.PHONY: help venv apt criu demo test-fast test test-all compile-tests check docs test-install format bench bench-migrate bench-balance bench-spread bench-checkpoint bench-queue bench-caches bench-gossip bench-net bench-net-home test-net-home bench-loss bench-keys fuzz monkey test-guards test-suites test-generated test-kinds test-arm test-machines test-processors test-slurm chaos deputy screenshots build clean
+.PHONY: help venv apt criu demo test-fast test test-all compile-tests check docs test-install format bench bench-migrate bench-balance bench-spread bench-checkpoint bench-queue bench-caches bench-gossip bench-net bench-net-home test-net-home bench-loss bench-keys fuzz monkey test-guards test-suites test-generated test-kinds test-arm test-kernels test-machines test-processors test-slurm chaos deputy screenshots build clean
 
 help: ## List the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## /{printf "  make %-13s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -138,6 +138,10 @@ bench-keys: venv ## From a key to the screen, with 2,000 processes and with 100,
 test-arm: venv ## Move and adopt on aarch64, which QEMU plays (an hour): ARM="tests/io/test_adopt.py -k tree"
 	@bash tools/apt.sh cpio qemu-system-aarch64=qemu-system-arm
 	@bash tools/arm.sh $(or $(ARM),tests/io/test_pod_moves.py tests/io/test_pod_rootless.py tests/io/test_adopt.py)
+
+test-kernels: venv criu ## Boot Debian's kernels under QEMU, and move jobs there as an ordinary user: KERNELS="5.10 6.1 6.12" QUICK=1
+	@bash tools/apt.sh cpio depmod=kmod qemu-system-x86_64=qemu-system-x86 mke2fs=e2fsprogs
+	@$(BIN)/python -m tools.kernels $(KERNELS) $(if $(QUICK),--quick)
 
 test-machines: venv criu ## Two whole machines under QEMU: clocks, firewall, power cut, reboot, an hour of moves: MINUTES=5
 	@bash tools/apt.sh mmdebstrap faketime qemu-system-x86_64=qemu-system-x86 debugfs=e2fsprogs

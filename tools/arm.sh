@@ -8,26 +8,14 @@ cd "$(dirname "$0")/.."
 place=$PWD/build/arm
 root=$place/root
 
-# apt for another processor and two Debians (the first whose CRIU is new enough is not out yet), with lists of its own.
-apt() {
-    apt-get -qq -y -o APT::Architecture=arm64 -o APT::Architectures=arm64 -o APT::Default-Release=trixie \
-        -o APT::Sandbox::User=root -o APT::Install-Recommends=0 -o APT::Keep-Downloaded-Packages=1 \
-        -o Binary::apt-get::APT::Keep-Downloaded-Packages=1 -o Acquire::Languages=none -o Debug::NoLocking=1 \
-        -o Dir::Etc::sourcelist="$place/apt/sources.list" -o Dir::Etc::sourceparts=/dev/null \
-        -o Dir::Etc::preferencesparts=/dev/null -o Dir::State::lists="$place/apt/lists" \
-        -o Dir::State::status="$place/apt/status" -o Dir::Cache="$place/apt" "$@" </dev/null
-}
+source tools/private_apt.sh
 
 get_system() {
-    local mirror keyring package
+    local package
     echo "getting Debian for arm64 (about 150 MB) ..."
     rm -rf "$place"
-    mkdir -p "$place"/apt/{lists,archives}/partial "$root"/usr/{bin,sbin,lib}
-    touch "$place/apt/status" # nothing is installed: so all that is needed comes
-    mirror=$(.venv/bin/python -c "from omcore.host.get_criu import find_mirror; print(find_mirror())")
-    keyring=$(ls /usr/share/keyrings/debian-archive-keyring.* | head -1)
-    printf "deb [signed-by=$keyring] $mirror %s main\n" trixie forky >"$place/apt/sources.list"
-    apt update
+    mkdir -p "$root"/usr/{bin,sbin,lib}
+    private_apt "$place/apt" arm64 trixie forky # the first Debian whose CRIU is new enough is not out yet
     apt --download-only install {criu,libcompel1,libnl-3-200}/forky linux-image-arm64 python3 libstdc++6 kmod bash dash \
         coreutils util-linux bsdutils mount procps grep sed findutils mawk hostname iproute2 nftables
     ln -s usr/bin usr/sbin usr/lib "$root"
