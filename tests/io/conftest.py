@@ -17,6 +17,7 @@ import pytest
 
 from omcore.client import SocketClient, connect
 from omcore.common.paths import SHARED_MEMORY, find_paths
+from omcore.host.linux.kernel import rseq
 from omcore.setup.remote import wheels
 from omview.cli import add
 from tests.io.addkit import OMVIEW, PRIVSEP, SSHD, There, elsewhere
@@ -156,3 +157,12 @@ def remote_engine(remote: Remote) -> Iterator[Remote]:
     subprocess.run([OMVIEW, "serve", "--daemon"], env=remote.env, check=True, capture_output=True)
     yield remote
     subprocess.run([OMVIEW, "serve", "--stop"], env=remote.env, check=True, capture_output=True)
+
+
+@pytest.fixture(autouse=True)
+def _plain_processes_as_in_a_pod():
+    """Where the kernel cannot save rseq, that would be a further reason in every preflight of a plain process."""
+    with pytest.MonkeyPatch.context() as patch:
+        if not rseq.can_be_saved():
+            patch.setenv("GLIBC_TUNABLES", "glibc.pthread.rseq=0")
+        yield

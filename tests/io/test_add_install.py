@@ -264,8 +264,11 @@ async def test_one_that_is_the_same_file_for_file_is_used(mine: Engine, there: T
 
 
 async def test_a_machine_where_nothing_can_move_joins_with_a_warning(mine, there):
-    (there.place / "tools/omview").write_text(f'#!/bin/sh\nPATH=/none exec {OMVIEW} "$@"\n')  # the trial needs `sleep`
-    (there.place / "tools/omview").chmod(0o755)
+    criu, omview = there.place / "failing-criu", there.place / "tools/omview"
+    criu.write_text('#!/bin/sh\n[ "$1" = --version ] && echo Version: 4.2\n')
+    omview.write_text(f'#!/bin/sh\nOMVIEW_CRIU={criu} exec {OMVIEW} "$@"\n')
+    for script in (criu, omview):
+        script.chmod(0o755)
     said = await admit(program=None)
     assert said.startswith(f"{DONE} But a trial move failed there: ")
     assert said.endswith("omview --host cedar doctor")

@@ -33,7 +33,8 @@ PROJECT = Path(__file__).parents[2]
 UID = "61234"  # nobody's: a number is all that the kernel asks for
 LIBRARIES = ("zmq", "msgspec", "psutil", "cryptography", "cffi", "_cffi_backend", "zeroconf", "ifaddr", "click")
 ADDRESSES = ("10.99.77.1", "10.99.77.2")
-NEEDS_TWO_NETWORKS = frozenset({"tcp-listener"})
+NEEDS_TWO_NETWORKS = frozenset({"tcp-listener", "tcp-inside", "udp"})
+"""In one network, their ports are taken by the frozen original."""
 
 
 class Unable(Exception):

@@ -10,6 +10,7 @@ import pytest
 
 from omcore.common.paths import SHARED_MEMORY
 from omcore.host.criu import find_criu
+from omcore.host.linux.kernel import rseq
 from omcore.moves.preflight.table import ROWS
 from tests.kinds.judge import faults, promised, root_is_weak
 from tests.kinds.pair import Pair, Unable, Who, pair
@@ -62,6 +63,10 @@ def carry_out(pairs: Pairs, who: Who, name: str) -> None:
     weak = root_is_weak()
     if promised(kind, who, weak) == IMPOSSIBLE:
         pytest.skip("that user cannot make such a program")
+    if name.startswith("tcp-multipath") and not os.path.exists("/proc/sys/net/mptcp"):
+        pytest.skip("this kernel has no multipath TCP")
+    if name == "terminal-dash-nested" and not rseq.can_be_saved():
+        pytest.skip("it clears its environment, so this kernel refuses it for rseq first")
     both = pairs.get_ready(who)
     if isinstance(both, str):
         pytest.skip(both)
