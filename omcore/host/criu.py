@@ -245,6 +245,10 @@ _MEANINGS: tuple[tuple[str, Explain], ...] = (
         ),
     ),
     (
+        r"Can't set \d+:\d+ \(len \d+\): Protocol not available",
+        _words("a socket of the job has an option that the kernel there lacks", "Choose a node with a newer kernel."),
+    ),
+    (
         r"remote mmap\(\) failed: Resource temporarily unavailable",
         _words("the job locks all of its memory, and may lock no more", "Start it with a higher `ulimit -l`."),
     ),

@@ -122,3 +122,15 @@ def test_a_criu_in_path_is_found(tmp_path: Path) -> None:
     found = find_criu({"PATH": str(program.parent), "HOME": str(tmp_path), "XDG_RUNTIME_DIR": "/run/short"})
     assert found is not None  # a system's own one comes before it
     assert found.version >= (4, 2) or found.command != (str(program),)
+
+
+@pytest.mark.parametrize(
+    ("error", "reason"),
+    [
+        ("sockets: Can't set 1:72 (len 4): Protocol not available", "an option that the kernel there lacks"),
+        ("7 has rseq but kernel lacks get_rseq_conf feature", "restartable sequences"),
+        ("remote mmap() failed: Resource temporarily unavailable", "locks all of its memory"),
+    ],
+)
+def test_what_an_older_system_cannot_do_is_named(error: str, reason: str) -> None:
+    assert reason in explain(f"(00.010) Error (criu/file.c:1): {error}\n")[0]

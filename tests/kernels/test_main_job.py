@@ -177,6 +177,7 @@ def test_a_job_saved_under_another_kernel_resumes_or_an_older_kernel_refuses_it(
     done = two.omview("node1", "resume", "-d", str(copy))
     if done.returncode and kernel.version_of(file.stem) > kernel.VERSION:
         assert not two.living()
+        assert "kernel" in done.stderr
         pytest.skip(f"refused: {done.stderr}")
     assert done.returncode == 0, done.stderr
     assert answer(two, done.stdout.split()[0]) == "2 exact node1"
