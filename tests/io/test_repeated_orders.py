@@ -55,6 +55,7 @@ async def signals_of(job):
 async def job(ash, birch, monkeypatch):
     for module in ("monitor.one_process", "moves.driver.to_home"):
         monkeypatch.setattr(f"omcore.{module}.ANSWER_S", 60)
+    monkeypatch.setattr("omcore.checkpoints.recovery.calls.ASK_S", 60)  # or ash may be given up while it restarts
     await pair(ash, birch)
     job = await Job.start(ash, Path("/usr"), BLOCK)
     await birch.until(lambda view: view.jobs)
