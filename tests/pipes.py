@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import fcntl
+import os
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -17,6 +18,9 @@ def wide_pipes() -> Iterator[str]:
 
     Gives why no job can leave this machine lazily nevertheless; "" where it can.
     """
+    if os.geteuid():  # the note of a run by root is not ours
+        yield freezer.why_not_send()[0]
+        return
     setting, note = Path("/proc/sys/fs/pipe-max-size"), Path(SHARED_MEMORY) / "omview-test-pipes"
     with contextlib.ExitStack() as stack:
         if "pipes" in freezer.why_not_send()[0] or note.exists():
