@@ -2,18 +2,35 @@
 
 from __future__ import annotations
 
+# The values of `OmError.code`.  They travel between nodes, and never change.
+TRANSIENT = "transient"  # the obstacle passes, so a move is retried a few times
+OTHER_FILES = "other_files"  # a file was missing or differed at the restore
+AFTER_ROUNDS = "after_rounds"  # the freeze after copying ahead was rolled back
+NEEDS_CRIU = "needs_criu"  # a node lacks a suitable CRIU
+MAY_HAVE_STARTED = "may_have_started"  # an older runner knows the job that it is asked to start
+
 
 class OmError(Exception):
-    """Base class of all expected errors; caught at the edges: driver loop, CLI, UI worker."""
+    """Base class of all expected errors; caught at the edges: driver loop, CLI, UI worker.
+
+    `text` and `hint` are for people.  Programs decide by the class and by `code`; whoever passes the hint on in
+    another error passes the code, too.
+    """
 
     title = "Something failed"
     exit_code = 1
     repeated = False  # it ended a call to another node that was sent more than once
 
-    def __init__(self, text: str, hint: str = "") -> None:
+    def __init__(self, text: str, hint: str = "", *, code: str = "") -> None:
         super().__init__(text)
         self.text = text
         self.hint = hint
+        self.code = code
+
+    @property
+    def transient(self) -> bool:
+        """Whether trying again in a moment may help."""
+        return self.code == TRANSIENT
 
 
 class UsageError(OmError):
@@ -64,18 +81,15 @@ class EngineUnreachable(TransportError):
     title = "No engine"
 
 
-OTHER_FILES, AFTER_ROUNDS = "other_files", "after_rounds"
-"""Codes of failed moves: a file was missing or differed at the restore; the freeze after copying ahead was undone."""
 STREAM_CUT = "the stream was cut before its end"
 IN_A_MOMENT = "Try again in a moment."
-"""The hint for a transient obstacle in a busy program.  A move retries such failures automatically a few times."""
+"""The hint that goes with `TRANSIENT`.  Older nodes know only this sentence."""
 
 
 class MigrationError(OmError):
     """A move failed; the job keeps running where it was."""
 
     title = "Not moved"
-    code = ""  # for failures that another try may get past
 
 
 class Refused(MigrationError):
@@ -92,8 +106,8 @@ class CheckpointFailed(MigrationError):
     `in_criu`: CRIU was started and did not succeed, whether or not it left a log.
     """
 
-    def __init__(self, text: str, hint: str = "", log_tail: str = "", in_criu: bool = False) -> None:
-        super().__init__(text, hint)
+    def __init__(self, text: str, hint: str = "", log_tail: str = "", in_criu: bool = False, *, code: str = "") -> None:
+        super().__init__(text, hint, code=code)
         self.in_criu = in_criu
         self.log_tail = log_tail
 

@@ -37,7 +37,7 @@ from omcore.cluster.protocol.messages import CheckNeeds, Examined, NeedsChecked
 from omcore.cluster.protocol.requests import Migrate
 from omcore.common import faults
 from omcore.common.text import clean
-from omcore.errors import CheckpointFailed, NotMovable, OmError, PodError, Refused, UsageError
+from omcore.errors import NEEDS_CRIU, CheckpointFailed, NotMovable, OmError, PodError, Refused, UsageError
 from omcore.host.forking.client import STANDALONE
 from omcore.host.linux import freezer
 from omcore.host.linux.proc import TICKS_PER_S
@@ -155,7 +155,9 @@ class Adoptions:
         answer = await self._context.ask(dest, question, NeedsChecked, ASK_S)
         fatal = first_obstacle((*answer.checks, *no_way_back(self._context, None, dest)), unasked=unasked)
         if fatal is not None:
-            raise Refused(f"{_name(look.standing)} cannot move to {name}: {fatal.text}.", fatal.hint)
+            raise Refused(
+                f"{_name(look.standing)} cannot move to {name}: {fatal.text}.", fatal.hint, code=fatal.error_code
+            )
 
     # -- adopting
 
@@ -185,7 +187,9 @@ class Adoptions:
             if start and look.standing.start != start:
                 raise UsageError(f"Process {pid} has ended.")
             if (fatal := first_obstacle(look.checks, allow_unknown, bool(unasked))) is not None:
-                raise NotMovable(f"{_name(look.standing)} cannot be adopted: {fatal.text}.", fatal.hint)
+                raise NotMovable(
+                    f"{_name(look.standing)} cannot be adopted: {fatal.text}.", fatal.hint, code=fatal.error_code
+                )
             check_policy(self._jobs, files or "check")
             if dest != self._context.me:
                 await self._check_destination(look, dest, files or "check", bool(unasked))
@@ -203,7 +207,7 @@ class Adoptions:
             moved = await self._migrator.migrate(request, "balancer" if unasked else "you")
         except OmError as error:
             text = f"{home.meta.name} is a job now and keeps running here, but did not move: {error.text}"
-            raise type(error)(text, error.hint) from error
+            raise type(error)(text, error.hint, code=error.code) from error
         both = (result.freeze_s or 0.0) + (moved.freeze_s or 0.0)
         return replace(moved, freeze_s=both, total_s=result.total_s + moved.total_s)
 
@@ -334,13 +338,15 @@ class Adoptions:
         if not now.alive or _fixed_facts(now) != _fixed_facts(surroundings):
             raise Refused(f"{_name(surroundings)} has just changed what it is connected to.", "Try again.")
         if (fatal := first_obstacle(inspection.checks)) is not None:
-            raise Refused(f"{_name(surroundings)} cannot be adopted now: {fatal.text}.", fatal.hint)
+            raise Refused(
+                f"{_name(surroundings)} cannot be adopted now: {fatal.text}.", fatal.hint, code=fatal.error_code
+            )
         return now
 
     async def _save(self, images: Path, surroundings: Surroundings, place: Path, look: Look) -> Saved:
         account = look.account
         if self._jobs.criu is None:
-            raise CheckpointFailed("There is no CRIU here.", "omview doctor --fix")
+            raise CheckpointFailed("There is no CRIU here.", "omview doctor --fix", code=NEEDS_CRIU)
         probes = str(self._jobs.records.user_directory(account) / "adopting") if account else ""
         history = look.looked.needs.processor.history
         question = Save(self._jobs.criu, surroundings, str(images), str(place), probes, look.waits, history)

@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator, Iterable, Iterator
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Self, TypeVar
 
-from omcore import errors
+from omcore import errors, older_wording
 from omcore.client.api import Client
 from omcore.cluster.protocol import requests
 from omcore.engine.runtime.control_socket import frame, peer_pid, read_frame
@@ -27,7 +27,8 @@ def error_of(failed: requests.Failed) -> OmError:
     kind = getattr(errors, failed.kind, OmError)
     if not (isinstance(kind, type) and issubclass(kind, OmError)):
         kind = OmError
-    return kind(failed.text, failed.hint)
+    code = older_wording.error_code(failed.text, failed.hint) if failed.code is None else failed.code
+    return kind(failed.text, failed.hint, code=code)
 
 
 class Stream:

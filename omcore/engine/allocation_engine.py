@@ -17,7 +17,7 @@ from pathlib import Path
 from omcore.common import paths
 from omcore.config import Config, load_config
 from omcore.engine.launch import engine_inside
-from omcore.errors import OmError, Refused
+from omcore.errors import NEEDS_CRIU, OmError, Refused
 from omcore.host.criu import find_criu
 from omcore.host.get_criu import MINIMUM
 from omcore.host.linux import procfs, syscalls
@@ -42,7 +42,9 @@ def check_machine() -> None:
         text = f"{node} forbids user namespaces, and omview cannot run or save a job without them."
         raise Refused(text, "Run the command without omview batch, or ask the administrator to allow them.")
     if (criu := find_criu(private=paths.find_paths().criu)) is None or criu.version < MINIMUM:
-        raise Refused(f"There is no suitable CRIU on {node}.", "On the login node: omview doctor --fix")
+        raise Refused(
+            f"There is no suitable CRIU on {node}.", "On the login node: omview doctor --fix", code=NEEDS_CRIU
+        )
 
 
 def _has_user_namespaces() -> bool:

@@ -202,6 +202,16 @@ def _words(text: str, hint: str) -> Explain:
     return lambda match: (text.format(*match.groups()), hint.format(*match.groups()))
 
 
+class _Transient:
+    """Explains an error that another try may not meet."""
+
+    def __init__(self, text: str) -> None:
+        self._text = text
+
+    def __call__(self, match: re.Match[str]) -> tuple[str, str]:
+        return self._text, IN_A_MOMENT
+
+
 _BAD_SIZE = r"File (\S+) has bad size (\d+) \(expect (\d+)\)"
 _BAD_BUILD = r"File (\S+) has bad build-ID"
 _MISSING = r"Can't open file (\S+) on restore|Can't open (?:file )?(\S+): No such file|Can't open vma|Can't open cwd"
@@ -216,15 +226,15 @@ _MEANINGS: tuple[tuple[str, Explain], ...] = (
     ),
     (
         r"Connected TCP socket|tcp-established|In-flight connection",
-        _words("the job has an open TCP connection", IN_A_MOMENT),
+        _Transient("the job has an open TCP connection"),
     ),
     (  # CRIU has consumed the pending error, which preflight reports as a loss
         r"skqueue: recvmsg fail: error: Connection reset",
-        _words("a unix connection of the job was reset", IN_A_MOMENT),
+        _Transient("a unix connection of the job was reset"),
     ),
     (  # CRIU cannot read a queue whose first segment is acknowledged in part
         r"recv failed \(\d+, want \d+\)",
-        _words("a TCP connection of the job is in the middle of a segment", IN_A_MOMENT),
+        _Transient("a TCP connection of the job is in the middle of a segment"),
     ),
     (  # only root may make a socket's buffer larger than the machine's limit
         r"Can't restore .*(?:(send)|recv) queue data.*(?:temporarily unavailable|allocate memory)",
@@ -281,7 +291,7 @@ _MEANINGS: tuple[tuple[str, Explain], ...] = (
     ),
     (
         r"Can't open mapped \[.* \(deleted\)\]",
-        _words("the job was just making memory that its processes share", IN_A_MOMENT),
+        _Transient("the job was just making memory that its processes share"),
     ),
     (
         r"ghost file .*|ghost limit|increase limit",
@@ -339,6 +349,20 @@ def code_of(log: str) -> str:
     return OTHER_FILES if any(re.search(of_files, error) for error in last_errors(log)) else ""
 
 
+def _known_cause(errors: list[str]) -> tuple[re.Match[str], Explain] | None:
+    for error in errors:
+        for pattern, meaning in _MEANINGS:
+            if match := re.search(pattern, error):
+                return match, meaning
+    return None
+
+
+def is_transient(log: str) -> bool:
+    """Return whether the cause that `explain` finds in a CRIU log may have passed in a moment."""
+    known = _known_cause(last_errors(log))
+    return known is not None and isinstance(known[1], _Transient)
+
+
 def explain(log: str) -> tuple[str, str]:
     """Return a one-sentence explanation of a CRIU log, and a hint.  The first known error is taken as the cause.
 
@@ -346,10 +370,9 @@ def explain(log: str) -> tuple[str, str]:
     An empty log gives a sentence that says so.
     """
     errors = last_errors(log)
-    for error in errors:
-        for pattern, meaning in _MEANINGS:
-            if match := re.search(pattern, error):
-                return meaning(match)
+    if known := _known_cause(errors):
+        match, meaning = known
+        return meaning(match)
     if errors:
         cause = next((error for error in errors if not _FOLLOWS.match(error)), errors[0])
         more = "; ".join([clean(error, _QUOTED_CHARS) for error in errors if error != cause][-_QUOTED:])

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from omcore.common.text import clean
-from omcore.errors import Refused, UsageError
+from omcore.errors import NEEDS_CRIU, Refused, UsageError
 from omcore.jobs.context import JobContext
 from omcore.jobs.network_options import NetworkOptions
 from omcore.moves.files.volumes import is_shared
@@ -23,7 +23,9 @@ def check_checkpoints(jobs: JobContext, policy: CheckpointPolicy, network: Netwo
         text = f"A job with --net {network.net} has no checkpoints: its connections cannot go back in time."
         raise Refused(text, "Start it with --net host or --net none.")
     if jobs.criu is None:
-        raise Refused(f"{jobs.context.info.name} has no CRIU to take checkpoints with.", "omview doctor --fix")
+        raise Refused(
+            f"{jobs.context.info.name} has no CRIU to take checkpoints with.", "omview doctor --fix", code=NEEDS_CRIU
+        )
 
 
 def start_notice(cwd: str, node: str) -> str:

@@ -6,7 +6,7 @@ import resource
 
 from omcore.engine.runtime.context import Context
 from omcore.engine.runtime.user_shares import room_for
-from omcore.errors import Refused
+from omcore.errors import IN_A_MOMENT, NEEDS_CRIU, TRANSIENT, Refused
 from omcore.host.users.rules import ROOT
 from omcore.jobs.registry import Jobs
 from omcore.language.node_settings import how_to_open
@@ -74,12 +74,12 @@ def reserve(jobs: Jobs, prepare: Prepare, user: str) -> None:
     """Reserve memory for an incoming guest; raises `Refused`."""
     name, reserved = jobs.context.info.name, jobs.reserved
     if jobs.criu is None:
-        raise Refused(f"{name} has no CRIU.", "Run there: omview doctor --fix")
+        raise Refused(f"{name} has no CRIU.", "Run there: omview doctor --fix", code=NEEDS_CRIU)
     for job in reserved.keys() - set(jobs.coming()):
         del reserved[job]
     users = [whose for job, (whose, _) in reserved.items() if job != prepare.job]
     if users.count(user) >= MOVES_IN or len(users) >= MOVES_IN_ALL:
-        raise Refused(f"{name} is receiving {len(users)} jobs already.", "Try again in a moment.")
+        raise Refused(f"{name} is receiving {len(users)} jobs already.", IN_A_MOMENT, code=TRANSIENT)
     if prepare.job not in jobs.homes:
         refuse_guest(jobs, prepare.job, user)
     if 2 * prepare.rss_bytes > jobs.room():

@@ -15,7 +15,16 @@ from omcore.cluster.protocol.codec import MAX_PEER_BYTES, pack, unpack
 from omcore.cluster.protocol.messages import Launch, Launched, Reserve, Reserved, Unreserve
 from omcore.common.text import clean
 from omcore.engine.runtime.handlers import Handlers
-from omcore.errors import NotTrusted, OmError, PeerUnreachable, PodError, Refused, RemoteProtocolError, UsageError
+from omcore.errors import (
+    MAY_HAVE_STARTED,
+    NotTrusted,
+    OmError,
+    PeerUnreachable,
+    PodError,
+    Refused,
+    RemoteProtocolError,
+    UsageError,
+)
 from omcore.host.linux.user_name import user_name
 from omcore.host.users.confinement import FREE, Confinement, within
 from omcore.jobs.addresses import candidates
@@ -49,7 +58,6 @@ from omcore.types import (
 )
 
 LAUNCH_S, RESERVE_S, REPORT_S = 20.0, 5.0, 3.0
-_KNOWN_TO_OLDER = "That job cannot be started twice."
 LIFE_COST = 10.0
 """A job's start and end cost the loop about this many times as much as recording it.  Charged up front."""
 COMMAND_CHARS = 2048
@@ -338,7 +346,7 @@ def _proves_no_start(error: OmError) -> bool:
 
     A repeated request can reach the runner's next engine, which may refuse it without a look at its jobs.
     """
-    if isinstance(error, PeerUnreachable | RemoteProtocolError) or error.text == _KNOWN_TO_OLDER:
+    if isinstance(error, PeerUnreachable | RemoteProtocolError) or error.code == MAY_HAVE_STARTED:
         return False
     return not (error.repeated and isinstance(error, NotTrusted))
 

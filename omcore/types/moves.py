@@ -7,6 +7,8 @@ from typing import Annotated
 
 import msgspec
 
+from omcore import older_wording
+from omcore.errors import NEEDS_CRIU, TRANSIENT
 from omcore.types.ids import Files, JobId
 
 
@@ -151,6 +153,9 @@ class Verdict(StrEnum):
     NO = "no"
 
 
+_OF_CRIU = ("criu", "no_criu", "criu_missing", "criu_old", "criu_system")
+
+
 class Check(msgspec.Struct, frozen=True):
     """The result of one check on whether a job can move."""
 
@@ -160,21 +165,32 @@ class Check(msgspec.Struct, frozen=True):
     text: str
     hint: str = ""
     loss: bool = False  # it can move, but this does not come along
+    transient: bool | None = None  # it may be gone in a moment; an older node does not say
+
+    def __post_init__(self) -> None:
+        """Supply what an older node has not sent."""
+        if self.transient is None:
+            msgspec.structs.force_setattr(self, "transient", older_wording.is_transient(self.hint))
+
+    @property
+    def error_code(self) -> str:
+        """The `OmError.code` of a request that this check refuses."""
+        return TRANSIENT if self.transient else NEEDS_CRIU if self.code in _OF_CRIU else ""
 
     @staticmethod
-    def refusal(code: str, text: str, hint: str = "") -> Check:
+    def refusal(code: str, text: str, hint: str = "", transient: bool = False) -> Check:
         """Return a check that prevents the move."""
-        return Check(False, True, code, text, hint)
+        return Check(False, True, code, text, hint, transient=transient)
 
     @staticmethod
     def warning(code: str, text: str, hint: str = "", loss: bool = False) -> Check:
         """Return a check that the user should read, but that allows the move."""
-        return Check(False, False, code, text, hint, loss)
+        return Check(False, False, code, text, hint, loss, transient=False)
 
     @staticmethod
     def passed(code: str, text: str, hint: str = "") -> Check:
         """Return a check that found no obstacle."""
-        return Check(True, False, code, text, hint)
+        return Check(True, False, code, text, hint, transient=False)
 
 
 def verdict(checks: tuple[Check, ...]) -> Verdict:

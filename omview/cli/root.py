@@ -14,7 +14,7 @@ import msgspec
 
 from omcore import __version__
 from omcore.common import startup
-from omcore.errors import OmError, UsageError
+from omcore.errors import NEEDS_CRIU, OmError, UsageError
 from omview.cli.errors import INTERRUPTED, complain, run_reporting_errors
 from omview.cli.examples import add_examples
 from omview.cli.overview import GROUPS, overview
@@ -293,7 +293,7 @@ def run_cli(args: Sequence[str]) -> int:
         except click.ClickException as error:
             return _usage(error)
         except OmError as error:
-            if "CRIU" not in error.text or "doctor --fix" not in error.text + error.hint:
+            if error.code != NEEDS_CRIU:
                 raise
             from omview.cli.fetch_criu import offer
 

@@ -5,7 +5,7 @@ import shlex
 
 import pytest
 
-from omcore.errors import CommandNotFound, Refused
+from omcore.errors import NEEDS_CRIU, CommandNotFound, Refused
 from omcore.types import Forecast, MovePlan, Place
 from omview.cli import fetch_criu
 from omview.cli.root import VERBS
@@ -115,7 +115,7 @@ def test_best_is_another_node_that_can_take_the_job(client, omview):
 @pytest.mark.parametrize("against", ["", "no terminal", "another node lacks it", "declined"])
 def test_a_missing_criu_is_offered(against, client, omview, monkeypatch, tmp_path):
     fetched = []
-    client.result = Refused("there is no CRIU on ash", "Run there: omview doctor --fix")
+    client.result = Refused("there is no CRIU on ash", "Fetch it.", code=NEEDS_CRIU)
     monkeypatch.setattr(fetch_criu, "_in_foreground", lambda: against != "no terminal")
     monkeypatch.setattr(fetch_criu, "place", lambda: None if fetched or "lacks" in against else tmp_path)
     monkeypatch.setattr(fetch_criu, "fetch", lambda: fetched.append(True))

@@ -7,11 +7,11 @@ from unittest.mock import AsyncMock
 import pytest
 
 from omcore.cluster.protocol.messages import Examined
-from omcore.errors import IN_A_MOMENT, NotMovable, PeerUnreachable
+from omcore.errors import IN_A_MOMENT, TRANSIENT, NotMovable, PeerUnreachable
 from omcore.moves.driver import retry
 from omcore.types import Check, Movable, Pace
 
-BUSY, GPU = NotMovable("a caller waits", f"birch says: {IN_A_MOMENT}"), NotMovable("it holds a GPU")
+BUSY, GPU = NotMovable("a caller waits", "Give it a second.", code=TRANSIENT), NotMovable("it holds a GPU", IN_A_MOMENT)
 
 
 @pytest.mark.parametrize(
@@ -33,6 +33,8 @@ async def test_can_move_looks_as_often_as_a_move_tries(
     found: list[NotMovable | str], looks: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(retry, "PAUSE_S", 0)
-    checks = [(Check(False, True, "", one.text, one.hint),) if isinstance(one, NotMovable) else () for one in found]
+    checks = [
+        (Check.refusal("", one.text, one.hint, one.transient),) if isinstance(one, NotMovable) else () for one in found
+    ]
     answers = [Examined(Movable.YES, one, b"", 0, 0.0) for one in checks]
     assert await retry.with_looks(AsyncMock(side_effect=answers)) is answers[looks - 1]

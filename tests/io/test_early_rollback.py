@@ -11,13 +11,14 @@ import pytest
 
 from omcore.cluster.protocol import requests
 from omcore.common.paths import SHARED_MEMORY
-from omcore.errors import IN_A_MOMENT, CheckpointFailed, MigrationError
+from omcore.errors import IN_A_MOMENT, TRANSIENT, CheckpointFailed, MigrationError
 from omcore.host.linux.user_name import user_name
 from omcore.jobs.freeze_slots import TOGETHER_BYTES
 from omcore.jobs.runner.destination import Destination
 from omcore.jobs.runner.source import Source
 from omcore.moves.state_machine.records import CopyState
 from omcore.moves.transfer.stream import ImageSender
+from omcore.pods.control.pod import Pod
 from omcore.types import JobId, Step
 from tests.io.enginekit import Engine, attached, ended, pair, spec, until
 from tests.io.podkit import CRIU
@@ -138,5 +139,29 @@ async def test_the_reason_of_the_source_is_reported_also_if_the_cut_stream_is_no
     with pytest.raises(MigrationError, match="opened a device") as failed:
         await ash.client.migrate(job, "birch")
     assert IN_A_MOMENT in failed.value.hint
+    stream.send(requests.Input(0, b"6\n"))
+    assert await ended(stream) == 6
+
+
+@pytest.mark.parametrize("step", ["dump", "restore"])
+async def test_a_move_is_retried_by_the_code_of_its_failure(ash, birch, monkeypatch, step):
+    await pair(ash, birch)
+    stream = ash.client.run(spec("sh", "-c", "read x; exit $x"))
+    job = await attached(stream)
+    await ash.client.migrate(job, "birch")
+    failures, really = [], getattr(Pod, step)
+
+    async def fail(*arguments, **options):
+        if failures:
+            raise failures.pop()
+        return await really(*arguments, **options)
+
+    monkeypatch.setattr(Pod, step, fail)
+    failures.append(CheckpointFailed("it is busy", "Give it a second."))
+    with pytest.raises(MigrationError, match="it is busy"):
+        await ash.client.migrate(job, "ash")
+    failures.append(CheckpointFailed("it is busy", "Give it a second.", code=TRANSIENT))
+    assert (await ash.client.migrate(job, "ash")).ok
+    assert not failures
     stream.send(requests.Input(0, b"6\n"))
     assert await ended(stream) == 6

@@ -172,7 +172,7 @@ async def test_a_thread_inside_another_kernels_vdso_is_refused_and_the_next_dump
             images = place.images()
         with pytest.raises(WrongProcessor, match="reading a clock") as refused:
             await (await place.pod(job.sink)).restore(images, 20)
-        assert refused.value.hint == IN_A_MOMENT
+        assert (refused.value.hint, refused.value.transient) == (IN_A_MOMENT, True)
         for _ in range(6):
             await job.pod.undo()
             images = place.images()

@@ -12,7 +12,7 @@ import pytest
 
 import omcore
 from omcore.cluster.protocol import requests
-from omcore.errors import IN_A_MOMENT, OmError
+from omcore.errors import OmError
 from omcore.pods.shim.forwarding import fuse
 from omcore.types import BY_SHARING, SHARE_MEMORY, Step, replace
 from tests.io.enginekit import attached, spec, until
@@ -130,7 +130,7 @@ async def again_in_a_moment(move):
             try:
                 return await move()
             except OmError as error:
-                if not error.hint.endswith(IN_A_MOMENT):
+                if not error.transient:
                     raise
                 print("tried again:", error.text)
 

@@ -4,7 +4,7 @@ import sys
 
 import pytest
 
-from omcore.errors import IN_A_MOMENT, OmError
+from omcore.errors import OmError
 from tests.io.enginekit import meet
 from tests.tiers import long_except
 from tests.workers.kit import MARKS, PROGRAMS, job
@@ -60,7 +60,7 @@ async def test_one_that_sleeps_on_a_semaphore_stays_and_is_woken(root, ash, birc
     async with job(ash, root, sys.executable, "-c", IDLE) as made:
         with pytest.raises(OmError, match="waits for a semaphore") as refused:
             await ash.client.move_part(made.id, *await made.workers(), "birch")
-        assert refused.value.hint.endswith(IN_A_MOMENT)
+        assert refused.value.transient
         assert await made.end() == (0, ["7"])
 
 

@@ -126,7 +126,7 @@ class Restorer:
         try:
             await self._keeper.prospects.check_node(manifest, home, owner, Look(), unasked)
         except Refused as no:
-            raise Refused(f"It cannot be restored on {here}: {no.text}", no.hint) from no
+            raise Refused(f"It cannot be restored on {here}: {no.text}", no.hint, code=no.code) from no
 
     async def _unpack(self, session: Session) -> None:
         store, manifest = self._keeper.store, session.manifest

@@ -143,7 +143,7 @@ class Saver:
         seen = records.files(job)
         copied = copied_databases(unpack(examined.needs, Needs), seen.apart, seen.home is not None)
         if fatal := next((check for check in (*examined.checks, *copied) if stops(self._jobs, check, owner)), None):
-            raise NotMovable(f"{fatal.text}.", fatal.hint)
+            raise NotMovable(f"{fatal.text}.", fatal.hint, code=fatal.error_code)
         if examined.rss_bytes > SMALL and not images.disk_bytes:
             await asyncio.to_thread(_warm_up, min(examined.rss_bytes, self._jobs.room() // 2), images.path is None)
         fate = await owner.do(open_files.connections, self._running(job, home)[1].root_pid)

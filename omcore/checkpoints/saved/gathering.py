@@ -93,7 +93,7 @@ class Gathering:
             except MigrationError as error:
                 if not (one.meta.part_of and await until(self._context, lambda: one.end is not None, 1.0)):
                     text = f"{order.failure}, because it must come home first. {error.text}"
-                    raise Refused(text, error.hint) from error
+                    raise Refused(text, error.hint, code=error.code) from error
             await self._await_rest(one)
         one.saving = True
         self._kept.append(one)

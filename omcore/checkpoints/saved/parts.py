@@ -18,7 +18,7 @@ from omcore.checkpoints.saved.file_format import SavedPart
 from omcore.cluster.protocol.codec import pack, unpack
 from omcore.cluster.protocol.frames import STREAMS
 from omcore.common.text import clean
-from omcore.errors import IN_A_MOMENT, CheckpointFailed
+from omcore.errors import IN_A_MOMENT, TRANSIENT, CheckpointFailed
 from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.info import About, checked_about
 from omcore.jobs.registry import Jobs
@@ -71,7 +71,9 @@ def check_files(pid: int, in_image: Iterable[str], images: Path) -> None:
             info = os.stat(f"/proc/{pid}/root{path}")
             if (file.get(_SIZE, info.st_size), file.get(_MODE, info.st_mode)) == (info.st_size, info.st_mode):
                 continue
-        raise CheckpointFailed(f"{clean(path, 200)} changed while its parts were frozen one by one", IN_A_MOMENT)
+        raise CheckpointFailed(
+            f"{clean(path, 200)} changed while its parts were frozen one by one", IN_A_MOMENT, code=TRANSIENT
+        )
 
 
 def write_down(jobs: Jobs, saved: SavedPart, record: Record, of: Meta, images: Path) -> Meta:

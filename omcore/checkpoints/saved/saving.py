@@ -27,7 +27,7 @@ from omcore.cluster.protocol.frames import STREAMS
 from omcore.cluster.protocol.messages import Examine, Examined
 from omcore.common.paths import host_tag, is_tmpfs
 from omcore.common.text import clean, mib
-from omcore.errors import IN_A_MOMENT, CheckpointFailed, NotMovable, OmError, Refused
+from omcore.errors import IN_A_MOMENT, TRANSIENT, CheckpointFailed, NotMovable, OmError, Refused
 from omcore.jobs.home.exit_messages import SAVED_IN
 from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.registry import Jobs
@@ -88,7 +88,9 @@ class FileSaver:
                     label, size = await with_retries(lambda _: self._attempt(order, gathering), "check", PACE)
             except CheckpointFailed as error:
                 self._jobs.criu_logs.note(home.id, self._context.me, error)
-                raise CheckpointFailed(f"{order.failure}: {error.text.rstrip('.')}.", error.hint) from error
+                raise CheckpointFailed(
+                    f"{order.failure}: {error.text.rstrip('.')}.", error.hint, code=error.code
+                ) from error
         self._context.audit.note("saved", job=home.id, bytes=size)
         return file_format.view_of(label, size)
 
@@ -97,8 +99,9 @@ class FileSaver:
         examined = await with_looks(lambda: self._preflight.examine(question, self._context.me))
         checks = (*examined.checks, *copied_databases(unpack(examined.needs, Needs), PLACES, False))
         if obstacle := first_obstacle((one for one in checks if one.code not in IN_MEMORY), unasked=order.unasked):
-            hint = "To close its connections, add: --tcp close" if "--tcp close" in obstacle.hint else obstacle.hint
-            raise NotMovable(f"{order.failure}: {obstacle.text}.", hint)
+            can_close = obstacle.code == "tcp_established" and not obstacle.transient
+            hint = "To close its connections, add: --tcp close" if can_close else obstacle.hint
+            raise NotMovable(f"{order.failure}: {obstacle.text}.", hint, code=obstacle.error_code)
         copy, pod = self._jobs.copies.get(home.id), self._jobs.running_pod(home.id)
         if not (copy and pod and copy.record and copy.record.resumed):
             raise NotMovable(f"{order.failure}: it does not run here any more.", "See: omview jobs --all")
@@ -118,7 +121,7 @@ class FileSaver:
             return await asyncio.shield(task)
         except OmError as error:
             if any(self._jobs.running_pod(one.id) is None for one in homes):
-                raise CheckpointFailed("one of its parts has just ended", IN_A_MOMENT) from error
+                raise CheckpointFailed("one of its parts has just ended", IN_A_MOMENT, code=TRANSIENT) from error
             raise
         finally:
             if not pieces[0].copy.is_being_saved:

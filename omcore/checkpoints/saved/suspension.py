@@ -24,7 +24,7 @@ from omcore.checkpoints.saved.saving import FileSaver, check_own_engine
 from omcore.cluster.protocol.requests import Migrate, Notice, Resume, Save, Suspend
 from omcore.common.paths import ASIDE
 from omcore.common.text import mib
-from omcore.errors import OmError, Refused, UsageError
+from omcore.errors import IN_A_MOMENT, TRANSIENT, OmError, Refused, UsageError
 from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.registry import Jobs
 from omcore.jobs.waiting import until
@@ -97,7 +97,7 @@ class Suspensions:
         if not home.suspended:
             raise UsageError(f"{home.meta.name} is not suspended.", "See: omview jobs --all")
         if home.launching or holds_copy(self._jobs.copies.get(job)):
-            raise Refused(f"{home.meta.name} is being suspended or resumed.", "Try again in a moment.")
+            raise Refused(f"{home.meta.name} is being suspended or resumed.", IN_A_MOMENT, code=TRANSIENT)
         return home
 
     async def _resume(self, request: Resume) -> str:

@@ -12,7 +12,7 @@ from collections import OrderedDict
 from collections.abc import Callable, Coroutine
 from typing import Any, TypeVar
 
-from omcore import errors
+from omcore import errors, older_wording
 from omcore.cluster.protocol.codec import UPDATE
 from omcore.cluster.protocol.messages import PEER, Answer, Call
 from omcore.engine.runtime.peer_text import said_by
@@ -117,13 +117,13 @@ class Calls:
             answer = Answer(call.number, PEER.encode(body))
             PEER.encode(answer)  # both must fit
         except OmError as error:
-            answer = Answer(call.number, b"", type(error).__name__, error.text[:400], error.hint[:1000])
+            answer = Answer(call.number, b"", type(error).__name__, error.text[:400], error.hint[:1000], error.code)
         except Exception as error:
             log.exception("a question failed")
             # Callers take any other error to mean that nothing was done.  The error's own text may be private.
             text = f"The node that was asked had an internal error ({origin(error)})."
             hint = "The request may have been carried out. Report this with the output of `omview doctor` there."
-            answer = Answer(call.number, b"", PeerUnreachable.__name__, text, hint)
+            answer = Answer(call.number, b"", PeerUnreachable.__name__, text, hint, "")
         if call.number in seen:
             seen[call.number] = answer
         self._send(sender, answer)
@@ -138,7 +138,8 @@ def _open(answer: Answer, kind: type[T], speaker: str = "") -> T:
     if answer.error:
         error = getattr(errors, answer.error, OmError)
         known = isinstance(error, type) and issubclass(error, OmError)
-        raise (error if known else OmError)(answer.text[:400], said_by(speaker, answer.hint[:1000]))
+        code = older_wording.error_code(answer.text, answer.hint) if answer.code is None else answer.code[:32]
+        raise (error if known else OmError)(answer.text[:400], said_by(speaker, answer.hint[:1000]), code=code)
     body = PEER.decode(answer.body)
     if not isinstance(body, kind):
         raise RemoteProtocolError(f"an answer of kind {type(body).__name__}")

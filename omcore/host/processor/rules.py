@@ -19,9 +19,10 @@ TRACED_JOB = "its job is traced, because it has run on a processor with more ins
 class Unfit(Exception):
     """A job cannot run on a processor, or with the vDSO of its kernel."""
 
-    def __init__(self, text: str, hint: str = SAME_KIND) -> None:
+    def __init__(self, text: str, hint: str = SAME_KIND, transient: bool = False) -> None:
         super().__init__(text)
         self.text, self.hint = text, hint
+        self.transient = transient  # trying again in a moment may help
 
 
 def is_plain(history: History, dest: Kind) -> bool:

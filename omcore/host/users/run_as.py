@@ -114,7 +114,8 @@ class UserRunner:
             raise OSError(*unpack(said["errno"], tuple[int, str, str]))
         if "error" in said:
             kind = getattr(errors, said["error"], OmError)
-            raise (kind if isinstance(kind, type) and issubclass(kind, OmError) else OmError)(*said["text"])
+            known = isinstance(kind, type) and issubclass(kind, OmError)
+            raise (kind if known else OmError)(*said["text"], code=said.get("code", ""))
         answer: A = unpack(said["answer"], _types(step)[1])
         return answer
 
@@ -127,7 +128,7 @@ def handlers() -> dict[str, Callable[[dict[str, Any], list[int]], dict[str, Any]
             _enter(STEPS[_name(step)], task)
             return {"answer": pack(step(unpack(task["question"], kind), *descriptors))}
         except OmError as error:
-            return {"error": type(error).__name__, "text": [error.text, error.hint]}
+            return {"error": type(error).__name__, "text": [error.text, error.hint], "code": error.code}
         except OSError as error:
             return {"errno": pack((error.errno or 0, error.strerror or "", str(error.filename or "")))}
 

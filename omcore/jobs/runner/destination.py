@@ -14,7 +14,7 @@ from omcore.host.criu import code_of
 from omcore.jobs.context import JobContext
 from omcore.jobs.network_options import MoveTerms, terms_of
 from omcore.jobs.runner.copy_pods import CopyPods
-from omcore.jobs.runner.source import holds_what_others_wait_for, reason_and_hint
+from omcore.jobs.runner.source import failure_of, holds_what_others_wait_for
 from omcore.jobs.store import PodFiles
 from omcore.moves.state_machine import inputs, outputs
 from omcore.moves.state_machine.messages import Prepare
@@ -98,7 +98,7 @@ class Destination:
                 self._copy.create(action.pod, self._jobs.pod_fork_server), receiver.listen(), return_exceptions=True
             )
         except (OmError, OSError) as error:
-            self._copy.feed(inputs.PodFailed(action.session, *reason_and_hint(error)))
+            self._copy.feed(inputs.PodFailed(action.session, *failure_of(error)))
             return
         if not self._invited(action.session):
             self._copy.kill(action.pod)
@@ -108,7 +108,7 @@ class Destination:
             failed = pod if isinstance(pod, BaseException) else address
             assert isinstance(failed, BaseException)
             log.warning("not prepared job=%s", self._copy.id[:8], exc_info=failed)
-            self._copy.feed(inputs.PodFailed(action.session, *reason_and_hint(failed)))
+            self._copy.feed(inputs.PodFailed(action.session, *failure_of(failed)))
             return
         criu = self._jobs.criu.version if self._jobs.criu else ()
         self._copy.feed(inputs.PodPrepared(action.session, address, receiver.secret, criu, promised))
@@ -119,7 +119,7 @@ class Destination:
         except OmError as error:
             self._jobs.events.stream_broke(action.source)
             if receiver is self._receiver:
-                self._copy.feed(inputs.StreamBroken(action.session, error.text, error.hint))
+                self._copy.feed(inputs.StreamBroken(action.session, error.text, error.hint, error.code))
         else:
             self._sealed_at = self._context.now()
             locks = holds_what_others_wait_for(self._jobs.records.images(self._copy.id, action.pod))
@@ -165,12 +165,13 @@ class Destination:
         except (OmError, OSError) as error:
             self._copy.kill(action.pod)
             self._jobs.criu_logs.note(self._copy.id, self._copy.home(), error)
-            reason, hint = reason_and_hint(error)
+            reason, hint, code = failure_of(error)
             if isinstance(error, ImageRefused):
                 record = self._copy.record
                 source = self._context.cluster.name(record.peer) if record and record.peer else ""
                 self._context.audit.note("image refused", job=self._copy.id, source=source, why=reason)
-            code = code_of(error.log_tail) if isinstance(error, CheckpointFailed) else ""
+            if not code and isinstance(error, CheckpointFailed):
+                code = code_of(error.log_tail)
             self._copy.feed(inputs.RestoreFailed(action.pod, reason, hint, code))
         else:
             self._jobs.events.kept_both(self._copy.id, pod.told)

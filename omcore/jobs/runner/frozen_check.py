@@ -53,4 +53,4 @@ class SecondLook:
         question = Look(root, "keep", (0, 0, 0), str(jobs.images), (), None)
         seen = await jobs.permissions.as_user(jobs.records.owner(self._job)).do(look, question)
         if found := first_obstacle((check for check in seen.checks if check.code in _UNNOTICED), self._had_unknown):
-            raise CheckpointFailed(found.text, found.hint)
+            raise CheckpointFailed(found.text, found.hint, code=found.error_code)

@@ -53,7 +53,7 @@ class RunnerNetwork:
         if not self._at_home:
             return None
         for check in tun_checks(self._jobs.records.owner(self._id)):
-            raise Refused(f"On {self._context.info.name}, {check.text}.", check.hint)
+            raise Refused(f"On {self._context.info.name}, {check.text}.", check.hint, code=check.error_code)
         if home is not None and (needed or self._offered is None):
             with contextlib.suppress(*(() if needed else (OmError,))):
                 await self._ask(home)
@@ -71,7 +71,7 @@ class RunnerNetwork:
             if needed and home is not None:
                 cluster = self._context.cluster
                 text = f"{self._context.info.name} does not reach the job's network at {cluster.name(home)}"
-                raise PodError(f"{text}: {error.text}", error.hint or cluster.opening(home)) from error
+                raise PodError(f"{text}: {error.text}", error.hint or cluster.opening(home), code=error.code) from error
 
     async def join(self, pod: Pod, home: NodeId) -> None:
         """Start this pod's network traffic.  Idempotent.  A broken connection is repaired in the background."""

@@ -134,8 +134,7 @@ class Source:
                 await self._copy.network.leave(pod)
         except (OmError, OSError, AssertionError) as error:
             self._jobs.criu_logs.note(self._copy.id, self._copy.home(), error)
-            reason, hint = reason_and_hint(error)
-            self._copy.feed(inputs.DumpFailed(action.epoch, reason, hint))
+            self._copy.feed(inputs.DumpFailed(action.epoch, *failure_of(error)))
         else:
             self._copy.feed(inputs.DumpDone(action.epoch, terms.lazy))
         finally:
@@ -197,7 +196,7 @@ class Source:
             if self._copy.part:
                 await self._copy.part.replace()  # both nodes have the images; from now on neither runs the part
         except (OmError, OSError) as error:
-            self._copy.feed(inputs.ShipFailed(action.epoch, *reason_and_hint(error)))
+            self._copy.feed(inputs.ShipFailed(action.epoch, *failure_of(error)))
         else:
             self._copy.feed(inputs.ShipDone(action.epoch))
             record = self._copy.record
@@ -257,10 +256,10 @@ def holds_what_others_wait_for(images: Path) -> bool:
     return False
 
 
-def reason_and_hint(error: BaseException) -> tuple[str, str]:
-    """Return the reason and hint to show the user for an error."""
+def failure_of(error: BaseException) -> tuple[str, str, str]:
+    """Return the reason and hint to show the user for an error, and its code."""
     if isinstance(error, OmError):
-        return error.text.rstrip("."), error.hint
+        return error.text.rstrip("."), error.hint, error.code
     if isinstance(error, OSError) and error.strerror:
-        return f"a system call failed: {error.strerror}", ""
-    return "it took too long", "Is the network or the disk slow? Try again."
+        return f"a system call failed: {error.strerror}", "", ""
+    return "it took too long", "Is the network or the disk slow? Try again.", ""

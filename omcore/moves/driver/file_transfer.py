@@ -26,7 +26,7 @@ from omcore.cluster.protocol.messages import (
 )
 from omcore.common.paths import IMAGES_MODE, RUNTIME_MODE, make_public
 from omcore.engine.runtime.handlers import Handlers
-from omcore.errors import NotMovable, OmError, Refused, RemoteProtocolError, UsageError
+from omcore.errors import IN_A_MOMENT, TRANSIENT, NotMovable, OmError, Refused, RemoteProtocolError, UsageError
 from omcore.jobs.ownership import account_for, check_policy
 from omcore.jobs.registry import Jobs
 from omcore.jobs.store import PodFiles
@@ -156,7 +156,8 @@ class FileTransfer:
         if len(self._coming) >= COMING_MOST:
             raise Refused(
                 f"{self._context.info.name} is already receiving files for {COMING_MOST} jobs.",
-                "Try again in a moment.",
+                IN_A_MOMENT,
+                code=TRANSIENT,
             )
         total = parcel_bytes(lacking)
         coming = self._coming[key] = _Transfer(total)  # prevents a second listener for the same job

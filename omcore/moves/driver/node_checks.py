@@ -76,7 +76,7 @@ class NodeChecks:
             examined, before = without_transient_files(await self.examine(home, terms.tcp, terms.lazy), before)
             fatal = first_obstacle(examined.checks, request.allow_unknown, unasked)
             if fatal is not None:
-                raise NotMovable(f"{home.meta.name} cannot move: {fatal.text}.", fatal.hint)
+                raise NotMovable(f"{home.meta.name} cannot move: {fatal.text}.", fatal.hint, code=fatal.error_code)
             places = await self.places(examined)
             if home.meta.part_of:  # its files stay its own until they return to its job, wherever that is by then
                 places |= dict.fromkeys(examined.apart or (), "")
@@ -86,7 +86,7 @@ class NodeChecks:
             if fatal is None or fatal.code not in PASSING:
                 break  # else the file may have been renamed or deleted between the checks
         if fatal is not None:
-            raise Refused(f"{home.meta.name} cannot move to {name}: {fatal.text}.", fatal.hint)
+            raise Refused(f"{home.meta.name} cannot move to {name}: {fatal.text}.", fatal.hint, code=fatal.error_code)
         taken = await self._taken(home, terms, examined, answer, name)
         examined = replace(examined, scratch_bytes=taken.size, scratch_files=taken.files)
         parcel = NO_PARCEL

@@ -24,7 +24,7 @@ from omcore.errors import NotMovable, OmError, Refused
 from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.registry import Jobs
 from omcore.jobs.runner.local_copy import LocalCopy
-from omcore.jobs.runner.source import reason_and_hint
+from omcore.jobs.runner.source import failure_of
 from omcore.jobs.store import new_job_id
 from omcore.moves.driver.polled_tasks import PolledTasks
 from omcore.moves.state_machine.inputs import NotParked
@@ -91,7 +91,7 @@ class ParkedImages:
                         stream = self._jobs.transfers.sender(home, images, reply.address, reply.key)
                         await stream.send_all(sorted(sizes))
         except (OmError, OSError, TimeoutError) as error:
-            text, _ = reason_and_hint(error)
+            text, _, _ = failure_of(error)
             copy.feed(NotParked(epoch, f"its images could not be parked on {name}: {text}"))
         else:
             faults.point("source.park.done")

@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable
 from typing import TypeVar
 
 from omcore.cluster.protocol.messages import Examined
-from omcore.errors import AFTER_ROUNDS, IN_A_MOMENT, OTHER_FILES, MigrationError, PeerUnreachable
+from omcore.errors import AFTER_ROUNDS, OTHER_FILES, MigrationError, PeerUnreachable
 from omcore.types import Files, Pace, replace
 
 T = TypeVar("T")
@@ -39,20 +39,15 @@ async def with_looks(look: Callable[[], Awaitable[Examined]]) -> Examined:
     for _ in range(MOST_TRIES - 1):
         examined = await look()
         obstacles = [check for check in examined.checks if check.fatal]
-        if not (obstacles and all(momentary(check.hint) for check in obstacles)):
+        if not (obstacles and all(check.transient for check in obstacles)):
             return examined
         await asyncio.sleep(PAUSE_S)
     return await look()
 
 
-def momentary(hint: str) -> bool:
-    """Return whether the hint of a refusal marks it as temporary."""
-    return hint.endswith(IN_A_MOMENT)  # another node puts its name first
-
-
 def _next_pace(error: MigrationError, files: Files, pace: Pace) -> Pace | None:
     """Return the options for retrying a failed move, or None for no retry."""
-    if momentary(error.hint):
+    if error.transient:
         return pace
     if error.code == OTHER_FILES and files == "ship":
         return pace  # files are shipped before the freeze, and it may have started another program since

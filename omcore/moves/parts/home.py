@@ -124,7 +124,7 @@ class Parts:
         if (self._context.me if to == "home" else self._context.cluster.find(to)) == whole.runner:
             raise Refused(f"Process {pid} already runs on {self._context.cluster.name(whole.runner)}.")
         if (obstacle := self._obstacle(whole)) is not None:
-            raise Refused(f"{obstacle.text}.", obstacle.hint)
+            raise Refused(f"{obstacle.text}.", obstacle.hint, code=obstacle.error_code)
         if by != "you" and whole.meta.wishes.together:
             raise Refused(f"{whole.meta.name} stays together.", f"omview job {whole.meta.name} together off")
         if not valid_job_id(name) or self._jobs.is_stored(name):

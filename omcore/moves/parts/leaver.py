@@ -25,7 +25,7 @@ from omcore.cluster.protocol.codec import pack, unpack
 from omcore.cluster.protocol.messages.parts import BeginPart
 from omcore.common import faults
 from omcore.common.stored import replace_file
-from omcore.errors import IN_A_MOMENT, CheckpointFailed, NotMovable, PodError
+from omcore.errors import IN_A_MOMENT, NEEDS_CRIU, TRANSIENT, CheckpointFailed, NotMovable, PodError
 from omcore.jobs.registry import Jobs
 from omcore.jobs.store import RecordStore
 from omcore.moves.preflight.obstacles import first_obstacle
@@ -97,7 +97,7 @@ class Leaver:
         """Stop the process and write its images; on OmError it keeps running."""
         criu, records, surroundings = self._jobs.criu, self._jobs.records, self._inspection.standing
         if criu is None:
-            raise CheckpointFailed("There is no CRIU here.", "omview doctor --fix")
+            raise CheckpointFailed("There is no CRIU here.", "omview doctor --fix", code=NEEDS_CRIU)
         if scratch is not None:  # should it be restored here after all, then with the files that it took along
             records.write_files(self._job, replace(records.files(self._job), apart=scratch.elsewhere))
         key = surroundings.ends[surroundings.tty_fds[0]].key if surroundings.tty_fds else ""
@@ -121,10 +121,10 @@ class Leaver:
         inspection = await owner.do(stand, self._question)
         checks = [check for check in inspection.checks if check.code != STOPPED]
         if check := first_obstacle(checks, self._allow_unknown):
-            raise CheckpointFailed(check.text, check.hint)
+            raise CheckpointFailed(check.text, check.hint, code=check.error_code)
         before, now = self._inspection.standing, inspection.standing
         if _ties(now) != _ties(before):
-            raise CheckpointFailed("it has just changed what it is connected to", IN_A_MOMENT)
+            raise CheckpointFailed("it has just changed what it is connected to", IN_A_MOMENT, code=TRANSIENT)
         if self._objection is not None and (why := self._objection(now, checks)):
             raise CheckpointFailed(why)
 

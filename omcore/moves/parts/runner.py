@@ -24,7 +24,7 @@ from omcore.cluster.protocol.messages import (
 )
 from omcore.common.text import clean
 from omcore.engine.runtime.handlers import Handlers
-from omcore.errors import IN_A_MOMENT, CheckpointFailed, NotMovable, OmError, PodError, Refused, UsageError
+from omcore.errors import IN_A_MOMENT, TRANSIENT, CheckpointFailed, NotMovable, OmError, PodError, Refused, UsageError
 from omcore.host.linux.proc import tree
 from omcore.host.processor.history import history_of
 from omcore.host.processor.rules import TRACED_JOB, TRACED_WORKER
@@ -127,7 +127,7 @@ class PartRunner:
         """Return a job's pod; raises Refused unless the job runs here and `asker` is its home."""
         pod = self._jobs.running_pod(job)
         if pod is None or self._jobs.copies[job].home() != asker:
-            raise Refused("The job is moving, or has ended.", "Try again in a moment.")
+            raise Refused("The job is moving, or has ended.", IN_A_MOMENT, code=TRANSIENT)
         return pod
 
     async def _examine(self, sender: NodeId, question: ExaminePart) -> PartExamined:
@@ -165,10 +165,12 @@ class PartRunner:
         inspection = await self._inspect(order.job, question)
         surroundings, obstacle = inspection.standing, first_obstacle(inspection.checks, order.allow_unknown)
         if objection is not None and (why := objection(surroundings, inspection.checks)):
-            raise NotMovable(f"{why}.", obstacle.hint if obstacle else "")
+            raise NotMovable(f"{why}.", obstacle.hint if obstacle else "", code=obstacle.error_code if obstacle else "")
         if obstacle is not None:
             name = clean(surroundings.name, 40)
-            raise NotMovable(f"{name} {pid} cannot leave its job: {obstacle.text}.", obstacle.hint)
+            raise NotMovable(
+                f"{name} {pid} cannot leave its job: {obstacle.text}.", obstacle.hint, code=obstacle.error_code
+            )
         # Children come and go, so the choice of /tmp is not made again.
         question = replace(question, live_tmp="any" if surroundings.for_files else "")
         about = checked_about(
@@ -237,7 +239,7 @@ class PartRunner:
     async def _take_back(self, worker: JobId, pod: Pod) -> None:
         """Withdraw a job's /tmp from a worker; raises CheckpointFailed if it is disconnected, and so cannot stop."""
         if not await self.listeners.calls.connected(worker):
-            raise CheckpointFailed("one of its workers is just connecting to it again", IN_A_MOMENT)
+            raise CheckpointFailed("one of its workers is just connecting to it again", IN_A_MOMENT, code=TRANSIENT)
         with contextlib.suppress(OmError, TimeoutError):  # then the job's pod refuses the dump
             async with asyncio.timeout(PLACES_S * self._context.patience()):
                 await pod.give_back()

@@ -157,7 +157,8 @@ def copied_databases(needs: Needs, apart: tuple[str, ...], over_home: bool) -> I
     row = row_of("sqlite_copy")
     for path in needs.databases:
         if over_home or place_of(path) in (*apart, RUN):
-            yield Check.refusal(row.code, row.text.format(owner=needs.name, thing=clean(path, 200)), row.hint)
+            text = row.text.format(owner=needs.name, thing=clean(path, 200))
+            yield Check.refusal(row.code, text, row.hint, row.transient)
 
 
 def _datagrams(findings: Findings) -> set[tuple[str, int]]:

@@ -70,6 +70,6 @@ def _checks(row: Row, holders: list[Held]) -> Iterator[Check]:
     said = (row.text.format(owner=clean(held.owner, 40), thing=clean(held.thing, 200)) for held in holders)
     texts = list(dict.fromkeys(said))
     for text in texts[:_SHOWN]:
-        yield Check(False, fatal, row.code, text, hint, loss)
+        yield Check(False, fatal, row.code, text, hint, loss, row.transient)
     if len(texts) > _SHOWN:
-        yield Check(False, fatal, row.code, f"… and {len(texts) - _SHOWN} more of the same", hint, loss)
+        yield Check(False, fatal, row.code, f"… and {len(texts) - _SHOWN} more of the same", hint, loss, row.transient)

@@ -84,6 +84,7 @@ def obstacles(findings: Findings, away: bool) -> Iterator[Check]:
                 "worker_holds",
                 f"{_who(pid)} {text}; a worker on another node cannot have that",
                 IN_A_MOMENT if away else _WHOLE,
+                transient=away,
             )
             return
 
@@ -193,5 +194,5 @@ def _who(pid: int) -> str:
     return f"{next((one.name for one in procfs.stats([pid])), 'process')} {pid}"
 
 
-def _no(code: str, text: str, hint: str) -> Check:
-    return Check.refusal(code, clean(text, 300), hint)
+def _no(code: str, text: str, hint: str, transient: bool = False) -> Check:
+    return Check.refusal(code, clean(text, 300), hint, transient)

@@ -172,7 +172,7 @@ def stream_started(p: ParticipantCore, event: StreamStarted) -> None:
 def invitation_failed(p: ParticipantCore, event: PodFailed | StreamBroken) -> None:
     """INVITED: void the move and keep nothing, because the pod or the image stream failed."""
     if event.session == p.held.session:
-        void_empty(p, event.reason, event.hint)
+        void_empty(p, event.reason, event.hint, event.code)
 
 
 def void_empty(p: ParticipantCore, reason: str, hint: str = "", code: str = "") -> None:

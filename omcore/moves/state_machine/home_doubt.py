@@ -215,10 +215,10 @@ def attested(h: HomeCore, event: Attested) -> None:
 # ---- what the source is told
 
 
-def given_back(h: HomeCore, reason: str, hint: str, *, images: bool) -> None:
+def given_back(h: HomeCore, reason: str, hint: str, code: str = "", *, images: bool) -> None:
     """COMMITTED: make the source the runner again, because the job never ran at the destination."""
     move = h.move
-    h.fail(reason, hint)
+    h.fail(reason, hint, code)
     undone_phase = replace(move, phase=Phase.UNDONE)
     h.note(replace(h.book, owner=move.source, epoch=move.epoch.undone, move=undone_phase))
     if h.source_gone:

@@ -259,7 +259,7 @@ def freeze_noted(h: HomeCore, ok: bool) -> None:
 
 def refused(h: HomeCore, sender: NodeId, message: Voided) -> None:
     """PREPARING: cancel the move because the destination refused it.  The job is untouched."""
-    h.fail(message.reason or "the destination refused", message.hint)
+    h.fail(message.reason or "the destination refused", message.hint, message.code)
     _cancel_prepared(h)
 
 
@@ -389,7 +389,7 @@ def _won(h: HomeCore, retired: bool) -> None:
 def voided_late(h: HomeCore, sender: NodeId, message: Voided) -> None:
     """COMMITTED: roll back, because the destination voided the move before it acted on GO."""
     home_doubt.given_back(
-        h, message.reason or "the destination rolled the move back", message.hint, images=message.images
+        h, message.reason or "the destination rolled the move back", message.hint, message.code, images=message.images
     )
 
 

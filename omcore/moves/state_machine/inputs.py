@@ -159,6 +159,7 @@ class PodFailed(msgspec.Struct, frozen=True):
     session: bytes
     reason: str
     hint: str = ""
+    code: str = ""  # as in `MigrationError`
 
 
 class StreamStarted(msgspec.Struct, frozen=True):
@@ -185,6 +186,7 @@ class StreamBroken(msgspec.Struct, frozen=True):
     session: bytes
     reason: str
     hint: str = ""
+    code: str = ""  # as in `MigrationError`
 
 
 class RestoreDone(msgspec.Struct, frozen=True):
@@ -225,6 +227,7 @@ class DumpFailed(msgspec.Struct, frozen=True):
     epoch: Epoch
     reason: str
     hint: str = ""
+    code: str = ""  # as in `MigrationError`
 
 
 class ShipDone(msgspec.Struct, frozen=True):
@@ -239,6 +242,7 @@ class ShipFailed(msgspec.Struct, frozen=True):
     epoch: Epoch
     reason: str
     hint: str = ""
+    code: str = ""  # as in `MigrationError`
 
 
 class NotParked(msgspec.Struct, frozen=True):

@@ -127,7 +127,7 @@ def dumped(p: ParticipantCore, event: DumpDone) -> None:
 def failed(p: ParticipantCore, event: DumpFailed | ShipFailed) -> None:
     """FROZEN: resume after a failed dump or transfer.  Nothing is decided yet, so no permission is needed."""
     if event.epoch == p.held.move:
-        undo(p, event.reason, event.hint)
+        undo(p, event.reason, event.hint, event.code)
 
 
 def shipped(p: ParticipantCore, event: ShipDone) -> None:

@@ -10,10 +10,10 @@ from typing import Any
 import msgspec
 
 from omcore.cluster.protocol import frames
-from omcore.errors import IN_A_MOMENT, CheckpointFailed, PodError
+from omcore.errors import IN_A_MOMENT, TRANSIENT, CheckpointFailed, PodError
 from omcore.host.criu import Criu, dump_argv, explain, last_errors
 from omcore.host.linux import procfs
-from omcore.pods.control.pod import Pod, Scratch
+from omcore.pods.control.pod import Pod, Scratch, failure_code
 from omcore.pods.control.spawn import PAGES, short_name
 
 _REPLACE_S = 30.0
@@ -50,7 +50,7 @@ class Departure:
     ) -> Departure:
         """Have the shim fork the process that saves the part whose root has this host PID.  Raises PodError."""
         if pod.fetching:
-            raise PodError("its job's memory is still arriving here", "Try again in a moment.")
+            raise PodError("its job's memory is still arriving here", IN_A_MOMENT, code=TRANSIENT)
         inner = inner_pid(pid)
         with short_name(pod.directory) as place:
             sock = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
@@ -97,9 +97,9 @@ class Departure:
             raise PodError("the process that sends it has ended or is not responding") from None
         if answer["ok"]:
             return answer
-        log = answer["log"]
-        sentence, hint = explain(log) if log else (answer["text"], IN_A_MOMENT if answer.get("momentary") else "")
-        raise CheckpointFailed(sentence, hint, "\n".join(last_errors(log)[-8:]))
+        log, code = answer["log"], failure_code(answer)
+        sentence, hint = explain(log) if log else (answer["text"], IN_A_MOMENT if code == TRANSIENT else "")
+        raise CheckpointFailed(sentence, hint, "\n".join(last_errors(log)[-8:]), code=code)
 
     async def close(self) -> None:
         """Disconnect and wait for the sender to notice.  A part that was not replaced then resumes."""

@@ -26,10 +26,13 @@ from typing import Any
 
 import msgspec
 
+from omcore import older_wording
 from omcore.cluster.protocol import frames, pieces
 from omcore.common.text import clean
 from omcore.errors import (
     IN_A_MOMENT,
+    NEEDS_CRIU,
+    TRANSIENT,
     CheckpointFailed,
     CommandNotExecutable,
     CommandNotFound,
@@ -45,6 +48,7 @@ from omcore.host.criu import (
     dump_argv,
     explain,
     fetch_argv,
+    is_transient,
     probe_argv,
     restore_argv,
 )
@@ -164,13 +168,13 @@ class Pod(PodConnection):
             argv = probe_argv(self.criu, self._userns)
             answer = await self.link.call("probe", argv=argv, timeout=_seconds(_PROBE_S))
             if not answer["ok"]:
-                raise PodError(answer["text"], answer["hint"])
+                raise _pod_error(answer)
 
     async def system_v(self) -> tuple[int, int, int]:
         """Count the running job's System V segments, queues and semaphore sets; raises PodError in other phases."""
         answer = await self.link.call("system_v")
         if not answer["ok"]:
-            raise PodError(answer["text"], answer["hint"])
+            raise _pod_error(answer)
         segments, queues, semaphores = map(int, answer["counts"])
         return segments, queues, semaphores
 
@@ -259,7 +263,7 @@ class Pod(PodConnection):
         """Have the shim start moving one process out of the job as a part, over an open connection; see `part.py`."""
         answer = await self.link.call("part", root=inner, worker=worker, memory=memory)
         if not answer["ok"]:
-            raise PodError(answer["text"], answer["hint"])
+            raise _pod_error(answer)
 
     async def deputies(self, pids: list[int], wake: list[int]) -> tuple[str, bool]:
         """Return the state letters of the deputies with these PIDs in the job, "X" for none; raises OmError.
@@ -332,7 +336,7 @@ class Pod(PodConnection):
 
     def _need_criu(self) -> Criu:
         if self.criu is None:
-            raise CheckpointFailed("there is no CRIU here", "Run `omview doctor --fix`.")
+            raise CheckpointFailed("there is no CRIU here", "Run `omview doctor --fix`.", code=NEEDS_CRIU)
         return self.criu
 
 
@@ -364,7 +368,7 @@ def _seconds(timeout: float) -> int:
 
 def _start_error(answer: dict[str, Any]) -> PodError:
     if "step" not in answer:
-        return PodError(answer["text"], answer["hint"])
+        return _pod_error(answer)
     why = os.strerror(answer["errno"])
     step, found = answer["step"], bool(os.path.exists(answer["subject"]))
     subject = clean(answer["subject"], 300)
@@ -380,20 +384,36 @@ def _start_error(answer: dict[str, Any]) -> PodError:
     return PodError(f"cannot start the job ({step} {subject}): {why}")
 
 
+def failure_code(answer: dict[str, Any]) -> str:
+    """Return `OmError.code` for a shim's reply to a call that has failed."""
+    if answer.get("log"):
+        transient = is_transient(answer["log"])
+    elif "transient" in answer or "momentary" in answer:
+        transient = bool(answer.get("transient") or answer.get("momentary"))
+    else:
+        transient = older_wording.is_transient(answer.get("hint", ""))
+    return TRANSIENT if transient else ""
+
+
+def _pod_error(answer: dict[str, Any]) -> PodError:
+    return PodError(answer["text"], answer["hint"], code=failure_code(answer))
+
+
 def _checkpoint_error(answer: dict[str, Any]) -> CheckpointFailed:
+    code = failure_code(answer)
     if answer.get("doctored"):
-        return ImageRefused(answer["text"], answer["hint"])
+        return ImageRefused(answer["text"], answer["hint"], code=code)
     if answer.get("unfit"):
-        return WrongProcessor(clean(answer["text"], 360), answer["hint"])
+        return WrongProcessor(clean(answer["text"], 360), answer["hint"], code=code)
     if answer.get("differs"):
-        hint = IN_A_MOMENT if answer["momentary"] else "Leave it where it is, or try again when it no longer has that."
-        return CopyDiffers(f"the copy would not be the same: {clean(answer['text'], 360)}", hint)
+        hint = IN_A_MOMENT if code == TRANSIENT else "Leave it where it is, or try again when it no longer has that."
+        return CopyDiffers(f"the copy would not be the same: {clean(answer['text'], 360)}", hint, code=code)
     log = answer["log"]
     if not log and answer.get("in_criu"):
         return CheckpointFailed(answer["text"], "Run `omview doctor`.", in_criu=True)
     if not log:
-        return CheckpointFailed(answer["text"], answer["hint"])
+        return CheckpointFailed(answer["text"], answer["hint"], code=code)
     sentence, hint = explain(log)
-    if "took longer" in answer["text"]:
+    if answer["late"] if "late" in answer else older_wording.criu_was_late(answer["text"]):
         sentence = answer["text"]
-    return CheckpointFailed(sentence, hint, log, in_criu=True)
+    return CheckpointFailed(sentence, hint, log, in_criu=True, code=code)

@@ -20,7 +20,7 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
 
 from omcore.cluster.protocol.codec import pack
-from omcore.errors import Refused, RemoteProtocolError
+from omcore.errors import IN_A_MOMENT, TRANSIENT, Refused, RemoteProtocolError
 from omcore.pods.home_network.connection import (
     BATCH,
     CALM,
@@ -95,7 +95,7 @@ class Carrier:
             await self._ask(CALM)
             if not await self._until(lambda: not self._table.unaccepted(), _ACCEPT_S * patience):
                 text = f"it has not accepted a connection that waits at port {self._table.unaccepted()}"
-                raise Refused(text, "Try again in a moment.")
+                raise Refused(text, IN_A_MOMENT, code=TRANSIENT)
             self._receiving = False
             await self._ask(HOLD)
 

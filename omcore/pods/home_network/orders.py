@@ -103,6 +103,7 @@ class Reply(msgspec.Struct, frozen=True):
     known: bool = True  # the relay has that gateway or carrier
     connected: bool = False  # the carrier has a line
     door: HomeDoor | None = None
+    code: str | None = None  # `OmError.code`; an older relay sends none
 
 
 Order = Open | Admit | Settle | End | Carry | Knock | Greet | Join | Cut | Leave

@@ -73,7 +73,7 @@ class Relay:
         try:
             reply = await self._handle(_ORDERS.decode(data), descriptors)
         except Refused as error:
-            reply = Reply(error.text, error.hint)
+            reply = Reply(error.text, error.hint, code=error.code)
         except (OSError, msgspec.DecodeError) as error:
             reply = Reply(getattr(error, "strerror", "") or str(error) or "no answer")
         engine.send(msgspec.msgpack.encode(reply))

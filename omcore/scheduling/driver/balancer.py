@@ -31,7 +31,6 @@ from omcore.jobs.ownership import account_for
 from omcore.jobs.registry import Jobs
 from omcore.monitor.overview import Overview
 from omcore.moves.driver.migrate import Migrator
-from omcore.moves.driver.retry import momentary
 from omcore.moves.parts.home import Parts
 from omcore.moves.parts.runner import PartRunner
 from omcore.moves.preflight.obstacles import STAYS
@@ -320,7 +319,7 @@ class Balancing:
 
     async def _move(self, job: JobId, dest: int) -> None:
         key = self._context.cluster.numbers.get(dest)
-        process, outcome, hint = self._processes.get(job), Step.DONE.value, ""
+        process, outcome, transient = self._processes.get(job), Step.DONE.value, False
         home, _ = self._home_and_owner(job)
         try:
             if home is None or key is None:
@@ -332,10 +331,10 @@ class Balancing:
             else:
                 await self._move_process(process, home, key)
         except OmError as error:
-            outcome, hint = error.text, error.hint
+            outcome, transient = error.text, error.transient
         self._ended(job, dest, outcome)
         if process is not None:
-            self._processes.ended(process, outcome, momentary(hint))
+            self._processes.ended(process, outcome, transient)
 
     async def _move_process(self, process: Process, home: NodeId, dest: NodeId) -> None:
         process.leaving = True

@@ -15,7 +15,7 @@ import msgspec
 from omcore.cluster.protocol import requests
 from omcore.cluster.protocol.messages import Recall, Recalled
 from omcore.common.text import clean
-from omcore.errors import IN_A_MOMENT, OmError, PeerUnreachable, Refused
+from omcore.errors import OmError, PeerUnreachable, Refused
 from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.registry import Jobs
 from omcore.moves.driver.migrate import Migrator
@@ -120,7 +120,7 @@ class RecalledWorkers:
                 await self._migrator.migrate(requests.Migrate(worker.id, job.runner, lazy=False), BY_SHARING)
             except OmError as error:
                 # An obstacle that the worker itself holds will not go away while it waits.
-                passing = isinstance(error, Refused | PeerUnreachable) and not error.hint.endswith(IN_A_MOMENT)
+                passing = isinstance(error, Refused | PeerUnreachable) and not error.transient
                 obstacle = f"{error.text} {error.hint}" if passing else error.text
             else:
                 self._note(worker, f"it went to its job's node for {path}")

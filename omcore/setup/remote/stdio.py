@@ -28,7 +28,7 @@ async def carry(read_only: bool) -> None:
     try:
         engine, to_engine = await dial()
     except OmError as error:
-        writer.write(frame(0, Failed(type(error).__name__, error.text, error.hint)))
+        writer.write(frame(0, Failed(type(error).__name__, error.text, error.hint, error.code)))
         with contextlib.suppress(ConnectionError):
             await writer.drain()
         return

@@ -30,6 +30,7 @@ class Failed(msgspec.Struct, frozen=True):
     kind: str
     text: str
     hint: str = ""
+    code: str | None = None  # `OmError.code`; an older engine sends none
 
 
 class Cancel(msgspec.Struct, frozen=True):

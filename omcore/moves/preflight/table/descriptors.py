@@ -273,6 +273,7 @@ ROWS = (
         "{owner} is in the middle of listing {thing}, whose names would come in another order on the next node",
         IN_A_MOMENT,
         WORDS_ONLY,
+        transient=True,
     ),
     refused(
         "sqlite_copy",

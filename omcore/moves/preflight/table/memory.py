@@ -129,6 +129,7 @@ ROWS = (
         IN_A_MOMENT,
         refusal("on_demand"),
         code="on_demand",
+        transient=True,
     ),
     unknown("vm ss", "a shadow stack"),
     unknown("vm mt", "tagged memory (MTE)"),

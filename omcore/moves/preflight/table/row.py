@@ -40,6 +40,7 @@ class Row(msgspec.Struct, frozen=True):
     effect: str = ""  # for the manual, where there is no text
     never: bool = False  # neither waiting nor an option helps
     hints: dict[str, str] = {}  # better next steps, by the name of the program
+    transient: bool = False  # it may be gone in a moment, so a move is retried
 
 
 def words(kind: str, names: str) -> tuple[str, ...]:
@@ -71,9 +72,12 @@ def refused(
     code: str = "",
     never: bool = False,
     hints: dict[str, str] | None = None,
+    transient: bool = False,
 ) -> Row:
     """Build a row for a resource that prevents a move."""
-    return Row(_all(keys), Fate.REFUSED, about, test, text, hint, code or _all(keys)[0], "", never, hints or {})
+    return Row(
+        _all(keys), Fate.REFUSED, about, test, text, hint, code or _all(keys)[0], "", never, hints or {}, transient
+    )
 
 
 def unknown(keys: Keys, about: str) -> Row:

@@ -96,6 +96,7 @@ ROWS = (
         IN_A_MOMENT,
         io("preflight", "a_call_to_itself_that_is_not_accepted_yet_passes"),
         code="tcp_established",
+        transient=True,
     ),
     refused(
         "tcp_waiting",
@@ -103,6 +104,7 @@ ROWS = (
         "{owner} has not accepted a connection that waits at {thing}",
         IN_A_MOMENT,
         refusal("tcp_waiting"),
+        transient=True,
     ),
     refused(
         "tcp_reset",
@@ -110,6 +112,7 @@ ROWS = (
         "{owner} has not yet read why one of its TCP connections broke",
         IN_A_MOMENT,
         refusal("tcp_reset"),
+        transient=True,
     ),
     refused(
         "unix_deleted",
@@ -138,6 +141,7 @@ ROWS = (
         "{owner} has not yet read what the kernel told it (netlink)",
         IN_A_MOMENT,
         refusal("netlink_unread"),
+        transient=True,
     ),
     refused(
         "unix_waiting",
@@ -145,6 +149,7 @@ ROWS = (
         "{owner} has not accepted a connection that waits at {thing}",
         IN_A_MOMENT,
         refusal("unix_waiting"),
+        transient=True,
     ),
     refused(
         "unix_queue",
@@ -152,6 +157,7 @@ ROWS = (
         "{owner} has not accepted several connections at {thing}, and their order would be lost",
         IN_A_MOMENT,
         refusal("unix_queue"),
+        transient=True,
     ),
     refused(
         "unix_unaccepted",
@@ -159,6 +165,7 @@ ROWS = (
         "{owner} has sent something over a connection that is not accepted yet ({thing})",
         IN_A_MOMENT,
         refusal("unix_unaccepted"),
+        transient=True,
     ),
     refused(
         "unix_unread",
@@ -166,6 +173,7 @@ ROWS = (
         "{owner} has not yet read messages that say who sent them ({thing})",
         IN_A_MOMENT,
         refusal("unix_unread"),
+        transient=True,
     ),
     refused(
         "udp_cork",
@@ -173,6 +181,7 @@ ROWS = (
         "{owner} holds back a datagram that it has not finished (UDP_CORK)",
         IN_A_MOMENT,
         refusal("udp_cork"),
+        transient=True,
     ),
     refused(
         "urgent_data",
@@ -180,6 +189,7 @@ ROWS = (
         "{owner} has not read urgent data (MSG_OOB) yet, which cannot be saved",
         IN_A_MOMENT,
         refusal("urgent_data"),
+        transient=True,
     ),
     refused(
         "numbered_sends",

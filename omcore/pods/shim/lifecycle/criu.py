@@ -38,7 +38,7 @@ class CriuRun:
         """Answer that criu has failed or timed out, with the end of the log file named `log`."""
         if self.expired:
             text = f"criu took longer than {self.call['timeout']:g} s"
-        engine.fail(self.call, text, log=criu_images.log_of(self.images, log), in_criu=True)
+        engine.fail(self.call, text, log=criu_images.log_of(self.images, log), in_criu=True, late=self.expired)
 
 
 class Criu:

@@ -98,7 +98,7 @@ class Pod:
         except Refused as refusal:
             self.engine.fail(call, refusal.text, refusal.hint)
         except Unfit as unfit:
-            self.engine.fail(call, unfit.text, unfit.hint, unfit=True)
+            self.engine.fail(call, unfit.text, unfit.hint, unfit=True, transient=unfit.transient)
         except OSError as error:
             subject = f" {error.filename}" if error.filename else ""
             self.engine.fail(call, f"{error.strerror}{subject}")

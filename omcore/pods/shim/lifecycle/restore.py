@@ -267,7 +267,7 @@ class Restorer:
         """Empty the pod and answer the call with an error that `finish` has raised."""
         self._clear()
         if isinstance(error, Unfit):
-            self._engine.fail(work.call, error.text, error.hint, unfit=True)
+            self._engine.fail(work.call, error.text, error.hint, unfit=True, transient=error.transient)
         elif isinstance(error, listings.ListingMismatch):
             self._engine.fail(work.call, str(error), "Try again in a moment.")
         elif isinstance(error, socket_names.NameTaken):

@@ -64,7 +64,7 @@ class Arrival:
                     self._change_layout(task.pid, list(hold.threads))
             stops.wait_until_stopped(task.pid)
         except Unfit as error:
-            raise Unfit(f"{who} {error.text}", error.hint) from error
+            raise Unfit(f"{who} {error.text}", error.hint, error.transient) from error
         except ptrace.SeizeError as error:
             raise Unfit(f"{who} cannot be fitted to another processor: {error}") from error
 

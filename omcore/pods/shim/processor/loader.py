@@ -38,7 +38,7 @@ def check_outside(pid: int, places: list[int]) -> None:
     The loader may then be measuring the size of the xsave area, or have such an area on the stack.
     """
     if any(one.start <= place < one.end for one in procfs.maps(pid) if _is_loader(one) for place in places):
-        raise Unfit("is just loading a library or binding a symbol", IN_A_MOMENT)
+        raise Unfit("is just loading a library or binding a symbol", IN_A_MOMENT, transient=True)
 
 
 def widen(pid: int, places: list[int], source: Kind, dest: Kind) -> None:
@@ -63,7 +63,7 @@ def widen(pid: int, places: list[int], source: Kind, dest: Kind) -> None:
         has = int.from_bytes(peek(pid, variable, 8), "little")  # 0 if it started without xsave, and never uses it
         if 0 < has < needed:
             if any(save - len(code) + taken <= place <= save for place in places):
-                raise Unfit("is just binding a symbol", IN_A_MOMENT)
+                raise Unfit("is just binding a symbol", IN_A_MOMENT, transient=True)
             sizes[variable] = max(needed, sizes.get(variable, 0))
     for variable, size in sizes.items():
         poke(pid, variable, struct.pack("<Q", size))

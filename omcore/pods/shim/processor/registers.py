@@ -42,7 +42,7 @@ def check_images(images: int, source: Kind, dest: Kind) -> None:
             _check_thread(core, source, dest)
         except Unfit as error:
             who = os.fsdecode(bytes(dict(_below(core, *_THREAD)).get(_NAME, b"thread")))
-            raise Unfit(f"{who} {name[5:-4]} {error.text}", error.hint) from error
+            raise Unfit(f"{who} {name[5:-4]} {error.text}", error.hint, error.transient) from error
 
 
 def _check_thread(core: criu_images.Fields, source: Kind, dest: Kind) -> None:
@@ -66,7 +66,9 @@ def check_copy(images: int, threads: list[int], source: Kind) -> None:
         (core,) = criu_images.messages(images, f"core-{thread}.img")
         before, now = dict(_below(core, *_GENERAL)), struct.unpack("<27Q", ptrace.registers(thread, _X86))
         if any(before.get(index + 1) != now[index] for index in _COMPARED):
-            raise Unfit("would have other values in its general registers", IN_A_MOMENT)  # a handler may have begun
+            raise Unfit(
+                "would have other values in its general registers", IN_A_MOMENT, transient=True
+            )  # a handler may have begun
         area, floating = ptrace.xsave_area(thread), _below(core, *_FLOATING)
         extended = _below(floating, _XSAVE)
         parts = [(name, _packed(floating, field, word), offset) for name, (field, offset, word) in _LEGACY.items()]

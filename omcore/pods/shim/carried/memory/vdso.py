@@ -47,7 +47,11 @@ def give(rows: list[list[int]], last_copy: bool) -> None:
             continue
         who, found = f"{procfs.stat(pid).name} {pid}", now.functions()
         if inside and not last_copy:
-            raise Unfit(f"{who} is reading a clock, and the destination kernel has a different vDSO", IN_A_MOMENT)
+            raise Unfit(
+                f"{who} is reading a clock, and the destination kernel has a different vDSO",
+                IN_A_MOMENT,
+                transient=True,
+            )
         if any(old not in (0, new) for old, new in zip(functions, found, strict=True)) and not last_copy:
             text = f"{who} relies on vDSO functions that the destination kernel has at different addresses"
             raise Unfit(text, "Choose a node with the same kernel.")
