@@ -3,17 +3,16 @@
 from __future__ import annotations
 
 import os
-import re
 import shutil
 
 import pytest
 
+from omcore.host.linux import kernel
 from tests.io import process_state
 from tests.io.podkit import CRIU
 from tests.io.test_pod_rootless import AS_USER, run_as_user
 
 LONG = pytest.mark.long
-KERNEL = tuple(map(int, re.findall(r"\d+", os.uname().release)[:2]))
 SCENES = {
     "terminal_files": [],
     "pager": [LONG],
@@ -23,7 +22,10 @@ SCENES = {
     "leases": [],
     "finished_connection": [],
     "half_closed_connection": [LONG],
-    "connection_that_shares_its_port": [LONG, pytest.mark.skipif(KERNEL < (6, 3), reason="no IP_LOCAL_PORT_RANGE")],
+    "connection_that_shares_its_port": [
+        LONG,
+        pytest.mark.skipif(kernel.VERSION < (6, 3), reason="no IP_LOCAL_PORT_RANGE"),
+    ],
     "unread_datagrams": [],
     "socket_options": [],
     "peek_offsets": [LONG],

@@ -2,19 +2,17 @@
 
 from __future__ import annotations
 
-import os
-
 import pytest
 
+from omcore.host.linux import kernel
 from tests.io.podkit import CRIU
 from tests.io.scratchtrees import travel
 from tests.io.test_pod_rootless import AS_USER, run_as_user
 
-KERNEL = tuple(int(number) for number in os.uname().release.split("-")[0].split(".")[:2])
 pytestmark = [
     pytest.mark.criu,
     pytest.mark.skipif(CRIU is None, reason="no CRIU"),
-    pytest.mark.skipif(KERNEL < (6, 6), reason="tmpfs stores no attributes of users before Linux 6.6"),
+    pytest.mark.skipif(kernel.VERSION < (6, 6), reason="tmpfs stores no attributes of users before Linux 6.6"),
 ]
 
 
