@@ -123,6 +123,7 @@ class MoveResult(msgspec.Struct, frozen=True):
     verified: bool = False  # all of its memory was compared with the original's
     losses: tuple[str, ...] = ()  # what `can-move` would have named
     loss_codes: tuple[str, ...] = ()  # the `Check.code` of each; an older engine sends none
+    code: str = ""  # the `OmError.code` that goes with `error`
 
 
 class Forecast(msgspec.Struct, frozen=True):

@@ -33,3 +33,4 @@ class SavedView(msgspec.Struct, frozen=True):
     why_not: str = ""  # after a dry run: it cannot resume here
     hint: str = ""
     note: str = ""  # what resuming did to its files
+    code: str = ""  # the `OmError.code` that goes with `why_not`

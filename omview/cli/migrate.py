@@ -165,7 +165,7 @@ def migrate(
             result = await _move(client, order, say, found.note)
         except OmError as error:
             goal = node_name(view, found.home) if to == "home" else to
-            result = MoveResult(found.id, source, goal, ok=False, error=error.text, hint=error.hint)
+            result = MoveResult(found.id, source, goal, ok=False, error=error.text, hint=error.hint, code=error.code)
         return name, result
 
     try:
@@ -177,7 +177,7 @@ def migrate(
     except OmError as error:
         if not as_json:
             raise
-        result = MoveResult(JobId(""), "", node, ok=False, error=error.text, hint=error.hint)
+        result = MoveResult(JobId(""), "", node, ok=False, error=error.text, hint=error.hint, code=error.code)
     finally:
         if steps_shown:
             click.echo(err=True)
@@ -190,7 +190,7 @@ def migrate(
         for loss in result.losses:
             click.echo(f"omview: warning: {clean(loss, 400)}.", err=True)
     else:
-        raise OmError(result.error or f"{name} was not moved, and no reason was given.", result.hint)
+        raise OmError(result.error or f"{name} was not moved, and no reason was given.", result.hint, code=result.code)
     return 0 if result.ok else 1
 
 
@@ -204,7 +204,7 @@ async def _adopt(
         result = await client.adopt(int(pid), to, files, container, allow_unknown)
     except OmError as error:
         goal = here if to == "home" else to
-        result = MoveResult(JobId(""), here, goal, ok=False, error=error.text, hint=error.hint)
+        result = MoveResult(JobId(""), here, goal, ok=False, error=error.text, hint=error.hint, code=error.code)
     return f"process {pid}", result
 
 

@@ -150,5 +150,5 @@ def _describe(saved: SavedView) -> None:
         if fact:
             click.echo(f"{name:<10} {clean(str(fact), 600)}")
     if saved.why_not:
-        raise Refused(f"It cannot resume here. {saved.why_not}", saved.hint)
+        raise Refused(f"It cannot resume here. {saved.why_not}", saved.hint, code=saved.code)
     click.echo("It can resume here. Nothing was changed.")

@@ -83,7 +83,7 @@ async def _migrate(om: AppContext, job: JobView, number: int, choice: MoveChoice
         # Node numbers are unique; names may not be.
         result = await om.feed.client.migrate(job.id, str(number), choice.tcp, choice.files, lazy=choice.lazy)
     except OmError as error:
-        result = MoveResult(job.id, source, name, False, error=error.text, hint=error.hint)
+        result = MoveResult(job.id, source, name, False, error=error.text, hint=error.hint, code=error.code)
     finally:
         om.moving_by_hand.discard(job.id)
     _tell_result(om, note, job, result)
@@ -187,7 +187,7 @@ async def _adopt(om: AppContext, job: JobView, number: int) -> None:
         client, to = om.feed.client, str(number)
         result = await (client.move_part(job.part_of, job.pid, to) if job.part_of else client.adopt(job.pid, to))
     except OmError as error:
-        result = MoveResult(JobId(""), source, name, False, error=error.text, hint=error.hint)
+        result = MoveResult(JobId(""), source, name, False, error=error.text, hint=error.hint, code=error.code)
     _tell_result(om, note, job, result)
 
 

@@ -88,7 +88,7 @@ class Prospects:
             if stops(self._jobs, check, owner) and not (look.running and check.code in PASSING):
                 of_files = check.code.startswith(("file_", "cwd_"))  # their hints are for a move
                 hint = f"Put it back as it was, then: {_command(manifest)}" if of_files else check.hint
-                raise Refused(f"{check.text}.", hint or _ELSEWHERE)
+                raise Refused(f"{check.text}.", hint or _ELSEWHERE, code=check.error_code)
         if not look.running and manifest.image_bytes > self._jobs.room():
             raise Refused("too little memory.", _ELSEWHERE)
 

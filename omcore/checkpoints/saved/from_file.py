@@ -73,7 +73,7 @@ class SavedJobs:
                 except MigrationError as no:
                     if not request.dry:
                         raise
-                    return replace(view, why_not=no.text, hint=no.hint)
+                    return replace(view, why_not=no.text, hint=no.hint, code=no.code)
 
     async def _resume(self, saved: SavedFile, view: SavedView, request: ResumeFile) -> SavedView:
         command = request.command or f"omview resume {shlex.quote(str(saved.path))}{' --again' * request.again}"

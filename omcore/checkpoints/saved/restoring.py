@@ -97,7 +97,7 @@ class FileRestorer:
             if check.fatal and check.code not in IN_MEMORY:
                 of_files = check.code.startswith(("file_", "cwd_"))  # their hints are for a move
                 hint = f"Put it back as it was, then: {choices.command}" if of_files else check.hint
-                raise Refused(f"{check.text}.", hint or "Resume it on another machine.")
+                raise Refused(f"{check.text}.", hint or "Resume it on another machine.", code=check.error_code)
         host, size = self._jobs.host, view_of(saved.label, 0).memory_bytes
         room = self._jobs.room() + host.swap_free() + host.active_cache()
         if size > room:

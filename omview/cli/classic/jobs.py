@@ -66,7 +66,7 @@ async def destination(client: Client, here: Local, what: JobView | int, word: st
         return None if to == now else to
     plan = await plan_of(client, what)
     if fatal := next((check for check in plan.checks if check.fatal), None):
-        raise Refused(f"{plan.name} cannot move: {fatal.text}.", fatal.hint)
+        raise Refused(f"{plan.name} cannot move: {fatal.text}.", fatal.hint, code=fatal.error_code)
     speeds = {node.number: node.sample.speed for node in here.view.nodes}
     shares = {one.node: speeds.get(one.node, 1.0) / max(1.0, one.load_with) for one in plan.targets}
     best = next((one.node for one in plan.targets if one.ok), None)

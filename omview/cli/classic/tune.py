@@ -79,7 +79,7 @@ async def _travel(client: SocketClient, at: int, ways: list[Way], megabytes: int
                 for node in way[1:] if at == way[0] else way:
                     result = await client.migrate(job, str(node))
                     if not result.ok:
-                        raise Refused(result.error, result.hint)
+                        raise Refused(result.error, result.hint, code=result.code)
                     at = node
                 found[way] = result
             except (MigrationError, PeerUnreachable) as error:
