@@ -11,6 +11,8 @@ SCENES = {
     "signals": "signals",
     "semaphores": "semaphores counter",
     "files": "names open_files locks named_pipe rewritten listed_socket",
+    "many waiters": "crowd",
+    "a waiter": "closed_meanwhile",
 }
 
 

@@ -251,6 +251,57 @@ def locks(child):
             meet(child)
 
 
+def crowd(child):
+    """More threads wait for one lock than a deputy has slots, and its holder waits for other things."""
+    if child:
+        began, done = threading.Semaphore(0), []
+
+        def wait():
+            with open(f"{place}/crowd", "a") as file:
+                began.release()
+                fcntl.flock(file, fcntl.LOCK_EX)
+                done.append(True)
+
+        with open(f"{place}/crowd", "a") as held:
+            fcntl.flock(held, fcntl.LOCK_EX)
+            waiters = [threading.Thread(target=wait) for _ in range(400)]
+            for one in waiters:
+                one.start()
+                began.acquire()
+            sleeps(os.getpid())
+            yield os.fsync(held), counted.acquire(timeout=1.5), len(done)
+            meet(child)
+        for one in waiters:
+            one.join()
+        yield len(done)
+    else:
+        meet(child)
+    meet(child)
+
+
+def closed_meanwhile(child):
+    """A close() ends the locks that a process has, but not the one that it waits for."""
+    with open(f"{place}/awaited", "a") as file:
+        if not child:
+            fcntl.lockf(file, fcntl.LOCK_EX)
+        meet(child)
+        if child:
+            waiter = threading.Thread(target=fcntl.lockf, args=(file, fcntl.LOCK_EX))
+            waiter.start()
+            sleeps(os.getpid())
+            open(file.name, "a").close()
+        meet(child)
+        if child:
+            waiter.join()
+        else:
+            fcntl.lockf(file, fcntl.LOCK_UN)
+        meet(child)
+        if not child:
+            yield outcome(fcntl.lockf, file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        meet(child)
+    meet(child)
+
+
 def database(child):
     with sqlite3.connect(f"{place}/data.db", timeout=60) as base:
         base.execute("create table if not exists numbers (n)")

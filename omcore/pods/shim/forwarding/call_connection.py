@@ -2,6 +2,10 @@
 
 A call has a numbered *slot* until it is answered.  On a new connection all open calls are sent again, and the deputy
 (`moves/parts/calls.c`) repeats the answers that it has kept.
+
+A deputy has few slots, and any number of threads may wait, perhaps for one whose call has no slot yet.  So calls that
+block get only some slots, and take turns if those are too few: the deputy interrupts the one that has waited longest,
+which has then done nothing, and is made again later.
 """
 
 from __future__ import annotations
@@ -9,6 +13,7 @@ from __future__ import annotations
 import errno
 import os
 import struct
+import time
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -25,6 +30,8 @@ _NUMBERS = {
 _ASK, _ANSWER = struct.Struct("<QQ6qIIIiBB6x"), struct.Struct("<QqII")
 _AT_ONCE, _MAY_BLOCK, _CANCEL = range(3)
 _SLOTS, _BUFFER = 256, 136 << 10
+_WAITING_SLOTS = 208  # the others are for calls that end without the worker's help
+_TURN_S, _PER_TURN = 0.05, 32  # each change costs both nodes a call
 RESULT = -1
 """A value for `Call.back`: the call's result is the number of bytes to send back."""
 OUT = b""
@@ -36,13 +43,17 @@ class Call:
 
     An argument of type bytes is passed as a pointer to a NUL-terminated copy in the deputy's buffer.  `back`: how many
     bytes from the start of that buffer the reply contains.  `blocks`: the call may block, and can be cancelled.
+    `stays`: it never waits for the program, and is not interrupted to make room.
     """
 
-    __slots__ = ("arguments", "back", "blocks", "data", "number", "pointers", "sent", "serial", "slot", "then")
+    __slots__ = ("arguments", "back", "blocks", "data", "number", "pointers", "sent", "serial", "slot", "stays", "then")
     then: Callable[[int, bytes], None]
 
-    def __init__(self, name: str, *arguments: int | bytes, back: int = 0, blocks: bool = False) -> None:
+    def __init__(
+        self, name: str, *arguments: int | bytes, back: int = 0, blocks: bool = False, stays: bool = False
+    ) -> None:
         self.number, self.back, self.blocks = _NUMBERS[name], back, blocks
+        self.stays = stays or not blocks
         self.arguments, self.data, self.pointers = [0] * 6, b"", 0
         self.serial, self.slot, self.sent = 0, -1, False
         for index, argument in enumerate(arguments):
@@ -56,6 +67,9 @@ class Call:
         if len(self.data) > _BUFFER:
             raise OSError(errno.ENAMETOOLONG, "too long")
 
+    def renew(self) -> None:
+        """Bring the arguments up to date; called whenever the call gets a slot."""
+
 
 class CallConnection:
     """The server's connection to the deputy, with the calls that are not answered yet."""
@@ -68,12 +82,23 @@ class CallConnection:
         self.outgoing = bytearray()
         self._incoming = bytearray()
         self._waiting: list[Call] = []  # for a slot
+        # Of the calls that take turns, each in the order of their coming:
+        self._in_turn: dict[Call, None] = {}  # those that have a slot
+        self._next: dict[Call, None] = {}  # those for which room is made
+        self._resting: dict[Call, None] = {}  # those that have made room
+        self._yielding: set[Call] = set()  # those of `_in_turn` that are being interrupted
+        self._turn_at = 0.0
         self._server = int.from_bytes(os.urandom(8), "little")
 
     @property
     def idle(self) -> bool:
         """Whether no call to the deputy is queued or unanswered."""
-        return not self.open and not self._waiting
+        return not (self.open or self._waiting or self.crowded)
+
+    @property
+    def crowded(self) -> bool:
+        """Whether calls take turns, so that `take_turns` must be called every few milliseconds."""
+        return bool(self._next or self._resting)
 
     def ask(self, call: Call, then: Callable[[int, bytes], None]) -> None:
         """Queue a call for the deputy; `then` receives its result and output bytes."""
@@ -85,21 +110,62 @@ class CallConnection:
         """Assign free slots (the IDs of calls in flight) to queued calls, so that they are sent to the deputy."""
         while self._waiting and len(self.open) < _SLOTS and not self.paused:
             call = self._waiting.pop(0)
-            self.made += 1
-            call.serial, call.slot = self.made, 0
-            while call.slot in self.open:
-                call.slot += 1
-            self.open[call.slot] = call
-            self._send(call)
+            if call.stays:
+                self._give_slot(call)
+            else:
+                self._next[call] = None
+        while self.crowded and len(self._in_turn) < _WAITING_SLOTS and len(self.open) < _SLOTS and not self.paused:
+            queue = self._next or self._resting
+            del queue[call := next(iter(queue))]
+            self._in_turn[call] = None
+            self._give_slot(call)
+        self._make_room()
+
+    def take_turns(self) -> None:
+        """Let the calls that have rested longest take the place of those that have waited longest."""
+        if time.monotonic() < self._turn_at:
+            return
+        self._turn_at = time.monotonic() + _TURN_S
+        for call in self._yielding:  # an interruption is lost if it comes before the call has begun to wait
+            self._interrupt(call)
+        for call in list(self._resting)[:_PER_TURN]:
+            del self._resting[call]
+            self._next[call] = None
+        self.start()
+
+    def _give_slot(self, call: Call) -> None:
+        self.made += 1
+        call.serial, call.slot, call.sent = self.made, 0, False
+        while call.slot in self.open:
+            call.slot += 1
+        self.open[call.slot] = call
+        call.renew()
+        self._send(call)
+
+    def _make_room(self) -> None:
+        for call in self._in_turn:
+            if len(self._yielding) >= min(len(self._next), _PER_TURN):
+                return
+            if call not in self._yielding:
+                self._yielding.add(call)
+                self._interrupt(call)
 
     def cancel(self, call: Call) -> None:
         """Ask the deputy to interrupt a call with EINTR.  The call may still succeed; its reply tells which."""
+        self._yielding.discard(call)
         if call in self._waiting:
             self._waiting.remove(call)
             call.then(-errno.EINTR, b"")
+        elif call in self._next or call in self._resting:
+            del (self._next if call in self._next else self._resting)[call]
+            call.then(-errno.EINTR, b"")
         elif self.open.get(call.slot) is call and not call.sent:
             self._answered(call, -errno.EINTR, b"")
-        elif self.open.get(call.slot) is call and self.fd >= 0:
+        elif self.open.get(call.slot) is call:
+            self._interrupt(call)
+
+    def _interrupt(self, call: Call) -> None:
+        if self.fd >= 0:
             self.outgoing += _ASK.pack(self._server, call.serial, *call.arguments, call.slot, 0, 0, 0, 0, _CANCEL)
 
     def _send(self, call: Call) -> None:
@@ -156,6 +222,12 @@ class CallConnection:
 
     def _answered(self, call: Call, result: int, back: bytes) -> None:
         del self.open[call.slot]
-        if self._waiting:
+        self._in_turn.pop(call, None)
+        rests = result == -errno.EINTR and call in self._yielding
+        self._yielding.discard(call)
+        if rests:
+            self._resting[call] = None
+        if self._waiting or self.crowded:
             self.start()
-        call.then(result, back)
+        if not rests:
+            call.then(result, back)

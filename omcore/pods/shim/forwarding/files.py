@@ -62,6 +62,7 @@ class Files:
         self._tree, self._recall = tree, recall
         # By node and owner: a descriptor that holds the owner's fcntl() locks, and the handle of the first of them.
         self.lockers: dict[tuple[int, int], tuple[int, Handle]] = {}
+        self._waiters: dict[int, list[Handle]] = {}  # of the calls in progress on each descriptor of `lockers`
 
     def handlers(self) -> dict[int, Callable[[fuse.Request, Node], Steps]]:
         """Return the handlers for open files, by FUSE opcode."""
@@ -142,7 +143,14 @@ class Files:
             yield from self._add_locker(node, owner, handle)
         wanted = _RANGE.pack(kind, os.SEEK_SET, start, 0 if end == _TO_THE_END else end - start + 1, 0)
         fd, command = self.lockers[node.number, owner][0], _COMMANDS[request.operation]
-        data = (yield Call("fcntl", fd, command, wanted, back=_RANGE.size, blocks=waits))[1]
+        waiters = self._waiters.setdefault(fd, [])
+        waiters.append(handle)
+        try:
+            data = (yield Call("fcntl", fd, command, wanted, back=_RANGE.size, blocks=waits))[1]
+        finally:
+            waiters.remove(handle)
+            if not waiters:
+                del self._waiters[fd]
         kind, _, start, length, _ = _RANGE.unpack(data)
         found = struct.pack("<qqII", start, start + length - 1 if length else _TO_THE_END, kind, 0)
         return found if request.operation == fuse.GETLK else b""
@@ -160,8 +168,14 @@ class Files:
 
     def _flush(self, request: fuse.Request, node: Node) -> Steps:
         number, owner = struct.unpack_from("<Q8xQ", request.body)
-        if number != NO_HANDLE and (locker := self.lockers.pop((node.number, owner), None)):
-            yield Call("close", locker[0])
+        if number == NO_HANDLE or (key := (node.number, owner)) not in self.lockers:
+            return b""
+        fd = self.lockers[key][0]
+        if fd in self._waiters:  # the lock that another thread waits for must outlive this close()
+            self.lockers[key] = fd, self._waiters[fd][0]
+            yield Call("fcntl", fd, fcntl.F_OFD_SETLK, _RANGE.pack(fcntl.F_UNLCK, os.SEEK_SET, 0, 0, 0))
+        else:
+            yield Call("close", self.lockers.pop(key)[0])
         return b""
 
     def release_locks(self, handle: Handle) -> list[int]:

@@ -36,6 +36,17 @@ _X86 = ptrace.MACHINES[MACHINE]
 _SEM_WAIT = Call("sem_wait").number
 
 
+class _TimedWait(Call):
+    """A wait until `deadline_ns` by this node's clock.  The deputy has another clock, and is told the time left."""
+
+    def __init__(self, fd: int, deadline_ns: int) -> None:
+        super().__init__("sem_wait", fd, 0, blocks=True)
+        self._deadline_ns = deadline_ns
+
+    def renew(self) -> None:
+        self.arguments[1] = max(self._deadline_ns - time.time_ns(), 0)
+
+
 def forward(request: fuse.Request) -> Steps:
     """Forward a sem_*() call to the deputy; the wrapper in the worker has encoded it as a getxattr() request."""
     (name,) = request.names(8)
@@ -45,8 +56,7 @@ def forward(request: fuse.Request) -> Steps:
     if function < _WAIT:
         value, _ = yield Call(FUNCTIONS[function], fd)
     else:
-        left = max(deadline - time.time_ns(), 0) if function == _TIMED_WAIT else -1
-        value, _ = yield Call("sem_wait", fd, left, blocks=True)
+        value, _ = yield _TimedWait(fd, deadline) if function == _TIMED_WAIT else Call("sem_wait", fd, -1, blocks=True)
     return struct.pack("<i", value)
 
 

@@ -108,7 +108,7 @@ class Server:
                     poll.unregister(fd)
                 for fd, events in (watched := wanted).items():
                     poll.register(fd, events)
-            ticks = self._cancel_at or self._recall.held or self._finishing
+            ticks = self._cancel_at or self._recall.held or self._finishing or line.crowded
             ready = poll.poll(min(1000 * (pause_s or 1), _AGAIN_MS) if ticks or pause_s else None)
             if self._memory:
                 self._serve_memory(self._memory, dict(ready))
@@ -129,6 +129,8 @@ class Server:
                 self._cancel_at = self._cancel_at or time.monotonic()
             if self._cancel_at or self._recall.held or self._finishing:
                 self._tick()
+            if line.crowded:
+                line.take_turns()
 
     def _tick(self) -> None:
         if self._cancel_at and time.monotonic() >= self._cancel_at:

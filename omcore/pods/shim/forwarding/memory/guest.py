@@ -68,7 +68,7 @@ class WorkerPager:
         while self._outgoing and self._writes < (1 if self._outgoing[0][0] == WANT else _MOST_WRITES):
             self._write(self._outgoing.pop(0))
         if not self._reading and not self.delivered:
-            self._reading = Call("read", self._socket, OUT, directory.MOST_BYTES, back=RESULT, blocks=True)
+            self._reading = Call("read", self._socket, OUT, directory.MOST_BYTES, back=RESULT, blocks=True, stays=True)
             self._line.ask(self._reading, self._read)
         return pause_s
 
@@ -103,7 +103,7 @@ class WorkerPager:
             self._writes, self.sent_at = self._writes - 1, time.monotonic()
 
         self._writes += 1
-        self._line.ask(Call("write", self._socket, message, len(message), blocks=True), written)
+        self._line.ask(Call("write", self._socket, message, len(message), blocks=True, stays=True), written)
 
     def _read(self, result: int, message: bytes) -> None:
         self._reading = None
