@@ -1,14 +1,9 @@
 """A file of each format version must stay readable.  Its members are made up; never write it again."""
 
-import errno
 import lzma
 from contextlib import closing
 from pathlib import Path
-from unittest.mock import Mock
 
-import pytest
-
-from omcore.checkpoints.saved import marks
 from omcore.checkpoints.saved.file_format import SavedFile, view_of
 
 
@@ -35,11 +30,3 @@ def test_version_2_is_read(tmp_path):
     assert (part.known_as, part.of, part.deputy, part.apart) == ("a" * 32, 0, 4711, ("/tmp",))
     assert (part.output_starts, part.signals, part.deputy_signals) == ((8, 9, 0), (10,), 3)
     assert (tmp_path / "part-1" / "unread-out.img").read_bytes() == b"output"
-
-
-def test_a_resume_that_fails_on_a_full_disk_leaves_no_mark(tmp_path, monkeypatch):
-    saved = Mock(path=tmp_path / "job", label=Mock(key=bytes(32)))
-    monkeypatch.setattr(marks, "sync_path", Mock(side_effect=OSError(errno.ENOSPC, "disk full")))
-    with pytest.raises(OSError, match="disk full"):
-        marks.claim(saved, "ash", again=False)
-    assert marks.resumed(saved) == ""

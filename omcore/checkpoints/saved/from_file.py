@@ -86,7 +86,7 @@ class SavedJobs:
                 return view
             async with contextlib.AsyncExitStack() as undo:
                 if await asyncio.to_thread(marks.claim, saved, self._context.info.name, request.again):
-                    undo.push_async_callback(asyncio.to_thread, marks.mark_of(saved.path).unlink, True)
+                    undo.push_async_callback(asyncio.to_thread, marks.release, saved)
                 job, token = new_job_id(), secrets.token_bytes(16)
                 undo.callback(forget, self._jobs, job)
                 meta = self._meta(job, unpacked)

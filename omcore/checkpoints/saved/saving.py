@@ -18,7 +18,7 @@ from omcore.checkpoints.recovery.saving import disk_s, lasting_needs
 from omcore.checkpoints.saved import file_format, libraries, parts, tmp_files, workspace
 from omcore.checkpoints.saved.file_format import Label, SavedPart, images_of
 from omcore.checkpoints.saved.gathering import SETTLE_S, Gathering
-from omcore.checkpoints.saved.marks import mark_of
+from omcore.checkpoints.saved.marks import mark_of, remove_earlier
 from omcore.checkpoints.saved.order import Order
 from omcore.cluster.keys import vault
 from omcore.cluster.keys.private_files import sync_path
@@ -181,7 +181,7 @@ class FileSaver:
                 await self._make_lasting(order.home)
             if not request.keep_running:
                 _check_frozen(pieces)
-            size = await asyncio.to_thread(_commit, whole, order.path)
+            size = await asyncio.to_thread(_commit, whole, order.path, label.key)
             if not request.keep_running:
                 frozen.pop_all()
                 await self._end(order, pieces, label)
@@ -305,11 +305,12 @@ def _finish_images(files: open_files.Found, images: Path, count: int) -> None:
             network_paths.forget_inodes(fd)
 
 
-def _commit(whole: Path, path: Path) -> int:
+def _commit(whole: Path, path: Path, key: bytes) -> int:
     size = whole.stat().st_size
     whole.replace(path)
     with contextlib.suppress(OSError):  # a stale mark is harmless, because it holds the key of the old save
-        mark_of(path).unlink()
+        if mark_of(path).exists():
+            remove_earlier(path, key)
     sync_path(path.parent)
     return size
 
