@@ -21,7 +21,7 @@ import os
 import shutil
 import socket
 import subprocess
-from collections.abc import Iterable, Iterator
+from collections.abc import AsyncIterator, Iterable, Iterator
 from pathlib import Path
 
 import msgspec
@@ -58,6 +58,7 @@ class Addresses:
     def __init__(self, notes: Path) -> None:
         self._notes = notes
         self._announcing: dict[str, list[asyncio.TimerHandle]] = {}
+        self._claimed: set[str] = set()  # by jobs that have no link yet
 
     # -- checks
 
@@ -87,16 +88,24 @@ class Addresses:
             return f"{address} is its own address", "Choose a free one of the same network."
         return "", ""
 
-    async def claim(self, address: str) -> None:
-        """Check that the address is unused; raises `Refused`, naming its current user."""
-        await asyncio.to_thread(self._claim, address)
+    @contextlib.asynccontextmanager
+    async def claim(self, address: str) -> AsyncIterator[None]:
+        """Keep an unused address from other jobs here while its link is made; raises `Refused`, naming its user."""
+        if address in self._claimed:
+            raise _of_another_job(address)
+        self._claimed.add(address)
+        try:
+            await asyncio.to_thread(self._check_unused, address)
+            yield
+        finally:
+            self._claimed.remove(address)
 
-    def _claim(self, address: str) -> None:
+    def _check_unused(self, address: str) -> None:
         reason, hint = self.why_not(address)
         if reason:
             raise Refused(f"The job cannot start: {reason}.", hint)
         if any(_links(address)):
-            raise Refused(f"The address {address} belongs to another job here.", "Choose another one.")
+            raise _of_another_job(address)
         uplink = _uplink(address)
         try:
             user = arp.who_has(uplink.name, uplink.own, address) if uplink else ""
@@ -107,13 +116,13 @@ class Addresses:
 
     async def taken(self, address: str) -> bool:
         """Return whether the address is in use on the local network, as far as this node can check."""
-        return await asyncio.to_thread(self._taken, address)
+        return address in self._claimed or await asyncio.to_thread(self._taken, address)
 
     def _taken(self, address: str) -> bool:
         if self.why_not(address)[0]:
             return False  # the job's runner makes the final check
         try:
-            self._claim(address)
+            self._check_unused(address)
         except Refused:
             return True
         return False
@@ -243,6 +252,10 @@ class Addresses:
     def _note(self, name: str, text: str) -> None:
         self._notes.mkdir(mode=0o700, parents=True, exist_ok=True)
         (self._notes / name).write_text(text)
+
+
+def _of_another_job(address: str) -> Refused:
+    return Refused(f"The address {address} belongs to another job here.", "Choose another one.")
 
 
 def link_name(address: str, directory: Path) -> str:

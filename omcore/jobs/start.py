@@ -7,7 +7,7 @@ import contextlib
 import os
 import secrets
 import time
-from collections.abc import Callable
+from collections.abc import AsyncIterator, Callable, Iterator
 from typing import NamedTuple
 
 from omcore.cluster.keys.private_files import sync_path
@@ -98,6 +98,7 @@ class JobStarter:
         self._context = jobs.context
         self._settings = settings
         self._networks = networks
+        self._promised: set[str] = set()  # the addresses of jobs that are being started
         self._reservations = reservations
         self._place = place
 
@@ -136,15 +137,15 @@ class JobStarter:
             checked = checked._replace(account=replace(checked.account, cgroups=caller.cgroups))
             spec = replace(spec, limits=within(spec.limits, caller.limits))
         if granted is not None:
-            return await self._run(
-                spec, actor, checked._replace(network=await self._with_address(checked.network)), granted
-            )
+            async with self._with_address(checked.network) as network:
+                return await self._run(spec, actor, checked._replace(network=network), granted)
         if spec.on == "best" and spec.mem_bytes > 0:
             spec = replace(spec, queue=Resources(mem_bytes=spec.mem_bytes))
         granted = await self._choose(spec, self.owner(actor), checked.wishes)
         try:
-            checked = checked._replace(network=await self._with_address(checked.network))
-            return await self._run(replace(spec, name=self.name(spec)), actor, checked, granted)
+            async with self._with_address(checked.network) as network:
+                spec = replace(spec, name=self.name(spec))
+                return await self._run(spec, actor, checked._replace(network=network), granted)
         except OmError:
             if spec.queue and self._reserves(granted.node):
                 self._context.post(granted.node, Unreserve(granted.job))
@@ -254,19 +255,42 @@ class JobStarter:
                 return
         raise PodError(f"The job cannot be recorded in {self._context.paths.state}.", "Is the disk full?")
 
-    async def _with_address(self, network: NetworkOptions) -> NetworkOptions:
-        """Assign the job an address if its network options need one; raises `UsageError` or `Refused`."""
-        used = {job.meta.ties.address for job in self._jobs.homes.values() if not job.ended.is_set()}
-        if network.address in used - {""}:
-            raise UsageError(f"Another job has the address {network.address}.", "Choose another one.")
-        if network.net != "own" or network.address:
-            return network
+    def _is_used(self, address: str) -> bool:
+        homes = self._jobs.homes.values()
+        return address in self._promised or any(
+            job.meta.ties.address == address and not job.ended.is_set() for job in homes
+        )
+
+    @contextlib.contextmanager
+    def _promise(self, address: str) -> Iterator[None]:
+        self._promised.add(address)
+        try:
+            yield
+        finally:
+            self._promised.remove(address)
+
+    @contextlib.asynccontextmanager
+    async def _with_address(self, network: NetworkOptions) -> AsyncIterator[NetworkOptions]:
+        """Give a job the address that it needs, and keep that from others; raises `UsageError` or `Refused`."""
+        if network.address:
+            if self._is_used(network.address):
+                raise UsageError(f"Another job has the address {network.address}.", "Choose another one.")
+            with self._promise(network.address):
+                yield network
+            return
+        if network.net != "own":
+            yield network
+            return
         if not self._context.config.job_addresses:
             hint = 'omview run --net own=ADDRESS; or job_addresses = ["192.168.1.200-192.168.1.220"] in config.toml'
             raise UsageError("No addresses are set aside for jobs.", hint)
         for address in candidates(self._context.config.job_addresses):
-            if address not in used and not await self._jobs.addresses.taken(address):
-                return replace(network, address=address)
+            if self._is_used(address):
+                continue
+            with self._promise(address):  # before the probe, during which other jobs start
+                if not await self._jobs.addresses.taken(address):
+                    yield replace(network, address=address)
+                    return
         raise Refused("All addresses set aside for jobs are taken.", "Widen job_addresses in config.toml.")
 
     def name(self, spec: RunSpec) -> str:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
 import secrets
 from collections.abc import Awaitable, Callable
@@ -89,18 +90,17 @@ class LocalCopy(CopyPods):
         record = first_record(self.id, home, token)
         self.starter = home
         network = checked(network_options_for(spec))
-        if network.address:
-            await self._jobs.addresses.claim(network.address)
-        self._jobs.records.write_network(self.id, network)
-        self._jobs.records.write_owner(self.id, account)
-        try:
-            pod = await self.create(record.pod, self._jobs.pod_fork_server if spec.batch else None)
-            await self.address(pod, self._jobs.addresses.answer)
-            await self.network.join(pod, home)
-            self._jobs.records.write(record)
-        except (OmError, OSError):
-            await self.forget_pod(record.pod)
-            raise
+        async with self._jobs.addresses.claim(network.address) if network.address else contextlib.nullcontext():
+            self._jobs.records.write_network(self.id, network)
+            self._jobs.records.write_owner(self.id, account)
+            try:
+                pod = await self.create(record.pod, self._jobs.pod_fork_server if spec.batch else None)
+                await self.address(pod, self._jobs.addresses.answer)
+                await self.network.join(pod, home)
+                self._jobs.records.write(record)
+            except (OmError, OSError):
+                await self.forget_pod(record.pod)
+                raise
         self.beginning = False
         self.feed(inputs.EngineRestarted(record, inputs.Facts(pod=record.pod)))
         try:
