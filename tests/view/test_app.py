@@ -1258,6 +1258,17 @@ async def test_a_view_is_saved_shown_again_and_outlives_the_app(tmp_path: Path) 
         assert (app.screen.text, app.screen.list.as_tree, app.screen.list.reversed) == ("user=chen", True, True)
 
 
+async def test_a_view_is_saved_under_a_part_of_another_name(tmp_path: Path) -> None:
+    memory = Memory.read(tmp_path / "face.json")
+    async with running(demo.DemoClient(STILL), "3", memory=memory) as (app, pilot):
+        await pilot.press("v", *"chen", "enter")
+        await shows(app, pilot, "Saved this view as chen")
+        await pilot.press("t", "v", *"ch", "down", "delete", "enter")
+        assert list(memory.views) == ["chen", "ch"]
+        await pilot.press("v", *"ch", "delete")  # the exact name is selected
+        assert list(memory.views) == ["chen"]
+
+
 async def test_verbs_act_on_all_that_is_tagged_after_one_question() -> None:
     client = demo.DemoClient(STILL)
     async with running(client, "3", "slash", *"user=chen job", "enter", size=(160, 50)) as (app, pilot):
