@@ -184,7 +184,7 @@ def send_growing(outgoing: Outgoing, directory: int, lines: Lines) -> tuple[dict
             outgoing.link.send(GROWING, name.encode())
         elif go is not None:
             return sent, go
-        if moved:
+        if moved or following >= 0:  # a job with many memory files has thousands of these, and some are empty
             alive = time.monotonic()
             pause = _LOOK_S
             continue
