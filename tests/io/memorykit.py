@@ -270,6 +270,32 @@ checks["bytes"] = lambda: all(ctypes.string_at(start, 1)[0] == number % 251 for 
 serve()
 """
 
+AT_LIMITS = """
+import resource
+resource.setrlimit(resource.RLIMIT_NOFILE, (40, 40))
+while os.dup(1) < 35:  # leaves four
+    pass
+size = int(open("/proc/self/statm").read().split()[0]) * P
+resource.setrlimit(resource.RLIMIT_AS, (size + (128 << 10), -1))
+checks["limit"] = lambda: resource.getrlimit(resource.RLIMIT_NOFILE) == (40, 40)
+serve()
+"""
+
+WIDE = """
+pages = sum(int(line.split()[1]) for line in open("/proc/meminfo") if line.startswith(("MemTotal", "SwapTotal"))) // 4
+heap, _ = mapped(-1, 2 * pages, 0, NONE, PRIVATE), mapped(-1, 2 * pages, 0, NONE, PRIVATE)
+if not os.fork():  # CRIU maps what a child has inherited with write access
+    signal.pause()
+pieces = [heap + number * (pages // 2) * P for number in range(3)]
+for piece in pieces:
+    assert call("mmap", piece, pages // 2 * P, RW, PRIVATE | ANONYMOUS | 0x10, -1, 0) == piece
+for number, piece in enumerate(pieces, 1):
+    put(piece, number)
+checks["one mapping"] = lambda: int(block(heap)["Size"].split()[0]) > 4 * pages
+checks["bytes"] = lambda: seen(*pieces) == [1, 2, 3]
+serve()
+"""
+
 HUGE_PAGES = """
 H = 2 << 20  # each kind is left out where the machine has no huge page to give
 def keep(name, start):
@@ -380,6 +406,14 @@ async def sparse():
 
 async def attributes():
     await survives(ATTRIBUTES)
+
+
+async def at_limits():
+    await survives(AT_LIMITS)
+
+
+async def wide():
+    await survives(WIDE)
 
 
 async def many():

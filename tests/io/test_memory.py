@@ -31,6 +31,7 @@ SCENES = {
     "mutexes": [],
     "segments": [],
     "held_outside": [],
+    "wide": [pytest.mark.skipif(Path("/proc/sys/vm/overcommit_memory").read_text() == "2\n", reason="no overcommit")],
     "all_locked": [LONG],
     "sparse": [LONG],
     "many": [LONG],

@@ -94,7 +94,7 @@ class CarriedState:
 
         return [
             Step(Kind.fix_images, lambda tree: memory.correct_names(tree.images, tree.pids)),
-            Step(Kind.before_restore, lambda tree: memory.exits.disarm_images(tree.images, tree.saved)),
+            Step(Kind.before_restore, lambda tree: memory.before_restore(tree.images, tree.saved)),
             Step(Kind.save, lambda tree: proc_files.correct_names(tree.images, tree.pids)),
             Step(Kind.save, _save_identities),
             early_signals.SignalMasks(),

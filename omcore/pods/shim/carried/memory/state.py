@@ -15,6 +15,7 @@ from omcore.pods.shim.carried.memory import (
     system_v,
     unreadable,
     vdso,
+    wide,
 )
 from omcore.pods.shim.carried.memory.criu_calls import filtered
 from omcore.pods.shim.carried.memory.exits import Exits
@@ -81,7 +82,13 @@ class Memory:
         segments = system_v.save(mappings if self._rootless else {})
         rows = vdso.look(mappings)
         self.reading_clocks = [pid for pid, _, inside, *_ in rows if inside]
-        return {"memory": own, "system_v": segments, "vdso": rows, "unreadable": runs, **self.exits.save()}
+        entries = {"memory": own, "system_v": segments, "vdso": rows, "unreadable": runs}
+        return {**entries, "widest": wide.widest(mappings), **self.exits.save()}
+
+    def before_restore(self, images: int, saved: dict[str, Any]) -> None:
+        """Adapt the images to this node; raises OSError or ValueError."""
+        wide.fix_images(images, saved)
+        self.exits.disarm_images(images, saved)
 
     def give(self, images: int, saved: dict[str, Any], pids: list[int]) -> None:
         """Restore the memory state that CRIU missed; raises OSError, ValueError, KeyError or TypeError."""
