@@ -12,7 +12,7 @@ import socket
 import stat
 import struct
 import sys
-from collections.abc import Mapping
+from collections.abc import Container, Mapping
 
 import msgspec
 
@@ -67,7 +67,7 @@ class Sock(msgspec.Struct, frozen=True):
 class SocketReader:
     """Reads the sockets of a process tree. `inodes` maps each socket's inode to one (pid, fd, owner) that holds it."""
 
-    def __init__(self, inodes: Mapping[int, tuple[int, int, str]], pids: set[int]) -> None:
+    def __init__(self, inodes: Mapping[int, tuple[int, int, str]], pids: Container[int]) -> None:
         self._inodes = inodes
         self._pids = pids
         self._here = os.readlink("/proc/self/ns/net")

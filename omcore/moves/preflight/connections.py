@@ -7,12 +7,13 @@ import os
 import select
 import stat as st
 from collections.abc import Iterable, Iterator
-from functools import cache
+from functools import cache, partial
 
 from omcore.host.linux import procfs
 from omcore.host.linux.proc import children, read_bytes, stat, tree
 from omcore.moves.preflight import process_state, script_logs, shared_files
 from omcore.moves.preflight.file_positions import Position, SharedPosition, is_carried, is_shared, position
+from omcore.moves.preflight.outsiders import other_end_is_outside
 from omcore.moves.preflight.surroundings import End, Holder, Surroundings
 from omcore.pods.shim.open_files import events
 
@@ -61,7 +62,9 @@ def read_connections(found: Surroundings, part: bool) -> None:
         _outputs(found, files, turns, part)
     if part:
         for inode in own.keys() - found.outside.keys() - stdio:
-            if len(own[inode]) == 1 and _has_other_end(ends[inode], reads=True in own[inode]):
+            reads = True in own[inode]
+            is_open = partial(_has_other_end, ends[inode], inode, reads)
+            if len(own[inode]) == 1 and other_end_is_outside(found.pid, f"pipe:[{inode}]", reads, is_open):
                 # The descriptors of a user's shim cannot be listed; it relays such a pipe to the job's caller.
                 found.outside[inode] = [Holder(1, "omview-pod", False in own[inode])]
         found.network_log = script_logs.find(found.pids)
@@ -87,9 +90,11 @@ def stdin_at_eof(pid: int) -> bool:
         os.close(fd)
 
 
-def _has_other_end(path: str, reads: bool) -> bool:
-    """Return whether anybody has the other end of this pipe open."""
+def _has_other_end(path: str, inode: int, reads: bool) -> bool:
+    """Return whether a descriptor is still this pipe, and anybody has its other end open."""
     try:
+        if os.readlink(path) != f"pipe:[{inode}]":
+            return False
         fd = os.open(path, (os.O_RDONLY if reads else os.O_WRONLY) | os.O_NONBLOCK | os.O_CLOEXEC)
     except OSError:
         return False
@@ -102,9 +107,13 @@ def _has_other_end(path: str, reads: bool) -> bool:
 def neighbours(pid: int, part: bool, skip: tuple[int, ...] = ()) -> list[int]:
     """Return the processes that `pid` may share resources with: its job's for a `part`, otherwise all but ours.
 
-    Of a job, the trees of `skip` are left out.
+    The trees of `skip` are left out.
     """
-    return _in_pod(pid, skip) if part else [one for one in procfs.pids() if one != os.getpid()]
+    if part:
+        return _in_pod(pid, skip)
+    everybody = procfs.pids()  # first, so that none of these is younger than the list of the trees
+    left_out = {os.getpid(), *(one for root in skip for one in tree(root))}
+    return [one for one in everybody if one not in left_out]
 
 
 def _in_pod(pid: int, skip: tuple[int, ...] = ()) -> list[int]:

@@ -52,15 +52,15 @@ def device_name(path: str) -> str:
 
 
 class Descriptors:
-    """Records each process's descriptors in `found`; `pids` are the job's processes.
+    """Records each process's descriptors in `found`; `members` are the job's processes.
 
     A `glance` reads nothing from the job's files.
     """
 
-    def __init__(self, found: Findings, pids: Container[int], glance: bool) -> None:
+    def __init__(self, found: Findings, members: Container[int], glance: bool) -> None:
         self._glance = glance
         self._found = found
-        self._pids = pids
+        self._members = members
         self._seen_files: set[tuple[str, int]] = set()
         self._first_rings: dict[int, tuple[int, int]] = {}  # by inode: PID and descriptor
         self.leased: set[str] = set()  # files that cannot be opened without breaking a lease, by /proc/locks name
@@ -133,7 +133,7 @@ class Descriptors:
         if flags & _PIDFD_THREAD:
             return "thread_descriptor", ""
         watched = int(info.get("Pid", "-1"))
-        if watched < 0 or watched in self._pids:  # -1: it has ended
+        if watched < 0 or watched in self._members:  # -1: it has ended
             return "", ""
         return "other_process", f"process {watched}" if watched else "of another pod"
 

@@ -25,6 +25,7 @@ from omcore.moves.preflight import (
 from omcore.moves.preflight.descriptors import Descriptors
 from omcore.moves.preflight.job_facts import Findings, Held, Task
 from omcore.moves.preflight.mappings import Mappings
+from omcore.moves.preflight.outsiders import Members
 from omcore.moves.preflight.process_state import ends
 from omcore.moves.preflight.shared_memory import find_sharers
 from omcore.moves.preflight.table import Fate, row_of
@@ -41,6 +42,7 @@ _OF_A_PROCESS = re.compile(r"/proc/(\d+)")
 _SIGKILL = 1 << 8
 _OURS = ("/run/criu.kdat", MOUNTS_NOTE)
 _GLANCE_BYTES = 256 << 20
+_SOCKET_LOOKS = 3
 Regions = tuple[tuple[str, int], ...]
 
 
@@ -76,7 +78,8 @@ class _Examination:
     def __init__(self, root_pid: int, glance: bool = False, worker: bool = False, regions: Regions = ()) -> None:
         self.found = Findings(root_pid, arch=os.uname().machine, worker=worker, regions=regions)
         self._glance = glance
-        self._pids: set[int] = set()
+        self._pids = dict.fromkeys(tree(root_pid))  # parents first
+        self._members = Members(root_pid, self._pids)
         self._numbers: set[int] = set()  # the same PIDs, in their own namespace
         self._in_proc: list[Held] = []  # working directories
         self._space: dict[str, str] = {}
@@ -85,12 +88,11 @@ class _Examination:
         self._cgroup: bytes | None = None
         self._usual: dict[str, str] = {}  # the status of the root's parent, from which the job has its settings
         self._mappings = Mappings(self.found)
-        self._descriptors = Descriptors(self.found, self._pids, glance)
+        self._descriptors = Descriptors(self.found, self._members, glance)
 
     def run(self) -> Findings:
         found, root = self.found, self.found.root_pid
-        pids = tree(root)
-        self._pids.update(pids)
+        pids = list(self._pids)
         try:
             self._examine_pod(root)
         except (FileNotFoundError, ProcessLookupError):
@@ -110,16 +112,11 @@ class _Examination:
         found.highest_pid = max(self._numbers, default=0)
         self._outside_proc_directories()
         self._mapped_files()
-        found.sockets = SocketReader(self._descriptors.sockets, self._pids).read()
-        if any(sock.external for sock in found.sockets):
-            # A server may have accepted the connection, or forked for it, after we had listed its descriptors.
-            still = {sock.peer for sock in read_sockets(root)[0] if sock.external}
-            found.sockets = [replace(sock, external=sock.external and sock.peer in still) for sock in found.sockets]
-        if any(sock.renewable and not sock.inside for sock in found.sockets):  # the same for TCP on loopback
-            paired = {(sock.local, sock.peer) for sock in read_sockets(root)[0] if sock.inside}
-            found.sockets = [
-                replace(one, inside=one.inside or (one.local, one.peer) in paired) for one in found.sockets
-            ]
+        found.sockets = SocketReader(self._descriptors.sockets, self._members).read()
+        for _ in range(_SOCKET_LOOKS):
+            # A server may have accepted a connection, or forked for it, after we had listed its descriptors.
+            if any(sock.external or _is_unpaired(sock) for sock in found.sockets):
+                found.sockets = _confirmed(found.sockets, read_sockets(root)[0])
         if any(sock.kind == "udp" for sock in found.sockets):
             for pid, fd, who in self._descriptors.sockets.values():
                 for group in losses.multicast_groups(pid, fd):
@@ -130,9 +127,9 @@ class _Examination:
         if found.in_pod and not self._glance:
             self._outsiders(root)
         if self._mappings.shared:
-            sharers = list(find_sharers(self._mappings.shared, self._pids))
-            born = set(tree(root)) if sharers else set()  # a newly forked child is not an outsider
-            found.sharers += [Held(_name(pid), name.removesuffix(DELETED)) for pid, name in sharers if pid not in born]
+            for pid, name in find_sharers(self._mappings.shared, self._pids):
+                if pid not in self._members:
+                    found.sharers.append(Held(_name(pid), name.removesuffix(DELETED)))
         return found
 
     def _outsiders(self, root: int) -> None:
@@ -152,7 +149,7 @@ class _Examination:
         found, own = self.found, self._descriptors.leased
         all_leases = cache(procfs.leased)  # only if needed: the kernel takes milliseconds to list the locks
         found.mapped = self._mappings.files(lambda file: file in own or file in all_leases())
-        closed = [] if self._glance else mapped_locks.find(self._mappings.lockable, self._pids)
+        closed = [] if self._glance else mapped_locks.find(self._mappings.lockable, found.root_pid)
         for file, held in self._mappings.lockable.items():
             if held in closed:
                 found.hold("mapped_lock", held.owner, held.thing)
@@ -164,7 +161,10 @@ class _Examination:
         found = self.found
         for held in (*self._in_proc, *(Held(file.owner, file.path) for file in found.files)):
             named = _OF_A_PROCESS.fullmatch(held.thing)
-            if named and int(named[1]) not in self._numbers and not (found.in_pod and named[1] == "1"):
+            if not named or int(named[1]) in self._numbers or (found.in_pod and named[1] == "1"):
+                continue
+            is_new_child = int(named[1]) in map(procfs.inner_pid, tree(found.root_pid))
+            if not is_new_child and os.path.exists(f"/proc/{found.root_pid}/root{held.thing}"):
                 found.hold("process_directory", held.owner, held.thing)
 
     def _without_main_thread(self, pid: int) -> None:
@@ -176,14 +176,16 @@ class _Examination:
 
     def sockets_only(self) -> None:
         """Record only the tree's sockets, and whether it is in a user namespace."""
-        pids = tree(self.found.root_pid)
+        opened = list(procfs.descriptors(self._pids))
+        if any(target.startswith("socket:[") for _, _, target in opened):  # a new child may have the other end
+            opened += procfs.descriptors(set(tree(self.found.root_pid)).difference(self._pids))
         inodes: dict[int, tuple[int, int, str]] = {}
-        for pid, fd, target in procfs.descriptors(pids):
+        for pid, fd, target in opened:
             if target.startswith("socket:["):
                 inodes.setdefault(int(target[8:-1]), (pid, fd, ""))
         with contextlib.suppress(OSError):
             self.found.rootless = _in_user_namespace(self.found.root_pid)
-        self.found.sockets = SocketReader(inodes, set(pids)).read()
+        self.found.sockets = SocketReader(inodes, self._members).read()
 
     def _examine_pod(self, root: int) -> None:
         """Examine the root's pod: its namespaces, its mounts, and processes that do not descend from the root."""
@@ -285,6 +287,28 @@ class _Examination:
 
 def _group_path(data: bytes | None) -> str:
     lines = (data or b"").decode(errors="surrogateescape").splitlines()
+def _is_unpaired(sock: Sock) -> bool:
+    """Return whether a socket is a TCP connection on loopback whose other end was not found in the tree."""
+    return sock.renewable and not sock.inside
+
+
+def _confirmed(sockets: list[Sock], later: list[Sock]) -> list[Sock]:
+    """Return the sockets, without the connections to the outside that a `later` reading does not show."""
+    outer_peers = {sock.peer for sock in later if sock.external}
+    paired = {(sock.local, sock.peer) for sock in later if sock.inside}
+    if not any(map(_is_unpaired, later)):  # one that is neither paired nor unpaired there has been closed
+        still_open = {sock.inode for sock in later}
+        sockets = [sock for sock in sockets if sock.inode in still_open or not _is_unpaired(sock)]
+    return [
+        replace(
+            sock,
+            external=sock.external and sock.peer in outer_peers,
+            inside=sock.inside or (sock.local, sock.peer) in paired,
+        )
+        for sock in sockets
+    ]
+
+
     return lines[-1].split(":", 2)[-1] if lines else ""
 
 

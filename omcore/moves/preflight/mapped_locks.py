@@ -10,7 +10,7 @@ import re
 from collections.abc import Collection, Iterable, Iterator, Mapping
 
 from omcore.host.linux import procfs
-from omcore.host.linux.proc import lock_rows
+from omcore.host.linux.proc import lock_rows, tree
 from omcore.moves.preflight.job_facts import Held
 
 _KINDS = ("FLOCK", "OFDLCK", "LEASE")
@@ -19,18 +19,19 @@ _OF_JAVA = re.compile(r"/hsperfdata_[^/]*/\d+$")
 """Java's counters.  Their lock only keeps another JVM from clearing the file away, and the program needs neither."""
 
 
-def find(mapped: Mapping[str, Held], pids: Collection[int]) -> list[Held]:
-    """Return the files in `mapped` (keyed by "DEVICE:INODE") that these processes lock through a mapping alone."""
+def find(mapped: Mapping[str, Held], root: int) -> list[Held]:
+    """Return the files in `mapped` (keyed by "DEVICE:INODE") that a tree locks through a mapping alone."""
     mapped = {file: held for file, held in mapped.items() if not _OF_JAVA.search(held.thing)}
     for _ in range(_LOOKS):
-        if not (mapped := {file: mapped[file] for file in _without_descriptor(mapped, pids)}):
+        if not (mapped := {file: mapped[file] for file in _without_descriptor(mapped, root)}):
             break
     return list(mapped.values())
 
 
-def _without_descriptor(mapped: Collection[str], pids: Collection[int]) -> Iterator[str]:
+def _without_descriptor(mapped: Collection[str], root: int) -> Iterator[str]:
     locks = {(row[1], row[5]): int(row[4]) for row in lock_rows() if row[1] in _KINDS and row[5] in mapped}
-    for lock in sorted(locks.keys() - _by_descriptors(pids if locks else ())):
+    pids = tree(root) if locks else []  # listed each time: a new child may have the only descriptor
+    for lock in sorted(locks.keys() - _by_descriptors(pids)):
         # The kernel names the process that took the lock, which may have exited; for an OFDLCK it names none.
         taker = locks[lock]
         if taker in pids or not (taker in (everybody := procfs.pids()) or lock in _by_descriptors(everybody)):

@@ -10,6 +10,7 @@ from collections.abc import Iterable
 from omcore.host.linux import procfs, socket_state
 from omcore.host.linux.sockets import Sock
 from omcore.host.linux.tcp_queues import is_loopback
+from omcore.moves.preflight.outsiders import Members
 from omcore.pods.shim.carried import tcp
 from omcore.pods.shim.forwarding import sockets
 from omcore.pods.shim.processes import borrow_sockets
@@ -18,7 +19,8 @@ from omcore.types import replace
 
 def find(tree: tuple[int, ...], job: Iterable[int]) -> tuple[int, ...]:
     """Return the inodes of stream sockets with one end only in this tree and the other only in the rest of its job."""
-    rest = set(job).difference(tree)
+    members = Members(tree[0], tree)
+    rest = {pid for pid in job if pid not in members}
     own, others = _inodes(tree), _inodes(rest)
     peers = {one.ends[::-1] for one in tcp.connections(procfs.stats(rest)) if one.ends and one.inode not in own}
     connected = tcp.connections(procfs.stats(tree), (tcp.ESTABLISHED,))

@@ -11,6 +11,7 @@ from collections.abc import Collection, Iterable
 from omcore.host.linux import kcmp, procfs
 from omcore.moves.preflight.descriptors import object_kind
 from omcore.moves.preflight.job_facts import Findings
+from omcore.moves.preflight.outsiders import Members
 
 WITH_STATE = ("socket", "eventfd", "eventpoll", "timerfd", "inotify")  # pipes have rules of their own
 
@@ -21,9 +22,10 @@ def add_shared_objects(found: Findings, own: Collection[int], others: Iterable[i
     for pid, fd, link in procfs.descriptors(own):
         if object_kind(link) in WITH_STATE:
             objects.setdefault(link, []).append((pid, fd))
+    members = Members(found.root_pid)
     for other, its, link in procfs.descriptors(pid for pid in others if pid not in own):
         for pid, fd in objects.get(link, ()):
-            if link.startswith("socket:") or kcmp.same_file(pid, fd, other, its):
+            if (link.startswith("socket:") or kcmp.same_file(pid, fd, other, its)) and other not in members:
                 with contextlib.suppress(OSError):  # one of them has ended
                     owner, sharer = (f"{procfs.stat(one).name} {one}" for one in (pid, other))
                     found.hold("shared_object", owner, f"descriptor {fd} ({object_kind(link)}) with {sharer}")

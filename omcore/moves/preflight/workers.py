@@ -36,7 +36,7 @@ _LOOKS, _MOST_LOOKS, _BETWEEN_S = 50, 500, 0.001
 def shares_semaphores(tree: tuple[int, ...]) -> bool:
     """Return whether a tree maps a POSIX semaphore that another process of its job maps too."""
     own = _semaphores(tree).keys()
-    return bool(own) and any(own & _semaphores([pid]).keys() for pid in neighbours(tree[0], True) if pid not in tree)
+    return bool(own) and any(own & _semaphores([pid]).keys() for pid in neighbours(tree[0], True, skip=tree))
 
 
 def has_own_pool(tree: tuple[int, ...]) -> bool:
