@@ -41,6 +41,14 @@ a, b = child(lambda: 0), child(lambda: 0); os.setpgid(a, a); os.setpgid(b, a); o
 r, w = os.pipe(); f = os.memfd_create("prog", 0); os.write(f, open("/bin/sh", "rb").read()); os.set_inheritable(w, True)
 if os.fork() == 0: os.execv(f"/proc/self/fd/{f}", ["sh", "-c", f"echo >&{w}; read x"])
 os.read(r, 1)""",
+    "exit_status": "os.waitid(os.P_PID, child(lambda: os._exit(128)), os.WEXITED | os.WNOWAIT)",
+    "descriptors_full": """
+import resource
+resource.setrlimit(resource.RLIMIT_NOFILE, (40, 40))
+while os.dup(0) < 36: pass""",
+    "address_space_full": """
+import resource
+resource.setrlimit(resource.RLIMIT_AS, (int(open("/proc/self/statm").read().split()[0]) * 4096, -1))""",
     "other_process": "f = os.pidfd_open(os.getppid())",
     "process_directory": "f = os.open(f'/proc/{os.getppid()}', 0)",
     "packet_pipe": "f = os.pipe2(os.O_DIRECT)",

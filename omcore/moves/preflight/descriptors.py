@@ -11,7 +11,7 @@ from collections.abc import Container
 from omcore.host.linux import io_uring, kcmp, procfs, ptrace
 from omcore.host.linux.kernel import eventfd
 from omcore.host.linux.procfs import DELETED
-from omcore.moves.preflight import losses
+from omcore.moves.preflight import losses, priorities
 from omcore.moves.preflight.job_facts import Findings, Held, OpenFile
 from omcore.pods.shim.carried import listings
 from omcore.pods.shim.processes import borrow
@@ -76,7 +76,9 @@ class Descriptors:
 
     def add(self, pid: int, who: str) -> None:
         """Note the descriptors of a process; raises OSError."""
-        for fd in map(int, os.listdir(f"/proc/{pid}/fd")):
+        numbers = list(map(int, os.listdir(f"/proc/{pid}/fd")))
+        priorities.add_descriptor(self._found.limits, max(numbers, default=0), who)
+        for fd in numbers:
             try:
                 link = os.readlink(f"/proc/{pid}/fd/{fd}")
                 kind = object_kind(link)
@@ -178,6 +180,8 @@ class Descriptors:
             found.databases.append(path)
         if key in ("fd memfd", "fd deleted") and not self.deleted.get((s.st_dev, s.st_ino)):
             self.deleted[s.st_dev, s.st_ino] = bool(flags & os.O_ACCMODE)
+        if key in ("fd memfd", "fd deleted"):
+            found.nameless[s.st_ino] = 2 if key == "fd memfd" else 1
         if key == "fd memfd":
             return
         if "lock" in info and (held := Held(who, path.removesuffix(DELETED))) not in found.locks:
@@ -191,7 +195,10 @@ class Descriptors:
             return
         deleted = path.endswith(DELETED) and s.st_nlink == 0
         name = path.removesuffix(DELETED) if deleted else path
-        found.files.append(OpenFile(who, name, flags, s.st_size, s.st_mode, deleted, foreign, s.st_ino, s.st_mtime_ns))
+        target = _target(entry) if st.S_ISLNK(s.st_mode) else ""
+        found.files.append(
+            OpenFile(who, name, flags, s.st_size, s.st_mode, deleted, foreign, s.st_ino, s.st_mtime_ns, target)
+        )
 
     def _key(self, path: str, s: os.stat_result) -> str:
         """Return the preflight table's key for a descriptor that has a path."""
@@ -234,6 +241,15 @@ def _inode(pid: int, fd: int) -> int:
         return os.stat(f"/proc/{pid}/fd/{fd}").st_ino
     except OSError:
         return 0
+
+
+def _target(entry: str) -> str:
+    """Return the text of the symbolic link that a descriptor refers to; raises FileNotFoundError if it is no link."""
+    link = os.open(entry, os.O_PATH | os.O_CLOEXEC)
+    try:
+        return os.readlink("", dir_fd=link)
+    finally:
+        os.close(link)
 
 
 def _is_queue(path: str) -> bool:

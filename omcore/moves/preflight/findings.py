@@ -249,7 +249,9 @@ class _Examination:
         if stat.state in "ZX":
             found.hold("zombie", who)
             self._without_main_thread(pid)
-            return  # a zombie has nothing but its exit status, which CRIU keeps
+            if how := process_state.inexact_end(pid):
+                found.hold("exit_status", who, how)
+            return  # a zombie has nothing but its exit status
         if stat.tty_nr and stat.session not in (pid, self._session) and _controls_jobs(status):
             found.hold("inner_shell", who)
         try:
@@ -285,8 +287,6 @@ class _Examination:
             self.found.directories.append(cwd)
 
 
-def _group_path(data: bytes | None) -> str:
-    lines = (data or b"").decode(errors="surrogateescape").splitlines()
 def _is_unpaired(sock: Sock) -> bool:
     """Return whether a socket is a TCP connection on loopback whose other end was not found in the tree."""
     return sock.renewable and not sock.inside
@@ -309,6 +309,8 @@ def _confirmed(sockets: list[Sock], later: list[Sock]) -> list[Sock]:
     ]
 
 
+def _group_path(data: bytes | None) -> str:
+    lines = (data or b"").decode(errors="surrogateescape").splitlines()
     return lines[-1].split(":", 2)[-1] if lines else ""
 
 

@@ -12,7 +12,11 @@ DEPUTY = "omview-deputy"
 """The process name of a deputy, which stands in for a process that runs elsewhere."""
 GHOST_LIMIT_BYTES = 256 * 2**20
 """Deleted files up to this size travel inside the image (criu --ghost-limit 256M)."""
+MOST_IMAGES = 4096
+"""As many as a destination accepts (`omcore.moves.transfer.image_files.MAX_FILES`)."""
 
+_IMAGES_OF_A_JOB, _IMAGES_OF_A_PROCESS = 16, 6  # besides one for each thread
+_MANY_NAMELESS = 500
 _NOTED_CPU_S = 5.0
 _Holds = Iterator[tuple[str, str, str]]
 """Key, owner, detail."""
@@ -28,6 +32,7 @@ def inventory(findings: Findings, tcp: str = "refuse", ghost_limit: int = GHOST_
         *_groups(findings),
         *_memory(findings),
         *_files(findings, ghost_limit),
+        *_images(findings),
         *_sockets(findings),
         *_connections(findings, tcp),
     ):
@@ -117,6 +122,19 @@ def _files(findings: Findings, ghost_limit: int) -> _Holds:
             yield "foreign_mount", file.owner, file.path
         if file.deleted and file.size > ghost_limit:
             yield "ghost_limit", file.owner, f"{file.path} ({file.size / 2**20:.0f} MiB, at most {ghost_limit >> 20})"
+
+
+def _images(findings: Findings) -> _Holds:
+    """Yield the job if it would have too many image files to send, or enough to lengthen the freeze."""
+    living = len(findings.tasks) - len(findings.holds.get("zombie", ()))
+    nameless = len(findings.nameless)
+    images = _IMAGES_OF_A_JOB + _IMAGES_OF_A_PROCESS * living + findings.threads + sum(findings.nameless.values())
+    if images > MOST_IMAGES:
+        parts = {"processes": len(findings.tasks), "threads": findings.threads, "memory or deleted files": nameless}
+        many = ", ".join(f"{number} {what}" for what, number in parts.items() if number > 1)
+        yield "too_many_images", named(findings), f"{many}, or {images} image files; a move takes {MOST_IMAGES}"
+    elif nameless >= _MANY_NAMELESS:
+        yield "many_nameless", named(findings), str(nameless)
 
 
 def _sockets(findings: Findings) -> _Holds:

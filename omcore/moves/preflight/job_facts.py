@@ -48,6 +48,7 @@ class OpenFile(msgspec.Struct, frozen=True):
     foreign_mount: bool = False  # opened in another mount namespace: CRIU cannot look it up
     inode: int = 0
     mtime_ns: int = 0
+    target: str = ""  # of a symbolic link that was opened itself
 
     @property
     def writable(self) -> bool:
@@ -93,6 +94,7 @@ class Findings(msgspec.Struct):
     regions: tuple[tuple[str, int], ...] = ()  # of shared memory that would be paged: see `pods/shim/forwarding/memory`
     paging: bool = False  # its pod has a pager
     limits: dict[int, NeededLimit] = {}  # by resource
+    nameless: dict[int, int] = {}  # memory files and deleted files, by inode: the number of images that each takes
 
     def pages(self, path: str, inode: int) -> bool:
         """Return whether a worker's mapped file is shared memory that stays with its job and is paged from there."""

@@ -88,6 +88,9 @@ class Mappings:
             shared = Shared(path, read_only=not changes and "mw" not in one.flags.split())
             if not shared.read_only or memory_key(pid, key, path) not in self.shared:
                 self.shared[memory_key(pid, key, path)] = shared
+        if deleted:
+            in_memory = path.startswith(("/memfd:", "/dev/zero", "/SYSV"))
+            found.nameless.setdefault(one.inode, 2 if in_memory or found.rootless else 1)
         if path.startswith("/SYSV"):
             found.attached.add(key)
             if os.readlink(f"/proc/{pid}/ns/ipc") == os.readlink("/proc/self/ns/ipc"):

@@ -57,6 +57,8 @@ _MACHINE_BYTES = 14000  # of `Needs.machine`, and what else is not in lists
 _OF_MACHINES = ("cpu", "cpu_differs", "cpu_one_way", ON_REQUEST, "kernel_older", *FATAL_KERNEL)
 _GROUPS = "Give the user the same groups here, or let the job work on home's files: omview migrate --files home"
 _SHIP = "Take it along: omview migrate --files ship. Or install the same version here."
+_MAKE = "Make it the same here, or let the job work on home's files: omview migrate --files home"
+_TYPE = 0o170000  # of a mode; S_IFMT() raises for a number that is none
 
 
 class NeededFile(msgspec.Struct, frozen=True):
@@ -68,6 +70,7 @@ class NeededFile(msgspec.Struct, frozen=True):
     build_id: str = ""
     inode: int = 0  # only of a file open for writing: with the time it tells whether both nodes see the same one
     mtime_ns: int = 0
+    target: str = ""  # of a symbolic link that the job has opened itself
 
 
 class Needs(msgspec.Struct, frozen=True):
@@ -120,7 +123,7 @@ def needs_of(findings: Findings, criu: tuple[int, ...] = (), machine: Machine | 
     room = ENCODED_LIMIT_BYTES - _MACHINE_BYTES - sum(len(os.fsencode(path)) + 8 for path in directories)
     files: list[NeededFile] = []
     for need in order[:_MOST_FILES]:
-        room -= len(os.fsencode(need.path)) + _FILE_OVERHEAD_BYTES
+        room -= len(os.fsencode(need.path + need.target)) + _FILE_OVERHEAD_BYTES
         if room < 0:
             break
         files.append(need)
@@ -169,7 +172,7 @@ def _datagrams(findings: Findings) -> set[tuple[str, int]]:
 def _needed(file: OpenFile, before: NeededFile | None) -> NeededFile:
     """Return the requirement that an open file makes; of several descriptors on one file, a writing one counts."""
     if not st.S_ISREG(file.mode):
-        return NeededFile(file.path, -1, file.mode)
+        return NeededFile(file.path, -1, file.mode, target=file.target)
     if file.writable:
         return NeededFile(file.path, -1, file.mode, "", file.inode, file.mtime_ns)
     if before is not None and before.inode:
@@ -262,21 +265,38 @@ def differs(file: NeededFile, root: str = "") -> Check | None:
 
 
 def _differs(file: NeededFile, root: str) -> Check | None:
+    if file.mode & _TYPE == st.S_IFLNK:
+        return _link_differs(file, root)
     s = _stat(root, file.path)
     name = clean(file.path, 200)
+    hint = _SHIP if file.mode < 0 or file.mode & _TYPE == st.S_IFREG else _MAKE
     if _is_denied(root, file.path, os.W_OK if file.inode else os.R_OK):
         text = f"{name} cannot be {'written' if file.inode else 'read'} here: permission denied"
         return Check.refusal("file_missing" if s is None else "file_mode", text, _GROUPS)
     if s is None:
-        return Check.refusal("file_missing", f"{name} is not here", _SHIP)
+        return Check.refusal("file_missing", f"{name} is not here", hint)
     if file.mode >= 0 and s.st_mode != file.mode:
         text = f"{name} has different permissions here: {st.filemode(s.st_mode)}, not {st.filemode(file.mode)}"
-        return Check.refusal("file_mode", text, _SHIP)
+        return Check.refusal("file_mode", text, hint)
     if file.size >= 0 and s.st_size != file.size:
         text = f"{name} has another size here: {s.st_size}, not {file.size} bytes"
         return Check.refusal("file_size", text, _SHIP)
     if file.build_id and build_id(root + file.path, s) not in ("", file.build_id):
         return Check.refusal("file_build", f"{name} is another build here", _SHIP)
+    return None
+
+
+def _link_differs(link: NeededFile, root: str) -> Check | None:
+    name = f"The symbolic link {clean(link.path, 200)}"
+    try:
+        target = os.readlink(root + link.path) if link.path.startswith("/") else None
+    except (OSError, ValueError):
+        target = None
+    if target is None:
+        return Check.refusal("file_missing", f"{name} is not here", _MAKE)
+    if link.target not in ("", target):
+        text = f"{name} leads to {clean(target, 200)} here, not to {clean(link.target, 200)}"
+        return Check.refusal("file_link", text, _MAKE)
     return None
 
 

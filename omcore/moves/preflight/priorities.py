@@ -30,6 +30,7 @@ _REAL_TIME, _RESET_ON_FORK = (1, 2), 0x40000000
 _AT_ONCE = 1  # the real-time class of I/O priorities
 _UNLIMITED = 2**63 - 1
 _MEMLOCK = 8
+_CRIU_FILES, _CRIU_FILES_STEP = 32, 128  # it keeps its own above a process's descriptors, up to a round number
 _RESOURCES = {  # the name in /proc/PID/limits, the option of ulimit, and the unit
     0: ("cpu time", "t", " s"),
     1: ("file size", "f", " bytes"),
@@ -105,9 +106,17 @@ def add_limits(needed: dict[int, NeededLimit], pid: int, who: str, status: Mappi
         least = MAY_SINK_TO.get(_RESOURCES[number][0], _UNLIMITED)
         if number == _MEMLOCK:  # what it has locked must be locked again
             least = int(status.get("VmLck", "0").split()[0]) << 10
-        least = least if soft < 0 else min(soft, least)
-        if least > (needed[number][1] if number in needed else 0):
-            needed[number] = number, least, clean(who, 40)
+        _raise(needed, number, least if soft < 0 else min(soft, least), who)
+
+
+def add_descriptor(needed: dict[int, NeededLimit], highest: int, who: str) -> None:
+    """Raise `needed` to the limit on open files with which CRIU can restore a descriptor of this number."""
+    _raise(needed, resource.RLIMIT_NOFILE, -(-(highest + _CRIU_FILES) // _CRIU_FILES_STEP) * _CRIU_FILES_STEP, who)
+
+
+def _raise(needed: dict[int, NeededLimit], number: int, least: int, who: str) -> None:
+    if least > (needed[number][1] if number in needed else 0):
+        needed[number] = number, least, clean(who, 40)
 
 
 def lower_limits(needed: Iterable[NeededLimit], of_root: bool) -> Iterator[Check]:

@@ -13,6 +13,9 @@ from omcore.host.linux.kernel import rseq
 from omcore.pods.shim import elf, processes
 
 _SIGTRAP = 1 << 4
+_EXIT_CODE = 52  # the field of proc_pid_stat(5)
+_LAST_SIGNAL, _HIGHEST_STATUS = 64, 127
+_FREE_DESCRIPTORS, _FREE_ADDRESS_BYTES = 4, 128 << 10  # what the code of CRIU 4.2 needs inside a process
 _EXITING = 0x4 | 0x400  # PF_EXITING and PF_SIGNALED of include/linux/sched.h
 _CLOCK_FD = 3  # the low bits of a negative clock that is a device; the other negative ones count CPU time
 _FIGURE = re.compile(r"[\d\s]*(kB)?")
@@ -49,8 +52,21 @@ def holds(pid: int, parent: int, status: Mapping[str, str], usual: Mapping[str, 
     with contextlib.suppress(OSError):
         if resource.prlimit(pid, resource.RLIMIT_CPU)[0] != resource.RLIM_INFINITY:
             yield "cpu_limit", ""
+    yield from _at_limits(pid, status)
     yield from _threads(pid, procfs.threads(pid) if status.get("Threads") != "1" else [pid])
     yield from ((key, "") for key in (*_timers(pid), *settings(status, usual)))
+
+
+def _at_limits(pid: int, status: Mapping[str, str]) -> Iterator[tuple[str, str]]:
+    """Yield the limits that leave CRIU no room to work in the process."""
+    soft = {number: limit for number, limit, _ in procfs.limits(pid)}
+    files, space = soft[resource.RLIMIT_NOFILE], soft[resource.RLIMIT_AS]
+    if files - int(status.get("FDSize", "0")) < _FREE_DESCRIPTORS:  # else its table does not even reach the limit
+        used = sum(int(fd) < files for fd in os.listdir(f"/proc/{pid}/fd"))
+        if files - used < _FREE_DESCRIPTORS:
+            yield "descriptors_full", f"{used} of its {files} descriptors, and saving it takes {_FREE_DESCRIPTORS} more"
+    if 0 <= space < (int(status.get("VmSize", "0").split()[0]) << 10) + _FREE_ADDRESS_BYTES:
+        yield "address_space_full", f"{space >> 20} MiB"
 
 
 def settings(status: Mapping[str, str], usual: Mapping[str, str]) -> Iterator[str]:
@@ -93,6 +109,17 @@ def _timers(pid: int) -> Iterator[str]:
         if name == "ClockID":
             clock = int(value)
             yield f"clock {clock if clock >= 0 else 'of a device' if clock & 7 == _CLOCK_FD else 'cpu'}"
+
+
+def inexact_end(zombie: int) -> str:
+    """Describe how a process ended, if CRIU would make it end in another way; else "".  Raises OSError."""
+    found = procfs.stat(zombie)
+    status = found.field(_EXIT_CODE) if found.state == "Z" else 0
+    if os.WCOREDUMP(status):
+        return f"a core dump (signal {os.WTERMSIG(status)})"
+    if os.WIFSIGNALED(status):
+        return f"signal {_LAST_SIGNAL}" if os.WTERMSIG(status) == _LAST_SIGNAL else ""
+    return f"exit status {os.WEXITSTATUS(status)}" if os.WEXITSTATUS(status) > _HIGHEST_STATUS else ""
 
 
 def ends(thread: int) -> bool:

@@ -13,6 +13,7 @@ from typing import NamedTuple
 from omcore.host.linux import procfs
 
 _SYSV = b"/SYSV"
+_MOST_SEARCHES = 8  # in the text of each process's maps; more take longer than parsing it
 Key = tuple[str, str]
 """(IPC namespace, or "" where it does not matter; "device inode" as in /proc/PID/maps)."""
 
@@ -35,7 +36,9 @@ def find_sharers(shared: Mapping[Key, Shared], own: Container[int]) -> Iterator[
     Reads the maps of every process (0.1 ms each).  Those of other users are unreadable, but they can map the memory
     only if they were given access.
     """
-    wanted = {f" {device_inode} ".encode(): None for _, device_inode in shared}
+    wanted = {f" {device_inode} ".encode() for _, device_inode in shared}
+    if len(wanted) > _MOST_SEARCHES:
+        wanted = {b" %s " % one.split()[0] for one in wanted}  # their devices
     for pid in procfs.pids():
         if pid in own:
             continue

@@ -30,6 +30,7 @@ WITHOUT_QUEUES = {
 ROWS = (
     carried("fd file", "open files, with their flags and positions", kind("files")),
     carried(("fd directory", "fd path"), "open directories, and descriptors opened with `O_PATH`", HELD),
+    carried((), "a symbolic link that was opened itself (`O_NOFOLLOW`)", io("can_move_agrees", "a_link_moves")),
     carried((), "`/proc/PID` of a process of the job, or of one that has ended", state("process_directories")),
     carried("fd deleted", "deleted files of up to 256 MiB", kind("deleted-file")),
     carried((), "their extended attributes, also where their directory is gone", state("deleted_files")),
@@ -144,6 +145,13 @@ ROWS = (
         "{owner} holds a deleted file that is too large to go along: {thing}",
         "Wait until it has closed that file.",
         io("preflight", "deleted_files_travel_up_to_a_limit"),
+    ),
+    refused(
+        "descriptors_full",
+        "a process with fewer than four free descriptors",
+        "{owner} has used {thing}",
+        "It can move when it has closed some, or with a higher limit (ulimit -n; while it runs: prlimit --nofile).",
+        refusal("descriptors_full"),
     ),
     refused(
         "watch_nameless",

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from omcore.errors import IN_A_MOMENT
 from omcore.moves.preflight.table.descriptors import WITHOUT_QUEUES
-from omcore.moves.preflight.table.proofs import HELD, WORDS_ONLY, kind, memory, refusal
+from omcore.moves.preflight.table.proofs import HELD, WORDS_ONLY, io, kind, memory, refusal
 from omcore.moves.preflight.table.row import (
     AS_ROOT,
     WITHOUT,
@@ -62,6 +62,27 @@ ROWS = (
     ),
     changed("vm bt", "branch target identification on aarch64", "Mapped code may run without that check.", HELD),
     changed("map named", "names of anonymous memory (`PR_SET_VMA`)", "Shared memory loses its name.", HELD),
+    changed(
+        (),
+        "a private mapping that is larger than the new node's memory and swap",
+        "It gets `MAP_NORESERVE`. A node that never overcommits (`vm.overcommit_memory=2`) rolls the move back.",
+        memory("wide"),
+    ),
+    changed(
+        "many_nameless",
+        "500 or more memory files or deleted files",
+        "Each lengthens the freeze by about a millisecond.",
+        io("can_move_agrees", "the_most_memory_files_move_and_more_are_refused"),
+        "{owner} has {thing} memory or deleted files, and each lengthens the freeze by about a millisecond",
+        "If it cannot pause that long: omview lock",
+    ),
+    refused(
+        "address_space_full",
+        "a process that has used up its address space (`ulimit -v`)",
+        "{owner} has used all of its {thing} of address space, and saving it takes a little more",
+        "It can move when it has freed some, or with a higher limit (ulimit -v; while it runs: prlimit --as).",
+        refusal("address_space_full"),
+    ),
     refused(
         "shared_memory",
         "memory shared with a process outside the job",

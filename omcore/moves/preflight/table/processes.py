@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from omcore.errors import IN_A_MOMENT
 from omcore.moves.preflight.table.proofs import HELD, WORDS_ONLY, io, kind, loss, refusal, scene, state
 from omcore.moves.preflight.table.row import (
     AS_ROOT,
@@ -147,6 +148,22 @@ ROWS = (
         "{owner} has ended its main thread while others still run, which cannot be saved",
         "It can move in a version whose main thread waits for the others (join) instead of ending (pthread_exit).",
         refusal("main_thread"),
+    ),
+    refused(
+        "exit_status",
+        "a child that was not waited for, and has left a core dump, an exit status above 127, or died of signal 64",
+        "{owner} has ended with {thing}, which cannot be restored, and its parent has not waited for it yet",
+        f"It can move when the parent has done that. {IN_A_MOMENT}",
+        refusal("exit_status"),
+        transient=True,
+    ),
+    refused(
+        "too_many_images",
+        "more than about 2,000 memory files, 4,000 threads or deleted files, or 580 processes",
+        "{owner} has {thing}",
+        "It can move when it has fewer of them.",
+        io("can_move_agrees", "the_most_memory_files_move_and_more_are_refused"),
+        code="no_room",  # like that, it does not apply to a saved file
     ),
     refused(
         "shared_process",
