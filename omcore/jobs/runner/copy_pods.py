@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Coroutine
 from pathlib import Path
 from typing import Any, Protocol
 
 from omcore.cluster.protocol.messages import Progressed
+from omcore.errors import PodError
 from omcore.host.linux import freezer
 from omcore.jobs.addresses import GATEWAY
 from omcore.jobs.context import JobContext
@@ -25,6 +27,8 @@ from omcore.pods.control.events import PodEvent
 from omcore.pods.control.pod import DumpReport, Pod, Scratch
 from omcore.pods.control.spawn import PodForkServer, is_alive
 from omcore.types import JobId, NodeId, Step
+
+log = logging.getLogger(__name__)
 
 
 class Part(Protocol):
@@ -104,6 +108,11 @@ class CopyPods(ABC):
         record = self.record
         return self.pods.get(record.pod) if record else None
 
+    def freezes(self, move: Epoch) -> bool:
+        """Return whether the job is still to be frozen for this move, that is, not rolled back or ended."""
+        record = self.record
+        return record is not None and record.move == move and record.state is CopyState.FROZEN
+
     def home(self) -> NodeId | None:
         """Return the job's home, according to its record."""
         return self.record.authority if self.record else None
@@ -125,7 +134,11 @@ class CopyPods(ABC):
         async with self._context.cpu.costly(self.pod_options.user() if may_refuse else None, within_s):
             pod = self.pods[epoch] = await Pod.create(spec, self.on_event(epoch), fork_server)
         self.pod_options.tie_to_owner(pod)
-        await self.pod_options.confine(epoch, home, pod.shim_pid)
+        try:
+            await self.pod_options.confine(epoch, home, pod.shim_pid)
+        finally:
+            if epoch not in self.pods:  # killed meanwhile, and perhaps reaped before its cgroups were made
+                self.pod_options.remove_cgroups(epoch)
         await self.pod_options.probe(pod, spec.kdat)
         if address := self._jobs.records.network(self.id).address:
             await self._jobs.addresses.attach(pod.directory, pod.shim_pid, address)
@@ -147,6 +160,27 @@ class CopyPods(ABC):
             self._reapers[epoch] = self._context.spawn(
                 self._reap(pod, epoch, self._jobs.records.network(self.id).address)
             )
+
+    def kill_strays(self, kept: Epoch) -> None:
+        """Kill the pods in which a previous engine was restoring or rehearsing.  Only the recorded one can have run."""
+        for directory in self._jobs.records.directory(self.id, kept).parent.glob("*.*"):
+            generation, _, number = directory.name.partition(".")
+            if generation.isdigit() and number.isdigit():
+                epoch = Epoch(int(generation), int(number))
+                if epoch != kept and epoch not in self._reapers:
+                    self._reapers[epoch] = self._context.spawn(self._reap_stray(directory, epoch))
+
+    async def _reap_stray(self, directory: Path, epoch: Epoch) -> None:
+        try:
+            pod = await Pod.find(directory, lambda _: None)
+        except PodError as error:
+            log.warning("stray pod does not answer job=%s error=%s", self.id[:8], error.text)
+            pod = None
+        if pod is None:
+            del self._reapers[epoch]
+        else:
+            self.pod_options.tie_to_owner(pod)
+            await self._reap(pod, epoch, self._jobs.records.network(self.id).address)
 
     def only_images(self, epoch: Epoch) -> None:
         """Tell the state machine that a part has no process left here and can resume only from images."""

@@ -8,6 +8,8 @@ from __future__ import annotations
 import asyncio
 import logging
 import time
+from collections.abc import Coroutine
+from typing import Any
 
 from omcore.errors import CheckpointFailed, ImageRefused, OmError, PodError, Refused
 from omcore.host.criu import code_of
@@ -18,7 +20,9 @@ from omcore.jobs.runner.source import failure_of, holds_what_others_wait_for
 from omcore.jobs.store import PodFiles
 from omcore.moves.state_machine import inputs, outputs
 from omcore.moves.state_machine.messages import Prepare
+from omcore.moves.state_machine.records import Epoch
 from omcore.moves.transfer.stream import ImageReceiver, reserve_bytes
+from omcore.pods.control.pod import Pod
 from omcore.types import Account, Step, replace
 
 log = logging.getLogger(__name__)
@@ -38,6 +42,8 @@ class Destination:
         self._receiver: ImageReceiver | None = None
         self._sealed_at = 0.0
         self._verify = False
+        self._wanted: outputs.StartRestore | None = None  # the latest order, until its pod is to be killed
+        self._restoring = asyncio.Lock()  # the next restore may use the same directory
 
     @property
     def streaming(self) -> bool:
@@ -72,9 +78,10 @@ class Destination:
             self._jobs.records.write_owner(self._copy.id, account)
             about = replace(terms.about, noted=time.time(), moves=terms.about.moves + 1)
             self._jobs.records.write_about(self._copy.id, about)
-            await self._take_files(terms, account)
+            files = await self._take_files(terms, account)
             if not self._invited(action.session):
                 return
+            self._jobs.records.write_files(self._copy.id, files)
             directory = await self._copy.pod_options.images(action.pod)
             promised = self._context.config.grant_sync and await asyncio.to_thread(
                 self._jobs.grants.promise, self._copy.id, action.pod
@@ -139,8 +146,8 @@ class Destination:
         """Return whether the home's request to receive the job in this session is still valid."""
         return self._copy.record is not None and self._copy.record.session == session
 
-    async def _take_files(self, terms: MoveTerms, account: Account | None) -> None:
-        """Record where the shipped files, or home's, must appear in each pod of the job on this node."""
+    async def _take_files(self, terms: MoveTerms, account: Account | None) -> PodFiles:
+        """Return where the shipped files, or home's, must appear in each pod of the job on this node."""
         files = PodFiles()
         if terms.home:
             files = PodFiles(home=self._jobs.events.home_endpoint(self._copy.id, terms.home))
@@ -148,31 +155,59 @@ class Destination:
             files = await self._jobs.events.unpack(terms.parcel, account)
         if terms.scratch:
             files = replace(files, apart=terms.scratch.elsewhere)
-        self._jobs.records.write_files(self._copy.id, files)
+        return files
 
-    async def restore(self, action: outputs.StartRestore) -> None:
-        """Restore the job from its images, and leave it stopped."""
+    def restore(self, action: outputs.StartRestore) -> Coroutine[Any, Any, None]:
+        """Return the work of restoring the job, stopped.  `call_off` applies from now on, also before that begins."""
+        self._wanted = action
+        return self._restore(action)
+
+    def call_off(self, pod: Epoch) -> None:
+        """Make a restore into this pod leave no copy and report nothing, even if it has no pod to be killed yet.
+
+        Such a copy would never run, but would hold the job's file locks, for which the other node's restore waits.
+        """
+        if self._wanted is not None and self._wanted.pod == pod:
+            self._wanted = None
+
+    async def _restore(self, action: outputs.StartRestore) -> None:
+        async with self._restoring:
+            if action is not self._wanted:
+                return
+            try:
+                pod = await self._fill_pod(action)
+            except (OmError, OSError) as error:
+                self._copy.kill(action.pod)
+                if action is self._wanted:
+                    self._restore_failed(action.pod, error)
+            else:
+                self._jobs.events.kept_both(self._copy.id, pod.told)
+                self._copy.feed(inputs.RestoreDone(action.pod))
+
+    async def _fill_pod(self, action: outputs.StartRestore) -> Pod:
+        """Restore the images into their pod, which is created if need be; raises OmError or OSError."""
         self._context.cpu.make_way(self._copy.pod_options.user(), self)
-        pod = self._copy.pods.get(action.pod)
-        try:
-            if pod is None:
-                pod = await self._copy.create(action.pod)
-            await self._copy.buried()
-            images, record = self._jobs.records.images(self._copy.id, action.images), self._copy.record
-            # A source that resumes from its own images, or a person who salvages them, has no original to return to.
-            last_copy = record is not None and (record.rebuild or record.move != action.pod)
-            await pod.restore(images, RESTORE_S * self._context.patience(), self._verify and not last_copy, last_copy)
-        except (OmError, OSError) as error:
-            self._copy.kill(action.pod)
-            self._jobs.criu_logs.note(self._copy.id, self._copy.home(), error)
-            reason, hint, code = failure_of(error)
-            if isinstance(error, ImageRefused):
-                record = self._copy.record
-                source = self._context.cluster.name(record.peer) if record and record.peer else ""
-                self._context.audit.note("image refused", job=self._copy.id, source=source, why=reason)
-            if not code and isinstance(error, CheckpointFailed):
-                code = code_of(error.log_tail)
-            self._copy.feed(inputs.RestoreFailed(action.pod, reason, hint, code))
-        else:
-            self._jobs.events.kept_both(self._copy.id, pod.told)
-            self._copy.feed(inputs.RestoreDone(action.pod))
+        pod = self._copy.pods.get(action.pod) or await self._copy.create(action.pod)
+        await self._copy.buried()
+        self._require_wanted(action)
+        images, record = self._jobs.records.images(self._copy.id, action.images), self._copy.record
+        # A source that resumes from its own images, or a person who salvages them, has no original to return to.
+        last_copy = record is not None and (record.rebuild or record.move != action.pod)
+        await pod.restore(images, RESTORE_S * self._context.patience(), self._verify and not last_copy, last_copy)
+        self._require_wanted(action)
+        return pod
+
+    def _require_wanted(self, action: outputs.StartRestore) -> None:
+        if action is not self._wanted:
+            raise CheckpointFailed("the restore was cancelled")
+
+    def _restore_failed(self, pod: Epoch, error: OmError | OSError) -> None:
+        self._jobs.criu_logs.note(self._copy.id, self._copy.home(), error)
+        reason, hint, code = failure_of(error)
+        if isinstance(error, ImageRefused):
+            record = self._copy.record
+            source = self._context.cluster.name(record.peer) if record and record.peer else ""
+            self._context.audit.note("image refused", job=self._copy.id, source=source, why=reason)
+        if not code and isinstance(error, CheckpointFailed):
+            code = code_of(error.log_tail)
+        self._copy.feed(inputs.RestoreFailed(pod, reason, hint, code))

@@ -6,12 +6,13 @@ import asyncio
 import contextlib
 import logging
 import secrets
+import signal
 from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import Any
 
 from omcore.cluster.protocol.frames import STREAMS
-from omcore.cluster.protocol.messages import AskOwner, NextTask, PieceOut, TaskDone, Wished
+from omcore.cluster.protocol.messages import AskOwner, NextTask, PieceOut, StreamSignal, TaskDone, Wished
 from omcore.common import faults
 from omcore.errors import OmError, PodError
 from omcore.host.linux import freezer
@@ -50,6 +51,8 @@ from omcore.types import Account, JobId, NodeId, RunSpec, Step
 log = logging.getLogger(__name__)
 
 RECONNECT_S = 2.0
+KILL_S = 10.0
+"""How long SIGKILL waits for a job to be restored, whose last output and scratch files are in its images."""
 _ALIVE = (CopyState.RUNNING, CopyState.FROZEN)
 _OVER = (CopyState.ENDED, CopyState.GONE)
 
@@ -170,6 +173,7 @@ class LocalCopy(CopyPods):
         early: list[PodEvent] = []  # shim events that arrive before the state machine knows of the pod
         directory = self._jobs.records.directory(self.id, record.pod)
         self._jobs.records.sweep_pods(self.id)
+        self.kill_strays(record.pod)
         try:
             pod = await Pod.find(directory, early.append, self._jobs.criu)
         except PodError as error:
@@ -244,6 +248,7 @@ class LocalCopy(CopyPods):
                 self.steps.first("receive", self.destination.prepare(action))
             case outputs.KillPod():
                 faults.destroying(self.record, "before_kill")
+                self.destination.call_off(action.pod)
                 self.kill(action.pod)
                 faults.destroying(self.record, "killed")
             case outputs.DeleteImages():
@@ -420,7 +425,11 @@ class LocalCopy(CopyPods):
     def received(self, sender: NodeId, message: Any) -> None:
         """Handle a message from the home of the job that runs here."""
         record, pod = self.record, self.pod
-        if record is None or (pod is None and record.end is None) or sender != record.authority:
+        if record is None or sender != record.authority:
+            return
+        if isinstance(message, StreamSignal) and message.signum == signal.SIGKILL and record.move is not None:
+            self._context.spawn(self._kill_if_stuck(record.move))
+        if pod is None and record.end is None:
             return
         match message:
             case AskOwner():
@@ -431,6 +440,12 @@ class LocalCopy(CopyPods):
                 self._jobs.settings.heard(message)
             case _:
                 self.streams.received(pod, message)
+
+    async def _kill_if_stuck(self, move: Epoch) -> None:
+        """Apply SIGKILL to a job whose rollback gives it no process, perhaps because another program took its lock."""
+        while self.record is not None and self.record.move == move:
+            await asyncio.sleep(KILL_S * self._context.patience())
+            self.feed(inputs.KillRequested(move))
 
     def tick(self, now: float) -> None:
         """Once a second, resend what home has not acknowledged."""

@@ -48,6 +48,8 @@ async def rehearse(
         spec = replace(spec, own_net=True, apart=tuple({*spec.apart, *apart}))
         pod = await Pod.create(spec, lambda _: None, jobs.pod_fork_server)
         if images is None:  # a move's rollback must not end the rehearsal of a save
+            if not copy.freezes(move):
+                return  # rolled back while there was no pod to kill
             copy.trial = pod
         copy.pod_options.tie_to_owner(pod)
         dest = context.cluster.infos.get(copy.record.peer) if copy.record and copy.record.peer else None

@@ -21,7 +21,7 @@ from omcore.jobs.runner.rehearsal import rehearse
 from omcore.moves.preflight.findings import read_sockets
 from omcore.moves.preflight.preflight import fate_of_connections
 from omcore.moves.state_machine import inputs, outputs
-from omcore.moves.state_machine.records import CopyState, Epoch
+from omcore.moves.state_machine.records import CopyState
 from omcore.moves.transfer.stream import ImageSender
 from omcore.pods.control.pod import DumpReport, Pod
 from omcore.types import Step, replace
@@ -104,7 +104,7 @@ class Source:
             user = self._copy.pod_options.user()
             async with self._context.cpu.costly(user, min(TURN_S, self._copy.machine.max_freeze_s / 10)):
                 self._context.cpu.make_way(user, self)
-            if not self._freezes(action.epoch):
+            if not self._copy.freezes(action.epoch):
                 return
             await self._open_stream(action, terms)
             sender = self._sender
@@ -116,14 +116,14 @@ class Source:
             # A third of what home allows: the rest is for the freeze itself.
             allowed_s = self._copy.machine.max_freeze_s - (terms.ahead.within_s if terms.ahead else 0.0)
             await self._slots.enter(self._copy.id, size, allowed_s / 3)
-            if terms.ahead and pod and sender and self._freezes(action.epoch):
+            if terms.ahead and pod and sender and self._copy.freezes(action.epoch):
                 if not await self.ahead.copy(pod, sender, action.epoch, terms.ahead):
                     terms = replace(terms, ahead=None)
                 self._copy.feed(inputs.RoundsDone(action.epoch, allowed_s))
             tcp = "" if pod is None else await self._tcp(pod, terms.tcp)
             await self._jobs.events.clear_pod(self._copy.id)
             self._context.cpu.make_way(user, self)
-            if not self._freezes(action.epoch):
+            if not self._copy.freezes(action.epoch):
                 self._slots.leave(self._copy.id)
                 return
             self._frozen_at = self._context.now()
@@ -169,11 +169,6 @@ class Source:
             raise CheckpointFailed(text, "Move it without --lazy.")
         return report
 
-    def _freezes(self, move: Epoch) -> bool:
-        """Return whether the job is still to be frozen for this move, that is, not rolled back or ended."""
-        record = self._copy.record
-        return record is not None and record.move == move and record.state is CopyState.FROZEN
-
     async def _tcp(self, pod: Pod, wanted: str) -> str:
         """Return how the dump treats TCP connections (`omcore.host.criu.TCP`).  The job is still running."""
         if self._jobs.records.network(self._copy.id).own_net:
@@ -188,10 +183,12 @@ class Source:
                 raise CheckpointFailed("the image stream is not open")
             names = sorted(path.name for path in directory.iterdir() if path.name.endswith(".img"))
             sent, _ = await asyncio.gather(self._sender.go(names), self._look_again())
+            if not self._copy.freezes(action.epoch):
+                return
             self._copy.shipped_bytes(sent.size_bytes, sent.size_bytes)
             if self._copy.part or holds_what_others_wait_for(directory):  # the original ends before the restore
                 await rehearse(self._copy, self._jobs, action.epoch, self._apart)
-                if not self._freezes(action.epoch):
+                if not self._copy.freezes(action.epoch):
                     return
             if self._copy.part:
                 await self._copy.part.replace()  # both nodes have the images; from now on neither runs the part
@@ -210,7 +207,7 @@ class Source:
     async def seal(self) -> None:
         """Send the seal that ends the image stream, by which the source agrees to commit the move."""
         record = self._copy.record
-        if self._sender is None or record is None or record.move is None:
+        if self._sender is None or record is None or record.move is None or record.state is not CopyState.SEALED:
             return
         self._copy.report(record.move, Step.RESTORE, frozen_s=self._context.now() - self._frozen_at)
         sender = self._sender

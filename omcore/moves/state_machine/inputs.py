@@ -252,6 +252,12 @@ class NotParked(msgspec.Struct, frozen=True):
     reason: str
 
 
+class KillRequested(msgspec.Struct, frozen=True):
+    """SIGKILL was sent to the job during this move, and has waited long enough for a process to take it."""
+
+    epoch: Epoch
+
+
 class ResumeDone(msgspec.Struct, frozen=True):
     """The job's processes run again, after a move or a rollback.  `relay` holds its stream counters."""
 
@@ -302,6 +308,7 @@ Input = (
     | ShipDone
     | ShipFailed
     | NotParked
+    | KillRequested
     | ResumeDone
     | JobExited
     | CopyDied

@@ -11,6 +11,7 @@ from omcore.moves.state_machine.inputs import (
     DumpDone,
     DumpFailed,
     JobExited,
+    KillRequested,
     NotParked,
     RestoreDone,
     RestoreFailed,
@@ -395,10 +396,22 @@ def carried(p: ParticipantCore, event: Carried) -> None:
 
 def drop_parked(p: ParticipantCore, event: Carried) -> None:
     """RUNNING, not yet resumed: discard images that cannot be restored, at the user's request."""
+    if event.word is Carry.DROP:
+        _end_unrestored(p, End(How.DROPPED, text="a person gave it up"))
+
+
+def kill_unrestored(p: ParticipantCore, event: KillRequested) -> None:
+    """RUNNING, not yet resumed: end a job that was sent SIGKILL, and whose images are still not restored."""
+    if event.epoch == p.held.move:
+        _end_unrestored(p, End(How.KILLED, -9, text="it was killed while it waited to be restored"))
+
+
+def _end_unrestored(p: ParticipantCore, end: End) -> None:
+    """End a job that exists only in its source's images after a rollback.  Any other job is left alone."""
     r = p.held
-    if event.word is Carry.DROP and r.rebuild and not r.resumed and r.epoch != r.move:
+    if r.rebuild and not r.resumed and r.epoch != r.move:
         p.emit(KillPod(p.job, rebuilt_as(r)))
-        ended(p, r, End(How.DROPPED, text="a person gave it up"))
+        ended(p, r, end)
 
 
 def dropped_already(p: ParticipantCore, sender: NodeId, message: Drop) -> None:

@@ -95,6 +95,7 @@ from omcore.moves.state_machine.inputs import (
     GrantNoted,
     HomeClaimed,
     JobExited,
+    KillRequested,
     MoveRequested,
     NotParked,
     PodFailed,
@@ -230,6 +231,7 @@ PARTICIPANT: dict[tuple[C, type], OnInput] = {
     (C.READY, JobExited): dest.ready_died,
     (C.SEALED, Carried): source.carried,
     (C.RUNNING, Carried): source.drop_parked,
+    (C.RUNNING, KillRequested): source.kill_unrestored,
     **{(state, Carried): dest.carried for state in AS_DEST},
 }
 PARTICIPANT_ANY: dict[type, OnInput] = {
