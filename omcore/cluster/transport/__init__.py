@@ -6,4 +6,7 @@ once, and unfinished handshakes after 3 s.
 
 After a failed dial the next address is tried at once.  When all have failed, the transport backs off from about 1 s to
 60 s, dropping and counting messages meanwhile.  A message from that node ends the wait.
+
+TCP ends a connection whose other machine has not answered for 30 s.  An engine that was itself stalled for 25 s drops
+all its connections.
 """

@@ -120,6 +120,11 @@ class Dials:
     def close(self) -> None:
         """Close all outgoing connections and stop dialling."""
         self._closed = True
+        self.hang_up_all()
+
+    def hang_up_all(self) -> None:
+        """Close all outgoing connections, with their unread messages."""
+        self.unread.clear()
         for node in (*self.open, *self._next):
             self.hang_up(node)
         for dial in tuple(self._replaced):

@@ -6,6 +6,7 @@ the key of that socket.
 
 from __future__ import annotations
 
+import contextlib
 import errno
 from collections.abc import Sequence
 
@@ -26,6 +27,8 @@ class Listener:
         self.number = number
         self.bound: tuple[str, ...] = ()
         self.socket = server_socket(context, key)
+        self._context = context
+        self._pending: set[str] = set()  # those of `bound` that `rebind` has yet to open
 
     @property
     def fd(self) -> int:
@@ -50,6 +53,20 @@ class Listener:
                 taken.append(address)
         return tuple(reversed(taken))
 
+    def start_over(self) -> None:
+        """Replace the socket, which drops its connections and unread messages.  `rebind` opens its addresses again."""
+        self.socket.close(0)
+        self.socket = server_socket(self._context, self.key)
+        self._pending = set(self.bound)
+
+    def rebind(self) -> bool:
+        """Open the addresses that `start_over` closed; False while libzmq's thread or another program has one."""
+        for address in tuple(self._pending):
+            with contextlib.suppress(TransportError):
+                self._bind(address, exactly=True)
+                self._pending.remove(address)
+        return not self._pending
+
     def _bind(self, address: str, exactly: bool = False) -> str:
         host, port = split_address(address)
         if port and self.bound and not exactly:
@@ -71,6 +88,9 @@ class Listener:
         """Close these addresses (None: all), and the connections that came in through them."""
         given = self.bound if addresses is None else tuple(address for address in self.bound if address in addresses)
         for address in given:
+            if address in self._pending:
+                self._pending.remove(address)
+                continue
             host, port = split_address(address)
             try:
                 self.socket.unbind(endpoint(address))

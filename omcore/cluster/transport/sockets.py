@@ -34,9 +34,12 @@ _OPTIONS = {
     zmq.RCVHWM: 16,  # a flood costs 4 MiB a member
     zmq.SNDHWM: 64,
     zmq.HANDSHAKE_IVL: 3000,
-    zmq.HEARTBEAT_IVL: 10_000,
-    zmq.HEARTBEAT_TIMEOUT: 30_000,
-    zmq.HEARTBEAT_TTL: 30_000,
+    # The kernel finds dead connections, not ZMQ_HEARTBEAT_IVL: libzmq aborts the process if it has to send a
+    # heartbeat on a connection that was reset while its receive queue was full.
+    zmq.TCP_KEEPALIVE: 1,
+    zmq.TCP_KEEPALIVE_IDLE: 10,
+    zmq.TCP_KEEPALIVE_INTVL: 5,
+    zmq.TCP_MAXRT: 30_000,  # TCP_USER_TIMEOUT, in ms: for data and keepalives that are not acknowledged
     zmq.BACKLOG: 256,
     zmq.RECONNECT_IVL: -1,  # the transport redials, with jitter
     zmq.CONNECT_TIMEOUT: CONNECT_MS,

@@ -1,8 +1,8 @@
 """Packets over ZeroMQ with CURVE: one ROUTER that listens, one DEALER for each peer we talk to.
 
 The sender of a packet is the key that libzmq proved and our authenticator named (User-Id), never a field of the
-message. At idle nothing runs: the loop wakes for a packet or for the end of a connection, and a lost peer is dialled
-again by the next `send` after its pause, so there is no timer.
+message. The loop wakes for a packet or for the end of a connection, and a lost peer is dialled again by the next `send`
+after its pause.  At idle only a slow timer runs, which shows whether this process has stalled.
 
 A member that cannot be dialled, behind NAT or a closed port, gets its packets by the connection that it made to us.
 """
@@ -10,6 +10,7 @@ A member that cannot be dialled, behind NAT or a closed port, gets its packets b
 from __future__ import annotations
 
 import asyncio
+import math
 import random
 import socket
 import time
@@ -39,6 +40,13 @@ _BURST = 16  # packets handed out before other tasks of the loop get a turn
 _MAX_GUESTS = 32
 _CUT_AFTER_S = 0.2  # an answer needs this long to leave before its connection ends
 _FREED_TRIES, _FREED_S = 40, 0.05
+_REBIND_MOST_S = 2.0
+STALL_S = 25.0
+"""After a stall this long, all connections are dropped unread.
+
+Their packets are stale, and reading them is not safe: older engines send heartbeats and hang up after 30 s without an
+answer, and libzmq aborts the process when it answers a heartbeat that waited behind a full queue on such a connection.
+"""
 
 
 class ZmqTransport:
@@ -64,6 +72,9 @@ class ZmqTransport:
         self._inbound = Inbound()
         self._zap = Zap(self._context, self.stats)
         self._listeners = [Listener(self._context, key, 0)]
+        self._awake = math.inf  # when the event loop was last seen to run
+        self._pulse: asyncio.TimerHandle | None = None
+        self._rebinding: asyncio.TimerHandle | None = None
 
     @property
     def on_failed(self) -> Callable[[Failure], None] | None:
@@ -80,6 +91,7 @@ class ZmqTransport:
         """Start the transport on the running event loop, and return the bound addresses."""
         self._loop = asyncio.get_running_loop()
         self._watch_listener(self._listeners[0])
+        self._beat()
         return await self.listen(listen)
 
     def _watch_listener(self, listener: Listener) -> None:
@@ -164,17 +176,46 @@ class ZmqTransport:
         if self._closed:
             return
         self._closed = True
+        for timer in (self._pulse, self._rebinding):
+            if timer:
+                timer.cancel()
         for listener in self._listeners:
             self._loop.remove_reader(listener.fd)
         self._dials.close()
-        for guest in self._guests.values():
-            guest.close()
-        self._guests.clear()
+        self._close_guests()
         for listener in self._listeners:
             listener.close()
         if self._waiter and not self._waiter.done():
             self._waiter.set_result(None)
         await asyncio.to_thread(self._context.term)  # waits for the authenticator's thread: milliseconds
+
+    # --- stalls
+
+    def _beat(self) -> None:
+        self._check_stall()
+        self._pulse = self._loop.call_later(STALL_S / 5, self._beat)
+
+    def _check_stall(self) -> None:
+        """Drop all connections if this process has just stalled.  Call this before any read, even of ZMQ_EVENTS."""
+        before, self._awake = self._awake, time.monotonic()
+        if self._awake - before < STALL_S or self._closed:
+            return
+        self._dials.hang_up_all()
+        self._close_guests()
+        for listener in self._listeners:
+            self._loop.remove_reader(listener.fd)
+            listener.start_over()
+            self._watch_listener(listener)
+        self._busy_since = None
+        if self._rebinding:
+            self._rebinding.cancel()
+        self._rebind(_FREED_S)
+
+    def _rebind(self, pause_s: float) -> None:
+        missing = [listener for listener in self._listeners if not listener.rebind()]
+        if missing:
+            self._rebinding = self._loop.call_later(pause_s, self._rebind, min(2 * pause_s, _REBIND_MOST_S))
+        self._readable()
 
     # --- who may talk
 
@@ -307,6 +348,7 @@ class ZmqTransport:
             if self._closed:
                 raise TransportError("the transport is closed")
             self._taken += 1
+            self._check_stall()
             listener = next((listener for listener in self._listeners if listener.readable()), None)
             if (listener is None or self._taken % 2) and (came := self._dials.receive()):
                 if packet := self._accept_back(*came):
@@ -332,6 +374,7 @@ class ZmqTransport:
     def _readable(self) -> bool:
         # libzmq's descriptor is edge-triggered: reading EVENTS consumes the event, so we must act on it here.
         # It is read also while nobody waits, or the loop would spin until somebody does.
+        self._check_stall()
         ready = [listener for listener in self._listeners if listener.readable()] or self._dials.unread
         if ready and self._waiter and not self._waiter.done():
             self._waiter.set_result(None)
@@ -386,6 +429,11 @@ class ZmqTransport:
         return packet
 
     # --- guests with an invitation
+
+    def _close_guests(self) -> None:
+        for guest in self._guests.values():
+            guest.close()
+        self._guests.clear()
 
     def _remember(self, route: bytes, connection: socket.socket | None) -> None:
         old = self._guests.pop(route, None)
