@@ -3,10 +3,12 @@
 CRIU restarts most calls itself, but a signal that comes before such a call has begun again would not end it.  And
 poll(), sleeps and a few others would return EINTR without a signal.  Programs take that for an error (tail -f and
 script end), ignore it (perl), or sleep their whole time again (sleep).  So the kernel is made to restart both kinds,
-with the time that they have left.  `short_calls.py` finishes the reads and writes that are done in part.
+with the time that they have left.  That takes other arguments, which `memory/detours.py` hides from the program.
+`short_calls.py` finishes the reads and writes that are done in part.
 
-The kernel does not tell when a call began, so that is estimated from when its thread last ran.
-On ARM there is nothing to do: the kernel itself puts a thread back before its call when it stops it there.
+The kernel does not tell when a call began, so that is estimated from when its thread last ran.  Only a sleep that asks
+for its remainder shows the time that it has left.
+On ARM the kernel itself puts a thread back before its call when it stops it there, so the call starts again.
 """
 
 from __future__ import annotations
@@ -18,6 +20,7 @@ from omcore.host.linux import procfs
 from omcore.pods.shim import criu_images, processes
 from omcore.pods.shim.carried import short_calls
 from omcore.pods.shim.carried.kind import Kind, Tree
+from omcore.pods.shim.carried.memory.detours import CALL_BYTES, RESTARTS, Detours
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -53,6 +56,7 @@ _TIMES = {_NANOSLEEP: 0, _CLOCK_NANOSLEEP: 2, _EPOLL_PWAIT2: 3, _SIGTIMEDWAIT: 2
 """For each call, the argument that points to its timeout as a timespec."""
 _SECOND, _MILLISECOND = 10**9, 10**6
 _LONGEST = 2**31 - 1  # milliseconds
+_ENDLESS = 2**62  # nanoseconds, as in `sleep infinity`
 SAVED = 3 + len(_ARGUMENTS)  # numbers of each call: its thread, when it ends, what it is, four arguments
 _PAGE = 4096
 _RED_ZONE = 128  # bytes below the stack pointer that a function may use
@@ -77,11 +81,17 @@ class InterruptedCalls(Kind):
 
     def save(self, tree: Tree) -> None:
         """Save the call and the deadline of each interrupted thread."""
-        tree.saved["waits"] = self.waits.save(self._threads)
+        rows = self.waits.save(self._threads)
+        # An older pod would turn a sleep with a deadline into a poll(), which writes no remainder.
+        apart = {thread: ends for thread, ends, number, *arguments in rows if _updates_timeout(number, arguments)}
+        tree.saved["waits"] = [[thread, 0 if thread in apart else ends, *call] for thread, ends, *call in rows]
+        tree.saved["sleeps"] = [[thread, ends] for thread, ends in apart.items()]
 
     def load(self, tree: Tree) -> None:
         """Load the interrupted system calls and their deadlines from relay.img."""
-        self.waits = Waits.load(tree.rows("waits", SAVED), tree.clock)
+        apart = {thread: ends for thread, ends in tree.rows("sleeps", 2)}
+        rows = [[thread, apart.get(thread, ends), *call] for thread, ends, *call in tree.rows("waits", SAVED)]
+        self.waits = Waits.load(rows, tree.clock)
 
 
 def before_freeze(pids: Iterable[int]) -> Seen:
@@ -112,7 +122,10 @@ class Waits:
         self._calls: dict[int, Call] = {}  # by thread
         self._ends: dict[int, int] = {}
         self._sleeps: dict[int, int] = {}  # how often each had gone to sleep when we looked
+        self._stood: set[int] = set()  # the threads that were stopped already
+        self._looked, self._stopped = clock.now() if clock else 0, 0  # the job stopped between these two moments
         self.clock = clock
+        self.detours = Detours()
         self.came = False  # True if loaded from relay.img, False if read from live threads
         if os.uname().machine == "x86_64" and clock:
             began = _WaitStarts(clock)
@@ -139,7 +152,10 @@ class Waits:
 
     def _look(self, thread: int, began: _WaitStarts, before: Waits) -> None:
         try:
-            self._sleeps[thread] = processes.sleeps(thread)
+            status = procfs.status(thread)
+            self._sleeps[thread] = int(status["voluntary_ctxt_switches"])
+            if status["State"].strip()[0] in "Tt":
+                self._stood.add(thread)
             call, known = _call_of(thread), before._calls.get(thread)
             # A thread that we have just let go may still wait for a processor, on its way back into the same call.
             if known and call in (None, (_RESTART, known[1])):
@@ -147,6 +163,7 @@ class Waits:
                 if thread in before._ends:
                     self._ends[thread] = before._ends[thread]
                 return
+            interrupted = thread in self._stood or (call is not None and call[0] == _RESTART)
             if call and call[0] == _RESTART:
                 seen = self._seen.get(thread)
                 call = seen if seen and seen[1] == call[1] else _restarted(thread, call[1])
@@ -155,6 +172,8 @@ class Waits:
             length = timeout_of(thread, *call)
             self._calls[thread] = call
             if length is not None:
+                if interrupted and (place := _remainder_at(*call)):
+                    length = min(length, max(0, _span(thread, place)))
                 self._ends[thread] = began.of(thread) + length
         except OSError:
             return  # it has ended
@@ -176,6 +195,7 @@ class Waits:
 
         A loop makes the same call with the same arguments again, and the new one must get all of its time.
         """
+        self._stopped = self.clock.now() if self.clock else 0
         for thread in list(self._ends):
             try:
                 woke = processes.sleeps(thread) > self._sleeps[thread] + 1  # the stop itself counts as one
@@ -190,8 +210,7 @@ class Waits:
         A sleep that asked for its remaining time has got it by now.  Other calls wait all their time once more.
         """
         for thread in self._ends:
-            number, arguments = self._calls[thread]
-            if self.clock and number in (_NANOSLEEP, _CLOCK_NANOSLEEP) and (place := arguments[_TIMES[number] + 1]):
+            if self.clock and (place := _remainder_at(*self._calls[thread])):
                 try:
                     self._ends[thread] = self.clock.now() + max(0, _span(thread, place))
                 except OSError:
@@ -219,6 +238,10 @@ class Waits:
         known = self._calls.get(thread)
         return known[0] if self.came and known and known[1] == arguments else asked
 
+    def own_number(self, thread: int, number: int) -> int:
+        """Return the number of a thread's call, also if that is hidden behind restart_syscall()."""
+        return self._calls[thread][0] if number == _RESTART and thread in self._calls else number
+
     def note(self, thread: int, call: Call) -> None:
         """Record a thread's system call, without a deadline, for `save`."""
         self._calls[thread] = call
@@ -230,6 +253,7 @@ class Waits:
 
     def again(self, thread: int, number: int, arguments: list[int]) -> Call | None:
         """Return the call that replaces a thread's interrupted one; None if the thread must get EINTR."""
+        self._check_with_remainder(thread, number, arguments)
         known = self._calls.get(thread)
         if number == _RESTART:
             if not known or known[1] != arguments:
@@ -244,8 +268,28 @@ class Waits:
 
     def timed(self, thread: int, number: int, arguments: list[int]) -> bool:
         """Return whether the deadline of a thread's system call is known."""
+        self._check_with_remainder(thread, number, arguments)
         known = self._calls.get(thread)
         return thread in self._ends and known is not None and number in (known[0], _RESTART) and known[1] == arguments
+
+    def _check_with_remainder(self, thread: int, number: int, arguments: list[int]) -> None:
+        """Correct the deadline of an interrupted sleep by the remainder that the stop has written, if it has one."""
+        known = self._calls.get(thread)
+        call = known if number == _RESTART and known and known[1] == arguments else (number, arguments)
+        if self.came or self.clock is None or not (place := _remainder_at(*call)):
+            return
+        estimate = self._ends.get(thread) if call == known else None
+        if estimate is not None and thread in self._stood:
+            return
+        try:
+            if timeout_of(thread, *call) is None:
+                return
+            left = max(0, _span(thread, place))
+        except OSError:
+            return  # it has ended
+        latest = (self._stopped or self.clock.now()) + left
+        self._calls[thread] = call
+        self._ends[thread] = latest if estimate is None else max(self._looked + left, min(estimate, latest))
 
 
 class _WaitStarts:
@@ -310,16 +354,17 @@ def timeout_of(thread: int, number: int, arguments: list[int]) -> int | None:
     if number in _MILLISECONDS:
         wait = arguments[_MILLISECONDS[number]] & _FOREVER
         return wait * _MILLISECOND if wait <= _LONGEST else None
-    if (
-        number not in _TIMES
-        or not fails_after_stop(number, arguments)
-        or not arguments[_TIMES[number]]
-        or _updates_timeout(number, arguments)
-    ):
+    if number not in _TIMES or not fails_after_stop(number, arguments) or not arguments[_TIMES[number]]:
         return None
     if number == _CLOCK_NANOSLEEP and (arguments[0] in _OF_WORK or arguments[0] > _LONGEST):
         return None
     return _span(thread, arguments[_TIMES[number]])
+
+
+def _remainder_at(number: int, arguments: list[int]) -> int:
+    """Return the address at which a relative sleep wants its remaining time; 0 for none, and for other calls."""
+    sleeps = number in (_NANOSLEEP, _CLOCK_NANOSLEEP) and fails_after_stop(number, arguments)
+    return arguments[_TIMES[number] + 1] if sleeps else 0
 
 
 def _span(thread: int, address: int) -> int:
@@ -328,7 +373,7 @@ def _span(thread: int, address: int) -> int:
         seconds, rest = struct.unpack("qq", processes.peek(thread, address, 16))
     except (struct.error, OverflowError) as error:
         raise OSError(f"thread {thread} has no time at {address:#x}") from error
-    return min(int(seconds * _SECOND + rest), 2**62)  # `sleep infinity` must fit into the relay state
+    return min(int(seconds * _SECOND + rest), _ENDLESS)  # it must fit into the relay state
 
 
 def _updates_timeout(number: int, arguments: list[int]) -> bool:
@@ -347,7 +392,10 @@ def fails_after_stop(number: int, arguments: list[int]) -> bool:
 
 
 def shortened(thread: int, number: int, arguments: list[int], left: int) -> Call:
-    """Return a replacement call that waits `left` ns, rounded up to ms so that the program's memory is unchanged."""
+    """Return a replacement call that waits `left` ns, or the next whole ms where that saves writing to memory."""
+    if place := _remainder_at(number, arguments):
+        _write_remainder(thread, place, left)
+        return number, [place if at == _TIMES[number] else one for at, one in enumerate(arguments)]
     wait = -(-left // _MILLISECOND)
     if wait > _LONGEST:
         return number, arguments
@@ -362,6 +410,15 @@ def shortened(thread: int, number: int, arguments: list[int], left: int) -> Call
     if number == _EPOLL_PWAIT2:
         return _EPOLL_PWAIT, [*arguments[:3], wait]
     return _POLL, [0, 0, wait, arguments[3]]
+
+
+def _write_remainder(thread: int, place: int, left: int) -> None:
+    """Update a sleep's remainder, as a stop at this moment would.  A handler that is due then finds it right."""
+    try:
+        if _span(thread, place) < _ENDLESS:
+            processes.poke(thread, place, struct.pack("qq", *divmod(left, _SECOND)))
+    except OSError:
+        return  # the page of a lazy move has not arrived; it holds what was left at the freeze
 
 
 def _put_below_stack(thread: int, data: bytes) -> int:
@@ -401,7 +458,7 @@ def _note(core: bytes, thread: int, waits: Waits) -> bool:
         if waits.timed(thread, asked, arguments):
             return True
         call = waits.again(thread, asked, arguments)
-    elif (result, pc + short_calls.CALL_BYTES) == (asked, rcx):
+    elif (result, pc + CALL_BYTES) == (asked, rcx):
         if not (restart_code(asked, arguments) and int(procfs.status(thread)["SigCgt"], 16)):
             return False
     elif not short_calls.is_short(thread, asked, arguments, result, pc, rcx):
@@ -417,7 +474,7 @@ def restart_code(number: int, arguments: list[int]) -> int:
     By that result the kernel decides whether a signal handler ends the call.  Without it the call would keep waiting.
     """
     if number in _UNTIL_SIGNAL:
-        return short_calls.RESTARTS
+        return RESTARTS
     if number == _FUTEX:
         return _RESTARTS_IF_ASKED if arguments[1] & _FUTEX_COMMAND in _FUTEX_WAITS else 0
     return _RESTARTS_IF_ASKED if number in _RESTARTABLE else 0

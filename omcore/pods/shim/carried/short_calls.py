@@ -2,8 +2,8 @@
 
 A blocking write() to a full pipe returns what it has written so far when its thread is stopped.  Programs that expect
 no signal drop the rest (`python -u`), and `dd if=/dev/urandom` counts a short read as a whole block.  The call cannot
-be restarted, because a part of it is done.  So the thread resumes in a few instructions of ours, which make the call
-for the rest, add both results, and jump back.  They stay in a small mapping, which moves like any other.
+be restarted, because a part of it is done.  So the thread resumes in a detour (`memory/detours.py`), which makes the
+call for the rest and adds both results.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ import stat
 import struct
 
 from omcore.host.linux import procfs, ptrace
-from omcore.pods.shim.carried.agent import PRIVATE_ANONYMOUS, Agent
+from omcore.pods.shim.carried.memory.detours import CALL_BYTES, RESTARTS, take_room, way_back
 from omcore.pods.shim.processes import peek, poke
 from omcore.pods.shim.scratch.files import SERVED
 
@@ -25,18 +25,8 @@ _TERMINALS = (5, *range(136, 144))  # majors of /dev/tty, /dev/ptmx and /dev/pts
 _MOST_BYTES, _MOST_VECTORS = 0x7FFFF000, 1024  # of one call
 _VECTOR, _MESSAGE = struct.Struct("2Q"), struct.Struct("16x2Q24x")  # struct iovec; struct msghdr with nothing else
 
-_CODE = struct.Struct("<11sQ5sQ2sQ2sQ2sQ8s")
-_BEFORE_NUMBERS = (
-    bytes.fromhex("0f05 4885c0 7902 31c0 48b9"),  # syscall; an error counts as 0 more bytes; rcx = the bytes before
-    bytes.fromhex("4801c8 48bf"),  # rax += rcx; rdi =
-    bytes.fromhex("48be"),  # rsi =
-    bytes.fromhex("48ba"),  # rdx =
-    bytes.fromhex("48b9"),  # rcx = where the program resumes, as after every call
-)
-_JUMP, CALL_BYTES = bytes.fromhex("ffe1"), 2
-_HEAD, _MARK, _ROOM = struct.Struct("8sQ"), b"omview\0\1", 64 << 10  # the mapping begins with how much of it is used
-_READ_EXECUTE = 5
-RESTARTS = 2**64 - 514  # ERESTARTNOHAND: the kernel makes the call again, unless a handler runs before that
+_CALL = bytes.fromhex("0f05 4885c0 7902 31c0 48b9")  # syscall; an error counts as 0 more bytes; rcx = the bytes before
+_ADD = bytes.fromhex("4801c8")  # rax += rcx
 
 Vectors = list[tuple[int, int]]
 
@@ -58,10 +48,9 @@ def finish(thread: int, number: int, arguments: list[int], registers: bytes) -> 
     machine = ptrace.MACHINES["x86_64"]
     done, back = machine.get(registers, "result"), machine.get(registers, "pc")
     left = _left(thread, number, arguments, done)
-    at = _take_room(thread, _CODE.size + _MESSAGE.size + len(left) * _VECTOR.size)
-    message_at, vectors_at = at + _CODE.size, at + _CODE.size + _MESSAGE.size
-    numbers = done, *arguments[:3], back
-    code = _CODE.pack(*(one for pair in zip(_BEFORE_NUMBERS, numbers, strict=True) for one in pair), _JUMP)
+    code = _CALL + done.to_bytes(8, "little") + _ADD + way_back(arguments, back)
+    at = take_room(thread, len(code) + _MESSAGE.size + len(left) * _VECTOR.size)
+    message_at, vectors_at = at + len(code), at + len(code) + _MESSAGE.size
     poke(thread, at, code + _MESSAGE.pack(vectors_at, len(left)) + b"".join(_VECTOR.pack(*one) for one in left))
     if number == _GETRANDOM:
         rest = {"first": left[0][0], "second": left[0][1]}
@@ -116,17 +105,3 @@ def _vectors(thread: int, number: int, arguments: list[int]) -> Vectors:
         return [(arguments[1], arguments[2])]
     at, count = arguments[1:3] if number == _WRITEV else _MESSAGE.unpack(peek(thread, arguments[1], _MESSAGE.size))
     return list(_VECTOR.iter_unpack(peek(thread, at, min(count & 0xFFFFFFFF, _MOST_VECTORS) * _VECTOR.size)))
-
-
-def _take_room(thread: int, size: int) -> int:
-    """Allocate `size` bytes of code space in a process.  Space is never reused: a handler may return into old code."""
-    for start in [one.start for one in procfs.maps(thread) if one.permissions == "r-xp" and not one.path]:
-        mark, used = _HEAD.unpack(peek(thread, start, _HEAD.size))
-        if mark == _MARK and used + size <= _ROOM:
-            poke(thread, start, _HEAD.pack(_MARK, used + size))
-            return start + int(used)
-    with Agent(thread, thread) as agent:
-        start = agent.map(0, _ROOM, _READ_EXECUTE, PRIVATE_ANONYMOUS, 2**64 - 1, 0)
-        poke(thread, start, _HEAD.pack(_MARK, _HEAD.size + size))
-        agent.keep(start, _ROOM)
-    return start + _HEAD.size

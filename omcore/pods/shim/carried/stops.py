@@ -16,6 +16,7 @@ import time
 from omcore.host.linux import procfs, ptrace, syscalls
 from omcore.pods.shim import criu_images, processes
 from omcore.pods.shim.carried import interrupted_calls, short_calls
+from omcore.pods.shim.carried.memory.detours import ARGUMENTS, CALL_BYTES
 from omcore.pods.shim.processes import SIGCHLD, SIGCONT, SIGSTOP
 
 TYPE_CHECKING = False
@@ -25,7 +26,6 @@ if TYPE_CHECKING:
 _STOPPED = 5  # CLD_STOPPED
 _STANDS_S = 5.0
 _EINTR = 2**64 - 4
-_ARGUMENTS = "first", "second", "third", "fourth"
 _CORE_SIGNALS = ((3, 10), (5, 9))  # in CRIU's core_entry: those of the process, of the thread
 _CONT = struct.pack("<i", SIGCONT)  # how its description begins
 _CODE_AND_PID = struct.Struct("8xi4xi")
@@ -48,29 +48,33 @@ def drop_continue(images: int) -> None:
     """
     for name in os.listdir(images):
         if name.startswith("core-") and _CONT in criu_images.read(images, name):
-            criu_images.rewrite(images, name, _without_continue)
+            drop_saved(images, int(name[5:-4]), SIGCONT)
 
 
-def _without_continue(field: int, value: int | bytes) -> int | bytes:
-    for part, queue in _CORE_SIGNALS:
-        if field == part:
-            found = criu_images.fields(value)
-            return criu_images.message((one, _quiet(data) if one == queue else data) for one, data in found)
-    return value
+def drop_saved(images: int, thread: int, number: int) -> None:
+    """Remove the pending signals of one number from a thread's image, and from a main thread's those of the process."""
+
+    def quiet(signals: int | bytes) -> bytes:
+        found = ((field, one, bytes(dict(criu_images.fields(one))[1])) for field, one in criu_images.fields(signals))
+        return criu_images.message((field, one) for field, one, info in found if _number(info) != number)
+
+    def in_core(field: int, value: int | bytes) -> int | bytes:
+        for part, queue in _CORE_SIGNALS:
+            if field == part:
+                found = criu_images.fields(value)
+                return criu_images.message((one, quiet(data) if one == queue else data) for one, data in found)
+        return value
+
+    criu_images.rewrite(images, f"core-{thread}.img", in_core)
 
 
-def _quiet(signals: int | bytes) -> bytes:
-    found = criu_images.fields(signals)
-    return criu_images.message(
-        (field, one)
-        for field, one in found
-        if not dict(criu_images.fields(one))[1].startswith(_CONT)  # type: ignore[union-attr]
-    )
+def _number(info: bytes) -> int:
+    return int.from_bytes(info[:4], "little")
 
 
 def saved_signals(images: int, pid: int) -> list[int]:
     """Return the signals pending in the image of a process or its main thread; raises OSError or ValueError."""
-    return [int.from_bytes(info[:4], "little") for info in saved_infos(images, pid)]
+    return [_number(info) for info in saved_infos(images, pid)]
 
 
 def saved_infos(images: int, thread: int) -> list[bytes]:
@@ -204,13 +208,12 @@ def wait_on(thread: int, waits: interrupted_calls.Waits, frozen: bool = False) -
     if machine is None or "asked" not in machine.places:
         return
     now = ptrace.registers(thread, machine)
-    result, pc, rcx, *arguments = (machine.get(now, name) for name in ("result", "pc", "rcx", *_ARGUMENTS))
+    result, pc, rcx, *arguments = (machine.get(now, name) for name in ("result", "pc", "rcx", *ARGUMENTS))
     number = waits.number(thread, machine.get(now, "asked"), arguments)
     if result == _EINTR:
         if (call := waits.again(thread, number, arguments)) is not None:
-            changed = dict(zip(_ARGUMENTS, call[1], strict=True))
-            ptrace.set_registers(thread, machine.put(now, asked=call[0], result=short_calls.RESTARTS, **changed))
-    elif pc + short_calls.CALL_BYTES == rcx and waits.was_in(thread, (result, arguments)):
+            waits.detours.restart(thread, now, waits.own_number(thread, number), call, frozen)
+    elif pc + CALL_BYTES == rcx and waits.was_in(thread, (result, arguments)):
         if code := interrupted_calls.restart_code(result, arguments):
             ptrace.set_registers(thread, machine.put(now, asked=result, result=code, pc=rcx))
     elif not frozen and short_calls.is_short(thread, number, arguments, result, pc, rcx):

@@ -11,9 +11,9 @@ import time
 from omcore.host.linux import ptrace
 from omcore.pods.shim import processes
 from omcore.pods.shim.carried import interrupted_calls, short_calls
+from omcore.pods.shim.carried.memory.detours import ARGUMENTS, Detours
 
 _X86 = ptrace.MACHINES["x86_64"]
-_ARGUMENTS = "first", "second", "third", "fourth"
 _EINTR, _NO_CALL, _MILLISECOND = 2**64 - 4, 2**64 - 1, 10**6
 
 
@@ -35,16 +35,14 @@ class WokenCalls:
         now = ptrace.registers(thread, _X86)
         if (number := _X86.get(now, "asked")) == _NO_CALL:
             return False
-        result, pc, rcx, *arguments = (_X86.get(now, name) for name in ("result", "pc", "rcx", *_ARGUMENTS))
+        result, pc, rcx, *arguments = (_X86.get(now, name) for name in ("result", "pc", "rcx", *ARGUMENTS))
         failed = result == _EINTR and interrupted_calls.fails_after_stop(number, arguments)
         if not (failed or short_calls.is_short(thread, number, arguments, result, pc, rcx)):
             return False
         if signal and not processes.ignores(thread, signal):
             return False
         if failed:
-            number, arguments = self._again(thread, (number, arguments))
-            changed = dict(zip(_ARGUMENTS, arguments, strict=True))
-            ptrace.set_registers(thread, _X86.put(now, asked=number, result=short_calls.RESTARTS, **changed))
+            Detours().restart(thread, now, number, self._again(thread, (number, arguments)))
         else:
             short_calls.finish(thread, number, arguments, now)
         return True
