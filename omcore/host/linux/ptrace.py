@@ -84,7 +84,8 @@ MACHINES = {
             **{"rt_sigaction": 13, "madvise": 28, "waitid": 247, "userfaultfd": 323, "io_uring_setup": 425},
             **{"mincore": 27, "mlockall": 151, "munlock": 150, "set_tid_address": 218, "set_robust_list": 273},
             **{"mlock2": 325, "pkey_mprotect": 329, "pkey_alloc": 330, "pkey_free": 331, "fcntl": 72, "mseal": 462},
-            "arch_prctl": 158,
+            **{"getitimer": 36, "setitimer": 38, "timer_settime": 223, "timer_gettime": 224, "clock_gettime": 228},
+            **{"rt_sigtimedwait": 128, "rt_sigqueueinfo": 129, "rt_tgsigqueueinfo": 297, "arch_prctl": 158},
         },
         {
             **{"pc": 128, "sp": 152, "number": 80, "asked": 120, "result": 80, "rcx": 88, "rbx": 40},
@@ -99,7 +100,8 @@ MACHINES = {
             **{"munmap": 215, "mremap": 216, "shmat": 196, "execve": 221, "mmap": 222, "mprotect": 226, "chdir": 49},
             **{"set_tid_address": 96, "set_robust_list": 99, "munlock": 229, "mincore": 232, "madvise": 233},
             **{"waitid": 95, "fcntl": 25, "mlockall": 230, "mlock2": 284, "io_uring_setup": 425, "mseal": 462},
-            "rt_sigaction": 134,
+            **{"getitimer": 102, "setitimer": 103, "timer_settime": 110, "timer_gettime": 108, "clock_gettime": 113},
+            **{"rt_sigtimedwait": 137, "rt_sigqueueinfo": 138, "rt_tgsigqueueinfo": 240, "rt_sigaction": 134},
         },
         {
             **{"pc": 256, "sp": 248, "number": 64, "result": 0},

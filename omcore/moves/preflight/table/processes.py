@@ -32,6 +32,7 @@ ROWS = (
     ),
     carried("signals", "signal handlers, blocked and pending signals, interval timers", kind("signals")),
     carried((), "a timer that runs out during the move", state("timers_that_run_out")),
+    carried((), "the moments of timers, and their overruns", io("timing", "it_is_the_same[overruns]")),
     carried((), "a signal that comes during the move, and ends a wait", state("signals_that_end_waits")),
     carried(words("clock", "0 1 7 11 cpu"), "POSIX timers on the real-time, monotonic, boot, TAI and CPU clocks", HELD),
     carried(

@@ -22,6 +22,7 @@ from omcore.pods.shim.carried import (
     listings,
     loopback,
     settings,
+    signal_timers,
     socket_names,
     start_times,
     stop_reports,
@@ -104,6 +105,7 @@ class CarriedState:
             nfs_links.NfsLinks(),  # after the socket names, which may refuse a restore; before rollbacks that may fail
             UndoneEntry("reuse", lambda tree: reuse.look(tree.pids), reuse.give, reuse.SAVED),
             timers.Timers(),
+            signal_timers.SignalTimers(),
             self._asleep,
             self._owed,
             self.reports,

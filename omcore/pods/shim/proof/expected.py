@@ -339,8 +339,21 @@ TABLE = (
         "They are remembered, and reapplied on a node that can.",
     ),
     Expected(
-        "A new mapping of 64 KiB, if the move interrupted a large write",
-        "It holds the code that finishes the write.",
+        "A new mapping of 64 KiB, if the move interrupted a large write, or a timed wait outside the shared C library",
+        "It holds the code that finishes the call. A stack cannot be unwound from there, so a thread that is cancelled "
+        "in that very call runs no C++ destructors.",
+    ),
+    Expected(
+        "The argument registers after a timed wait in the shared C library",
+        "They hold the time that was left. The library's callers expect these registers to change.",
+    ),
+    Expected(
+        "The moments and overruns of timers, in a few cases",
+        "Linux does not show all about a timer; see [timers](moving.md#timers).",
+    ),
+    Expected(
+        "`setpgid()` of a child that has called `exec` succeeds, instead of failing with `EACCES`",
+        "CRIU makes every process by `fork`, and Linux has no call that marks it otherwise.",
     ),
     Expected(
         "Under another kernel: the vDSO, which is the kernel's code for reading clocks",
