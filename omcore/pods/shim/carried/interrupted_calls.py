@@ -3,7 +3,7 @@
 CRIU restarts most calls itself, but a signal that comes before such a call has begun again would not end it.  And
 poll(), sleeps and a few others would return EINTR without a signal.  Programs take that for an error (tail -f and
 script end), ignore it (perl), or sleep their whole time again (sleep).  So the kernel is made to restart both kinds,
-with the time that they have left.  That takes other arguments, which `memory/detours.py` hides from the program.
+with the time that they have left.  That takes other arguments, which `detours.py` hides from the program.
 `short_calls.py` finishes the reads and writes that are done in part.
 
 The kernel does not tell when a call began, so that is estimated from when its thread last ran.  Only a sleep that asks
@@ -19,8 +19,8 @@ import struct
 from omcore.host.linux import procfs
 from omcore.pods.shim import criu_images, processes
 from omcore.pods.shim.carried import short_calls
+from omcore.pods.shim.carried.detours import CALL_BYTES, RESTARTS, Detours
 from omcore.pods.shim.carried.kind import Kind, Tree
-from omcore.pods.shim.carried.memory.detours import CALL_BYTES, RESTARTS, Detours
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

@@ -2,7 +2,7 @@
 
 A blocking write() to a full pipe returns what it has written so far when its thread is stopped.  Programs that expect
 no signal drop the rest (`python -u`), and `dd if=/dev/urandom` counts a short read as a whole block.  The call cannot
-be restarted, because a part of it is done.  So the thread resumes in a detour (`memory/detours.py`), which makes the
+be restarted, because a part of it is done.  So the thread resumes in a detour (`detours.py`), which makes the
 call for the rest and adds both results.
 """
 
@@ -13,7 +13,7 @@ import stat
 import struct
 
 from omcore.host.linux import procfs, ptrace
-from omcore.pods.shim.carried.memory.detours import CALL_BYTES, RESTARTS, take_room, way_back
+from omcore.pods.shim.carried.detours import CALL_BYTES, RESTARTS, take_room, way_back
 from omcore.pods.shim.processes import peek, poke
 from omcore.pods.shim.scratch.files import SERVED
 

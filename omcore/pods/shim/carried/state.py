@@ -28,7 +28,6 @@ from omcore.pods.shim.carried import (
     stop_reports,
     stops,
     tcp,
-    timers,
     waking,
 )
 from omcore.pods.shim.carried.descriptors import (
@@ -43,6 +42,7 @@ from omcore.pods.shim.carried.descriptors import (
     proc_reads,
     reuse,
     terminal_files,
+    timers,
     unix_connections,
     unread_pipes,
 )

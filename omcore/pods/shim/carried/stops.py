@@ -16,7 +16,7 @@ import time
 from omcore.host.linux import procfs, ptrace, syscalls
 from omcore.pods.shim import criu_images, processes
 from omcore.pods.shim.carried import interrupted_calls, short_calls
-from omcore.pods.shim.carried.memory.detours import ARGUMENTS, CALL_BYTES
+from omcore.pods.shim.carried.detours import ARGUMENTS, CALL_BYTES
 from omcore.pods.shim.processes import SIGCHLD, SIGCONT, SIGSTOP
 
 TYPE_CHECKING = False

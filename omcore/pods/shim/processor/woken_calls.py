@@ -11,7 +11,7 @@ import time
 from omcore.host.linux import ptrace
 from omcore.pods.shim import processes
 from omcore.pods.shim.carried import interrupted_calls, short_calls
-from omcore.pods.shim.carried.memory.detours import ARGUMENTS, Detours
+from omcore.pods.shim.carried.detours import ARGUMENTS, Detours
 
 _X86 = ptrace.MACHINES["x86_64"]
 _EINTR, _NO_CALL, _MILLISECOND = 2**64 - 4, 2**64 - 1, 10**6
