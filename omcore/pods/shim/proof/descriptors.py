@@ -26,7 +26,7 @@ _OF_COUNTERS = ("eventfd-count", eventfd.FIELD)
 _UNDEFINED_FLAGS = 0o100000 if os.uname().machine == "x86_64" else 0o400000  # O_LARGEFILE, which each open() adds
 _UNDEFINED_FLAGS |= os.O_NOFOLLOW | os.O_DIRECTORY | os.O_TMPFILE  # these say how it was opened, and do nothing later
 _OF_THE_MOMENT = frozenset({"mnt_id", "ino", "eventfd-id", "NSpid", "it_value", "ticks", "settime flags"})
-"""Lines of fdinfo that number a thing on this machine, or that `carried/timers.py` sets when the copy resumes."""
+"""Lines of fdinfo that number a thing on this machine, or that `carried/descriptors/timers.py` sets at the resume."""
 _SOCKET_OPTIONS = {
     name: (_socket.SOL_SOCKET, getattr(_socket, name))
     for name in ("SO_DOMAIN", "SO_TYPE", "SO_PROTOCOL", "SO_ACCEPTCONN", "SO_KEEPALIVE", "SO_BROADCAST", "SO_PASSCRED")
