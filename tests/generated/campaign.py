@@ -4,6 +4,7 @@ import time
 from collections import Counter
 
 from tests.generated.judge import examine, general, shrink
+from tests.generated.left_out import may_be_refused
 from tests.generated.steps import show
 
 LEAST_SHARE = 0.8
@@ -22,6 +23,7 @@ class Campaign:
         self.hosts, self.patience_s, self.shrink_s = hosts, patience_s, shrink_s
         self.cases = self.operations = 0
         self.events, self.refusals = Counter(), Counter()
+        self._moves = Counter()  # the outcomes that count for `share`
         self.seeds = {}  # (kind, sign): the cases that showed it
         self._began = time.monotonic()
 
@@ -30,6 +32,8 @@ class Campaign:
         self.cases += 1
         self.operations += len(steps)
         self.events.update((event.kind, event.outcome) for event in events)
+        if not may_be_refused(steps):
+            self._moves.update(one.outcome for one in events if not one.kind.startswith(("checkpoint", "restart")))
         self.refusals.update(general(event.reason) for event in events if event.outcome == "refused")
         new = {one[:2]: one for one in reversed(findings) if one[:2] not in self.seeds and one.text}
         for key in {one[:2] for one in findings}:
@@ -49,11 +53,7 @@ class Campaign:
 
     def share(self):
         """The share of moves, of jobs and parts, that were neither refused nor failed by themselves."""
-        moves = Counter()
-        for (kind, outcome), count in self.events.items():
-            if not kind.startswith(("checkpoint", "restart")):
-                moves[outcome] += count
-        return moves["done"] / moves.total() if moves else 1.0
+        return self._moves["done"] / self._moves.total() if self._moves else 1.0
 
     def passed(self):
         harmed = any(kind in ("mismatch", "unstable") for kind, _ in self.seeds)

@@ -1,6 +1,7 @@
 """The lab in which cases run: starts programs on its first host, asks that host's engine, and causes failures."""
 
 import asyncio
+import inspect
 import os
 import signal
 import socket
@@ -86,7 +87,8 @@ class Hosts:
         signal.signal(signal.SIGHUP, signal.SIG_DFL)
         signal.signal(signal.SIGINT, signal.default_int_handler)
         signal.signal(signal.SIGQUIT, signal.SIG_IGN)  # as after `omview serve &` in a script: no job may inherit it
-        self.lab = lab.up(self.name, len(NODES), cpu=None, varied=True)
+        varied = {"varied": True} if "varied" in inspect.signature(lab.up).parameters else {}  # an older checkout
+        self.lab = lab.up(self.name, len(NODES), cpu=None, **varied)
         del os.environ[faults.VARIABLE]
         self.at_home(ARGUMENT).write_text("input\n")
         self.client = self.wait(connect(self.at_home(engine_socket(host_environment(os.environ, NODES[0])))))

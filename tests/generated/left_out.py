@@ -21,7 +21,7 @@ _OF_WORKERS = (
 def comparable(steps):
     """The steps without those that the rules below leave out."""
     kept = _without_what_a_restart_cannot_repeat(_without_unseen_state_of_timers(steps))
-    kept = _with_one_connection_over_a_restart(_without_lazy_moves_of_keys(kept))
+    kept = _with_one_connection_over_a_restart(_without_inexact_lazy_moves(kept))
     for rule in (_faults_of_parts_not_fixed_yet, _what_is_different_for_a_part):
         kept = [step for step, left, leaving in _with_parts(kept) if not (leaving and rule(step, left, leaving, kept))]
     return kept
@@ -36,6 +36,11 @@ def environment(steps):
 def port_outlived_the_reboot(reason):
     """A lab's power failure leaves the kernel running, so a connection that the job had closed may hold its port."""
     return "of a TCP connection inside it: Address already in use" in reason
+
+
+def may_be_refused(steps):
+    """docs/what-is-carried.md: a job with System V objects has no parts, and an ordinary user's does not move."""
+    return any(step[1:] == ("begin_change", "system_v") for step in steps)
 
 
 def documented(name, expected, got, steps):
@@ -116,9 +121,9 @@ def _without_unseen_state_of_timers(steps):
     return [step for step in steps if step not in unseen]
 
 
-def _without_lazy_moves_of_keys(steps):
-    """docs/what-is-carried.md: a lazy move does not see an unused protection key."""
-    if not any(step[1:2] == ("key_allocate",) for step in steps):
+def _without_inexact_lazy_moves(steps):
+    """docs/what-is-carried.md: a lazy move does not see an unused protection key.  docs/moving.md: timers are late."""
+    if not any(step[1:2] == ("key_allocate",) or step[1:] == ("begin_change", "timers") for step in steps):
         return steps
     return [(*step[:2], "plain") if step[0] == "move" and step[2] == "lazy" else step for step in steps]
 

@@ -4,6 +4,6 @@ Every operation is valid in every state, never blocks for good, and answers the 
 a list of operations is a list again, which is what shrinking needs.
 """
 
-from tests.generated.program import descriptors, memory, paths, processes, signals
+from tests.generated.program import changes, descriptors, memory, paths, processes, signals
 
-__all__ = ["descriptors", "memory", "paths", "processes", "signals"]
+__all__ = ["changes", "descriptors", "memory", "paths", "processes", "signals"]
