@@ -193,7 +193,8 @@ class Attach:
                         _heard(job, seat, heard.result())
                 finally:
                     heard.cancel()
-            await line.send(requests.JobEnded(job.status, job.with_remark(job.farewell)))
+            saved = job.end is not None and job.end.cause == "saved"
+            await line.send(requests.JobEnded(job.status, job.with_remark(job.farewell), saved))
         finally:
             ended.cancel()
             self._sessions.unseat(pid)

@@ -32,7 +32,10 @@ async def end_all(jobs: Jobs, farewells: dict[JobId, str]) -> None:
         copy.farewell = farewells.get(copy.id, "")
         if copy.ending.waits:
             copy.ending.hurry.set()  # its files go to the disk, unless they are home in a moment
-        elif copy.pod is not None:
+            continue
+        if copy.id in farewells:
+            copy.cause = "shutdown"
+        if copy.pod is not None:
             taken = copy.pod.counters.signals_taken
             copy.pod.signal(taken + 1, SIGTERM)
             copy.pod.signal(taken + 2, SIGCONT)  # a stopped job must handle SIGTERM too

@@ -179,7 +179,8 @@ class Alerting:
         self._said.update(
             ((rule.text, subject), said) for subject in subjects if said or (rule.text, subject) not in self._said
         )
-        self._context.cluster.event("alert", names + more, f"{rule.text}{': ' if said else ''}{said}")
+        text = f"{rule.text}{': ' if said else ''}{said}"
+        self._context.cluster.event("alert", names + more, text, private=rule.about != "nodes")
         self._context.audit.note("alert", rule=rule.text, target=names + more, said=said)
         self._context.changed()
 

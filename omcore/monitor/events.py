@@ -103,7 +103,7 @@ class EventFile(Database):
         """Return the events between two Unix times, newest first."""
         lines = self._lines("move = 0 and at between ? and ? order by at desc limit ?", start, until, TOLD_EVENTS)
         return [
-            PastEvent(one.at, one.what.kind, one.what.subject, one.what.text, one.node)
+            PastEvent(one.at, one.what.kind, one.what.subject, one.what.text, one.node, one.what.private)
             for one in lines
             if isinstance(one.what, EventView)
         ]

@@ -38,7 +38,10 @@ create table if not exists gpu (at integer primary key, nodes blob not null);
 create table if not exists busiest (at integer primary key, programs blob not null);
 create table if not exists event (at real not null, kind text not null, subject text not null, text text not null);
 create index if not exists event_at on event (at);
+create table if not exists alert (at real not null, text text not null, private integer, primary key (at, text));
 """
+# `alert` is not a column of `event`, because an older release reads all of those.
+_EVENTS = "select at, kind, subject, text, private from event left join alert using (at, text)"
 
 
 class Figures(msgspec.Struct, frozen=True):
@@ -66,7 +69,7 @@ class HistoryFile(Database):
 
         Errors are logged.
         """
-        nodes = tuple(nodes)
+        nodes, events = tuple(nodes), tuple(events)
         gpus = [_GPU.pack(one.node & 0xFFFF, round(one.gpu_percent)) for one in nodes if one.gpu_percent is not None]
         with self._trying(), self._lock:
             db = self._open()
@@ -79,6 +82,10 @@ class HistoryFile(Database):
                 db.executemany(
                     "insert into event (at, kind, subject, text) values (?, ?, ?, ?)",
                     [(e.at, e.kind, e.subject, e.text) for e in events],
+                )
+                db.executemany(
+                    "insert or replace into alert (at, text, private) values (?, ?, ?)",
+                    [(e.at, e.text, e.private) for e in events if e.kind == "alert"],
                 )
                 self._shorten(db, at)
 
@@ -99,12 +106,12 @@ class HistoryFile(Database):
                 "select at, nodes from minute where at >= ? and at < ? order by at", (start - MINUTE_S + 1, until)
             ).fetchall()
             told = db.execute(
-                "select at, kind, subject, text from event where at >= ? and at <= ? order by at desc limit ?",
+                f"{_EVENTS} where at >= ? and at <= ? order by at desc limit ?",
                 (start, until, TOLD_EVENTS),
             ).fetchall()
             oldest = db.execute("select min(at) from minute").fetchone()[0]
             fresh = [event for event in reversed(unwritten) if start <= event.at <= until]
-            events = tuple(dict.fromkeys((*fresh, *(PastEvent(*row) for row in told))))[:TOLD_EVENTS]
+            events = tuple(dict.fromkeys((*fresh, *map(_event_of, told))))[:TOLD_EVENTS]
             gpus = db.execute("select at, nodes from gpu where at >= ? and at < ?", (start, until))
             return _with_gpus(_in_columns(rows, events, start, step, columns, oldest, figures), gpus)
         return PastView(start, step, (), (), (), (), (), None)
@@ -112,10 +119,7 @@ class HistoryFile(Database):
     def latest(self, count: int) -> list[PastEvent]:
         """Return the newest events."""
         with self._trying(), self._lock:
-            return [
-                PastEvent(*row)
-                for row in self._open().execute("select * from event order by at desc limit ?", (count,))
-            ]
+            return list(map(_event_of, self._open().execute(f"{_EVENTS} order by at desc limit ?", (count,))))
         return []
 
     def busiest(self, until: float, span_s: float) -> tuple[PastProgram, ...] | None:
@@ -145,6 +149,7 @@ class HistoryFile(Database):
         """Delete old rows, at most once an hour."""
         if at // MINUTE_S % 60:
             return
+        db.execute("delete from alert where at < (select min(at) from event)")
         for table, column in (("minute", "nodes"), ("gpu", "nodes"), ("busiest", "programs"), ("event", "text")):
             db.execute(f"delete from {table} where at < ?", (at - KEEP_S,))
             size, count = db.execute(f"select coalesce(sum(length({column})), 0), count(*) from {table}").fetchone()
@@ -188,6 +193,11 @@ class Recorder:
         minute, nodes, events = self._minute, tuple(map(_minute_of, self._loads.values())), tuple(self._events)
         self._loads, self._events = {}, []
         return minute, nodes, events
+
+
+def _event_of(row: tuple[float, str, str, str, int | None]) -> PastEvent:
+    at, kind, subject, text, private = row
+    return PastEvent(at, kind, subject, text, private=None if private is None else bool(private))
 
 
 def _minute_of(some: list[Figures]) -> Figures:

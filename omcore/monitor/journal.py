@@ -40,7 +40,7 @@ class Journal:
         """Load the events and moves from before this engine started.  Blocking."""
         self.serials = self.file.serials()
         noticed = [
-            LogLine(OWN, 0, one.at, EventView(0, 0.0, one.kind, one.subject, one.text))
+            LogLine(OWN, 0, one.at, EventView(0, 0.0, one.kind, one.subject, one.text, private=one.private))
             for one in self._past.latest(MAX_EVENTS)
         ]
         self._show([*noticed, *self.file.latest(MAX_EVENTS, Kind.EVENT), *self.file.latest(MOVES_SHOWN, Kind.MOVE)])
@@ -50,7 +50,7 @@ class Journal:
         cluster = self._context.cluster
         others = (name for node, name in cluster.names().items() if node != self._context.me)
         if event.kind in _NOTICED_BY_EACH or (event.kind in ("back", "error") and event.subject in others):
-            self._recorder.note(PastEvent(time.time(), event.kind, event.subject, event.text))
+            self._recorder.note(PastEvent(time.time(), event.kind, event.subject, event.text, private=event.private))
         else:
             self._add(time.time(), event)
 

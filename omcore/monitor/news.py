@@ -180,7 +180,8 @@ def _has_ended(move: MoveView) -> bool:
 
 
 def _plain_event(one: EventView) -> EventView:
-    return EventView(0, 0.0, clean(one.kind, 16), clean(one.subject, NODE_LIMIT), clean(one.text, TEXT_LIMIT))
+    kind, subject, text = clean(one.kind, 16), clean(one.subject, NODE_LIMIT), clean(one.text, TEXT_LIMIT)
+    return EventView(0, 0.0, kind, subject, text, private=one.private)
 
 
 def _plain_move(one: MoveView) -> MoveView:

@@ -7,6 +7,7 @@ from typing import Literal
 
 import msgspec
 
+from omcore import older_wording
 from omcore.types.checkpoints import CheckpointPolicy, Protection
 from omcore.types.ids import Files, JobId, NodeId
 from omcore.types.queue import QueueView, Resources
@@ -140,6 +141,14 @@ class JobView(msgspec.Struct, frozen=True):
     frozen: bool = False  # because its node is not lent now
     # "exited" | "killed" | "saved" | "dropped" | "lost" | "superseded"; "": not ended, a `queue` entry, an older home
     end: str = ""
+    note_about: str | None = None  # "files" in /tmp, what a suspended job is "waiting" for, or "" for anything else
+
+    def __post_init__(self) -> None:
+        """Supply what an older node has not sent."""
+        if self.note_about is None:
+            msgspec.structs.force_setattr(self, "note_about", older_wording.subject_of_note(self.note))
+            if self.state is JobState.ENDED and not self.end and older_wording.is_dropped(self.note):
+                msgspec.structs.force_setattr(self, "end", "dropped")
 
     @property
     def state_word(self) -> str:
@@ -153,7 +162,7 @@ class JobView(msgspec.Struct, frozen=True):
     @property
     def files_note(self) -> str:
         """The job's note if it reports pending or relocated /tmp files, otherwise ""."""
-        return self.note if "its files in /tmp" in self.note else ""
+        return self.note if self.note_about == "files" else ""
 
 
 class StoppedCopy(msgspec.Struct, frozen=True):

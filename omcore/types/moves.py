@@ -144,6 +144,12 @@ class Forecast(msgspec.Struct, frozen=True):
     files_bytes: int = 0  # of files that would be taken along
     ahead_bytes: int = 0  # of memory that would be copied while it runs
     ahead_why_not: str = ""  # why a large job's memory cannot be copied ahead
+    best: bool | None = None  # the job would gain speed there, and on no other node more
+
+    def __post_init__(self) -> None:
+        """Supply what an older node has not sent."""
+        if self.best is None:
+            msgspec.structs.force_setattr(self, "best", older_wording.is_best(self.verdict))
 
 
 class Verdict(StrEnum):

@@ -236,6 +236,7 @@ class NodeView(msgspec.Struct, frozen=True):
     can_guest: bool = True
     why_not: str = ""  # why it takes no guests, in words
     gauges: Gauges | None = None  # None: it has not told them lately
+    view_only: bool = False  # it has no engine and is only monitored over ssh; its `id` is then the ssh destination
 
     @property
     def gpu(self) -> GpuLoad | None:
@@ -243,11 +244,6 @@ class NodeView(msgspec.Struct, frozen=True):
         if self.state is NodeState.LOST:
             return None
         return self.sample.gpu or (self.gauges.gpu if self.gauges else None)
-
-    @property
-    def view_only(self) -> bool:
-        """Whether the node has no engine and is only monitored over ssh; its `id` is then the ssh destination."""
-        return self.why_not.startswith(VIEW_ONLY)
 
 
 class Machine(msgspec.Struct, frozen=True):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
+from omcore import older_wording
 from omcore.types.ids import JobId
 from omcore.types.moves import MoveView
 
@@ -17,6 +18,12 @@ class EventView(msgspec.Struct, frozen=True):
     subject: str
     text: str
     node: int = 0  # the other node that told of it; 0: the viewing node
+    private: bool | None = None  # it may name any user's jobs or processes
+
+    def __post_init__(self) -> None:
+        """Supply what an older node has not sent or stored."""
+        if self.private is None:
+            msgspec.structs.force_setattr(self, "private", older_wording.is_private(self.kind, self.text))
 
 
 class Series(msgspec.Struct, frozen=True):
@@ -35,6 +42,12 @@ class PastEvent(msgspec.Struct, frozen=True):
     subject: str
     text: str
     node: int = 0  # as in `EventView`
+    private: bool | None = None  # as in `EventView`
+
+    def __post_init__(self) -> None:
+        """Supply what an older node has not sent or stored."""
+        if self.private is None:
+            msgspec.structs.force_setattr(self, "private", older_wording.is_private(self.kind, self.text))
 
 
 class PastSeries(msgspec.Struct, frozen=True):

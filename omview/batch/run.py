@@ -17,6 +17,7 @@ from omcore.cluster.protocol.requests import ResumeFile, Save
 from omcore.common.text import clean, mib
 from omcore.engine.allocation_engine import AllocationEngine, allocation_engine
 from omcore.errors import OmError, Refused
+from omcore.requests import JobEnded
 from omcore.types import SAVED_STATUS, JobState, JobView, SavedView
 from omview.batch import nodes
 from omview.batch.directory import BatchDirectory
@@ -54,8 +55,12 @@ class _Terminal(Attachment):
         (self.on_signal if number in HELD else super()._signalled)(number)
 
     def _say(self, text: str, routine: bool = False) -> None:
-        if not (routine or text.startswith("saved in ")):
+        if not routine:
             super()._say(text)
+
+    def _say_end(self, end: JobEnded) -> None:
+        if not end.saved:
+            super()._say_end(end)
 
 
 class BatchRun:

@@ -171,7 +171,7 @@ def _note(job: JobView) -> str:
     if job.queue is not None:
         return "; ".join(filter(None, (job.queue.words * job.queue.is_list, job.note))) or "it is about to start"
     if job.suspended:
-        return f"it is suspended {job.suspended}" + (f"; {job.note}" if job.note.startswith("it waits") else "")
+        return f"it is suspended {job.suspended}" + (f"; {job.note}" if job.note_about == "waiting" else "")
     return job.note if job.part_of or job.frozen else ""
 
 

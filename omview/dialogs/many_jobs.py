@@ -16,7 +16,7 @@ from omview.commands import key_for
 from omview.context import AppContext
 from omview.dialogs.base import ListQuestion
 from omview.dialogs.job_actions import move
-from omview.model.bulk import BulkAction, Item, in_order, items, of_jobs, planned, spread
+from omview.model.bulk import ASKING, BulkAction, Item, in_order, items, of_jobs, planned, spread
 from omview.model.cluster import jobs_away, node_name
 from omview.widgets.sheet import Ink, Sheet
 
@@ -60,7 +60,7 @@ class ManyDialog(ListQuestion[tuple[list[Item], int], Item]):
             self.items = spread(in_order(plan if each is item else each for each in self.items))
             self.redraw()
 
-        await asyncio.gather(*(one(item) for item in self.items if item.note.endswith("…")))
+        await asyncio.gather(*(one(item) for item in self.items if item.note == ASKING))
 
     def answer(self) -> tuple[list[Item], int]:
         return self.able, int(SIGNALS[self.signal])
@@ -99,7 +99,7 @@ class ManyDialog(ListQuestion[tuple[list[Item], int], Item]):
             x = sheet.ink(x, y, [(" → ", "muted"), (fmt.cut_middle(node_name(view, item.dest), 14), "text b")])
             sheet.ink(x + 2, y, [("frozen about ", "muted"), (fmt.about(item.freeze_s or 0.0), "text")])
         elif item.note:
-            sheet.put(x + 2, y, fmt.cut(item.note, sheet.width - x - 5), "muted" if item.note.endswith("…") else "busy")
+            sheet.put(x + 2, y, fmt.cut(item.note, sheet.width - x - 5), "muted" if item.note == ASKING else "busy")
 
 
 def ask_many(om: AppContext, action: BulkAction, chosen: Sequence[Seen]) -> None:

@@ -289,7 +289,7 @@ class MigrateDialog(Question[tuple[int, MoveChoice]]):
                 sheet.right(load_x + 20, y, [(fmt.cores(target.cores), "text")])
                 sheet.right(load_x + 34, y, [(fmt.gib(target.mem_free_bytes), "text"), (" GiB", "text")])
             sheet.right(freeze, y, [(fmt.about(target.freeze_s), "text b")])
-            best, verdict, room = target.verdict.startswith("best"), target.verdict, sheet.width - freeze - 6
+            best, verdict, room = target.best, target.verdict, sheet.width - freeze - 6
             if fmt.cells(verdict) > room:  # the row names the node already
                 verdict = verdict.replace(f" {node_name(self.view, target.node)} gets", " gets")
             if fmt.cells(verdict) > room:  # the row also shows the home symbol

@@ -95,7 +95,10 @@ class ViewsDialog(ChosenDialog[str]):
         view = self.om.memory.views[name]
         choice_row(sheet, y, ("view", name), selected=selected)
         sheet.put(3, y, fmt.cut_middle(name, 30), "text b")
-        told = ", ".join(f"{key} {value}" for key, value in view.state.items() if value and value is not True)
+        state = {
+            key: " ".join(map(str, one)) if isinstance(one, list | tuple) else one for key, one in view.state.items()
+        }
+        told = ", ".join(f"{key} {value}" for key, value in state.items() if value and value is not True)
         sheet.put(35, y, fmt.cut(f"{view.screen}  {told}", sheet.width - 38), "muted")
 
     def _draw_saving(self, sheet: Sheet, y: int, selected: bool) -> None:

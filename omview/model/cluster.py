@@ -40,6 +40,7 @@ IDLE = 0.25  # below this load there is nothing to balance, and the percentage w
 MANY = 1000  # with more nodes than this, only loads are recorded: 8 MB per thousand nodes
 ENDS = frozenset({Step.DONE, Step.BACK, Step.REFUSED})
 STEPS = (Step.CHECK, Step.PREPARE, Step.FREEZE, Step.SHIP, Step.RESTORE, Step.COMMIT)
+RUNS_THERE = "it runs there"
 
 
 class Columns(msgspec.Struct, frozen=True):
@@ -395,7 +396,7 @@ def refusal(view: ClusterView, job: JobView, number: int) -> str:
     if node is None:
         return "it is not in the cluster"
     if job.node == number:
-        return "it runs there"
+        return RUNS_THERE
     if node.state is NodeState.LOST or node.age_s is None:
         return "it is not responding"
     return (

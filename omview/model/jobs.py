@@ -26,7 +26,6 @@ STATES = {
     "ended": "muted",
 }
 """The text style of each job state, in the order of the counts above the table."""
-_GIVEN_UP = "a person gave it up"  # begins the note of a dropped job; an older home sends no `end`
 
 
 def state_of(job: JobView) -> str:
@@ -35,7 +34,7 @@ def state_of(job: JobView) -> str:
         return job.state_word
     if job.end == "saved":
         return "saved"
-    if job.end == "dropped" or (not job.end and job.note.startswith(_GIVEN_UP)):
+    if job.end == "dropped":
         return "cancelled"
     return "cancelled" if job.queue is not None and not job.queue.failed else "failed"
 

@@ -82,7 +82,7 @@ def _node(node: NodeView, series: PastSeries | None, column: int) -> NodeView:
 
 
 def _event(number: int, event: PastEvent, at: float) -> EventView:
-    return EventView(number, at - event.at, event.kind, event.subject, event.text, event.node)
+    return EventView(number, at - event.at, event.kind, event.subject, event.text, event.node, event.private)
 
 
 class PastBook(MetricHistory):

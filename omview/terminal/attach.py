@@ -196,8 +196,7 @@ class Attachment:
                     self._say(item.text, item.routine)
                 case requests.JobEnded():
                     await asyncio.gather(*(writer.finish() for writer in self._writers.values()))
-                    if item.text:
-                        self._say(item.text)
+                    self._say_end(item)
                     failed = self._descriptors is not None and self._descriptors.failed
                     if item.status == 0 and (self._lost_output or self._differs or failed):
                         return 1
@@ -437,6 +436,10 @@ class Attachment:
         if self._stream is not None and self._caller.screen is not None:
             self._stream.send(requests.Resize(*window_size(self._caller.screen)))
         self._start_reading()
+
+    def _say_end(self, end: requests.JobEnded) -> None:
+        if end.text:
+            self._say(end.text)
 
     def _say(self, text: str, routine: bool = False) -> None:
         ending = "\r\n" if self._raw is not None else "\n"

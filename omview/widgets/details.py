@@ -246,7 +246,7 @@ def _targets(
                 (fmt.load(target.load_with), f"{level(target.load_with)} b"),
             ],
         )
-        best = target.verdict.startswith("best")
+        best = target.best
         if best:
             sheet.put(x + 39, y, "best", "accent")
     return _obstacles(sheet, x, y + 2, width, bottom, targets, look)
@@ -374,7 +374,7 @@ def _move_line(sheet: Sheet, y: int, about: About, look: DrawContext) -> None:
         width - 2,
         [
             [("best ", "muted"), (name, "text b")]
-            if best.verdict.startswith("best")
+            if best.best
             else [("to ", "muted"), (name, "text b"), (f"  {best.verdict}" if best.verdict else "", "muted")],
             [
                 ("load ", "muted"),

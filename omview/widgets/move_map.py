@@ -8,6 +8,7 @@ from omcore.types import ClusterView, JobState, JobView, NodeState, NodeView
 from omview import format as fmt
 from omview.commands import key_for
 from omview.model.cluster import (
+    RUNS_THERE,
     job_label,
     job_sign,
     jobs_away,
@@ -80,7 +81,7 @@ def _tile(sheet: Sheet, tile: Tile, node: NodeView, look: DrawContext, scale: fl
     if why_not:
         for row in range(y, y + tile.height):
             sheet.specs[row][x : x + width] = ["faint"] * width
-        sheet.put(x + 2, y + 2, fmt.cut(why_not, width - 4), "busy" if why_not != "it runs there" else "muted")
+        sheet.put(x + 2, y + 2, fmt.cut(why_not, width - 4), "busy" if why_not != RUNS_THERE else "muted")
     _jobs(sheet, tile, node, look, pointed, from_row=2 + bool(why_not), faint=bool(why_not))
     if chosen or coming:
         for row in range(y, y + tile.height):

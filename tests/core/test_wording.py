@@ -4,22 +4,34 @@ from __future__ import annotations
 
 import ast
 import asyncio
+import sqlite3
+from contextlib import closing
 from pathlib import Path
+from unittest.mock import Mock
 
 import msgspec
 import pytest
 
 from omcore import older_wording
+from omcore.checkpoints.recovery.keeper import DAMAGED
+from omcore.checkpoints.recovery.restart_checks import IF_LOST
 from omcore.client.socket import error_of
 from omcore.cluster.protocol.codec import pack, unpack
-from omcore.cluster.protocol.messages import Answer, Nothing
-from omcore.cluster.protocol.requests import Failed
+from omcore.cluster.protocol.messages import Answer, Kept, Nothing
+from omcore.cluster.protocol.requests import Failed, JobEnded
 from omcore.engine.runtime.rpc import Calls
 from omcore.errors import IN_A_MOMENT, NEEDS_CRIU, TRANSIENT, OmError, Refused
+from omcore.host.users.visibility import Sight
+from omcore.jobs.home.exit_messages import end_of_saved, end_of_suspended
+from omcore.jobs.home.state import HomeJobState
+from omcore.monitor.history import FILE, HistoryFile
+from omcore.moves.state_machine.home_end import GIVEN_UP
 from omcore.moves.state_machine.messages import Undone, Voided
-from omcore.moves.state_machine.records import NEVER
+from omcore.moves.state_machine.records import NEVER, End, How
 from omcore.pods.control.pod import _checkpoint_error
-from omcore.types import Check
+from omcore.scheduling.driver.job_fates import farewell
+from omcore.scheduling.queue.outcome import outcome_of
+from omcore.types import SAVED_STATUS, Check, EventView, Forecast, JobState, JobView, PastEvent, replace
 
 RELEASED = "Try again in a moment."
 OTHER = "Give it a second."
@@ -105,6 +117,81 @@ def test_a_shims_reply_says_whether_it_is_transient(reply, transient):
 def test_a_late_criu_is_not_explained_by_its_log(reply, late):
     error = _checkpoint_error({"hint": "", "log": "Error (criu/files.c:1): io_uring"} | reply)
     assert (error.text == reply["text"]) is late
+
+
+ENDS = {
+    "saved": end_of_saved("/a.omview", (1, 2)),
+    "suspended": end_of_suspended("for a drain"),
+    "shutdown": End(How.KILLED, -15, (1, 2), farewell("birch", "it is locked"), cause="shutdown"),
+}
+
+
+@pytest.mark.parametrize(("cause", "outcome"), [("saved", "taken away"), ("shutdown", "interrupted")])
+async def test_a_task_is_run_again_by_the_cause_of_its_end(cause, outcome):
+    end = replace(ENDS[cause], status=3) if cause == "shutdown" else ENDS[cause]
+    assert await outcome_of(received(replace(end, text=OTHER))) == outcome
+    assert await outcome_of(received(replace(end, cause=""))) == "failed"
+    assert await outcome_of(received(end, "cause", "suspended", "of_files")) == outcome
+
+
+@pytest.mark.parametrize("cause", ENDS)
+def test_an_end_is_whole_after_an_older_node_has_stored_it(cause):
+    assert received(ENDS[cause], "cause", "suspended", "of_files") == ENDS[cause]
+
+
+def test_a_job_is_suspended_whatever_its_journal_calls_it():
+    def reason(end):
+        return HomeJobState.suspended.fget(Mock(end=received(end)))
+
+    assert reason(replace(ENDS["suspended"], text=OTHER)) == "for a drain"
+    assert reason(End(How.EXITED, SAVED_STATUS, text="suspended by the user", cause="")) == ""
+
+
+def test_other_users_see_no_private_alert(tmp_path):
+    history = HistoryFile(tmp_path)
+    alerts = [
+        PastEvent(1, "alert", "secret", "rule: jobs cpu>1", private=True),
+        PastEvent(2, "alert", "ash", "jobs is the first word", private=False),
+    ]
+    history.write(0, (), alerts)
+    with closing(sqlite3.connect(tmp_path / FILE)) as older, older:
+        older.execute("insert into event values (3, 'alert', 'secret', 'processes cpu>1 -> notify')")
+        older.execute("insert into event values (4, 'alert', 'birch', 'load>1 -> notify')")
+    for events in (history.latest(9), history.read(60, 60, 1).events):
+        assert [one.subject for one in Sight("ana", names=True).events(map(received, events))] == ["birch", "ash"]
+    history.close()
+    told = [
+        received(EventView(1, 0, "alert", "", text), "private") for text in ("jobs cpu>1 -> mark", "load>1 -> mark")
+    ]
+    assert Sight("ana", names=True).events(told) == (told[1],)
+
+
+JOB = JobView("0" * 32, "a", (), "ana", 1, 1, 0, JobState.ENDED, note_about="")
+FORECAST = Forecast(1, True, 0, 0, 0, 0, 1, "")
+
+
+@pytest.mark.parametrize(
+    ("value", "words", "field", "meant"),
+    [
+        (replace(JOB, note="its files in /tmp are lost"), "note", "note_about", "files"),
+        (replace(JOB, note="it waits for 2 cores"), "note", "note_about", "waiting"),
+        (replace(FORECAST, verdict="best: gains 9% speed"), "verdict", "best", True),
+        (JobEnded(SAVED_STATUS, ENDS["saved"].text), "text", "saved", True),
+        (Kept((0, 1), 0, 0, 0, IF_LOST + "a has changed"), "why_not", "prospect", "warning"),
+        (Kept((0, 1), 0, 0, 0, DAMAGED.why_not), "why_not", "prospect", "damaged"),
+        (Kept((0, 1), 0, 0, 0, "a differs. Then: omview restore a --as-is"), "why_not", "prospect", "remediable"),
+        (Kept((0, 1), 0, 0, 0, "too little memory"), "why_not", "prospect", "refused"),
+        (Kept((0, 1), 0, 0, 0, ""), "why_not", "prospect", "good"),
+    ],
+)
+def test_a_sentence_counts_only_without_its_field(value, words, field, meant):
+    assert getattr(received(value, field), field) == meant
+    assert getattr(received(replace(value, **{words: OTHER, field: meant})), field) == meant
+
+
+def test_an_older_home_says_only_in_its_note_that_a_job_was_given_up():
+    assert received(replace(JOB, note=GIVEN_UP), "end", "note_about").end == "dropped"
+    assert received(replace(JOB, note=GIVEN_UP, end="exited")).end == "exited"
 
 
 def test_older_nodes_still_understand_the_hint():

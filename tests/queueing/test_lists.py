@@ -51,7 +51,8 @@ async def test_only_the_tasks_that_died_with_the_home_run_again(ash, birch, work
 
 
 @long
-async def test_a_task_that_is_ended_for_a_shutdown_runs_again(ash, work):
+async def test_a_task_that_is_ended_for_a_shutdown_runs_again(ash, work, monkeypatch):
+    monkeypatch.setattr("omcore.scheduling.driver.job_fates.farewell", lambda *_: "in other words")
     job = await submit(ash, work, [f"{trap}; echo x >>log; {GATE}" for trap in (":", "trap 'exit 75' TERM HUP", ":")])
     await until(lambda: len(lines(work / "log")) == 2)
     await ash.node.drain.end_all()

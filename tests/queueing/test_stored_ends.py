@@ -103,7 +103,8 @@ async def test_without_a_usable_file_the_task_runs_again(ash, birch, work, fault
 
 
 @long
-async def test_a_task_that_a_shutdown_cuts_short_has_not_finished(ash, birch, work):
+async def test_a_task_that_a_shutdown_cuts_short_has_not_finished(ash, birch, work, monkeypatch):
+    monkeypatch.setattr("omcore.scheduling.driver.job_fates.farewell", lambda *_: "in other words")
     await pair(ash, birch)
     job = await submit(ash, work, [f"trap 'exit 0' TERM; echo x >>log; {GATE}"], on="birch")
     await until(lambda: lines(work / "log"))

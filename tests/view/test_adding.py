@@ -24,7 +24,8 @@ ACTING = {"node.move", "node.settings", "node.drain", "node.block", "job.migrate
 
 def looked_at() -> ClusterView:
     nodes = [
-        replace(node, id=NodeId(f"ana@{node.name}"), can_guest=False, why_not=VIEW_ONLY) for node in demo.view().nodes
+        replace(node, id=NodeId(f"ana@{node.name}"), can_guest=False, why_not=VIEW_ONLY, view_only=True)
+        for node in demo.view().nodes
     ]
     return demo.view(nodes=tuple(nodes), jobs=(), moves=(), engine="agentless", me=NodeId(""))
 

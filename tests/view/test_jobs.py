@@ -64,7 +64,7 @@ def test_each_kind_of_end_is_named(end, state, words):
 
 
 def test_a_job_that_an_older_home_dropped_has_not_failed():
-    assert jobs.state_of(replace(NAMED["tests"], status=255, note=GIVEN_UP)) == "cancelled"
+    assert jobs.state_of(replace(NAMED["tests"], status=255, note=GIVEN_UP, note_about=None)) == "cancelled"
 
 
 async def test_a_superscript_digit_chooses_no_signal():

@@ -16,7 +16,7 @@ from pathlib import Path
 from omcore.checkpoints.recovery.archive import ARCHIVE, free_bytes, need_room
 from omcore.checkpoints.recovery.calls import ASK_S, Once, ask_long, refusing_os_errors
 from omcore.checkpoints.recovery.owners import about_of, aside_bytes, owner_of, trusted
-from omcore.checkpoints.recovery.restart_checks import Prospects
+from omcore.checkpoints.recovery.restart_checks import Prospect, Prospects
 from omcore.checkpoints.recovery.store import Entry, Note, Store, files_of
 from omcore.cluster.keys.passes import Role
 from omcore.cluster.protocol import messages
@@ -38,7 +38,8 @@ from omcore.moves.transfer.stream import ImageReceiver
 from omcore.types import JobId, NodeId, replace
 from omcore.types.checkpoints import MOST_KEPT
 
-DAMAGED, LATE = "the checkpoint is damaged", "the node did not answer in time"
+DAMAGED = Prospect("damaged", "the checkpoint is damaged")
+LATE = "the node did not answer in time"
 LOOK_S = 20.0  # a keeper may have to read the files of the job
 
 
@@ -101,7 +102,7 @@ class Keeper:
                 found[one] = await self._once((one, look), partial(self._look, one, note.home, look))
         return self._standings(asker, wanted, found)
 
-    async def _look(self, job: JobId, home: NodeId, look: messages.Look) -> dict[Serial, str]:
+    async def _look(self, job: JobId, home: NodeId, look: messages.Look) -> dict[Serial, Prospect]:
         """Return for each checkpoint why the job could not resume here now."""
         found = {}
         for serial, entry in tuple(self.store.of(job).items()):
@@ -110,14 +111,14 @@ class Keeper:
                     refuse_guest(self._jobs, job, about_of(entry.manifest).user)
                 owner = owner_of(self._jobs, home, entry.manifest)
             except OmError as no:
-                found[serial] = no.text.rstrip(".")
+                found[serial] = Prospect("refused", no.text.rstrip("."))
             else:
                 damaged = await asyncio.to_thread(self.store.is_damaged, entry.manifest)
                 found[serial] = DAMAGED if damaged else await self.prospects.now(entry, home, owner, look)
         return found
 
     def _standings(
-        self, asker: NodeId, wanted: Iterable[JobId], why_not: Mapping[JobId, dict[Serial, str]] = {}
+        self, asker: NodeId, wanted: Iterable[JobId], why_not: Mapping[JobId, dict[Serial, Prospect]] = {}
     ) -> Standings:
         found, room = [], MAX_PEER_BYTES * 3 // 4
         with refusing_os_errors(self._context):
@@ -130,14 +131,11 @@ class Keeper:
         entries = self.store.of(job)
         return about_of(entries[max(entries)].manifest) if entries else About()
 
-    def _standing(self, asker: NodeId, job: JobId, why_not: dict[Serial, str]) -> Standing | None:
+    def _standing(self, asker: NodeId, job: JobId, why_not: dict[Serial, Prospect]) -> Standing | None:
         if (note := self.known(job)) is None:
             return None
         about = self._about(job)
-        kept = tuple(
-            Kept(serial, one.age_s, one.manifest.size_bytes, one.manifest.freeze_s, why_not.get(serial, one.why_not))
-            for serial, one in self.store.of(job).items()
-        )
+        kept = tuple(_kept(serial, one, why_not.get(serial)) for serial, one in self.store.of(job).items())
         if not trusted(self._jobs, asker, about.uid):  # the reasons name its files
             kept = tuple(replace(one, why_not=one.why_not and "the reason is shown at its home") for one in kept)
         holds = job in self.claiming or holds_copy(self._jobs.copies.get(job))
@@ -316,8 +314,14 @@ def holds_copy(copy: LocalCopy | None) -> bool:
     return copy is not None and not copy.empty and (copy.record is None or copy.record.state is not CopyState.GONE)
 
 
+def _kept(serial: Serial, entry: Entry, now: Prospect | None) -> Kept:
+    """Describe a checkpoint; without a check `now`, by the one that was made when it was stored."""
+    kind, why_not = now or Prospect("refused" if entry.why_not else "good", entry.why_not)
+    return Kept(serial, entry.age_s, entry.manifest.size_bytes, entry.manifest.freeze_s, why_not, kind)
+
+
 def _unchecked(standing: Standing) -> Standing:
-    return replace(standing, kept=tuple(replace(one, why_not=LATE) for one in standing.kept))
+    return replace(standing, kept=tuple(replace(one, why_not=LATE, prospect="refused") for one in standing.kept))
 
 
 def _has_authority(sender: NodeId, by: Authority, known: Note) -> bool:

@@ -10,7 +10,6 @@ from omcore.checkpoints.recovery.calls import ASK_S, Once, ask_long
 from omcore.checkpoints.recovery.owners import about_of
 from omcore.checkpoints.recovery.protected import Protected
 from omcore.checkpoints.recovery.restart import choose
-from omcore.checkpoints.recovery.restart_checks import IF_LOST
 from omcore.checkpoints.recovery.supervisor import Supervisor
 from omcore.cluster.protocol import messages, requests
 from omcore.cluster.protocol.requests import CONTROL, Checkpoint, Restore
@@ -39,7 +38,7 @@ def _by_job(told: dict[NodeId, messages.Standings]) -> dict[JobId, dict[NodeId, 
 
 
 def _refuses(kept: messages.Kept) -> bool:
-    return bool(kept.why_not) and not kept.why_not.startswith(IF_LOST)
+    return kept.prospect not in ("good", "warning")
 
 
 class Orders:
@@ -92,8 +91,8 @@ class Orders:
 
     def _why_not(self, keepers: dict[NodeId, messages.Kept]) -> str:
         """Return one keeper's warning and one's reason against a restart, preferring a reason that can be overcome."""
-        said = sorted(keepers.items(), key=lambda one: "omview restore" not in one[1].why_not)
-        warnings = [one for one in said if one[1].why_not.startswith(IF_LOST)]
+        said = sorted(keepers.items(), key=lambda one: one[1].prospect != "remediable")
+        warnings = [one for one in said if one[1].prospect == "warning"]
         refusals = [one for one in said if _refuses(one[1])]
         name = self._context.cluster.name
         return "; ".join(f"on {name(node)}: {clean(kept.why_not, 800)}" for node, kept in warnings[:1] + refusals[:1])

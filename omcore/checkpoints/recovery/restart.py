@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 from omcore.checkpoints.recovery import verdict
 from omcore.checkpoints.recovery.calls import ASK_S, ask_long, refusing_os_errors
-from omcore.checkpoints.recovery.keeper import DAMAGED, LOOK_S, Keeper
+from omcore.checkpoints.recovery.keeper import LOOK_S, Keeper
 from omcore.checkpoints.recovery.open_files import writers
 from omcore.checkpoints.recovery.owners import check_whose, trusted
 from omcore.checkpoints.recovery.protected import Protected
@@ -140,7 +140,7 @@ class Restarter:
         found = verdict.keepers({node: next(iter(one.jobs), None) for node, one in told.items()})
         kept = found.get(choice.serial, {})
         # A damaged one is replaced by that of another keeper, or by the one before.
-        if len(kept) == len(nodes) and all(one.why_not not in ("", DAMAGED) for one in kept.values()):
+        if len(kept) == len(nodes) and all(one.prospect not in ("good", "damaged") for one in kept.values()):
             text, _, hint = clean(kept[nodes[0]].why_not, 1000).partition(". ")
             raise Refused(f"It cannot be restored on {self._context.cluster.name(nodes[0])}: {text}.", hint)
 

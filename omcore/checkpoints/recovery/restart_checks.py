@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import shlex
 import shutil
+from typing import NamedTuple
 
 from omcore.checkpoints.recovery import archive, open_files, rollback
 from omcore.checkpoints.recovery.calls import refusing_os_errors
@@ -16,7 +17,7 @@ from omcore.checkpoints.recovery.store import Entry, Store, open_archives
 from omcore.cluster.protocol.codec import pack, unpack
 from omcore.cluster.protocol.messages import CheckNeeds, Look, Manifest, Serial
 from omcore.common.text import clean
-from omcore.errors import OmError, Refused
+from omcore.errors import OTHER_FILES, OmError, Refused
 from omcore.host.users.run_as import UserRunner
 from omcore.jobs.registry import Jobs
 from omcore.moves.driver.preflight import Preflight
@@ -27,10 +28,17 @@ from omcore.types import JobId, NodeId, replace
 PASSING = ("port_taken", "no_memory", "no_room")
 """Codes of checks for temporary conditions, which may have passed by the time the job is lost."""
 IF_LOST = "if it is lost, its restart may need --put-back or --as-is: "
-"""The prefix that marks a reason as only a warning.  An older omview lists it as a refusal."""
+"""Begins a reason that is only a warning."""
 UNPACKED_BYTES = 256 << 20
 """A lost job's images are unpacked for a listing up to this size; larger ones would take too long."""
 _ELSEWHERE = "Choose another node with --on."
+
+
+class Prospect(NamedTuple):
+    """Whether a checkpoint can be restored here: `Kept.prospect` and `Kept.why_not`."""
+
+    kind: str = "good"
+    why_not: str = ""
 
 
 class Prospects:
@@ -41,7 +49,7 @@ class Prospects:
         self._jobs = jobs
         self._context = jobs.context
         self._preflight = preflight
-        self.failed: dict[tuple[JobId, Serial], str] = {}  # why the last restart failed although all checks passed
+        self.failed: dict[tuple[JobId, Serial], Prospect] = {}  # why the last restart failed although all checks passed
 
     async def ever(self, entry: Entry, home: NodeId, owner: UserRunner) -> str:
         """Return why this node could not restore a checkpoint even with --as-is and --put-back, or ""."""
@@ -53,17 +61,21 @@ class Prospects:
             return no.text.rstrip(".")
         return ""
 
-    async def now(self, entry: Entry, home: NodeId, owner: UserRunner, look: Look) -> str:
-        """Return why a restart would be refused now, with a hint, or "".  A mere warning starts with `IF_LOST`."""
+    async def now(self, entry: Entry, home: NodeId, owner: UserRunner, look: Look) -> Prospect:
+        """Return whether a restart would be refused now, and why, with a hint."""
+        node_fits = False
         try:
             await self.check_node(entry.manifest, home, owner, look)
+            node_fits = True  # from here on, an option or a file that is put back helps
             changed = await self._check_files(entry, owner, look, _list_of(entry.manifest))
             if not (look.running or look.as_is or look.put_back) and entry.manifest.image_bytes <= UNPACKED_BYTES:
                 await self._check_with_images(entry, owner, look)
         except OmError as no:
-            return f"{no.text} {no.hint}".rstrip(". ")
-        failed = "" if look.trying else self.failed.get((entry.manifest.job, entry.manifest.serial), "")
-        return failed or (IF_LOST + changed if changed and look.running else "")
+            kind = "remediable" if node_fits or no.code == OTHER_FILES else "refused"
+            return Prospect(kind, f"{no.text} {no.hint}".rstrip(". "))
+        if not look.trying and (failed := self.failed.get((entry.manifest.job, entry.manifest.serial))):
+            return failed
+        return Prospect("warning", IF_LOST + changed) if changed and look.running else Prospect()
 
     async def check_node(
         self, manifest: Manifest, home: NodeId, owner: UserRunner, look: Look, unasked: bool = False
@@ -88,7 +100,7 @@ class Prospects:
             if stops(self._jobs, check, owner) and not (look.running and check.code in PASSING):
                 of_files = check.code.startswith(("file_", "cwd_"))  # their hints are for a move
                 hint = f"Put it back as it was, then: {_command(manifest)}" if of_files else check.hint
-                raise Refused(f"{check.text}.", hint or _ELSEWHERE, code=check.error_code)
+                raise Refused(f"{check.text}.", hint or _ELSEWHERE, code=OTHER_FILES if of_files else check.error_code)
         if not look.running and manifest.image_bytes > self._jobs.room():
             raise Refused("too little memory.", _ELSEWHERE)
 

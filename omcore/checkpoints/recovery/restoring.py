@@ -16,6 +16,7 @@ from omcore.checkpoints.recovery.calls import Once, refusing_os_errors
 from omcore.checkpoints.recovery.file_plan import Restart
 from omcore.checkpoints.recovery.keeper import Keeper, holds_copy
 from omcore.checkpoints.recovery.owners import ON_DISK, about_of, aside_of, check_whose, new_images, owner_of
+from omcore.checkpoints.recovery.restart_checks import Prospect
 from omcore.checkpoints.recovery.store import open_archives
 from omcore.cluster.protocol.codec import unpack
 from omcore.cluster.protocol.messages import Authority, Look, Manifest, PrepareRestart, RestartNow, Said
@@ -179,8 +180,9 @@ class Restorer:
         except OmError as error:
             self._jobs.criu_logs.note(by.job, home, error)
             if session.copy.beginning:
-                failed[by.job, session.manifest.serial] = (
-                    f"the last restart failed: {error.text.rstrip('.')}. {error.hint}".rstrip(". ")
+                failed[by.job, session.manifest.serial] = Prospect(
+                    "remediable" if isinstance(error, CopyDiffers) else "refused",
+                    f"the last restart failed: {error.text.rstrip('.')}. {error.hint}".rstrip(". "),
                 )
                 await session.copy.give_up(record)
                 await session.owner.do(rollback.take_back, outcome.done)

@@ -14,7 +14,7 @@ class Order(NamedTuple):
 
     home: HomeJob
     wish: Save
-    suspension: str = ""  # the text of the job's end, if it is to be suspended
+    suspension: str = ""  # a `SuspendReason`, if the job is to be suspended
     unasked: bool = False
 
     @property

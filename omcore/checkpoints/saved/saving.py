@@ -28,7 +28,7 @@ from omcore.cluster.protocol.messages import Examine, Examined
 from omcore.common.paths import host_tag, is_tmpfs
 from omcore.common.text import clean, mib
 from omcore.errors import IN_A_MOMENT, TRANSIENT, CheckpointFailed, NotMovable, OmError, Refused
-from omcore.jobs.home.exit_messages import SAVED_IN
+from omcore.jobs.home.exit_messages import end_of_saved, end_of_suspended
 from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.registry import Jobs
 from omcore.jobs.runner.local_copy import LocalCopy
@@ -252,8 +252,8 @@ class FileSaver:
 
     async def _end(self, order: Order, pieces: list[Piece], label: Label) -> None:
         """End a saved job, killing its frozen copy once that is journaled.  If suspended, it prints the rest later."""
-        text = order.suspension or SAVED_IN + clean(order.wish.path, 150)
-        end = End(How.EXITED, SAVED_STATUS, () if order.suspension else label.output_bytes, text)
+        reason = order.suspension
+        end = end_of_suspended(reason) if reason else end_of_saved(order.wish.path, label.output_bytes)
         for piece in pieces:
             own = End(How.EXITED, SAVED_STATUS) if piece.home.meta.part_of else end
             piece.copy.feed(inputs.JobExited(piece.copy.machine.held.pod, own))

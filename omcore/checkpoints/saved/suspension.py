@@ -1,6 +1,6 @@
 """Answers `omview suspend` and `omview resume JOB`.
 
-The saved job is stored beside its journal, which records it as ended with the text `SUSPENDED`, so no node waits for
+The saved job is stored beside its journal, which records it as ended with the cause "suspended", so no node waits for
 the job.  Resuming reopens the journal with the next generation, as a restart from a checkpoint does.
 """
 
@@ -30,7 +30,7 @@ from omcore.jobs.registry import Jobs
 from omcore.jobs.waiting import until
 from omcore.moves.driver.migrate import Migrator
 from omcore.moves.state_machine.records import CopyState, Duty, End, Epoch, How, Record
-from omcore.types import SUSPENDED, JobId, JobWishes, NodeId, replace
+from omcore.types import JobId, JobWishes, NodeId, replace
 from omcore.types.saved import FOR_ROOM
 
 FILE = "suspended.omview"
@@ -75,7 +75,7 @@ class Suspensions:
         check_own_engine(self._jobs)
         home = self._jobs.home_of(request.job)
         save = Save(home.id, str(await asyncio.to_thread(self.file_of(home.id).resolve)), tcp=request.tcp)
-        order = Order(home, save, f"{SUSPENDED} {request.reason}", unasked=request.reason in UNASKED)
+        order = Order(home, save, request.reason, unasked=request.reason in UNASKED)
         view = await self._once(object(), lambda: self._saver.save(order))
         return f"{view.name} is suspended: {mib(view.size_bytes)} on the disk of {view.node}."
 

@@ -122,7 +122,17 @@ class Machine:
         key = NodeId(self.host)
         info = NodeInfo(key, self.number, self.name, addresses=there, kernel=kernel, arch=arch)
         return NodeView(
-            key, self.number, self.name, state, False, age_s, self._sample, info, can_guest=False, why_not=why
+            key,
+            self.number,
+            self.name,
+            state,
+            False,
+            age_s,
+            self._sample,
+            info,
+            can_guest=False,
+            why_not=why,
+            view_only=True,
         )
 
     # -- queries on behalf of a front end

@@ -23,7 +23,6 @@ from omcore.jobs.runner.local_copy import LocalCopy
 from omcore.jobs.runner.streams import Undelivered
 from omcore.jobs.store import RECORD, valid_job_id
 from omcore.moves.state_machine.records import CopyState, Record
-from omcore.scheduling.driver.job_fates import is_farewell
 from omcore.scheduling.queue.outcome import outcome_of
 from omcore.types import Account, JobId
 
@@ -117,7 +116,7 @@ class StoredEnds:
             return
         about, owner = records.about(copy.id), records.owner(copy.id)
         # A program that a shutdown has cut short may exit with any status, even 0.
-        unfinished = copy.ending.files_lost or is_farewell(record.end.text)
+        unfinished = copy.ending.files_lost or record.end.cause == "shutdown"
         if about.request is None or unfinished or await outcome_of(record.end) == "interrupted":
             self._unwanted.add(copy.id)
         elif output := copy.streams.undelivered(record.end.totals):

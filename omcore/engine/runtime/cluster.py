@@ -242,10 +242,10 @@ class Cluster:
         """Return the load of every node over the last ten minutes."""
         return tuple(Series(number, 1.0, tuple(values)) for number, values in sorted(self._history.items()))
 
-    def event(self, kind: str, subject: str, text: str) -> None:
-        """Add an event to the recent events, which the app shows under "Now"."""
+    def event(self, kind: str, subject: str, text: str, private: bool = False) -> None:
+        """Add an event to those that the app shows under "Now".  `private`: only for users who may see everything."""
         self._serial += 1
-        event = EventView(self._serial, 0.0, kind, subject, text)
+        event = EventView(self._serial, 0.0, kind, subject, text, private=private)
         self._events.append((time.monotonic(), event))
         self.on_event(event)
 

@@ -65,7 +65,7 @@ class Sight(msgspec.Struct, frozen=True):
         return tuple(
             replace(one, text=withheld(one.text)) if one.kind in ("refused", "taken back") else one
             for one in events
-            if one.kind != "kept" and not (one.kind == "alert" and one.text.startswith(("jobs ", "processes ")))
+            if one.kind != "kept" and not one.private
         )
 
 
@@ -125,7 +125,7 @@ def jobs_seen(jobs: Iterable[JobView], user: str, hides: bool = False) -> tuple[
     """Reduce other users' jobs to their names; if /proc hides processes, also remove program and PID."""
 
     def see(job: JobView) -> JobView:
-        job = replace(job, why_not=withheld(job.why_not), note="")
+        job = replace(job, why_not=withheld(job.why_not), note="", note_about="")
         return replace(job, command=(), pid=0) if hides else replace(job, command=job.command[:1])
 
     return tuple(job if user and job.user == user else see(job) for job in jobs)

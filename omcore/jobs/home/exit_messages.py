@@ -2,18 +2,26 @@
 
 from __future__ import annotations
 
+from omcore.common.text import clean
 from omcore.language.signals import signal_name
 from omcore.moves.state_machine.home_end import ITS_NODE
 from omcore.moves.state_machine.records import End, How
-from omcore.types import SAVED_STATUS
-
-SAVED_IN = "saved in "
-"""Begins the text in the journal of a job that was saved to a file.  A program may exit with `SAVED_STATUS`, too."""
+from omcore.types import SAVED_STATUS, SUSPENDED
 
 
 def kind_of_end(end: End) -> str:
     """Return the word for `JobView.end`."""
-    return "saved" if end.status == SAVED_STATUS and end.text.startswith(SAVED_IN) else end.how.value
+    return "saved" if end.cause == "saved" else end.how.value
+
+
+def end_of_saved(path: str, totals: tuple[int, ...]) -> End:
+    """Return the end of a job that was saved in a file.  A program may exit with `SAVED_STATUS`, too."""
+    return End(How.EXITED, SAVED_STATUS, totals, f"saved in {clean(path, 150)}", cause="saved")
+
+
+def end_of_suspended(reason: str) -> End:
+    """Return what the journal holds while a job is suspended for a `SuspendReason`."""
+    return End(How.EXITED, SAVED_STATUS, text=f"{SUSPENDED} {reason}", cause="suspended", suspended=reason)
 
 
 def farewell(end: End, runner: str) -> str:

@@ -44,12 +44,26 @@ def job_view(home: HomeJobState, state: JobState, doubt: DoubtView | None) -> Jo
         request=meta.request,
         task_of=meta.task_of,
         end=kind_of_end(home.end) if home.end and not home.suspended else "",
+        note_about=_note_about(home),
     )
+
+
+def _note_about(home: HomeJobState) -> str:
+    if _waits_for_room(home):
+        return "waiting"
+    if home.end is not None and home.end.of_files:
+        return "files"
+    return "files" if home.note and home.note == home.files_note and not home.farewell else ""
+
+
+def _waits_for_room(home: HomeJobState) -> bool:
+    """Return whether the note of a suspended job says what it waits for.  At first it repeats the journal."""
+    return home.end is not None and home.suspended == FOR_ROOM and home.note not in ("", home.end.text)
 
 
 def _end_note(home: HomeJobState) -> str:
     """Return the note for job listings on why the job's output ended, with the command to salvage it, if any."""
-    if home.suspended == FOR_ROOM and home.note:  # says what it waits for
+    if _waits_for_room(home):
         return home.note
     parked = f"; its images are parked here: omview resolve {home.meta.name} salvage"
     return home.farewell + (parked if home.lost_and_parked else "")

@@ -23,7 +23,7 @@ from omcore.moves.state_machine.home import Home
 from omcore.moves.state_machine.home_state import HomeState
 from omcore.moves.state_machine.inputs import Input
 from omcore.moves.state_machine.records import End, Epoch, How, Journal
-from omcore.types import SAVED_STATUS, SUSPENDED, JobId, NodeId, Protection, replace
+from omcore.types import JobId, NodeId, Protection, replace
 
 log = logging.getLogger(__name__)
 
@@ -83,6 +83,7 @@ class HomeJobState(ABC):
         self.in_queue = bool(meta.entry)  # the queue has not written its result yet
         self.saving = False  # to a file
         self.note = journal.end.text if journal.end else ""
+        self.files_note = ""  # the last `note` that was about its temporary files
         self._told_of_files = ""
         self.doubt: outputs.Doubt | None = None
         self.parked = self._find_parked()  # the move whose images are on this disk
@@ -122,10 +123,7 @@ class HomeJobState(ABC):
     @property
     def suspended(self) -> str:
         """Why the job is suspended, or ""; see `omcore.checkpoints.saved.suspension`."""
-        if self.end is None or (self.end.how, self.end.status) != (How.EXITED, SAVED_STATUS):
-            return ""
-        word, _, reason = self.end.text.partition(" ")
-        return reason if word == SUSPENDED else ""
+        return self.end.suspended if self.end is not None and self.end.cause == "suspended" else ""
 
     @property
     def farewell(self) -> str:
@@ -190,7 +188,7 @@ class HomeJobState(ABC):
     def files_are(self, note: str, notice: str) -> None:
         """Show the runner's report on an ended job's temporary files: `note` in listings, `notice` as a message."""
         if note and note != self.note and self.end is None:
-            self.note = note
+            self.note = self.files_note = note
             self.context.changed()
         if notice and notice != self._told_of_files:
             self._told_of_files = notice

@@ -80,6 +80,7 @@ class CopyPods(ABC):
         self.ending = Ending()
         self.second_look = SecondLook(jobs, job)
         self.farewell = ""  # why the job was ended, if it did not exit on its own
+        self.cause = ""  # as in `End`
 
     @abstractmethod
     def feed(self, item: inputs.Input) -> None:
@@ -211,7 +212,7 @@ class CopyPods(ABC):
         self.pod_options.remove_cgroups(epoch)
         self._jobs.records.drop_pod(self.id, epoch)
         self._reapers.pop(epoch, None)
-        self.feed(inputs.CopyDied(epoch, self.farewell))
+        self.feed(inputs.CopyDied(epoch, self.farewell, cause=self.cause))
 
     def gone(self, epoch: Epoch) -> None:
         """Release the address, cgroups and directory of a pod whose shim has died."""

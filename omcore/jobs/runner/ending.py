@@ -13,6 +13,7 @@ class Ending:
         self.waits = False  # the files exist only in this node's memory
         self.files_lost = False  # they are neither home nor in a place that outlives a reboot
         self.note = ""  # shown beside the job
+        self.in_farewell = False  # the text of the job's end says what became of them
         self.notice = ""  # shown on its terminal
         self.killed = False  # the user has sent SIGKILL, so no failed attempt is repeated
         self.hurry = asyncio.Event()  # set to stop waiting

@@ -416,7 +416,8 @@ class LocalCopy(CopyPods):
         totals = tuple(event.totals.get(stream, 0) for stream in STREAMS)
         if event.lost:
             return End(How.LOST, 255, totals, "the node it came from was lost before all of its memory was here")
-        return End(How.KILLED if event.status < 0 else How.EXITED, event.status, totals, self.farewell, task=event.task)
+        how, of_files = How.KILLED if event.status < 0 else How.EXITED, self.ending.in_farewell
+        return End(how, event.status, totals, self.farewell, task=event.task, cause=self.cause, of_files=of_files)
 
     def rehome(self) -> None:
         """Report the stream offsets to the job's new home."""

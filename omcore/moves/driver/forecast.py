@@ -22,6 +22,7 @@ AROUND_S = 0.25
 """What a move takes beside the freeze: both checks, an empty pod at the destination, four exchanges."""
 MOST_CROWDED = 20.0
 """The largest slowdown assumed relative to an idle node, since reported loads can be arbitrary."""
+_GAINS = 1.05  # a smaller factor of speed counts as none
 
 
 class Target(msgspec.Struct, frozen=True):
@@ -101,7 +102,7 @@ def forecast(
         verdict = "it is here and at home" if home else "it is here"
     elif reason:
         verdict = ""
-    elif gain > 1.05:
+    elif gain > _GAINS:
         verdict = f"gains {min(999, round((gain - 1) * 100))}% speed"
     elif gain < 0.95:
         verdict = f"slower: {node.name} gets crowded" if load_with > 1 else f"slower: {round(cores, 2):g} cores only"
@@ -129,6 +130,7 @@ def forecast(
         files_bytes=files_bytes,
         ahead_bytes=ahead.spared_bytes,
         ahead_why_not=ahead.why_not,
+        best=False,
     )
     return Target(made, gain)
 
@@ -138,6 +140,6 @@ def plan_targets(targets: list[Target]) -> tuple[Forecast, ...]:
     able = sorted((t for t in targets if t.forecast.ok), key=lambda t: (-t.gain, t.forecast.load_with))
     rest = sorted((t for t in targets if not t.forecast.ok), key=lambda t: (bool(t.forecast.reason), t.forecast.node))
     found = [target.forecast for target in (*able, *rest)]
-    if able and found[0].verdict.startswith("gains"):
-        found[0] = replace(found[0], verdict=f"best: {found[0].verdict}")
+    if able and able[0].gain > _GAINS:
+        found[0] = replace(found[0], verdict=f"best: {found[0].verdict}", best=True)
     return tuple(found)

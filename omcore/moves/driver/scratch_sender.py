@@ -103,8 +103,8 @@ class ScratchSender:
             finally:
                 watch.cancel()
         self._ending.note = self._ending.notice = ""
-        if told and told[0].startswith(UNPLACED):
-            self._copy.farewell = self._copy.farewell or clean(told[0], 300)
+        if told and told[0].startswith(UNPLACED) and not self._copy.farewell:
+            self._copy.farewell, self._ending.in_farewell = clean(told[0], 300), True
 
     def _can_do_without(self, home: NodeId) -> bool:
         """Return whether a task should end without telling a lost home which files on NFS it has changed.
@@ -167,6 +167,7 @@ class ScratchSender:
             self._ending.files_lost = str(Path(kept).parent) in KEEPING[1:]
         log.warning("files of an ended job stay job=%s outcome=%s", self._copy.id[:8], outcome)
         self._copy.farewell = outcome  # visible to all users, so it omits the reason, which may name files
+        self._ending.in_farewell = True
         self._say(outcome, f"{outcome} ({why})")
         return True
 

@@ -439,7 +439,7 @@ def exited(p: ParticipantCore, event: JobExited | CopyDied) -> None:
     elif not r.resumed and r.epoch == r.move:
         _died_going(p, r)
     else:
-        ended(p, r, End(How.KILLED, -9, text=bounded(event.reason)))
+        ended(p, r, End(How.KILLED, -9, text=bounded(event.reason), cause=event.cause))
 
 
 def _died_going(p: ParticipantCore, r: Record) -> None:
@@ -460,7 +460,7 @@ def exited_frozen(p: ParticipantCore, event: JobExited | CopyDied) -> None:
         p.copy_dead = True
         undo(p, "its stopped copy was killed")
     else:
-        _ended_frozen(p, r, End(How.KILLED, -9, text=bounded(event.reason)))
+        _ended_frozen(p, r, End(How.KILLED, -9, text=bounded(event.reason), cause=event.cause))
 
 
 def _ended_frozen(p: ParticipantCore, r: Record, end: End) -> None:

@@ -57,11 +57,6 @@ def summary(view: DrainView) -> str:
     return ", ".join(words)
 
 
-def is_farewell(text: str) -> bool:
-    """Return True if a job's end message says that it could not leave before a shutdown."""
-    return text.startswith("ended as ") and " went down" in text
-
-
 def farewell(me: str, why: str) -> str:
     """Return the end message for a job that could not leave before a shutdown."""
     return f"ended as {me} went down" + (f", because it could not leave: {why}" if why else "")

@@ -134,7 +134,7 @@ class Entry(Queued):
             return replace(view, status=int(view.queue.done < view.queue.total))
         if self.last is None or self.last.status is None:
             return replace(view, status=-self.settings.cancelled, note="it was cancelled before it started")
-        return replace(view, status=self.last.status, note=self.last.note)
+        return replace(view, status=self.last.status, note=self.last.note, note_about=self.last.note_about)
 
     def _left_s(self) -> float | None:
         if not (self._timed and self.counts["running"]):
@@ -278,6 +278,7 @@ class Entry(Queued):
             return
         took_s, note = max(0.0, home.meta.ended - task.started), clean(home.farewell or home.end.text, 400)
         task = replace(task, status=home.status, node=self._context.cluster.name(home.runner), took_s=took_s, note=note)
+        task = replace(task, note_about="files" if home.end.of_files else "")
         outcome, again = await outcome_of(home.end), False
         if home.hopeful:  # if the lost node comes back, its copy is killed
             home.feed(inputs.Decision("drop"))

@@ -11,7 +11,6 @@ from omcore.host.linux import systemd
 from omcore.jobs.home.exit_messages import kind_of_end
 from omcore.jobs.home.home_job import HomeJob
 from omcore.moves.state_machine.records import End, How
-from omcore.scheduling.driver.job_fates import is_farewell
 from omcore.scheduling.queue.store import Chunk
 
 MOST_KEPT = 64 << 20
@@ -32,7 +31,7 @@ async def outcome_of(end: End) -> Outcome:
         return "done"
     pod_died = not (end.totals or end.text)
     terminated = end.status in (-signal.SIGTERM, -signal.SIGHUP, 128 + signal.SIGTERM)
-    if pod_died or is_farewell(end.text) or (terminated and await asyncio.to_thread(systemd.ends_programs)):
+    if pod_died or end.cause == "shutdown" or (terminated and await asyncio.to_thread(systemd.ends_programs)):
         return "interrupted"
     return "failed"
 

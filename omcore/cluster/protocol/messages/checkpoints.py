@@ -6,6 +6,7 @@ from typing import Annotated, ClassVar
 
 import msgspec
 
+from omcore import older_wording
 from omcore.types import Actor, JobId, NodeId
 
 _Count = Annotated[int, msgspec.Meta(ge=0, le=1 << 60)]
@@ -79,6 +80,13 @@ class Kept(msgspec.Struct, frozen=True):
     size_bytes: _Count
     freeze_s: _Seconds
     why_not: str  # why the job could not be restored there
+    # "good"; "warning": `why_not` does not prevent it; "remediable": it names a way out; "damaged"; "refused"
+    prospect: str | None = None
+
+    def __post_init__(self) -> None:
+        """Supply what an older node has not sent."""
+        if self.prospect is None:
+            msgspec.structs.force_setattr(self, "prospect", older_wording.prospect(self.why_not))
 
 
 class Standing(msgspec.Struct, frozen=True):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
+from omcore import older_wording
 from omcore.types import JobId
 
 
@@ -132,3 +133,9 @@ class JobEnded(msgspec.Struct, frozen=True):
 
     status: int | None
     text: str = ""
+    saved: bool | None = None  # in a file, which `text` names
+
+    def __post_init__(self) -> None:
+        """Supply what an older engine has not sent."""
+        if self.saved is None:
+            msgspec.structs.force_setattr(self, "saved", older_wording.is_saved(self.text))
