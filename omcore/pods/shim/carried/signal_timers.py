@@ -177,7 +177,7 @@ class _Reader:
         self._saved = {one.name: one for one in sorted(saved, key=lambda one: one.left)}
         self._ahead: dict[int, Timer] = {}  # by name: the timers whose signal we have not taken
         self._queue: list[Timer | Signal] = []  # what we have taken, and must give back
-        self._fired: dict[int, tuple[Timer, list[int]]] = {}  # the others, with the periods that each signal counts
+        self._fired: dict[int, tuple[Timer, list[tuple[int, range]]]] = {}  # with each signal's periods, and when taken
         self._disarmed: set[int] = set()
         self.taken: list[list[int]] = []  # each thread, with the number of each signal that `read` has for it
 
@@ -214,21 +214,21 @@ class _Reader:
         waiting = _count(ptrace.waiting(thread, own=True) + (ptrace.waiting(thread) if first else []), number)
         for _ in range((_TRIES + 1) * waiting):  # a timer may fire again before it is disarmed
             own = _count(ptrace.waiting(thread, own=True), number)
-            before = self._clock.now()
-            if not (own or first) or not (info := _take(agent, number)):
+            if not (own or first) or not (taken := _take(agent, number, self._clock)):
                 break
+            info, when = taken
             _, code, name, overruns = _INFO.unpack_from(info)
             timer = self._saved.get(name) if code == _BY_TIMER else None
             if timer is None or name not in self._fired:
                 self._queue.append(Signal(self._pid, thread if own else 0, info))
             if timer and name not in self._disarmed:
-                self._trace_back(agent, thread, timer, overruns, before)
+                self._trace_back(agent, thread, timer, overruns, when)
         alarm = self._saved.get(alarms.ALARM)
         if first and alarm and alarm.every and number == alarm.signal:
             self._ahead.pop(alarm.name, None)
             self._look(agent, alarm)
 
-    def _trace_back(self, agent: Agent, thread: int, timer: alarms.Saved, overruns: int, taken: int) -> None:
+    def _trace_back(self, agent: Agent, thread: int, timer: alarms.Saved, overruns: int, when: range) -> None:
         """Replace the signal that was just taken with its timer, at the moment when that sent it."""
         name, (due, every) = timer.name, self._setting(agent, timer.name)
         if name not in self._fired:
@@ -237,13 +237,15 @@ class _Reader:
             self._queue[-1] = fired = Timer(self._pid, name, timer.clock, _LONG_AGO, every)
             self._fired[name] = fired, []
             self._ahead.pop(name, None)
-        fired, periods = self._fired[name]
-        periods.append(1 + overruns)
+        fired, takes = self._fired[name]
+        takes.append((1 + overruns, when))
         # If it has fired again, `due` is past that.  Its next signal then tells exactly by how much.
         again = name in alarms.senders(ptrace.waiting(thread, own=True) + ptrace.waiting(thread))
-        if every:
-            fired.due = (_first_after(taken, due, every) if again else due) - sum(periods) * every
-        if not again or len(periods) == _TRIES:
+        if every and not again:
+            fired.due = due - sum(periods for periods, _ in takes) * every
+        elif every and len(when) == min(len(one) for _, one in takes):  # the best guess, if it always fires again
+            fired.due = _first_after(when[len(when) // 2], due, every) - sum(periods for periods, _ in takes) * every
+        if not again or len(takes) == _TRIES:
             agent.call("timer_settime", name, 0, agent.argument(bytes(_TIMES.size)), 0)
             self._disarmed.add(name)
 
@@ -290,16 +292,18 @@ def _pending(pid: int, thread: int) -> set[int]:
     return {bit + 1 for bit in range(mask.bit_length()) if mask >> bit & 1}
 
 
-def _take(agent: Agent, number: int) -> bytes:
-    """Have a thread take one pending signal, and return its siginfo; b"" if there is none."""
+def _take(agent: Agent, number: int, clock: clocks.Clock) -> tuple[bytes, range] | None:
+    """Have a thread take a pending signal, if any.  Return its siginfo, and the time within which that happened."""
     room = agent.argument(struct.pack("3Q", 1 << number - 1, 0, 0))  # the set, and a timeout of zero
+    before = clock.now()
     try:
         agent.call("rt_sigtimedwait", room, room + 24, room + 8, 8)
     except CallFailed as error:
         if error.errno != errno.EAGAIN:
             raise
-        return b""
-    return agent.read(room + 24, _INFO_BYTES)
+        return None
+    when = range(before, clock.now() + 1)
+    return agent.read(room + 24, _INFO_BYTES), when
 
 
 def _count(infos: list[bytes], number: int) -> int:
