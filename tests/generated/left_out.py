@@ -52,6 +52,8 @@ def documented(name, expected, got, steps):
         return "a worker's pipes are regular files, in docs/spread.md"
     if "ECONNRESET" in str(expected) or (name in ("ready", "events") and _without_reset(expected) == got):
         return "an unread reset of a unix connection"
+    if (expected, got) == (["EINTR"], [1]) and any(step[1:2] == ("stop",) for step in steps):
+        return "the `EINTR` of `epoll_wait()` and a few other calls after a stop, in a process that moves stopped"
     if (expected, got) == ("ECONNREFUSED", "ENOTCONN"):
         return "a unix datagram socket whose peer is closed"
     if ("restart",) in steps and any(step[1:2] == ("tcp_pair",) for step in steps) and _hung_up(name, expected, got):

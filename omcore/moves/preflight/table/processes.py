@@ -288,6 +288,10 @@ ROWS = (
         "The call fails with `EINTR`. Linux does not show which call it is.",
     ),
     unseen(
+        "the `EINTR` of `epoll_wait()` and a few other calls after a stop, in a process that moves stopped",
+        "The call goes on waiting.",
+    ),
+    unseen(
         "which thread takes a signal that comes just as the threads are resumed, or as CRIU itself stops them",
         "It can be another than the main one, as with Ctrl-Z and `fg`. **A wait of the main thread then goes on.**",
     ),
