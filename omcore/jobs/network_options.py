@@ -70,6 +70,7 @@ class MoveTerms(msgspec.Struct, frozen=True):
     scratch: Scratch | None = None  # of its files in /tmp and its like; None: an engine is too old to take them along
     ahead: AheadTerms | None = None  # None: a plain or lazy move
     may_crowd: bool = False  # it may arrive although all cores are reserved
+    unasked: bool = False  # no person has asked for it, so it must lose nothing
 
 
 def parse_network_options(net: str, tcp: str, lazy: bool = False) -> NetworkOptions:

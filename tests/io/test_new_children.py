@@ -57,14 +57,21 @@ def around(monkeypatch, owner, name, before=lambda: None, after=lambda: None):
     """Do something before and after each call of a function."""
     real = getattr(owner, name)
 
-    def call(*arguments):
+    def call(*arguments, **named):
         before()
-        result = real(*arguments)
+        result = real(*arguments, **named)
         result = list(result) if hasattr(result, "__next__") else result
         after()
         return result
 
     monkeypatch.setattr(owner, name, call)
+
+
+def after_each_listing(monkeypatch, do, before, after):
+    """Run a line before each examination, and another as soon as that has listed the tree."""
+    due = []
+    around(monkeypatch, findings._Examination, "__init__", lambda: (do(before), due.append(after)))
+    around(monkeypatch, findings, "tree", after=lambda: due and do(due.pop()))
 
 
 def obstacles(pid):
@@ -84,7 +91,7 @@ def obstacles(pid):
 )
 def test_what_refers_to_a_child_born_after_each_listing_is_no_obstacle(birth, monkeypatch, tmp_path):
     with stepper(tmp_path) as (pid, do):
-        around(monkeypatch, findings._Examination, "__init__", lambda: do("end()"), lambda: do(birth))
+        after_each_listing(monkeypatch, do, "end()", birth)
         assert obstacles(pid) == []
 
 
@@ -99,7 +106,7 @@ def test_a_lock_that_a_new_child_keeps_open_is_not_held_by_a_mapping_alone(monke
     with stepper(tmp_path) as (pid, do):
         do("f = open('locked', 'w+'); fcntl.flock(f, fcntl.LOCK_EX); f.truncate(9)")
         do("ctypes.CDLL(None).mmap(None, 9, 1, 1, f.fileno(), 0)")
-        around(monkeypatch, findings._Examination, "__init__", after=lambda: do("child(); f.close()"))
+        after_each_listing(monkeypatch, do, "0", "child(); f.close()")
         assert "mapped_lock" not in findings._Examination(pid).run().holds
 
 

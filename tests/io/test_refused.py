@@ -42,11 +42,11 @@ r, w = os.pipe(); f = os.memfd_create("prog", 0); os.write(f, open("/bin/sh", "r
 if os.fork() == 0: os.execv(f"/proc/self/fd/{f}", ["sh", "-c", f"echo >&{w}; read x"])
 os.read(r, 1)""",
     "exit_status": "os.waitid(os.P_PID, child(lambda: os._exit(128)), os.WEXITED | os.WNOWAIT)",
-    "descriptors_full": """
+    "no_descriptors": """
 import resource
 resource.setrlimit(resource.RLIMIT_NOFILE, (40, 40))
 while os.dup(0) < 36: pass""",
-    "address_space_full": """
+    "address_space": """
 import resource
 resource.setrlimit(resource.RLIMIT_AS, (int(open("/proc/self/statm").read().split()[0]) * 4096, -1))""",
     "other_process": "f = os.pidfd_open(os.getppid())",

@@ -195,7 +195,7 @@ class FileSaver:
         tcp = "keep" if home.meta.ties.own_net else fate_of_connections(*sockets, order.tcp)
         await self._jobs.events.clear_pod(home.id)
         await pod.dump(images, disk_s(self._context, examined.rss_bytes), tcp, scratch=along)
-        await copy.second_look.check(pod.root_pid)
+        await copy.second_look.check(pod.root_pid, order.unasked)
 
     async def _save_files(
         self, pieces: list[Piece], images: Path, since: int, ours: tuple[str, ...]

@@ -9,7 +9,7 @@ import msgspec
 from omcore.cluster.protocol.messages import Progressed
 from omcore.common.text import clean
 from omcore.errors import AFTER_ROUNDS, MigrationError, Refused
-from omcore.types import CopiedAhead, JobId, MoveView, NodeId, Step, replace
+from omcore.types import Check, CopiedAhead, JobId, MoveView, NodeId, Step, replace
 
 FROZEN_STEPS = (Step.FREEZE, Step.SHIP, Step.RESTORE, Step.COMMIT)
 ORDER = tuple(Step)
@@ -24,6 +24,7 @@ NEED_CORES = ("balancer", "alert", BY_QUEUE, BY_OWNER)
 """These move a job only to where its cores are free.  For the user or a drain, a crowded node is better than none."""
 BY_ITSELF = (*NEED_CORES, BY_SUSPENSION)
 """The initiators of automatic moves, which count against a job's hourly limit."""
+_MOST_LOSSES = 100
 
 
 class MoveProgress(msgspec.Struct):
@@ -58,6 +59,7 @@ class MoveProgress(msgspec.Struct):
     hint: str = ""
     ahead: CopiedAhead | None = None
     cancelled: bool = False
+    losses: tuple[Check, ...] = ()  # of the frozen job
 
     @property
     def bytes_sent(self) -> int:
@@ -89,6 +91,11 @@ class MoveProgress(msgspec.Struct):
         self.changed = now
         if message.ahead is not None and from_source:
             self.ahead = replace(message.ahead, given_up=clean(message.ahead.given_up, 200))
+        if message.losses and from_source:
+            self.losses = tuple(
+                Check.warning(clean(one.code, 40), clean(one.text, 400), loss=True)
+                for one in message.losses[:_MOST_LOSSES]
+            )
         if message.total > 0:
             self.bytes_done, self.bytes_total = min(max(0, message.done), message.total), message.total
         if message.frozen_s > 0:

@@ -10,6 +10,7 @@ import asyncio
 import logging
 from pathlib import Path
 
+from omcore.cluster.protocol.messages import Progressed
 from omcore.common import faults
 from omcore.errors import CheckpointFailed, OmError
 from omcore.host.linux import freezer
@@ -45,6 +46,7 @@ class Source:
         self._sender: ImageSender | None = None
         self._sender_ready: asyncio.Task[None] | None = None
         self._frozen_at = 0.0
+        self._unasked = False
         self._apart: tuple[str, ...] = ()  # the places whose files travel in the images
         self.ahead = CopyAhead(copy, jobs)
 
@@ -98,6 +100,7 @@ class Source:
             if pod is None and part is None:
                 raise CheckpointFailed("its pod is gone")
             terms = terms_of(action.spec)
+            self._unasked = terms.unasked
             self._jobs.records.write_parks(self._copy.id, action.epoch if terms.park else None)
             if part is not None and terms.lazy:
                 raise CheckpointFailed("a process cannot leave its job lazily", "Move it without --lazy.")
@@ -182,7 +185,7 @@ class Source:
             if self._sender is None:
                 raise CheckpointFailed("the image stream is not open")
             names = sorted(path.name for path in directory.iterdir() if path.name.endswith(".img"))
-            sent, _ = await asyncio.gather(self._sender.go(names), self._look_again())
+            sent, _ = await asyncio.gather(self._sender.go(names), self._look_again(action.epoch))
             if not self._copy.freezes(action.epoch):
                 return
             self._copy.shipped_bytes(sent.size_bytes, sent.size_bytes)
@@ -200,9 +203,11 @@ class Source:
             if self._copy.part and record is not None and record.state is CopyState.SEALED:
                 self._copy.only_images(record.pod)
 
-    async def _look_again(self) -> None:
+    async def _look_again(self, move: Epoch) -> None:
         if (pod := self._copy.pod) is not None and not self._copy.part:  # a part is looked at as it is replaced
-            await self._copy.second_look.check(pod.root_pid)
+            losses = await self._copy.second_look.check(pod.root_pid, self._unasked)
+            if losses and self._copy.freezes(move) and (home := self._copy.home()) is not None:
+                self._context.post(home, Progressed(self._copy.id, *move, Step.SHIP.value, losses=losses))
 
     async def seal(self) -> None:
         """Send the seal that ends the image stream, by which the source agrees to commit the move."""

@@ -214,6 +214,7 @@ class Migrator:
             park=request.park,
             user=home.meta.user,
             may_crowd=by not in NEED_CORES,
+            unasked=by in BY_ITSELF,
         )
         dest = self._context.me if request.to == "home" else self._context.cluster.find(request.to)
         return await with_retries(
@@ -277,7 +278,7 @@ class Migrator:
             spared = max(0, examined.rss_bytes - progress.bytes_total)
             said = times.parts(Outlook(True, progress.ahead.bytes_done, spared) if progress.ahead else PLAIN)
             self._past_times.learn((source, dest, lazy), said, (progress.freeze_s, ended - began), ended)
-        losses = named_after_move((*examined.checks, *answer.checks))
+        losses = named_after_move((*examined.checks, *progress.losses, *answer.checks))
         return MoveResult(
             job,
             name(source),

@@ -151,7 +151,7 @@ class Preflight:
                 counts = await self._system_v(copy)
                 history = copy.pod.history if copy and copy.pod else ""
                 looked = await self.look(pid, counts, tcp_fate, owner, glance, history)
-                if copy is not None and before is not None:
+                if copy is not None and not glance:
                     copy.second_look.note(before, looked.checks)
             if job in self._jobs.copies:
                 paths = {file.path for file in looked.needs.files}

@@ -19,7 +19,8 @@ TMP_COPIED = "tmp_copied"
 
 def named_after_move(checks: Iterable[Check]) -> tuple[Check, ...]:
     """Return the warnings that a move repeats: its losses, a copy of /tmp, and that the job cannot return."""
-    return tuple(check for check in checks if check.loss or check.code in (TMP_COPIED, NO_WAY_BACK))
+    named = {check.text: check for check in checks if check.loss or check.code in (TMP_COPIED, NO_WAY_BACK)}
+    return tuple(named.values())  # preflight and the check of the frozen job mostly find the same
 
 
 def first_obstacle(checks: Iterable[Check], allow_unknown: bool = False, unasked: bool = False) -> Check | None:

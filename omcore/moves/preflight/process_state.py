@@ -53,7 +53,7 @@ def holds(pid: int, parent: int, status: Mapping[str, str], usual: Mapping[str, 
         if resource.prlimit(pid, resource.RLIMIT_CPU)[0] != resource.RLIM_INFINITY:
             yield "cpu_limit", ""
     yield from _at_limits(pid, status)
-    yield from _threads(pid, procfs.threads(pid) if status.get("Threads") != "1" else [pid])
+    yield from of_threads(pid, procfs.threads(pid) if status.get("Threads") != "1" else [pid])
     yield from ((key, "") for key in (*_timers(pid), *settings(status, usual)))
 
 
@@ -64,24 +64,25 @@ def _at_limits(pid: int, status: Mapping[str, str]) -> Iterator[tuple[str, str]]
     if files - int(status.get("FDSize", "0")) < _FREE_DESCRIPTORS:  # else its table does not even reach the limit
         used = sum(int(fd) < files for fd in os.listdir(f"/proc/{pid}/fd"))
         if files - used < _FREE_DESCRIPTORS:
-            yield "descriptors_full", f"{used} of its {files} descriptors, and saving it takes {_FREE_DESCRIPTORS} more"
+            yield "no_descriptors", f"{used} of its {files} descriptors, and saving it takes {_FREE_DESCRIPTORS} more"
     if 0 <= space < (int(status.get("VmSize", "0").split()[0]) << 10) + _FREE_ADDRESS_BYTES:
-        yield "address_space_full", f"{space >> 20} MiB"
+        yield "address_space", f"{space >> 20} MiB"
 
 
 def settings(status: Mapping[str, str], usual: Mapping[str, str]) -> Iterator[str]:
-    """Yield a preflight table key for each line of /proc/PID/status that differs from that of the job's starter.
-
-    Purely numeric lines are treated as statistics, so that newer kernels can add more of them.
-    """
+    """Yield a preflight table key for each line of /proc/PID/status that differs from that of the job's starter."""
     for name, value in status.items():
-        if value == usual.get(name, value) or name in _NO_SETTINGS:
-            continue
-        if name in _SWITCHES or not _FIGURE.fullmatch(value):
+        if value != usual.get(name, value) and is_setting(name, value):
             yield f"status {name}"
 
 
-def _threads(pid: int, threads: list[int]) -> Iterator[tuple[str, str]]:
+def is_setting(name: str, value: str) -> bool:
+    """Judge a line of /proc/PID/status.  Numbers count as statistics, so that newer kernels can add more of them."""
+    return name not in _NO_SETTINGS and (name in _SWITCHES or not _FIGURE.fullmatch(value))
+
+
+def of_threads(pid: int, threads: list[int]) -> Iterator[tuple[str, str]]:
+    """Yield the keys and details for the scheduling policies of threads, and for what they do not share."""
     for thread in threads:
         with contextlib.suppress(ProcessLookupError):
             yield f"policy {os.sched_getscheduler(thread) & ~os.SCHED_RESET_ON_FORK}", ""

@@ -285,3 +285,4 @@ class Progressed(msgspec.Struct, frozen=True):
     total: int = 0
     frozen_s: float = 0.0
     ahead: CopiedAhead | None = None
+    losses: tuple[Check, ...] = ()  # that the source has found in the frozen job

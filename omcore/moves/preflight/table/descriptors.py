@@ -147,11 +147,11 @@ ROWS = (
         io("preflight", "deleted_files_travel_up_to_a_limit"),
     ),
     refused(
-        "descriptors_full",
+        "no_descriptors",
         "a process with fewer than four free descriptors",
         "{owner} has used {thing}",
         "It can move when it has closed some, or with a higher limit (ulimit -n; while it runs: prlimit --nofile).",
-        refusal("descriptors_full"),
+        refusal("no_descriptors"),
     ),
     refused(
         "watch_nameless",

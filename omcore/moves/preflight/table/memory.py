@@ -77,11 +77,11 @@ ROWS = (
         "If it cannot pause that long: omview lock",
     ),
     refused(
-        "address_space_full",
+        "address_space",
         "a process that has used up its address space (`ulimit -v`)",
         "{owner} has used all of its {thing} of address space, and saving it takes a little more",
         "It can move when it has freed some, or with a higher limit (ulimit -v; while it runs: prlimit --as).",
-        refusal("address_space_full"),
+        refusal("address_space"),
     ),
     refused(
         "shared_memory",
