@@ -7,6 +7,7 @@ TRANSIENT = "transient"  # the obstacle passes, so a move is retried a few times
 OTHER_FILES = "other_files"  # a file was missing or differed at the restore
 AFTER_ROUNDS = "after_rounds"  # the freeze after copying ahead was rolled back
 NEEDS_CRIU = "needs_criu"  # a node lacks a suitable CRIU
+BUG = "bug"  # a shim has met an error that nobody foresaw
 MAY_HAVE_STARTED = "may_have_started"  # an older runner knows the job that it is asked to start
 
 

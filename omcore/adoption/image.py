@@ -18,6 +18,7 @@ from omcore.pods.shim import criu_images, outsider, processes
 from omcore.pods.shim.carried import clocks, interrupted_calls, settings, stops
 from omcore.pods.shim.carried.descriptors import terminal_files
 from omcore.pods.shim.carried.state import CarriedState, criu_words
+from omcore.pods.shim.transaction import Transaction
 
 _FIFO_DATA = "fifo-data.img"
 _HEADER = 8  # two magic numbers
@@ -66,11 +67,14 @@ def finish(
         waits = interrupted_calls.Waits(surroundings.pids, clock, seen=seen)
         waits.use_remainders()
         carried = CarriedState(surroundings.pid, frozen=True)
-        carried.collect(found, waits, settings.usual())
-        carried.fix_images(directory, found)
         last = choose_first(procfs.pids(), (LOWEST, limit()), Random())  # the next ones here are for others
         own = {"last": last, "papers": credentials, "relay": relay_state(surroundings), "processor": history}
-        return carried.save(directory, found, clock, own)
+        with Transaction() as dump:
+            carried.on_rollback(dump)
+            carried.look_while_running(found)
+            carried.collect(found, waits)
+            carried.fix_images(directory, found, settings.usual())
+            return carried.save(directory, found, clock, own)
     finally:
         os.close(directory)
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 from pathlib import Path
 
-from omcore.errors import CheckpointFailed, CopyDiffers, OmError, WrongProcessor
+from omcore.errors import BUG, CheckpointFailed, CopyDiffers, OmError, WrongProcessor
 from omcore.host.criu import failed_at_network
 from omcore.jobs.context import JobContext
 from omcore.jobs.runner.copy_pods import CopyPods
@@ -62,7 +62,7 @@ async def rehearse(
         if isinstance(error, CheckpointFailed) and error.in_criu and not failed_at_network(error.log_tail):
             jobs.criu_logs.note(copy.id, copy.home(), error)
             raise  # once the original has ended, no node could restore these images either
-        if needed:
+        if needed or (isinstance(error, OmError) and error.code == BUG):  # the real restore would meet it too
             raise
         log.info("no rehearsal job=%s reason=%s", copy.id[:8], error)
     finally:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any, Literal, Self
+from typing import Any, Self
 
 import msgspec
 
@@ -37,11 +37,13 @@ from omcore.pods.control.spawn import (
     PodForkServer,
     PodSpec,
     is_alive,
+    log_bug,
     outer_pid,
     spawn,
 )
+from omcore.pods.protocol import Phase
 
-Phase = Literal["empty", "running", "frozen", "restored", "ended"]
+_MOST_BUGS = 20  # of one pod, whose shim may be another user's
 
 
 class Counters(msgspec.Struct):
@@ -83,6 +85,7 @@ class PodConnection:
         self._inner_root = 0
         self._key = ""
         self._userns = False
+        self._bugs = 0
         self.told: tuple[str, ...] = ()  # notices for the user from the restore, about the job's files
 
     # -- making, finding, leaving
@@ -212,6 +215,9 @@ class PodConnection:
         elif kind == frames.K_TASK_DONE:
             done = frames.unpack(payload)
             self._on_event(TaskSucceeded(done["task"], done["out"], done["err"]))
+        elif kind == frames.K_BUG and self._bugs < _MOST_BUGS:
+            self._bugs += 1
+            log_bug(self.directory, payload.decode(errors="replace"))
 
     def _learn_history(self, text: str) -> None:
         if text != self.history and (history := history_of(text)):

@@ -14,9 +14,11 @@ from omcore.errors import IN_A_MOMENT, TRANSIENT, CheckpointFailed, PodError
 from omcore.host.criu import Criu, dump_argv, explain, last_errors
 from omcore.host.linux import procfs
 from omcore.pods.control.pod import Pod, Scratch, failure_code
-from omcore.pods.control.spawn import PAGES, short_name
+from omcore.pods.control.spawn import PAGES, log_bug, short_name
+from omcore.pods.protocol import Call, ReplacePartCall, SavePartCall
 
 _REPLACE_S = 30.0
+_MOST_BUGS = 5
 _WRAPPERS = Path(__file__).parents[2] / "moves" / "parts" / "wrappers-x86_64"
 
 
@@ -42,6 +44,7 @@ class Departure:
         self.inner = inner
         self.shim_pid = pod.shim_pid
         self._userns = pod.userns
+        self._directory = pod.directory
         self._patience = patience  # the factor for timeouts on this machine
 
     @classmethod
@@ -72,17 +75,28 @@ class Departure:
         `first`: the PID from which its future processes are numbered.
         """
         argv = dump_argv(criu, self.inner, streams.key, self._userns)
-        call = {"images": str(images), "argv": argv, "timeout": max(1, round(timeout)), "first": first}
-        files = msgspec.structs.asdict(scratch or Scratch())
-        call["wrappers"] = _WRAPPERS.read_bytes()
-        call |= {"patience": self._patience, **msgspec.structs.asdict(streams)}
-        return await self._ask(timeout + _REPLACE_S * self._patience, op="save", scratch=files, **call)
+        call = SavePartCall(
+            op="save",
+            images=str(images),
+            argv=argv,
+            timeout=max(1, round(timeout)),
+            first=first,
+            scratch=(scratch or Scratch()).selection(),
+            wrappers=_WRAPPERS.read_bytes(),
+            patience=self._patience,
+            tty=list(streams.tty),
+            key=streams.key,
+            names=list(streams.names),
+            shared=streams.shared,
+            relayed=list(streams.relayed),
+        )
+        return await self._ask(timeout + _REPLACE_S * self._patience, call)
 
     async def replace(self, program: bytes, words: list[str]) -> None:
         """Replace the part with this deputy program; raises CheckpointFailed, or PodError if there is no answer."""
-        await self._ask(_REPLACE_S * self._patience, op="replace", program=program, words=words)
+        await self._ask(_REPLACE_S * self._patience, ReplacePartCall(op="replace", program=program, words=words))
 
-    async def _ask(self, within_s: float, **call: Any) -> dict[str, int]:
+    async def _ask(self, within_s: float, call: Call) -> dict[str, int]:
         answer: dict[str, Any] = {}
         try:
             async with asyncio.timeout(within_s):
@@ -97,8 +111,11 @@ class Departure:
             raise PodError("the process that sends it has ended or is not responding") from None
         if answer["ok"]:
             return answer
+        for traceback in answer.get("bugs", [])[:_MOST_BUGS]:
+            log_bug(self._directory, str(traceback))
         log, code = answer["log"], failure_code(answer)
-        sentence, hint = explain(log) if log else (answer["text"], IN_A_MOMENT if code == TRANSIENT else "")
+        hint = IN_A_MOMENT if code == TRANSIENT else answer.get("hint", "")
+        sentence, hint = explain(log) if log else (answer["text"], hint)
         raise CheckpointFailed(sentence, hint, "\n".join(last_errors(log)[-8:]), code=code)
 
     async def close(self) -> None:

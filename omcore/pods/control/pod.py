@@ -30,6 +30,7 @@ from omcore import older_wording
 from omcore.cluster.protocol import frames, pieces
 from omcore.common.text import clean
 from omcore.errors import (
+    BUG,
     IN_A_MOMENT,
     NEEDS_CRIU,
     TRANSIENT,
@@ -57,6 +58,24 @@ from omcore.pods.control.spawn import (
     PAGES,
     short_name,
 )
+from omcore.pods.protocol import (
+    AddressCall,
+    BorrowCall,
+    Call,
+    CriuCall,
+    DeputiesCall,
+    DumpCall,
+    ImagesCall,
+    MemoryCall,
+    NextCall,
+    PartCall,
+    PauseCall,
+    Proof,
+    RestoreCall,
+    Selection,
+    StartCall,
+    WaiveCall,
+)
 from omcore.pods.shim.criu_images import MAX_RELAY, RELAY
 from omcore.pods.shim.scratch.files import PLACES
 from omcore.types import RunSpec
@@ -80,6 +99,10 @@ class Scratch(msgspec.Struct, frozen=True):
     since: int = 0  # when the job began: nanoseconds since 1970 by the clock of its home
     others: tuple[str, ...] = ()  # paths there that other programs use
 
+    def selection(self) -> Selection:
+        """Return this as a field of a call."""
+        return Selection(elsewhere=list(self.elsewhere), since=self.since, others=list(self.others))
+
 
 class Pod(PodConnection):
     """The calls that an engine makes to a pod: start, dump, restore, resume."""
@@ -96,8 +119,8 @@ class Pod(PodConnection):
         numbers = {one.number for one in run.descriptors if 2 < one.number < 1 << 31}
         if len(numbers) != len(run.descriptors) or len(numbers) > pieces.MOST_DESCRIPTORS:
             raise PodError(f"a job can be given up to {pieces.MOST_DESCRIPTORS} different descriptors above 2")
-        answer = await self.link.call(
-            "start",
+        call = StartCall(
+            op="start",
             run={
                 "command": run.command,
                 "cwd": run.cwd,
@@ -117,17 +140,18 @@ class Pod(PodConnection):
                 "descriptors": [msgspec.structs.asdict(one) for one in run.descriptors],
             },
         )
+        answer = await self.link.call(call)
         if not answer["ok"]:
             raise _start_error(answer)
         return self.root_pid
 
     async def next_task(self, after: int, task: int, command: tuple[str, ...]) -> bool:
         """Answer `TaskSucceeded` with another task, or with 0.  Return whether one has started; raises PodError."""
-        return bool((await self.link.call("next", after=after, task=task, command=command))["ok"])
+        return bool((await self.link.call(NextCall(op="next", after=after, task=task, command=command)))["ok"])
 
     async def configure(self, address: str, gateway: str) -> None:
         """Set the IP address of the network interface that was moved into this empty pod; raises PodError."""
-        answer = await self.link.call("address", address=address, gateway=gateway)
+        answer = await self.link.call(AddressCall(op="address", address=address, gateway=gateway))
         if not answer["ok"]:
             raise PodError(f"the job's address cannot be set: {answer['text']}", answer["hint"])
 
@@ -141,7 +165,7 @@ class Pod(PodConnection):
 
     async def before_freeze(self) -> None:
         """Let the shim record the system calls that a cgroup freeze would hide.  Older shims decline, harmlessly."""
-        await self.link.call("before_freeze")
+        await self.link.call(Call(op="before_freeze"))
 
     async def quick_images(self) -> int:
         """Return a descriptor of a tmpfs for the next `dump`, freed at its last close.  Raises OmError or OSError."""
@@ -151,7 +175,7 @@ class Pod(PodConnection):
 
     async def _handed_over(self, operation: str, most: int) -> list[int]:
         async with self._descriptor_socket() as sock:
-            await self._checked_call(operation)
+            await self._checked_call(Call(op=operation))
             return socket.recv_fds(sock, 1, most)[1]
 
     @contextlib.asynccontextmanager
@@ -166,13 +190,13 @@ class Pod(PodConnection):
         """Have CRIU probe the kernel's features in a pod that is still empty; raises PodError."""
         if self.criu is not None:
             argv = probe_argv(self.criu, self._userns)
-            answer = await self.link.call("probe", argv=argv, timeout=_seconds(_PROBE_S))
+            answer = await self.link.call(CriuCall(op="probe", argv=argv, timeout=_seconds(_PROBE_S)))
             if not answer["ok"]:
                 raise _pod_error(answer)
 
     async def system_v(self) -> tuple[int, int, int]:
         """Count the running job's System V segments, queues and semaphore sets; raises PodError in other phases."""
-        answer = await self.link.call("system_v")
+        answer = await self.link.call(Call(op="system_v"))
         if not answer["ok"]:
             raise _pod_error(answer)
         segments, queues, semaphores = map(int, answer["counts"])
@@ -183,16 +207,16 @@ class Pod(PodConnection):
 
         The job resumes early for a signal, for any call that needs it running, and when this connection ends.
         """
-        await self._checked_call("pause", seconds=seconds)
+        await self._checked_call(PauseCall(op="pause", seconds=seconds))
 
     async def memory(self, count: str = "") -> tuple[int, int]:
         """Return the bytes that can be copied ahead and, for `count` "touched", those used since a call with "anew"."""
-        answer = await self._checked_call("memory", count=count)
+        answer = await self._checked_call(MemoryCall(op="memory", count=count))
         return int(answer["bytes"]), int(answer["touched"])
 
     async def ahead(self, images: Path) -> None:
         """Start serving copy-ahead rounds to the transfer worker that connects in this directory; raises OmError."""
-        await self._checked_call("ahead", images=str(images))
+        await self._checked_call(ImagesCall(op="ahead", images=str(images)))
 
     async def dump(
         self,
@@ -216,8 +240,8 @@ class Pod(PodConnection):
         CheckpointFailed, in which case the job keeps running unchanged or has ended.
         """
         argv = dump_argv(self._need_criu(), self._inner_root, self._key, self._userns, tcp, freezer)
-        answer = await self._checked_call(
-            "dump",
+        call = DumpCall(
+            op="dump",
             images=str(images or ""),
             argv=argv,
             timeout=_seconds(timeout),
@@ -225,8 +249,9 @@ class Pod(PodConnection):
             lazy=bool(freezer),
             ahead=ahead,
             verify=verify,
-            scratch=msgspec.structs.asdict(scratch) if scratch else None,
+            scratch=scratch.selection() if scratch else None,
         )
+        answer = await self._checked_call(call)
         return DumpReport(answer["bytes"], answer["tasks"], answer["criu_s"] / 1e6, answer["cut_s"] / 1e6)
 
     async def calls(self) -> socket.socket:
@@ -237,12 +262,12 @@ class Pod(PodConnection):
 
     async def need(self) -> tuple[str, bool, bool]:
         """Return why this worker should move to its job's node (or ""), whether it must, and whether for memory."""
-        answer = await self._checked_call("need")
+        answer = await self._checked_call(Call(op="need"))
         return clean(str(answer.get("path", "")), 200), answer.get("vital") is True, answer.get("memory") is True
 
     async def waive(self, vital: bool) -> None:
         """Let this worker make the calls locally that cannot be forwarded; raises OmError."""
-        await self._checked_call("waive", vital=vital)
+        await self._checked_call(WaiveCall(op="waive", vital=vital))
 
     async def borrow(self, job: str, lender: Pod) -> None:
         """Mount in this worker's pod the /tmp of its job, which runs in the pod `lender`; raises OmError or OSError."""
@@ -250,18 +275,18 @@ class Pod(PodConnection):
         try:
             async with self._descriptor_socket() as sock:
                 socket.send_fds(sock, [b"f"], handed)
-                await self._checked_call("borrow", lender=job)
+                await self._checked_call(BorrowCall(op="borrow", lender=job))
         finally:
             for fd in handed:
                 os.close(fd)
 
     async def give_back(self) -> None:
         """Unmount the job's /tmp from this worker's pod; raises OmError while the worker has something open there."""
-        await self._checked_call("give_back")
+        await self._checked_call(Call(op="give_back"))
 
     async def part(self, inner: int, worker: bool = False, memory: bool = False) -> None:
         """Have the shim start moving one process out of the job as a part, over an open connection; see `part.py`."""
-        answer = await self.link.call("part", root=inner, worker=worker, memory=memory)
+        answer = await self.link.call(PartCall(op="part", root=inner, worker=worker, memory=memory))
         if not answer["ok"]:
             raise _pod_error(answer)
 
@@ -270,12 +295,12 @@ class Pod(PodConnection):
 
         Those in `wake` are resumed if they have stopped like their parts.  Also returns whether the pod can do that.
         """
-        answer = await self._checked_call("deputies", pids=pids, wake=wake)
+        answer = await self._checked_call(DeputiesCall(op="deputies", pids=pids, wake=wake))
         return str(answer["states"]), answer.get("wakes") is True
 
     async def merge(self, images: Path) -> tuple[str, ...]:
         """Give the running job the scratch files of a part that has ended; returns notices for the user."""
-        return tuple((await self._checked_call("merge", images=str(images)))["told"])
+        return tuple((await self._checked_call(ImagesCall(op="merge", images=str(images))))["told"])
 
     @property
     def userns(self) -> bool:
@@ -284,7 +309,7 @@ class Pod(PodConnection):
 
     async def undo(self) -> None:
         """Resume the frozen job on this node.  Raises CheckpointFailed if it is not frozen."""
-        await self._checked_call("undo")
+        await self._checked_call(Call(op="undo"))
 
     async def restore(self, images: Path, timeout: float, verify: bool = False, last_copy: bool = False) -> float:
         """Restore a dumped job into this empty pod, stopped (phase restored); returns criu's own seconds.
@@ -293,25 +318,24 @@ class Pod(PodConnection):
         original is refused; with `last_copy` it is kept, and `told` says what differs.  `verify`: all of its memory
         must have been compared.  Raises CheckpointFailed; the pod is then empty again, but better retired.
         """
-        return await self._restore(images, timeout, verify=verify, last_copy=last_copy)
+        return await self._restore(images, timeout, Proof(verify=verify, last_copy=last_copy))
 
     async def rehearse(self, images: Path, timeout: float, destination: str = "") -> None:
         """Restore a job, compare it with the original, and empty the pod again.  Raises CheckpointFailed.
 
         `destination`: the kind of processor that the copy must fit.
         """
-        await self._restore(images, timeout, rehearsal=True, destination=destination)
+        await self._restore(images, timeout, Proof(rehearsal=True, destination=destination))
 
-    async def _restore(self, images: Path, timeout: float, **proof: bool | str) -> float:
+    async def _restore(self, images: Path, timeout: float, proof: Proof) -> float:
         try:
             stdio = await asyncio.to_thread(read_stdio, images)  # another node wrote it: it may be big
         except (OSError, ValueError, KeyError, TypeError, AttributeError) as error:
             raise CheckpointFailed("the image has no readable relay state", "", str(error)) from error
         argv = restore_argv(self._need_criu(), stdio, self._userns)
         fetch = fetch_argv(self._need_criu()) if stdio.lazy else []
-        answer = await self._checked_call(
-            "restore", images=str(images), argv=argv, fetch=fetch, timeout=_seconds(timeout), **proof
-        )
+        call = RestoreCall(op="restore", images=str(images), argv=argv, fetch=fetch, timeout=_seconds(timeout), **proof)
+        answer = await self._checked_call(call)
         self.told = tuple(answer["told"])
         return float(answer["criu_s"]) / 1e6
 
@@ -320,16 +344,16 @@ class Pod(PodConnection):
 
         Raises CheckpointFailed.
         """
-        answer = await self._checked_call("bring", images=str(images))
+        answer = await self._checked_call(ImagesCall(op="bring", images=str(images)))
         self.brings_files = answer.get("no_files") is not True
         return 0 if answer.get("empty") is True else int(answer["bytes"])
 
     async def resume(self) -> None:
         """Resume the restored job.  Raises CheckpointFailed if it is not restored."""
-        await self._checked_call("resume")
+        await self._checked_call(Call(op="resume"))
 
-    async def _checked_call(self, operation: str, **arguments: Any) -> dict[str, Any]:
-        answer = await self.link.call(operation, **arguments)
+    async def _checked_call(self, call: Call) -> dict[str, Any]:
+        answer = await self.link.call(call)
         if not answer["ok"]:
             raise _checkpoint_error(answer)
         return answer
@@ -386,6 +410,8 @@ def _start_error(answer: dict[str, Any]) -> PodError:
 
 def failure_code(answer: dict[str, Any]) -> str:
     """Return `OmError.code` for a shim's reply to a call that has failed."""
+    if answer.get("bug"):
+        return BUG
     if answer.get("log"):
         transient = is_transient(answer["log"])
     elif "transient" in answer or "momentary" in answer:

@@ -16,6 +16,7 @@ from omcore.cluster.protocol import frames
 from omcore.engine.runtime.cpu_shares import CpuShare
 from omcore.errors import PodError
 from omcore.pods.control.spawn import LOCK, SOCKET, short_name, with_last_words
+from omcore.pods.protocol import Call
 
 _AGAIN_S, _AGAIN_MOST_S = 0.1, 5.0  # pauses between attempts to reach a pod that lives but hung up
 FIND_S = 600.0  # criu may be at work in the pod and must not be disturbed
@@ -217,7 +218,7 @@ class ShimLink:
         if self._socket.transport and not self._socket.lost.is_set():
             self._socket.transport.write(data)
 
-    async def call(self, operation: str, **arguments: Any) -> dict[str, Any]:
+    async def call(self, call: Call) -> dict[str, Any]:
         """Have the shim carry out an operation and return its reply; raises PodError if the connection breaks."""
         if self._socket.lost.is_set():
             raise with_last_words("the pod is gone", self.directory)
@@ -225,8 +226,7 @@ class ShimLink:
         number = self._next_call
         answer: asyncio.Future[dict[str, Any]] = asyncio.get_running_loop().create_future()
         self._calls[number] = answer
-        call = {"id": number, "op": operation, **arguments}
-        self.write(frames.frame(frames.K_CALL, frames.pack(call)))
+        self.write(frames.frame(frames.K_CALL, frames.pack({**call, "id": number})))
         try:
             return await answer
         finally:

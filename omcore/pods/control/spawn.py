@@ -255,6 +255,12 @@ def with_last_words(text: str, directory: Path) -> PodError:
     return PodError(f"{text}: {clean(lines[-1].strip(), 200)}", "Report this with the output of `omview doctor`.")
 
 
+def log_bug(directory: Path, traceback: str) -> None:
+    """Keep the traceback of a shim in the engine's log, which outlasts the pod."""
+    lines = traceback[-_END_BYTES:].splitlines()
+    _log.error("bug in a shim pod=%s traceback=%s", directory, " | ".join(clean(line, 200) for line in lines))
+
+
 def outer_pid(shim: int, inner: int) -> int:
     """Return the host PID of the shim's child with PID `inner` in the pod, or 0 if it is gone."""
     with contextlib.suppress(OSError, ValueError):

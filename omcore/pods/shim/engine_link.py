@@ -12,6 +12,15 @@ if TYPE_CHECKING:
     from typing import Any
 
     from omcore.host.processor.history import History
+    from omcore.pods.protocol import Call
+
+
+def call_in(payload: bytes) -> Call:
+    """Return the call in the payload of a frame; raises FrameError."""
+    call: Call = frames.unpack(payload)
+    if not (isinstance(call, dict) and isinstance(call.get("op"), str) and "id" in call):
+        raise frames.FrameError("not a call")
+    return call
 
 
 class EngineConnection:
@@ -53,6 +62,10 @@ class EngineConnection:
     def tell_whole(self) -> None:
         """Queue a message that all of the job's memory has arrived after a lazy move."""
         self._waiting += frames.frame(frames.K_WHOLE)
+
+    def tell_bug(self, traceback: str) -> None:
+        """Queue a traceback for the engine's log."""
+        self._waiting += frames.frame(frames.K_BUG, traceback.encode(errors="replace")[-frames.MAX_DATA :])
 
     def tell_result(self, result: dict[str, Any]) -> None:
         """Queue the result of a task in a series."""

@@ -1,6 +1,9 @@
 """PID 1 of a pod: the loop that joins the job's descriptors, its children and whichever engine is connected.
 
 An engine that connects is first sent the pod's whole state.  If criu is running, that is delayed until it exits.
+
+The loop survives any `Exception`.  Each of its activities fails alone: one that the job can do without is switched
+off, one without which it would get wrong results ends it with a message, and the others are tried again.
 """
 
 from __future__ import annotations
@@ -8,21 +11,24 @@ from __future__ import annotations
 import os
 import select
 import struct
-import sys
 import time
 
 from omcore.cluster.protocol import frames
 from omcore.host.linux import procfs, syscalls
+from omcore.host.linux.ptrace import SeizeError
 from omcore.host.processor.kind import kind_of
+from omcore.pods.shim import failures
+from omcore.pods.shim.engine_link import call_in
+from omcore.pods.shim.failures import Refused
 from omcore.pods.shim.inherited.channels import Channels
 from omcore.pods.shim.input_demand import Demand
-from omcore.pods.shim.lifecycle.engine import Refused
 from omcore.pods.shim.lifecycle.job import KILL
 from omcore.pods.shim.lifecycle.pod import Pod
 from omcore.pods.shim.namespaces import enter, lock
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable
     from typing import Any
 
 _TERM, _OVERFLOW_UID = 15, 65534
@@ -30,6 +36,7 @@ _ALONE_MS = 30_000  # an empty pod that no engine looks after is of no use to an
 # A restored copy that waits longer than this to be resumed is held.  Holding it at once would add to the freeze.
 _STANDS_MS = 1_000
 _ENDS_S = 5.0  # how long a job may take to exit at shutdown if no engine is connected
+_AFTER_A_BUG_MS = 100  # what has failed may fail again at once, and must not use up a core
 
 
 class Loop:
@@ -44,51 +51,81 @@ class Loop:
         self._watched: dict[int, int] = {}
         self._demand = Demand()
         self._blocked = False
-        self._shutting_down = False
+        self._shutting_down = self._over = False
+        self._failed = self._hurry = False  # something has raised in this turn; in the one before
         self._ends_at = 0.0  # 0: it was not asked to end yet
 
     # -- the loop
 
     def run(self) -> None:
         """Run the shim's main loop until killed; returns only if the pod stays empty with no engine connected."""
+        while not self._over:
+            self._attempt(self._turn)
+            if self._failed:
+                time.sleep(_AFTER_A_BUG_MS / 1000)
+            self._hurry, self._failed = self._failed, False
+
+    def _attempt(
+        self, activity: Callable[[], int | None], otherwise: Callable[[Exception], None] | None = None
+    ) -> int | None:
+        """Return what an activity returns.  If it raises, log that, call `otherwise`, and return None."""
+        try:
+            return activity()
+        except Exception as bug:
+            self._failed = True
+            failures.report(bug)
+            try:
+                if otherwise:
+                    otherwise(bug)
+            except Exception as another:
+                failures.report(another)
+        return None
+
+    def _turn(self) -> None:
         pod, job = self._pod, self._job
-        while True:
-            if self._pause.until:
-                self._stay_paused()
-            family_ms = pod.reaper.tend_family() if job.phase == "running" else None
-            look_ms = self._demand.look(job.relay) if job.relay and job.phase == "running" else None
-            channels_ms = self._look_at_channels()
-            tracer_ms = job.tracer.tick() if job.phase == "running" else None
-            memory_ms = pod.parts.tend_memory() if job.phase == "running" else None
-            self._push()
-            if job.phase == "running":
-                pod.restorer.store.close()
-                pod.files.watch.work()
-            self._watch()
-            alone = self._engine.link is None and job.phase == "empty"
-            stands = job.phase == "restored" and not pod.freezer.holds
-            timeout = _ALONE_MS if alone else _STANDS_MS if stands else look_ms
-            due = timeout, channels_ms, tracer_ms, memory_ms, family_ms, pod.series.left_ms()
-            timeout = min((one for one in due if one is not None), default=None)
-            if job.phase == "running" and pod.files.watch.busy:
-                timeout = 0
-            if pod.criu.run:
-                timeout = max(0, int((pod.criu.run.deadline - time.monotonic()) * 1000)) + 1
-            if self._shutting_down and self._engine.link is None:
-                timeout = self._shutdown_left_ms()
-                if not timeout:
-                    return
-            if pod.reaper.unreaped:
-                pod.reaper.reap()
-                timeout, alone, stands = 0, False, False
-            ready = job.family.wait(self._poll, timeout) if job.phase == "running" else self._poll.poll(timeout)
-            if alone and not ready:
+        if self._pause.until:
+            self._stay_paused()
+        due = self._tend_running_job() if job.phase == "running" else []
+        due.append(self._attempt(self._look_at_channels))
+        self._attempt(self._push, self._hang_up)
+        if job.phase == "running":
+            self._attempt(pod.restorer.store.close)
+            if pod.files.watching:
+                self._attempt(pod.files.watch.work, pod.files.stop_watching)
+        self._watch()
+        alone = self._engine.link is None and job.phase == "empty"
+        stands = job.phase == "restored" and not pod.freezer.holds
+        due += _ALONE_MS if alone else _STANDS_MS if stands else None, pod.series.left_ms()
+        timeout = min((one for one in due if one is not None), default=None)
+        if job.phase == "running" and pod.files.watching and pod.files.watch.busy:
+            timeout = 0
+        if pod.criu.run:
+            timeout = max(0, int((pod.criu.run.deadline - time.monotonic()) * 1000)) + 1
+        if self._shutting_down and self._engine.link is None:
+            timeout = self._shutdown_left_ms()
+            if not timeout:
+                self._over = True
                 return
-            if stands and not ready:
-                pod.freezer.hold()
-            for fd, _ in ready:
-                self._ready(fd)
-            pod.criu.kill_if_late()
+        if pod.reaper.unreaped or self._failed or self._hurry:
+            self._attempt(pod.reaper.reap)
+            timeout, alone, stands = 0, False, False
+        ready = job.family.wait(self._poll, timeout) if job.phase == "running" else self._poll.poll(timeout)
+        self._over = alone and not ready
+        if stands and not ready:
+            pod.freezer.hold()
+        for fd, _ in ready:
+            self._attempt(*self._activity_for(fd))
+        pod.criu.kill_if_late()
+
+    def _tend_running_job(self) -> list[int | None]:
+        """Do what is due for the running job; return the milliseconds until each activity is due again."""
+        pod, job = self._pod, self._job
+        due = [self._attempt(pod.reaper.tend_family)]
+        if job.phase == "running" and (relay := job.relay):
+            due.append(self._attempt(lambda: self._demand.look(relay)))
+            due.append(self._attempt(job.tracer.tick, job.abort_for))
+            due.append(self._attempt(pod.parts.tend_memory, pod.parts.give_up_memory))
+        return due
 
     def _serving(self) -> Channels | None:
         """Return the pipes for descriptors above 2, if there are any and this copy is the active one."""
@@ -111,33 +148,45 @@ class Loop:
                 os.kill(-1, _TERM)
         return max(0, int((self._ends_at - now) * 1000)) if self._job.phase == "running" else 0
 
-    def _ready(self, fd: int) -> None:
-        pod, job = self._pod, self._job
+    def _activity_for(self, fd: int) -> tuple[Callable[[], None], Callable[[Exception], None] | None]:
+        """Return what serves a descriptor that is ready, and what is done if that fails."""
+        pod, job, rounds = self._pod, self._job, self._pod.dumper.rounds
         if fd == self._children:
-            self._shutting_down |= syscalls.heard(fd)
-            pod.reaper.reap()
-        elif fd == self._listener:
-            self._accept()
-        elif fd == job.family.fd:
-            job.family.hear(job.root)
-        elif fd == job.pages.status:
-            pod.reaper.pages_ready()
-        elif fd == pod.dumper.rounds.fd and job.phase == "running":
-            pod.dumper.rounds.serve(job.own_time, job.root)
-        elif fd == pod.files.watch.fd:
-            pod.files.watch.hear()
-        elif fd == pod.dumper.criu_calls.fd:
-            pod.dumper.criu_calls.serve()
-        elif self._engine.link and fd == self._engine.link.fd:
-            self._hear()
-        elif job.relay:
-            if channels := self._serving():
-                channels.serve(fd)
-            for stream in job.relay.streams.values():
-                if stream.fd == fd and not stream.full:
-                    stream.read()
-            if fd == job.relay.input.fd and job.phase == "running":
-                job.relay.input.serve()
+            return self._hear_children, None
+        if fd == self._listener:
+            return self._accept, self._hang_up
+        if fd == job.family.fd:
+            return lambda: job.family.hear(job.root), None
+        if fd == job.pages.status:
+            return pod.reaper.pages_ready, None
+        if fd == rounds.fd and job.phase == "running":
+            return lambda: rounds.serve(job.own_time, job.root), lambda _: rounds.end()
+        if fd == pod.files.watch.fd:
+            return pod.files.watch.hear, pod.files.stop_watching
+        if fd == pod.dumper.criu_calls.fd:
+            return pod.dumper.criu_calls.serve, pod.dumper.give_up
+        if self._engine.link and fd == self._engine.link.fd:
+            return self._hear, self._hang_up
+        return lambda: self._serve_streams(fd), None
+
+    def _hear_children(self) -> None:
+        self._shutting_down |= syscalls.heard(self._children)
+        self._pod.reaper.reap()
+
+    def _hang_up(self, _: Exception) -> None:
+        """Make the engine connect again.  Both sides then repeat what the other may have missed."""
+        self._engine.drop()
+
+    def _serve_streams(self, fd: int) -> None:
+        if (relay := self._job.relay) is None:
+            return
+        if channels := self._serving():
+            channels.serve(fd)
+        for stream in relay.streams.values():
+            if stream.fd == fd and not stream.full:
+                stream.read()
+        if fd == relay.input.fd and self._job.phase == "running":
+            relay.input.serve()
 
     def _watch(self) -> None:
         """Poll only the descriptors that can be served now, or poll() would spin on hang-ups."""
@@ -149,7 +198,7 @@ class Loop:
             wanted[job.pages.status] = select.POLLIN
         if pod.dumper.rounds.fd >= 0 and job.phase == "running":  # lifting the protection would lengthen the freeze
             wanted[pod.dumper.rounds.fd] = select.POLLIN
-        if pod.files.watch.fd >= 0:
+        if pod.files.watch.fd >= 0 and pod.files.watching:
             wanted[pod.files.watch.fd] = select.POLLIN
         if pod.dumper.criu_calls.fd >= 0:
             wanted[pod.dumper.criu_calls.fd] = select.POLLIN
@@ -179,6 +228,7 @@ class Loop:
             self._engine.link.tell_result(result)
         if self._engine.link:
             try:
+                self._engine.tell_bugs()
                 self._engine.link.tell_history(job.tracer.history)
                 self._engine.link.family = job.family.report()
                 quiet = job.phase in ("restored", "restoring") or series.is_open
@@ -197,12 +247,13 @@ class Loop:
                 self._pod.freezer.change_worker(lambda _: self._wait_paused())
             elif self._job.phase == "running" and self._pause.left_ms():
                 self._pod.freezer.while_stopped(self._wait_paused)
-        except (Refused, OSError):  # the engine asks again
+        except (Refused, OSError, SeizeError):  # the engine asks again
             pass
+        except Exception as bug:
+            failures.report(bug)
         waiting = self._pause.end()
-        self._pod.reaper.reap()
-        for kind, payload in waiting:
-            self._handle_frame(kind, payload)
+        self._attempt(self._pod.reaper.reap)
+        self._attempt(lambda: self._handle_frames(waiting), self._hang_up)
 
     def _wait_paused(self) -> None:
         self._pause.in_effect = True
@@ -244,21 +295,24 @@ class Loop:
             if not data:
                 self._engine.drop()
                 return
-            for kind, payload in link.splitter.feed(data):
-                if not self._pause.defer(kind, payload):
-                    self._handle_frame(kind, payload)
+            self._handle_frames(link.splitter.feed(data))
         except BlockingIOError:
             return
-        except (struct.error, KeyError, TypeError, ValueError) as error:
-            print(f"bad frame: {error}", file=sys.stderr, flush=True)
+        except (struct.error, frames.FrameError) as error:
+            failures.log(f"bad frame: {error}")
             self._engine.drop()
+
+    def _handle_frames(self, heard: Iterable[tuple[int, bytes]]) -> None:
+        for kind, payload in heard:
+            if not self._pause.defer(kind, payload):
+                self._handle_frame(kind, payload)
 
     def _handle_frame(self, kind: int, payload: bytes) -> None:
         relay = self._job.relay
         if kind not in (frames.K_CALL, frames.K_IN_EOF):
             self._pod.series.close()
         if kind == frames.K_CALL:
-            self._pod.call(frames.unpack(payload))
+            self._pod.call(call_in(payload))
         elif relay is None:
             return
         elif kind == frames.K_ACK:

@@ -12,6 +12,7 @@ Any failure before the execve() is rolled back: if the engine disconnects or thi
 from __future__ import annotations
 
 import os
+import select
 import time
 
 from omcore.cluster.protocol import frames
@@ -19,7 +20,7 @@ from omcore.host.linux import ptrace, syscalls
 from omcore.host.linux.ptrace import SeizeError
 from omcore.host.linux.seizure import Seizure
 from omcore.host.linux.thread_hold import ThreadHold
-from omcore.pods.shim import criu_images, exec, outsider, processes
+from omcore.pods.shim import criu_images, failures, outsider, processes
 from omcore.pods.shim.caches import image as network_paths
 from omcore.pods.shim.caches.watch import Watch
 from omcore.pods.shim.carried import (
@@ -32,42 +33,32 @@ from omcore.pods.shim.carried import (
     waking,
 )
 from omcore.pods.shim.carried.descriptors import terminal_files
-from omcore.pods.shim.carried.memory.criu_calls import CriuCalls
+from omcore.pods.shim.carried.kind import Changed
+from omcore.pods.shim.carried.memory.scripted_criu import ScriptedCriu
 from omcore.pods.shim.carried.state import CarriedState, criu_words
 from omcore.pods.shim.carried.stops import ChildNews
+from omcore.pods.shim.failures import Refused
 from omcore.pods.shim.forwarding import sockets
 from omcore.pods.shim.forwarding.departure import IDLE, InCall, Shared
 from omcore.pods.shim.forwarding.semaphores import SemaphoreWaits
 from omcore.pods.shim.namespaces import Hardening, Host
+from omcore.pods.shim.open_files import events
 from omcore.pods.shim.scratch.files import DEPUTY, Wanted
 from omcore.pods.shim.scratch.places import Scratch
+from omcore.pods.shim.transaction import Transaction, repair
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
+    from collections.abc import Callable
     from typing import Any
 
-_CONT, _KILL = 18, 9
-_SAID, _TOLD = 27, 28  # descriptors in criu: its script reports a step on one, and waits on the other
-_SCRIPT = f"""#!/bin/sh
-case $CRTOOLS_SCRIPT_ACTION in pre-dump|post-dump) ;; *) exit 0; esac
-echo >/proc/$PPID/fd/{_SAID}
-read no </proc/$PPID/fd/{_TOLD} && [ -z "$no" ]
-"""
-"""CRIU's action script.  It fails if the sender says no or has died, which makes CRIU resume the part."""
+    from omcore.pods.protocol import Call, ReplacePartCall, SavePartCall
+    from omcore.pods.shim.transaction import Repair
+
 _PARENT_S, _STOPS_S, _IDLE_S = 2.0, 5.0, 2.0
 _PAUSE_S = 0.0002
 _STARTS = 5  # of CRIU, for a worker that is between two tasks each time
 _NAME = "omview-part"
-
-
-class Refused(Exception):
-    """The part cannot leave its job.  Carries the reason and the end of CRIU's log."""
-
-    def __init__(self, text: str, log: str = "", momentary: bool = False) -> None:
-        super().__init__(text)
-        self.text = text
-        self.momentary = momentary
-        self.log = log
 
 
 def send_off(
@@ -165,35 +156,33 @@ class Departure:
         self.host = host
         self.hardening = hardening
         self.held = ThreadHold()
-        self.criu_calls = CriuCalls()
         self.pids: list[int] = []
         self.carried = CarriedState(root, hardening.userns)
         self.signals: list[int] = []  # pending for the root, and in its image
-        self.gone = self.stopping = False
+        self.stopping = False  # CRIU leaves the part stopped, and we do not hold all of it yet
+        self._undo = Transaction(self._tell_user)
         self._line = line
         self._splitter = frames.Splitter()
-        self._calls: list[dict[str, Any]] = []
+        self._calls: list[Call] = []
 
     def serve(self) -> None:
-        """Serve the engine's calls until it disconnects."""
+        """Serve the engine's calls until it disconnects, and then roll back unless the part has been replaced."""
+        handlers: dict[str, Callable[[Any], dict[str, object]]] = {"save": self._save, "replace": self._replace}
         try:
             while (call := self._next()) is not None:
                 began = time.monotonic()
                 try:
-                    said = getattr(self, "_" + call["op"])(call)
-                    answer = {"ok": True, **said, "took": int((time.monotonic() - began) * 1e6)}
-                except Refused as refusal:
-                    answer = {"ok": False, "text": refusal.text, "log": refusal.log, "momentary": refusal.momentary}
-                except (OSError, ValueError, SeizeError) as error:
-                    answer = {"ok": False, "text": str(error) or type(error).__name__, "log": ""}
+                    answer = {"ok": True, **handlers[call["op"]](call), "took": int((time.monotonic() - began) * 1e6)}
+                except Exception as error:
+                    answer = failures.reply_to(error)
+                    answer |= {"momentary": answer["transient"], "bugs": failures.unsent}
                 os.write(self._line, frames.frame(frames.K_REPLY, frames.pack(answer)))
-        except (ConnectionError, ValueError, KeyError):
+        except (ConnectionError, frames.FrameError):
             return
         finally:
-            if not self.gone:
-                self._let_go()
+            self._undo.roll_back()
 
-    def _next(self) -> dict[str, Any] | None:
+    def _next(self) -> Call | None:
         while not self._calls:
             data = os.read(self._line, frames.MAX_DATA)
             if not data:
@@ -201,30 +190,40 @@ class Departure:
             self._calls += [frames.unpack(payload) for _, payload in self._splitter.feed(data)]
         return self._calls.pop(0)
 
+    def _tell_user(self, text: str) -> None:
+        """Write a message from omview to the part's standard error."""
+        if (fd := processes.borrow(self.root, 2)) >= 0:
+            with open(fd, "wb", buffering=0) as stream:
+                if events(fd, select.POLLOUT, 0) & select.POLLOUT:
+                    stream.write(f"omview: {text}\n".encode())
+
     # -- saving
 
-    def _save(self, call: dict[str, Any]) -> dict[str, Any]:
+    def _save(self, call: SavePartCall) -> dict[str, object]:
         """Write the part's images to a host directory, and leave the part stopped."""
-        found = self._found()
+        parent = self._check(self._found())
+        images = self.host.open(call["images"], os.O_RDONLY | os.O_DIRECTORY)
+        try:
+            with self._undo:
+                try:
+                    held_s = self._dump_at_work(call, images, parent)
+                    return {"tasks": len(self.pids), "parent": int(held_s * 1e6), "bytes": self._finish(call, images)}
+                except (InCall, Changed) as error:
+                    raise Refused.for_now(str(error)) from error
+                except (ValueError, SeizeError) as error:
+                    raise Refused(str(error)) from error
+        finally:
+            os.close(images)
+
+    def _check(self, found: list[processes.Task]) -> int:
+        """Return the part's parent; raises Refused if it cannot leave.  Only the answer for the frozen part counts."""
         if not found or found[0].state in "ZX":
             raise Refused("it has just ended")
         if any(processes.system_v(self.root)):
             raise Refused("its job uses System V memory, queues or semaphores")
         if inner_terminals.masters(task.pid for task in found):  # only a whole job carries their unread bytes exactly
             raise Refused("it has made a terminal of its own")
-        parent = found[0].ppid
-        images = self.host.open(call["images"], os.O_RDONLY | os.O_DIRECTORY)
-        try:
-            held_s = self._dump_at_work(call, images, parent)
-            return {"tasks": len(self.pids), "parent": int(held_s * 1e6), "bytes": self._finish(call, images)}
-        except InCall as error:
-            self._let_go()
-            raise Refused(str(error), momentary=True) from error
-        except BaseException:
-            self._let_go()
-            raise
-        finally:
-            os.close(images)
+        return found[0].ppid
 
     def _found(self) -> list[processes.Task]:
         """Return the part's root task, followed by its descendants."""
@@ -234,7 +233,7 @@ class Departure:
             found += [other for other in every if other.ppid == task.pid]
         return found
 
-    def _dump_at_work(self, call: dict[str, Any], images: int, parent: int) -> float:
+    def _dump_at_work(self, call: SavePartCall, images: int, parent: int) -> float:
         """Dump the part, but a worker only while it has a task; returns for how many seconds its parent was stopped."""
         for _ in range(_STARTS):
             waits = SemaphoreWaits([task.pid for task in self._found()] if self.shared else [])
@@ -242,92 +241,79 @@ class Departure:
                 break
             if (held_s := self._dump(call, images, parent, waits)) is not None:
                 return held_s
+            self._undo.commit()  # nothing has touched it
             self.carried = CarriedState(self.root, self.hardening.userns)
         raise InCall(IDLE)
 
-    def _dump(self, call: dict[str, Any], images: int, parent: int, waits: SemaphoreWaits) -> float | None:
+    def _dump(self, call: SavePartCall, images: int, parent: int, waits: SemaphoreWaits) -> float | None:
         """Dump the part with criu; returns for how many seconds the part's parent was stopped.
 
-        None: a worker has finished its task while criu started, and criu has left it alone.
+        None: a worker has finished its task while criu started, and criu has left it alone.  The part runs until criu
+        stops it: if we did, and then died, nobody would resume it.
         """
         found = self._found()
-        self.carried.collect(found, interrupted_calls.Waits((task.pid for task in found), self.clock), self.usual)
-        self.carried.prepare_images(images, found)
-        news = ChildNews(processes.tasks())  # also of the parent that stays
-        script = f"/run/omview-part-{os.getpid()}"
-        with open(os.open(script, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o700), "w", encoding="ascii") as file:
-            file.write(_SCRIPT)
-        said, theirs_said = os.pipe2(os.O_CLOEXEC)
-        theirs_told, told = os.pipe2(os.O_CLOEXEC)
-        above, began, patience = ThreadHold(), 0.0, call.get("patience", 1)
-        try:
-            more = {_SAID: theirs_said, _TOLD: theirs_told}
-            argv = [*call["argv"], *criu_words(found, self.root), "--action-script", script]
-            argv += sockets.criu_words([task.pid for task in found], call.get("relayed", []))
-            if self.shared and self.shared.keeper >= 0:  # CRIU would read shared memory in search of a build-id
-                argv.append("--file-validation=filesize")
-            criu = self.criu_calls.start(
-                lambda first: exec.start_criu(argv, images, None, more=more, first=first),
-                None,
-                self.carried.memory.lookups(self.root, found, thorough=True),
-            )
-            if started := self._read(criu, said, call["timeout"]):
+        self._resume_on_rollback()
+        self.carried.look_while_running(found)
+        self.carried.collect(found, interrupted_calls.Waits((task.pid for task in found), self.clock))
+        self.carried.prepare_images(images, found, running=True)
+        with Transaction() as run:
+            criu = ScriptedCriu()
+            run.on_rollback("the stop of its processes", criu.end)
+            self._start_criu(criu, call, images, found)
+            if started := criu.reaches_next_step(call["timeout"]):
+                self.carried.collect(self._found(), self.carried.waits)  # as late as possible
                 if waits.any():
-                    os.write(told, b"no\n")
-                    self._status(criu)
+                    run.roll_back()
                     return None
-                os.write(told, b"\n")
-            if started and self._read(criu, said, call["timeout"]):
-                began = time.monotonic()
-                if parent > 1:
-                    above.take(lambda: [parent], _PARENT_S * patience)
-                self.stopping = True
-                os.write(told, b"\n")
-            if self._status(criu):
-                raise Refused("criu could not save it", criu_images.log_of(images, "dump.log"))
-            self.pids = [task.pid for task in self._found()]
-            self.held.take_stopped(self.pids, _STOPS_S * patience)
-            for pid in reversed(self.pids):
-                if pid not in self.carried.asleep and pid in self.held.threads:
-                    # Do this while the parent is held, or the parent would be notified later.
-                    stops.continue_held(pid, reported=pid in self.carried.reports.continued)
-            self.stopping = False
-            _forget_stops(above, [], interrupted_calls.Waits(), news)
-        finally:
-            above.release()
-            os.unlink(script)
-            for fd in (said, told):
-                os.close(fd)
+                criu.go_on()
+            began = time.monotonic()
+            if started and criu.reaches_next_step(call["timeout"]):
+                try:
+                    self.carried.collect_again(images, self._found())
+                finally:  # also for a rollback: CRIU would resume the part with its calls interrupted
+                    began = time.monotonic()
+                    self._take_over(criu, images, parent, call.get("patience", 1))
+            else:
+                criu.wait()
+                raise Refused("criu could not save it", log=criu_images.log_of(images, "dump.log"))
+        run.roll_back()
         return time.monotonic() - began
 
-    def _read(self, criu: int, said: int, timeout: int) -> bool:
-        """Wait until criu is about to stop the part, or has read all of it; False: it has ended, or took too long.
+    def _start_criu(self, criu: ScriptedCriu, call: SavePartCall, images: int, found: list[processes.Task]) -> None:
+        argv = [*call["argv"], *criu_words(found, self.root)]
+        argv += sockets.criu_words([task.pid for task in found], call.get("relayed", []))
+        if self.shared and self.shared.keeper >= 0:  # CRIU would read shared memory in search of a build-id
+            argv.append("--file-validation=filesize")
+        criu.start(argv, images, self.carried.memory.lookups(self.root, found, thorough=True))
 
-        CRIU is not killed if the engine disconnects, because that could kill the part too.
-        """
-        process = os.pidfd_open(criu)
-        try:
-            ready = self.criu_calls.serve_until([process, said], timeout)
-            if said in ready:
-                return bool(os.read(said, 1))
-            if process not in ready:
-                os.kill(criu, _KILL)  # the kernel lets go of what it held
-            return False
-        finally:
-            os.close(process)
+    def _take_over(self, criu: ScriptedCriu, images: int, parent: int, patience: int) -> None:
+        """Let criu leave the saved part stopped, and hold it by ptrace instead, unnoticed by its parent."""
+        news = ChildNews(processes.tasks())  # also of the parent that stays
+        with ThreadHold() as above:
+            if parent > 1:
+                above.take(lambda: [parent], _PARENT_S * patience)
+            try:
+                self.stopping = True
+                criu.go_on()
+                if criu.wait():
+                    raise Refused("criu could not save it", log=criu_images.log_of(images, "dump.log"))
+                self.pids = [task.pid for task in self._found()]
+                self.held.take_stopped(self.pids, _STOPS_S * patience)
+                for pid in reversed(self.pids):
+                    if pid not in self.carried.asleep and pid in self.held.threads:
+                        # Do this while the parent is held, or the parent would be notified later.
+                        stops.continue_held(pid, reported=pid in self.carried.reports.continued)
+                self.stopping = False
+            finally:
+                _forget_stops(above, [], interrupted_calls.Waits(), news)
 
-    def _status(self, criu: int) -> int:
-        """Wait for the end of criu."""
-        with open(os.pidfd_open(criu), "rb", buffering=0) as process:
-            self.criu_calls.serve_until([process.fileno()])
-        return os.waitpid(criu, 0)[1]
-
-    def _finish(self, call: dict[str, Any], images: int) -> int:
+    def _finish(self, call: SavePartCall, images: int) -> int:
         """Convert the part's images for use in a pod; return their size."""
         found = [task for task in self._found() if task.pid in self.pids]
+        self._check(found)
         terminal_files.correct(images, self.pids, call["key"], keys_come=0 in call["tty"])
         outsider.join_pod(images, self.root, found[0].sid, found[0].pgid)
-        self.carried.fix_images(images, found)
+        self.carried.fix_images(images, found, self.usual)
         self.signals = stops.saved_signals(images, self.root)
         tty = call["tty"]
         pty = outsider.terminal(self.root, tty[0], call["key"], self.root, raw=True) if tty else None
@@ -347,7 +333,7 @@ class Departure:
 
     # -- replacing or resuming
 
-    def _replace(self, call: dict[str, Any]) -> dict[str, Any]:
+    def _replace(self, call: ReplacePartCall) -> dict[str, object]:
         """Replace the part with its deputy.  On failure the part is unchanged and still held."""
         machine = ptrace.MACHINES.get(os.uname().machine)
         if machine is None:
@@ -358,33 +344,46 @@ class Departure:
             _install_program(DEPUTY.encode(), call["program"])
         seizure = Seizure(self.root, self.pids, os.getuid(), self.held)
         words = [word.encode() for word in (os.path.basename(DEPUTY), *call["words"])]
+        self._undo.on_rollback("its robust mutexes", self.carried.memory.exits.arm)
         self.carried.memory.exits.disarm_original(frozen=False)
         if self.shared:
             words.append(self.shared.give(self.root).encode())
-        seizure.replace(DEPUTY.encode(), words, [], machine)
-        self.gone = True
-        if self.shared:
-            self.shared.close()
-        seizure.drop_signals(self.signals)
-        seizure.kill_others()
-        seizure.leave()
+        try:
+            seizure.replace(DEPUTY.encode(), words, [], machine)
+        except SeizeError as error:
+            raise Refused(str(error)) from error
+        self._undo.commit()
+        last_steps: list[Repair] = [
+            ("the descriptors that it shares", self.shared.close if self.shared else lambda: None),
+            ("its pending signals", lambda: seizure.drop_signals(self.signals)),
+            ("its processes", seizure.kill_others),
+            ("the stop of its deputy", seizure.leave),
+        ]
+        repair(last_steps, self._tell_user)  # the part is gone from here, so the move must go on
         return {}
 
-    def _let_go(self) -> None:
-        """Roll back, and resume the part unchanged."""
-        if self.shared:
-            self.shared.take_back(self.root)
-        self.carried.roll_back()
-        self.carried.memory.exits.arm()
-        ignored_traps.ignore_again(self.carried.trapless, self.held.threads)
-        _forget_stops(self.held, self.carried.asleep, self.carried.waits, self.carried.reports.news)
-        waking.send_again(self.carried.reports.pending)
-        for pid in self.carried.owed:
-            if pid in self.held.threads:
-                os.kill(pid, _CONT)
-        self.held.release()
-        if self.stopping:  # CRIU has left them stopped, and we did not get hold of all
-            for task in reversed(self._found()):
-                if task.pid not in self.carried.asleep and task.state not in "ZX":
-                    os.kill(task.pid, _CONT)
+    def _resume_on_rollback(self) -> None:
+        """Register how the part resumes unchanged.  Each undo does nothing if the dump has not come that far."""
+        carried, held = self.carried, self.held
+        self._undo.on_rollback("the stop of its processes", self._continue_unheld)
+        self._undo.on_rollback("the stop of its processes", held.release)
+        self._undo.on_rollback("its pending signals", self._send_signals_again)
+        self._undo.on_rollback(
+            "its signals and waiting calls",
+            lambda: _forget_stops(held, carried.asleep, carried.waits, carried.reports.news),
+        )
+        self._undo.on_rollback("its SIGTRAP", lambda: ignored_traps.ignore_again(carried.trapless, held.threads))
+        carried.on_rollback(self._undo)
+        if shared := self.shared:
+            self._undo.on_rollback("its descriptors", lambda: shared.take_back(self.root))
+
+    def _send_signals_again(self) -> None:
+        held = self.held.threads
+        processes.resume([pid for pid in self.carried.owed if pid in held])
+        waking.send_again([row for row in self.carried.reports.pending if row[0] in held])
+
+    def _continue_unheld(self) -> None:
+        if self.stopping:
+            asleep = self.carried.asleep
+            processes.resume([task.pid for task in reversed(self._found()) if task.pid not in asleep])
             self.stopping = False

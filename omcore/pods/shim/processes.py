@@ -165,6 +165,12 @@ def pending(pid: int, number: int) -> bool:
         return False
 
 
+def waiting(pid: int, numbers: tuple[int, ...]) -> list[int]:
+    """Return those of these signals that are pending for a process."""
+    due = int(procfs.status_or_empty(pid).get("ShdPnd", "0"), 16)
+    return [number for number in numbers if due >> number - 1 & 1]
+
+
 def held_back(pid: int, numbers: tuple[int, ...]) -> list[int]:
     """Return those of these signals that are pending for a process and blocked by its main thread."""
     try:
@@ -197,6 +203,11 @@ def stopped_by_user(found: list[Task]) -> list[int]:
 def stop(pids: list[int]) -> None:
     """Send SIGSTOP to each of these processes that still exists."""
     _signal_each(pids, SIGSTOP)
+
+
+def resume(pids: list[int]) -> None:
+    """Send SIGCONT to each of these processes that still exists."""
+    _signal_each(pids, SIGCONT)
 
 
 def _signal_each(pids: list[int], number: int) -> None:

@@ -48,9 +48,8 @@ class SilencedConnections:
 
     def end(self, tasks: list[Task]) -> None:
         """Let the silenced sockets receive packets again.  The kernel retransmits what was dropped."""
-        options, self._options = self._options, {}
-        for one, sock in _borrowed(tcp.connections(tasks, tcp.ANY_STATE) if options else []):
-            for option, value in options.get(one.inode, {}).items():
+        for one, sock in _borrowed(tcp.connections(tasks, tcp.ANY_STATE) if self._options else []):
+            for option, value in self._options.get(one.inode, {}).items():
                 sock.setsockopt(*option, value)
 
 

@@ -11,17 +11,16 @@ import fcntl
 import os
 import select
 import struct
-import sys
 import termios
 
 from omcore.host.linux import procfs
 from omcore.pods.shim import processes, terminal
+from omcore.pods.shim.carried.kind import Changed, Kind, Tree
 from omcore.pods.shim.open_files import events
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Iterable
-    from typing import Any
 
 Unread = tuple[int, int, bytes, bytes]
 """PID and descriptor of a master, the output that it has not read, and the input that its slave has not read."""
@@ -32,15 +31,67 @@ _SMALL, _LARGE = 256, 1792
 """A terminal holds 12 to 23 KB, depending on the sizes of the writes.  Small ones and then two large ones fit most."""
 
 
+class InnerTerminals(Kind):
+    """The unread bytes that are out of their terminals while the job is frozen."""
+
+    def __init__(self) -> None:
+        self._unread: list[Unread] = []
+
+    def prepare_images(self, tree: Tree) -> None:
+        """Empty the terminals."""
+        if not tree.running:
+            _empty(tree.pids, self._unread)
+
+    def collect_again(self, tree: Tree) -> None:
+        """Refuse a job that had no terminal when it was left running."""
+        if masters(tree.pids):
+            raise Changed("it has just made a terminal")
+
+    def save(self, tree: Tree) -> None:
+        """Add the unread bytes to relay.img."""
+        tree.saved["terminals"] = [list(row) for row in self._unread]
+
+    def load(self, tree: Tree) -> None:
+        """Load the unread bytes; raises ValueError or TypeError."""
+        saved = tree.saved.get("terminals", [])
+        if any([type(one) for one in row] != [int, int, bytes, bytes] for row in saved):
+            raise ValueError("terminals: a malformed row")
+        self._unread = [tuple(row) for row in saved]
+
+    def give(self, tree: Tree) -> None:
+        """Open and close the slaves, so that a restored master sees a hangup if nobody else has its slave open.
+
+        CRIU leaves such a slave unopened, and the master's reader would wait for ever.
+        """
+        for pid, fd, _, _ in self._unread:
+            with _Borrowed(pid, fd) as pty:
+                pty.slave()
+
+    def roll_back(self, tree: Tree) -> None:
+        """Write the unread bytes back into all terminals that take them, and then raise the error of another."""
+        failure = None
+        while self._unread:
+            pid, fd, printed, typed = self._unread.pop()
+            try:
+                with _Borrowed(pid, fd) as pty:
+                    terminal.retype(pty.master, pty.slave(), typed, _write_all)
+                    _reprint(pty.slave(), printed)
+            except (OSError, termios.error) as error:
+                failure = error if procfs.state(pid) not in "ZX" else failure
+        if failure:
+            raise failure
+
+    before_resume = roll_back
+
+
 def masters(pids: Iterable[int]) -> list[tuple[int, int]]:
     """Return the PID and descriptor of every terminal master that these processes hold."""
     return [(pid, fd) for pid, fd, target in procfs.descriptors(pids) if target in terminal.MASTERS]
 
 
-def empty(pids: list[int]) -> list[Unread]:
-    """Drain the ptys of stopped processes; return (PID, fd, output, input) for each that had data or has hung up."""
+def _empty(pids: list[int], found: list[Unread]) -> None:
+    """Drain the ptys of stopped processes, and add each to `found` that had data or has hung up."""
     opened = {target for _, _, target in procfs.descriptors(pids)}
-    found = []
     for pid, fd in masters(pids):
         try:
             with _Borrowed(pid, fd) as pty:
@@ -53,35 +104,6 @@ def empty(pids: list[int]) -> list[Unread]:
                         found.append((pid, fd, printed, typed))
         except (OSError, termios.error):
             continue  # CRIU saves it in its own way
-    return found
-
-
-def hang_up(unread: list[Unread]) -> None:
-    """Open and close these slaves, so that a restored master sees a hangup if nobody else has its slave open.
-
-    CRIU leaves such a slave unopened, and the master's reader would wait for ever.  Raises OSError.
-    """
-    for pid, fd, _, _ in unread:
-        with _Borrowed(pid, fd) as pty:
-            pty.slave()
-
-
-def refill(unread: list[Unread]) -> None:
-    """Write the unread bytes that `empty` took back into their terminals; the job must still be stopped."""
-    for pid, fd, printed, typed in unread:
-        try:
-            with _Borrowed(pid, fd) as pty:
-                terminal.retype(pty.master, pty.slave(), typed, _write_all)
-                _reprint(pty.slave(), printed)
-        except (OSError, termios.error) as error:
-            print(f"unread bytes in a terminal of process {pid} are lost: {error}", file=sys.stderr, flush=True)
-
-
-def load(saved: Any) -> list[Unread]:
-    """Validate the unread terminal data from relay.img; raises ValueError or TypeError."""
-    if any([type(one) for one in row] != [int, int, bytes, bytes] for row in saved):
-        raise ValueError("terminals: a malformed row")
-    return [tuple(row) for row in saved]
 
 
 class _Borrowed:

@@ -11,13 +11,33 @@ if TYPE_CHECKING:
 
     from omcore.pods.shim.carried.clocks import Clock
     from omcore.pods.shim.processes import Task
+    from omcore.pods.shim.transaction import Transaction
+
+
+class Changed(ValueError):
+    """The tree changed while it was being stopped, so what was read of it before does not hold."""
+
+
+class WholeJob:
+    """What the kinds that only a whole job can have must know of its pod.
+
+    `tcp`: what becomes of connections.  `terminal`: CRIU's name of the job's own.  `tap`: it uses home's network.
+    """
+
+    def __init__(self, tcp: str = "", terminal: str = "", tap: bool = False) -> None:
+        self.tcp = tcp
+        self.terminal = terminal
+        self.tap = tap
 
 
 class Tree:
-    """The process tree, as passed to each method of a `Kind`.  `tasks` is empty in the steps after `save`."""
+    """The process tree, as passed to each method of a `Kind`.  `tasks` is empty in the steps without processes."""
 
-    images: int  # the directory: in `prepare_images`, `fix_images`, `save` and `before_restore`
-    saved: dict[str, Any]  # the entries of relay.img: in `save`, `before_restore` and `load`
+    images: int  # the directory: from `prepare_images` to `save`, and from `before_restore` to `give`
+    saved: dict[str, Any]  # the entries of relay.img: in `save`, and from `before_restore` to `give`
+    running: bool  # in `prepare_images`: CRIU will stop the tree
+    until_restored: Transaction  # in `before_restore`: what is undone as soon as CRIU has ended
+    hold: Callable[[list[int]], int]  # in `before_restore`: starts a process that keeps descriptors open until then
     clock: Clock  # in `save`, `load` and `before_resume`
     last_copy: bool  # in `before_restore`: to refuse the restore would lose the job
 
@@ -36,14 +56,34 @@ class Tree:
 class Kind:
     """Hooks that carry one kind of process state, such as timers, through a dump or restore.  All default to no-ops."""
 
+    @property
+    def name(self) -> str:
+        """What messages call this state."""
+        return type(self).__module__.rpartition(".")[2].replace("_", " ")
+
+    def has(self, step: Callable[[Kind, Tree], None]) -> bool:
+        """Return whether this kind does anything at a step."""
+        action = getattr(self, step.__name__)
+        return getattr(action, "__func__", action) is not step
+
+    def look_while_running(self, tree: Tree) -> None:
+        """Record how the tree is before the freeze, for a comparison."""
+
     def collect(self, tree: Tree) -> None:
-        """Record what a stop would hide or change; the tree may still be running."""
+        """Record what SIGSTOP or CRIU would hide or change.  Unless the tree is held, `collect_again` follows."""
+
+    def collect_again(self, tree: Tree) -> None:
+        """Correct what `collect` has read of a running tree, now that CRIU has stopped it; may raise `Changed`."""
+        self.collect(tree)
 
     def prepare_images(self, tree: Tree) -> None:
         """Prepare the processes and the image directory, just before CRIU dumps."""
 
     def look_at_original(self, tree: Tree) -> None:
         """Record what the dump may change in the stopped tree."""
+
+    def take_out(self, tree: Tree) -> None:
+        """Remove or silence what CRIU cannot save of the stopped tree."""
 
     def fix_images(self, tree: Tree) -> None:
         """Correct the images that CRIU has written."""
@@ -52,7 +92,7 @@ class Kind:
         """After the dump, add this kind's state to `tree.saved`, which is written to relay.img."""
 
     def roll_back(self, tree: Tree) -> None:
-        """Undo the changes to the original.  Any earlier step may have failed, or may not have run."""
+        """Undo the changes to the original.  Any earlier step, and this one, may have failed or not have run."""
 
     def before_restore(self, tree: Tree) -> None:
         """Prepare the images and the destination for CRIU."""
@@ -87,6 +127,11 @@ class Entry(Kind):
         self._key, self._look, self._give, self._length = key, look, give, length
         self._value: Any = []
 
+    @property
+    def name(self) -> str:
+        """What messages call this state."""
+        return self._key.replace("_", " ")
+
     def save(self, tree: Tree) -> None:
         """Read the state of the stopped original."""
         tree.saved[self._key] = self._look(tree)
@@ -115,15 +160,25 @@ class UndoneEntry(Entry):
 
 
 class Pids(Kind):
-    """Carries a list of PIDs, selected by `find` before the tree is stopped, to the code that resumes the tree."""
+    """Carries a list of PIDs, selected by `find` before the tree is stopped, to the code that resumes the tree.
 
-    def __init__(self, key: str, find: Callable[[Tree], list[int]]) -> None:
-        self._key, self._find = key, find
+    `find_again` selects them once CRIU has stopped it; None if that cannot be done.
+    """
+
+    def __init__(
+        self, key: str, find: Callable[[Tree], list[int]], find_again: Callable[[Tree], list[int]] | None = None
+    ) -> None:
+        self._key, self._find, self._find_again = key, find, find_again
         self.pids: list[int] = []
 
     def collect(self, tree: Tree) -> None:
         """Select the PIDs to carry, by calling `find` on the tree."""
         self.pids = self._find(tree)
+
+    def collect_again(self, tree: Tree) -> None:
+        """Select the PIDs again, if that can be done."""
+        if self._find_again:
+            self.pids = self._find_again(tree)
 
     def save(self, tree: Tree) -> None:
         """Add the selected PIDs to relay.img."""

@@ -14,11 +14,12 @@ from omcore.pods.shim import criu_images, processes
 from omcore.pods.shim.carried import stops
 from omcore.pods.shim.carried.agent import PRIVATE_ANONYMOUS, Agent
 from omcore.pods.shim.carried.holding import have_it_call
+from omcore.pods.shim.carried.kind import Kind, Tree
+from omcore.pods.shim.failures import Refused
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
-    from typing import Any
 
 _SHARED, _FIXED, _NO_FILE = 1, 0x10, 2**64 - 1  # of mmap()
 _DONT_FORK = 10  # of madvise()
@@ -41,25 +42,28 @@ def used(pids: Iterable[int]) -> list[tuple[int, int]]:
     return [(pid, number) for pid, number, link in procfs.descriptors(pids) if link == io_uring.LINK]
 
 
-class Rings:
-    """The io_uring rings currently removed from a stopped job.  The methods raise OSError, ValueError or SeizeError."""
+class Rings(Kind):
+    """The io_uring rings that are out of the stopped job."""
 
     def __init__(self) -> None:
         self._lacking: list[Ring] = []
 
-    def take_out(self, pids: list[int]) -> None:
-        """Remove the job's io_uring rings.  Call `put_back` before the job resumes, even if this fails."""
-        found = used(pids)
+    def take_out(self, tree: Tree) -> None:
+        """Remove the job's rings, unless a cgroup holds it so that it can make no calls.  Raises Refused."""
+        found = [] if tree.frozen else used(tree.pids)
         inodes = {os.stat(f"/proc/{pid}/fd/{number}").st_ino: (pid, number) for pid, number in found}
-        if len(inodes) < len(found):
-            raise ValueError("its processes share an io_uring")
-        _inside([_look(*where, inode) for inode, where in inodes.items()], self._take_out)
-        for pid in {pid for pid, _ in found}:
-            _end_workers(pid)
+        try:
+            if len(inodes) < len(found):
+                raise ValueError("its processes share an io_uring")
+            _inside([_look(*where, inode) for inode, where in inodes.items()], self._take_out)
+            for pid in {pid for pid, _ in found}:
+                _end_workers(pid)
+        except ValueError as error:
+            raise Refused.for_now(str(error)) from error
 
-    def save(self) -> list[list[Any]]:
-        """Return the removed io_uring rings as rows for relay.img."""
-        return [
+    def save(self, tree: Tree) -> None:
+        """Add the removed rings to relay.img."""
+        tree.saved["rings"] = [
             [
                 one.state.shape.layout,
                 one.state.counters,
@@ -70,18 +74,22 @@ class Rings:
             for one in self._lacking
         ]
 
-    def restore(self, saved: list[list[Any]]) -> None:
-        """Give a restored job its io_uring rings."""
+    def load(self, tree: Tree) -> None:
+        """Load the rings from relay.img."""
         self._lacking = [
             Ring(io_uring.State.load(*state), criu_images.rows([descriptor], 3)[0], criu_images.rows(places, 4))
-            for *state, descriptor, places in saved
+            for *state, descriptor, places in tree.saved.get("rings", [])
         ]
-        self.put_back()
 
-    def put_back(self) -> None:
-        """Recreate the job's io_uring rings; the job must not be held by ptrace."""
+    def give(self, tree: Tree) -> None:
+        """Recreate the rings; the job must not be held by ptrace."""
         rings, self._lacking = self._lacking, []
-        _inside([ring for ring in rings if procfs.state(ring.pid) not in "ZX"], _put_back)
+        try:
+            _inside([ring for ring in rings if procfs.state(ring.pid) not in "ZX"], _put_back)
+        except ptrace.SeizeError as error:
+            raise ValueError(f"io_uring: {error}") from error
+
+    roll_back = give
 
     def _take_out(self, agent: Agent, rings: list[Ring]) -> None:
         for ring in rings:  # check that each ring can be recreated before removing any

@@ -37,7 +37,7 @@ _THREAD, _SCHEDULING = 5, (3, 4, 5)  # of core_entry in CRIU's images/core.proto
 
 
 class ThreadSettings(Kind):
-    """The settings of a tree's threads.  `CarriedState` reads them before all other state, and applies them last."""
+    """The settings of a tree's threads.  `CarriedState` reads them before `fix_images`, and applies them last."""
 
     def __init__(self) -> None:
         self.wanted: dict[int, Settings] = {}

@@ -122,6 +122,7 @@ class SignalTimers(Kind):
     def __init__(self) -> None:
         self._found: list[Timer | Signal] = []
         self._clock: clocks.Clock | None = None
+        self._reader: _Reader | None = None  # the latest, which may have failed to give back what it took
         self._calendar = 0  # by how much it was ahead of the job's clock at the dump
 
     def save(self, tree: Tree) -> None:
@@ -131,7 +132,7 @@ class SignalTimers(Kind):
         for pid in () if tree.frozen else tree.living:
             saved = [one for one in alarms.saved_timers(tree.images, pid) if _carried(one)]
             if any(one.left or one.every for one in saved):
-                reader = _Reader(tree.images, pid, tree.clock, saved)
+                reader = self._reader = _Reader(tree.images, pid, tree.clock, saved)
                 try:
                     found += reader.read()
                 except ptrace.SeizeError as error:
@@ -140,6 +141,11 @@ class SignalTimers(Kind):
         if found or taken:
             calendar = time.time_ns() - tree.clock.now()
             tree.saved["alarms"] = {"rows": [one.row() for one in found], "taken": taken, "calendar": calendar}
+
+    def roll_back(self, tree: Tree) -> None:
+        """Give the original the timers and signals that a failed `save` still has."""
+        if self._reader:
+            self._reader.give_back()
 
     def before_restore(self, tree: Tree) -> None:
         """Take the timers and their signals out of the images."""
@@ -177,6 +183,7 @@ class _Reader:
         self._saved = {one.name: one for one in sorted(saved, key=lambda one: one.left)}
         self._ahead: dict[int, Timer] = {}  # by name: the timers whose signal we have not taken
         self._queue: list[Timer | Signal] = []  # what we have taken, and must give back
+        self._given = 0  # of the queue
         self._fired: dict[int, tuple[Timer, list[tuple[int, range]]]] = {}  # with each signal's periods, and when taken
         self._disarmed: set[int] = set()
         self.taken: list[list[int]] = []  # each thread, with the number of each signal that `read` has for it
@@ -192,16 +199,22 @@ class _Reader:
         infos = [info for thread in pending for info in stops.saved_infos(self._images, thread)] if numbers else []
         numbers = {number for number in numbers if _count(infos, number) <= _MOST_SIGNALS}
         self.taken = [[thread, number] for thread in pending for number in numbers]
-        try:
-            for thread in (thread for thread, its in pending.items() if its & numbers):
-                with Inside(thread) as agent:
-                    for number in sorted(numbers):
-                        self._take_all(agent, thread, number)
-        finally:
-            _give(self._queue, self._clock)
+        for thread in (thread for thread, its in pending.items() if its & numbers):
+            with Inside(thread) as agent:
+                for number in sorted(numbers):
+                    self._take_all(agent, thread, number)
+        self.give_back()
         # A signal that somebody has sent since the dump is not the copy's: a deputy passes it on.
         queue = [one for one in self._queue if isinstance(one, Timer) or one.info in infos or _of_timer(one.info)]
         return [*queue, *sorted(self._ahead.values(), key=lambda timer: timer.due)]
+
+    def give_back(self) -> None:
+        """Return to the process what `read` has taken from it and not returned yet."""
+        for thread, some in groupby(self._queue[self._given :], key=lambda one: one.thread):
+            with Inside(thread) as agent:
+                for one in some:
+                    one.give(agent, self._clock)
+                    self._given += 1
 
     def _look(self, agent: Agent, timer: alarms.Saved) -> None:
         due, every = self._setting(agent, timer.name)

@@ -2,10 +2,10 @@
 
 `CarriedState` lists the kinds of state, and takes each through the steps of `kind.Kind`:
 
-    at the source       `collect` and `prepare_images` before CRIU runs; `fix_images` and `save` after it
-    at the destination  `load` and `give` on the restored, stopped copy; `before_resume` when it may run
+    at the source       `collect`, `prepare_images` and `take_out` before CRIU runs; `fix_images` and `save` after it
+    at the destination  `before_restore`; `load` and `give` on the stopped copy; `before_resume` when it may run
 
-What only a whole job can have (connections, io_uring, terminals of its own) stays with `dump.py`.
+Any step may raise any exception.  The caller's `Transaction` then undoes what each kind has done.
 """
 
 from __future__ import annotations
@@ -14,13 +14,16 @@ from omcore.host.linux import procfs
 from omcore.pods.shim import criu_images, limits, processes, socket_options
 from omcore.pods.shim.carried import (
     alarms,
+    clocks,
     early_signals,
     ignored_traps,
+    inner_terminals,
     inotify,
     interrupted_calls,
     labels,
     listings,
     loopback,
+    rings,
     settings,
     signal_timers,
     socket_names,
@@ -31,6 +34,7 @@ from omcore.pods.shim.carried import (
     waking,
 )
 from omcore.pods.shim.carried.descriptors import (
+    connections,
     datagrams,
     deleted_files,
     epoll_sets,
@@ -44,10 +48,11 @@ from omcore.pods.shim.carried.descriptors import (
     terminal_files,
     timers,
     unix_connections,
+    unnamed_files,
     unread_pipes,
 )
 from omcore.pods.shim.carried.interrupted_calls import Waits
-from omcore.pods.shim.carried.kind import Entry, Kind, Pids, Step, Tree, UndoneEntry
+from omcore.pods.shim.carried.kind import Changed, Entry, Kind, Pids, Step, Tree, UndoneEntry, WholeJob
 from omcore.pods.shim.carried.memory.state import Memory
 from omcore.pods.shim.proof.check import Original
 
@@ -57,22 +62,31 @@ if TYPE_CHECKING:
     from typing import Any
 
     from omcore.pods.shim.carried.clocks import Clock
+    from omcore.pods.shim.transaction import Repair, Transaction
 
 
-def criu_words(found: list[processes.Task], root: int, connections: str = "") -> list[str]:
-    """Return the extra CRIU options for dumping this tree; `connections` says how TCP connections are handled."""
-    closing = not connections and tcp.finished(found)
+def criu_words(found: list[processes.Task], root: int, mode: str = "") -> list[str]:
+    """Return the extra CRIU options for dumping this tree; `mode` says how TCP connections are handled."""
+    closing = not mode and tcp.finished(found)
     return terminal_files.criu_words(root) + (["--tcp-close"] if closing else [])
 
 
 class CarriedState:
     """The state of one process tree that CRIU leaves behind or restores inexactly.
 
-    `rootless`: CRIU runs in a user namespace.  `verify`: the fingerprint covers all memory.  The methods raise OSError
-    or ValueError; those of the destination also KeyError or TypeError for a damaged image.
+    `rootless`: CRIU runs in a user namespace.  `verify`: the fingerprint covers all memory.  `whole`: None
+    where a part or an adopted process is dumped.  The methods raise OSError or ValueError; those of the destination
+    also KeyError or TypeError for a damaged image.
     """
 
-    def __init__(self, root: int = 0, rootless: bool = False, frozen: bool = False, verify: bool = False) -> None:
+    def __init__(
+        self,
+        root: int = 0,
+        rootless: bool = False,
+        frozen: bool = False,
+        verify: bool = False,
+        whole: WholeJob | None = None,
+    ) -> None:
         self.root = root
         self.rootless = rootless
         self.frozen = frozen  # a cgroup holds the original, so that it cannot make calls for us
@@ -80,13 +94,15 @@ class CarriedState:
         self._original = Original(rootless, verify)
         self.reports = stop_reports.StopReports()
         self._asleep = stop_reports.UserStops()
-        self._owed = Pids("owed", lambda tree: waking.owed(tree.tasks))
+        self._owed = Pids(
+            "owed", lambda tree: waking.owed(tree.tasks), lambda tree: waking.owed_in_images(tree.images, tree.living)
+        )
         self._trapless = Pids("trapless", lambda tree: ignored_traps.find(tree.pids))
         self._calls = interrupted_calls.InterruptedCalls()
         self._settings = settings.ThreadSettings()
-        self._kinds = self._list_kinds()
+        self._kinds = self._list_kinds(whole)
 
-    def _list_kinds(self) -> list[Kind]:
+    def _list_kinds(self, whole: WholeJob | None) -> list[Kind]:
         """Return all kinds of state.  Every step takes them in this order."""
         memory, original = self.memory, self._original  # a closure over `self` would be a reference cycle
 
@@ -94,6 +110,13 @@ class CarriedState:
             tree.saved |= memory.save(tree.images, original.mappings(tree.tasks), tree.frozen)
 
         return [
+            Step(Kind.before_restore, _prepare_named_pipes),
+            Step(Kind.before_restore, _prepare_deleted_files),
+            Step(Kind.before_restore, lambda tree: unnamed_files.prepare(tree.images, tree.hold)),
+            Step(Kind.before_restore, lambda tree: start_times.prepare(tree.images, tree.saved.get("starts"))),
+            Step(Kind.before_restore, lambda tree: clocks.go_on(tree.images) if tree.rootless else None),
+            *(_kinds_of_a_whole_job(whole) if whole else ()),  # early: leaving repair mode resets SO_REUSEADDR
+            Step(Kind.give, lambda tree: memory.give(tree.images, tree.saved, tree.pids)),
             Step(Kind.fix_images, lambda tree: memory.correct_names(tree.images, tree.pids)),
             Step(Kind.before_restore, lambda tree: memory.before_restore(tree.images, tree.saved)),
             Step(Kind.save, lambda tree: proc_files.correct_names(tree.images, tree.pids)),
@@ -102,7 +125,7 @@ class CarriedState:
             Entry("limits", lambda tree: limits.look(tree.living), limits.give, limits.SAVED),
             Entry("listings", lambda tree: listings.look(tree.pids), listings.go_on, listings.SAVED),
             socket_names.SocketNames(),
-            nfs_links.NfsLinks(),  # after the socket names, which may refuse a restore; before rollbacks that may fail
+            nfs_links.NfsLinks(),  # after the socket names, which may refuse a restore
             UndoneEntry("reuse", lambda tree: reuse.look(tree.pids), reuse.give, reuse.SAVED),
             timers.Timers(),
             signal_timers.SignalTimers(),
@@ -137,17 +160,57 @@ class CarriedState:
         for kind in self._kinds:
             getattr(kind, step.__name__)(tree)
 
+    def _repairs(self, step: Callable[[Kind, Tree], None], clock: Callable[[], Clock] | None = None) -> list[Repair]:
+        """Return a step as one action for each kind, so that a kind that fails does not skip the others."""
+
+        def of(kind: Kind) -> Repair:
+            def action() -> None:
+                tree = Tree(self.root, self.rootless, self.frozen, clock=clock() if clock else None)
+                getattr(kind, step.__name__)(tree)
+
+            return f"its {kind.name}", action
+
+        return [of(kind) for kind in self._kinds if kind.has(step)]
+
     # -- at the source
 
-    def collect(self, found: list[processes.Task], waits: Waits, usual: settings.Settings) -> None:
-        """Record the process state that a stop would hide or change; the tree may still be running."""
+    def on_rollback(self, dump: Transaction) -> None:
+        """Register how each kind undoes what a dump, or the restore of a copy, changes for the original."""
+        for one in reversed(self._repairs(Kind.roll_back)):
+            dump.on_rollback(*one)
+
+    def look_while_running(self, found: list[processes.Task]) -> None:
+        """Record how the tree is before the freeze, where that is compared with the frozen tree."""
+        self._run(Kind.look_while_running, tasks=found)
+
+    def collect(self, found: list[processes.Task], waits: Waits) -> None:
+        """Record the state that SIGSTOP or CRIU would hide or change.  If the tree runs, call `collect_again` too."""
         self._calls.waits = waits
-        self._settings.wanted = settings.of_tree([task.pid for task in found], usual)
         self._run(Kind.collect, tasks=found)
 
-    def prepare_images(self, images: int, found: list[processes.Task]) -> None:
-        """Write what CRIU must find among the images when it starts."""
-        self._run(Kind.prepare_images, tasks=found, images=images)
+    def collect_again(self, images: int, found: list[processes.Task]) -> None:
+        """Correct what was collected of a running tree, now that CRIU has saved it.
+
+        Raises `Changed` if a process has stopped or continued meanwhile, since what wait() reports of it is unknown.
+        """
+        before = self.asleep
+        self._run(Kind.collect_again, tasks=stop_reports.as_saved(images, found), images=images)
+        if self.asleep != before:
+            raise Changed("one of its processes has just stopped or continued")
+
+    def correct_stops(self, asleep: list[int]) -> bool:
+        """Note which processes were stopped already when we stopped the rest; return whether `collect` found those."""
+        same, self._asleep.pids = sorted(self.asleep) == asleep, asleep
+        return same
+
+    def prepare_images(self, images: int, found: list[processes.Task], running: bool) -> None:
+        """Prepare the tree and the directory of images for CRIU.  `running`: CRIU will stop the tree."""
+        self._run(Kind.prepare_images, tasks=found, images=images, running=running)
+
+    def take_out(self, found: list[processes.Task]) -> None:
+        """Look at the stopped tree, and then remove or silence what CRIU cannot save."""
+        self.look_at_original(found, early=True)
+        self._run(Kind.take_out, tasks=found)
 
     def look_at_original(self, found: list[processes.Task], early: bool = False) -> None:
         """Record the stopped tree's state, to compare the copy with.  Only the first call counts; `save` calls it.
@@ -158,8 +221,20 @@ class CarriedState:
             self._original.look(found, early)
             self._run(Kind.look_at_original, tasks=found)
 
-    def fix_images(self, images: int, found: list[processes.Task]) -> None:
-        """Correct the images that CRIU has written."""
+    def fix_images(
+        self,
+        images: int,
+        found: list[processes.Task],
+        usual: settings.Settings,
+        missing: settings.Missing | None = None,
+    ) -> None:
+        """Correct the images that CRIU has written.
+
+        Settings of threads are carried if they differ from `usual`, or are `missing` because this node lacks them.
+        """
+        self._settings.wanted = settings.of_tree([task.pid for task in found], usual)
+        if missing:
+            missing.add(self._settings.wanted)
         self._run(Kind.fix_images, tasks=found, images=images)
 
     def save(self, images: int, found: list[processes.Task], clock: Clock, own: dict[str, Any]) -> int:
@@ -182,41 +257,51 @@ class CarriedState:
         self._run(Kind.save, tasks=found, images=images, clock=clock, saved=state)
         state |= own
         state |= _finished_connections(found, state)
+        if state.get("rings"):
+            state["version"] = max(2, state["version"])  # an older pod would leave them out
         if state["unreadable"] or any(data for *_, data in state["unread_pipes"]):
             state["version"] = max(4, state["version"])  # an older pod would leave these pages and pipes empty
         criu_images.write_relay(images, state)
         return criu_images.sum_of_images(images)
 
-    def roll_back(self) -> None:
-        """Undo what the dump, or the restore of a copy, has changed for the original."""
-        self._run(Kind.roll_back)
-
     # -- at the destination
 
-    def before_restore(self, images: int, saved: dict[str, Any], last_copy: bool) -> None:
-        """Prepare the images, and set aside other programs' files that CRIU would delete; `drop_copy` puts them back.
+    def on_discard(self, restore: Transaction) -> None:
+        """Register how each kind undoes `before_restore` once the copy has been killed."""
+        for one in reversed(self._repairs(Kind.drop_copy)):
+            restore.on_rollback(*one)
 
-        `last_copy`: to refuse the restore would lose the job.
-        """
-        self._run(Kind.before_restore, images=images, saved=saved, last_copy=last_copy)
+    def before_restore(
+        self,
+        images: int,
+        saved: dict[str, Any],
+        last_copy: bool,
+        until_restored: Transaction,
+        hold: Callable[[list[int]], int],
+    ) -> None:
+        """Prepare the images, and set aside other programs' files that CRIU would delete.  See `Tree` for the rest."""
+        self._run(
+            Kind.before_restore,
+            images=images,
+            saved=saved,
+            last_copy=last_copy,
+            until_restored=until_restored,
+            hold=hold,
+        )
 
-    def drop_copy(self) -> None:
-        """Remove NFS links and put socket files back, after a restored copy has been killed."""
-        self._run(Kind.drop_copy)
-
-    def load(self, saved: dict[str, Any], clock: Clock) -> None:
+    def load(self, images: int, saved: dict[str, Any], clock: Clock) -> None:
         """Load the carried state from relay.img; an older engine writes fewer entries."""
-        self._run(Kind.load, saved=saved, clock=clock)
+        self._run(Kind.load, images=images, saved=saved, clock=clock)
 
-    def give(self, missing: settings.Missing) -> None:
+    def give(self, images: int, saved: dict[str, Any], found: list[processes.Task], missing: settings.Missing) -> None:
         """Give the restored copy what CRIU has left out; `missing` remembers what this node cannot give."""
-        self._run(Kind.give)
+        self._run(Kind.give, tasks=found, images=images, saved=saved)
         for thread, wanted in self.settings.items():
             missing.note(thread, settings.give(thread, wanted))
 
-    def before_resume(self, clock: Clock) -> None:
-        """Before the copy resumes: delete replaced socket files, rearm timerfds, and fix open /proc/PID/stat files."""
-        self._run(Kind.before_resume, clock=clock)
+    def before_resume(self, clock: Callable[[], Clock]) -> list[Repair]:
+        """Return what must be done just before the copy resumes, such as refilling terminals and rearming timers."""
+        return self._repairs(Kind.before_resume, clock)
 
     # -- for the code that stops and resumes the tree
 
@@ -244,6 +329,27 @@ class CarriedState:
     def settings(self) -> dict[int, settings.Settings]:
         """The settings of each thread that differ from the shim's."""
         return self._settings.wanted
+
+
+def _kinds_of_a_whole_job(job: WholeJob) -> list[Kind]:
+    """Return the kinds that a part or an adopted process cannot have, or for which `outsider.py` does otherwise."""
+    return [
+        connections.InnerConnections(job),
+        connections.KeptConnections(job),
+        rings.Rings(),
+        inner_terminals.InnerTerminals(),
+        Step(Kind.fix_images, lambda tree: terminal_files.correct(tree.images, tree.pids, job.terminal)),
+        Step(Kind.fix_images, lambda tree: criu_images.free_terminal(tree.images)),
+    ]
+
+
+def _prepare_named_pipes(tree: Tree) -> None:
+    named_pipes.prepare(tree.images, tree.rows("readers", named_pipes.SAVED))
+
+
+def _prepare_deleted_files(tree: Tree) -> None:
+    parents = deleted_files.prepare(tree.images)
+    tree.until_restored.on_rollback("the parents of deleted directories", lambda: deleted_files.remove_parents(parents))
 
 
 def _save_identities(tree: Tree) -> None:

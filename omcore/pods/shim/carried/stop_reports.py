@@ -2,7 +2,7 @@
 
 A restore stops every process by SIGSTOP, and a SIGCONT ends the freeze.  So a parent would hear of a stop that it has
 collected already, or hear of the wrong signal, and would miss that a child was continued.  That SIGCONT also discards
-stop signals that are blocked and pending.
+stop signals that are pending.
 """
 
 from __future__ import annotations
@@ -25,6 +25,7 @@ from omcore.pods.shim.processes import SIGCHLD, SIGSTOP
 _FROM_TERMINAL = (20, 21, 22)  # SIGTSTP, SIGTTIN, SIGTTOU
 _EXIT_CODE = 52  # field of /proc/PID/stat: the stop signal, until the parent has collected it
 _SHOWN_SINCE = (5, 17)
+_TASK, _TASK_STOPPED = 3, 3  # the field tc of core_entry in CRIU's images/core.proto; a value of its first field
 _WALL = 0x40000000
 _SIGINFO = struct.Struct("24xi100x")  # si_status
 
@@ -34,21 +35,24 @@ class StopReports(Kind):
 
     def __init__(self) -> None:
         self.continued: list[int] = []  # children whose parent has not collected that they were continued
-        self.pending: list[list[int]] = []  # PID and a stop signal that it blocks
+        self.pending: list[list[int]] = []  # PID and a stop signal that it has not taken yet
         self.news = stops.ChildNews()
         self._stopped: list[list[int]] = []  # PID; the signal to report, 0 if collected; whether SIGCHLD was pending
         self._told: dict[int, bool] = {}
 
     def collect(self, tree: Tree) -> None:
-        """Record a tree's pending wait() reports and blocked stop signals, before it is stopped."""
+        """Record a tree's pending wait() reports and stop signals, before it is stopped."""
+        self.continued = _continued([task.pid for task in tree.tasks if task.ppid > 1 and task.state not in "TZX"])
+        self.collect_again(tree)
+
+    def collect_again(self, tree: Tree) -> None:
+        """Record all but the reports of continued children, for which we cannot ask while CRIU traces them."""
         found, pids = tree.tasks, set(tree.pids)
         children = [task for task in found if task.ppid in pids and not task.ended]
         self._told = {task.pid: processes.pending(task.ppid, SIGCHLD) for task in children if task.state == "T"}
-        self.continued = _continued([task.pid for task in found if task.ppid > 1 and task.state not in "TZX"])
+        self.continued = [task.pid for task in found if task.pid in self.continued and task.state not in "TZX"]
         self.news = stops.ChildNews(found)
-        self.pending = [
-            [task.pid, number] for task in found for number in processes.held_back(task.pid, _FROM_TERMINAL)
-        ]
+        self.pending = [[pid, number] for pid in tree.living for number in processes.waiting(pid, _FROM_TERMINAL)]
 
     def save(self, tree: Tree) -> None:
         """Save the wait() reports; a dump does not change the report of a stopped child."""
@@ -115,6 +119,15 @@ class UserStops(Kind):
     def load(self, tree: Tree) -> None:
         """Load the PIDs of the processes that the user had stopped from relay.img."""
         self.pids = tree.saved["asleep"]
+
+
+def as_saved(images: int, found: list[processes.Task]) -> list[processes.Task]:
+    """Give these tasks the state that they had when CRIU stopped them, "T" or else "S", and return them."""
+    names = os.listdir(images)  # a daemon that has just left the tree has no image
+    for task in (task for task in found if not task.ended and f"core-{task.pid}.img" in names):
+        core = dict(criu_images.messages(images, f"core-{task.pid}.img")[0])
+        task.state = "T" if criu_images.varint(bytes(core[_TASK]), 1)[0] == _TASK_STOPPED else "S"
+    return found
 
 
 def _report(child: procfs.Stat, frozen: bool) -> int:

@@ -84,25 +84,24 @@ def saved_infos(images: int, thread: int) -> list[bytes]:
     return [bytes(dict(criu_images.fields(one))[1]) for queue in queues for _, one in criu_images.fields(queue)]
 
 
-def parent_listens(found: list[processes.Task]) -> bool:
-    """Return whether any parent watches SIGCHLD.  CRIU stops all at once, so the handler could start first."""
-    return any(processes.notices(pid, SIGCHLD) for pid in {task.ppid for task in found} - {0, 1})
-
-
-def stop_job() -> None:
+def stop_job() -> set[int]:
     """Stop all of the job before CRIU does, parents before their children: so none sees that a child was stopped.
 
     CRIU leaves a stopped job stopped even if the dump fails, so the traces can be removed in that case too.
+    Returns the processes that nobody else had told to stop.
     """
     until = time.monotonic() + _STANDS_S
     told: set[int] = set()
+    ours: set[int] = set()
     while time.monotonic() < until:
         fresh = {task.pid: task.ppid for task in processes.tasks() if task.pid not in told and _runs(task)}
         if not fresh:
-            return
+            break
         first = [pid for pid, parent in fresh.items() if parent not in fresh]
+        ours.update(pid for pid in first if not processes.pending(pid, SIGSTOP) and procfs.state(pid) != "T")
         stop_and_wait(first, until)
         told.update(first)
+    return ours
 
 
 def _runs(task: processes.Task) -> bool:

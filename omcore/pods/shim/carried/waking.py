@@ -30,6 +30,11 @@ def owed(found: list[processes.Task]) -> list[int]:
     return [task.pid for task in found if processes.pending(task.pid, SIGCONT)]
 
 
+def owed_in_images(images: int, pids: list[int]) -> list[int]:
+    """Return the processes that had a SIGCONT pending when CRIU saved them."""
+    return [pid for pid in pids if SIGCONT in stops.saved_signals(images, pid)]
+
+
 def go_on(
     stopped: list[processes.Task],
     asleep: list[int],
@@ -89,7 +94,7 @@ def _hold(pid: int) -> list[int]:
 
 
 def send_again(pending: list[list[int]]) -> None:
-    """Send the blocked stop signals that a SIGCONT has discarded; each row is a PID and a signal."""
+    """Send the pending stop signals that a SIGCONT has discarded; each row is a PID and a signal."""
     for pid, number in pending:
         try:
             os.kill(pid, number)

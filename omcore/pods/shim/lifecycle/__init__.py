@@ -6,6 +6,9 @@ Phases: empty -> running (start) -> frozen (dump) -> running (undo); empty -> re
 running -> ended.  While criu runs the phase is "dumping" or "restoring".  A stopped copy resumes only when an engine
 asks for it.
 
+A dump and a restore are transactions (`transaction.py`): any exception rolls them back, and `failures.py` turns it into
+the answer to the call.
+
 Any of these may die without causing a second running copy or leaving the only one stopped: CRIU during a dump
 (`dump.py`), a restore (`restore.py`) or a page transfer (`reaper.py`, `lazy_pages.py`); one process of a stopped copy
 (`hold.py`); the shim, since the whole pod dies with its PID 1.  The engine, its helper, fork servers and transfer

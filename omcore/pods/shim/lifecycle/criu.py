@@ -3,18 +3,22 @@
 from __future__ import annotations
 
 import os
+import select
 import time
 
 from omcore.pods.shim import criu_images, exec
 from omcore.pods.shim.ahead.skipping import Skipping
-from omcore.pods.shim.lifecycle.engine import Engine
+from omcore.pods.shim.failures import Refused
 from omcore.pods.shim.lifecycle.job import KILL
 from omcore.pods.shim.namespaces import Hardening, Host
 from omcore.pods.shim.proof.fingerprint import Fingerprint
+from omcore.pods.shim.transaction import Transaction
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any
+
+    from omcore.pods.protocol import CriuCall
 
 _KDAT = "/run/criu.kdat"
 
@@ -22,23 +26,27 @@ _KDAT = "/run/criu.kdat"
 class CriuRun:
     """A running criu: the call that it serves, its deadline and its images."""
 
-    def __init__(self, call: dict[str, Any], pid: int, images: int) -> None:
+    def __init__(self, call: CriuCall, pid: int, images: int) -> None:
         self.call = call
         self.pid = pid
         self.images = images
         self.started = time.monotonic()
         self.deadline = self.started + call["timeout"]
         self.expired = False
+        self.undo = Transaction()  # of the dump or restore
+        self.error: Exception | None = None  # of ours, while criu was at work
         self.skipping: Skipping | None = None  # of a dump after memory was copied ahead
         self.saved: dict[str, Any] = {}
         self.original: Fingerprint | None = None  # of a restore, if it could be read while criu worked
         self.born: set[int] = set()  # children of criu that stopped before their fork was reported
 
-    def fail(self, engine: Engine, log: str, text: str) -> None:
-        """Answer that criu has failed or timed out, with the end of the log file named `log`."""
+    def failure(self, log: str, text: str) -> Exception:
+        """Return why criu has failed or timed out, with the end of the log file named `log`."""
+        if self.error:
+            return self.error
         if self.expired:
             text = f"criu took longer than {self.call['timeout']:g} s"
-        engine.fail(self.call, text, log=criu_images.log_of(self.images, log), in_criu=True, late=self.expired)
+        return Refused(text, log=criu_images.log_of(self.images, log), in_criu=True, late=self.expired)
 
 
 class Criu:
@@ -48,13 +56,12 @@ class Criu:
         self.run: CriuRun | None = None
         self._host, self._hardening, self._kdat = host, hardening, kdat
 
-    def argv(self, call: dict[str, Any]) -> list[str]:
+    def argv(self, call: CriuCall) -> list[str]:
         """Return the criu command line from an engine's call, with its paths adjusted to this pod's root."""
         home = self._hardening.home
-        argv: list[str] = call["argv"]
-        return home.inside(argv) if home else argv
+        return home.inside(call["argv"]) if home else call["argv"]
 
-    def begin(self, call: dict[str, Any], pid: int, images: int) -> CriuRun:
+    def begin(self, call: CriuCall, pid: int, images: int) -> CriuRun:
         """Record that criu has been started for a call."""
         self.run = CriuRun(call, pid, images)
         return self.run
@@ -63,13 +70,28 @@ class Criu:
         """Forget the current run.  The caller closes its images."""
         self.run = None
 
+    def await_end(self, patient: bool) -> int | None:
+        """End the current run and return its wait status, or None without one.  `patient`: kill it only when late.
+
+        To kill a CRIU that dumps a running job may kill the job.
+        """
+        if (run := self.run) is None:
+            return None
+        with open(os.pidfd_open(run.pid), "rb", buffering=0) as process:
+            poll = select.poll()
+            poll.register(process, select.POLLIN)
+            if not poll.poll(max(0.0, run.deadline - time.monotonic()) * 1000 if patient else 0):
+                os.kill(run.pid, KILL)
+        self.run = None
+        return os.waitpid(run.pid, 0)[1]
+
     def kill_if_late(self) -> None:
         """Kill criu if it has passed its deadline."""
         if self.run and time.monotonic() >= self.run.deadline and not self.run.expired:
             self.run.expired = True
             os.kill(self.run.pid, KILL)  # the kernel drops ptrace: a dumped job resumes
 
-    def probe(self, call: dict[str, Any]) -> bool:
+    def probe(self, call: CriuCall) -> bool:
         """Start criu to fill its cache of kernel features; return False instead if the cache exists."""
         self.fetch_kdat()
         if os.path.exists(_KDAT):

@@ -8,43 +8,53 @@ import time
 
 from omcore.common import faults
 from omcore.host.linux import procfs, syscalls
-from omcore.pods.shim import criu_images, exec, part, processes
+from omcore.pods.shim import exec, part, processes
 from omcore.pods.shim.ahead import memory
 from omcore.pods.shim.ahead.rounds import Rounds
 from omcore.pods.shim.ahead.skipping import Skipping
 from omcore.pods.shim.caches.watch import FINISH_S
-from omcore.pods.shim.carried import (
-    alarms,
-    both_ends,
-    inner_terminals,
-    interrupted_calls,
-    loopback,
-    rings,
-    round_trips,
-    stops,
-    tcp,
-    tcp_windows,
-)
-from omcore.pods.shim.carried.descriptors import proc_reads, terminal_files
+from omcore.pods.shim.carried import alarms, inner_terminals, interrupted_calls, loopback, rings
+from omcore.pods.shim.carried.descriptors import proc_reads
+from omcore.pods.shim.carried.kind import Changed, WholeJob
 from omcore.pods.shim.carried.memory import criu_calls, stand_ins, system_v
 from omcore.pods.shim.carried.state import criu_words
+from omcore.pods.shim.failures import Refused
 from omcore.pods.shim.lifecycle.criu import Criu, CriuRun
-from omcore.pods.shim.lifecycle.engine import Engine, Refused, micro
+from omcore.pods.shim.lifecycle.engine import Engine, micro
 from omcore.pods.shim.lifecycle.files import Files
 from omcore.pods.shim.lifecycle.freezer import Freezer
 from omcore.pods.shim.lifecycle.job import Job
 from omcore.pods.shim.lifecycle.parts import Parts
 from omcore.pods.shim.namespaces import Hardening
 from omcore.pods.shim.scratch.files import leased_by
+from omcore.pods.shim.stdio import Relay
+from omcore.pods.shim.transaction import Transaction
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable
-    from typing import Any
+
+    from omcore.host.linux.call_trap import Call as TrappedCall
+    from omcore.pods.protocol import Call, DumpCall, ImagesCall, MemoryCall
+
+_FAULTS_OF_CHILDREN = 11  # the field cminflt of /proc/PID/stat
+_PASSING = (Changed, loopback.InFlux, stand_ins.Unanswered, alarms.JustRanOut, proc_reads.HalfRead)
+
+
+class _Dump:
+    """What was decided for a dump.  `running`: CRIU stops the job.  `own_ipc`: it saves System V objects."""
+
+    def __init__(self, call: DumpCall, tasks: list[processes.Task], running: bool, own_ipc: bool) -> None:
+        self.call = call
+        self.tasks = tasks
+        self.running = running
+        self.own_ipc = own_ipc
 
 
 class Dumper:
     """Copies memory ahead, dumps the job, and resumes it if the move fails."""
+
+    _dump: _Dump  # the latest
 
     def __init__(
         self, job: Job, engine: Engine, criu: Criu, freezer: Freezer, files: Files, parts: Parts, hardening: Hardening
@@ -54,10 +64,11 @@ class Dumper:
         self.rounds = Rounds(job.tracer)
         self.criu_calls = criu_calls.CriuCalls()
         self._quick = -1  # the directory for the next dump that names none
-        self._has_failed = False  # perhaps over a mapping that the job made after we had looked
+        self._has_failed = False  # perhaps over something that the job did after we had looked
+        self._pending = Transaction()  # of the frozen job
         self._seen: interrupted_calls.Seen = ()  # for the next dump
 
-    def measure_memory(self, call: dict[str, Any]) -> None:
+    def measure_memory(self, call: MemoryCall) -> None:
         """Report how much memory could be copied ahead, and how much of it the job has touched."""
         found = processes.tasks()
         # Nobody can hold a running worker: its forwarded calls would end with EINTR.
@@ -66,7 +77,7 @@ class Dumper:
         touched = sum(memory.touched(pid, call["count"] == "anew") for pid in sizes if call["count"])
         self._engine.succeed(call, bytes=sum(sizes.values()), touched=touched)
 
-    def copy_ahead(self, call: dict[str, Any]) -> None:
+    def copy_ahead(self, call: ImagesCall) -> None:
         """Begin to copy the running job's memory ahead of the dump."""
         images = self._files.open_images(call)
         try:
@@ -75,12 +86,12 @@ class Dumper:
             os.close(images)
         self._engine.succeed(call)
 
-    def before_freeze(self, call: dict[str, Any]) -> None:
+    def before_freeze(self, call: Call) -> None:
         """Note which system calls the job waits in, before a cgroup freezes it."""
         self._seen = interrupted_calls.before_freeze(task.pid for task in processes.tasks())
         self._engine.succeed(call)
 
-    def quick_images(self, call: dict[str, Any]) -> None:
+    def quick_images(self, call: Call) -> None:
         """Give the engine a directory in huge pages, which CRIU fills twice as fast as /dev/shm (Linux 6.12)."""
         with open(self._job.pages.stream(), "wb") as stream:
             if self._quick >= 0:
@@ -93,13 +104,13 @@ class Dumper:
         quick, self._quick = self._quick, -1
         return quick
 
-    def _check(self, call: dict[str, Any]) -> tuple[list[processes.Task], bool]:
-        """Return the tasks to dump, and whether CRIU must save their System V objects; raises Refused."""
+    def _check(self, call: DumpCall) -> None:
+        """Raise Refused if the pod cannot be dumped as the call asks."""
         job, files = self._job, self._files
         if not call["images"] and self._quick < 0:
             raise Refused("it has just come from another pod", "Try again.")
         if job.pages.fetching:
-            raise Refused("its memory is still arriving here", "Try again in a moment.")
+            raise Refused.for_now("its memory is still arriving here")
         self._parts.refuse_if_sharing()
         if files.scratch.apart and not call["scratch"]:
             text = f"its files in {' and '.join(files.scratch.apart)} would stay behind: an engine is too old for them"
@@ -111,195 +122,217 @@ class Dumper:
             raise Refused("a worker cannot move lazily", "Move it with --plain.")
         if call["lazy"] and job.tracer.wanted:
             raise Refused("it is traced on this processor, so it cannot move lazily", "Move it with --plain.")
-        found = job.tracer.as_untraced(part.tasks_without_senders())
-        if left := processes.strays(found, job.root):
+
+    def _check_processes(self, found: list[processes.Task]) -> bool:
+        """Return whether CRIU must save the System V objects of these tasks; raises Refused.
+
+        The job may change all this while it runs, so only the answer for the frozen job counts.
+        """
+        root = self._job.root
+        if left := processes.strays(found, root):
             names = ", ".join(f"{task.pid} ({task.name})" for task in left[:3])
             raise Refused(
                 f"process {names} left the job's tree (a daemon)",
                 "CRIU moves only the job and its descendants; end that process or keep the job here.",
             )
-        if not any(task.pid == job.root and task.state not in "ZX" for task in found):
+        if not any(task.pid == root and task.state not in "ZX" for task in found):
             raise Refused("the job has just ended")
-        counts = processes.system_v(job.root)
-        own_ipc = any(counts) and not self._hardening.userns
+        counts = processes.system_v(root)
         if self._hardening.userns and (any(counts[1:]) or system_v.apart(task.pid for task in found)):
             text = "the job uses System V queues or semaphores, or memory that none of its processes has attached"
             raise Refused(text, "A job that root starts can move with it.")
-        return found, own_ipc
+        return any(counts) and not self._hardening.userns
 
-    def begin(self, call: dict[str, Any]) -> None:
+    def begin(self, call: DumpCall) -> None:
         """Prepare the job and start `criu dump`; `finish` replies to the engine later."""
-        job, freezer = self._job, self._freezer
-        found, own_ipc = self._check(call)
-        freezer.begin_dump(call["lazy"], call.get("verify", False))
-        lookups = freezer.carried.memory.lookups(job.root, found, thorough=self._has_failed)
-        began = time.monotonic()  # this counts towards the freeze too
-        pids, clock = [task.pid for task in found], job.clock()
-        waits = interrupted_calls.Waits(pids, clock, self.rounds.waits.lasting(), self._seen)
-        self.rounds.waits, self._seen = interrupted_calls.Waits(), ()
-        skipping = Skipping(self.rounds.watches) if call.get("ahead") and not criu_calls.filtered(found) else None
-        if call["lazy"]:
-            waits.use_remainders()
-        freezer.collect(found, waits)
-        images = self._files.open_images(call) if call["images"] else self._take_quick()
-        pages: dict[int, int] = {}
-
-        def start(argv: list[str]) -> int:
-            def spawn(first: Callable[[], None] | None) -> int:
-                more = {number: pages.pop(number) for number in list(pages)}  # `start_criu` closes them
-                return exec.start_criu(argv, images, None, own_ipc, more, first)
-
-            return self.criu_calls.start(spawn, skipping.serve if skipping else None, lookups)
-
-        try:
+        job, freezer, lazy = self._job, self._freezer, call["lazy"]
+        self._check(call)
+        found = job.tracer.as_untraced(part.tasks_without_senders())
+        own_ipc = self._check_processes(found)
+        terminal = job.relay.pty.key if job.relay and job.relay.pty else ""
+        whole = WholeJob(call["tcp"], terminal, self._hardening.tap >= 0)
+        with Transaction(job.tell_user) as dump:
+            carried = freezer.begin_dump(dump, whole, lazy, call.get("verify", False))
+            lookups = carried.memory.lookups(job.root, found, thorough=self._has_failed)
+            began = time.monotonic()  # this counts towards the freeze too
+            pids = [task.pid for task in found]
+            waits = interrupted_calls.Waits(pids, job.clock(), self.rounds.waits.lasting(), self._seen)
+            self.rounds.waits, self._seen = interrupted_calls.Waits(), ()
+            skipping = Skipping(self.rounds.watches) if call.get("ahead") and not criu_calls.filtered(found) else None
             self._criu.fetch_kdat()
-            freezer.carried.prepare_images(images, found)
-            if call["lazy"]:
-                pages.update(job.pages.ends())
-            pid = self._hand_to_criu(call, found, waits, start)
-        except BaseException:
-            for fd in (images, *pages.values()):
-                os.close(fd)
-            if call["lazy"]:
-                job.pages.over()
-            raise
-        work = self._criu.begin(call, pid, images)
-        work.started = began
-        work.saved, work.skipping = {"tasks": len(found)}, skipping
-        job.phase = "dumping"
-        faults.point("source.dump.start")
+            carried.look_while_running(found)
+            running = not lazy and self._criu_may_stop(call, found, waits)
+            if lazy:
+                waits.use_remainders()
+            if lazy or running:
+                carried.collect(found, waits)
+            else:
+                freezer.stop(dump, waits)
+                found = job.tasks()
+                own_ipc = self._check_processes(found)
+            self._dump = _Dump(call, found, running, own_ipc)
+            images = self._files.open_images(call) if call["images"] else self._take_quick()
+            try:
+                argv = self._prepare(dump, images)
+                work = self._start_criu(dump, argv, images, skipping, lookups)
+                faults.point("source.dump.start")
+            except BaseException:
+                os.close(images)
+                raise
+        work.started, work.skipping, work.undo = began, skipping, dump
 
-    def _hand_to_criu(
-        self,
-        call: dict[str, Any],
-        found: list[processes.Task],
-        waits: interrupted_calls.Waits,
-        start: Callable[[list[str]], int],
-    ) -> int:
-        """Stop the job if necessary, take out what CRIU cannot save, and `start` CRIU; return its PID."""
-        job, freezer, pids = self._job, self._freezer, [task.pid for task in found]
+    def _criu_may_stop(self, call: DumpCall, found: list[processes.Task], waits: interrupted_calls.Waits) -> bool:
+        """Return whether the job may run until CRIU stops it, which keeps the 10 ms of CRIU's start out of the freeze.
+
+        That is so for one process that computes and has never had a child.  `_complete_images` looks at it again.
+        """
+        job, pids = self._job, [task.pid for task in found]
+        if len(found) > 1 or found[0].state == "T" or found[0].field(_FAULTS_OF_CHILDREN):
+            return False
+        if self._has_failed or call["tcp"] == "keep":
+            return False
+        if job.forwarder.pid or job.tracer.wanted or self._freezer.reads_clocks or waits.endangered(pids):
+            return False
+        return not (inner_terminals.masters(pids) or rings.used(pids) or leased_by(pids))
+
+    def _prepare(self, dump: Transaction, images: int) -> list[str]:
+        """Take out of the job what CRIU cannot save, and return CRIU's command."""
+        job, carried = self._job, self._freezer.carried
+        call, found, running = self._dump.call, self._dump.tasks, self._dump.running
+        pids = [task.pid for task in found]
+        carried.prepare_images(images, found, running)
+        if job.forwarder.pid:
+            self._freezer.with_settled_worker(dump, job.forwarder.prepare_dump)
+        if leased := not running and bool(leased_by(pids)):
+            _check_leases(pids)
+        if call["tcp"] == "keep" or (not running and not call["lazy"] and rings.used(pids)):
+            carried.take_out(job.tasks())
         # To look for a build-id CRIU opens each file again, which breaks a write lease.  Preflight has compared those.
         # Nor can it read a file of a worker's server.
-        leased, worker = bool(leased_by(pids)), bool(job.forwarder.pid)
-        unopened = ["--file-validation=filesize"] if leased or worker else []
-        terminals = bool(inner_terminals.masters(pids))
-        ringed = not call["lazy"] and bool(rings.used(pids))
-        connected = call["tcp"] == "keep"
-        delicate = terminals or ringed or connected or leased or worker or job.tracer.wanted or freezer.reads_clocks
-        stop_first = not call["lazy"] and (delicate or waits.endangered(pids) or stops.parent_listens(found))
-        freezer.stop_if(stop_first, waits)
-        if terminals:
-            freezer.empty_terminals()
-        try:
-            if worker:
-                freezer.with_settled_worker(job.forwarder.prepare_dump)
-            if leased:
-                _check_leases([task.pid for task in job.tasks()])
-            if ringed or connected:  # the dump changes these; the job is stopped or frozen
-                freezer.carried.look_at_original(job.tasks(), early=True)
-            if ringed:
-                freezer.take_out_rings()
-            if connected:
-                freezer.silence_connections()
-            argv = [*self._criu.argv(call), *criu_words(found, job.root, call["tcp"]), *unopened]
-            return start([*argv, *job.forwarder.criu_words(pids)])
-        except (OSError, Refused):
-            freezer.undo_failed_dump(criu_resumed=False)
-            raise
+        unopened = ["--file-validation=filesize"] if leased or job.forwarder.pid else []
+        words = criu_words(found, job.root, call["tcp"])
+        return [*self._criu.argv(call), *words, *unopened, *job.forwarder.criu_words(pids)]
 
-    def finish(self, work: CriuRun, failed: bool, took: float, killed: bool = False) -> None:
-        """Complete the images once criu has written them, or resume the job; answers the call."""
-        if self._job.status is not None:
-            self._job.phase = "ended"
-            self._engine.fail(work.call, "the job has just ended")
-            return
-        if failed or self._job.relay is None:
-            self._has_failed = True
-            self._job.pages.over()
-            self._freezer.undo_failed_dump(criu_resumed=not killed)
-            self._job.phase = "running"
-            work.fail(self._engine, "dump.log", "criu could not dump the job")
-            self._job.apply_signals()
-            return
-        faults.point("source.dump.done")
-        began = time.monotonic()
-        self._job.phase = "frozen"
-        try:
-            bytes_total = self._complete_images(work)
-        except (OSError, ValueError, KeyError, termios.error) as error:
-            self._has_failed = True
-            self._job.pages.stop()
-            self._freezer.undo_unfinished_dump(self._job.relay)
-            self._job.phase = "running"
-            passing = isinstance(error, (loopback.InFlux, stand_ins.Unanswered, alarms.JustRanOut, proc_reads.HalfRead))
-            hint = "Try again in a moment." if passing else ""
-            self._engine.fail(work.call, f"its image cannot be finished: {error}", hint)
-            self._job.apply_signals()
-            return
-        self._freezer.carried.memory.exits.disarm_original(frozen=work.call["lazy"])
-        self._freezer.mark_held()
-        cut_s = micro(time.monotonic() - began)
-        self._engine.succeed(work.call, criu_s=micro(took), cut_s=cut_s, bytes=bytes_total, **work.saved)
-        if not work.call["lazy"]:  # else a cgroup holds it, and CRIU still works with it
-            self._freezer.hold()  # now, while its images are on their way
+    def _start_criu(
+        self,
+        dump: Transaction,
+        argv: list[str],
+        images: int,
+        skipping: Skipping | None,
+        lookups: Callable[[TrappedCall], None] | None,
+    ) -> CriuRun:
+        job, call = self._job, self._dump.call
 
-    def _complete_images(self, work: CriuRun) -> int:
+        def spawn(first: Callable[[], None] | None) -> int:
+            pages = job.pages.ends() if call["lazy"] else {}
+            pid = exec.start_criu(argv, images, None, self._dump.own_ipc, pages, first)
+            self._criu.begin(call, pid, images)
+            return pid
+
+        dump.on_rollback("the phase of its pod", job.runs_again)
+        job.phase = "dumping"
+        dump.on_rollback("the stop of its processes", self._end_criu)
+        self.criu_calls.start(spawn, skipping.serve if skipping else None, lookups)
+        assert self._criu.run is not None
+        return self._criu.run
+
+    def _end_criu(self) -> None:
+        """Wait until CRIU has let go of the job.  That of a lazy move is killed, while a cgroup holds the job."""
+        self.criu_calls.close()
+        if (status := self._criu.await_end(patient=not self._dump.call["lazy"])) is not None:
+            self._freezer.criu_ended(status)
+        self._job.pages.stop()
+        woken = [pid for pid in self._freezer.carried.asleep if procfs.state(pid) not in "Tt"]  # by CRIU, for its work
+        processes.stop(woken)
+
+    def give_up(self, error: Exception) -> None:
+        """Let a dumping CRIU fail, after an error of ours in one of its trapped calls; `finish` will raise that."""
+        if work := self._criu.run:
+            work.error = error
+        self.criu_calls.close()
+
+    def finish(self, work: CriuRun, status: int, took: float) -> None:
+        """Complete the images once criu has written them, and answer the call.  If this raises, it has rolled back."""
+        job, call = self._job, self._dump.call
+        if job.status is not None:
+            job.phase = "ended"
+            raise Refused("the job has just ended")
+        with work.undo as dump:
+            self._freezer.criu_ended(status)
+            failed_before, self._has_failed = self._has_failed, True
+            if status or work.error or job.relay is None:
+                raise work.failure("dump.log", "criu could not dump the job")
+            faults.point("source.dump.done")
+            began = time.monotonic()
+            job.phase = "frozen"
+            try:
+                size = self._complete_images(work, job.relay)
+            except _PASSING as error:
+                raise Refused.for_now(f"its image cannot be finished: {error}") from error
+            except (OSError, ValueError, termios.error) as error:
+                raise Refused(f"its image cannot be finished: {error}") from error
+            self._freezer.set_aside(dump, call["lazy"])
+            cut_s = micro(time.monotonic() - began)
+            self._engine.succeed(call, criu_s=micro(took), cut_s=cut_s, bytes=size, tasks=len(self._dump.tasks))
+        self._has_failed, self._pending = failed_before, dump
+
+    def hold(self) -> None:
+        """Hold the dumped job while its images are on their way, unless a cgroup does and CRIU still works with it."""
+        if self._job.phase == "frozen" and not self._dump.call["lazy"]:
+            self._freezer.hold()
+
+    def _look_again(self, images: int, found: list[processes.Task]) -> None:
+        """Check and correct what was read of a job that ran until CRIU stopped it; raises Refused or Changed."""
+        self._freezer.carried.collect_again(images, self._job.tasks())
+        self._freezer.note_root_stop()
+        if len(found) > 1 or leased_by([self._job.root]):
+            raise Changed("it has just started a process or taken a lease")
+        if self._check_processes(found) and not self._dump.own_ipc:
+            raise Changed("it has just made a System V object")
+
+    def _complete_images(self, work: CriuRun, relay: Relay) -> int:
         """Correct CRIU's images of the stopped job and add relay.img; returns the size of all images."""
-        relay = self._job.relay
-        if relay is None:
-            raise ValueError("no job")
+        job, freezer, call = self._job, self._freezer, self._dump.call
+        found = job.tasks()
+        if self._dump.running:
+            self._look_again(work.images, found)
         faults.point("source.drain.before")
-        found = self._job.tasks()
-        self._freezer.carried.look_at_original(found)
+        freezer.carried.look_at_original(found)
         if self._hardening.home:
             self._hardening.home.flush()
         relay.drain()
+        work.undo.on_rollback("its unread input", job.push_back_input)
         relay.input.pull_back(relay.pty)
-        kept = self._freezer.kept_connections(found)
-        if self._hardening.tap >= 0:
-            tcp_windows.count_as_sent(work.images, (one.inode for one in set(kept).difference(tcp.inner(kept))))
-        tcp_windows.keep_open(work.images, (one.inode for one in kept if one.state != tcp.ESTABLISHED))
-        terminal_files.correct(work.images, (task.pid for task in found), relay.pty.key if relay.pty else "")
-        criu_images.free_terminal(work.images)
-        self._freezer.carried.fix_images(work.images, found)
-        self._files.save(work.images, found, work.call["scratch"], _is_move(work.call))
+        freezer.carried.fix_images(work.images, found, freezer.usual, freezer.missing)
+        self._files.save(work.images, found, call["scratch"], _is_move(call))
         ahead = work.skipping.runs(work.images) if work.skipping else b""
-        taken_out = self._freezer.save(found, inner_tcp=work.call["tcp"] == "inner")
         # An older pod would leave these out.
-        versions = {1: True, 2: taken_out["rings"], 3: ahead, 4: relay.channels.open, 5: self._job.tracer.catches}
+        versions = {1: True, 3: ahead, 4: relay.channels.open, 5: job.tracer.catches}
         own = {
             "version": max(version for version, needed in versions.items() if needed),
-            "processor": self._job.history(),
+            "processor": job.history(),
             "ahead": ahead,
-            **taken_out,
             "last": processes.last_number(),
             "outsider": False,
-            "stopped": self._job.stopped,
-            "family": self._job.family.save(self._job.root),
-            "orphans": processes.has_orphans(found, self._job.root),
+            "stopped": job.stopped,
+            "family": job.family.save(job.root),
+            "orphans": processes.has_orphans(found, job.root),
             "relay": relay.save(),
-            "tcp": work.call["tcp"],
-            "lazy": work.call["lazy"],
-            "connections": [[one.pid, one.fd, one.state] for one in kept],
-            "busy_ports": both_ends.busy_ports(kept),
-            "peers": round_trips.peers(kept) if self._hardening.tap >= 0 else [],
+            "lazy": call["lazy"],
         }
-        size = self._freezer.carried.save(work.images, found, self._job.clock(), own)
-        if self._job.forwarder.pid:
-            self._job.forwarder.save(work.images, [task.pid for task in found if not task.ended])
+        size = freezer.carried.save(work.images, found, job.clock(), own)
+        if job.forwarder.pid:
+            job.forwarder.save(work.images, [task.pid for task in found if not task.ended])
         faults.point("source.drain.after")
         return size
 
-    def undo(self, call: dict[str, Any]) -> None:
+    def undo(self, call: Call) -> None:
         """Resume the dumped job."""
-        frozen = self._job.pages.pid > 0  # by the cgroup that holds it while its pages are served
-        self._job.pages.stop()
-        self._freezer.resume(frozen)
+        self._pending.roll_back()
         self._engine.succeed(call)
-        self._job.apply_signals()
 
 
-def _is_move(call: dict[str, Any]) -> bool:
+def _is_move(call: DumpCall) -> bool:
     """Return whether a dump request is for a move; a checkpoint's request lacks the job's start time."""
     return bool(call["scratch"] and call["scratch"]["since"])
 

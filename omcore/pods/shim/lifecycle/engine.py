@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from omcore.pods.shim import failures
 from omcore.pods.shim.engine_link import EngineConnection
 
 TYPE_CHECKING = False
@@ -9,14 +10,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
     from typing import Any
 
-
-class Refused(Exception):
-    """A call that cannot be done; the text goes to the engine."""
-
-    def __init__(self, text: str, hint: str = "") -> None:
-        super().__init__(text)
-        self.text = text
-        self.hint = hint
+    from omcore.pods.protocol import Call
 
 
 class Engine:
@@ -43,20 +37,26 @@ class Engine:
         if self.link and self.link.ready:
             self.link.tell_whole()
 
-    def succeed(self, call: dict[str, Any], **more: Any) -> None:
+    def tell_bugs(self) -> None:
+        """Send the tracebacks that no engine has logged yet."""
+        while failures.unsent and self.link and self.link.ready:
+            self.link.tell_bug(failures.unsent.pop(0))
+
+    def succeed(self, call: Call, **more: object) -> None:
         """Answer that a call has succeeded."""
-        self._answer(call, ok=True, **more)
+        self._answer(call, {"ok": True, **more})
 
-    def fail(self, call: dict[str, Any], text: str, hint: str = "", log: str = "", **more: Any) -> None:
-        """Answer that a call has failed; `log` is the end of CRIU's log."""
-        self._answer(call, ok=False, text=text, hint=hint, log=log, **more)
+    def fail(self, call: Call, error: Exception) -> None:
+        """Answer that a call has failed with this error, whether or not anybody has foreseen it."""
+        self._answer(call, failures.reply_to(error))
 
-    def _answer(self, call: dict[str, Any], ok: bool, **more: Any) -> None:
+    def _answer(self, call: Call, reply: dict[str, object]) -> None:
+        self.tell_bugs()
         if self.link:
             if not self.link.ready:
                 self.link.greet(self._state())  # it came while criu ran, and knows nothing of this call
             else:
-                self.link.reply({"id": call["id"], "ok": ok, "state": self._state(), **more})
+                self.link.reply({"id": call.get("id"), "state": self._state(), **reply})
 
 
 def micro(seconds: float) -> int:

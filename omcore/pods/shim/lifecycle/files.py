@@ -11,7 +11,8 @@ from omcore.pods.shim.caches import image as network_paths
 from omcore.pods.shim.caches import used
 from omcore.pods.shim.caches.network_mounts import NetworkMounts, refresh
 from omcore.pods.shim.caches.watch import SKEW_S, Watch
-from omcore.pods.shim.lifecycle.engine import Engine, Refused
+from omcore.pods.shim.failures import Refused
+from omcore.pods.shim.lifecycle.engine import Engine
 from omcore.pods.shim.namespaces import Hardening, Host
 from omcore.pods.shim.scratch import places as scratch
 from omcore.pods.shim.scratch.files import Wanted
@@ -21,6 +22,8 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any
 
+    from omcore.pods.protocol import ImagesCall, Selection
+
 
 class Files:
     """Tracks which files the job has used here, saves them among its images, and puts those that arrive in place."""
@@ -29,11 +32,12 @@ class Files:
         self._engine, self._host = engine, host
         self.scratch = Scratch(hardening.apart)
         self.watch = Watch()
+        self.watching = True  # False: the watch has failed, and lists its directories only when it is asked
         self._named: list[str] = []  # paths on network file systems that the job is known to have used here
         self._made_at = time.time()
         self._table, self._mounts = b"", NetworkMounts([])  # parsed once for all tasks of a series
 
-    def open_images(self, call: dict[str, Any]) -> int:
+    def open_images(self, call: ImagesCall) -> int:
         """Open the host's directory of images that a call names."""
         return self._host.open(call["images"], os.O_RDONLY | os.O_DIRECTORY)
 
@@ -50,7 +54,12 @@ class Files:
         mounts = NetworkMounts()
         self.watch.add(used.by_processes(processes.pids(), mounts), mounts)
 
-    def save(self, images: int, found: list[processes.Task], selection: dict[str, Any] | None, moves: bool) -> None:
+    def stop_watching(self, _: Exception) -> None:
+        """Switch off the watch that runs beside the job."""
+        self.watching = False
+        self.watch.close()
+
+    def save(self, images: int, found: list[processes.Task], selection: Selection | None, moves: bool) -> None:
         """Save the selected temporary files and the network paths of a stopped job.  `moves`: it is no checkpoint."""
         if selection:
             wanted = Wanted(**selection)
@@ -71,7 +80,7 @@ class Files:
         if self._named and self.scratch.apart:
             self.watch.add(self._named, NetworkMounts())
 
-    def bring(self, call: dict[str, Any]) -> None:
+    def bring(self, call: ImagesCall) -> None:
         """Save the scratch files of a job that ended away from home, so that they can be sent home."""
         images = self.open_images(call)
         try:
@@ -82,7 +91,7 @@ class Files:
         finally:
             os.close(images)
 
-    def merge(self, call: dict[str, Any]) -> None:
+    def merge(self, call: ImagesCall) -> None:
         """Put the scratch files of a part that has ended where this job sees them."""
         images = self.open_images(call)
         try:

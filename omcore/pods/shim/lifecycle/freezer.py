@@ -1,110 +1,160 @@
-"""Stops and resumes a job, and meanwhile holds the state removed for the dump, such as io_urings and terminal data."""
+"""Stops a job for a dump or for a moment, and resumes it."""
 
 from __future__ import annotations
 
-import sys
+import os
 
 from omcore.host.linux.ptrace import SeizeError
 from omcore.pods.shim import processes
-from omcore.pods.shim.carried import (
-    both_ends,
-    ignored_traps,
-    inner_terminals,
-    loopback,
-    rings,
-    settings,
-    stop_reports,
-    stops,
-    tcp,
-    waking,
-)
+from omcore.pods.shim.carried import holding, ignored_traps, settings, stops, waking
 from omcore.pods.shim.carried.interrupted_calls import Waits
+from omcore.pods.shim.carried.kind import WholeJob
 from omcore.pods.shim.carried.memory import vdso
 from omcore.pods.shim.carried.state import CarriedState
+from omcore.pods.shim.failures import Refused
 from omcore.pods.shim.hold import Hold
-from omcore.pods.shim.lifecycle.engine import Refused
 from omcore.pods.shim.lifecycle.job import Job
+from omcore.pods.shim.lifecycle.stopping import HeldJob
 from omcore.pods.shim.namespaces import HELD, WENT, mark
-from omcore.pods.shim.stdio import Relay
+from omcore.pods.shim.transaction import Transaction, repair
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable
-    from typing import Any
+    from typing import Literal
+
+    from omcore.pods.shim.transaction import Repair
+
+_WAITS = "its signals and waiting calls"
 
 
 class Freezer:
-    """What must be undone before a stopped job runs again, after a dump, a restore or a short stop."""
+    """Knows how far the job is stopped, and what it takes to resume it after a dump, a restore or a short stop."""
 
     def __init__(self, job: Job, userns: bool, lock: int) -> None:
         self._job, self._userns, self._lock = job, userns, lock
         self.carried = CarriedState()  # of the last dump or restore
         self.usual = settings.usual()
+        self.missing = settings.Missing()
         self.reads_clocks = False  # so often that a dump has found the job in the vDSO
-        self._missing = settings.Missing()
+        self._stopped: Literal["no", "perhaps", "yes"] = "no"  # by us or by CRIU
+        self._half = ""  # the fault point in the middle of resuming
         self._hold = Hold()
-        self._stopped_by_us = False  # before CRIU stopped it
-        self._unread: list[inner_terminals.Unread] = []  # taken out of the job's own terminals
-        self._silenced: list[tcp.Connection] | None = None  # connections in repair mode; None: there are none
-        self._deaf = both_ends.SilencedConnections()
-        self._borrowed = loopback.Borrowed()
-        self._rings = rings.Rings()
 
     # -- stopping
 
-    def stop_if(self, needed: bool, waits: Waits) -> None:
-        """Stop the job now if `needed`; otherwise note that this is left to CRIU.  Raises Refused."""
-        self._stopped_by_us = needed
-        if needed:
-            self._stop(waits)
+    def begin_dump(self, dump: Transaction, whole: WholeJob, lazy: bool, verify: bool) -> CarriedState:
+        """Begin a new record of the state that CRIU does not save.  A rollback repairs that, then resumes the job."""
+        self.reads_clocks |= bool(self.carried.memory.reading_clocks)
+        self.carried = CarriedState(self._job.root, self._userns, lazy, verify, whole)
+        self._resume_on_rollback(dump)
+        self.carried.on_rollback(dump)
+        return self.carried
 
-    def _stop(self, waits: Waits) -> None:
-        if self._job.tracer.traced:
-            self.hold_traced(waits)
-            self._job.tracer.hand_over()
-            stops.stop_job()  # debuggers, which were not traced
-            stop_reports.make_plain(self.carried.asleep)
+    def _resume_on_rollback(self, change: Transaction) -> None:
+        self._stopped, self._half = "no", ""
+        for one in reversed(self._waking()):
+            change.on_rollback(*one)
+
+    def stop(self, change: Transaction, waits: Waits) -> None:
+        """Stop the running job, and record what that hides.  Raises Refused or SeizeError."""
+        if self._job.forwarder.pid:  # its forwarded calls would end with EINTR under a tracer
+            if not self._stop_by_signal(waits):
+                raise Refused.for_now("one of its processes has just stopped or continued")
         else:
-            stops.stop_job()
-            waits.confirm()
+            self._hold_and_stop(change, waits)
+        self._leave_clocks()
+
+    def _leave_clocks(self) -> None:
         if self.reads_clocks:
             vdso.step_out([pid for pid in processes.pids() if pid not in self.carried.asleep])
 
-    def hold_traced(self, waits: Waits) -> None:
-        """Have the tracer hold all of the running job; raises Refused, after which the job resumes."""
-        try:
-            self._job.tracer.take(processes.pids)
-        except SeizeError as error:
-            stops.all_wait_on(self._job.tracer.threads, waits)
-            self._job.tracer.release()
-            raise Refused(str(error), "Try again in a moment.") from error
-        if self._job.phase != "running":
-            raise Refused("the job has just ended")
+    def _hold_and_stop(self, change: Transaction, waits: Waits) -> None:
+        held = HeldJob(self._job, waits)
+        change.on_rollback(_WAITS, held.release)
+        self.carried.collect(held.take(), held.waits)
+        self.note_root_stop()
+        self._stopped = "perhaps"
+        held.hand_over()
+        self._stopped = "yes"
+
+    def _stop_by_signal(self, waits: Waits) -> bool:
+        """Stop a job that cannot be held; return whether the processes that were stopped before are still the same."""
+        self.carried.collect(processes.tasks(), waits)
+        self._stopped = "perhaps"
+        ours = stops.stop_job()
+        self._stopped = "yes"
         waits.confirm()
+        return self.carried.correct_stops(sorted({*processes.stopped_by_user(processes.tasks())} - ours))
+
+    def note_root_stop(self) -> None:
+        """Bring the job's own record of its root's stop up to date; wait() may not have reported the last change."""
+        job = self._job
+        if job.root not in self.carried.asleep:
+            job.stopped = 0
+        elif not job.stopped:
+            news = os.waitid(os.P_PID, job.root, os.WSTOPPED | os.WNOHANG)
+            job.stopped = news.si_status if news else processes.SIGSTOP
+
+    def criu_ended(self, status: int) -> None:
+        """Note what a dumping CRIU with this wait status has left stopped.  One that fails resumes what it stopped.
+
+        One case cannot be mended: a process dies of SIGTRAP if CRIU is killed while injecting code, in under 1 ms.
+        """
+        if status == 0:
+            self._stopped = "yes"
+        elif os.WIFSIGNALED(status) and self._stopped == "no":
+            self._stopped = "perhaps"
 
     def while_stopped(self, work: Callable[[], None]) -> None:
         """Stop the job, call `work`, and resume the job; no images are written."""
-        waits = Waits(processes.pids(), self._job.clock())
-        self.carried, self._stopped_by_us = CarriedState(self._job.root, self._userns), True
-        self.carried.collect(processes.tasks(), waits, self.usual)
-        self._stop(waits)
-        try:
-            work()
-        finally:
-            self._job.forwarder.go()
-            self._take_back_stops()
+        self._briefly(lambda _: work())
 
     def change_worker(self, change: Callable[[list[int]], None]) -> None:
         """Stop a running worker, call `change` with its PIDs, and resume it."""
-        self.while_stopped(lambda: self.with_settled_worker(change))
+        self._briefly(lambda stop: self.with_settled_worker(stop, change))
 
-    def with_settled_worker(self, step: Callable[[list[int]], None]) -> None:
+    def _briefly(self, work: Callable[[Transaction], None]) -> None:
+        self.carried = CarriedState(self._job.root, self._userns)
+        with Transaction(self._job.tell_user) as stop:
+            self._resume_on_rollback(stop)
+            if self._job.forwarder.pid or not self._holds_for_a_moment():
+                self._stop_by_signal(Waits(processes.pids(), self._job.clock()))
+            self._leave_clocks()
+            work(stop)
+        stop.roll_back()
+
+    def _holds_for_a_moment(self) -> bool:
+        """Stop the job exactly; False if it cannot be held, as under a debugger."""
+        try:
+            with Transaction(self._job.tell_user) as hold:
+                self._hold_and_stop(hold, Waits(processes.pids(), self._job.clock()))
+        except SeizeError:
+            if self._job.tracer.traced:
+                raise
+            return False
+        return True
+
+    def with_settled_worker(self, change: Transaction, step: Callable[[list[int]], None]) -> None:
         """Call `step` with the PIDs of a stopped worker, once its forwarded calls have settled."""
+        change.on_rollback("its connection to its job", self._job.forwarder.go)
         try:
             self._job.forwarder.settle()
             step([task.pid for task in processes.tasks() if not task.ended])
         except ValueError as error:
-            raise Refused(str(error), "Try again in a moment.") from error
+            raise Refused.for_now(str(error)) from error
+
+    # -- a copy that waits for the engine's decision
+
+    def set_aside(self, dump: Transaction, lazy: bool) -> None:
+        """Make the dumped original one that may be killed, or resumed by a rollback."""
+        dump.on_rollback("the stop of its processes", self._hold.leave)
+        dump.on_rollback("its robust mutexes", self.carried.memory.exits.arm)
+        self.carried.memory.exits.disarm_original(frozen=lazy)
+        dump.on_rollback("the note that it has run", self._mark_resumed)
+        self.mark_held()
+        dump.on_rollback("the place of its output", self._job.note_beginning)
+        self._half = "source.undo.half_resumed"
 
     def hold(self) -> None:
         """Hold the stopped copy by ptrace, so that no signal resumes it."""
@@ -119,137 +169,70 @@ class Freezer:
         """Record in the pod's lock file that this copy has not run since its images were made."""
         mark(self._lock, HELD)
 
-    # -- for a dump
+    def _mark_resumed(self) -> None:
+        mark(self._lock, WENT)
 
-    def begin_dump(self, lazy: bool, verify: bool) -> None:
-        """Reset the record of the job's state that CRIU does not save, before a dump."""
-        self.reads_clocks |= bool(self.carried.memory.reading_clocks)
-        self.carried = CarriedState(self._job.root, self._userns, lazy, verify)
-
-    def collect(self, found: list[processes.Task], waits: Waits) -> None:
-        """Record the job's state that CRIU does not save, including thread settings that this node could not apply."""
-        self.carried.collect(found, waits, self.usual)
-        self._missing.add(self.carried.settings)
-
-    def empty_terminals(self) -> None:
-        """Take the unread data out of the terminals that the job has created."""
-        self._unread = inner_terminals.empty([task.pid for task in processes.tasks()])
-
-    def take_out_rings(self) -> None:
-        """Take the io_uring instances out of the job, since CRIU cannot save them.  Raises Refused."""
-        try:
-            self._rings.take_out([task.pid for task in processes.tasks()])
-        except (SeizeError, ValueError) as error:
-            raise Refused(str(error), "Try again in a moment.") from error
-
-    def silence_connections(self) -> None:
-        """Keep the job's TCP connections from changing during the dump."""
-        self._silenced = tcp.connections(processes.tasks())
-        self._deaf.begin(self._silenced)
-
-    def kept_connections(self, found: list[processes.Task]) -> list[tcp.Connection]:
-        """Check and return the TCP connections that move with the dumped job."""
-        kept = tcp.connections(found) if self._silenced is not None else []
-        self._deaf.check(kept)
-        return kept
-
-    def save(self, found: list[processes.Task], inner_tcp: bool) -> dict[str, Any]:
-        """Return the relay.img entries for the job's io_urings, internal TCP connections and unread terminal data."""
-        return {
-            "rings": self._rings.save(),
-            "loopback": loopback.save(found, self._borrowed) if inner_tcp else [],
-            "terminals": [list(row) for row in self._unread],
-        }
-
-    # -- for a restore
-
-    def begin_restore(self, root: int) -> None:
-        """Reset the record of the job's state that CRIU does not save, before a restore."""
-        self.carried = CarriedState(root, self._userns)
-
-    def reconnect(self, saved: dict[str, Any], found: list[processes.Task]) -> None:
-        """Recreate a restored job's internal TCP connections and io_urings; raises OSError, ValueError or TypeError."""
-        if saved.get("tcp") == "inner" and "loopback" not in saved:
-            raise ValueError("it was started by an older omview, which cannot save the connections inside it")
-        if saved.get("tcp") in ("inner", "close"):
-            loopback.restore(found, saved.get("loopback", []))
-        try:
-            self._rings.restore(saved.get("rings", []))
-        except SeizeError as error:
-            raise ValueError(f"io_uring: {error}") from error
-
-    def load(self, images: int, saved: dict[str, Any], found: list[processes.Task]) -> None:
-        """Apply the state that CRIU does not save to a restored job; unread terminal data is kept until it resumes."""
-        self.carried.memory.give(images, saved, [task.pid for task in found])
-        self.carried.load(saved, self._job.clock())
-        self.carried.give(self._missing)
-        self._unread = inner_terminals.load(saved.get("terminals", []))
-        inner_terminals.hang_up(self._unread)
+    def begin_restore(self, root: int, whole: WholeJob) -> CarriedState:
+        """Begin a new record of the state that CRIU does not save."""
+        self.carried = CarriedState(root, self._userns, whole=whole)
+        return self.carried
 
     # -- resuming
 
-    def resume(self, frozen: bool = False) -> None:
-        """Resume a dumped or restored copy.  `frozen`: a cgroup still holds it."""
-        self._mend()
-        self._job.resume_streams()
-        mark(self._lock, WENT)
-        self.carried.memory.exits.arm()
-        self._hold.leave()
-        self._give_back_rings()
-        half = "source.undo.half_resumed" if self._job.phase == "frozen" else "dest.resume.half"
-        self.wake(self._job.tasks(), half, frozen)
-        self._job.phase = "running"
+    def resume_copy(self) -> None:
+        """Let the restored copy run.  It is the only one by now, so no failure may keep it from running."""
+        job = self._job
+        self._stopped, self._half = "yes", "dest.resume.half"
+        repairs: list[Repair] = [
+            *self.carried.before_resume(job.clock),
+            ("its connection to its job", job.forwarder.go),
+            ("its unread input", job.push_back_input),
+            ("the place of its output", job.note_beginning),
+            ("the note that it has run", self._mark_resumed),
+            ("its robust mutexes", self.carried.memory.exits.arm),
+            ("the stop of its processes", self._hold.leave),
+            *self._waking(),
+        ]
+        repair(repairs, job.tell_user)
+        job.phase = "running"
 
-    def undo_failed_dump(self, criu_resumed: bool) -> None:
-        """Resume the job after a dump that wrote no images.  `criu_resumed`: CRIU has resumed what it had stopped."""
-        self._mend()  # needed if CRIU was killed before it could undo its own changes
-        if not criu_resumed or self._stopped_by_us:
-            self._take_back_stops()
+    def wake_new_job(self) -> None:
+        """Let a job run that was started stopped, so that it is traced from its first instruction."""
+        self._stopped = "yes"
+        self._wake()
 
-    def undo_unfinished_dump(self, relay: Relay) -> None:
-        """Resume the job after CRIU has dumped it but the images could not be finished."""
-        self._mend()
-        relay.input.push_back(relay.pty)
-        self._give_back_rings()
-        self.wake(self._job.tasks())
+    def _waking(self) -> list[Repair]:
+        return [(_WAITS, self._wake), ("the stop of its processes", self._wake_plainly)]
 
-    def wake(self, stopped: list[processes.Task], half: str = "", frozen: bool = False) -> None:
-        """Continue stopped processes, under the tracer if they need it.  `half` names a fault point."""
-        was = self.carried
-        ignored_traps.ignore_again([] if frozen else was.trapless)
-        tracer = self._job.tracer.take_over if self._job.tracer.wanted else None
-        waking.go_on(stopped, was.asleep, was.owed, was.waits, was.reports, half, frozen, tracer)
+    def _wake(self) -> None:
+        """Continue the stopped processes without a trace, and under the tracer if they need it."""
+        if self._stopped == "no":
+            return
+        job, was = self._job, self.carried
+        certain = self._stopped == "yes" or was.frozen  # include all then: some are only about to stop
+        self._stopped = "perhaps"
+        stopped = [
+            task
+            for task in job.tasks()
+            if certain or task.state == "T" or processes.pending(task.pid, processes.SIGSTOP)
+        ]
+        ignored_traps.ignore_again([] if was.frozen else was.trapless)
+        tracer = job.tracer.take_over if job.tracer.wanted else None
+        waking.go_on(stopped, was.asleep, was.owed, was.waits, was.reports, self._half, was.frozen, tracer)
         if tracer:
-            self._job.tracer.take_rest()
+            job.tracer.take_rest()
+        self._stopped = "no"
 
-    def _take_back_stops(self) -> None:
-        """Resume the processes that are still stopped after CRIU failed or was killed during a dump.
-
-        That is safe: without CRIU's success there is no complete image, and so no other copy.  One case cannot be
-        mended: a process dies of SIGTRAP if CRIU is killed while injecting code into it, which takes under 1 ms.
-        """
-        self._give_back_rings()
-        # If we sent SIGSTOP, include all: some are only about to stop.
-        stopped = [task for task in processes.tasks() if self._stopped_by_us or task.state == "T"]
-        self.wake(stopped)  # also to those that do not look stopped yet
-        processes.stop(self.carried.asleep)  # CRIU wakes these for its work
-
-    def _give_back_rings(self) -> None:
+    def _wake_plainly(self) -> None:
+        """Continue the job by a SIGCONT that it may notice, if `_wake` has failed."""
+        if self._stopped == "no":
+            return
+        job = self._job
         try:
-            self._rings.put_back()
-        except (SeizeError, OSError, ValueError) as error:  # a process was killed meanwhile
-            print(f"io_uring could not be put back: {error}", file=sys.stderr, flush=True)
-
-    def _mend(self) -> None:
-        """Refill the job's terminals and reactivate its connections.  Call before any of its processes resumes."""
-        unread, self._unread = self._unread, []
-        inner_terminals.refill(unread)
-        self._job.forwarder.go()
-        self._borrowed.give_back()
-        if self._silenced is not None:
-            tasks = processes.tasks()
-            self._deaf.end(tasks)
-            tcp.mend(tasks, self._silenced)
-            self._silenced = None
-        if self._job.phase != "restored":
-            self.carried.roll_back()
+            holding.let_go_of_all(processes.pids(), but=job.tracer.traced)
+            if job.tracer.wanted:
+                job.tracer.take_rest()
+        finally:
+            asleep = self.carried.asleep
+            processes.resume([task.pid for task in processes.leaves_first(job.tasks()) if task.pid not in asleep])
+        self._stopped = "no"

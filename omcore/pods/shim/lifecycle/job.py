@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 
 from omcore.cluster.protocol import frames
-from omcore.pods.shim import processes
+from omcore.pods.shim import failures, processes
 from omcore.pods.shim.carried import clocks
 from omcore.pods.shim.forwarding.forwarder import Forwarder
 from omcore.pods.shim.lazy_pages import Pages
@@ -17,6 +17,8 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any
 
+    from omcore.pods.protocol import Phase
+
 KILL = 9
 _MAX_WAITING_SIGNALS = 256
 
@@ -27,7 +29,7 @@ class Job:
     def __init__(self, tracer: Tracer, pages: Pages) -> None:
         self.tracer, self.pages, self.forwarder = tracer, pages, Forwarder()
         self.family = Family()
-        self.phase = "empty"
+        self.phase: Phase = "empty"
         self.root = 0
         self.stopped = 0  # signal that stopped the root; 0: it runs
         self.status: int | None = None
@@ -114,10 +116,18 @@ class Job:
         except (ProcessLookupError, PermissionError):
             return  # it ended
 
-    def resume_streams(self) -> None:
-        """Give unread input back to the job, and note the offsets at which this copy's output begins."""
+    def runs_again(self) -> None:
+        """Return to the phase "running" after a dump."""
+        self.phase = "running"
+
+    def push_back_input(self) -> None:
+        """Give the input that the job has not read back to it."""
         if self.relay:
             self.relay.input.push_back(self.relay.pty)
+
+    def note_beginning(self) -> None:
+        """Note the offsets at which this copy's output begins."""
+        if self.relay:
             self._began = {stream.name: stream.made for stream in self.relay.streams.values()}
 
     def abort(self, reason: str) -> None:
@@ -126,6 +136,13 @@ class Job:
         if not self.killed:
             self.last_status = -KILL
             self.tell_user(reason)
+
+    def abort_for(self, bug: Exception) -> None:
+        """Kill a job that would get wrong results without the tracer or pager that has just failed."""
+        failures.report(bug)
+        if self.last_status is None:
+            why = f"the job was ended, because omview has a bug ({failures.summary(bug)})."
+            self.abort(f"{why} {failures.where_to_look()}")
 
     def end(self, status: int) -> None:
         """Kill the rest of the pod after the root has exited.  The remaining output is still read."""
@@ -139,9 +156,10 @@ class Job:
 
     def forget(self) -> None:
         """Close the streams of a copy that never ran, and return to the phase "empty"."""
-        if self.relay:
-            self.relay.close()
-        self.relay, self.root, self.phase = None, 0, "empty"
+        relay, self.relay = self.relay, None
+        self.root, self.phase = 0, "empty"
+        if relay:
+            relay.close()
 
 
 def kill_all() -> None:

@@ -9,6 +9,7 @@ from omcore.host.processor.rules import TRACED_JOB, TRACED_WORKER
 from omcore.pods.shim import part, processes
 from omcore.pods.shim.carried import stops
 from omcore.pods.shim.carried.interrupted_calls import Waits
+from omcore.pods.shim.failures import Refused
 from omcore.pods.shim.forwarding.departure import Shared
 from omcore.pods.shim.forwarding.memory import worker_memory
 from omcore.pods.shim.forwarding.memory.job_memory import JobMemory, MemoryLost
@@ -16,15 +17,17 @@ from omcore.pods.shim.forwarding.memory.remap import CannotRemap
 from omcore.pods.shim.forwarding.places import Loans
 from omcore.pods.shim.forwarding.semaphore_files import SemaphoreFiles
 from omcore.pods.shim.lifecycle.criu import Criu
-from omcore.pods.shim.lifecycle.engine import Engine, Refused
+from omcore.pods.shim.lifecycle.engine import Engine
 from omcore.pods.shim.lifecycle.files import Files
 from omcore.pods.shim.lifecycle.freezer import Freezer
 from omcore.pods.shim.lifecycle.job import Job
+from omcore.pods.shim.lifecycle.stopping import HeldJob
 from omcore.pods.shim.namespaces import Hardening, Host
+from omcore.pods.shim.transaction import Transaction
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from typing import Any
+    from omcore.pods.protocol import Call, PartCall
 
 _TEND_MS = 100
 
@@ -56,10 +59,10 @@ class Parts:
             text = "one of its workers uses memory, or a file in /tmp or /dev/shm, together with it"
             raise Refused(text, "Try again when that worker has closed the file, or has ended.")
 
-    def send_off(self, call: dict[str, Any]) -> None:
+    def send_off(self, call: PartCall) -> None:
         """Start moving one process of the job, with its descendants, to another node as a part; see `part.py`."""
         if self._job.pages.fetching:
-            raise Refused("its memory is still arriving here", "Try again in a moment.")
+            raise Refused.for_now("its memory is still arriving here")
         if self._hardening.home:
             raise Refused("it works on its home's files", "Move all of the job.")
         if self._job.tracer.catches:
@@ -75,17 +78,21 @@ class Parts:
         line = self._job.pages.stream()
         try:
             shared = self._shared_by(call["root"], call.get("memory", False)) if call.get("worker") else None
+            watch, history = self._files.watch.copy(), self._job.history()
             self._pause_tracer()
-        except Refused:
+        except BaseException:
             os.close(line)
             raise
-        watch, history = self._files.watch.copy(), self._job.history()
-        sender = part.send_off(
-            call["root"], line, self._host, self._hardening, self._freezer.usual, watch, history, shared
-        )
+        try:
+            sender = part.send_off(
+                call["root"], line, self._host, self._hardening, self._freezer.usual, watch, history, shared
+            )
+        except BaseException:
+            self._trace_again()
+            raise
+        self.senders |= {sender}
         if shared and shared.keeper >= 0:
             os.close(shared.keeper)
-        self.senders |= {sender}
         self._semaphores.close_named()
         self._engine.succeed(call)
 
@@ -99,7 +106,7 @@ class Parts:
             what = "memory"
             return Shared(self._semaphores.open, self._memory.admit(tree, self._job.clock()) if memory else -1)
         except (OSError, ValueError, ptrace.SeizeError) as error:
-            raise Refused(f"its {what} cannot be shared: {error}", "Try again in a moment.") from error
+            raise Refused.for_now(f"its {what} cannot be shared: {error}") from error
         except MemoryLost as lost:
             self._lose_memory(lost)
             raise Refused(str(lost)) from lost
@@ -107,21 +114,26 @@ class Parts:
     def _pause_tracer(self) -> None:
         """Stop tracing the job, so that the fork that saves a part can attach to it; `sender_ended` traces it again."""
         if self._job.tracer.traced:
-            self._freezer.hold_traced(waits := Waits(processes.pids(), self._job.clock()))
-            stops.all_wait_on(self._job.tracer.threads, waits)
-            try:
-                self._job.tracer.pause()
-            except ptrace.SeizeError as error:
-                self._job.tracer.release()
-                raise Refused(str(error), "Move all of the job.") from error
+            held = HeldJob(self._job, Waits(processes.pids(), self._job.clock()))
+            with Transaction(self._job.tell_user) as hold:
+                hold.on_rollback("its waiting calls", held.release)
+                held.take()
+                stops.all_wait_on(self._job.tracer.threads, held.waits)
+                try:
+                    self._job.tracer.pause()
+                except ptrace.SeizeError as error:
+                    raise Refused(str(error), "Move all of the job.") from error
 
     def sender_ended(self, pid: int) -> None:
         """Handle the exit of a fork that saved a part; after the last one, trace the job again."""
         self.senders -= {pid}
+        self._trace_again()
+
+    def _trace_again(self) -> None:
         if self._job.tracer.wanted and self._job.phase == "running" and not self.senders:
             self._job.tracer.take_rest()
 
-    def lend(self, call: dict[str, Any]) -> None:
+    def lend(self, call: Call) -> None:
         """Hand out the job's temporary directories for a worker on this node."""
         with open(self._job.pages.stream(), "wb") as stream:
             self._loans.lend(stream.fileno())
@@ -144,7 +156,7 @@ class Parts:
                     f"the job is slow or waits, because its shared memory cannot be made local ({error}). "
                     "Raise that process's limits with prlimit, or start the job again with --together."
                 )
-        except (Refused, OSError):  # the job tries again
+        except (Refused, OSError, ptrace.SeizeError):  # the job tries again
             worker_memory.say(link, worker_memory.BUSY)
         except MemoryLost as lost:
             self._lose_memory(lost)
@@ -164,6 +176,11 @@ class Parts:
             self._end_paging(whole=bool(named) and self._memory.collect())
         except MemoryLost as lost:
             self._lose_memory(lost)
+
+    def give_up_memory(self, bug: Exception) -> None:
+        """End the job after `tend_memory` has failed, which may have left its shared memory half switched."""
+        self._job.abort_for(bug)
+        self._end_paging(whole=False)
 
     def _lose_memory(self, lost: MemoryLost) -> None:
         self._job.abort(f"the job was ended, because {lost}. Start it again; with --together it needs no other node.")

@@ -5,6 +5,7 @@ from __future__ import annotations
 import time
 
 from omcore.cluster.protocol import frames
+from omcore.pods.shim.engine_link import call_in
 
 _WHILE_PAUSED = ("pause", "system_v", "memory", "deputies")
 
@@ -39,5 +40,5 @@ class Pause:
 
 def _needs_the_job(kind: int, payload: bytes) -> bool:
     if kind == frames.K_CALL:
-        return frames.unpack(payload)["op"] not in _WHILE_PAUSED
+        return call_in(payload)["op"] not in _WHILE_PAUSED
     return kind in (frames.K_SIGNAL, frames.K_RESIZE)

@@ -3,19 +3,18 @@
 from __future__ import annotations
 
 import os
-import termios
 import time
 
 from omcore.cluster.protocol.frames import STOPPED_ALONE, STOPPED_LIKE_PART
 from omcore.host.linux import procfs, syscalls
 from omcore.host.processor.history import History, history_of
 from omcore.host.processor.kind import Kind
-from omcore.host.processor.rules import Unfit
 from omcore.pods.shim import exec, network, part, processes, tap
+from omcore.pods.shim.failures import Refused
 from omcore.pods.shim.lazy_pages import Pages
 from omcore.pods.shim.lifecycle.criu import Criu
 from omcore.pods.shim.lifecycle.dump import Dumper
-from omcore.pods.shim.lifecycle.engine import Engine, Refused
+from omcore.pods.shim.lifecycle.engine import Engine
 from omcore.pods.shim.lifecycle.files import Files
 from omcore.pods.shim.lifecycle.freezer import Freezer
 from omcore.pods.shim.lifecycle.job import Job
@@ -34,6 +33,8 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable
     from typing import Any
+
+    from omcore.pods.protocol import AddressCall, Call, CriuCall, DeputiesCall, NextCall, PauseCall, Phase, StartCall
 
 _BLOCKED = 32  # the field of /proc/PID/stat
 
@@ -57,7 +58,7 @@ class Pod:
         self.reaper: Reaper = Reaper(job, engine, criu, freezer, self.parts, self.dumper, self.restorer)
         worker = WorkerCalls(job, engine, freezer, hardening.userns)
         # For each call: the phase in which it is allowed (None: in any), and its handler.
-        self._calls: dict[str, tuple[str | None, Callable[[dict[str, Any]], None]]] = {
+        self._calls: dict[str, tuple[Phase | None, Callable[[Any], None]]] = {
             "tap": (None, self._tap),
             "start": ("empty", self._start),
             "address": ("empty", self._address),
@@ -85,7 +86,7 @@ class Pod:
             "bring": ("ended", files.bring),
         }
 
-    def call(self, call: dict[str, Any]) -> None:
+    def call(self, call: Call) -> None:
         """Execute or refuse an engine's call.  A dump or restore is answered when criu has ended."""
         try:
             operation = call["op"]
@@ -95,15 +96,9 @@ class Pod:
             if handler is None or phase not in (None, self.job.phase):
                 raise Refused(f"cannot {operation}: the pod is {self.job.phase}")
             handler(call)
-        except Refused as refusal:
-            self.engine.fail(call, refusal.text, refusal.hint)
-        except Unfit as unfit:
-            self.engine.fail(call, unfit.text, unfit.hint, unfit=True, transient=unfit.transient)
-        except OSError as error:
-            subject = f" {error.filename}" if error.filename else ""
-            self.engine.fail(call, f"{error.strerror}{subject}")
-        except termios.error as error:
-            self.engine.fail(call, f"terminal: {error}")
+        except Exception as error:  # each handler has rolled back by now
+            self.engine.fail(call, error)
+        self.job.apply_signals()
 
     def state(self) -> dict[str, Any]:
         """Return the state that an engine needs to take control of this pod."""
@@ -116,20 +111,20 @@ class Pod:
             **knows,
         }
 
-    def _start(self, call: dict[str, Any]) -> None:
+    def _start(self, call: StartCall) -> None:
         run = exec.prepared(call["run"])
         if run.get("task"):
             self.series.open(run)
         self._run(call, run)
 
-    def _next(self, call: dict[str, Any]) -> None:
+    def _next(self, call: NextCall) -> None:
         awaited = self.series.awaits_task_after(call["after"])
         self.series.close()
         if not (awaited and call["task"] and call["command"]):
             raise Refused("it takes no further task")
         self._run(call, self.series.run | {"command": call["command"], "task": call["task"], "first": 0})
 
-    def _run(self, call: dict[str, Any], run: dict[str, Any]) -> None:
+    def _run(self, call: Call, run: dict[str, Any]) -> None:
         self.files.before_start(run)
         relay = Relay(run["tty"])
         if relay.pty:
@@ -143,40 +138,39 @@ class Pod:
         relay.close_job_ends()
         if not pid:
             relay.close()
-            self.engine.fail(call, "", errno=number, step=step, subject=subject)
-            return
+            raise Refused("", errno=number, step=step, subject=subject)
         if task := run.get("task"):
             self.series.started(task)
             self.job.forget()
             relay.input.end(0)
         self.job.relay, self.job.root, self.job.phase, self.job.status = relay, pid, "running", None
         if self.job.tracer.wanted:
-            self.freezer.wake(self.job.tasks())
+            self.freezer.wake_new_job()
         self.engine.succeed(call)
 
-    def _address(self, call: dict[str, Any]) -> None:
+    def _address(self, call: AddressCall) -> None:
         network.configure(call["address"], call["gateway"])
         self.engine.succeed(call)
 
-    def _tap(self, call: dict[str, Any]) -> None:
+    def _tap(self, call: Call) -> None:
         tap.hand_over(self._hardening.tap, self.job.pages.stream())
         self.engine.succeed(call)
 
-    def _probe(self, call: dict[str, Any]) -> None:
+    def _probe(self, call: CriuCall) -> None:
         if not self.criu.probe(call):
             self.engine.succeed(call)
 
-    def _system_v(self, call: dict[str, Any]) -> None:
+    def _system_v(self, call: Call) -> None:
         self.engine.succeed(call, counts=list(processes.system_v(self.job.root)))
 
-    def _pause(self, call: dict[str, Any]) -> None:
+    def _pause(self, call: PauseCall) -> None:
         paging = self.job.pages.fetching or self.job.forwarder.pages or self.dumper.rounds.fd >= 0
         if paging or self.parts.busy or self.job.last_status is not None:
             raise Refused("others wait for it")
         self.pause.request(call["seconds"])
         self.engine.succeed(call)
 
-    def _deputies(self, call: dict[str, Any]) -> None:
+    def _deputies(self, call: DeputiesCall) -> None:
         def unpaused(pid: int, found: str) -> str:
             return "S" if found == "T" and self.pause.in_effect and pid not in self.freezer.carried.asleep else found
 

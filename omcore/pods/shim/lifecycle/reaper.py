@@ -3,11 +3,9 @@
 from __future__ import annotations
 
 import os
-import termios
 import time
 
 from omcore.host.linux import ptrace
-from omcore.host.processor.rules import Unfit
 from omcore.pods.shim import processes
 from omcore.pods.shim.lifecycle.criu import Criu, CriuRun
 from omcore.pods.shim.lifecycle.dump import Dumper
@@ -33,48 +31,62 @@ class Reaper:
 
     def reap(self) -> None:
         """Handle every child that has exited, stopped or resumed."""
-        self.unreaped = False
+        self.unreaped = True  # also if this raises
         tracer = self._job.tracer
         for _ in range(_AT_A_TIME):
             try:  # a tracer that asked for continued processes would take that news from their parents
                 pid, status = os.waitpid(-1, os.WNOHANG | os.WUNTRACED | (0 if tracer.traced else os.WCONTINUED))
             except ChildProcessError:
-                break
+                pid = 0
             if pid == 0:
+                self.unreaped = False
                 break
-            if tracer.traced and tracer.hears(pid, status):
-                if pid == self._job.root and ptrace.newborn(status):
-                    self._job.stopped = (self._job.stopped or tracer.stopped[pid]) if pid in tracer.stopped else 0
-                continue
-            if self._job.phase in ("running", "dumping") and os.WIFSTOPPED(status) and ptrace.let_go_with(pid, status):
-                continue  # we had given up waiting for it to stop
-            exited = not (os.WIFSTOPPED(status) or os.WIFCONTINUED(status))
-            if self._criu.run and self._job.phase == "restoring" and os.WIFSTOPPED(status):
-                self._restorer.handle_stop(self._criu.run, pid, status)
-            elif self._criu.run and pid == self._criu.run.pid:
-                if exited:
-                    self._criu_done(self._criu.run, status)
-            elif pid == self._job.pages.pid:
-                if exited:
-                    self._pages_done(status)
-            elif pid == self._job.root:
-                self._root_changed(status)
-            elif pid == self._job.forwarder.pid:
-                if exited:
-                    self._server_ended(status)
-            elif pid in processes.OURS:
-                if exited:
-                    processes.OURS.remove(pid)
-            elif pid in self._parts.senders and exited:
-                self._parts.sender_ended(pid)
-            elif self._freezer.holds and exited:
-                os._exit(3)  # a part of a stopped copy was killed: as with its root
-        else:
-            self.unreaped = True
+            if not (tracer.traced and self._concerns_tracer(pid, status)):
+                self._changed(pid, status)
         if self._job.family.root_status is not None and self._job.phase == "running":
             self._root_changed(self._job.family.root_status)
         if self._job.phase == "ended" and self._job.relay and self._job.relay.pty:
             self._job.relay.pty.close_slave()
+
+    def _concerns_tracer(self, pid: int, status: int) -> bool:
+        job = self._job
+        try:
+            if not job.tracer.hears(pid, status):
+                return False
+        except Exception as bug:
+            job.abort_for(bug)
+            return os.WIFSTOPPED(status)
+        if pid == job.root and ptrace.newborn(status):
+            job.stopped = (job.stopped or job.tracer.stopped[pid]) if pid in job.tracer.stopped else 0
+        return True
+
+    def _changed(self, pid: int, status: int) -> None:
+        if self._job.phase in ("running", "dumping") and os.WIFSTOPPED(status) and ptrace.let_go_with(pid, status):
+            return  # we had given up waiting for it to stop
+        work, exited = self._criu.run, _has_exited(status)
+        if work and self._job.phase == "restoring" and os.WIFSTOPPED(status):
+            try:
+                self._restorer.handle_stop(work, pid, status)
+            except Exception as error:
+                self._restorer.give_up(work, error)
+        elif work and pid == work.pid:
+            if exited:
+                self._criu_done(work, status)
+        elif pid == self._job.pages.pid:
+            if exited:
+                self._pages_done(status)
+        elif pid == self._job.root:
+            self._root_changed(status)
+        elif pid == self._job.forwarder.pid:
+            if exited:
+                self._server_ended(status)
+        elif pid in processes.OURS:
+            if exited:
+                processes.OURS.remove(pid)
+        elif pid in self._parts.senders and exited:
+            self._parts.sender_ended(pid)
+        elif self._freezer.holds and exited:
+            os._exit(3)  # a part of a stopped copy was killed: as with its root
 
     def tend_family(self) -> int | None:
         """Watch a running part's processes; return the milliseconds until the next call, or None."""
@@ -90,14 +102,14 @@ class Reaper:
         if not ready or work is None:
             return  # it has ended, and will be reaped
         self._job.pages.pid = work.pid
-        if self._job.phase == "restoring":
-            self._restorer.pages_ready(work)
+        if self._job.phase != "restoring":
+            self._criu.end()
+            self._answer(work, 0)
             return
-        self._criu.end()
         try:
-            self._dumper.finish(work, False, time.monotonic() - work.started)
-        finally:
-            os.close(work.images)
+            self._restorer.pages_ready(work)
+        except Exception as error:
+            self._restorer.give_up(work, error)
 
     def _pages_done(self, status: int) -> None:
         """Handle the exit of the criu that sent pages, or of the guardian that received them."""
@@ -122,6 +134,16 @@ class Reaper:
             self._end(-KILL if status else self._job.last_status)
 
     def _root_changed(self, status: int) -> None:
+        try:
+            self._follow_root(status)
+        except Exception:
+            if _has_exited(status) and self._job.status is None:  # nothing would ever report its end again
+                self._job.family.root_status = None
+                self._job.tell_user("the job has ended, but a bug kept omview from waiting for what it left behind.")
+                self._end(os.waitstatus_to_exitcode(status) or 1)
+            raise
+
+    def _follow_root(self, status: int) -> None:
         job = self._job
         if os.WIFSTOPPED(status):
             if job.phase == "running":
@@ -148,25 +170,32 @@ class Reaper:
 
     def _criu_done(self, work: CriuRun, status: int) -> None:
         self._criu.end()
-        took = time.monotonic() - work.started
-        failed = status != 0
         self._dumper.criu_calls.close()
+        self._answer(work, status)
+        self._criu.share_kdat()
+
+    def _answer(self, work: CriuRun, status: int) -> None:
+        """Finish the dump or restore that criu was started for.  Whatever goes wrong, the call is answered."""
+        job, took = self._job, time.monotonic() - work.started
         try:
-            if self._job.phase == "empty":
+            if job.phase == "empty":
                 self._criu.share_kdat()
                 self._engine.succeed(work.call)  # a probe's exit status does not matter
-            elif self._job.phase == "dumping":
-                self._dumper.finish(work, failed, took, killed=os.WIFSIGNALED(status))
+            elif job.phase == "dumping":
+                self._dumper.finish(work, status, took)
             else:
-                self._restorer.finish(work, failed, took)
-        except Unfit as unfit:
-            self._restorer.abandon(work, unfit)
-        except (OSError, ValueError, KeyError, TypeError, termios.error) as error:
-            if self._job.phase != "restoring":
-                raise
-            self._restorer.abandon(work, error)
+                self._restorer.finish(work, status, took)
+        except Exception as error:
+            self._engine.fail(work.call, error)
         finally:
-            if work.call.get("rehearsal"):
-                rehearsal.remove(work.images)
-            os.close(work.images)
-        self._criu.share_kdat()
+            try:
+                if work.call.get("rehearsal"):
+                    rehearsal.remove(work.images)
+            finally:
+                os.close(work.images)
+        job.apply_signals()
+        self._dumper.hold()
+
+
+def _has_exited(status: int) -> bool:
+    return not (os.WIFSTOPPED(status) or os.WIFCONTINUED(status))

@@ -4,20 +4,23 @@ from __future__ import annotations
 
 import os
 import sys
+import termios
 
 from omcore.cluster.protocol.frames import GATE_FD
 from omcore.common import faults
 from omcore.host.linux import ptrace
 from omcore.host.processor.kind import Kind, kind_of
 from omcore.host.processor.rules import TRACED_WORKER, Unfit
-from omcore.pods.shim import criu_images, exec, network, processes
+from omcore.pods.shim import criu_images, exec, failures, network, processes
 from omcore.pods.shim.ahead.fill import Store
-from omcore.pods.shim.carried import both_ends, clocks, listings, round_trips, socket_names, start_times, tcp
-from omcore.pods.shim.carried.descriptors import deleted_files, named_pipes, proc_files, unnamed_files
+from omcore.pods.shim.carried import listings, socket_names, tcp
+from omcore.pods.shim.carried.descriptors import proc_files
+from omcore.pods.shim.carried.kind import WholeJob
 from omcore.pods.shim.carried.memory import vdso
+from omcore.pods.shim.failures import Refused
 from omcore.pods.shim.lifecycle import groups
 from omcore.pods.shim.lifecycle.criu import Criu, CriuRun
-from omcore.pods.shim.lifecycle.engine import Engine, Refused, micro
+from omcore.pods.shim.lifecycle.engine import Engine, micro
 from omcore.pods.shim.lifecycle.files import Files
 from omcore.pods.shim.lifecycle.freezer import Freezer
 from omcore.pods.shim.lifecycle.job import KILL, Job, kill_all
@@ -26,14 +29,19 @@ from omcore.pods.shim.processor.arrival import Arrival
 from omcore.pods.shim.proof import fingerprint, rehearsal
 from omcore.pods.shim.proof.check import Comparison
 from omcore.pods.shim.stdio import Relay
+from omcore.pods.shim.transaction import Transaction
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any
 
+    from omcore.pods.protocol import Call, RestoreCall
+
 
 class Restorer:
     """Runs CRIU's restore, and checks the restored processes before any of them runs."""
+
+    _call: RestoreCall  # the latest
 
     def __init__(
         self,
@@ -50,107 +58,103 @@ class Restorer:
         self._kind = kind  # of this node's processor
         self.store = Store()
         self._told: list[str] = []  # notices for the user from placing the job's files
-        self._deleted_parents: list[bytes] = []  # which exist only while CRIU restores
         self._stand_ins = proc_files.StandIns()
-        self._resets = -1  # the descriptor that holds TCP resets back while CRIU restores
+        self._until_restored = Transaction()  # what is needed only while CRIU restores
 
-    def begin(self, call: dict[str, Any]) -> None:
+    def begin(self, call: RestoreCall) -> None:
         """Prepare the pod and start `criu restore`; `finish` replies to the engine later."""
+        self._call = call
         images = self._files.open_images(call)
         try:
-            if call.get("rehearsal"):
-                real, images = images, rehearsal.lay_out(images)
-                os.close(real)
-            saved = criu_images.read_relay(images)
-            if arrival := self._arrival(call, saved):
-                arrival.check_images(images)
-            self._files.load_network_paths(images, not call.get("last_copy"), bool(saved.get("outsider")))
-            self._criu.fetch_kdat()
-            self._stand_ins.end()  # of a restore that did not begin
-            self._stand_ins.begin(images, saved["pids"])
-            processes.keep_clear_of(saved["pids"])
-            self._told = self._files.scratch.load(images)
-            if "worker" in saved:
-                self._serve_worker(saved)
-            self._hardening.old_libraries.lay_out(images)
-            named_pipes.prepare(images, criu_images.rows(saved.get("readers", []), named_pipes.SAVED))
-            self._deleted_parents = deleted_files.prepare(images)
-            unnamed_files.prepare(images, self._stand_ins.hold)
-            start_times.prepare(images, saved.get("starts"))
-            groups.prepare(images, saved["papers"], self._hardening.userns)
-            self._freezer.begin_restore(saved["root"])
-            if self._hardening.userns:
-                clocks.go_on(images)
-            if self._hardening.tap >= 0:
-                round_trips.teach(saved.get("peers", []))
-            busy = criu_images.rows(saved.get("busy_ports", []), 2)
-            self._job.family.load(saved)
-            relay = self._job.relay = Relay.load(saved["relay"])
-            self._freezer.carried.before_restore(images, saved, call.get("last_copy", False))
-        except BaseException as error:
-            os.close(images)
-            self._job.forget()
-            if isinstance(error, (ValueError, LookupError, TypeError)):
-                raise Refused(f"the relay state is damaged: {error}") from error
-            raise
-        if self._hardening.own_net:
-            network.narrow(True)
-        try:
-            self._resets = both_ends.hold_back_resets(busy)
-            if call["fetch"]:  # the daemon first; the restore begins when it is ready
-                pid = self._job.pages.fetch(
-                    lambda more: exec.start_criu(call["fetch"], images, None, more=more), images
-                )
-            else:
-                pid = self._start_restore(call, saved, images, relay)
+            with Transaction() as restore:
+                restore.on_rollback("its streams", self._job.forget)
+                restore.on_rollback("the memory that was copied ahead", self.store.close)
+                restore.on_rollback("the transfer of its pages", self._job.pages.over)
+                try:
+                    if call.get("rehearsal"):
+                        real, images = images, rehearsal.lay_out(images)
+                        os.close(real)
+                    saved = self._prepare(restore, images)
+                except (ValueError, LookupError, TypeError) as error:
+                    raise Refused(f"the relay state is damaged: {error}") from error
+                restore.on_rollback("its processes", self._kill_copy)
+                if call["fetch"]:  # the daemon first; the restore begins when it is ready
+                    pid = self._job.pages.fetch(
+                        lambda more: exec.start_criu(call["fetch"], images, None, more=more), images
+                    )
+                else:
+                    pid = self._start_restore(saved, images)
+                work = self._criu.begin(call, pid, images)
+                work.saved, work.undo = saved, restore
+                self._job.phase = "restoring"
+                faults.point("dest.restore.start")
+                work.original = _fingerprint_if_readable(images)
         except BaseException:
             os.close(images)
-            self._end_preparations()
-            self._clear()
             raise
-        work = self._criu.begin(call, pid, images)
-        work.saved = saved
-        self._job.phase = "restoring"
-        faults.point("dest.restore.start")
-        try:
-            work.original = fingerprint.read(images)
-        except (OSError, ValueError):
-            return  # `finish` gets the same error, and can then empty the pod
 
-    def _end_preparations(self) -> None:
-        """Undo what is needed only while CRIU restores."""
-        self._stand_ins.end()
-        deleted_files.remove_parents(self._deleted_parents)
-        self._let_resets_pass()
-        if self._hardening.own_net:
-            network.narrow(False)
+    def _prepare(self, restore: Transaction, images: int) -> dict[str, Any]:
+        """Put the job's files in place and prepare its images; return the entries of relay.img."""
+        call, job, hardening = self._call, self._job, self._hardening
+        saved = criu_images.read_relay(images)
+        if arrival := self._arrival(saved):
+            arrival.check_images(images)
+        carried = self._freezer.begin_restore(saved["root"], WholeJob(tap=hardening.tap >= 0))
+        carried.on_discard(restore)
+        restore.on_rollback("its server", job.forwarder.end)
+        restore.on_rollback("the preparations for CRIU", self._until_restored.roll_back)
+        self._files.load_network_paths(images, not call.get("last_copy"), bool(saved.get("outsider")))
+        self._criu.fetch_kdat()
+        self._until_restored.on_rollback("the stand-in processes", self._stand_ins.end)
+        self._stand_ins.begin(images, saved["pids"])
+        processes.keep_clear_of(saved["pids"])
+        self._told = self._files.scratch.load(images)
+        if "worker" in saved:
+            self._serve_worker(saved)
+        hardening.old_libraries.lay_out(images)
+        groups.prepare(images, saved["papers"], hardening.userns)
+        job.family.load(saved)
+        job.relay = Relay.load(saved["relay"])
+        carried.before_restore(images, saved, call.get("last_copy", False), self._until_restored, self._stand_ins.hold)
+        if hardening.own_net:
+            self._until_restored.on_rollback("its network", lambda: network.narrow(False))
+            network.narrow(True)
+        return saved
+
+    def _kill_copy(self) -> None:
+        """Kill everything in the pod.  A CRIU that we trace would stop once more on its way out."""
+        kill_all()
+        if work := self._criu.run:
+            self._criu.end()
+            while os.WIFSTOPPED(os.waitpid(work.pid, 0)[1]):
+                kill_all()
+                ptrace.let_go(work.pid)
 
     def pages_ready(self, work: CriuRun) -> None:
         """Start the restore of a lazy move, now that the page daemon is ready."""
-        work.pid = self._start_restore(work.call, work.saved, work.images, self._job.relay)
+        work.pid = self._start_restore(work.saved, work.images)
 
     def _serve_worker(self, saved: dict[str, Any]) -> None:
-        self._job.forwarder.end()  # of a restore that did not begin
         self._job.forwarder.begin(saved["worker"], saved["root"])
         if not self._hardening.userns:
             note_mounts()
 
-    def _arrival(self, call: dict[str, Any], saved: dict[str, Any]) -> Arrival | None:
-        kind = kind_of(call.get("destination", "")) or self._kind
+    def _arrival(self, saved: dict[str, Any]) -> Arrival | None:
+        kind = kind_of(self._call.get("destination", "")) or self._kind
         if kind is None and saved["version"] == 5:
             raise Unfit("it must be traced, and the other node cannot tell which processor it has")
         return Arrival(saved, kind) if kind else None
 
-    def _start_restore(self, call: dict[str, Any], saved: dict[str, Any], images: int, relay: Relay | None) -> int:
+    def _start_restore(self, saved: dict[str, Any], images: int) -> int:
         """Start criu under ptrace: if it dies before it has stopped the job, the job must be killed, not run.
 
         On a busy machine criu could make the job's processes before it is traced.  So it first reads an empty
         configuration from a pipe, whose end comes only then.
         """
-        argv = [*self._criu.argv(call), "--config", f"/proc/self/fd/{GATE_FD}"]
+        argv = [*self._criu.argv(self._call), "--config", f"/proc/self/fd/{GATE_FD}"]
         read, gate = os.pipe()
         try:
-            pid = exec.start_criu(argv, images, relay, more={GATE_FD: read})
+            pid = exec.start_criu(argv, images, self._job.relay, more={GATE_FD: read})
             faults.point("dest.restore.spawned")
             try:
                 ptrace.watch(pid, births=saved.get("orphans") is True)
@@ -199,110 +203,104 @@ class Restorer:
             print(f"the root is not a subreaper: {error}", file=sys.stderr, flush=True)  # `finish` will see it
         ptrace.let_go(pid)
 
-    def finish(self, work: CriuRun, failed: bool, took: float) -> None:
-        """Complete and check the copy after criu has exited, and answer the call.  If this raises, call `abandon`."""
-        job = self._job
-        relay, saved = job.relay, work.saved
-        self._end_preparations()
-        found = [] if failed else job.tasks()
-        doctored = "" if failed else self._tampering(saved, found)
+    def give_up(self, work: CriuRun, error: Exception) -> None:
+        """Kill a restoring CRIU, and all that it has made, after an error of ours; `finish` will raise that."""
+        work.error = work.error or error
+        kill_all()
+        ptrace.let_go(work.pid)
+
+    def finish(self, work: CriuRun, status: int, took: float) -> None:
+        """Complete and check the copy after criu has exited, and answer the call.  If this raises, the pod is empty."""
+        call = self._call
+        with work.undo as restore:
+            try:
+                self._complete(work, failed=bool(status or work.error))
+            except listings.ListingMismatch as error:
+                raise Refused.for_now(str(error)) from error
+            except socket_names.NameTaken as error:
+                raise self._unusable(str(error), "Free that name, or choose another node.") from error
+            except (OSError, ValueError, KeyError, TypeError, termios.error) as error:
+                raise self._unusable(f"after criu: {error}", "") from error
+            if call.get("rehearsal"):
+                restore.roll_back()
+                self._engine.succeed(call, criu_s=micro(took), told=[])
+                return
+            self._job.phase = "restored"
+            if not call["fetch"]:  # pages that were fetched lazily cannot be fetched again
+                self._freezer.mark_held()
+            self._engine.succeed(call, criu_s=micro(took), told=self._told)
+            restore.commit()  # the engine discards a copy by killing its pod
+
+    def _restored_tasks(self, work: CriuRun, failed: bool) -> list[processes.Task]:
+        """Return the processes that CRIU has restored; raises Refused if they cannot be the job."""
+        saved = work.saved
         faults.point("dest.restore.failed" if failed else "dest.restore.done")
-        lost = 0 if failed else tcp.broken(saved.get("connections", []))
-        beside = processes.strays(found, saved["root"])
-        if failed or doctored or lost or beside or relay is None:
-            self._clear()
-            if doctored:
-                text = f"the image was tampered with: {doctored}"
-                self._engine.fail(work.call, text, doctored=True)
-            elif lost:
-                text = f"{lost} of its TCP connections did not survive the restore"
-                self._engine.fail(work.call, text, "Try again when they are idle.")
-            elif beside:
-                text = f"its daemon {beside[0].name} came back outside of the job's tree"
-                self._copy_failed(work, text, "End that process, or keep the job here.")
-            else:
-                work.fail(self._engine, "restore.log", "criu could not restore the job")
-            return
-        rehearsed = work.call.get("rehearsal", False)
+        if failed:
+            raise work.failure("restore.log", "criu could not restore the job")
+        found = self._job.tasks()
+        if doctored := self._tampering(saved, found):
+            raise Refused(f"the image was tampered with: {doctored}", doctored=True)
+        if lost := tcp.broken(saved.get("connections", [])):
+            raise Refused(f"{lost} of its TCP connections did not survive the restore", "Try again when they are idle.")
+        if beside := processes.strays(found, saved["root"]):
+            text = f"its daemon {beside[0].name} came back outside of the job's tree"
+            raise self._unusable(text, "End that process, or keep the job here.")
+        return found
+
+    def _complete(self, work: CriuRun, failed: bool) -> None:
+        """Give the copy what CRIU has left out, and compare it with the original."""
+        job, call, saved, carried = self._job, self._call, work.saved, self._freezer.carried
+        if losses := self._until_restored.roll_back():
+            raise Refused(losses[0], failures.where_to_look(), bug=True)
+        found = self._restored_tasks(work, failed)
+        relay = job.relay
+        assert relay is not None
         streams = [*relay.job_fds.values(), *([relay.pty.slave] if relay.pty else [])]
         streams += [channel.job_end for channel in relay.channels.all()]
         original = work.original or fingerprint.read(work.images)
-        comparison = Comparison(original, streams, saved["root"] if saved.get("outsider") else 0, rehearsed)
+        outsider = saved["root"] if saved.get("outsider") else 0
+        comparison = Comparison(original, streams, outsider, call.get("rehearsal", False))
         if saved.get("ahead"):
             mapped = comparison.read_mappings(found)
             faults.point("dest.ahead.fill")
             self.store.fill(work.images, saved["ahead"], mapped)
         job.forwarder.connect(worker := saved.get("worker", {}))
         comparison.note_relayed((pid, fd) for pid, fd, *_ in worker.get("sockets", []))
-        self._freezer.reconnect(saved, found)
         relay.close_job_ends()
         job.root, job.stopped = saved["root"], saved["stopped"]
         processes.count_from(saved.get("last") or max(saved["pids"]))  # for CRIU it was told to count elsewhere
         if relay.pty and saved["relay"]["pty"]:
             relay.pty.apply(saved["relay"]["pty"][1])
             relay.pty.set_foreground(saved["relay"]["pty"][4])
-        if work.call["fetch"] and not job.pages.begin():
-            self._clear()
-            self._engine.fail(work.call, "the transfer of its memory stalled", "Try again.")
-            return
-        self._freezer.load(work.images, saved, found)
-        if not self._proven(work, comparison, found):
-            return
-        vdso.give(criu_images.rows(saved.get("vdso", []), vdso.SAVED), work.call.get("last_copy", False))
-        if arrival := self._arrival(work.call, saved):
-            job.tracer.begin(arrival.fit(work.images, found, work.call.get("verify", False)))
+        if call["fetch"] and not job.pages.begin():
+            raise Refused("the transfer of its memory stalled", "Try again.")
+        carried.load(work.images, saved, job.clock())
+        carried.give(work.images, saved, found, self._freezer.missing)
+        self._compare(comparison, found)
+        vdso.give(criu_images.rows(saved.get("vdso", []), vdso.SAVED), call.get("last_copy", False))
+        if arrival := self._arrival(saved):
+            job.tracer.begin(arrival.fit(work.images, found, call.get("verify", False)))
         if job.forwarder.pid and job.tracer.wanted:
             raise Unfit(*TRACED_WORKER)
         job.forwarder.wrap(worker, [task.pid for task in found])
-        if rehearsed:
-            self._clear()
-            self._engine.succeed(work.call, criu_s=micro(took), told=[])
-            return
-        job.phase = "restored"
-        if not work.call["fetch"]:  # pages that were fetched lazily cannot be fetched again
-            self._freezer.mark_held()
-        self._engine.succeed(work.call, criu_s=micro(took), told=self._told)
 
-    def abandon(self, work: CriuRun, error: Exception) -> None:
-        """Empty the pod and answer the call with an error that `finish` has raised."""
-        self._clear()
-        if isinstance(error, Unfit):
-            self._engine.fail(work.call, error.text, error.hint, unfit=True, transient=error.transient)
-        elif isinstance(error, listings.ListingMismatch):
-            self._engine.fail(work.call, str(error), "Try again in a moment.")
-        elif isinstance(error, socket_names.NameTaken):
-            self._copy_failed(work, str(error), "Free that name, or choose another node.")
-        else:
-            self._copy_failed(work, f"after criu: {error}", "")
+    def _unusable(self, text: str, hint: str) -> Refused:
+        """Return the refusal of a restored copy.  After a trial restore, it rolls the move back."""
+        return Refused(text, hint, differs=self._call.get("rehearsal", False), momentary=False)
 
-    def _copy_failed(self, work: CriuRun, text: str, hint: str) -> None:
-        """Tell the engine that the restored copy is unusable.  After a trial restore, that rolls the move back."""
-        rehearsed = work.call.get("rehearsal", False)
-        self._engine.fail(work.call, text, hint, differs=rehearsed, momentary=False)
-
-    def _proven(self, work: CriuRun, comparison: Comparison, found: list[processes.Task]) -> bool:
-        """Compare the copy with the original.  If they differ, empty the pod, answer the call and return False."""
+    def _compare(self, comparison: Comparison, found: list[processes.Task]) -> None:
+        """Raise Refused if the copy differs from the original."""
         try:
             differs = comparison.result(found)
         except (OSError, ValueError, LookupError) as error:
             differs = f"it cannot be compared with the original ({error})"
-        if differs and work.call.get("last_copy"):  # refusing would lose all of the job instead of a detail
+        if differs and self._call.get("last_copy"):  # refusing would lose all of the job instead of a detail
             self._told.append(f"the job was resumed from its images and has changed; check its results: {differs}")
         elif differs:
-            self._clear()
-            self._engine.fail(work.call, differs, differs=True, momentary=comparison.momentary)
-            return False
-        elif work.call.get("verify") and not comparison.has_all_memory:
-            self._clear()
+            raise Refused(differs, differs=True, momentary=comparison.momentary, transient=comparison.momentary)
+        elif self._call.get("verify") and not comparison.has_all_memory:
             text = "its memory cannot be verified, because an older omview started it"
-            self._engine.fail(work.call, text, "Move it once without --verify.")
-            return False
-        return True
-
-    def _let_resets_pass(self) -> None:
-        resets, self._resets = self._resets, -1
-        if resets >= 0:
-            os.close(resets)
+            raise Refused(text, "Move it once without --verify.")
 
     def _tampering(self, saved: dict[str, Any], found: list[processes.Task]) -> str:
         """Describe how the restored tasks differ from those that were saved; "" if they do not."""
@@ -311,19 +309,16 @@ class Restorer:
         own = processes.own_groups() if self._hardening.userns else None
         return processes.difference(saved["papers"], processes.credentials(found), own)
 
-    def _clear(self) -> None:
-        """Empty the pod after a failed restore."""
-        kill_all()
-        self._job.forwarder.end()
-        self._freezer.carried.drop_copy()
-        self._job.pages.over()
-        self.store.close()
-        self._job.forget()
-
-    def resume(self, call: dict[str, Any]) -> None:
+    def resume(self, call: Call) -> None:
         """Let the restored copy run."""
-        self._freezer.carried.before_resume(self._job.clock())
-        self._freezer.resume()
+        self._freezer.resume_copy()
         self._engine.succeed(call)
-        self._job.apply_signals()
         self._files.after_resume()
+
+
+def _fingerprint_if_readable(images: int) -> fingerprint.Fingerprint | None:
+    """Read the fingerprint while CRIU works.  A damaged one is refused later, after what CRIU has to say."""
+    try:
+        return fingerprint.read(images)
+    except (OSError, ValueError):
+        return None

@@ -5,16 +5,17 @@ from __future__ import annotations
 import os
 
 from omcore.host.linux import syscalls
+from omcore.pods.shim.failures import Refused
 from omcore.pods.shim.forwarding import places, server
 from omcore.pods.shim.forwarding.memory import worker_memory
-from omcore.pods.shim.lifecycle.engine import Engine, Refused
+from omcore.pods.shim.lifecycle.engine import Engine
 from omcore.pods.shim.lifecycle.freezer import Freezer
 from omcore.pods.shim.lifecycle.job import Job
 from omcore.pods.shim.namespaces import note_mounts
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from typing import Any
+    from omcore.pods.protocol import BorrowCall, Call, WaiveCall
 
 
 class WorkerCalls:
@@ -24,7 +25,7 @@ class WorkerCalls:
         self._forwarder, self._pages = job.forwarder, job.pages
         self._engine, self._freezer, self._userns = engine, freezer, userns
 
-    def connect(self, call: dict[str, Any]) -> None:
+    def connect(self, call: Call) -> None:
         """Give the engine a new socket that delivers the system calls which this worker forwards to its job."""
         if not self._forwarder.pid:
             raise Refused("it is not a worker")
@@ -32,16 +33,16 @@ class WorkerCalls:
             syscalls.send_fds(stream.fileno(), [line.fileno()])
         self._engine.succeed(call)
 
-    def need(self, call: dict[str, Any]) -> None:
+    def need(self, call: Call) -> None:
         """Report whether the worker is blocked in a system call that can only be made on its job's node."""
         self._engine.succeed(call, **self._forwarder.ask(server.NEED))
 
-    def waive(self, call: dict[str, Any]) -> None:
+    def waive(self, call: WaiveCall) -> None:
         """Let system calls that cannot be forwarded run here, instead of waiting for a move to the job's node."""
         self._forwarder.ask(server.WAIVE_ALL if call["vital"] else server.WAIVE)
         self._engine.succeed(call)
 
-    def borrow(self, call: dict[str, Any]) -> None:
+    def borrow(self, call: BorrowCall) -> None:
         """Mount the job's temporary directories in the pod of its worker, which is on the same node."""
         with open(self._pages.stream(), "wb") as stream:
             os.set_blocking(stream.fileno(), False)
@@ -58,7 +59,7 @@ class WorkerCalls:
             note_mounts()
         self._engine.succeed(call)
 
-    def give_back(self, call: dict[str, Any]) -> None:
+    def give_back(self, call: Call) -> None:
         """Unmount the job's temporary directories from the worker's pod."""
         self._freezer.change_worker(self._forwarder.places.give_back)
         self._engine.succeed(call)

@@ -13,13 +13,13 @@ import os
 import sys
 import time
 
-from omcore.host.linux import procfs, ptrace, syscalls
+from omcore.host.linux import procfs, ptrace
 from omcore.host.linux.ptrace import SeizeError
 from omcore.host.linux.thread_hold import STOPS_S, ThreadHold, has_signal_to_take, release_process
 from omcore.host.processor import cpuid
 from omcore.host.processor.history import History
 from omcore.pods.shim import processes
-from omcore.pods.shim.carried import stops
+from omcore.pods.shim.carried import holding, stops
 from omcore.pods.shim.carried.agent import Agent
 from omcore.pods.shim.processor import debuggers, instructions, loader
 from omcore.pods.shim.processor.actions import Actions
@@ -104,7 +104,7 @@ class Tracer:
             hold.take(lambda: self._untraced(hold))
         except SeizeError as error:
             _log(error)
-        for pid, threads in _by_process(hold.threads).items():
+        for pid, threads in holding.by_process(hold.threads).items():
             self.take_over(pid, [thread for thread in threads if procfs.state(thread) == "t"])
 
     def _untraced(self, hold: ThreadHold) -> list[int]:
@@ -119,21 +119,8 @@ class Tracer:
         return free
 
     def hand_over(self) -> None:
-        """Detach from the job for CRIU, leaving it stopped by SIGSTOP (parents first); it does not run in between."""
-        held, until = _by_process(self.threads), time.monotonic() + STOPS_S
-        for task in reversed(processes.leaves_first(procfs.stats(held))):
-            first, *others = held[task.pid]
-            try:
-                if first not in self.stopped:
-                    syscalls.signal_thread(task.pid, first, processes.SIGSTOP)
-            except ProcessLookupError:
-                continue
-            ptrace.let_go(first)
-            while procfs.state(first) not in "TZX" and time.monotonic() < until:
-                time.sleep(_PAUSE_S)
-            for thread in others:
-                ptrace.let_go(thread)
-            stops.wait_until_stopped(task.pid)
+        """Detach from the job for CRIU, leaving it stopped by SIGSTOP; it does not run in between."""
+        holding.leave_stopped(self.threads, self.stopped)
         self._forget_all()
 
     def pause(self) -> None:
@@ -147,7 +134,7 @@ class Tracer:
             except (SeizeError, OSError) as error:
                 if procfs.state(thread) not in "ZX":
                     raise SeizeError(str(error)) from error
-        for pid, threads in _by_process(self.threads).items():
+        for pid, threads in holding.by_process(self.threads).items():
             release_process(pid, threads)
         self._forget_all()
 
@@ -195,7 +182,7 @@ class Tracer:
     def release(self) -> None:
         """Resume the held threads."""
         held, self.threads, self._holding = self.threads, {}, False
-        for pid, threads in _by_process(held).items():
+        for pid, threads in holding.by_process(held).items():
             self._release(pid, threads)
 
     def _release(self, pid: int, threads: list[int]) -> None:
@@ -337,13 +324,6 @@ class Tracer:
     def _retry(self) -> None:
         while self._stranded:
             self._resume(self._stranded.pop())
-
-
-def _by_process(threads: dict[int, int]) -> dict[int, list[int]]:
-    found: dict[int, list[int]] = {}
-    for thread, pid in threads.items():
-        found.setdefault(pid, []).append(thread)
-    return found
 
 
 def _interrupt(thread: int) -> None:

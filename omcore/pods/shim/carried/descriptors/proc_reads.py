@@ -23,7 +23,7 @@ class ProcReads(Kind):
     def __init__(self) -> None:
         self._before: Positions = set()
 
-    def collect(self, tree: Tree) -> None:
+    def look_while_running(self, tree: Tree) -> None:
         """Record the offsets of the open /proc files before the freeze."""
         self._before = at_rest(tree.tasks)
 

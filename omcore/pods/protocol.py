@@ -1,0 +1,145 @@
+"""The calls that an engine makes to a pod's shim, and the phases of a pod.
+
+A running job keeps its shim through an update, and a field that an older engine may leave out is `NotRequired`.  The
+shim imports this file only for the type checker, because `typing` would add to the memory of every pod.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any, Literal, NotRequired, TypedDict
+
+Phase = Literal["empty", "running", "dumping", "frozen", "restoring", "restored", "ended"]
+
+
+class Call(TypedDict):
+    """A call without arguments, and what all others have.  The connection adds an "id", which the reply repeats."""
+
+    op: str
+
+
+class StartCall(Call):
+    """Start the job.  `run` has the fields of `RunSpec`."""
+
+    run: dict[str, Any]
+
+
+class NextCall(Call):
+    """Start the task of a series that follows the task `after`, or with `task` 0 end the series."""
+
+    after: int
+    task: int
+    command: Sequence[str]
+
+
+class AddressCall(Call):
+    """Configure the pod's own network."""
+
+    address: str
+    gateway: str
+
+
+class PauseCall(Call):
+    """Freeze the job for the machine's owner."""
+
+    seconds: int
+
+
+class MemoryCall(Call):
+    """Measure the job's memory; `count` is "", "anew" or "touched"."""
+
+    count: str
+
+
+class ImagesCall(Call):
+    """A call that works in a directory of images on the host."""
+
+    images: str
+
+
+class CriuCall(Call):
+    """A call that runs CRIU for at most `timeout` seconds."""
+
+    argv: list[str]
+    timeout: int
+
+
+class Selection(TypedDict):
+    """The temporary files that move with a job: see `control.pod.Scratch`."""
+
+    elsewhere: list[str]
+    since: int
+    others: list[str]
+
+
+class DumpCall(CriuCall, ImagesCall):
+    """Save the job, and leave it frozen."""
+
+    tcp: str
+    lazy: bool
+    scratch: Selection | None
+    ahead: NotRequired[bool]
+    verify: NotRequired[bool]
+
+
+class Proof(TypedDict, total=False):
+    """How a restored copy is judged: see `Pod.restore` and `Pod.rehearse`."""
+
+    verify: bool
+    last_copy: bool
+    rehearsal: bool
+    destination: str
+
+
+class RestoreCall(CriuCall, ImagesCall, Proof):
+    """Restore a job, and leave it stopped.  `fetch` is the command of the page daemon of a lazy move."""
+
+    fetch: list[str]
+
+
+class PartCall(Call):
+    """Fork the process that saves the part below `root`."""
+
+    root: int
+    worker: NotRequired[bool]
+    memory: NotRequired[bool]
+
+
+class DeputiesCall(Call):
+    """Report the states of these deputies, after resuming those in `wake`."""
+
+    pids: list[int]
+    wake: NotRequired[list[int]]
+
+
+class WaiveCall(Call):
+    """Let a worker make the calls locally that cannot be forwarded."""
+
+    vital: bool
+
+
+class BorrowCall(Call):
+    """Mount the temporary directories of the job `lender` in its worker's pod."""
+
+    lender: str
+
+
+class SavePartCall(CriuCall, ImagesCall):
+    """Have the process of `PartCall` save the part.  The last fields are those of `control.part.Streams`."""
+
+    first: int
+    scratch: Selection
+    wrappers: bytes
+    patience: NotRequired[int]
+    tty: list[int]
+    key: str
+    names: list[int | str]
+    shared: bool
+    relayed: NotRequired[list[int]]
+
+
+class ReplacePartCall(Call):
+    """Have the process of `PartCall` put a deputy in the place of the saved part."""
+
+    program: bytes
+    words: list[str]
