@@ -22,7 +22,7 @@ from omcore.jobs.runner.rehearsal import rehearse
 from omcore.moves.preflight.findings import read_sockets
 from omcore.moves.preflight.preflight import fate_of_connections
 from omcore.moves.state_machine import inputs, outputs
-from omcore.moves.state_machine.records import CopyState
+from omcore.moves.state_machine.records import CopyState, Epoch
 from omcore.moves.transfer.stream import ImageSender
 from omcore.pods.control.pod import DumpReport, Pod
 from omcore.types import Step, replace
