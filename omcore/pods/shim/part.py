@@ -34,7 +34,6 @@ from omcore.pods.shim.carried import (
 )
 from omcore.pods.shim.carried.descriptors import terminal_files
 from omcore.pods.shim.carried.kind import Changed
-from omcore.pods.shim.carried.memory.scripted_criu import ScriptedCriu
 from omcore.pods.shim.carried.state import CarriedState, criu_words
 from omcore.pods.shim.carried.stops import ChildNews
 from omcore.pods.shim.failures import Refused
@@ -45,6 +44,7 @@ from omcore.pods.shim.namespaces import Hardening, Host
 from omcore.pods.shim.open_files import events
 from omcore.pods.shim.scratch.files import DEPUTY, Wanted
 from omcore.pods.shim.scratch.places import Scratch
+from omcore.pods.shim.scripted_criu import ScriptedCriu
 from omcore.pods.shim.transaction import Transaction, repair
 
 TYPE_CHECKING = False

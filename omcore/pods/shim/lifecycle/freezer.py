@@ -12,7 +12,7 @@ from omcore.pods.shim.carried.kind import WholeJob
 from omcore.pods.shim.carried.memory import vdso
 from omcore.pods.shim.carried.state import CarriedState
 from omcore.pods.shim.failures import Refused
-from omcore.pods.shim.hold import Hold
+from omcore.pods.shim.lifecycle.hold import Hold
 from omcore.pods.shim.lifecycle.job import Job
 from omcore.pods.shim.lifecycle.stopping import HeldJob
 from omcore.pods.shim.namespaces import HELD, WENT, mark
