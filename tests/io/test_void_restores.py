@@ -117,13 +117,14 @@ async def test_a_pod_that_is_finished_after_its_restore_was_called_off_is_killed
 
 
 @pytest.mark.long
-@pytest.mark.parametrize(("owner", "name"), [(Source, "_look_again"), (Pod, "create")])
+@pytest.mark.parametrize(("owner", "name"), [(Source, "_look_again"), (Pod, "create"), (Pod, "rehearse")])
 async def test_no_rehearsal_begins_after_a_rollback(ash, birch, root, monkeypatch, owner, name):
     await pair(ash, birch)
     home, reader = await locking(ash, root)
     shipping, rehearsed = Gate(monkeypatch, Source, "ship"), calls_of(monkeypatch, "rehearse")
     moving = asyncio.create_task(ash.client.migrate(home.id, "birch"))
     await shipping.reached.wait()
+    dumped = calls_of(monkeypatch, "dump")
     gate, undoing = Gate(monkeypatch, owner, name), Gate(monkeypatch, ash.node.jobs.copies[home.id], "let_go")
     shipping.open.set()
     await gate.reached.wait()
@@ -134,7 +135,7 @@ async def test_no_rehearsal_begins_after_a_rollback(ash, birch, root, monkeypatc
     undoing.open.set()
     await cancelling
     await cancelled(moving)
-    assert rehearsed == []
+    assert (len(rehearsed), dumped) == (name == "rehearse", [])  # nor does a test program take its place
     assert len(living_pods(ash, home.id)) == 1
     await well(reader, root)
 

@@ -41,13 +41,13 @@ async def rehearse(
         log.info("no rehearsal job=%s reason=memory", copy.id[:8])
         await check_restores(jobs)
         return
-    pod = None
+    pod, of_move = None, images is None
     try:
         spec = await copy.pod_options.spec(move, context.me, None)
         # In a network of its own the copy finds its ports free, and nobody can reach it.
         spec = replace(spec, own_net=True, apart=tuple({*spec.apart, *apart}))
         pod = await Pod.create(spec, lambda _: None, jobs.pod_fork_server)
-        if images is None:  # a move's rollback must not end the rehearsal of a save
+        if of_move:  # a move's rollback must not end the rehearsal of a save
             if not copy.freezes(move):
                 return  # rolled back while there was no pod to kill
             copy.trial = pod
@@ -59,6 +59,8 @@ async def rehearse(
     except (CopyDiffers, WrongProcessor):
         raise
     except (OmError, OSError) as error:
+        if of_move and not copy.freezes(move):
+            return  # the rollback has killed the pod, and needs no other proof
         if isinstance(error, CheckpointFailed) and error.in_criu and not failed_at_network(error.log_tail):
             jobs.criu_logs.note(copy.id, copy.home(), error)
             raise  # once the original has ended, no node could restore these images either
