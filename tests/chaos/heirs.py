@@ -10,7 +10,8 @@ from omcore.moves.state_machine.records import How
 from tests.chaos.hosts import IN_MEMORY, ChaosLab, Host
 from tests.chaos.parts import PartRun
 from tests.chaos.plan import Plan
-from tests.chaos.run import SETTLE_S, Result, Run
+from tests.chaos.run import SETTLE_S, Result, Run, is_end
+from tests.chaos.stalls import StallRun
 
 
 class HeirRun(Run):
@@ -77,11 +78,11 @@ class HeirRun(Run):
             await asyncio.sleep(0.2)
         raise RuntimeError(f"nobody can take it over: {said}")
 
-    async def _printed(self, said: bytes, whole: bool) -> tuple[bytes, list[bytes]]:
+    async def _printed(self, said: bytes, whole: bool, again: bool) -> tuple[bytes, list[bytes]]:
         """What was read at the new home, to its end: the rest was printed at the old one."""
         seen = self._read(f"out{self.rebooted}")
         lines = self._read("err").splitlines()
-        if whole and not said.endswith(seen):
+        if whole and not (seen and is_end(seen, said, again)):
             self.problem(f"who connected after the takeover did not see the end, but {seen[-40:]!r}")
         return said, lines
 
@@ -103,4 +104,5 @@ async def run_seed(lab: ChaosLab, plan: Plan, other: bool = False) -> Result:
 
     `other`: a doubt is answered with the other of its two choices.
     """
-    return await (HeirRun if plan.heir else PartRun if plan.part else Run)(lab, plan, other).go()
+    kind = HeirRun if plan.heir else PartRun if plan.part else StallRun if plan.stalls else Run
+    return await kind(lab, plan, other).go()

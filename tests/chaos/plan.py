@@ -51,6 +51,15 @@ WORKERS_FROM = 3_000_000
 SHARERS_FROM = 4_000_000
 """From this seed on it also counts in memory that its parent reads.  A reboot would end the job, so there is none."""
 
+LOCKS_FROM = 5_000_000
+"""From this seed on the job holds a file lock, and its move is cancelled or runs late."""
+
+STALLS_FROM = 6_000_000
+"""From this seed on an engine stands still for a minute."""
+
+KILLING = ("source.seal.before_kill", "source.seal.killed")
+"""Reached where the original must end before its copy is restored."""
+
 AHEAD = ("source.ahead.held", "source.ahead.round", "source.ahead.done", "dest.ahead.first", "dest.ahead.fill")
 
 PARTING = ("source.part.saved", "source.part.armed", "source.part.execed")
@@ -100,6 +109,7 @@ class Plan:
     chains: tuple[tuple[Fault, ...], ...]  # those of a chain one after the other
     heir: bool = False  # its home is gone for good, and who runs it takes it over
     part: str = ""  # with a part: the faults strike as the "child" leaves, or as the "rest" follows
+    lock: str = ""  # the function of `fcntl` by which the job locks a file
 
     @property
     def faults(self) -> tuple[Fault, ...]:
@@ -107,11 +117,16 @@ class Plan:
         return tuple(fault for chain in self.chains for fault in chain)
 
     @property
+    def stalls(self) -> bool:
+        """Whether an engine is made to stand still."""
+        return any(fault.action in ("stall", "late") for fault in self.faults)
+
+    @property
     def kinds(self) -> tuple[str, ...]:
         """What is special about its job."""
         reboots = any(fault.action == "reboot" and self.host(fault.role) == self.home for fault in self.faults)
         named = (("terminal", self.terminal), ("lazy", self.lazy), ("home reboots", reboots), ("taken over", self.heir))
-        return tuple(word for word, so in (*named, ("with a part", self.part)) if so)
+        return tuple(word for word, so in (*named, ("with a part", self.part), ("with a lock", self.lock)) if so)
 
     def host(self, role: str) -> str:
         """The host in this role."""
@@ -124,6 +139,10 @@ class Plan:
 
 def draw(seed: int) -> Plan:
     """The plan of a seed; every point is the main one in turn."""
+    if seed >= STALLS_FROM:
+        return _stall(seed)
+    if seed >= LOCKS_FROM:
+        return _lock(seed)
     if seed >= WORKERS_FROM:
         return _part(seed)
     if seed >= AHEAD_FROM:
@@ -165,6 +184,43 @@ def _ahead(seed: int) -> Plan:
     points = (*AHEAD, "source.dump.half", "source.seal.sent", "dest.restore.half")
     fault = _fault(points[seed % len(points)], dice, home, source, dest)
     return Plan(seed, home, source, dest, third, 80, dice.choice((0, 1)), 3, True, False, False, ((fault,),))
+
+
+def _lock(seed: int) -> Plan:
+    """A move that is rolled back around the death of the original, so that both ends may want the job's lock.
+
+    A destination that stalls meanwhile reads the order to restore and the order to give up at once.
+    """
+    dice = Random(f"lock of {seed}")
+    a, b, c = dice.sample(("node1", "node2", "node3"), 3)
+    home, source, dest, third = dice.choice(((a, b, c, a), (a, a, b, c)))
+    around = ("source.dump.done", "source.ship.last", "source.seal.sent", "dest.restore.start", "dest.restore.done")
+    restoring = ("dest.sealed.after_record", "dest.ready.before_record")  # the two before are the source's rehearsal
+    point = dice.choice((*KILLING, *KILLING, *around, *restoring))
+    cancel, short = Fault(point, "cancel", "home", 0), Fault(point, "stall", "dest", dice.choice((0.5, 2.0)))
+    late = Fault(point, "late", "dest", 50.0)
+    restart = Fault(dice.choice(("source.undo.after_record", "dest.restore.done")), "engine", "source", 0.3)
+    chains = (((short,), (cancel,)), ((late,),), ((cancel,),), ((short,), (cancel, restart)))[seed % 4]
+    return Plan(
+        seed, home, source, dest, third, dice.choice((1, 4, 16)), dice.choice((0, 1, 3)), dice.choice((0, 3, 77)),
+        back=dice.random() < 0.4, terminal=dice.random() < 0.35, lazy=False, chains=chains,
+        lock=dice.choice(("flock", "lockf")),
+    )  # fmt: skip
+
+
+def _stall(seed: int) -> Plan:
+    """An engine that stands still for a minute from some moment of a move, while the others go on sending to it."""
+    dice = Random(f"stall of {seed}")
+    a, b, c = dice.sample(("node1", "node2", "node3"), 3)
+    home, source, dest, third = dice.choice(((a, b, c, a), (a, b, c, a), (a, a, b, c), (a, b, a, c)))
+    rare = ("home.start", "home.ended", "source.ended", "source.reclaim", *_VOIDED, *_UNDONE)
+    point = dice.choice([point for point in POINTS if not point.startswith(rare)])
+    stall = Fault(point, "stall", ("home", "source", "dest")[seed % 3], 60.0)
+    return Plan(
+        seed, home, source, dest, third, dice.choice((1, 4, 16)), dice.choice((0, 1, 3)), dice.choice((0, 3, 77)),
+        back=True, terminal=dice.random() < 0.35, lazy=False, chains=((stall,),),
+        lock=dice.choice(("", "", "flock", "lockf")),
+    )  # fmt: skip
 
 
 def _part(seed: int) -> Plan:

@@ -28,6 +28,8 @@ LAZY_PATIENCE = 10
 QUIET_S = 10.0
 MOVE_S = 75.0
 RUNS = itertools.count()
+NOT_JUDGED = "not judged"
+"""The outcome of a run that broke off before its last check.  It always has a problem."""
 
 
 @dataclass
@@ -122,7 +124,9 @@ class Run:
                 with contextlib.suppress(asyncio.CancelledError):
                     await talking
             await self._end()
+            watch.check()
         except Exception as error:
+            self.result.outcome = NOT_JUDGED
             self.problem(f"{type(error).__name__}: {error}")
         finally:
             watch.stop()
@@ -163,7 +167,7 @@ class Run:
         lazy = ["--lazy"] if plan.lazy and self.lab.lazy else []
         words = ["omview", "run", "--name", self.name, "--on", plan.source, *lazy, "--", *job]
         (self.lab.shared / "job.py").write_bytes((self.lab.here / "job.py").read_bytes())
-        await self._sit(*words, str(plan.mib), str(plan.children))
+        await self._sit(*words, str(plan.mib), str(plan.children), plan.lock or "none", self.file("lock"))
         await self._until(lambda: self._counted() > 10, 30, "the job did not start")
         view = await self._view()
         if view is None:
@@ -674,7 +678,7 @@ class Run:
             self.problem(f"{self.typed} lines were typed, {len(lines) - 1} came; first wrong: {wrong} {lines[wrong]!r}")
         words = dict(word.split("=") for word in lines[-1].decode().split()[1:]) if lines else {}
         signals = int(words.get("signals", -1))
-        if words.get("memory") != "whole" or words.get("n") != str(done):
+        if words.get("memory") != "whole" or words.get("n") != str(done) or words.get("lock") == "lost":
             self.problem(f"the job says {words}")
         least = 0 if self.home_died else self.due
         if not least <= signals <= self.sent:

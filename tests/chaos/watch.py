@@ -49,6 +49,11 @@ class Watch:
         if self._thread:
             self._thread.join()
 
+    def check(self) -> None:
+        """Raise RuntimeError unless it has been watching since `start`: a second copy could have gone unseen."""
+        if not (self._thread and self._thread.is_alive() and self.looks):
+            raise RuntimeError("the watcher of copies has died")
+
     def look(self) -> list[Copy]:
         """All copies of the job there are now."""
         found = []
