@@ -22,16 +22,20 @@ from tests.chaos.hosts import ChaosLab, end_on_sigterm
 from tests.chaos.plan import (
     AHEAD,
     AHEAD_FROM,
+    HEIRS_FROM,
+    KILLING,
+    LOCKS_FROM,
     PARTING,
     PARTS_FROM,
     POINTS,
     SHARERS_FROM,
+    STALLS_FROM,
     TAIL,
     TAKEOVER,
     WORKERS_FROM,
     draw,
 )
-from tests.chaos.run import Result
+from tests.chaos.run import NOT_JUDGED, Result
 
 LINE_BYTES = 1 << 24
 
@@ -75,7 +79,7 @@ async def supply(seeds: deque[tuple[int, bool]], results: list[Result], verbose:
             result = pickle.loads(base64.b64decode(line)) if line else None  # noqa: S301
             if isinstance(result, LabError):
                 raise result
-            result = result or Result(draw(seed), problems=["the run itself died"])
+            result = result or Result(draw(seed), NOT_JUDGED, problems=["the run itself died"])
             results.append(result)
             if result.outcome.startswith("doubt") and not other:
                 seeds.append((seed, True))  # answered once with each choice
@@ -109,12 +113,14 @@ def report(results: list[Result], seconds: float) -> int:
     print("jobs:", ", ".join(f"{n} {what}" for what, n in kinds.most_common()))
     print("faults:", ", ".join(f"{n} {what}" for what, n in actions.most_common()))
     print("steps hit:")
-    for point in (*POINTS, *TAKEOVER, *PARTING, *AHEAD, TAIL):
+    for point in (*POINTS, *TAKEOVER, *PARTING, *KILLING, *AHEAD, TAIL):
         struck = sum(f" at {point} " in one for result in results for one in result.fired)
         print(f"  {point:<32} reached {hits[point]:>6}   struck {struck:>4}")
     doubled = sum("two copies ran" in word or word.startswith("deed") for word in words)
     lost = sum("lost, but" in word or "killed, but" in word for word in words)
-    print(f"lost {lost}, doubled {doubled}, in doubt {sum(one.outcome.startswith('doubt') for one in results)}")
+    doubts = sum(one.outcome.startswith("doubt") for one in results)
+    unjudged = sum(one.outcome == NOT_JUDGED for one in results)
+    print(f"lost {lost}, doubled {doubled}, in doubt {doubts}, {NOT_JUDGED} {unjudged}")
     if failed:
         print(f"FAILED seeds: {','.join(map(str, failed))}")
     return 1 if failed else 0
@@ -138,8 +144,11 @@ async def main() -> int:
         return 0
     seeds = [int(seed) for seed in asked.seeds.split(",") if seed] or list(range(asked.first, asked.first + asked.runs))
     if not asked.seeds and asked.first < PARTS_FROM:
-        for start in (PARTS_FROM, AHEAD_FROM, WORKERS_FROM, SHARERS_FROM):
+        for start in (PARTS_FROM, AHEAD_FROM, WORKERS_FROM, SHARERS_FROM, LOCKS_FROM):
             seeds += range(start + asked.first, start + asked.first + asked.runs // 5)
+        seeds += range(STALLS_FROM + asked.first, STALLS_FROM + asked.first + asked.runs // 20)
+        if asked.first < HEIRS_FROM:
+            seeds += range(HEIRS_FROM + asked.first // 10 * 10 + 9, PARTS_FROM, 10)[: asked.runs // 20]
     started = time.monotonic()
     return report(await chaos(seeds, asked.labs, asked.verbose), time.monotonic() - started)
 
