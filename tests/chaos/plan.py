@@ -197,10 +197,12 @@ def _lock(seed: int) -> Plan:
     around = ("source.dump.done", "source.ship.last", "source.seal.sent", "dest.restore.start", "dest.restore.done")
     restoring = ("dest.sealed.after_record", "dest.ready.before_record")  # the two before are the source's rehearsal
     point = dice.choice((*KILLING, *KILLING, *around, *restoring))
-    cancel, short = Fault(point, "cancel", "home", 0), Fault(point, "stall", "dest", dice.choice((0.5, 2.0)))
+    short = Fault(point, "stall", "dest", dice.choice((1.0, 2.0)))
+    cancel = Fault(point, "cancel soon" if seed % 4 == 0 else "cancel", "home", 0)
     late = Fault(point, "late", "dest", 50.0)
     restart = Fault(dice.choice(("source.undo.after_record", "dest.restore.done")), "engine", "source", 0.3)
-    chains = (((short,), (cancel,)), ((late,),), ((cancel,),), ((short,), (cancel, restart)))[seed % 4]
+    lags = Fault("source.undo.before_record", "stall", "source", 2.0)  # a void copy would get the lock first
+    chains = (((short,), (cancel, lags)), ((late,),), ((cancel,),), ((short,), (cancel, restart)))[seed % 4]
     return Plan(
         seed, home, source, dest, third, dice.choice((1, 4, 16)), dice.choice((0, 1, 3)), dice.choice((0, 3, 77)),
         back=dice.random() < 0.4, terminal=dice.random() < 0.35, lazy=False, chains=chains,

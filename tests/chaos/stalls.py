@@ -38,6 +38,8 @@ class StallRun(Run):
             self.stalled[host] = pid
             os.kill(pid, signal.SIGSTOP)
             self._later(0, self._wake(host, pid, fault))
+        elif fault.action == "cancel soon":  # after the news that the original is dead
+            self._later(0.4, self._ask("cancel"))
         elif fault.action == "engine":
             self.stalled.pop(host, None)
         return await super()._do(fault)
