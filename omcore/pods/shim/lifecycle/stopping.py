@@ -6,6 +6,7 @@ report.  A tracer's stop does none of that.  The job then passes from that stop 
 
 from __future__ import annotations
 
+import os
 import time
 
 from omcore.host.linux import procfs, ptrace
@@ -19,6 +20,7 @@ from omcore.pods.shim.lifecycle.job import Job
 from omcore.pods.shim.processes import SIGCONT, SIGSTOP
 
 _SIGTRAP = 5
+_WALL = 0x40000000
 _HOLDS_S, _PAUSE_S = 5.0, 0.0005
 
 
@@ -42,6 +44,7 @@ class HeldJob:
                 self._job.tracer.take(processes.pids)
             else:
                 self._own.take(_not_stopped, _HOLDS_S)
+                _pass_on_ends()
             if self._job.phase != "running":
                 raise Refused("the job has just ended")
             self.waits.confirm()
@@ -86,10 +89,23 @@ class HeldJob:
 
 
 def _not_stopped() -> list[int]:
-    """Return the living processes that have a thread which no signal has stopped."""
-    living = [task for task in processes.tasks() if not task.ended]
+    """Return the living processes that have a thread which no signal has stopped.
+
+    Parents come first, because one that waits in vfork() cannot stop while its child is held.
+    """
+    living = [task for task in reversed(processes.leaves_first(processes.tasks())) if not task.ended]
     return [
         task.pid
         for task in living
         if task.state != "T" or any(procfs.state(thread) not in "TZX" for thread in procfs.threads(task.pid))
     ]
+
+
+def _pass_on_ends() -> None:
+    """Collect the processes that ended as we took hold of them.  Only then do their parents get SIGCHLD."""
+    for task in processes.tasks():
+        if task.ended and task.ppid > 1:
+            try:
+                os.waitpid(task.pid, os.WNOHANG | _WALL)
+            except ChildProcessError:
+                continue  # we do not trace it
