@@ -16,7 +16,7 @@ from omcore.pods.shim.lifecycle.hold import Hold
 from omcore.pods.shim.lifecycle.job import Job
 from omcore.pods.shim.lifecycle.stopping import HeldJob
 from omcore.pods.shim.namespaces import HELD, WENT, mark
-from omcore.pods.shim.transaction import Transaction, repair
+from omcore.pods.shim.transaction import Transaction
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -179,11 +179,11 @@ class Freezer:
 
     # -- resuming
 
-    def resume_copy(self) -> None:
-        """Let the restored copy run.  It is the only one by now, so no failure may keep it from running."""
+    def plan_resume(self) -> list[Repair]:
+        """Return what lets the restored copy run.  It is the only one by then, so no failure may skip the rest."""
         job = self._job
         self._stopped, self._half = "yes", "dest.resume.half"
-        repairs: list[Repair] = [
+        return [
             *self.carried.before_resume(job.clock),
             ("its connection to its job", job.forwarder.go),
             ("its unread input", job.push_back_input),
@@ -192,9 +192,8 @@ class Freezer:
             ("its robust mutexes", self.carried.memory.exits.arm),
             ("the stop of its processes", self._hold.leave),
             *self._waking(),
+            ("the phase of its pod", job.runs_again),
         ]
-        repair(repairs, job.tell_user)
-        job.phase = "running"
 
     def wake_new_job(self) -> None:
         """Let a job run that was started stopped, so that it is traced from its first instruction."""

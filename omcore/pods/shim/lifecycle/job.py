@@ -117,7 +117,7 @@ class Job:
             return  # it ended
 
     def runs_again(self) -> None:
-        """Return to the phase "running" after a dump."""
+        """Return to the phase "running" after a dump or a restore."""
         self.phase = "running"
 
     def push_back_input(self) -> None:

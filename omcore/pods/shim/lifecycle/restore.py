@@ -29,13 +29,14 @@ from omcore.pods.shim.processor.arrival import Arrival
 from omcore.pods.shim.proof import fingerprint, rehearsal
 from omcore.pods.shim.proof.check import Comparison
 from omcore.pods.shim.stdio import Relay
-from omcore.pods.shim.transaction import Transaction
+from omcore.pods.shim.transaction import Transaction, repair
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any
 
     from omcore.pods.protocol import Call, RestoreCall
+    from omcore.pods.shim.transaction import Repair
 
 
 class Restorer:
@@ -60,6 +61,7 @@ class Restorer:
         self._told: list[str] = []  # notices for the user from placing the job's files
         self._stand_ins = proc_files.StandIns()
         self._until_restored = Transaction()  # what is needed only while CRIU restores
+        self._resuming: list[Repair] = []
 
     def begin(self, call: RestoreCall) -> None:
         """Prepare the pod and start `criu restore`; `finish` replies to the engine later."""
@@ -225,6 +227,7 @@ class Restorer:
                 restore.roll_back()
                 self._engine.succeed(call, criu_s=micro(took), told=[])
                 return
+            self._resuming = self._freezer.plan_resume()
             self._job.phase = "restored"
             if not call["fetch"]:  # pages that were fetched lazily cannot be fetched again
                 self._freezer.mark_held()
@@ -311,7 +314,7 @@ class Restorer:
 
     def resume(self, call: Call) -> None:
         """Let the restored copy run."""
-        self._freezer.resume_copy()
+        repair(self._resuming, self._job.tell_user)
         self._engine.succeed(call)
         self._files.after_resume()
 
