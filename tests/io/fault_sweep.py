@@ -6,6 +6,7 @@ import contextlib
 import os
 import shutil
 import signal
+from itertools import dropwhile
 from pathlib import Path
 
 from omcore.errors import BUG, OmError
@@ -231,7 +232,8 @@ class PartSweep:
     async def steps(self):
         self.faults.order("list")
         await self._save_and_roll_back(self.here.images())
-        return [("part", step) for step in self.faults.steps() if not step.startswith(_OF_THE_CONNECTION)]
+        steps = dropwhile(lambda step: not step.startswith("call Departure._save"), self.faults.steps())
+        return [("part", step) for step in steps if not step.startswith(_OF_THE_CONNECTION)]
 
     async def meet(self, _, step):
         """Fail once, check the part, and restore a copy of it.  Return whether the step was taken at all."""
@@ -251,7 +253,7 @@ class PartSweep:
         return bool(self.faults.failed())
 
 
-_OF_THE_CONNECTION = ("call send_off", "call Departure.serve", "call Departure._next", "call Departure.__init__")
+_OF_THE_CONNECTION = ("call Departure.serve", "call Departure._next")
 """A fault in these steps ends the process that saves the part, without an answer."""
 
 

@@ -29,7 +29,13 @@ async def sweep(monkeypatch, scene, choose):
         faults = Faults(here, monkeypatch)
         one = await (PartSweep.start(here, faults) if scene == "part" else Sweep.start(here, faults, scene))
         cases = choose(await one.steps())
-        missed = [case for case in cases if not await one.meet(*case)]
+        missed = []
+        for case in cases:
+            try:
+                missed += [] if await one.meet(*case) else [case]
+            except Exception as error:
+                error.add_note(f"with a fault at {case}")
+                raise
         assert len(missed) < len(cases) / 2, missed  # some steps depend on the moment
 
 

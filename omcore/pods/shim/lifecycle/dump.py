@@ -49,6 +49,7 @@ class _Dump:
         self.tasks = tasks
         self.running = running
         self.own_ipc = own_ipc
+        self.status: int | None = None  # of CRIU, once it has ended
 
 
 class Dumper:
@@ -239,8 +240,10 @@ class Dumper:
     def _end_criu(self) -> None:
         """Wait until CRIU has let go of the job.  That of a lazy move is killed, while a cgroup holds the job."""
         self.criu_calls.close()
-        if (status := self._criu.await_end(patient=not self._dump.call["lazy"])) is not None:
-            self._freezer.criu_ended(status)
+        if self._dump.status is None:
+            self._dump.status = self._criu.await_end(patient=not self._dump.call["lazy"])
+        if self._dump.status is not None:
+            self._freezer.criu_ended(self._dump.status)
         self._job.pages.stop()
         woken = [pid for pid in self._freezer.carried.asleep if procfs.state(pid) not in "Tt"]  # by CRIU, for its work
         processes.stop(woken)
@@ -257,8 +260,8 @@ class Dumper:
         if job.status is not None:
             job.phase = "ended"
             raise Refused("the job has just ended")
+        self._dump.status = status
         with work.undo as dump:
-            self._freezer.criu_ended(status)
             failed_before, self._has_failed = self._has_failed, True
             if status or work.error or job.relay is None:
                 raise work.failure("dump.log", "criu could not dump the job")

@@ -59,7 +59,7 @@ class Freezer:
     def stop(self, change: Transaction, waits: Waits) -> None:
         """Stop the running job, and record what that hides.  Raises Refused or SeizeError."""
         if self._job.forwarder.pid:  # its forwarded calls would end with EINTR under a tracer
-            if not self._stop_by_signal(waits):
+            if not self._stop_by_signal(change, waits):
                 raise Refused.for_now("one of its processes has just stopped or continued")
         else:
             self._hold_and_stop(change, waits)
@@ -74,16 +74,25 @@ class Freezer:
         change.on_rollback(_WAITS, held.release)
         self.carried.collect(held.take(), held.waits)
         self.note_root_stop()
-        self._stopped = "perhaps"
-        held.hand_over()
-        self._stopped = "yes"
+        self._stop_all(change, held.hand_over)
 
-    def _stop_by_signal(self, waits: Waits) -> bool:
+    def _stop_all(self, change: Transaction, stop: Callable[[], object]) -> None:
+        """Call `stop`, and again in a rollback if it has failed: only a job that is all stopped resumes unnoticed."""
+
+        def finish() -> None:
+            if self._stopped == "perhaps":
+                stop()
+                self._stopped = "yes"
+
+        change.on_rollback(_WAITS, finish)
+        self._stopped = "perhaps"
+        finish()
+
+    def _stop_by_signal(self, change: Transaction, waits: Waits) -> bool:
         """Stop a job that cannot be held; return whether the processes that were stopped before are still the same."""
         self.carried.collect(processes.tasks(), waits)
-        self._stopped = "perhaps"
-        ours = stops.stop_job()
-        self._stopped = "yes"
+        ours: set[int] = set()
+        self._stop_all(change, lambda: ours.update(stops.stop_job()))
         waits.confirm()
         return self.carried.correct_stops(sorted({*processes.stopped_by_user(processes.tasks())} - ours))
 
@@ -119,7 +128,7 @@ class Freezer:
         with Transaction(self._job.tell_user) as stop:
             self._resume_on_rollback(stop)
             if self._job.forwarder.pid or not self._holds_for_a_moment():
-                self._stop_by_signal(Waits(processes.pids(), self._job.clock()))
+                self._stop_by_signal(stop, Waits(processes.pids(), self._job.clock()))
             self._leave_clocks()
             work(stop)
         stop.roll_back()

@@ -61,7 +61,8 @@ class Reaper:
         return True
 
     def _changed(self, pid: int, status: int) -> None:
-        if self._job.phase in ("running", "dumping") and os.WIFSTOPPED(status) and ptrace.let_go_with(pid, status):
+        unheld = self._job.phase in ("empty", "running", "dumping")
+        if unheld and os.WIFSTOPPED(status) and ptrace.let_go_with(pid, status):
             return  # we had given up waiting for it to stop
         work, exited = self._criu.run, _has_exited(status)
         if work and self._job.phase == "restoring" and os.WIFSTOPPED(status):
@@ -170,8 +171,8 @@ class Reaper:
 
     def _criu_done(self, work: CriuRun, status: int) -> None:
         self._criu.end()
-        self._dumper.criu_calls.close()
         self._answer(work, status)
+        self._dumper.criu_calls.close()
         self._criu.share_kdat()
 
     def _answer(self, work: CriuRun, status: int) -> None:
