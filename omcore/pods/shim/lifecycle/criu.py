@@ -70,20 +70,15 @@ class Criu:
         """Forget the current run.  The caller closes its images."""
         self.run = None
 
-    def await_end(self, patient: bool) -> int | None:
-        """End the current run and return its wait status, or None without one.  `patient`: kill it only when late.
-
-        To kill a CRIU that dumps a running job may kill the job.
-        """
-        if (run := self.run) is None:
-            return None
-        with open(os.pidfd_open(run.pid), "rb", buffering=0) as process:
+    def await_end(self, pid: int, within_s: int) -> int:
+        """Return the wait status of a criu that is no longer wanted.  To kill it at once might kill a running job."""
+        self.run = None
+        with open(os.pidfd_open(pid), "rb", buffering=0) as process:
             poll = select.poll()
             poll.register(process, select.POLLIN)
-            if not poll.poll(max(0.0, run.deadline - time.monotonic()) * 1000 if patient else 0):
-                os.kill(run.pid, KILL)
-        self.run = None
-        return os.waitpid(run.pid, 0)[1]
+            if not poll.poll(within_s * 1000):
+                os.kill(pid, KILL)
+        return os.waitpid(pid, 0)[1]
 
     def kill_if_late(self) -> None:
         """Kill criu if it has passed its deadline."""

@@ -49,6 +49,7 @@ class _Dump:
         self.tasks = tasks
         self.running = running
         self.own_ipc = own_ipc
+        self.criu = 0  # its PID, once it was started
         self.status: int | None = None  # of CRIU, once it has ended
 
 
@@ -226,24 +227,23 @@ class Dumper:
 
         def spawn(first: Callable[[], None] | None) -> int:
             pages = job.pages.ends() if call["lazy"] else {}
-            pid = exec.start_criu(argv, images, None, self._dump.own_ipc, pages, first)
-            self._criu.begin(call, pid, images)
-            return pid
+            self._dump.criu = exec.start_criu(argv, images, None, self._dump.own_ipc, pages, first)
+            return self._dump.criu
 
         dump.on_rollback("the phase of its pod", job.runs_again)
         job.phase = "dumping"
         dump.on_rollback("the stop of its processes", self._end_criu)
-        self.criu_calls.start(spawn, skipping.serve if skipping else None, lookups)
-        assert self._criu.run is not None
-        return self._criu.run
+        pid = self.criu_calls.start(spawn, skipping.serve if skipping else None, lookups)
+        return self._criu.begin(call, pid, images)
 
     def _end_criu(self) -> None:
         """Wait until CRIU has let go of the job.  That of a lazy move is killed, while a cgroup holds the job."""
         self.criu_calls.close()
-        if self._dump.status is None:
-            self._dump.status = self._criu.await_end(patient=not self._dump.call["lazy"])
-        if self._dump.status is not None:
-            self._freezer.criu_ended(self._dump.status)
+        last = self._dump
+        if last.criu and last.status is None:
+            last.status = self._criu.await_end(last.criu, 0 if last.call["lazy"] else last.call["timeout"])
+        if last.status is not None:
+            self._freezer.criu_ended(last.status)
         self._job.pages.stop()
         woken = [pid for pid in self._freezer.carried.asleep if procfs.state(pid) not in "Tt"]  # by CRIU, for its work
         processes.stop(woken)
