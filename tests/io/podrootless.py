@@ -15,7 +15,9 @@ from pathlib import Path
 
 from omcore.cluster.protocol import frames
 from omcore.errors import CheckpointFailed, ImageRefused
+from omcore.host.linux import procfs
 from omcore.moves.files.scratch import settle
+from omcore.pods.control.part import Departure
 from omcore.pods.control.pod import Scratch
 from omcore.pods.shim.scratch.files import PLACES
 from omcore.types import RunSpec
@@ -485,6 +487,18 @@ async def own_net() -> None:
         job.eof()
         assert await job.sink.status() == 0
         assert job.sink.out() == b"0\n1\n2\n"
+
+
+async def two_workers_at_once() -> None:
+    """The process that saves one part is in the pod while the next is looked at."""
+    async with home() as here:
+        job = await here.start(["sh", "-c", "sleep 600 & sleep 600 & echo up; wait"])
+        await job.sink.until(job.sink.out)
+        children = procfs.children(job.pod.root_pid)
+        departures = [await Departure.begin(job.pod, pid, worker=True) for pid in children]
+        assert len(procfs.children(job.pod.shim_pid)) >= 3
+        for departure in departures:
+            await departure.close()
 
 
 if __name__ == "__main__":

@@ -69,8 +69,9 @@ SCENARIOS = [
     "own_net",
     "brought",
     "homes_files",
+    "two_workers_at_once",
 ]
-ALWAYS = "terminal", "undone", "privileges", "doctored", "breaking_out", "own_net"
+ALWAYS = "terminal", "undone", "privileges", "doctored", "breaking_out", "own_net", "two_workers_at_once"
 
 
 @pytest.mark.parametrize("scenario", long_except(SCENARIOS, *ALWAYS))

@@ -38,6 +38,11 @@ def pids() -> list[int]:
     return [pid for pid in procfs.pids() if pid not in OURS]
 
 
+def is_fork_of_shim(pid: int) -> bool:
+    """Return whether a process saves a part, or is about to become CRIU.  An ordinary user's shim cannot read those."""
+    return procfs.status_or_empty(pid).get("Name", "omview-pod").strip() in ("omview-pod", "omview-part")
+
+
 def leaves_first(found: list[Task]) -> list[Task]:
     """Sort children before their parents: a shell that resumes must not see its child still stopped."""
     parents = {task.pid: task.ppid for task in found}

@@ -37,6 +37,9 @@ def mapped(pids: Iterable[int]) -> dict[int, list[procfs.Mapping]]:
             found[pid] = list(filter(is_semaphore, procfs.shared_for_writing(pid)))
         except (FileNotFoundError, ProcessLookupError):
             continue
+        except PermissionError:
+            if not processes.is_fork_of_shim(pid):
+                raise
     return found
 
 

@@ -6,7 +6,7 @@ import os
 import stat
 
 from omcore.host.linux import io_uring, procfs
-from omcore.pods.shim import elf
+from omcore.pods.shim import elf, processes
 from omcore.pods.shim.forwarding.holdings import is_semaphore
 from omcore.pods.shim.scratch.files import PAGED
 
@@ -51,6 +51,10 @@ def mappings(pids: Iterable[int], flags: bool = False) -> Iterator[tuple[Region,
             found = procfs.smaps(pid) if flags else procfs.maps(pid)
         except (FileNotFoundError, ProcessLookupError):
             continue
+        except PermissionError:
+            if processes.is_fork_of_shim(pid):
+                continue
+            raise
         for one in found:
             if one.path.startswith(_KINDS) and not is_semaphore(one):
                 yield region(one.path, one.inode), pid, one
