@@ -64,6 +64,7 @@ SEIZE_S, ASK_S, SETTLE_S = 60.0, 10.0, 0.5
 UNASKED_MOVES = 3  # per hour, for a program that the balancer adopted
 UNLOCKED_S, LOCK_PAUSE_S = 5.0, 0.03
 """How long to wait for a moment in which a program holds no file lock, and how long it runs between checks."""
+_ELSEWHERE_ONLY = "stdio_file"  # a loss only on a node that has another file of that name
 
 
 class Look(msgspec.Struct, frozen=True):
@@ -194,7 +195,7 @@ class Adoptions:
             if dest != self._context.me:
                 await self._check_destination(look, dest, files or "check", bool(unasked))
             # The caller may disconnect at any moment, which must not leave an adoption half done.
-            work = asyncio.create_task(self._adopt_or_raise(look, files or "check", unasked))
+            work = asyncio.create_task(self._adopt_or_raise(look, files or "check", unasked, allow_unknown))
             self._in_progress.add(work)
             work.add_done_callback(self._in_progress.discard)
             home, result = await asyncio.shield(work)
@@ -209,11 +210,13 @@ class Adoptions:
             text = f"{home.meta.name} is a job now and keeps running here, but did not move: {error.text}"
             raise type(error)(text, error.hint, code=error.code) from error
         both = (result.freeze_s or 0.0) + (moved.freeze_s or 0.0)
-        return replace(moved, freeze_s=both, total_s=result.total_s + moved.total_s)
+        return _with_losses_of(result, replace(moved, freeze_s=both, total_s=result.total_s + moved.total_s))
 
-    async def _adopt_or_raise(self, look: Look, files: Files, unasked: JobId | None) -> tuple[HomeJob, MoveResult]:
+    async def _adopt_or_raise(
+        self, look: Look, files: Files, unasked: JobId | None, allow_unknown: bool
+    ) -> tuple[HomeJob, MoveResult]:
         try:
-            return await self._adopt(look, files, unasked)
+            return await self._adopt(look, files, unasked, allow_unknown)
         except OSError as error:
             text = f"{_name(look.standing)} cannot be adopted: {error.strerror or error}."
             raise PodError(text, "It keeps running unchanged.") from error
@@ -223,7 +226,9 @@ class Adoptions:
         if self._in_progress:
             await asyncio.wait(self._in_progress, timeout=DUMP_S)
 
-    async def _adopt(self, look: Look, files: Files, unasked: JobId | None) -> tuple[HomeJob, MoveResult]:
+    async def _adopt(
+        self, look: Look, files: Files, unasked: JobId | None, allow_unknown: bool
+    ) -> tuple[HomeJob, MoveResult]:
         jobs, surroundings, account, began = self._jobs, look.standing, look.account, self._context.now()
         uid = account.uid if account else 0
         refuse_job(jobs, uid)
@@ -252,7 +257,7 @@ class Adoptions:
             await copy.pod_options.images(FIRST)
             undo.push_async_callback(asyncio.to_thread, freezer.scatter, place, adopted.back)
             frozen_at = self._context.now()
-            surroundings = await self._freeze(place, look)
+            surroundings, losses = await self._freeze(place, look, allow_unknown, bool(unasked))
             saved = await self._save(images, surroundings, place, look)
             if saved.shared:
                 undo.push_async_callback(self._jobs.permissions.as_user(account).do, shared_ports.keep, saved.shared)
@@ -280,7 +285,9 @@ class Adoptions:
         by = {"by": "balancer", "user": meta.user} if unasked else {}
         self._context.audit.note("adopted", job=job, pid=surroundings.pid, program=home.meta.name, **by)
         self._context.changed()
-        return home, MoveResult(job, name, name, True, frozen_s, self._context.now() - began, saved.image_bytes)
+        result = MoveResult(job, name, name, True, frozen_s, self._context.now() - began, saved.image_bytes)
+        texts, codes = tuple(check.text for check in losses), tuple(check.code for check in losses)
+        return home, replace(result, losses=texts, loss_codes=codes)
 
     def _meta(self, job: JobId, surroundings: Surroundings, files: Files) -> Meta:
         """Return the stored metadata for the job that this process becomes."""
@@ -314,8 +321,10 @@ class Adoptions:
         undo.push_async_callback(end)
         return replacer
 
-    async def _freeze(self, place: Path, look: Look) -> Surroundings:
-        """Freeze the process tree and inspect it again; raises Refused if it has changed."""
+    async def _freeze(
+        self, place: Path, look: Look, allow_unknown: bool, unasked: bool
+    ) -> tuple[Surroundings, list[Check]]:
+        """Freeze the process tree, and return its surroundings and losses now; raises Refused if it must stay."""
         surroundings, account = look.standing, look.account
         back, until = freezer.procs_files(list(surroundings.pids)), self._context.now() + UNLOCKED_S
         while True:
@@ -337,11 +346,12 @@ class Adoptions:
         now = inspection.standing
         if not now.alive or _fixed_facts(now) != _fixed_facts(surroundings):
             raise Refused(f"{_name(surroundings)} has just changed what it is connected to.", "Try again.")
-        if (fatal := first_obstacle(inspection.checks)) is not None:
+        checks = (*inspection.checks, *(inspection.seen.checks if inspection.seen else ()))
+        if (fatal := first_obstacle(checks, allow_unknown, unasked)) is not None:
             raise Refused(
                 f"{_name(surroundings)} cannot be adopted now: {fatal.text}.", fatal.hint, code=fatal.error_code
             )
-        return now
+        return now, [check for check in checks if check.loss and check.code != _ELSEWHERE_ONLY]
 
     async def _save(self, images: Path, surroundings: Surroundings, place: Path, look: Look) -> Saved:
         account = look.account
@@ -389,6 +399,13 @@ class Adoptions:
         with contextlib.suppress(ValueError, KeyError, TypeError):
             problem = unpack(said)["problem"]
         raise CheckpointFailed(f"No deputy can be put in its place: {clean(str(problem), 200)}.")
+
+
+def _with_losses_of(adoption: MoveResult, move: MoveResult) -> MoveResult:
+    """Add to a move the losses of the adoption before it.  Codes are compared, as the texts name other PIDs."""
+    named = zip(adoption.losses, adoption.loss_codes, strict=True)
+    only = {text: code for text, code in named if code not in move.loss_codes}
+    return replace(move, losses=(*only, *move.losses), loss_codes=(*only.values(), *move.loss_codes))
 
 
 def _has_committed(replacer: asyncio.subprocess.Process, surroundings: Surroundings, job: JobId) -> bool:

@@ -71,6 +71,8 @@ class MoveTerms(msgspec.Struct, frozen=True):
     ahead: AheadTerms | None = None  # None: a plain or lazy move
     may_crowd: bool = False  # it may arrive although all cores are reserved
     unasked: bool = False  # no person has asked for it, so it must lose nothing
+    allow_unknown: bool | None = None  # None: an older home, which does not say
+    ships: bool = False  # `--files ship`: what the job writes must be the same file on both nodes
 
 
 def parse_network_options(net: str, tcp: str, lazy: bool = False) -> NetworkOptions:

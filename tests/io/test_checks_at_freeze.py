@@ -4,15 +4,26 @@ import contextlib
 import fcntl
 import mmap
 import os
+import socket
+import sys
 
 import pytest
 
+from omcore.adoption.adopt import Adoptions
 from omcore.errors import OmError
+from omcore.host.linux.proc import tree
 from omcore.jobs.runner import frozen_check
+from omcore.jobs.store import new_job_id
+from omcore.moves.files import missing
+from omcore.moves.parts.leaver import Leaver
+from omcore.moves.preflight import table
 from omcore.moves.preflight.steps import look
 from omcore.pods.control.pod import Pod
 from omcore.requests import Migrate
-from tests.io.enginekit import pair, until
+from omcore.types import replace
+from tests.io.adoptkit import is_deputy
+from tests.io.enginekit import attached, pair, spec, until
+from tests.io.freezekit import LATE, once_before_the_dump, waiting
 from tests.io.podkit import CRIU
 from tests.recovery.kit import Job
 
@@ -21,22 +32,6 @@ pytestmark = [
     pytest.mark.skipif(CRIU is None, reason="no CRIU"),
     pytest.mark.usefixtures("only_when_asked"),
 ]
-
-LATE = """
-import ctypes, fcntl, mmap, signal, threading
-libc, kept = ctypes.CDLL(None), []
-def lock():
-    with open("locked", "w+") as file:
-        fcntl.flock(file, fcntl.LOCK_EX)
-        libc.mmap(None, 4096, 1, 1, file.fileno(), 0)
-def share(path):
-    with open(path, "r+") as file:
-        kept.append(mmap.mmap(file.fileno(), 4096))
-def thread():
-    done = threading.Event()
-    threading.Thread(target=lambda: (libc.unshare(0x200), done.set(), signal.pause()), daemon=True).start()
-    done.wait()
-"""
 
 
 def before_the_dump(monkeypatch, job, step):
@@ -94,28 +89,6 @@ LOSSES = {
     "dnotify": ("place = os.open('.', 0)", "fcntl.fcntl(place, fcntl.F_NOTIFY, fcntl.DN_RENAME)"),
     "asked": ("import resource", CPU_LIMIT),
 }
-
-
-def once_before_the_dump(monkeypatch, step):
-    dump, steps = Pod.dump, [step]
-
-    async def late(pod, *arguments, **named):
-        while steps:
-            await steps.pop()(pod)
-        return await dump(pod, *arguments, **named)
-
-    monkeypatch.setattr(Pod, "dump", late)
-
-
-async def waiting(ash, work, setup, step):
-    """Start a job, and return it with a function that has it take the step.  Its threads and descriptors stay."""
-    job = await Job.start(ash, work, f"{LATE}{setup}; signal.signal(10, lambda *_: ({step}, os.mkdir('late')))")
-
-    async def take_step(pod):
-        os.kill(pod.root_pid, 10)
-        await until((work / "late").exists)
-
-    return job, take_step
 
 
 @pytest.mark.parametrize("code", LOSSES)
@@ -177,3 +150,118 @@ async def test_a_simple_job_that_has_not_changed_is_spared_the_second_check(ash,
     monkeypatch.setattr(frozen_check, "look", lambda question: looks.append(question) or look(question))
     assert (await ash.client.migrate(job.id, "birch")).ok
     assert looks == []
+
+
+@pytest.mark.parametrize("inside", [False, True], ids=["outside", "inside"])
+async def test_a_late_connection_that_is_closed_is_named(ash, birch, work, monkeypatch, inside):
+    await pair(ash, birch)
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        own = "(door := socket.create_server(('127.0.0.1', 0))).getsockname()"
+        call = f"kept.append(socket.create_connection({own if inside else server.getsockname()}))"
+        accept = ", kept.append(door.accept()), door.close()" if inside else ""
+        job, step = await waiting(ash, work, "import socket", call + accept)
+        once_before_the_dump(monkeypatch, step)
+        moved = await ash.node.jobs.migrator.migrate(Migrate(job.id, "birch", tcp="close"), "you")
+    assert set(moved.loss_codes) == {"tcp_closes"}
+
+
+@pytest.mark.parametrize("allowed", [False, True])
+async def test_only_the_move_itself_allows_a_late_unknown(ash, birch, work, monkeypatch, allowed):
+    monkeypatch.delitem(table._BY_KEY, "fd eventfd")
+    await pair(ash, birch)
+    job, step = await waiting(ash, work, "pass", "os.eventfd(0)")
+
+    async def and_check(pod):
+        await step(pod)
+        if not allowed:
+            await ash.client.plan(job.id)
+
+    once_before_the_dump(monkeypatch, and_check)
+    with contextlib.nullcontext() if allowed else pytest.raises(OmError, match="does not know"):
+        await ash.client.migrate(job.id, "birch", allow_unknown=allowed)
+    assert job.runs_on(ash, birch) == ["birch" if allowed else "ash"]
+
+
+@pytest.mark.parametrize("same", [False, True], ids=["another", "the same"])
+async def test_a_file_opened_late_for_writing_must_be_the_same_under_ship(ash, birch, work, monkeypatch, same):
+    await pair(ash, birch)
+    log = work / "log"
+    job, step = await waiting(ash, work, "pass", "kept.append(open('log', 'a'))")
+    log.touch()
+
+    def on_another_disk(file, same_file=missing.same_file):
+        ours = log.rename(work / "ours")
+        log.touch()
+        try:
+            return same_file(file)
+        finally:
+            ours.rename(log)
+
+    async def and_check(pod):
+        await step(pod)
+        if not same:
+            monkeypatch.setattr(missing, "same_file", on_another_disk)
+
+    once_before_the_dump(monkeypatch, and_check)
+    with contextlib.nullcontext() if same else pytest.raises(OmError, match="log is open for writing"):
+        await ash.client.migrate(job.id, "birch", files="ship")
+    assert await job.do("os.write(kept[0].fileno(), b'on')") == "2"
+    assert log.read_text() == "on"
+
+
+WATCHER = f"""
+import ctypes, os, signal
+libc = ctypes.CDLL(None)
+signal.signal(10, lambda *_: ({WATCH}, os.mkdir('late')))
+print('ready', os.getpid(), flush=True)
+os.mkdir('up')
+while True:
+    signal.pause()
+"""
+
+
+def watches_before(monkeypatch, owner, method, pid, work):
+    """Have `WATCHER` get an unread inotify event just before this method is called."""
+    real = getattr(owner, method)
+
+    async def late(*arguments):
+        os.kill(pid, 10)
+        await until((work / "late").exists)
+        return await real(*arguments)
+
+    monkeypatch.setattr(owner, method, late)
+
+
+@pytest.mark.parametrize("by", ["you", "balancer"])
+async def test_a_late_loss_of_a_part(ash, birch, work, monkeypatch, by):
+    await pair(ash, birch)
+    run = spec("sh", "-c", '"$@"; :', "sh", sys.executable, "-S", "-c", WATCHER, detach=True)
+    whole = await attached(ash.client.run(replace(run, cwd=str(work))))
+    await until((work / "up").exists)
+    child = tree(ash.node.jobs.jobs.copies[whole].root_pid())[1]
+    watches_before(monkeypatch, Leaver, "save", child, work)
+    if by == "you":
+        assert "inotify_unread" in (await ash.client.move_part(whole, child, "birch")).loss_codes
+        return
+    migrate = ash.node.jobs.migrator.migrate
+    monkeypatch.setattr(ash.node.jobs.migrator, "migrate", lambda request, _, tries: migrate(request, by, tries=tries))
+    with pytest.raises(OmError, match="inotify"):
+        await ash.client.move_part(whole, child, "birch")
+    assert not is_deputy(child)
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root adopts")
+@pytest.mark.xdist_group("adopt")
+@pytest.mark.parametrize("by", ["you", "balancer"])
+async def test_a_late_loss_of_an_adoption(ash, birch, shell, work, monkeypatch, by):
+    await pair(ash, birch)
+    (work / "watcher.py").write_text(WATCHER)
+    pid = await shell.run(f"cd {work}; {sys.executable} -S watcher.py")
+    await until((work / "up").exists)
+    watches_before(monkeypatch, Adoptions, "_freeze", pid, work)
+    if by == "you":
+        assert (await ash.client.adopt(pid, "birch")).loss_codes == ("inotify_unread",)
+        return
+    with pytest.raises(OmError, match="inotify"):
+        await ash.node.balancer._processes._adoptions.adopt(pid, "birch", unasked=new_job_id())
+    assert not is_deputy(pid)

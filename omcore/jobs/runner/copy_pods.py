@@ -15,7 +15,7 @@ from omcore.host.linux import freezer
 from omcore.jobs.addresses import GATEWAY
 from omcore.jobs.context import JobContext
 from omcore.jobs.runner.ending import Ending
-from omcore.jobs.runner.frozen_check import SecondLook
+from omcore.jobs.runner.frozen_check import Frozen, SecondLook
 from omcore.jobs.runner.move_steps import MoveSteps
 from omcore.jobs.runner.network import RunnerNetwork
 from omcore.jobs.runner.pod_options import PodOptions
@@ -46,6 +46,9 @@ class Part(Protocol):
 
     async def save(self, images: Path, timeout: float, scratch: Scratch | None) -> DumpReport:
         """Dump the part like a pod.  On CheckpointFailed it keeps running."""
+
+    async def look_again(self, unasked: bool) -> Frozen:
+        """Judge the saved part, just before it is replaced; raises CheckpointFailed."""
 
     async def replace(self) -> None:
         """Replace the part with its deputy.  On CheckpointFailed the part is unchanged and still stopped."""

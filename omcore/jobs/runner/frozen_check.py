@@ -8,24 +8,43 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
+from typing import NamedTuple
 
+from omcore.cluster.protocol.codec import pack
+from omcore.cluster.protocol.messages import CheckNeeds, NeedsChecked
+from omcore.common.text import clean
+from omcore.engine.runtime.context import Context
 from omcore.errors import CheckpointFailed
 from omcore.host.linux import proc, procfs
 from omcore.jobs.context import JobContext
+from omcore.jobs.network_options import MoveTerms
 from omcore.moves.preflight import process_state
-from omcore.moves.preflight.obstacles import first_obstacle
-from omcore.moves.preflight.steps import Look, look
-from omcore.types import Check, JobId
+from omcore.moves.preflight.findings import namespaces
+from omcore.moves.preflight.inventory import CLOSED
+from omcore.moves.preflight.needs import Needs
+from omcore.moves.preflight.obstacles import WRITTEN, first_obstacle
+from omcore.moves.preflight.steps import Look, Seen, look
+from omcore.pods.shim.scratch.files import place_of
+from omcore.types import Check, JobId, NodeId, replace
 
 _UNNOTICED = frozenset(
     "mapped_lock lock_awaited shared_memory deleted_shared pipe_shared shared_process thread_apart secret_memory"
-    " chroot exit_status unknown".split()
+    " chroot exit_status unknown namespaces unix_queue numbered_sends".split()
 )
 """The other refusals cannot be repeated: a dumped job is traced, and its sockets and rings are not as it left them."""
+_OF_KEPT_CONNECTIONS = "tcp_reset"  # a connection that the move closes reports a reset anyway
 _STREAMS = ("pipe:[", "/dev/pts/", "/dev/null")
+_ASK_S = 10.0
 
 Outline = frozenset[object]
+
+
+class Frozen(NamedTuple):
+    """What a frozen job loses in its move, and what it needs; None if that is as at preflight."""
+
+    losses: tuple[Check, ...] = ()
+    needs: Needs | None = None
 
 
 def outline(root: int) -> Outline | None:
@@ -55,6 +74,7 @@ def _settings(pid: int) -> Iterator[object]:
     yield from (*threads, *process_state.of_threads(pid, threads))
     yield from ((name, value) for name, value in procfs.status(pid).items() if process_state.is_setting(name, value))
     yield from (os.readlink(f"/proc/{pid}/root"), procfs.read(pid, "limits"), proc.control_groups(pid))
+    yield from namespaces(pid).values()
 
 
 class SecondLook:
@@ -63,7 +83,7 @@ class SecondLook:
     def __init__(self, jobs: JobContext, job: JobId) -> None:
         self._jobs, self._job = jobs, job
         self._passed: Outline | None = None
-        self._had_unknown = False  # then it moves only because a person has allowed that
+        self._had_unknown = False  # stands in for `allow_unknown` in the move of an older home
 
     def note(self, before: Outline | None, checks: Iterable[Check]) -> None:
         """Record the result of preflight, with the job's outline from just before it."""
@@ -72,17 +92,46 @@ class SecondLook:
         self._passed = None if against else before
         self._had_unknown = any(check.fatal for check in against) and not first_obstacle(against, allow_unknown=True)
 
-    async def check(self, root: int, unasked: bool = False) -> tuple[Check, ...]:
-        """Return what the frozen job loses in a move.
+    async def check(self, root: int, unasked: bool = False) -> None:
+        """Raise `CheckpointFailed` if a job that is being saved has acquired an obstacle, or a loss if `unasked`."""
+        if (seen := await self._look(root, "keep")) is not None:
+            losses_of(lasting(seen.checks), False, unasked)
 
-        Raises `CheckpointFailed` if it has acquired an obstacle since preflight, or if it has a loss and is `unasked`.
-        """
+    async def check_move(self, root: int, terms: MoveTerms, tcp: str) -> Frozen:
+        """Judge a job that is moving; raises `CheckpointFailed`.  `tcp`: what the dump did with its connections."""
+        if (seen := await self._look(root, CLOSED if tcp == "close" else "keep")) is None:
+            return Frozen()
+        allowed = self._had_unknown if terms.allow_unknown is None else terms.allow_unknown
+        resets = [check for check in seen.checks if tcp == "keep" and check.code == _OF_KEPT_CONNECTIONS]
+        return Frozen(losses_of([*lasting(seen.checks), *resets], allowed, terms.unasked), seen.needs)
+
+    async def _look(self, root: int, tcp: str) -> Seen | None:
         if self._passed is not None and await asyncio.to_thread(outline, root) == self._passed:
-            return ()
+            return None
         jobs = self._jobs
-        question = Look(root, "keep", (0, 0, 0), str(jobs.images), (), None)
-        seen = await jobs.permissions.as_user(jobs.records.owner(self._job)).do(look, question)
-        checks = [check for check in seen.checks if check.loss or check.code in _UNNOTICED]
-        if found := first_obstacle(checks, self._had_unknown, unasked):
-            raise CheckpointFailed(found.text, found.hint, code=found.error_code)
-        return tuple(check for check in checks if check.loss)
+        question = Look(root, tcp, (0, 0, 0), str(jobs.images), (), None)
+        return await jobs.permissions.as_user(jobs.records.owner(self._job)).do(look, question)
+
+
+def lasting(checks: Iterable[Check]) -> list[Check]:
+    """Return those checks of preflight that count for a dumped job."""
+    return [check for check in checks if check.loss or check.code in _UNNOTICED]
+
+
+def losses_of(checks: Sequence[Check], allow_unknown: bool, unasked: bool) -> tuple[Check, ...]:
+    """Return the losses among the checks of a frozen job; raises `CheckpointFailed` if one prevents its move."""
+    if found := first_obstacle(checks, allow_unknown, unasked):
+        raise CheckpointFailed(found.text, found.hint, code=found.error_code)
+    return tuple(check for check in checks if check.loss)
+
+
+async def check_written_files(context: Context, dest: NodeId, needs: Needs, along: tuple[str, ...]) -> None:
+    """Raise OmError if a file that the frozen job writes is another one on `dest`, and is not in the places `along`."""
+    written = tuple(file for file in needs.files if file.inode and place_of(file.path) not in along)
+    if not written:
+        return
+    asked = replace(needs, files=written, directories=(), ports=(), datagrams=(), machine=None)
+    answer = await context.ask(dest, CheckNeeds(pack(asked), "", "ship", source=context.me), NeedsChecked, _ASK_S)
+    if found := next((check for check in answer.checks if check.code == WRITTEN), None):
+        text = f"it cannot move to {context.cluster.name(dest)}: {clean(found.text, 400)}"
+        raise CheckpointFailed(text, clean(found.hint, 400), code=WRITTEN)

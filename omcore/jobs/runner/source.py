@@ -18,6 +18,7 @@ from omcore.jobs.context import JobContext
 from omcore.jobs.network_options import MoveTerms, terms_of
 from omcore.jobs.runner.ahead import CopyAhead
 from omcore.jobs.runner.copy_pods import CopyPods
+from omcore.jobs.runner.frozen_check import Frozen, check_written_files
 from omcore.jobs.runner.rehearsal import rehearse
 from omcore.moves.preflight.findings import read_sockets
 from omcore.moves.preflight.preflight import fate_of_connections
@@ -25,6 +26,7 @@ from omcore.moves.state_machine import inputs, outputs
 from omcore.moves.state_machine.records import CopyState, Epoch
 from omcore.moves.transfer.stream import ImageSender
 from omcore.pods.control.pod import DumpReport, Pod
+from omcore.pods.shim.scratch.files import RUN
 from omcore.types import Step, replace
 
 log = logging.getLogger(__name__)
@@ -46,7 +48,7 @@ class Source:
         self._sender: ImageSender | None = None
         self._sender_ready: asyncio.Task[None] | None = None
         self._frozen_at = 0.0
-        self._unasked = False
+        self._terms, self._tcp_fate = MoveTerms(), ""  # of the latest dump
         self._apart: tuple[str, ...] = ()  # the places whose files travel in the images
         self.ahead = CopyAhead(copy, jobs)
 
@@ -100,7 +102,6 @@ class Source:
             if pod is None and part is None:
                 raise CheckpointFailed("its pod is gone")
             terms = terms_of(action.spec)
-            self._unasked = terms.unasked
             self._jobs.records.write_parks(self._copy.id, action.epoch if terms.park else None)
             if part is not None and terms.lazy:
                 raise CheckpointFailed("a process cannot leave its job lazily", "Move it without --lazy.")
@@ -124,6 +125,7 @@ class Source:
                     terms = replace(terms, ahead=None)
                 self._copy.feed(inputs.RoundsDone(action.epoch, allowed_s))
             tcp = "" if pod is None else await self._tcp(pod, terms.tcp)
+            self._terms, self._tcp_fate = terms, tcp
             await self._jobs.events.clear_pod(self._copy.id)
             self._context.cpu.make_way(user, self)
             if not self._copy.freezes(action.epoch):
@@ -193,8 +195,11 @@ class Source:
                 await rehearse(self._copy, self._jobs, action.epoch, self._apart)
                 if not self._copy.freezes(action.epoch):
                     return
-            if self._copy.part:
-                await self._copy.part.replace()  # both nodes have the images; from now on neither runs the part
+            if part := self._copy.part:
+                await self._settle(action.epoch, await part.look_again(self._terms.unasked))
+                if not self._copy.freezes(action.epoch):
+                    return
+                await part.replace()  # both nodes have the images; from now on neither runs the part
         except (OmError, OSError) as error:
             self._copy.feed(inputs.ShipFailed(action.epoch, *failure_of(error)))
         else:
@@ -205,9 +210,16 @@ class Source:
 
     async def _look_again(self, move: Epoch) -> None:
         if (pod := self._copy.pod) is not None and not self._copy.part:  # a part is looked at as it is replaced
-            losses = await self._copy.second_look.check(pod.root_pid, self._unasked)
-            if losses and self._copy.freezes(move) and (home := self._copy.home()) is not None:
-                self._context.post(home, Progressed(self._copy.id, *move, Step.SHIP.value, losses=losses))
+            await self._settle(move, await self._copy.second_look.check_move(pod.root_pid, self._terms, self._tcp_fate))
+
+    async def _settle(self, move: Epoch, frozen: Frozen) -> None:
+        """Have the destination check the files that the frozen job writes, and tell home what the job loses."""
+        copy = self._copy
+        if self._terms.ships and frozen.needs and copy.record and copy.record.peer and copy.freezes(move):
+            along = (*self._apart, *self._jobs.records.files(copy.id).apart, RUN)
+            await check_written_files(self._context, copy.record.peer, frozen.needs, along)
+        if frozen.losses and copy.freezes(move) and (home := copy.home()) is not None:
+            self._context.post(home, Progressed(copy.id, *move, Step.SHIP.value, losses=frozen.losses))
 
     async def seal(self) -> None:
         """Send the seal that ends the image stream, by which the source agrees to commit the move."""

@@ -215,6 +215,7 @@ class Migrator:
             user=home.meta.user,
             may_crowd=by not in NEED_CORES,
             unasked=by in BY_ITSELF,
+            allow_unknown=request.allow_unknown,
         )
         dest = self._context.me if request.to == "home" else self._context.cluster.find(request.to)
         return await with_retries(
@@ -264,6 +265,7 @@ class Migrator:
                 terms = replace(
                     terms, parcel=parcel.digest, home=parcel.home_token, about=home.about(), scratch=taken.how
                 )
+                terms = replace(terms, ships=policy == "ship")
                 size = examined.rss_bytes + taken.size
                 await home.move(progress, size, times.seconds()[0], home.meta.uid, terms, most_s)
         except Exception as error:

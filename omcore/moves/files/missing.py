@@ -8,6 +8,7 @@ import msgspec
 
 from omcore.common.text import clean
 from omcore.moves.preflight.needs import NeededFile, Needs, differs, same_file, same_time, summed, unchecked
+from omcore.moves.preflight.obstacles import WRITTEN
 from omcore.types import Check
 
 COMPARED_BYTES = 64 * 2**20
@@ -31,7 +32,7 @@ def find_lacking(needs: Needs) -> Lacking:
         if _is_written(file):
             if check is not None or not same_file(file):
                 text = f"{clean(file.path, 200)} is open for writing, and is not the same file here"
-                checks.append(Check.refusal("file_written", text, _SHARE))
+                checks.append(Check.refusal(WRITTEN, text, _SHARE))
         elif check is None:
             if _doubtful(file):
                 paths.append(file.path)

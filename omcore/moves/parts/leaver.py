@@ -27,8 +27,8 @@ from omcore.common import faults
 from omcore.common.stored import replace_file
 from omcore.errors import IN_A_MOMENT, NEEDS_CRIU, TRANSIENT, CheckpointFailed, NotMovable, PodError
 from omcore.jobs.registry import Jobs
+from omcore.jobs.runner.frozen_check import Frozen, lasting, losses_of
 from omcore.jobs.store import RecordStore
-from omcore.moves.preflight.obstacles import first_obstacle
 from omcore.moves.preflight.steps import Look, Seen
 from omcore.moves.preflight.surroundings import Surroundings
 from omcore.moves.state_machine.records import FIRST, CopyState, Record
@@ -115,22 +115,22 @@ class Leaver:
         faults.point("source.part.saved")
         return DumpReport(done["bytes"], done["tasks"], done["took"] / 1e6, 0.0)
 
-    async def _look_again(self) -> None:
-        """Raise CheckpointFailed if the process's ties to its job changed between the preflight and the stop."""
+    async def look_again(self, unasked: bool) -> Frozen:
+        """Judge the stopped process; raises CheckpointFailed for an obstacle, or if its ties have changed."""
         owner = self._jobs.permissions.as_user(self._jobs.records.owner(self._job))
         inspection = await owner.do(stand, self._question)
         checks = [check for check in inspection.checks if check.code != STOPPED]
-        if check := first_obstacle(checks, self._allow_unknown):
-            raise CheckpointFailed(check.text, check.hint, code=check.error_code)
+        seen = inspection.seen
+        losses = losses_of([*checks, *lasting(seen.checks if seen else ())], self._allow_unknown, unasked)
         before, now = self._inspection.standing, inspection.standing
         if _ties(now) != _ties(before):
             raise CheckpointFailed("it has just changed what it is connected to", IN_A_MOMENT, code=TRANSIENT)
         if self._objection is not None and (why := self._objection(now, checks)):
             raise CheckpointFailed(why)
+        return Frozen(losses, seen.needs if seen else None)
 
     async def replace(self) -> None:
         """Replace the process with its deputy; on OmError the process is unchanged."""
-        await self._look_again()
         surroundings = self._inspection.standing
         digits = "".join(map(str, surroundings.tty_fds)), "".join(map(str, surroundings.pipe_fds))
         witness = "+witness" if self._new_home and surroundings.has_children else ""

@@ -199,11 +199,11 @@ class _Examination:
         found.in_pod = len(numbers) > 1 and numbers[-1] == "1"
         found.rootless = _in_user_namespace(root)
         # IPC and network may be the job's alone, made by the pod for the root.
-        self._space, self._root_dir = _namespaces(root), os.readlink(f"/proc/{root}/root")
+        self._space, self._root_dir = namespaces(root), os.readlink(f"/proc/{root}/root")
         if found.in_pod:
             # A rootless pod's shim is unreadable, and no process in such a pod can leave them.
             with contextlib.suppress(PermissionError):
-                self._space |= _namespaces(stat.ppid, ("mnt", "pid", "user", "uts", "cgroup"))
+                self._space |= namespaces(stat.ppid, ("mnt", "pid", "user", "uts", "cgroup"))
                 self._root_dir = os.readlink(f"/proc/{stat.ppid}/root")
         mounts = procfs.read(root, "mountinfo")
         found.worker |= is_worker(mounts)
@@ -269,7 +269,7 @@ class _Examination:
                 found.hold("hidden" if uid == str(os.geteuid()) else "unreadable", who, f"uid {uid}")
 
     def _surroundings(self, pid: int, who: str) -> None:
-        spaces = _namespaces(pid)
+        spaces = namespaces(pid)
         for kind, name in spaces.items():
             if name != self._space.get(kind, name):
                 self.found.hold(f"ns {kind}", who, kind)
@@ -337,7 +337,8 @@ def private_files(pid: int, who: str, mounts: bytes, most: int = 64) -> list[Hel
     return found[:most]
 
 
-def _namespaces(pid: int, kinds: Iterable[str] = _NAMESPACES) -> dict[str, str]:
+def namespaces(pid: int, kinds: Iterable[str] = _NAMESPACES) -> dict[str, str]:
+    """Return the namespaces of a process by kind; raises OSError."""
     spaces = {kind: os.readlink(f"/proc/{pid}/ns/{kind}") for kind in kinds}
     if "pid" in spaces:
         # unshare without a fork: the namespace of its children differs from its own.

@@ -14,6 +14,8 @@ GHOST_LIMIT_BYTES = 256 * 2**20
 """Deleted files up to this size travel inside the image (criu --ghost-limit 256M)."""
 MOST_IMAGES = 4096
 """As many as a destination accepts (`omcore.moves.transfer.image_files.MAX_FILES`)."""
+CLOSED = "closed"
+"""In place of a policy for TCP connections: a dump has left all of them out, also those inside the job."""
 
 _IMAGES_OF_A_JOB, _IMAGES_OF_A_PROCESS = 16, 6  # besides one for each thread
 _MANY_NAMELESS = 500
@@ -155,7 +157,7 @@ def _sockets(findings: Findings) -> _Holds:
 def _connections(findings: Findings, tcp: str) -> _Holds:
     """Yield the TCP connections that prevent a move or would break; those in a private network move with the job."""
     connected = [s for s in findings.sockets if s.kind == "tcp" and s.state == "established" and not s.own_net]
-    fate = fate_of_connections(findings.sockets, findings.rootless, tcp)
+    fate = "close" if tcp == CLOSED else fate_of_connections(findings.sockets, findings.rootless, tcp)
     if fate == "inner" and not findings.in_pod:
         fate = ""  # only a whole job has a pod that does this
     outside = [s for s in connected if not s.inside]

@@ -15,6 +15,8 @@ NO_WAY_BACK = "criu_one_way"
 """The code of the warning that the destination has a newer CRIU.  It prevents automatic moves too."""
 TMP_COPIED = "tmp_copied"
 """The code of the warning that a part gets a copy of /tmp unasked."""
+WRITTEN = "file_written"
+"""The code of the refusal that a file which the job writes is another one at the destination."""
 
 
 def named_after_move(checks: Iterable[Check]) -> tuple[Check, ...]:
