@@ -265,3 +265,9 @@ async def test_a_late_loss_of_an_adoption(ash, birch, shell, work, monkeypatch, 
     with pytest.raises(OmError, match="inotify"):
         await ash.node.balancer._processes._adoptions.adopt(pid, "birch", unasked=new_job_id())
     assert not is_deputy(pid)
+
+
+def test_an_unused_pid_namespace_is_seen_also_where_the_kernel_gives_it_no_name(monkeypatch):
+    before, readlink = frozen_check.namespaces(os.getpid()), os.readlink
+    monkeypatch.setattr(os, "readlink", lambda path: readlink(path.replace("pid_for_children", "absent")))
+    assert frozen_check.namespaces(os.getpid())["pid"] != before["pid"]

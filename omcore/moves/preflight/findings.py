@@ -342,7 +342,11 @@ def namespaces(pid: int, kinds: Iterable[str] = _NAMESPACES) -> dict[str, str]:
     spaces = {kind: os.readlink(f"/proc/{pid}/ns/{kind}") for kind in kinds}
     if "pid" in spaces:
         # unshare without a fork: the namespace of its children differs from its own.
-        later = os.readlink(f"/proc/{pid}/ns/pid_for_children")
+        try:
+            later = os.readlink(f"/proc/{pid}/ns/pid_for_children")
+        except FileNotFoundError:  # some kernels show it only after its first process
+            os.readlink(f"/proc/{pid}/ns/mnt")  # raises if the process is exiting instead
+            later = "new"
         spaces["pid"] = later or spaces["pid"]
     return spaces
 
