@@ -133,6 +133,30 @@ def _forget_stops(hold: ThreadHold, asleep: list[int], waits: interrupted_calls.
             continue  # it has ended
 
 
+class _Parent:
+    """The parent of a part, which is held so that it does not see its child stop."""
+
+    def __init__(self, pid: int, within_s: float) -> None:
+        self.held_s = 0.0
+        self._pid, self._within_s = pid, within_s
+        self._hold, self._news = ThreadHold(), ChildNews()
+        self._since = 0.0
+
+    def hold(self) -> None:
+        """Hold the parent, unless that is the shim; raises SeizeError."""
+        self._news, self._since = ChildNews(processes.tasks()), time.monotonic()
+        if self._pid > 1:
+            self._hold.take(lambda: [self._pid], self._within_s)
+
+    def release(self) -> None:
+        """Let the parent run again, without a trace of the stop."""
+        try:
+            _forget_stops(self._hold, [], interrupted_calls.Waits(), self._news)
+        finally:
+            self._hold.release()
+        self.held_s = time.monotonic() - self._since
+
+
 class Departure:
     """Saves one part of a job and replaces it with a deputy."""
 
@@ -256,28 +280,28 @@ class Departure:
         self.carried.look_while_running(found)
         self.carried.collect(found, interrupted_calls.Waits((task.pid for task in found), self.clock))
         self.carried.prepare_images(images, found, running=True)
+        criu, above = ScriptedCriu(call["timeout"]), _Parent(parent, _PARENT_S * call.get("patience", 1))
+
+        def take_over() -> bool:
+            return self._take_over(criu, above, _STOPS_S * call.get("patience", 1))
+
         with Transaction() as run:
-            criu = ScriptedCriu()
+            run.on_rollback("the waiting calls of its parent", above.release)
             run.on_rollback("the stop of its processes", criu.end)
             self._start_criu(criu, call, images, found)
-            if started := criu.reaches_next_step(call["timeout"]):
+            if criu.reaches_next_step():
                 self.carried.collect(self._found(), self.carried.waits)  # as late as possible
                 if waits.any():
                     run.roll_back()
                     return None
                 criu.go_on()
-            began = time.monotonic()
-            if started and criu.reaches_next_step(call["timeout"]):
-                try:
-                    self.carried.collect_again(images, self._found())
-                finally:  # also for a rollback: CRIU would resume the part with its calls interrupted
-                    began = time.monotonic()
-                    self._take_over(criu, images, parent, call.get("patience", 1))
-            else:
-                criu.wait()
+            run.on_rollback("its waiting calls", take_over)  # a CRIU that fails resumes the part with those interrupted
+            if criu.reaches_next_step():
+                self.carried.collect_again(images, self._found())
+            if not take_over():
                 raise Refused("criu could not save it", log=criu_images.log_of(images, "dump.log"))
         run.roll_back()
-        return time.monotonic() - began
+        return above.held_s
 
     def _start_criu(self, criu: ScriptedCriu, call: SavePartCall, images: int, found: list[processes.Task]) -> None:
         argv = [*call["argv"], *criu_words(found, self.root)]
@@ -286,26 +310,30 @@ class Departure:
             argv.append("--file-validation=filesize")
         criu.start(argv, images, self.carried.memory.lookups(self.root, found, thorough=True))
 
-    def _take_over(self, criu: ScriptedCriu, images: int, parent: int, patience: int) -> None:
-        """Let criu leave the saved part stopped, and hold it by ptrace instead, unnoticed by its parent."""
-        news = ChildNews(processes.tasks())  # also of the parent that stays
-        with ThreadHold() as above:
-            if parent > 1:
-                above.take(lambda: [parent], _PARENT_S * patience)
+    def _take_over(self, criu: ScriptedCriu, above: _Parent, within_s: float) -> bool:
+        """Let criu leave the saved part stopped, and hold it by ptrace instead; False if criu has failed.
+
+        If this raises, another call continues the work.
+        """
+        if criu.reaches_next_step():
             try:
-                self.stopping = True
-                criu.go_on()
-                if criu.wait():
-                    raise Refused("criu could not save it", log=criu_images.log_of(images, "dump.log"))
-                self.pids = [task.pid for task in self._found()]
-                self.held.take_stopped(self.pids, _STOPS_S * patience)
-                for pid in reversed(self.pids):
-                    if pid not in self.carried.asleep and pid in self.held.threads:
-                        # Do this while the parent is held, or the parent would be notified later.
-                        stops.continue_held(pid, reported=pid in self.carried.reports.continued)
-                self.stopping = False
-            finally:
-                _forget_stops(above, [], interrupted_calls.Waits(), news)
+                above.hold()
+            except SeizeError:
+                criu.end()
+                raise
+            self.stopping = True
+            criu.go_on()
+        if criu.wait():
+            return False
+        if self.stopping:
+            self.pids = [task.pid for task in self._found()]
+            self.held.take_stopped(self.pids, within_s)
+            for pid in reversed(self.pids):
+                if pid not in self.carried.asleep and pid in self.held.threads:
+                    # Do this while the parent is held, or the parent would be notified later.
+                    stops.continue_held(pid, reported=pid in self.carried.reports.continued)
+            self.stopping = False
+        return True
 
     def _finish(self, call: SavePartCall, images: int) -> int:
         """Convert the part's images for use in a pod; return their size."""

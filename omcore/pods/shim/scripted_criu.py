@@ -26,9 +26,12 @@ read go </proc/$PPID/fd/{_TOLD}
 class ScriptedCriu:
     """One run of CRIU, whose trapped calls are served while we wait for it.  Call `end` whatever happens."""
 
-    def __init__(self) -> None:
+    def __init__(self, timeout_s: int) -> None:
+        self._timeout_s = timeout_s
         self._calls = CriuCalls()
         self._pid = 0  # unless it has yet to be reaped
+        self._status = 0
+        self._waits = False  # for `go_on`
         self._said = self._told = -1
         self._script = f"/run/omview-part-{os.getpid()}"
 
@@ -46,38 +49,42 @@ class ScriptedCriu:
 
         self._calls.start(spawn, None, lookups)
 
-    def reaches_next_step(self, timeout: int) -> bool:
+    def reaches_next_step(self) -> bool:
         """Wait until CRIU waits for `go_on`; False: it has ended, or took too long.
 
         CRIU is not killed if the engine disconnects, because that could kill the tree too.
         """
+        if self._waits or not self._pid:
+            return self._waits
         with open(os.pidfd_open(self._pid), "rb", buffering=0) as process:
-            ready = self._calls.serve_until([process.fileno(), self._said], timeout)
+            ready = self._calls.serve_until([process.fileno(), self._said], self._timeout_s)
         if self._said in ready:
-            return bool(os.read(self._said, 1))
-        if not ready:
+            self._waits = bool(os.read(self._said, 1))
+        elif not ready:
             os.kill(self._pid, _KILL)  # the kernel lets go of what it held
-        return False
+        return self._waits
 
     def go_on(self) -> None:
         """Let CRIU take its next step."""
         os.write(self._told, b"\n")
+        self._waits = False
 
     def wait(self) -> int:
         """Wait for the end of CRIU, and return its wait status."""
-        with open(os.pidfd_open(self._pid), "rb", buffering=0) as process:
-            self._calls.serve_until([process.fileno()])
-        pid, self._pid = self._pid, 0
-        return os.waitpid(pid, 0)[1]
+        if self._pid:
+            with open(os.pidfd_open(self._pid), "rb", buffering=0) as process:
+                self._calls.serve_until([process.fileno()])
+            self._pid, self._status = 0, os.waitpid(self._pid, 0)[1]
+        return self._status
 
     def end(self) -> None:
         """Make a CRIU that is still at work fail, wait until it has resumed the tree, and clean up."""
         told, self._told = self._told, -1
         if told >= 0:
             os.close(told)
+        self._waits = False
         self._calls.close()
-        if self._pid:
-            self.wait()
+        self.wait()
         said, self._said = self._said, -1
         if said >= 0:
             os.close(said)
