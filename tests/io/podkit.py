@@ -84,6 +84,7 @@ class Sink:
         self.signals = 0
         self.gone = False
         self.ack = True
+        self.just_started = False  # its first output may have come with the answer to the start, and counts as new
         self.pod: Pod | None = None
         self._changed = asyncio.Event()
 
@@ -132,7 +133,7 @@ class Sink:
 
     async def more(self, stream: str, count: int) -> None:
         """Wait for `count` more bytes of a stream, or the end."""
-        goal = len(self.got[stream]) + count
+        goal = count + (0 if self.just_started else len(self.got[stream]))
         await self.until(lambda: len(self.got[stream]) >= goal or self.ended)
 
     def out(self, stream: str = "out") -> bytes:
@@ -209,6 +210,8 @@ class Home:
         env = (f"PATH={os.environ['PATH']}", "HOME=/", "TERM=dumb", "PS1=> ", "LC_ALL=C.UTF-8")
         run = RunSpec(tuple(command), cwd="/", env=env, tty=tty, rows=24, cols=80)
         await job.pod.start(run, history=self.history)
+        sink.just_started = True
+        asyncio.get_running_loop().call_soon(setattr, sink, "just_started", False)
         return job
 
     async def clean(self) -> None:
