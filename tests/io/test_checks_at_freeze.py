@@ -19,6 +19,7 @@ from omcore.moves.parts.leaver import Leaver
 from omcore.moves.preflight import table
 from omcore.moves.preflight.steps import look
 from omcore.pods.control.pod import Pod
+from omcore.pods.shim.scratch.files import place_of
 from omcore.requests import Migrate
 from omcore.types import replace
 from tests.io.adoptkit import is_deputy
@@ -184,6 +185,8 @@ async def test_only_the_move_itself_allows_a_late_unknown(ash, birch, work, monk
 
 @pytest.mark.parametrize("same", [False, True], ids=["another", "the same"])
 async def test_a_file_opened_late_for_writing_must_be_the_same_under_ship(ash, birch, work, monkeypatch, same):
+    if place_of(str(work)):
+        pytest.skip("the home directory is in a place whose files go along")
     await pair(ash, birch)
     log = work / "log"
     job, step = await waiting(ash, work, "pass", "kept.append(open('log', 'a'))")
