@@ -15,7 +15,7 @@ import msgspec
 from omcore.adoption import family_signs, image, own_positions, paged_memory, shared_ports
 from omcore.adoption.part_rules import may_leave, needs_forwarding
 from omcore.adoption.rules import replaceable
-from omcore.errors import CheckpointFailed
+from omcore.errors import BUG, CheckpointFailed
 from omcore.host.criu import Criu, explain, last_errors
 from omcore.host.linux import freezer
 from omcore.host.users.run_as import DUMP_S
@@ -27,6 +27,7 @@ from omcore.moves.preflight.shared_objects import WITH_STATE, add_shared_objects
 from omcore.moves.preflight.steps import Look, Seen, judged
 from omcore.moves.preflight.surroundings import End, Surroundings
 from omcore.moves.preflight.survey import look_at
+from omcore.pods.shim import failures
 from omcore.pods.shim.carried import interrupted_calls
 from omcore.pods.shim.criu_images import log_of
 from omcore.pods.shim.exec import CRIU_ENVIRONMENT
@@ -166,6 +167,12 @@ def save(question: Save) -> Saved:
         return Saved(size, shared_ports.share(question.standing.pids))
     except (OSError, ValueError) as error:
         raise CheckpointFailed(f"Its image cannot be finished: {error}.") from error
+    except Exception as error:
+        reply = failures.reply_to(error)
+        code = BUG if reply.get("bug") else ""
+        raise CheckpointFailed(
+            f"Its image cannot be finished: {reply['text']}.", str(reply["hint"]), code=code
+        ) from error
 
 
 def _why_not_saved(images: Path) -> CheckpointFailed:

@@ -444,6 +444,14 @@ async def test_what_cannot_be_saved_goes_on(
     await goes_on(ash, pid, shell)
 
 
+async def test_a_bug_in_saving_it_costs_only_the_adoption(root, ash, shell, monkeypatch):
+    pid = await shell.run(asking(root))
+    monkeypatch.setattr(image.CarriedState, "save", lambda *_: [][0])
+    with pytest.raises(CheckpointFailed, match=r"omview has a bug \(IndexError: .*the job is unharmed"):
+        await ash.client.adopt(pid, "home")
+    await goes_on(ash, pid, shell)
+
+
 async def test_without_a_deputy_in_its_place_it_goes_on(
     root: Path, ash: Engine, shell: Shell, monkeypatch: pytest.MonkeyPatch
 ) -> None:
