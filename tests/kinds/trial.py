@@ -26,7 +26,6 @@ import msgspec
 from omcore.client import SocketClient, connect
 from omcore.cluster.protocol.requests import Save
 from omcore.errors import LabError, NotMovable, OmError, Refused
-from omcore.moves.driver.retry import momentary
 from omcore.setup import lab
 from omcore.setup.lab.cluster import engine_socket, host_environment
 from omcore.types import JobView, MovePlan, Verdict, verdict
@@ -332,7 +331,7 @@ class Attempt:
         """Ask whether the job can move, and ask again for a few seconds if the answer advises that."""
         for _ in range(ASKS):
             plan = await client.plan(job.id)
-            if not any(check.fatal and momentary(check.hint) for check in plan.checks):
+            if not any(check.fatal and check.transient for check in plan.checks):
                 break
             await asyncio.sleep(WORK_S)
         return plan
