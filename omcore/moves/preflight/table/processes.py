@@ -292,6 +292,14 @@ ROWS = (
         "The call goes on waiting.",
     ),
     unseen(
+        "in a part, a child that is stopped and continued again in the last milliseconds before the freeze",
+        "`wait()` may miss that it was continued, or report that twice.",
+    ),
+    unseen(
+        "in a part or a single process that computes, ignoring `SIGTRAP` in the last milliseconds before the freeze",
+        "The signal is no longer ignored.",
+    ),
+    unseen(
         "which thread takes a signal that comes just as the threads are resumed, or as CRIU itself stops them",
         "It can be another than the main one, as with Ctrl-Z and `fg`. **A wait of the main thread then goes on.**",
     ),
