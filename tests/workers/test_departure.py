@@ -21,7 +21,7 @@ if not os.fork():
     os._exit(7)
 print(os.waitstatus_to_exitcode(os.wait()[1]))
 """
-STARTS_CRIU = "            criu = self.criu_calls.start(\n"
+STARTS_CRIU = "            self._start_criu(criu, call, images, found)\n"
 SIGNALS_ONCE = """\
             if not hasattr(self, "signalled"):
                 self.signalled = os.kill(self.root, 10)
