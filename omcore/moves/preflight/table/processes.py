@@ -297,7 +297,7 @@ ROWS = (
     ),
     unseen(
         "in a part or a single process that computes, ignoring `SIGTRAP` in the last milliseconds before the freeze",
-        "The signal is no longer ignored.",
+        "The signal gets its default action.",
     ),
     unseen(
         "which thread takes a signal that comes just as the threads are resumed, or as CRIU itself stops them",

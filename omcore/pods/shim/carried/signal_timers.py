@@ -158,7 +158,7 @@ class SignalTimers(Kind):
             stops.drop_saved(tree.images, thread, number)
 
     def load(self, tree: Tree) -> None:
-        """Move the timers of the calendar by the time for which the job's clock has stood still."""
+        """Move the timers of the calendar by the time that has passed on it but not on the job's clock."""
         self._clock = tree.clock
         gap = time.time_ns() - tree.clock.now() - self._calendar
         for one in self._found if abs(gap) <= _MOST_GAP else ():

@@ -71,7 +71,7 @@ class Criu:
         self.run = None
 
     def await_end(self, pid: int, within_s: int) -> int:
-        """Return the wait status of a criu that is no longer wanted.  To kill it at once might kill a running job."""
+        """Return the wait status of a criu whose dump is rolled back.  To kill it at once might kill a running job."""
         self.run = None
         with open(os.pidfd_open(pid), "rb", buffering=0) as process:
             poll = select.poll()

@@ -62,7 +62,7 @@ class KeptConnections(Kind):
 
 
 class InnerConnections(Kind):
-    """The TCP connections inside a job that has no address of its own.  They are made anew after the restore."""
+    """The TCP connections inside a job that has no address of its own.  They are made again after the restore."""
 
     def __init__(self, job: WholeJob) -> None:
         self._job = job
