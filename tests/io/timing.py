@@ -111,7 +111,7 @@ async def sleeps_that_run_out() -> None:
             else:
                 await job.pod.dump(here.images(), 20)
                 await job.pod.undo()
-            await asyncio.sleep(0.2)
+            await asyncio.sleep(0.2)  # the waits must run for a part of their time between two freezes
         assert job.sink.out() == b"up\n" + b"ended well\n" * 16
 
 
@@ -209,7 +209,7 @@ def scene():
         libc.sigqueue(os.getpid(), SHARED, 7)
     signal.setitimer(signal.ITIMER_REAL, 0.001, 1000)
     tick = time.monotonic() + 1000
-    time.sleep(0.3)
+    time.sleep(0.3)  # for the timers to overrun
     yield
     time.sleep(2 * EVERY)  # a timer that had lost its signal would have sent a second one
     for its in timers:

@@ -29,7 +29,7 @@ _PR_SET_CHILD_SUBREAPER = 36
 _ARGUMENTS = ("first", "second", "third", "fourth", "fifth", "sixth")
 
 
-_WALL = 0x40000000
+WALL = 0x40000000  # of waitpid(): threads too
 ALL_SIGNALS = 2**64 - 1
 
 
@@ -307,12 +307,12 @@ def stop_of(tid: int, wait: bool = True) -> int | None:
 
     An exit status is not consumed, because the shim's main loop must still see it.
     """
-    seen = os.waitid(os.P_PID, tid, _WALL | os.WSTOPPED | os.WEXITED | os.WNOWAIT | (0 if wait else os.WNOHANG))
+    seen = os.waitid(os.P_PID, tid, WALL | os.WSTOPPED | os.WEXITED | os.WNOWAIT | (0 if wait else os.WNOHANG))
     if seen is None:
         return None
     if seen.si_code in (os.CLD_EXITED, os.CLD_KILLED, os.CLD_DUMPED):
         raise SeizeError(f"thread {tid} has ended")
-    return os.waitpid(tid, _WALL)[1]
+    return os.waitpid(tid, WALL)[1]
 
 
 def release(tid: int) -> None:

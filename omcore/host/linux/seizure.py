@@ -15,6 +15,7 @@ from omcore.host.linux import procfs
 from omcore.host.linux.ptrace import (
     ALL_SIGNALS,
     CONT,
+    WALL,
     Machine,
     SeizeError,
     mask,
@@ -28,7 +29,6 @@ from omcore.host.linux.thread_hold import ThreadHold
 
 _CONT_SYSCALL, _SETOPTIONS = 24, 0x4200
 _SYSGOOD, _TRACEEXEC = 0x01, 0x10
-_WALL, _WNOHANG = 0x40000000, 1
 _SIGTRAP, _SIGSTOP, _SIGKILL = 5, 19, 9
 _EVENT_EXEC = _SIGTRAP | 4 << 8
 _SYSCALL_STOP = _SIGTRAP | 0x80
@@ -155,7 +155,7 @@ class Seizure:
         ptrace(_CONT_SYSCALL, root)
         until = time.monotonic() + _WAIT_S
         while True:
-            pid, status = os.waitpid(-1, _WALL | _WNOHANG)
+            pid, status = os.waitpid(-1, WALL | os.WNOHANG)
             if pid == 0:
                 if time.monotonic() > until:
                     raise SeizeError("its execve() does not return")
@@ -201,7 +201,7 @@ class Seizure:
         until = time.monotonic() + _WAIT_S
         while self.hold.threads.keys() - {self.root} and time.monotonic() < until:
             try:
-                pid, status = os.waitpid(-1, _WALL | _WNOHANG)
+                pid, status = os.waitpid(-1, WALL | os.WNOHANG)
             except ChildProcessError:
                 return
             if pid and not os.WIFSTOPPED(status):

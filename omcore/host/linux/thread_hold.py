@@ -27,7 +27,6 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
 STOPS_S = 2.0
-_WALL = 0x40000000
 _PAUSE_S = 0.0001
 _TAKES_S = 1.0
 
@@ -145,7 +144,7 @@ class ThreadHold:
             for thread in [thread for pid in list(self._visited) for thread in procfs.threads(pid) if thread != pid]:
                 try:
                     if procfs.state(thread) == "Z":
-                        os.waitpid(thread, _WALL | os.WNOHANG)
+                        os.waitpid(thread, ptrace.WALL | os.WNOHANG)
                 except ChildProcessError:
                     continue
 
@@ -175,7 +174,7 @@ def has_signal_to_take(pid: int) -> bool:
 def _has_arrived(thread: int) -> bool:
     """Return whether a thread is in a ptrace stop whose wait status we have already collected."""
     try:
-        news = _WALL | os.WSTOPPED | os.WNOHANG | os.WNOWAIT
+        news = ptrace.WALL | os.WSTOPPED | os.WNOHANG | os.WNOWAIT
         return procfs.state(thread) == "t" and os.waitid(os.P_PID, thread, news) is None
     except ChildProcessError:
         return False
@@ -194,7 +193,7 @@ def _interrupt_stray(thread: int) -> bool:
 
 def _reap(thread: int) -> None:
     try:
-        os.waitpid(thread, _WALL | os.WNOHANG)
+        os.waitpid(thread, ptrace.WALL | os.WNOHANG)
     except ChildProcessError:
         return  # it is gone already
 

@@ -164,26 +164,25 @@ def difference(left: dict[str, list[str]], came: dict[str, list[str]], groups: s
 
 def pending(pid: int, number: int) -> bool:
     """Return whether a signal is pending for a process; False if the process has ended."""
-    try:
-        return bool(int(procfs.status(pid)["ShdPnd"], 16) >> (number - 1) & 1)
-    except (FileNotFoundError, ProcessLookupError):
-        return False
+    return bool(waiting(pid, (number,)))
 
 
 def waiting(pid: int, numbers: tuple[int, ...]) -> list[int]:
     """Return those of these signals that are pending for a process."""
-    due = int(procfs.status_or_empty(pid).get("ShdPnd", "0"), 16)
-    return [number for number in numbers if due >> number - 1 & 1]
+    return _in_masks(pid, numbers, ("ShdPnd",))
 
 
 def held_back(pid: int, numbers: tuple[int, ...]) -> list[int]:
     """Return those of these signals that are pending for a process and blocked by its main thread."""
+    return _in_masks(pid, numbers, ("ShdPnd", "SigBlk"))
+
+
+def _in_masks(pid: int, numbers: tuple[int, ...], masks: tuple[str, ...]) -> list[int]:
     try:
         fields = procfs.status(pid)
     except (FileNotFoundError, ProcessLookupError):
         return []
-    waiting = int(fields["ShdPnd"], 16) & int(fields["SigBlk"], 16)
-    return [number for number in numbers if waiting >> number - 1 & 1]
+    return [number for number in numbers if all(int(fields[mask], 16) >> number - 1 & 1 for mask in masks)]
 
 
 def sleeps(thread: int) -> int:

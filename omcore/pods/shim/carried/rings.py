@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 _SHARED, _FIXED, _NO_FILE = 1, 0x10, 2**64 - 1  # of mmap()
 _DONT_FORK = 10  # of madvise()
 _RETRY_S = 10.0  # the kernel frees the memory of a closed ring later, and a user has a limit on it
-_WORKERS_S, _WALL, _ONLY_ASK = 3.0, 0x40000000, 0xFFFFFFFF
+_WORKERS_S, _ONLY_ASK = 3.0, 0xFFFFFFFF
 _LOWEST = 1 << 16  # some systems allow no mapping below
 
 
@@ -158,7 +158,7 @@ def _end_workers(pid: int) -> None:
 
 def _ends(worker: int) -> bool:
     """Let a held io_uring worker thread run; True if it has ended."""
-    found, status = os.waitpid(worker, _WALL | os.WNOHANG)
+    found, status = os.waitpid(worker, ptrace.WALL | os.WNOHANG)
     if found and os.WIFSTOPPED(status):
         ptrace.ptrace(ptrace.CONT, worker)
     return bool(found) and not os.WIFSTOPPED(status)
@@ -167,7 +167,7 @@ def _ends(worker: int) -> bool:
 def _stop_again(worker: int) -> None:
     try:
         ptrace.interrupt(worker)
-        os.waitpid(worker, _WALL)
+        os.waitpid(worker, ptrace.WALL)
     except (ptrace.SeizeError, ChildProcessError):
         return  # it has ended
     ptrace.let_go(worker)

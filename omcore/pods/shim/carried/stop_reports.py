@@ -26,7 +26,6 @@ _FROM_TERMINAL = (20, 21, 22)  # SIGTSTP, SIGTTIN, SIGTTOU
 _EXIT_CODE = 52  # field of /proc/PID/stat: the stop signal, until the parent has collected it
 _SHOWN_SINCE = (5, 17)
 _TASK, _TASK_STOPPED = 3, 3  # the field tc of core_entry in CRIU's images/core.proto; a value of its first field
-_WALL = 0x40000000
 _SIGINFO = struct.Struct("24xi100x")  # si_status
 
 
@@ -86,7 +85,7 @@ class StopReports(Kind):
                 if number in _FROM_TERMINAL:
                     _stop_again(pid, number)
                 elif not number:
-                    holding.have_it_call(parent, "waitid", os.P_PID, pid, 0, os.WSTOPPED | os.WNOHANG | _WALL, 0)
+                    holding.have_it_call(parent, "waitid", os.P_PID, pid, 0, os.WSTOPPED | os.WNOHANG | ptrace.WALL, 0)
                 if not told:
                     untold.add(parent)
             for parent in untold:
@@ -139,7 +138,7 @@ def _report(child: procfs.Stat, frozen: bool) -> int:
     try:
         with Inside(child.ppid) as agent:
             info = agent.argument(bytes(_SIGINFO.size))
-            agent.call("waitid", os.P_PID, child.pid, info, os.WSTOPPED | os.WNOHANG | os.WNOWAIT | _WALL, 0)
+            agent.call("waitid", os.P_PID, child.pid, info, os.WSTOPPED | os.WNOHANG | os.WNOWAIT | ptrace.WALL, 0)
             return int(_SIGINFO.unpack(agent.read(info, _SIGINFO.size))[0])
     except SeizeError as error:
         raise ValueError(f"the parent of a stopped child cannot be asked: {error}") from error
@@ -162,7 +161,7 @@ def _continued(pids: list[int]) -> list[int]:
                 try:
                     if procfs.status_or_empty(pid).get("TracerPid") != str(os.getpid()):
                         ptrace.ptrace(ptrace.SEIZE, pid)
-                    news = os.waitid(os.P_PID, pid, os.WCONTINUED | os.WNOHANG | os.WNOWAIT | _WALL)
+                    news = os.waitid(os.P_PID, pid, os.WCONTINUED | os.WNOHANG | os.WNOWAIT | ptrace.WALL)
                 except (SeizeError, ChildProcessError):
                     continue  # it has ended, or CRIU will not be able to trace it either
                 if news and news.si_code == os.CLD_CONTINUED:

@@ -13,7 +13,6 @@ from omcore.host.linux import ptrace, syscalls
 from omcore.pods.shim.forwarding.holdings import MACHINE
 
 _X86 = ptrace.MACHINES[MACHINE]
-_ALL = 0x40000000  # of waitpid(): threads too
 _INTERRUPTED = 2**64 - errno.EINTR
 RESTART, ALWAYS, UNLESS_HANDLED = 2**64 - 512, 2**64 - 513, 2**64 - 514  # ERESTARTSYS, ERESTARTNOINTR, ERESTARTNOHAND
 
@@ -36,7 +35,7 @@ class Restarts:
         """Restart the calls of the threads that have stopped; call when `syscalls.watch_children` is readable."""
         syscalls.heard(children)
         try:
-            while (seen := os.waitpid(-1, os.WNOHANG | _ALL))[0]:
+            while (seen := os.waitpid(-1, os.WNOHANG | ptrace.WALL))[0]:
                 self._finish(*seen)
         except ChildProcessError:
             return

@@ -20,7 +20,6 @@ from omcore.pods.shim.lifecycle.job import Job
 from omcore.pods.shim.processes import SIGCONT, SIGSTOP
 
 _SIGTRAP = 5
-_WALL = 0x40000000
 _HOLDS_S, _PAUSE_S = 5.0, 0.0005
 
 
@@ -106,6 +105,6 @@ def _pass_on_ends() -> None:
     for task in processes.tasks():
         if task.ended and task.ppid > 1:
             try:
-                os.waitpid(task.pid, os.WNOHANG | _WALL)
+                os.waitpid(task.pid, os.WNOHANG | ptrace.WALL)
             except ChildProcessError:
                 continue  # we do not trace it
