@@ -56,6 +56,15 @@ class OpenFile(msgspec.Struct, frozen=True):
         return self.flags & os.O_ACCMODE != os.O_RDONLY
 
 
+class ComparedFile(msgspec.Struct, frozen=True):
+    """A file or directory that a process probably knows by its device and inode numbers."""
+
+    owner: str  # "find 4711"
+    path: str
+    device: int
+    inode: int
+
+
 class Held(msgspec.Struct, frozen=True):
     """A process that holds a resource, and a detail for the message about it."""
 
@@ -95,6 +104,7 @@ class Findings(msgspec.Struct):
     paging: bool = False  # its pod has a pager
     limits: dict[int, NeededLimit] = {}  # by resource
     nameless: dict[int, int] = {}  # memory files and deleted files, by inode: the number of images that each takes
+    compared: list[ComparedFile] = []
 
     def pages(self, path: str, inode: int) -> bool:
         """Return whether a worker's mapped file is shared memory that stays with its job and is paged from there."""
