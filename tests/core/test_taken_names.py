@@ -16,7 +16,7 @@ from pathlib import Path
 import pytest
 
 from omcore.checkpoints.recovery import rollback
-from omcore.checkpoints.recovery.file_plan import Restart
+from omcore.checkpoints.recovery.plan_types import Restart
 from omcore.checkpoints.recovery.saved_files import LIST, Node, Saved, SavedFiles, Stamp, content_of
 from omcore.cluster.protocol.codec import pack
 from omcore.errors import Refused
@@ -71,18 +71,18 @@ def comes_home(shared, own):
     return bring
 
 
-def made_again(shared, own, fence=False):
+def made_again(shared, own):
     stamp = Stamp(stat.S_IFREG | 0o600, 1, uid=OWNER)
     files = tuple(Saved(str(shared / name), "writes", len(SECRET), 0o600, 0, stamp=stamp) for name in FILES)
     nodes = {str(shared / name): Node(Stamp(stat.S_IFDIR | 0o700, 1, uid=OWNER)) for name in ("a", "a/b")}
     content_of(own, 0).write_bytes(SECRET)
     (own / LIST).write_bytes(pack(SavedFiles(files, {}, nodes=nodes)))
-    return lambda: rollback.carry_out(Restart(str(own), (), True, False, str(own / "aside"), fence, running=True))
+    return lambda: rollback.carry_out(Restart(str(own), (), True, False, str(own / "aside"), running=True))
 
 
 def put_back(shared, own):
     lay_out(shared, SECRET + b" and more", 0o750)
-    return made_again(shared, own, fence=True)
+    return made_again(shared, own)
 
 
 def failed_lines(shared, own):

@@ -12,7 +12,8 @@ import pytest
 from omcore.checkpoints.recovery import closed_logs, names_in_memory, rollback
 from omcore.checkpoints.recovery.closed_logs import Candidates
 from omcore.checkpoints.recovery.directories import Directories
-from omcore.checkpoints.recovery.file_plan import Planner, Restart
+from omcore.checkpoints.recovery.file_plan import Planner
+from omcore.checkpoints.recovery.plan_types import Restart
 from omcore.checkpoints.recovery.saved_files import LIST, Saved, SavedFiles
 from omcore.cluster.protocol.codec import pack, unpack
 from omcore.errors import Refused
@@ -73,19 +74,19 @@ def test_the_cut_is_set_aside_and_can_be_taken_back_and_repeated(work, log, tmp_
     directories.record([str(work)], set(), 1 << 62)
     (tmp_path / LIST).write_bytes(pack(replace(saved(work), nodes=directories.nodes)))
     append(log, "2\n")
-    restart = replace(HERE, images=str(tmp_path), aside=str(tmp_path / "aside"), put_back=True, fence=True)
+    restart = replace(HERE, images=str(tmp_path), aside=str(tmp_path / "aside"), put_back=True)
     for _ in range(2):
         outcome = rollback.carry_out(restart)
         ((_, kept),) = outcome.done
         with open(kept) as file:
             assert (log.read_text(), file.read(), outcome.changed) == ("1\n", "2\n", ())
-        rollback.take_back(outcome.done)
+        rollback.take_back(outcome)
         assert log.read_text() == "1\n2\n"
 
 
 @pytest.mark.parametrize(
     "change",
-    ["echo 22 >log", ": >log", "rm log", "seq 2 >new; mv new log", "mv log a; echo 2 >>a; ln -s a log"],
+    ["echo 22 >log", ": >log", "cp -p log new; mv new log", "mv log a; echo 2 >>a; ln -s a log"],
 )
 def test_a_file_that_was_written_anew_is_not_in_the_way(work, log, change):
     files = saved(work)
@@ -98,7 +99,9 @@ def test_a_file_of_another_program_or_disk_is_never_cut(work, log):
     append(log, "2\n")
     with log.open("a"):
         assert Planner(cutting, files).plan() == []
-    assert Planner(replace(cutting, same_node=False), files).plan() == []
+    with pytest.raises(Refused, match="ran on another disk"):
+        Planner(replace(cutting, same_node=False), files).plan()
+    assert Planner(replace(cutting, same_node=False, as_is=True), files).plan() == []
     directories = Directories("", True)
     directories.record_above([str(log)])
     (step,) = Planner(replace(cutting, same_node=False), replace(files, nodes=directories.nodes)).plan()
@@ -268,10 +271,10 @@ async def test_a_step_on_a_closed_file_counts_once(ash, work, step, name, right)
     os.utime(work / "older.table", (1, 1))
     job = await Job.start(ash, work, CLOSED, restart="ask")
     await job.checkpoint()
-    await job.do(f"os.path.exists('again') or {step}")
+    await job.do(f"os.path.exists('once.more') or {step}")
     await power_failure(job)
     await refused(job, f"{name} has")
-    (work / "again").touch()
+    (work / "once.more").touch()
     await job.restore(put_back=True)
     await job.do(step)
     assert (work / name).read_text() == right
@@ -284,7 +287,7 @@ async def test_results_and_the_files_of_neighbours_do_not_hold_a_restart_up(ash,
     (work / "deep/neighbour").mkdir()
     append(work / "deep/neighbour/steps.log", "a\n")
     await job.checkpoint()
-    await job.do(r"put('progress.note', '1'), put('frame%d.text' % 7, 'a\n'), put(names[0], '\0\n')")
+    await job.do(r"put('progress.note', '1'), put('progress.note', '22')")
     append(work / "deep/neighbour/steps.log", "b\n")
     append(work / "neighbour.lines", "a\n")
     await power_failure(job)
@@ -305,7 +308,7 @@ async def test_the_listing_knows_what_keeps_a_socket_from_its_name(ash, work):
     await refused(job, "was its socket")
     name.unlink()
     name.parent.rmdir()
-    await refused(job, "where it had a socket")
+    await refused(job, "where it had a socket", as_is=True)
     name.parent.mkdir()
     await job.restore()
     assert await job.do("s.sendto(b'a', s.getsockname()), s.recv(1)") == "(1, b'a')"

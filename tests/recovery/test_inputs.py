@@ -129,6 +129,7 @@ async def test_other_content_is_noticed_and_the_hint_gets_the_old_one_back(ash, 
 
 async def test_inputs_that_are_too_large_to_copy(frugal, work):
     (data := work / "data").mkdir()
+    (work / "done").mkdir()
     sizes = {"copied": 600, "digested": 700, "stamped": 5000}
     for name, size in sizes.items():
         (data / name).write_bytes(b"a" * size)
@@ -140,7 +141,6 @@ async def test_inputs_that_are_too_large_to_copy(frugal, work):
     (data / "digested").write_bytes(b"b" * 700)
     await refused(job, "digested has other content", put_back=True)
     (data / "digested").write_bytes(b"a" * 700)
-    (work / "done").mkdir()
     (data / "stamped").rename(work / "done/stamped")
     data.rename(work / "done/data")
     assert (await listed(job)).goes_on == ("ash",)
@@ -177,10 +177,10 @@ async def test_a_shared_directory_that_was_deleted_comes_back_on_another_node(as
     job = await Job.start(ash, work, setup, "birch", "ask")
     await job.checkpoint()
     shutil.rmtree(work / "part")
-    (work / "count").write_text("1")
+    (work / "neighbours.note").write_text("1")
     await birch.reboot()
     await job.lost()
-    assert "these have changed since: count." in (await job.restore(on="ash")).text
+    assert "these have changed since: neighbours.note." in (await job.restore(on="ash")).text
     assert (work / "part/out").read_text() == "one"
 
 

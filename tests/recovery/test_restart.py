@@ -119,7 +119,7 @@ async def test_a_keeper_takes_over_and_the_old_home_waits_for_it(ash: Engine, bi
         await job.restore()
     with (work / "log").open("rb") as before:
         await job.restore(sure=True)
-        assert os.fstat(before.fileno()).st_nlink == 0  # an old copy would write to nowhere
+        assert os.fstat(before.fileno()).st_nlink == 1  # the job may remember its inode number
     await job.do("log.write(b'two')")
     await job.checkpoint()
     await power_off(birch)

@@ -16,13 +16,16 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from itertools import chain, islice
 from pathlib import Path
 
-from omcore.checkpoints.recovery.inodes import stamp_of
+from omcore.checkpoints.recovery.inodes import born_ns, stamp_of
 from omcore.checkpoints.recovery.names_in_memory import mentioned
-from omcore.checkpoints.recovery.saved_files import Saved, open_unnoticed, tail_of
+from omcore.checkpoints.recovery.saved_files import Saved, Stamp, open_unnoticed, tail_of
 from omcore.checkpoints.recovery.spares import SYSTEM
 from omcore.host.linux import proc, procfs
+from omcore.pods.shim.scratch.files import PLACES, place_of
 
 MOST_WORDS, MOST_ENTRIES, MOST_LOGS = 200, 2000, 200
+MOST_NAMES = 20_000  # listed after the freeze, where `MOST_ENTRIES` were not all
+MOST_IN_TMP = 500
 LOOK_S = 0.25
 """The time limit for scanning, and again for reading; over a network the count limits alone would allow seconds."""
 _LEAST_LOOKED_AT, _LEAST_READ = 300, 20  # whatever the clock says, or a busy machine would miss a log by chance
@@ -41,15 +44,43 @@ class Candidates:
         self._local = local
         self.sizes: dict[str, int | None] = {}
         """Set by `record`: the size of each file older than the job, -1 for a missing file, and None for the rest."""
+        self.names: dict[str, Stamp | None] = {}  # these two: see `SavedFiles`
+        self.all_names = True
 
     def record(self, directories: Sequence[str], skip: Callable[[str], bool]) -> list[Saved]:
         """Return the changed files below these directories or named on command lines, newest first."""
-        paths = chain(islice(self._named(), MOST_WORDS), islice(in_and_below(self._root, directories), MOST_ENTRIES))
+        below = self._at_most(in_and_below(self._root, directories), MOST_ENTRIES)
+        return self._changed(chain(islice(self._named(), MOST_WORDS), below), skip)
+
+    def made_in(self, places: Iterable[str]) -> list[str]:
+        """Return what the job's user has made right in /tmp and the like since the job began, newest first."""
+        users, found = self._users(), {}
+        for place in places:
+            with contextlib.suppress(OSError), os.scandir(self._root + place) as listing:
+                for entry in islice(listing, MOST_ENTRIES):
+                    with contextlib.suppress(OSError):
+                        if (info := entry.stat(follow_symlinks=False)).st_uid in users:
+                            found[f"{place}/{entry.name}"] = born_ns(entry.path) or info.st_mtime_ns
+        return sorted((path for path in found if found[path] >= self._since_ns), key=found.__getitem__, reverse=True)
+
+    def record_trees(self, tops: Sequence[str], skip: Callable[[str], bool]) -> list[Saved]:
+        """Like `record`, for these paths and all below them."""
+        below = in_and_below(self._root, [top for top in tops if not os.path.islink(self._root + top)])
+        paths = self._at_most(chain(tops, below), MOST_IN_TMP)
+        return self._changed(paths, lambda path: path in self.names or skip(path))
+
+    def _at_most(self, paths: Iterator[str], most: int) -> Iterator[str]:
+        yield from islice(paths, most)
+        if next(paths, None) is not None:
+            self.all_names = False
+
+    def _changed(self, paths: Iterable[str], skip: Callable[[str], bool]) -> list[Saved]:
         users, changed, until = self._users(), {}, time.monotonic() + LOOK_S
         for count, path in enumerate(paths, 1):
             if path and not skip(path) and (mtime_ns := self._look(path, users)) is not None:
                 changed[path] = mtime_ns
             if count >= _LEAST_LOOKED_AT and time.monotonic() > until:
+                self.all_names = False
                 break
         found, until = [], time.monotonic() + LOOK_S
         for path in sorted(changed, key=changed.__getitem__, reverse=True)[:MOST_LOGS]:
@@ -76,6 +107,8 @@ class Candidates:
                 self.sizes[path] = -1
             return None
         ours = info.st_uid in users or not self._local  # home's files have made-up owners
+        if is_listed(path, info) and (ours or not place_of(path)):
+            self.names[path] = stamp_of(self._root + path, info, self._local)
         if not (stat.S_ISREG(info.st_mode) and ours):
             return None
         changed = info.st_mtime_ns >= self._since_ns
@@ -120,6 +153,13 @@ class Candidates:
         return Saved(path, "writes", info.st_size, info.st_mode & 0o777, tail=tail, stamp=stamp)
 
 
+def is_listed(path: str, info: os.stat_result) -> bool:
+    """Return False for sockets, the files of packages, and words of a command line such as "." or "/dev/stdout"."""
+    if stat.S_ISSOCK(info.st_mode):
+        return False
+    return os.path.normpath(path) == path and (bool(place_of(path)) or not path.startswith((*SYSTEM, "/dev/")))
+
+
 def in_and_below(root: str, directories: Sequence[str]) -> Iterator[str]:
     """Yield the paths level by level.  Hidden directories and mounts are not entered, nor those of the system."""
     waiting, left_out = deque(directories), {*directories, *(mount.point for mount in procfs.mounts())}
@@ -144,11 +184,18 @@ def named_in(
     sources: Sequence[Path], files: Sequence[Saved], searched: Collection[str], given: Collection[bytes] | None
 ) -> tuple[Saved, ...]:
     """Return the files whose names occur in `sources`, as do those of the directories that lead to them."""
-    ways = {file.path: _way_to(file.path, searched) for file in files}
-    known = mentioned([name for way in ways.values() for name in way], sources, given)
-    files = [file for file in files if known.issuperset(ways[file.path])]
+    files = on_known_ways(sources, files, searched, given)
     known = mentioned([os.path.basename(file.path) for file in files], sources, given)
     return tuple(file for file in files if os.path.basename(file.path) in known)
+
+
+def on_known_ways(
+    sources: Sequence[Path], files: Sequence[Saved], searched: Collection[str], given: Collection[bytes] | None
+) -> list[Saved]:
+    """Return the files that are right in a searched directory, or behind directories whose names are in `sources`."""
+    ways = {file.path: _way_to(file.path, (*searched, *PLACES)) for file in files}
+    known = mentioned([name for way in ways.values() for name in way], sources, given)
+    return [file for file in files if known.issuperset(ways[file.path])]
 
 
 def _way_to(path: str, searched: Collection[str]) -> tuple[str, ...]:

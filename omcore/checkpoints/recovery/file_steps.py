@@ -13,7 +13,7 @@ import stat
 from collections.abc import Iterator
 from pathlib import Path
 
-from omcore.checkpoints.recovery.file_plan import Step
+from omcore.checkpoints.recovery.plan_types import Step
 from omcore.checkpoints.recovery.saved_files import Node, Stamp, content_of, copy
 from omcore.cluster.keys.private_files import sync_path
 from omcore.pods.shim.scratch.safe_files import Handle, Spot
@@ -53,9 +53,9 @@ def change(step: Step, images: Path) -> None:
     """Create, truncate, replace or remove a file, as a rollback step demands."""
     file = step.file
     with _spot(step, make=step.action == "create") as spot:
-        if step.action == "remove":
+        if step.action in ("remove", "rmdir"):
             with spot.trusted() as handle:
-                handle.insist(stat.S_IFREG)
+                handle.insist(stat.S_IFREG if step.action == "remove" else stat.S_IFDIR)
             spot.remove()  # NFS keeps a file that is still open
             return
         number = file.spare if file.content is None else file.content
@@ -74,6 +74,10 @@ def undo(step: Step, kept: str) -> None:
         rename(step, step.file.path, step.source)
     elif step.action == "chmod":
         set_mode(step, step.modes[0])
+    elif step.action == "rmdir":
+        if step.file.stamp and not os.path.lexists(step.file.path):
+            make(step, Node(step.file.stamp))
+            finish(step, step.file.stamp)
     elif step.action in ("create", "make"):
         with contextlib.suppress(OSError), _spot(step) as spot:  # never made, or somebody has put something into it
             spot.trusted().close()
@@ -97,23 +101,6 @@ def set_aside(step: Step, kept: Path, aside: Path) -> None:
     for path in (kept, *kept.parents):
         if path.is_relative_to(aside.parent):
             sync_path(path)
-
-
-def renew(step: Step) -> None:
-    """Give a file a new inode by replacing it with a copy, unless it has other hard links or would change owner."""
-    with _spot(step) as spot, contextlib.suppress(PermissionError), contextlib.ExitStack() as unless_done:
-        with _plain(spot) as old:
-            if old.info.st_nlink > 1:
-                return
-            with open(old.path, "rb") as source, open(spot.create(name := spot.free("omview")), "wb") as new:
-                unless_done.callback(spot.remove, name)
-                os.fchown(new.fileno(), old.info.st_uid, old.info.st_gid)
-                shutil.copyfileobj(source, new)
-                new.flush()
-                shutil.copystat(old.path, f"/proc/self/fd/{new.fileno()}")
-                os.fsync(new.fileno())
-        spot.rename(name, spot.name)
-        unless_done.pop_all()
 
 
 @contextlib.contextmanager
@@ -146,11 +133,10 @@ def _written(spot: Spot, step: Step, content: Path | None) -> Iterator[str]:
                 raise OSError(errno.EEXIST, "somebody has just linked another file there")
             fd = os.open(handle.path, os.O_WRONLY)
     with open(fd, "wb", buffering=0) as file:
-        file.seek(step.start)
+        file.truncate(file.seek(step.start))
         if content is not None:
             with open(content, "rb") as source:
-                copy(source.fileno(), fd, 0, content.stat().st_size)
-        file.truncate()
+                copy(source.fileno(), fd, 0, content.stat().st_size, step.file.sparse)
         os.fsync(fd)
         yield f"/proc/self/fd/{fd}"
 

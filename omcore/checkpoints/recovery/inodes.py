@@ -11,7 +11,7 @@ from collections import deque
 from collections.abc import Iterable, Iterator
 from itertools import islice
 
-from omcore.checkpoints.recovery.saved_files import Stamp, above
+from omcore.checkpoints.recovery.saved_files import Saved, Stamp, above
 from omcore.common.libc import libc
 
 MOST_SEARCHED = 20_000
@@ -33,6 +33,13 @@ def stamp_of(path: str, info: os.stat_result, local: bool) -> Stamp:
         return Stamp(info.st_mode, info.st_mtime_ns)
     born = born_ns(path) if stat.S_ISDIR(info.st_mode) or info.st_nlink == 1 else 0
     return Stamp(info.st_mode, info.st_mtime_ns, info.st_ctime_ns, info.st_ino, born, info.st_uid, info.st_gid)
+
+
+def is_same_inode(file: Saved, path: str) -> bool:
+    """Return whether `path` is the very file that was recorded, as far as its stamp tells; raises OSError."""
+    if file.stamp is None or file.stamp.inode not in (0, os.lstat(path).st_ino):
+        return False
+    return not file.stamp.born_ns or born_ns(path) in (0, file.stamp.born_ns)
 
 
 def untouched(info: os.stat_result, stamp: Stamp, renamed: bool = False) -> bool:

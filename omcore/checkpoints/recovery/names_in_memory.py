@@ -19,6 +19,7 @@ from omcore.checkpoints.recovery.name_patterns import fitting, pattern_at
 MOST_PASSES = 20
 SEARCHED_BYTES, LEAST_PASSES = 1 << 30, 2
 """The total bytes that all passes may read, at about 0.5 CPU seconds per GiB, and the minimum number of passes."""
+_AT_RESTART = 4  # times as much may be read before a restart, which is rare
 MOST_COMPARED = 500_000  # in one pass: memory may be full of what it looks for
 MOST_PATTERNS = 200  # in one pass
 _PATTERN_COST = 10  # comparisons that take as long as looking for one
@@ -43,13 +44,29 @@ def mentioned(names: Sequence[str], sources: Sequence[Path], given: Collection[b
     size = sum(map(_size, sources))
     most = min(MOST_PASSES, max(LEAST_PASSES, SEARCHED_BYTES // max(size, 1)))
     passes = [_Pass(anchor, group) for anchor, group in groups.items()]
-    for chunk, start, end in _chunks(sources):
+    for chunk, start, end in chunks(sources):
         if not (going := [one for one in passes[:most] if not one.over]):
             break
         for one in going:
             one.search(chunk, start, end)
     found = [one.found(given) if index < most else one.names for index, one in enumerate(passes)]
     return {os.fsdecode(name) for group in found for name in group}
+
+
+def occurring(strings: Sequence[str], sources: Sequence[Path]) -> set[str]:
+    """Return the strings that occur anywhere in `sources`, or could not be searched for."""
+    most = max(MOST_PASSES, _AT_RESTART * SEARCHED_BYTES // max(sum(map(_size, sources)), 1))
+    lacking = list(dict.fromkeys(map(os.fsencode, strings)))[:most]
+    for chunk, _, _ in chunks(sources):
+        if not (lacking := [one for one in lacking if one not in chunk]):
+            break
+    return set(strings).difference(map(os.fsdecode, lacking))
+
+
+def series_of(path: str) -> bytes:
+    """Return what the paths have in common that differ only in the numbers of their last part."""
+    directory, name = os.path.split(os.fsencode(path))
+    return os.path.join(directory, _DIGITS.sub(b"0", name))
 
 
 class _Pass:
@@ -148,7 +165,7 @@ def _size(path: Path) -> int:
         return 0
 
 
-def _chunks(sources: Sequence[Path]) -> Iterator[tuple[bytes, int, int]]:
+def chunks(sources: Sequence[Path]) -> Iterator[tuple[bytes, int, int]]:
     """Read files in overlapping chunks; yield each with the start and end of the range that it alone accounts for."""
     for path in sources:
         with contextlib.suppress(FileNotFoundError, PermissionError), open(path, "rb", buffering=0) as file:

@@ -6,22 +6,31 @@ import contextlib
 import os
 import stat
 from collections.abc import Container, Iterable, Iterator
+from itertools import islice
 from pathlib import Path
 
 import msgspec
 
+from omcore.checkpoints.recovery import locks
 from omcore.checkpoints.recovery.archive import path_of
-from omcore.checkpoints.recovery.closed_logs import Candidates, of_the_job
+from omcore.checkpoints.recovery.closed_logs import MOST_NAMES, Candidates, in_and_below, of_the_job
 from omcore.checkpoints.recovery.directories import Directories, is_shared
 from omcore.checkpoints.recovery.inodes import stamp_of
+from omcore.checkpoints.recovery.names_in_memory import series_of
 from omcore.checkpoints.recovery.saved_files import (
     LIST,
+    Lock,
     Node,
+    Numbers,
     Saved,
     SavedFiles,
+    Stamp,
     Use,
+    above,
     content_of,
     copy,
+    is_sparse,
+    open_unnoticed,
     summary,
     tail_of,
 )
@@ -32,6 +41,7 @@ from omcore.common.text import clean, mib
 from omcore.errors import CheckpointFailed
 from omcore.host.linux import proc, procfs
 from omcore.moves.files.volumes import identity
+from omcore.moves.preflight.compared_numbers import compared_paths
 from omcore.moves.preflight.elf import build_id
 from omcore.moves.preflight.file_positions import position
 from omcore.moves.preflight.findings import read_sockets
@@ -58,6 +68,8 @@ class Saving(msgspec.Struct, frozen=True):
     since_ns: int = 1 << 62  # when it began, by this node's clock
     unlimited: bool = False  # `most_bytes` bounds only the spare copies
     parts: dict[int, tuple[str, ...]] = {}  # the roots of its parts, each with the places that it does not share
+    slack_ns: int = 0  # by which `since_ns` is too early
+    with_tmp: bool = False  # the pod's image also has its closed files in this node's /tmp
 
 
 class Found(msgspec.Struct, frozen=True):
@@ -79,6 +91,12 @@ class Found(msgspec.Struct, frozen=True):
     searched: tuple[str, ...] = ()
     sizes: dict[str, int | None] = {}
     sockets: tuple[str, ...] = ()
+    names: dict[str, Stamp | None] = {}  # these four: see `SavedFiles`
+    all_names: bool = False
+    locks: tuple[Lock, ...] = ()
+    compared: dict[str, Numbers] = {}
+    tops: tuple[str, ...] = ()  # see `Candidates.made_in`
+    in_tmp: list[Saved] = []  # the closed files there
 
 
 class Volumes(msgspec.Struct, frozen=True):
@@ -111,7 +129,7 @@ def finish(found: Found, images: int) -> bytes:
     """After the job resumes, write its file list and sync all that it wrote; return the list's summary."""
     job, directories = found.job, (*found.volumes, *found.working)
     appended = (one for one in found.saved if one.use == "appends")
-    common = writers((one.path for one in (*appended, *found.logs)), beside=(job.pid, *job.parts))
+    common = writers((one.path for one in (*appended, *found.logs, *found.in_tmp)), beside=(job.pid, *job.parts))
     files = [replace(one, common=one.path in common) for one in found.saved]
     spares = Spares(job.pid, job.since_ns, path_of(images), found.number, found.room, job.most_bytes)
     inputs, written, closed = (
@@ -119,12 +137,24 @@ def finish(found: Found, images: int) -> bytes:
         for kind in (found.inputs, files, found.closed)
     )
     mounts = frozenset(_mount_of(path) for path in directories if job.own_root)
-    logs = _own_logs(found, common, path_of(images))
-    saved = SavedFiles(written, found.modes, mounts, inputs, found.nodes, closed, logs)
-    saved = replace(saved, searched=found.searched, sizes=found.sizes, programs=found.programs, sockets=found.sockets)
+    saved = SavedFiles(
+        written,
+        found.modes,
+        mounts,
+        inputs,
+        found.nodes,
+        closed,
+        sizes=found.sizes,
+        programs=found.programs,
+        sockets=found.sockets,
+        began_ns=job.since_ns + job.slack_ns,
+        locks=found.locks,
+        compared=found.compared,
+    )
+    saved = _with_names(_with_own_logs(saved, found, common, path_of(images)), found)
     (path_of(images) / LIST).write_bytes(pack(saved))
     synced: set[int] = set()
-    for directory in (*directories, *{os.path.dirname(one.path) for one in logs}):
+    for directory in (*directories, *{os.path.dirname(one.path) for one in saved.logs}):
         path = Path(directory if job.own_root else f"/proc/{job.pid}/root{directory}")
         # The job may have removed the directory by now.
         fd = os.open(next(one for one in (path, *path.parents) if os.access(one, os.R_OK)), os.O_DIRECTORY)
@@ -137,14 +167,36 @@ def finish(found: Found, images: int) -> bytes:
     return summary(saved)
 
 
-def _own_logs(found: Found, common: Container[str], images: Path) -> tuple[Saved, ...]:
+def _with_own_logs(saved: SavedFiles, found: Found, common: Container[str], images: Path) -> SavedFiles:
     """Keep the closed files that are probably the job's.  The copies of the others must not reach a keeper."""
-    alone = [one for one in found.logs if one.path not in common]
-    logs = of_the_job(alone, found.job.pid, images, found.programs, found.searched)
-    for other in set(found.logs).difference(logs):
+    pid, every = found.job.pid, (*found.logs, *found.in_tmp)
+    named = of_the_job([Saved(top, "reads") for top in found.tops], pid, images, found.programs, ())
+    tops = {top.path for top in named}
+    in_tmp = [one for one in found.in_tmp if not tops.isdisjoint((one.path, *above(one.path)))]
+    alone = [one for one in (*found.logs, *in_tmp) if one.path not in common]
+    logs = of_the_job(alone, pid, images, found.programs, found.searched)
+    series = {series_of(one.path) for one in (*logs, *in_tmp, *found.saved)}
+    siblings = [one for one in alone if one not in logs and series_of(one.path) in series]
+    for other in set(every).difference(logs, siblings):
         if other.spare is not None:
             content_of(images, other.spare).unlink()
-    return tuple(with_digest(one, images) for one in logs)
+    directories = (top for top in sorted(tops) if (stamp := found.names.get(top)) and stat.S_ISDIR(stamp.mode))
+    return replace(
+        saved,
+        logs=tuple(with_digest(one, images) for one in logs),
+        siblings=tuple(with_digest(one, images) for one in siblings),
+        searched=tuple(dict.fromkeys((*found.searched, *directories))),
+    )
+
+
+def _with_names(saved: SavedFiles, found: Found) -> SavedFiles:
+    """Add the names near the job.  Those for which the freeze had no time are listed now, while it runs again."""
+    if found.all_names:
+        return replace(saved, names=found.names, all_names=True)
+    listed = list(islice(in_and_below(f"/proc/{found.job.pid}/root", saved.searched), MOST_NAMES))
+    known = {*saved.sockets, *(one.path for one in saved.opened)}
+    late = [path for path in listed if path not in known and path not in found.names]
+    return replace(saved, names=dict.fromkeys(late) | found.names)
 
 
 class OpenFiles:
@@ -178,8 +230,10 @@ class OpenFiles:
                 uses[other] = "writes" if os.path.isfile(self._root + other) else "absent"
         for path, use in sorted(uses.items(), key=lambda item: item[1] != "writes"):
             self._save(path, use)
-        held = {path for pid, _, path in procfs.descriptors(pids) if path.startswith("/") and shared(pid, path)}
-        held -= uses.keys()
+        descriptors = [one for one in procfs.descriptors(pids) if one[2].startswith("/") and shared(one[0], one[2])]
+        lockable = (one for one in descriptors if not (self._outside(one[2]) or one[2].endswith(procfs.DELETED)))
+        self.found = replace(self.found, locks=locks.held_through(lockable), compared=self._numbers(pids))
+        held = {path for _, _, path in descriptors} - uses.keys()
         for pid in pids:
             with contextlib.suppress(FileNotFoundError, PermissionError):  # a zombie; a directory that is not ours
                 if place_of(path := os.readlink(f"/proc/{pid}/cwd")) not in self._in_image and shared(pid, path):
@@ -194,14 +248,41 @@ class OpenFiles:
         """Record the paths to which the job's unix sockets are bound, if a socket file still exists there."""
         bound = (path for path in names if not self._outside(path) and Path(self._root + path).is_socket())
         self.found = replace(self.found, sockets=tuple(bound))
+        for directory in map(os.path.dirname, self.found.sockets):
+            if place_of(directory):
+                self.found.modes[directory] = os.stat(self._root + directory).st_mode
+
+    def _numbers(self, pids: list[int]) -> dict[str, Numbers]:
+        found = {}
+        for path in sorted(compared_paths(pids)):
+            with contextlib.suppress(OSError):  # it was deleted
+                info = os.stat(self._root + path)
+                found[path] = Numbers(info.st_dev, info.st_ino, stat.S_ISDIR(info.st_mode))
+        return found
 
     def _with_logs(self, pids: list[int], opened: Container[str]) -> Found:
         found, job = self.found, self.found.job
         beside = (os.path.dirname(one.path) for one in (*found.saved, *found.inputs) if not one.path.startswith(SYSTEM))
         candidates = Candidates(self._root, pids, job.since_ns, job.own_root)
         searched = tuple(path for path in dict.fromkeys((*found.working, *beside)) if not self._outside(path))
-        logs = candidates.record(searched, lambda path: path in opened or self._outside(path))
-        return replace(found, logs=logs, programs=candidates.programs(), searched=searched, sizes=candidates.sizes)
+
+        def skip(path: str) -> bool:
+            return path in opened or self._outside(path)
+
+        logs = candidates.record(searched, skip)
+        tops = candidates.made_in(() if job.with_tmp else (place for place in PLACES if not self._outside(place)))
+        in_tmp = candidates.record_trees(tops, skip)
+        return replace(
+            found,
+            logs=logs,
+            programs=candidates.programs(),
+            searched=searched,
+            sizes=candidates.sizes,
+            names=candidates.names,
+            all_names=candidates.all_names,
+            tops=tuple(tops),
+            in_tmp=in_tmp,
+        )
 
     def _with_directories(self, held: set[str]) -> Found:
         found, job = self.found, self.found.job
@@ -218,6 +299,7 @@ class OpenFiles:
         copied = {one.path: one for one in spares.take(found.logs)}
         logs = [copied[one.path] for one in found.logs]
         found = replace(found, saved=saved, inputs=inputs, nodes=directories.nodes, closed=closed, logs=logs)
+        found = replace(found, in_tmp=spares.take(found.in_tmp))
         return replace(found, number=spares.number, room=self._room - budget + spares.room)
 
     def _outside(self, path: str) -> bool:
@@ -244,7 +326,7 @@ class OpenFiles:
         if use == "reads" and not copied:
             self.found.read.add(path)
             if not self._as_in_a_move(read := Saved(path, use, size, stamp=stamp), info):
-                self.found.inputs.append(read)
+                self.found.inputs.append(self._with_tail(read))
             return
         with open(self._root + path, "rb") as file:
             if copied:
@@ -252,9 +334,21 @@ class OpenFiles:
                 with open(content_of(self._images, content), "xb") as to:
                     copy(file.fileno(), to.fileno(), 0, size)
             tail = tail_of(file.fileno(), size)
-        self._saved.append(Saved(path, use, size, info.st_mode & 0o777, content, tail, stamp=stamp))
+        self._saved.append(
+            Saved(path, use, size, info.st_mode & 0o777, content, tail, stamp=stamp, sparse=is_sparse(info))
+        )
         if not (fleeting and copied):
             self._note_directory(self.found.volumes, os.path.dirname(path))
+
+    def _with_tail(self, file: Saved) -> Saved:
+        """Add what tells later that an input has only grown."""
+        if is_installed(file, self.found.job.since_ns):
+            return file
+        try:
+            with open_unnoticed(self._root + file.path) as source:
+                return replace(file, tail=tail_of(source.fileno(), file.size))
+        except OSError:  # it may be run, but not read
+            return file
 
     def _as_in_a_move(self, file: Saved, info: os.stat_result) -> bool:
         """Return whether a file is left to the checks of a move: its size, and the build-id of a program or library."""

@@ -7,15 +7,15 @@ import shlex
 import shutil
 from typing import NamedTuple
 
-from omcore.checkpoints.recovery import archive, open_files, rollback
+from omcore.checkpoints.recovery import archive, node_fit, open_files, rollback
 from omcore.checkpoints.recovery.calls import refusing_os_errors
-from omcore.checkpoints.recovery.file_plan import Restart
 from omcore.checkpoints.recovery.owners import about_of, new_images, stops
+from omcore.checkpoints.recovery.plan_types import Restart
 from omcore.checkpoints.recovery.saved_files import Saved, SavedFiles, Stamp
 from omcore.checkpoints.recovery.spares import SYSTEM
 from omcore.checkpoints.recovery.store import Entry, Store, open_archives
-from omcore.cluster.protocol.codec import pack, unpack
-from omcore.cluster.protocol.messages import CheckNeeds, Look, Manifest, Serial
+from omcore.cluster.protocol.codec import unpack
+from omcore.cluster.protocol.messages import Look, Manifest, Serial
 from omcore.common.text import clean
 from omcore.errors import OTHER_FILES, OmError, Refused
 from omcore.host.users.run_as import UserRunner
@@ -67,9 +67,9 @@ class Prospects:
         try:
             await self.check_node(entry.manifest, home, owner, look)
             node_fits = True  # from here on, an option or a file that is put back helps
+            if not (look.running or look.as_is) and entry.manifest.image_bytes <= UNPACKED_BYTES:
+                await self._check_with_images(entry, home, owner, look)  # first, because its refusal is the restart's
             changed = await self._check_files(entry, owner, look, _list_of(entry.manifest))
-            if not (look.running or look.as_is or look.put_back) and entry.manifest.image_bytes <= UNPACKED_BYTES:
-                await self._check_with_images(entry, owner, look)
         except OmError as no:
             kind = "remediable" if node_fits or no.code == OTHER_FILES else "refused"
             return Prospect(kind, f"{no.text} {no.hint}".rstrip(". "))
@@ -88,23 +88,21 @@ class Prospects:
         if manifest.disk != self._context.me and (path := await owner.do(open_files.elsewhere, volumes)):
             disk = self._context.cluster.name(manifest.disk)
             raise Refused(f"its files in {clean(path, 200)} are on a disk of {disk}.", f"It can be restored on {disk}.")
-        needs = unpack(manifest.needs, Needs)
-        planned = {file.path for file in saved.inputs or ()} | saved.nodes.keys()
-        files = tuple(file for file in needs.files if file.path not in planned)
-        needs = replace(needs, files=files, directories=tuple(set(needs.directories) - planned))
-        if look.as_is and not look.running:  # the job then gets lower limits, and its user is told
-            needs = replace(needs, limits=())
+        needs = node_fit.unplanned(unpack(manifest.needs, Needs), saved, look.as_is and not look.running)
         if owner.account is not None:  # the home decides which user is checked, not the runner
             needs = replace(needs, uid=owner.account.uid, user=about_of(manifest).user)
-        for check in (await self._preflight.check(CheckNeeds(pack(needs)), home)).checks:
-            if stops(self._jobs, check, owner) and not (look.running and check.code in PASSING):
-                of_files = check.code.startswith(("file_", "cwd_"))  # their hints are for a move
-                hint = f"Put it back as it was, then: {_command(manifest)}" if of_files else check.hint
-                raise Refused(f"{check.text}.", hint or _ELSEWHERE, code=OTHER_FILES if of_files else check.error_code)
+        await node_fit.check(
+            self._preflight,
+            needs,
+            home,
+            stops=lambda check: stops(self._jobs, check, owner) and not (look.running and check.code in PASSING),
+            command=_command(manifest),
+            elsewhere=_ELSEWHERE,
+        )
         if not look.running and manifest.image_bytes > self._jobs.room():
             raise Refused("too little memory.", _ELSEWHERE)
 
-    def files_of(self, entry: Entry, look: Look, images: str = "") -> Restart:
+    def files_of(self, entry: Entry, look: Look, images: str = "", home: NodeId | None = None) -> Restart:
         """Return the options for planning the rollback of a checkpoint's files."""
         manifest, at_ns = entry.manifest, int(entry.at * 1e9)
         # Of a checkpoint that has no list of its inputs, the times must do.
@@ -115,13 +113,16 @@ class Prospects:
             if file.size >= 0 and not (file.build_id or file.path.startswith(SYSTEM))
         )
         restart = Restart(images, self._jobs.masks(), manifest.disk == self._context.me, look.as_is, older=older)
+        began_ns = at_ns - int(about_of(manifest).age_s * 1e9)
+        private = () if home == self._context.me else manifest.apart
+        restart = replace(restart, began_ns=began_ns, private=private, same_places=manifest.apart)
         return replace(restart, put_back=look.put_back, command=_command(manifest), running=look.running, at_ns=at_ns)
 
     async def _check_files(self, entry: Entry, owner: UserRunner, look: Look, saved: SavedFiles) -> str:
         with refusing_os_errors(self._context):
             return await owner.do(rollback.foresee, rollback.Foresight(self.files_of(entry, look), saved))
 
-    async def _check_with_images(self, entry: Entry, owner: UserRunner, look: Look) -> None:
+    async def _check_with_images(self, entry: Entry, home: NodeId, owner: UserRunner, look: Look) -> None:
         """Check the files using the images: only the job's memory shows whether a newly written file is its own."""
         manifest = entry.manifest
         with refusing_os_errors(self._context):
@@ -129,7 +130,7 @@ class Prospects:
             try:
                 archives = open_archives(self._store.place(manifest.job, manifest.serial), manifest)
                 if not await owner.do(archive.read, archive.Unpacking(str(images), manifest), *archives):
-                    await owner.do(rollback.check, self.files_of(entry, look, str(images)))
+                    await owner.do(rollback.check, self.files_of(entry, look, str(images), home))
             finally:
                 await asyncio.to_thread(shutil.rmtree, images, True)
 

@@ -13,10 +13,12 @@ from typing import NamedTuple
 
 from omcore.checkpoints.recovery import archive, rollback
 from omcore.checkpoints.recovery.calls import Once, refusing_os_errors
-from omcore.checkpoints.recovery.file_plan import Restart
 from omcore.checkpoints.recovery.keeper import Keeper, holds_copy
+from omcore.checkpoints.recovery.open_files import writers
 from omcore.checkpoints.recovery.owners import ON_DISK, about_of, aside_of, check_whose, new_images, owner_of
+from omcore.checkpoints.recovery.plan_types import Restart
 from omcore.checkpoints.recovery.restart_checks import Prospect
+from omcore.checkpoints.recovery.saved_files import some
 from omcore.checkpoints.recovery.store import open_archives
 from omcore.cluster.protocol.codec import unpack
 from omcore.cluster.protocol.messages import Authority, Look, Manifest, PrepareRestart, RestartNow, Said
@@ -102,7 +104,8 @@ class Restorer:
         if holds_copy(before):
             shutil.rmtree(images, ignore_errors=True)
             raise Refused(f"{self._context.info.name} holds a copy of it.", "See: omview ps --stopped")
-        files = self._keeper.prospects.files_of(entry, Look(as_is=order.as_is, put_back=order.put_back), str(images))
+        look = Look(as_is=order.as_is, put_back=order.put_back)
+        files = self._keeper.prospects.files_of(entry, look, str(images), home)
         jobs.events.dropped(job)
         session = Session(home, jobs.new_copy(job), manifest, about, owner, files)
         async with contextlib.AsyncExitStack() as undo:
@@ -173,7 +176,7 @@ class Restorer:
                 self._keeper.obey(home, by)
                 await self._make_pod(session, record)
                 aside = await asyncio.to_thread(aside_of, self._jobs, session.owner) / f"{by.job[:8]}-{by.generation}"
-                files = replace(session.files, aside=str(aside), fence=order.unproven)
+                files = replace(session.files, aside=str(aside))
                 outcome = await session.owner.do(rollback.carry_out, files)
                 faults.point("restart.files_back")
                 await self._restore(session, replace(record, before=order.before[-FORMER:]))
@@ -185,7 +188,7 @@ class Restorer:
                     f"the last restart failed: {error.text.rstrip('.')}. {error.hint}".rstrip(". "),
                 )
                 await session.copy.give_up(record)
-                await session.owner.do(rollback.take_back, outcome.done)
+                await session.owner.do(rollback.take_back, outcome)
             raise
         finally:
             await self._end(session)
@@ -210,7 +213,7 @@ class Restorer:
             hint = "Resume it on a node with the processor and kernel that it had, or from another checkpoint."
             raise WrongProcessor(error.text, hint) from error
         except CopyDiffers as error:  # its hint is for a move
-            again = f"{session.files.command} --as-is{' --put-back' * session.files.put_back}"
+            again = session.files.with_option("--as-is")
             raise CopyDiffers(error.text, f"To resume with that difference: {again}") from error
 
     async def _make_pod(self, session: Session, record: Record) -> None:
@@ -228,19 +231,24 @@ def report(outcome: rollback.Outcome, aside: str) -> str:
     actions = {step.action for step, _ in outcome.done}
     back = [step.file.path for step, _ in outcome.done if step.action in ("rename", "make", "create")]
     back += [step.file.path for step, _ in outcome.done if step.closed and step.action == "replace"]
-    cut = [step.file.path for step, _ in outcome.done if step.closed and step.action != "replace"]
+    cut = [step.file.path for step, _ in outcome.done if step.closed and step.action == "cut"]
+    removed = [step.file.path for step, _ in outcome.done if step.closed and step.action in ("remove", "rmdir")]
     sentences = (
         f"What it had written since is kept {aside}." if actions & {"cut", "replace", "remove"} else "",
         f"Put back: {some(back)}." if back else "",
         f"Cut back: {some(cut)}." if cut else "",
+        f"Removed: {some(removed)}." if removed else "",
+        *outcome.notes,
     )
     return " ".join(filter(None, sentences))
 
 
-def some(paths: Sequence[str]) -> str:
-    """Format the first few of these file names for a message."""
-    names = ", ".join(clean(Path(path).name, 40) for path in paths[:4])
-    return f"{names} and more" if paths[4:] else names
+async def report_changed(paths: Sequence[str]) -> str:
+    """Name the closed files that a restart has left as they are.  Only the job's home knows where its output goes."""
+    changed = [clean(path, 4096) for path in paths[:MOST_NAMED]]
+    busy = await asyncio.to_thread(writers, changed)  # such as the file that `omview run` cuts back
+    names = some([path for path in changed if path not in busy])
+    return f"Files that it did not have open stay as they are, and these have changed since: {names}." if names else ""
 
 
 async def _restored() -> None:

@@ -13,10 +13,13 @@ from pathlib import Path
 
 import msgspec
 
-from omcore.checkpoints.recovery import file_steps
-from omcore.checkpoints.recovery.file_plan import Planner, Restart, Step
+from omcore.checkpoints.recovery import file_steps, image_files
+from omcore.checkpoints.recovery.file_plan import Planner
 from omcore.checkpoints.recovery.inodes import entries
+from omcore.checkpoints.recovery.plan_types import Restart, Step
 from omcore.checkpoints.recovery.saved_files import LIST, Node, Saved, SavedFiles, Stamp
+from omcore.checkpoints.recovery.tmp import steps as tmp_steps
+from omcore.checkpoints.recovery.tmp.plan import TmpPlanner
 from omcore.cluster.protocol.codec import unpack
 from omcore.common.text import clean
 from omcore.errors import Refused
@@ -33,6 +36,8 @@ class Outcome(msgspec.Struct, frozen=True):
 
     done: Done = []
     changed: tuple[str, ...] = ()  # closed files where the job works that somebody has written since the freeze
+    notes: tuple[str, ...] = ()  # see `Planner.notes`
+    tmp: tmp_steps.Changes = msgspec.field(default_factory=tmp_steps.Changes)
 
 
 class Foresight(msgspec.Struct, frozen=True):
@@ -53,26 +58,36 @@ def foresee(question: Foresight) -> str:
     return planner.changed
 
 
-def check(restart: Restart) -> None:
-    """Raise if the job's files cannot be rolled back to the checkpoint; change nothing."""
-    Planner(restart, _list_of(restart)).plan()
+def check(restart: Restart) -> str:
+    """Raise if the job's files cannot be rolled back to the checkpoint; else say what differs.  Change nothing."""
+    tmp = TmpPlanner(restart, _list_of(restart))
+    planner = Planner(restart, tmp.rest)
+    planner.plan()
+    return " ".join((*planner.notes, tmp.plan().note)).strip()
 
 
 def carry_out(restart: Restart) -> Outcome:
     """Roll back all of a job's files, or none."""
     done: Done = []
-    saved = _list_of(restart)
+    tmp = TmpPlanner(restart, _list_of(restart))
+    saved = tmp.rest
+    planner = Planner(restart, saved)
+    steps = planner.plan()
+    image_files.let_grow(Path(restart.images), (*saved.opened, *(restart.older if saved.inputs is None else ())))
     with contextlib.ExitStack() as undo:
-        undo.callback(take_back, done)
-        _put_back(restart, saved, done)
+        undo.callback(take_back, Outcome(done))
+        _put_back(restart, saved, steps, done)
+        changes = tmp_steps.carry_out(tmp)
         undo.pop_all()
     cut = {step.file.path for step, _ in done if step.closed}
-    return Outcome(done, tuple(path for path in _changed_since(restart, saved) if path not in cut))
+    changed = () if restart.rested else _changed_since(restart, saved)
+    return Outcome(done, tuple(path for path in changed if path not in cut), (*planner.notes, changes.note), changes)
 
 
-def take_back(done: Done) -> None:
+def take_back(outcome: Outcome) -> None:
     """Undo a file rollback after the job has failed to start."""
-    for step, kept in reversed(done):
+    tmp_steps.take_back(outcome.tmp)
+    for step, kept in reversed(outcome.done):
         file_steps.undo(step, kept)
 
 
@@ -80,31 +95,24 @@ def _list_of(restart: Restart) -> SavedFiles:
     return unpack(Path(restart.images, LIST).read_bytes(), SavedFiles)
 
 
-def _put_back(restart: Restart, saved: SavedFiles, done: Done) -> None:
+def _put_back(restart: Restart, saved: SavedFiles, steps: list[Step], done: Done) -> None:
     """Roll back the files, adding each step to `done` as soon as there is something to undo."""
-    steps, aside = Planner(restart, saved).plan(), Path(restart.aside)
+    aside = Path(restart.aside)
     for step in steps:
         if step.action == "rename":
             file_steps.rename(step, step.source, step.file.path)
         elif step.action == "chmod":
             file_steps.set_mode(step, step.modes[1])
-        elif step.action == "make":
-            file_steps.make(step, saved.nodes[step.file.path])
+        elif step.action == "make" and step.file.stamp:
+            file_steps.make(step, saved.nodes.get(step.file.path, Node(step.file.stamp)))
         else:
             continue
         done.append((step, ""))
-    if restart.fence:  # first: then nothing can grow between the copy aside and the cut
-        for step in steps:
-            # A closed log is opened by its name, and the next restart must know it by its inode.
-            if step.action in ("cut", "replace") and not step.closed:
-                file_steps.renew(step)
     planner = Planner(restart, saved)  # a new planner, because the renames are done
-    writing = [
-        step for step in steps if step.action in ("create", "cut", "replace", "remove") and not planner.fits(step)
-    ]
+    writing = [step for step in steps if step.action not in ("rename", "chmod", "make") and not planner.fits(step)]
     changing = [(step, aside / step.file.path.lstrip("/")) for step in writing]
     for step, kept in changing:
-        if step.action != "create":
+        if step.action not in ("create", "rmdir"):
             file_steps.set_aside(step, kept, aside)
     for path, mode in sorted(saved.directories.items()):
         if place_of(path) in PLACES and not os.path.isdir(path):

@@ -7,20 +7,27 @@ import functools
 import hashlib
 import os
 import time
+from collections.abc import Iterator, Sequence
 from io import FileIO
+from itertools import groupby
 from pathlib import Path
 from typing import Literal
 
 import msgspec
 
 from omcore.cluster.protocol.codec import pack
+from omcore.common.text import clean
 from omcore.host.linux import procfs
+from omcore.pods.shim.scratch.state import extents_of
 from omcore.types import replace
 
 LIST = "saved-files.img"
 TAIL_BYTES = 65536
 SUMMARY_BYTES = 100_000
 _STEP = 1 << 20
+_BLOCK = 4096
+_ZEROS = bytes(_BLOCK)
+_SHORTER = "a file became shorter while it was copied"
 _LEASES_S = 0.05  # one list of leases serves all files that are opened within this time
 
 Use = Literal["reads", "appends", "writes", "absent"]
@@ -51,6 +58,30 @@ class Saved(msgspec.Struct, frozen=True, omit_defaults=True):
     stamp: Stamp | None = None
     digest: bytes = b""  # of its whole content
     spare: int | None = None  # like `content`, but needed only if the file is gone or has changed
+    sparse: bool = False  # it has holes, which an archive fills with zeros
+
+    @property
+    def copied(self) -> bool:
+        """Whether its content is among the images."""
+        return self.content is not None or self.spare is not None
+
+
+class Lock(msgspec.Struct, frozen=True, array_like=True):
+    """A lock that the job holds on a file."""
+
+    path: str
+    by_flock: bool  # else it is a record lock
+    exclusive: bool
+    start: int
+    length: int  # 0: up to the end
+
+
+class Numbers(msgspec.Struct, frozen=True, array_like=True):
+    """The numbers by which a program recognises a file."""
+
+    device: int
+    inode: int
+    is_directory: bool
 
 
 class Node(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -78,6 +109,12 @@ class SavedFiles(msgspec.Struct, frozen=True):
     sizes: dict[str, int | None] = {}
     programs: tuple[str, ...] = ()
     sockets: tuple[str, ...] = ()  # paths to which the restore binds
+    names: dict[str, Stamp | None] = {}  # in and below `searched`; None: there was no time to look at it
+    all_names: bool = False  # no bound has cut that list short
+    siblings: tuple[Saved, ...] = ()  # closed ones that may be its work too, copied in case they are deleted
+    began_ns: int = 1 << 62  # the job's start
+    locks: tuple[Lock, ...] = ()
+    compared: dict[str, Numbers] = {}  # see `omcore.moves.preflight.compared_numbers`
 
     @property
     def opened(self) -> tuple[Saved, ...]:
@@ -87,9 +124,9 @@ class SavedFiles(msgspec.Struct, frozen=True):
 
 def summary(saved: SavedFiles) -> bytes:
     """Serialize a checkpoint's file list, shortened to fit a message; b"" if it cannot be made to fit."""
-    saved = replace(saved, searched=(), sizes={}, programs=())
+    saved = replace(saved, searched=(), sizes={}, programs=(), names={}, all_names=False, siblings=())
     most = max(len(saved.files), len(saved.inputs or ()), len(saved.nodes), len(saved.closed), len(saved.logs))
-    most = max(most, len(saved.sockets))
+    most = max(most, len(saved.sockets), len(saved.locks), len(saved.compared))
     while len(packed := pack(saved)) > SUMMARY_BYTES:
         if not (most := most * 3 // 4):
             return b""
@@ -98,7 +135,8 @@ def summary(saved: SavedFiles) -> bytes:
         needed = sorted(nodes.items(), key=lambda item: (not item[1].held, item[0].count("/")))[:most]
         inputs, closed = (saved.inputs or ())[:most], saved.closed[:most]
         saved = replace(saved, files=saved.files[:most], inputs=inputs, nodes=dict(needed), closed=closed)
-        saved = replace(saved, logs=saved.logs[:most], sockets=saved.sockets[:most])
+        saved = replace(saved, logs=saved.logs[:most], sockets=saved.sockets[:most], locks=saved.locks[:most])
+        saved = replace(saved, compared=dict(list(saved.compared.items())[:most]))
     return packed
 
 
@@ -143,12 +181,50 @@ def digest_of(fd: int, size: int) -> bytes:
     return digest.digest()[:16]
 
 
-def copy(source: int, to: int, start: int, end: int) -> None:
-    """Copy a byte range of `source` to the current offset of `to`; raises OSError."""
-    while start < end:
-        if not (count := os.sendfile(to, source, start, end - start)):
-            raise OSError(errno.EIO, "a file became shorter while it was copied")
-        start += count
+def is_sparse(info: os.stat_result) -> bool:
+    """Return whether a file takes less room than its size."""
+    return info.st_blocks * 512 < info.st_size
+
+
+def copy(source: int, to: int, start: int, end: int, sparse: bool = False) -> None:
+    """Append a byte range of `source` to `to`, from its offset on, and keep the holes; raises OSError.
+
+    With `sparse`, blocks of zeros become holes too.
+    """
+    shift = os.lseek(to, 0, os.SEEK_CUR) - start
+    for at, until in _data(source, start, end):
+        for first, last in _without_zeros(source, at, until) if sparse else [(at, until)]:
+            os.lseek(to, first + shift, os.SEEK_SET)
+            while first < last:
+                if not (count := os.sendfile(to, source, first, last - first)):
+                    raise OSError(errno.EIO, _SHORTER)
+                first += count
+    if start < end and os.fstat(source).st_size < end:
+        raise OSError(errno.EIO, _SHORTER)
+    if os.lseek(to, max(start, end) + shift, os.SEEK_SET) > os.fstat(to).st_size:
+        os.ftruncate(to, max(start, end) + shift)
+
+
+def _data(fd: int, start: int, end: int) -> Iterator[tuple[int, int]]:
+    for at, length in extents_of(fd, end) if is_sparse(os.fstat(fd)) else [(0, end)]:
+        if at + length > start:
+            yield max(at, start), at + length
+
+
+def _without_zeros(fd: int, start: int, end: int) -> Iterator[tuple[int, int]]:
+    for at in range(start, end, _STEP):
+        data = os.pread(fd, min(_STEP, end - at), at)
+        blocks = [(_ZEROS.startswith(data[one : one + _BLOCK]), one) for one in range(0, len(data), _BLOCK)]
+        for empty, run in groupby(blocks, lambda block: block[0]):
+            offsets = [offset for _, offset in run]
+            if not empty:
+                yield at + offsets[0], at + min(offsets[-1] + _BLOCK, len(data))
+
+
+def some(paths: Sequence[str]) -> str:
+    """Format the first few of these file names for a message."""
+    names = ", ".join(clean(Path(path).name, 40) for path in paths[:4])
+    return f"{names} and more" if paths[4:] else names
 
 
 def above(path: str) -> list[str]:

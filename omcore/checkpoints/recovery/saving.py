@@ -151,6 +151,7 @@ class Saver:
         network, seen = records.network(job), records.files(job)
         tcp = "keep" if network.own_net else fate
         saving = Saving(pod.root_pid, seen.apart, self._context.config.checkpoint_files, seen.home is None, since_ns)
+        saving = replace(saving, slack_ns=int(AGE_SLACK_S * 1e9))
         own = images._replace(fd=os.dup(images.fd))  # the freeze may outlive this call
         # Not one of the engine's tasks: shutdown must wait for it, or the job would stay stopped.
         freezing = copy.checkpoint = asyncio.create_task(self._freeze(copy, pod, tcp, saving, own, owner))

@@ -11,7 +11,15 @@ import os
 from pathlib import Path
 
 from omcore.checkpoints.recovery.inodes import untouched
-from omcore.checkpoints.recovery.saved_files import Saved, content_of, copy, digest_of, open_unnoticed, tail_of
+from omcore.checkpoints.recovery.saved_files import (
+    Saved,
+    content_of,
+    copy,
+    digest_of,
+    is_sparse,
+    open_unnoticed,
+    tail_of,
+)
 from omcore.types import replace
 
 SYSTEM = ("/usr/", "/lib/", "/lib32/", "/lib64/", "/bin/", "/sbin/", "/nix/", "/gnu/", "/snap/")
@@ -40,7 +48,7 @@ class Spares:
         return [self._take(file) for file in sorted(files, key=lambda file: file.size)]
 
     def _take(self, file: Saved) -> Saved:
-        if file.use == "absent" or file.common or file.content is not None or file.spare is not None:
+        if file.use == "absent" or file.common or file.copied:
             return file
         copied = file.size <= self.room and not (file.use == "reads" and is_installed(file, self._since_ns))
         if not copied and (file.use != "reads" or file.size > self._reading):
@@ -50,7 +58,7 @@ class Spares:
             if copied:
                 with open(content_of(self._images, self.number), "wb") as to:
                     copy(fd, to.fileno(), 0, file.size)
-                taken = replace(file, spare=self.number)
+                taken = replace(file, spare=self.number, sparse=is_sparse(os.fstat(fd)))
             else:
                 self._reading -= file.size
                 taken = replace(file, digest=digest_of(fd, file.size))
@@ -76,7 +84,7 @@ def with_digest(file: Saved, images: Path) -> Saved:
 
 
 def _is_unchanged(fd: int, file: Saved) -> bool:
-    if file.use == "appends":
-        return tail_of(fd, file.size) == file.tail
     info = os.fstat(fd)
+    if file.use == "appends" or (file.use == "reads" and info.st_size > file.size):
+        return tail_of(fd, file.size) == file.tail
     return file.stamp is not None and info.st_size == file.size and untouched(info, file.stamp)

@@ -13,6 +13,7 @@ import time
 from collections.abc import Iterable
 from pathlib import Path
 
+from omcore.checkpoints.recovery.image_files import AS_REGULAR, ID, MODE, NAME, SIZE
 from omcore.checkpoints.saved import workspace
 from omcore.checkpoints.saved.file_format import SavedPart
 from omcore.cluster.protocol.codec import pack, unpack
@@ -29,7 +30,6 @@ from omcore.pods.shim.scratch.files import RUN, place_of
 from omcore.types import replace
 
 _OUTPUT = "unread-{}.img"
-_AS_REGULAR, _ID, _NAME, _SIZE, _MODE = 3, 1, 6, 8, 10  # a field of CRIU's file_entry, and those of its reg_file_entry
 
 
 def describe(part: HomeJob, of: int, needs: bytes, apart: tuple[str, ...], images: Path) -> SavedPart:
@@ -61,15 +61,15 @@ def check_files(pid: int, in_image: Iterable[str], images: Path) -> None:
     """
     with workspace.opened(images) as fd:
         remaps = criu_images.messages(fd, "remap-fpath.img") if (images / "remap-fpath.img").exists() else []
-        entries = [dict(entry).get(_AS_REGULAR) for entry in criu_images.messages(fd, "files.img")]
-    deleted = {dict(remap)[_ID] for remap in remaps}
+        entries = [dict(entry).get(AS_REGULAR) for entry in criu_images.messages(fd, "files.img")]
+    deleted = {dict(remap)[ID] for remap in remaps}
     for file in (dict(criu_images.fields(entry)) for entry in entries if entry):
-        path = os.fsdecode(bytes(file[_NAME]))
-        if file[_ID] in deleted or place_of(path) in (*in_image, RUN) or path.startswith(("/proc/", "/dev/pts/")):
+        path = os.fsdecode(bytes(file[NAME]))
+        if file[ID] in deleted or place_of(path) in (*in_image, RUN) or path.startswith(("/proc/", "/dev/pts/")):
             continue
         with contextlib.suppress(FileNotFoundError):
             info = os.stat(f"/proc/{pid}/root{path}")
-            if (file.get(_SIZE, info.st_size), file.get(_MODE, info.st_mode)) == (info.st_size, info.st_mode):
+            if (file.get(SIZE, info.st_size), file.get(MODE, info.st_mode)) == (info.st_size, info.st_mode):
                 continue
         raise CheckpointFailed(
             f"{clean(path, 200)} changed while its parts were frozen one by one", IN_A_MOMENT, code=TRANSIENT

@@ -11,16 +11,15 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from pathlib import Path
 from typing import NamedTuple
 
-from omcore.checkpoints.recovery import open_files, rollback
-from omcore.checkpoints.recovery.file_plan import Restart
+from omcore.checkpoints.recovery import node_fit, open_files, rollback
 from omcore.checkpoints.recovery.owners import IN_MEMORY
-from omcore.checkpoints.recovery.restoring import MARK, report, some
-from omcore.checkpoints.recovery.saved_files import LIST, SavedFiles, above
+from omcore.checkpoints.recovery.plan_types import Restart
+from omcore.checkpoints.recovery.restoring import MARK, report, report_changed
+from omcore.checkpoints.recovery.saved_files import LIST, SavedFiles, above, some
 from omcore.checkpoints.recovery.saving import disk_s
 from omcore.checkpoints.saved import libraries, marks, parts, tmp_files, workspace
 from omcore.checkpoints.saved.file_format import Member, SavedFile, images_of, view_of
 from omcore.cluster.protocol.codec import pack, unpack
-from omcore.cluster.protocol.messages import CheckNeeds
 from omcore.common.paths import ASIDE, host_tag
 from omcore.common.text import clean, mib
 from omcore.errors import CheckpointFailed, CopyDiffers, Refused, WrongProcessor
@@ -51,6 +50,7 @@ class Unpacked(NamedTuple):
     saved: SavedFile
     files: Restart
     libraries: dict[ShippedFile, Member]  # that have changed here
+    note: str = ""  # what the user should know before it resumes
 
 
 class FileRestorer:
@@ -73,31 +73,29 @@ class FileRestorer:
             mounted = {file.path for file in changed}
             resumed = await asyncio.to_thread(marks.resumed, saved)
             rested = beside and not (label.kept_running or resumed)
-            listed = await asyncio.to_thread(_lay_out, saved, images, mounted, rested)
+            listed = await asyncio.to_thread(_lay_out, saved, images, mounted)
             hidden += await asyncio.to_thread(_ours_and_slurms, saved, listed)
-            planned = mounted | {file.path for file in listed.inputs or ()} | listed.nodes.keys()
             for needs in every:
-                left = tuple(file for file in needs.files if file.path not in planned)
-                directories = tuple(set(needs.directories) - planned)
-                await self._check_node(saved, replace(needs, files=left, directories=directories), choices)
+                await self._check_node(saved, node_fit.unplanned(needs, listed, choices.as_is, mounted), choices)
             files = Restart(str(images), hidden, label.host == host_tag(), choices.as_is, put_back=choices.put_back)
             files = replace(files, command=choices.command, at_ns=int(label.saved_at * 1e9), rested=rested)
+            files = await asyncio.to_thread(tmp_files.with_places, files, saved)
             if not (files.same_node or choices.as_is):
                 await asyncio.to_thread(_check_volumes, saved, listed, choices)
-            await asyncio.to_thread(rollback.check, files)
-            yield Unpacked(saved, files, changed)
+            yield Unpacked(saved, files, changed, await asyncio.to_thread(rollback.check, files))
 
     async def _check_node(self, saved: SavedFile, needs: Needs, choices: Choices) -> None:
         here = self._context.info.name
         if self._context.settings.drain:
             raise Refused(f"{here} is drained: nothing starts on it.", f"omview undrain {here}")
-        if choices.as_is:  # the job then gets lower limits, and its user is told
-            needs = replace(needs, limits=())
-        for check in (await self._preflight.check(CheckNeeds(pack(needs)), self._context.me)).checks:
-            if check.fatal and check.code not in IN_MEMORY:
-                of_files = check.code.startswith(("file_", "cwd_"))  # their hints are for a move
-                hint = f"Put it back as it was, then: {choices.command}" if of_files else check.hint
-                raise Refused(f"{check.text}.", hint or "Resume it on another machine.", code=check.error_code)
+        await node_fit.check(
+            self._preflight,
+            needs,
+            self._context.me,
+            stops=lambda check: check.fatal and check.code not in IN_MEMORY,
+            command=choices.command,
+            elsewhere="Resume it on another machine.",
+        )
         host, size = self._jobs.host, view_of(saved.label, 0).memory_bytes
         room = self._jobs.room() + host.swap_free() + host.active_cache()
         if size > room:
@@ -123,13 +121,12 @@ class FileRestorer:
         records = [record]
         records += [first_record(new_job_id(), self._context.me, secrets.token_bytes(16)) for _ in label.parts]
         metas, told = [meta], list[str]()
-        done: rollback.Done = []
+        outcome = rollback.Outcome()
         async with contextlib.AsyncExitStack() as undo:
-            undo.push_async_callback(asyncio.to_thread, rollback.take_back, done)
+            undo.push_async_callback(asyncio.to_thread, lambda: rollback.take_back(outcome))
             places = (label.apart, *(part.apart for part in label.parts))
             copies = [await self._make_pod(job, *one, undo) for one in zip(records, places, strict=True)]
             outcome = await asyncio.to_thread(rollback.carry_out, replace(job.files, aside=str(aside)))
-            done += outcome.done
             for number, copy in enumerate(copies):
                 told += await self._restore(job, copy, records[number], images_of(images, number))
             for number, part in enumerate(label.parts, 1):
@@ -147,7 +144,8 @@ class FileRestorer:
         names = some([file.path for file in job.libraries])
         old = f"It uses the saved copies of files that have changed since: {names}." if names else ""
         notes = (f"Note: {clean(one, 300)}." for one in told[-3:])
-        return " ".join(filter(None, (old, report(outcome, f"in {clean(str(aside), 300)}"), *notes)))
+        changed = await report_changed(outcome.changed)
+        return " ".join(filter(None, (old, report(outcome, f"in {clean(str(aside), 300)}"), changed, *notes)))
 
     async def _make_pod(
         self, job: Unpacked, record: Record, apart: tuple[str, ...], undo: contextlib.AsyncExitStack
@@ -175,7 +173,7 @@ class FileRestorer:
         except WrongProcessor as error:  # these hints are for a move
             raise WrongProcessor(error.text, "Resume it on a machine with the processor that it had.") from error
         except CopyDiffers as error:
-            again = f"{files.command} --as-is{' --put-back' * files.put_back}"
+            again = files.with_option("--as-is")
             raise CopyDiffers(error.text, f"To resume with that difference: {again}") from error
         except CheckpointFailed as error:
             self._jobs.criu_logs.note(record.job, self._context.me, error)
@@ -190,21 +188,18 @@ def forget(jobs: Jobs, job: JobId) -> None:
     jobs.homes_store.forget(job)
 
 
-def _lay_out(saved: SavedFile, images: Path, mounted: set[str], rested: bool) -> SavedFiles:
+def _lay_out(saved: SavedFile, images: Path, mounted: set[str]) -> SavedFiles:
     """Unpack the images and list the job's files.  Those that are mounted in its pod need no rollback."""
     saved.lay_out(images)
-    tmp_files.mark_missing(images, saved.label.places)
     listed = unpack((images / LIST).read_bytes(), SavedFiles)
     listed = replace(listed, inputs=tuple(file for file in listed.inputs or () if file.path not in mounted))
-    if rested:
-        listed = replace(listed, logs=(), searched=(), sizes={})  # it has not run since, so others have written these
     (images / LIST).write_bytes(pack(listed))
     return listed
 
 
 def _ours_and_slurms(saved: SavedFile, listed: SavedFiles) -> tuple[str, ...]:
     """Return omview's and Slurm's files near the job, which could be taken for its own if it listed their directory."""
-    found = {str(marks.mark_of(saved.path)), f"{saved.path}.set-aside"}
+    found = {str(saved.path), str(marks.mark_of(saved.path)), f"{saved.path}.set-aside"}
     for directory in map(Path, listed.searched):
         found.update(str(path.parent) for path in directory.glob("*/job.omview"))
         found.update(str(path) for pattern in ("slurm-*.out", "slurm-*.omview") for path in directory.glob(pattern))

@@ -11,10 +11,12 @@ import time
 from pathlib import Path
 from typing import NamedTuple
 
-from omcore.checkpoints.recovery import open_files
+from omcore.checkpoints.recovery import image_files, open_files
 from omcore.checkpoints.recovery.owners import IN_MEMORY
 from omcore.checkpoints.recovery.protected import Protected
+from omcore.checkpoints.recovery.saved_files import some
 from omcore.checkpoints.recovery.saving import disk_s, lasting_needs
+from omcore.checkpoints.recovery.spares import SYSTEM
 from omcore.checkpoints.saved import file_format, libraries, parts, tmp_files, workspace
 from omcore.checkpoints.saved.file_format import Label, SavedPart, images_of
 from omcore.checkpoints.saved.gathering import SETTLE_S, Gathering
@@ -85,14 +87,14 @@ class FileSaver:
                 async with (gathering := Gathering(self._jobs, self._migrator, order)).at_home():
                     if isinstance(home.checkpoints, Protected) and home.checkpoints.taking:
                         await asyncio.wait({home.checkpoints.taking})
-                    label, size = await with_retries(lambda _: self._attempt(order, gathering), "check", PACE)
+                    view = await with_retries(lambda _: self._attempt(order, gathering), "check", PACE)
             except CheckpointFailed as error:
                 self._jobs.criu_logs.note(home.id, self._context.me, error)
                 raise CheckpointFailed(
                     f"{order.failure}: {error.text.rstrip('.')}.", error.hint, code=error.code
                 ) from error
-        self._context.audit.note("saved", job=home.id, bytes=size)
-        return file_format.view_of(label, size)
+        self._context.audit.note("saved", job=home.id, bytes=view.size_bytes)
+        return view
 
     async def _examine(self, order: Order, home: HomeJob) -> Piece:
         question = Examine(home.id, order.tcp)
@@ -107,7 +109,7 @@ class FileSaver:
             raise NotMovable(f"{order.failure}: it does not run here any more.", "See: omview jobs --all")
         return Piece(home, copy, pod, examined, self._jobs.records.files(home.id).apart)
 
-    async def _attempt(self, order: Order, gathering: Gathering) -> tuple[Label, int]:
+    async def _attempt(self, order: Order, gathering: Gathering) -> SavedView:
         pieces = [await self._examine(order, order.home)]  # first: its parts need not come if it cannot be saved
         homes = await gathering.parts()
         try:
@@ -141,6 +143,7 @@ class FileSaver:
         left_out, size = await asyncio.to_thread(tmp_files.choose, question)
         size += sum(one.examined.rss_bytes for one in pieces)
         size += await asyncio.to_thread(open_files.written_bytes, (root, *others))
+        size += _library_bytes(pieces) if order.wish.libraries else 0
         directory = clean(str(order.path.parent), 300)
         if size > (free := (await asyncio.to_thread(shutil.disk_usage, order.path.parent)).free):
             text = f"{order.failure}: it needs {mib(size)}, and {directory} has {mib(free)} free."
@@ -150,7 +153,7 @@ class FileSaver:
             raise Refused(text, f"Name a file on a disk: omview save {order.home.meta.name} FILE")
         return Scratch(PLACES, since, tuple(left_out))
 
-    async def _write(self, order: Order, pieces: list[Piece], scratch_files: Scratch) -> tuple[Label, int]:
+    async def _write(self, order: Order, pieces: list[Piece], scratch_files: Scratch) -> SavedView:
         request, job = order.wish, pieces[0]
         async with contextlib.AsyncExitStack() as always, contextlib.AsyncExitStack() as frozen:
             images = await always.enter_async_context(workspace.images_in(order.path.parent, self._context.paths.state))
@@ -185,7 +188,7 @@ class FileSaver:
             if not request.keep_running:
                 frozen.pop_all()
                 await self._end(order, pieces, label)
-        return label, size
+        return replace(file_format.view_of(label, size), note="" if request.keep_running else _lock_warning(files))
 
     async def _dump(self, order: Order, piece: Piece, images: Path, along: Scratch) -> None:
         home, copy, pod, examined, _ = piece
@@ -205,9 +208,10 @@ class FileSaver:
         for number, part in enumerate(others, 1):
             await asyncio.to_thread(parts.check_files, part.pod.root_pid, part.private, images_of(images, number))
         private = {part.pod.root_pid: part.private for part in others}
-        saving = open_files.Saving(job.pod.root_pid, job.apart, most, True, since, True, private)
+        saving = open_files.Saving(job.pod.root_pid, job.apart, most, True, since, True, private, with_tmp=True)
         with workspace.opened(images) as fd:
             found = await asyncio.to_thread(open_files.save, saving, fd)
+        await asyncio.to_thread(image_files.let_grow, images, (*found.saved, *found.inputs))  # for the trial
         return replace(found, logs=[log for log in found.logs if log.path not in ours])
 
     async def _try(self, pieces: list[Piece], images: Path) -> None:
@@ -233,7 +237,7 @@ class FileSaver:
             host=host_tag(),
             saved_at=time.time(),
             kept_running=order.wish.keep_running,
-            about=pack(home.about()),
+            about=pack(home.about(received)),
             ties=pack(home.meta.ties),
             needs=_needs(examined, files),
             volumes=files.volumes,
@@ -263,6 +267,20 @@ class FileSaver:
             await piece.copy.buried()
         for part in pieces[1:]:
             part.home.terminal.abandon()
+
+
+def _library_bytes(pieces: list[Piece]) -> int:
+    files = {file.path: file for piece in pieces for file in unpack(piece.examined.needs, Needs).files}
+    return sum(
+        max(file.size, 0)
+        for path, file in files.items()
+        if file.build_id or path.startswith(SYSTEM) or file.mode & 0o111 or ".so" in Path(path).suffixes
+    )
+
+
+def _lock_warning(files: open_files.Found) -> str:
+    names = some(list(dict.fromkeys(lock.path for lock in files.locks)))
+    return f"Its locks are released until it resumes, so other programs can take them: {names}." if names else ""
 
 
 def _needs(examined: Examined, files: open_files.Found) -> bytes:

@@ -184,7 +184,7 @@ class RestartNow(msgspec.Struct, frozen=True):
     by: Authority
     session: str
     before: tuple[NodeId, ...]  # its former homes
-    unproven: bool  # only the user has confirmed that the old copy is gone
+    unproven: bool  # only the user has confirmed that the old copy is gone; older runners read it
 
 
 class CheckpointOrder(msgspec.Struct, frozen=True):

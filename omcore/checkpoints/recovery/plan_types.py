@@ -1,0 +1,61 @@
+"""The options for returning a job's files to the moment of its image, and the steps that do it."""
+
+from __future__ import annotations
+
+from typing import Literal, NamedTuple
+
+import msgspec
+
+from omcore.checkpoints.recovery.saved_files import Saved
+from omcore.pods.shim.scratch.files import place_of
+
+Action = Literal["rename", "make", "create", "cut", "replace", "remove", "rmdir", "chmod"]
+
+
+class Step(NamedTuple):
+    """One rollback action on one path.  "make" creates a directory, named pipe or link, and "create" a regular file."""
+
+    action: Action
+    file: Saved
+    source: str = ""  # of "rename"
+    modes: tuple[int, int] = (0, 0)  # before and after "chmod"
+    closed: bool = False  # a file that the job did not have open
+    owners: dict[str, int] | None = None  # of its path and those above, at the checkpoint; -1: not known
+
+    def trusts(self, path: str, uid: int) -> bool:
+        """Return whether the user `uid` may own this component of the step's path."""
+        owner = (self.owners or {}).get(path, -1)
+        return uid == owner if owner >= 0 else place_of(path) in ("", path)
+
+    @property
+    def start(self) -> int:
+        """The file offset from which this step changes data; earlier bytes stay as they are."""
+        return self.file.size if self.action == "cut" else 0
+
+
+class Restart(msgspec.Struct, frozen=True):
+    """The options for rolling back a job's files during a restart."""
+
+    images: str  # "" if not unpacked; an untouched inode is then trusted
+    hidden: tuple[str, ...]  # directories that no job may touch
+    same_node: bool  # the job saw these mounts and this /tmp
+    as_is: bool
+    aside: str = ""  # removed data is kept below this directory, under its original path
+    put_back: bool = False
+    command: str = "omview restore JOB"  # for hints
+    older: tuple[Saved, ...] = ()  # stands in for `SavedFiles.inputs`
+    running: bool = False  # the job is not lost, so it has its files open itself
+    at_ns: int = 0  # the time of the freeze, by this node's clock
+    rested: bool = False  # the job has not run since, so whatever has changed is the work of others
+    began_ns: int = 0  # when the job began, by this node's clock
+    private: tuple[str, ...] = ()  # scratch directories that its new pod does not share with this node
+    same_places: tuple[str, ...] = ()  # scratch directories in which a missing file counts as deleted on purpose
+
+    def with_option(self, option: str = "") -> str:
+        """Return the command that tries again, with the options given so far and this one."""
+        given = {"--as-is": self.as_is, "--put-back": self.put_back}
+        return " ".join((self.command, *(word for word, said in given.items() if said or word == option)))
+
+    def after(self, step: str) -> str:
+        """Return the hint to try again after this step."""
+        return f"{step}, then: {self.with_option()}"
