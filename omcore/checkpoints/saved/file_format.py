@@ -9,6 +9,7 @@ To resume, CRIU reads that image from a hard link to the file.  So this memory i
 from __future__ import annotations
 
 import contextlib
+import errno
 import hashlib
 import os
 import stat
@@ -20,7 +21,7 @@ from typing import Annotated
 import msgspec
 
 from omcore.checkpoints.recovery.names_in_memory import LENGTH_SUFFIX
-from omcore.checkpoints.recovery.saved_files import copy, open_unnoticed
+from omcore.checkpoints.recovery.saved_files import copy, is_sparse, open_unnoticed
 from omcore.cluster.keys import vault
 from omcore.cluster.keys.private_files import sync_path
 from omcore.cluster.protocol.codec import pack, unpack
@@ -96,9 +97,22 @@ def images_of(images: Path, part: int) -> Path:
 def checksum(key: bytes, fd: int, start: int, size: int) -> bytes:
     """Checksum a range of a file: SHA-256 over the GMAC of each 256 KiB, several times as fast as SHA-256 alone."""
     digest, total, piece = vault.keyed_digest(key), hashlib.sha256(), memoryview(bytearray(_PIECE))
-    for at in range(start, start + size, _PIECE):
-        total.update(digest(piece[: os.preadv(fd, [piece[: start + size - at]], at)]))
+    of_hole, end = digest(piece), start + size
+    for at in range(start, end, _PIECE):
+        if at + _PIECE <= end and _is_hole(fd, at):
+            total.update(of_hole)
+        else:
+            total.update(digest(piece[: os.preadv(fd, [piece[: end - at]], at)]))
     return total.digest()
+
+
+def _is_hole(fd: int, at: int) -> bool:
+    """Return whether the piece at this offset has no data.  Reading it would fill the page cache with zeros."""
+    info = os.fstat(fd)
+    try:
+        return is_sparse(info) and os.lseek(fd, at, os.SEEK_DATA) >= at + _PIECE
+    except OSError as error:
+        return error.errno == errno.ENXIO and info.st_size >= at + _PIECE
 
 
 def write(label: Label, images: Path, libraries: Mapping[str, int]) -> tuple[Label, Path]:

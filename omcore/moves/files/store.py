@@ -13,17 +13,21 @@ import secrets
 import shutil
 import stat
 from collections.abc import Collection, Iterable
+from itertools import groupby
 from pathlib import Path
 
 from omcore.common.paths import make_private
 from omcore.common.text import clean, mib
 from omcore.engine.runtime.user_shares import room_for
 from omcore.errors import Refused, TransportError
+from omcore.host.linux import syscalls
 from omcore.moves.files.parcel import DIGEST_BYTES, PERSON, parcel_bytes
 from omcore.types import ShippedFile
 
 _COMING = "coming-"
 _CHUNK = 1 << 20
+_BLOCK = 4096
+_ZEROS = bytes(_BLOCK)
 _FLAGS = os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC
 
 
@@ -107,6 +111,7 @@ class FileStore:
                     raise TransportError(f"{clean(file.path, 200)} differs from the file that was announced")
             for file in files:
                 place = directory / file.name
+                _make_holes(place)
                 os.chmod(place, file.mode)
                 os.rename(place, self.path(file))
         except OSError as error:
@@ -137,6 +142,17 @@ def _matches(path: Path | str, file: ShippedFile) -> bool:
     except OSError:
         return False
     return stat.S_ISREG(info.st_mode) and info.st_size == file.size and stat.S_IMODE(info.st_mode) == file.mode
+
+
+def _make_holes(path: Path) -> None:
+    """Free a file's blocks of zeros, where the file system can: a transfer fills the holes of a sparse file."""
+    with contextlib.suppress(OSError), open(os.open(path, _FLAGS | os.O_RDWR), "rb", buffering=_CHUNK) as file:
+        at = 0
+        for empty, blocks in groupby(iter(lambda: file.read(_BLOCK), b""), _ZEROS.startswith):
+            length = _BLOCK * sum(1 for _ in blocks)
+            if empty:
+                syscalls.punch(file.fileno(), at, length)
+            at += length
 
 
 def _digest(path: Path) -> str:
