@@ -1,23 +1,24 @@
-"""Decides which closed files in /tmp, /var/tmp and /dev/shm are saved with a job, and which are put back.  Blocking.
+"""Decides which closed files in /tmp, /var/tmp and /dev/shm are saved with a job.  Blocking.
 
 A save takes all files that the user has written there since the job began, because Linux does not record who wrote a
-file.  After a reboot, or on another machine, all of them are put back.  Otherwise a missing file must have been
-deleted by somebody, so it is put back only if the job uses it or has its name in memory.
+file.  `omcore.checkpoints.recovery.tmp` decides which of them are put back.
 """
 
 from __future__ import annotations
 
 import contextlib
-import os
-from collections.abc import Mapping
+import stat
+from collections.abc import Iterator
 from pathlib import Path
 
-from omcore.checkpoints.recovery.names_in_memory import mentioned
-from omcore.checkpoints.saved.file_format import is_saved_job
-from omcore.checkpoints.saved.workspace import PREFIX
+from omcore.checkpoints.recovery.plan_types import Restart
+from omcore.checkpoints.saved.file_format import SavedFile, is_saved_job
+from omcore.checkpoints.saved.marks import mark_of
+from omcore.cluster.protocol.codec import unpack
+from omcore.jobs.info import About, checked_about
 from omcore.moves.files import scratch
-from omcore.pods.shim.scratch.files import place_of
-from omcore.pods.shim.scratch.image import FILE, read, write_list
+from omcore.pods.shim.scratch.files import IMAGES_PREFIX, listing, place_of
+from omcore.types import replace
 
 _LEAST_SAVE_BYTES = 1 << 16
 
@@ -32,26 +33,29 @@ def choose(job: scratch.Question) -> tuple[list[str], int]:
     for entry in entries:
         with contextlib.suppress(OSError):
             path, large = Path(root + entry.path), entry.size > _LEAST_SAVE_BYTES
-            if path.name.startswith(PREFIX) or (large and not entry.used and is_saved_job(path)):
+            if path.name.startswith(IMAGES_PREFIX) or (large and not entry.used and is_saved_job(path)):
                 others.append(entry.path)
             else:
                 size += entry.takes
     return others, size
 
 
-def mark_missing(images: Path, places: Mapping[str, str]) -> None:
-    """Mark missing scratch files as new in the image, so that the pod recreates them.  `places` is from the save."""
-    same = {place for place, words in scratch.places().items() if places.get(place) == words}
-    with open(images / FILE, "r+b", buffering=0) as image:
-        entries, history = read(image.fileno())
-        deleted = [path for path in history if place_of(path) in same and not os.path.lexists(path)]
-        known = {_top_name(entry.path) for entry in entries if entry.used}
-        known |= mentioned(sorted(set(map(_top_name, deleted)) - known), sorted(images.rglob("pages-*.img")))
-        for path, seen in history.items():
-            if place_of(path) not in same or _top_name(path) in known:
-                seen.append(None)
-        write_list(image.fileno(), entries, history)
+def with_places(restart: Restart, saved: SavedFile) -> Restart:
+    """Add to the options of a resume what the rollback of its temporary files must know."""
+    label = saved.label
+    return replace(
+        restart,
+        began_ns=restart.at_ns - int(checked_about(unpack(label.about, About)).age_s * 1e9),
+        private=label.apart,
+        same_places=tuple(place for place, words in scratch.places().items() if label.places.get(place) == words),
+        hidden=(*restart.hidden, *_ours_beside(saved.path)),
+    )
 
 
-def _top_name(path: str) -> str:
-    return path.removeprefix(place_of(path) + "/").partition("/")[0]
+def _ours_beside(path: Path) -> Iterator[str]:
+    """Yield the saves beside this one and what belongs to them, if they are in /tmp, where no image lists them."""
+    for name, info in listing(str(path.parent)) if place_of(str(path)) else ():
+        with contextlib.suppress(OSError):
+            file, large = Path(name), stat.S_ISREG(info.st_mode) and info.st_size > _LEAST_SAVE_BYTES
+            if file.name.startswith(IMAGES_PREFIX) or (large and is_saved_job(file)):
+                yield from (name, str(mark_of(file)), f"{name}.set-aside")

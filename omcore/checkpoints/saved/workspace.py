@@ -12,8 +12,7 @@ from pathlib import Path
 
 from omcore.common.text import clean
 from omcore.errors import Refused
-
-PREFIX = ".omview-images-"
+from omcore.pods.shim.scratch.files import IMAGES_PREFIX as PREFIX
 
 
 @contextlib.asynccontextmanager

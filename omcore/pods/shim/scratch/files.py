@@ -28,6 +28,8 @@ SERVED = "/run/omview/shared"
 SEMAPHORES = f"{SERVED}/semaphores"
 PAGED = "/run/omview/memory"
 """Has a file for each paged region of shared memory, named after its number."""
+IMAGES_PREFIX = ".omview-images-"
+"""Begins the directory in which a save is being written, which may be in one of the job's."""
 _ALL_PLACES = (*PLACES, RUN)
 _EXCLUDED = ("/run/criu.kdat", "/run/omview", DEPUTIES_SOCKET, CALLS)
 _LOGIN_PREFIXES = ("ssh-", "krb5cc", ".X", ".ICE-unix", "systemd-private-", "omview-")
@@ -366,7 +368,7 @@ def _below(root: str, directory: str, device: int, used: Iterable[str]) -> Itera
     waiting = _entries(root, directory, device)[::-1]
     while waiting:
         path, info = waiting.pop()
-        if path not in _EXCLUDED:
+        if path not in _EXCLUDED and not os.path.basename(path).startswith(IMAGES_PREFIX):
             yield Entry(path, info, path in used)
             if stat.S_ISDIR(info.st_mode):
                 waiting += reversed(_entries(root, path, device))
@@ -396,6 +398,12 @@ def _entries(root: str, directory: str, device: int) -> list[tuple[str, os.stat_
     finally:
         os.close(fd)
     return sorted(found)
+
+
+def listing(directory: str) -> list[tuple[str, os.stat_result]]:
+    """Return the paths in a directory with their `lstat`, without mount points, devices and the login's files."""
+    device = _device(directory)
+    return [] if device is None else [one for one in _entries("", directory, device) if not _is_login_file(one[0])]
 
 
 def _job_files(root: str, place: str, wanted: Wanted) -> Iterator[Entry]:

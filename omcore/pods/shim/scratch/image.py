@@ -2,6 +2,7 @@
 
 It has the content of the files, then a packed list of their names, then the length of that list.  In the list, older
 engines write and read only "entries" and "known".  "exact" and "history" add checksums and the rest of the metadata.
+"earlier" has the states in which a resumed job may have left its files on other nodes.
 """
 
 from __future__ import annotations
@@ -109,7 +110,7 @@ def fill(image: int, entry: Entry, fd: int) -> None:
     os.ftruncate(fd, entry.size)
 
 
-def write_list(fd: int, entries: list[Entry], history: History) -> int:
+def write_list(fd: int, entries: list[Entry], history: History, earlier: History | None = None) -> int:
     """Append the list of entries to a scratch image; return the image's size."""
     names = frames.pack(
         {
@@ -117,7 +118,8 @@ def write_list(fd: int, entries: list[Entry], history: History) -> int:
             "entries": [entry.pack() for entry in entries],
             "known": {path: [one.version if one else [] for one in seen] for path, seen in history.items()},
             "exact": [[entry.atime, entry.checksum, entry.attributes] for entry in entries],
-            "history": {path: [one and one.pack() for one in seen] for path, seen in history.items()},
+            "history": _pack(history),
+            "earlier": _pack(earlier or {}),
         }
     )
     os.lseek(fd, 0, os.SEEK_END)
@@ -125,30 +127,49 @@ def write_list(fd: int, entries: list[Entry], history: History) -> int:
     return os.fstat(fd).st_size
 
 
-def read(fd: int) -> tuple[list[Entry], History]:
-    """Return the entries and history of a scratch image; raises ValueError or TypeError if it is invalid."""
+def _pack(history: History) -> dict[str, list[Any]]:
+    return {path: [one and one.pack() for one in seen] for path, seen in history.items()}
+
+
+def _unpack(packed: dict[str, list[Any]]) -> History:
+    return {path: [State.unpack(one) if one else None for one in seen] for path, seen in dict(packed).items()}
+
+
+def _read_list(fd: int) -> dict[str, Any]:
     size = os.fstat(fd).st_size
     (length,) = _LENGTH.unpack(os.pread(fd, _LENGTH.size, max(0, size - _LENGTH.size)).ljust(_LENGTH.size, b"\0"))
     if not 0 < length <= size - _LENGTH.size:
         raise ValueError(f"{FILE} is damaged")
-    said = frames.unpack(os.pread(fd, length, size - _LENGTH.size - length))
+    said: dict[str, Any] = frames.unpack(os.pread(fd, length, size - _LENGTH.size - length))
     if said["version"] != 1:
         raise ValueError(f"{FILE} is of another version")
+    return said
+
+
+def read(fd: int) -> tuple[list[Entry], History]:
+    """Return the entries and history of a scratch image; raises ValueError or TypeError if it is invalid."""
+    return read_with_earlier(fd)[:2]
+
+
+def read_with_earlier(fd: int) -> tuple[list[Entry], History, History]:
+    """Like `read`, and also return the states that the files had in the images from which the job was resumed."""
+    said = _read_list(fd)
+    earlier = _unpack(said.get("earlier", {}))
     entries = [Entry.unpack(values) for values in said["entries"]]
     history = _exact(said, entries) if "exact" in said else _older(fd, said, entries)
     entries = [entry for entry in entries if entry.mode]
-    for path, seen in history.items():
+    for path, seen in (*history.items(), *earlier.items()):
         check(path)
         if not seen:
             raise ValueError(f"{FILE} is damaged")
-    return entries, history
+    return entries, history, earlier
 
 
 def _exact(said: dict[str, Any], entries: list[Entry]) -> History:
     for entry, values in zip(entries, said["exact"], strict=True):
         entry.atime, entry.checksum, entry.attributes = values
         State.unpack(entry.state().pack())
-    return {path: [State.unpack(one) if one else None for one in seen] for path, seen in dict(said["history"]).items()}
+    return _unpack(said["history"])
 
 
 def _older(fd: int, said: dict[str, Any], entries: list[Entry]) -> History:

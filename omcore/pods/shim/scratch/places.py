@@ -13,7 +13,7 @@ import stat
 
 from omcore.host.linux import procfs, syscalls
 from omcore.pods.shim.scratch.files import PLACES, RUN, Entry, Wanted, place_of, survey
-from omcore.pods.shim.scratch.image import FILE, History, add, read, write_list
+from omcore.pods.shim.scratch.image import FILE, History, add, read, read_with_earlier, write_list
 from omcore.pods.shim.scratch.merge import Merge
 from omcore.pods.shim.scratch.safe_files import Maker, Misplaced, Spot, attempt, difference
 
@@ -68,6 +68,7 @@ class Scratch:
     def __init__(self, apart: list[str]) -> None:
         self.apart = apart
         self._history: History = {}
+        self._earlier: History = {}  # only passed on, for the engine that resumes the job next
         self._groups: dict[str, int] = {}  # of files whose group the user lacks on this node, by path
 
     @property
@@ -96,7 +97,9 @@ class Scratch:
             now = {entry.path: entry.state() for entry in entries if place_of(entry.path) in PLACES}
             for path in now.keys() | self._history.keys():
                 self._note(path, now.get(path), wanted)
-            return write_list(fd, entries, self._history)
+            # A file that exists but is not in the image would count as one that the job has deleted.
+            earlier = {path: seen for path, seen in self._earlier.items() if path in now or not os.path.lexists(path)}
+            return write_list(fd, entries, self._history, earlier)
         finally:
             os.close(fd)
 
@@ -119,7 +122,7 @@ class Scratch:
         except FileNotFoundError:
             return []  # it comes from a node that saves none
         try:
-            entries, self._history = read(fd)
+            entries, self._history, self._earlier = read_with_earlier(fd)
             own = [entry for entry in entries if place_of(entry.path) in (*self.apart, RUN)]
             ours = {os.getegid(), *os.getgroups()}
             self._groups = {entry.path: entry.gid for entry in own if os.geteuid() and entry.gid not in ours}
