@@ -18,6 +18,7 @@ from tools.benchlab import HERE, OMVIEW, PYTHON, Hosts, Number, compile_all, hos
 
 LAB, ROUNDS = "bench-checkpoint", 5
 PYTHON_MIB = 8
+CORE_PERCENT = {"whole": 0.49, "changes": 0.31}  # as in docs/performance.md
 
 
 @contextmanager
@@ -62,7 +63,9 @@ def costs(made: Hosts) -> Iterator[Number]:
     for kind, rows in used.items():
         runner, *keepers = map(statistics.median, zip(*rows, strict=True))
         why = f"{runner:.2f} s on its node, {max(keepers):.2f} s on each other keeper"
-        yield Number(f"400 MiB each 10 minutes, {kind}", runner / 6, 0.5, "% of a core", why)
+        yield Number(
+            f"400 MiB each 10 minutes, {kind}", runner / 6, bench_saved.NOISE * CORE_PERCENT[kind], "% of a core", why
+        )
 
 
 def comeback(made: Hosts, node: str, what: str) -> Number:

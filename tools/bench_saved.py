@@ -19,6 +19,12 @@ from tools.bare_hop import find
 from tools.benchlab import HERE, OMVIEW, PYTHON, Hosts, Number, compile_all, hosts, wait_for
 
 ROUNDS = 3
+CPU_S = {
+    256: {"save --keep-running": 1.0, "save": 1.5, "resume": 1.3},
+    2048: {"save --keep-running": 4.8, "save": 10.0, "resume": 3.9},
+}
+"""By size in MiB, as in docs/performance.md."""
+NOISE = 1.5  # a limit is this many times the recorded figure
 Costs = dict[str, list[tuple[float, float]]]
 
 
@@ -88,8 +94,8 @@ def numbers(made: Hosts) -> Iterator[Number]:
         cpu_s = {what: statistics.median(one for one, _ in rows) - entering_s for what, rows in costs.items()}
         for what, bare in (("save --keep-running", "dump"), ("save", "dump"), ("resume", "restore")):
             bare_s, extra = cpu_s[f"bare {bare}"], max(peak for _, peak in costs[what])
-            why = f"1.5 x bare CRIU's {bare_s:.2f} s; {extra:.0f} MiB of extra memory"
-            yield Number(f"{mib} MiB, {what}", cpu_s[what], 1.5 * bare_s, "s of CPU", why)
+            why = f"bare CRIU needs {bare_s:.2f} s; {extra:.0f} MiB of extra memory"
+            yield Number(f"{mib} MiB, {what}", cpu_s[what], NOISE * CPU_S[mib][what], "s of CPU", why)
 
 
 if __name__ == "__main__":
