@@ -317,7 +317,10 @@ _MEANINGS: tuple[tuple[str, Explain], ...] = (
     ),
     (
         r"No space left on device",
-        _words("no space is left for the images", "Free memory or grow the tmpfs that holds them."),
+        _words(
+            "no space is left for the images",
+            "Free some space: on the disk for a saved or suspended job, else in memory.",
+        ),
     ),
     (
         r"suspending seccomp|seccomp",
