@@ -120,8 +120,8 @@ test-kinds: venv apt criu ## Move programs that people run, as root and as a use
 	@[ -n "$(KINDS)" ] || $(MAKE) test-suites
 	@[ -n "$(KINDS)" ] || { bash tools/apt.sh parallel snakemake g++ ninja=ninja-build; $(BIN)/python -m pytest tests/e2e/test_spread.py tests/e2e/test_cached.py; }
 
-test-generated: venv apt criu ## Random programs, plainly and moved, must do the same: MINUTES=60 AS=games SEEDS=1-20
-	@$(BIN)/python -m tests.generated $(if $(MINUTES),--minutes $(MINUTES)) $(if $(AS),--user $(AS)) $(if $(SEEDS),--seeds $(SEEDS))
+test-generated: venv apt criu ## Random programs, plainly and moved, must do the same: MINUTES=60 AS=games SEEDS=1-20 EVENTS=resumes
+	@$(BIN)/python -m tests.generated $(if $(EVENTS),--events $(EVENTS)) $(if $(MINUTES),--minutes $(MINUTES)) $(if $(AS),--user $(AS)) $(if $(SEEDS),--seeds $(SEEDS))
 
 test-suites: venv apt criu ## CPython's tests and stress-ng, plainly and always moving: SUITES="test_os mmap" AS=games
 	@$(BIN)/python -m tests.generated.suites $(SUITES) $(if $(AS),--user $(AS))

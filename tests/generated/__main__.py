@@ -18,7 +18,8 @@ from tests.generated.as_user import run_as
 from tests.generated.campaign import Campaign
 from tests.generated.draw import EVENTS, TOPICS, draw, sharing
 from tests.generated.hosts import Hosts
-from tests.generated.steps import parse, show
+from tests.generated.resumes import steps as resumes
+from tests.generated.steps import parse, show, split
 from tests.pipes import wide_pipes
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -33,17 +34,33 @@ def with_moves(steps, how):
     return [(*step[:2], how) if step[0] == "move" else step for step in steps]
 
 
+def case_of(seed, asked):
+    """Every fifth seed gives a case of resumes, unless the options ask for something else."""
+    events = [one for one in asked.events if one != "resumes"]
+    narrowed = events or asked.topics or asked.suspend or asked.freeze or asked.sharing
+    if {*asked.events} == {"resumes"} or (seed % 5 == 0 and ("resumes" in asked.events or not narrowed)):
+        return resumes.draw(seed)
+    steps = draw(seed, asked.topics, events)
+    if asked.suspend or asked.freeze:
+        steps = with_moves(steps, "suspended" if asked.suspend else "frozen")
+    return sharing(steps) if asked.sharing else steps
+
+
+def case(text):
+    return split(text) if resumes.is_case(split(text)) else parse(text)
+
+
 def options():
     parser = argparse.ArgumentParser("python -m tests.generated", description=__doc__)
     add = parser.add_argument
     add("--seeds", type=seeds, help="such as 1-20,35; without it, seeds from a random one on")
     add("--minutes", type=float, help="begin no case after so long; 1 without --seeds")
     add("--topics", nargs="+", choices=TOPICS, default=(), metavar="TOPIC", help=f"only these: {' '.join(TOPICS)}")
-    add("--events", nargs="+", choices=EVENTS, default=(), help="cases of these kinds only")
+    add("--events", nargs="+", choices=(*EVENTS, "resumes"), default=(), help="cases of these kinds only")
     add("--suspend", action="store_true", help="suspend and resume the job before each move")
     add("--freeze", action="store_true", help="after each move the node's owner returns for a moment")
     add("--sharing", action="store_true", help="children inherit all memory and leave with --share-memory")
-    add("--replay", type=parse, action="append", metavar="STEPS", help="run these steps, as a failure prints them")
+    add("--replay", type=case, action="append", metavar="STEPS", help="run these steps, as a failure prints them")
     add("--show", action="store_true", help="print the steps of the seeds, and run nothing")
     add("--shrink", type=float, default=120, metavar="SECONDS", help="for each new kind of finding; 0: do not")
     add("--patience", type=float, default=30, metavar="SECONDS", help="after so long a silent program hangs")
@@ -62,7 +79,10 @@ def start_again(parser, asked):
     if not (checkout / "omcore" / "__init__.py").exists():
         parser.error(f"{checkout} is no checkout of omview")
     os.environ["PYTHONPATH"] = f"{checkout}:{ROOT}"
-    command = [sys.executable, "-P", "-m", "tests.generated", *sys.argv[1:]]
+    # The other checkout comes first in the path, and has a generator of its own.
+    ours = f"import runpy, sys; sys.path.insert(0, {str(ROOT)!r}); import tests.generated; del sys.path[0]"
+    script = f"{ours}; runpy.run_module('tests.generated', run_name='__main__')"
+    command = [sys.executable, "-P", "-c", script, *sys.argv[1:]]
     if asked.user and asked.user.pw_uid != os.getuid():
         if os.getuid():
             parser.error("only root can use --user")
@@ -76,11 +96,7 @@ def main():
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     start_again(parser, asked)
     numbers = asked.seeds or itertools.count(random.randrange(10**9))
-    cases = ((str(seed), draw(seed, asked.topics, asked.events)) for seed in numbers)
-    if asked.suspend or asked.freeze:
-        cases = ((label, with_moves(steps, "suspended" if asked.suspend else "frozen")) for label, steps in cases)
-    if asked.sharing:
-        cases = ((label, sharing(steps)) for label, steps in cases)
+    cases = ((str(seed), case_of(seed, asked)) for seed in numbers)
     if asked.replay:
         cases = ((f"replay-{number}", steps) for number, steps in enumerate(asked.replay, 1))
     if asked.show:

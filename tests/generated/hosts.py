@@ -1,4 +1,4 @@
-"""The lab in which cases run: starts programs on its first host, asks that host's engine, and causes failures."""
+"""The lab in which cases run: starts programs on its hosts, asks their engines, and causes failures."""
 
 import asyncio
 import inspect
@@ -91,7 +91,7 @@ class Hosts:
         self.lab = lab.up(self.name, len(NODES), cpu=None, **varied)
         del os.environ[faults.VARIABLE]
         self.at_home(ARGUMENT).write_text("input\n")
-        self.client = self.wait(connect(self.at_home(engine_socket(host_environment(os.environ, NODES[0])))))
+        self.client = self.wait(self.connect(NODES[0]))
         self._until_all_are_up()
 
     def down(self):
@@ -119,26 +119,32 @@ class Hosts:
     def _until_all_are_up(self):
         self.until(lambda view: sum(one.state is NodeState.UP and one.can_guest for one in view.nodes) == len(NODES))
 
-    def at_home(self, path):
-        return Path(f"/proc/{self.lab.host(NODES[0]).pid}/root{path}")
+    def at(self, node, path):
+        return Path(f"/proc/{self.lab.host(node).pid}/root{path}")
 
-    def start(self, prepare, command):
-        """Start a command at home, in a session of its own; returns the PID of a process that ends as it does."""
+    def at_home(self, path):
+        return self.at(NODES[0], path)
+
+    def connect(self, node):
+        return connect(self.at(node, engine_socket(host_environment(os.environ, node))))
+
+    def start(self, prepare, command, node=NODES[0]):
+        """Start a command in a session of its own; returns the PID of a process that ends as it does."""
 
         def inside():
             os.setsid()
-            environment = host_environment(os.environ, NODES[0])
+            environment = host_environment(os.environ, node)
             os.environ.clear()
             os.environ.update(environment)
             prepare()
             if command[0] != "omview":
                 os.execv(command[0], command)
             sys.argv = command
-            sys.stdout, sys.stderr = os.fdopen(1, "w", closefd=False), os.fdopen(2, "w", closefd=False)
+            sys.stdout, sys.stderr = (os.fdopen(fd, "w", buffering=1, closefd=False) for fd in (1, 2))
             return run_cli(command[1:])
 
         def enter():
-            _join(self.lab, self.lab.host(NODES[0]))
+            _join(self.lab, self.lab.host(node))
             child = fork(inside)
             os.closerange(3, 1024)
             return status_of(child)
@@ -146,13 +152,19 @@ class Hosts:
         return fork(enter)
 
     def reboot(self, node):
+        self.power_off(node)
+        self.power_on(node)
+
+    def power_off(self, node):
+        status_of(fork(lambda: power_off(self.name, node)))
+
+    def power_on(self, node):
         def serve():
             for fd in (1, 2):
                 os.dup2(os.open(os.devnull, os.O_WRONLY), fd)
             os.environ[faults.VARIABLE] = self._door
             return lab.enter(self.name, node, ("omview", "serve", "--daemon"))
 
-        status_of(fork(lambda: power_off(self.name, node)))
         status_of(fork(serve))
 
     def complaints(self):

@@ -16,6 +16,7 @@ mismatch   the job differed from the plain run
 compared   the comparison before the commit rolled a move back
 failed     a move that was not refused was rolled back for another reason
 documented the job differed as the manual says; what follows in that case is not compared
+asked      a resume was refused although nothing had changed
 unstable   plain runs differ from each other, or fail: a fault of the generator
 """
 IDLE = re.compile(r'"(E[A-Z]+|nobody|stopped|ended|empty|exists)"|\{.*')

@@ -42,9 +42,14 @@ def traits(step):
     return OPERATIONS[step[1]].traits
 
 
+def split(text):
+    """Steps from lines, or from one line with semicolons."""
+    return [tuple(words) for line in text.replace(";", "\n").splitlines() if (words := line.split("#")[0].split())]
+
+
 def parse(text):
-    """Steps from lines, or from one line with semicolons; raises ValueError."""
-    steps = [tuple(words) for line in text.replace(";", "\n").splitlines() if (words := line.split("#")[0].split())]
+    """As `split`; raises ValueError for an unknown step."""
+    steps = split(text)
     counts = {"start": 2, "move": 3, "rollback": 3, "part": 3, "checkpoint": 1, "restart": 1}
     for step in steps:
         known = step[1:] and step[1] in OPERATIONS if is_operation(step) else counts.get(step[0]) == len(step)
