@@ -45,7 +45,9 @@ _MOST_SIGNALS = 256  # of one number in one process: to take and return them len
 _LONG_AGO, _FARTHEST = 1, 2**63 - 1
 _MOST_GAP = 60 * _SECOND
 """Linux does not show whether a timer of the calendar was set to a date or to a length.  It keeps its date, unless the
-calendar has gained more than this on the job's clock: a `timeout` must not end a job that was saved for a week."""
+calendar has gained more than this on the job's clock: a `timeout` must not end a job that was saved for a week.
+One that expires exactly on a full second of the calendar was set to a date, and always keeps it."""
+_DATE_READINGS = 16  # the shortest decides how near to a full second a length must end to be taken for a date
 
 
 class Timer:
@@ -124,11 +126,13 @@ class SignalTimers(Kind):
         self._clock: clocks.Clock | None = None
         self._reader: _Reader | None = None  # the latest, which may have failed to give back what it took
         self._calendar = 0  # by how much it was ahead of the job's clock at the dump
+        self._dated: list[list[int]] = []  # the PID and name of each timer that was set to a date
 
     def save(self, tree: Tree) -> None:
         """Have each process that has a running timer read its timers."""
         found: list[Timer | Signal] = []
         taken: list[list[int]] = []
+        dated: list[list[int]] = []
         for pid in () if tree.frozen else tree.living:
             saved = [one for one in alarms.saved_timers(tree.images, pid) if _carried(one)]
             if any(one.left or one.every for one in saved):
@@ -138,9 +142,11 @@ class SignalTimers(Kind):
                 except ptrace.SeizeError as error:
                     raise ValueError(f"its timers cannot be read: {error}") from error
                 taken += reader.taken
+                dated += reader.dated
         if found or taken:
             calendar = time.time_ns() - tree.clock.now()
-            tree.saved["alarms"] = {"rows": [one.row() for one in found], "taken": taken, "calendar": calendar}
+            rows = [one.row() for one in found]
+            tree.saved["alarms"] = {"rows": rows, "taken": taken, "calendar": calendar, "dated": dated}
 
     def roll_back(self, tree: Tree) -> None:
         """Give the original the timers and signals that a failed `save` still has."""
@@ -152,6 +158,7 @@ class SignalTimers(Kind):
         if not (saved := tree.saved.get("alarms")):
             return
         self._found, self._calendar = [_from_row(row) for row in saved["rows"]], int(saved["calendar"])
+        self._dated = criu_images.rows(saved.get("dated", []), 2)
         for pid, timers in groupby((one for one in self._found if isinstance(one, Timer)), key=lambda one: one.pid):
             alarms.disarm(tree.images, pid, {timer.name for timer in timers})
         for thread, number in criu_images.rows(saved["taken"], 2):
@@ -161,8 +168,8 @@ class SignalTimers(Kind):
         """Move the timers of the calendar by the time that has passed on it but not on the job's clock."""
         self._clock = tree.clock
         gap = time.time_ns() - tree.clock.now() - self._calendar
-        for one in self._found if abs(gap) <= _MOST_GAP else ():
-            if isinstance(one, Timer) and one.clock in _OF_CALENDAR and one.due != _LONG_AGO:
+        for one in (one for one in self._found if isinstance(one, Timer) and one.clock in _OF_CALENDAR):
+            if one.due != _LONG_AGO and (abs(gap) <= _MOST_GAP or [one.pid, one.name] in self._dated):
                 # A signal that was pending must stay so, also if this node's calendar is behind.
                 one.due -= gap if one.due > tree.clock.now() else max(0, gap)
 
@@ -187,6 +194,7 @@ class _Reader:
         self._fired: dict[int, tuple[Timer, list[tuple[int, range]]]] = {}  # with each signal's periods, and when taken
         self._disarmed: set[int] = set()
         self.taken: list[list[int]] = []  # each thread, with the number of each signal that `read` has for it
+        self.dated: list[list[int]] = []  # the PID and name of each timer that was set to a date
 
     def read(self) -> list[Timer | Signal]:
         """Return the timers and signals in the order in which the copy must get them."""
@@ -220,6 +228,8 @@ class _Reader:
         due, every = self._setting(agent, timer.name)
         if due or not every:  # else it goes on only when its signal is taken
             self._ahead[timer.name] = Timer(self._pid, timer.name, timer.clock, due or _LONG_AGO, every)
+        if due and timer.clock in _OF_CALENDAR and _is_on_full_second(agent, timer.name):
+            self.dated.append([self._pid, timer.name])
 
     def _take_all(self, agent: Agent, thread: int, number: int) -> None:
         """Take the signals of one number that wait for a thread, and in the main thread those of the process."""
@@ -279,6 +289,18 @@ class _Reader:
 
 def _carried(timer: alarms.Saved) -> bool:
     return timer.clock in (_REALTIME, _MONOTONIC, _BOOTTIME, _TAI) and timer.signal not in _NEVER_WAIT
+
+
+def _is_on_full_second(agent: Agent, name: int) -> bool:
+    """Return whether a timer expires on a full second of the calendar.  One reading rules out nearly all others."""
+    room = agent.argument(bytes(_TIMES.size))
+    for _ in range(_DATE_READINGS):
+        before = time.time_ns()
+        agent.call("timer_gettime", name, room)
+        after = time.time_ns()
+        if (after + _TIMES.unpack(agent.read(room, _TIMES.size))[3]) % _SECOND > after - before:
+            return False
+    return True
 
 
 def _give(found: list[Timer | Signal], clock: clocks.Clock) -> None:
