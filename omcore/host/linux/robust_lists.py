@@ -11,6 +11,7 @@ import os
 import struct
 
 from omcore.common.libc import libc
+from omcore.host.linux.syscalls import transfer_memory
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -31,7 +32,7 @@ def in_use(threads: Iterable[int]) -> list[list[int]]:
         if libc.syscall(_GET_ROBUST_LIST, thread, ctypes.byref(head), ctypes.byref(size)) or not head.value:
             continue
         data = ctypes.create_string_buffer(HEAD.size)
-        if _transfer("process_vm_readv", thread, head.value, data):
+        if transfer_memory("process_vm_readv", thread, head.value, data):
             first, _, pending = HEAD.unpack(data.raw)
             if first != head.value or pending:
                 rows.append([thread, head.value, first, pending])
@@ -47,11 +48,6 @@ def refill(rows: list[list[int]]) -> None:
     """Restore the robust mutex lists that `in_use` found, skipping threads that have exited."""
     for thread, head, first, pending in rows:
         for at, value in ((_FIRST_AT, first), (_PENDING_AT, pending)):
-            _transfer("process_vm_writev", thread, head + at, ctypes.create_string_buffer(struct.pack("Q", value), 8))
-
-
-def _transfer(call: str, thread: int, address: int, data: ctypes.Array[ctypes.c_char]) -> bool:
-    """Read or write a thread's memory.  Unlike /proc/PID/mem, this waits for pages that a lazy move has yet to send."""
-    ours, theirs = struct.pack("PN", ctypes.addressof(data), len(data)), struct.pack("QN", address % 2**64, len(data))
-    one = ctypes.c_ulong(1)
-    return bool(getattr(libc, call)(thread, ours, one, theirs, one, ctypes.c_ulong(0)) == len(data))
+            transfer_memory(
+                "process_vm_writev", thread, head + at, ctypes.create_string_buffer(struct.pack("Q", value), 8)
+            )

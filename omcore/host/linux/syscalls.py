@@ -463,3 +463,10 @@ def skip_names(directory: int) -> None:
     room = ctypes.create_string_buffer(1 << 16)
     while checked(libc.syscall(_GETDENTS.get(os.uname().machine, -1), directory, room, len(room)), "getdents"):
         pass
+
+
+def transfer_memory(call: str, thread: int, address: int, data: ctypes.Array[ctypes.c_char]) -> bool:
+    """Read or write a thread's memory.  Unlike /proc/PID/mem, this waits for pages that a lazy move has yet to send."""
+    ours, theirs = struct.pack("PN", ctypes.addressof(data), len(data)), struct.pack("QN", address % 2**64, len(data))
+    one = ctypes.c_ulong(1)
+    return bool(getattr(libc, call)(thread, ours, one, theirs, one, ctypes.c_ulong(0)) == len(data))

@@ -53,6 +53,7 @@ from omcore.pods.shim.carried.descriptors import (
 )
 from omcore.pods.shim.carried.interrupted_calls import Waits
 from omcore.pods.shim.carried.kind import Changed, Entry, Kind, Pids, Step, Tree, UndoneEntry, WholeJob
+from omcore.pods.shim.carried.memory import library_numbers
 from omcore.pods.shim.carried.memory.state import Memory
 from omcore.pods.shim.proof.check import Original
 
@@ -107,7 +108,9 @@ class CarriedState:
         memory, original = self.memory, self._original  # a closure over `self` would be a reference cycle
 
         def save_memory(tree: Tree) -> None:
-            tree.saved |= memory.save(tree.images, original.mappings(tree.tasks), tree.frozen)
+            mapped = original.mappings(tree.tasks)
+            tree.saved |= memory.save(tree.images, mapped, tree.frozen)
+            tree.saved["libraries"] = library_numbers.look(mapped)
 
         return [
             Step(Kind.before_restore, _prepare_named_pipes),

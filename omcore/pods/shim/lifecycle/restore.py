@@ -16,7 +16,7 @@ from omcore.pods.shim.ahead.fill import Store
 from omcore.pods.shim.carried import listings, socket_names, tcp
 from omcore.pods.shim.carried.descriptors import proc_files
 from omcore.pods.shim.carried.kind import WholeJob
-from omcore.pods.shim.carried.memory import vdso
+from omcore.pods.shim.carried.memory import library_numbers, vdso
 from omcore.pods.shim.failures import Refused
 from omcore.pods.shim.lifecycle import groups
 from omcore.pods.shim.lifecycle.criu import Criu, CriuRun
@@ -281,6 +281,8 @@ class Restorer:
         carried.give(work.images, saved, found, self._freezer.missing)
         self._compare(comparison, found)
         vdso.give(criu_images.rows(saved.get("vdso", []), vdso.SAVED), call.get("last_copy", False))
+        mapped = comparison.mappings or fingerprint.mappings_of(found)
+        library_numbers.give(criu_images.rows(saved.get("libraries", []), library_numbers.SAVED), mapped)
         if arrival := self._arrival(saved):
             job.tracer.begin(arrival.fit(work.images, found, call.get("verify", False)))
         if job.forwarder.pid and job.tracer.wanted:

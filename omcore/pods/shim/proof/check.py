@@ -70,6 +70,7 @@ class Comparison:
         )
         self.momentary = False  # a signal's frame on a stack may explain the result, so another try may succeed
         self._mapped: dict[int, list[procfs.Mapping]] | None = None
+        self.mappings: dict[int, list[procfs.Mapping]] = {}  # of the copy, if `result` has read them
 
     @property
     def has_all_memory(self) -> bool:
@@ -91,6 +92,7 @@ class Comparison:
         if self._original is None:
             return ""
         copy = fingerprint.take(found, self._mapped, of_copy=True)
+        self.mappings = copy.mapped
         told = list(islice(self._differences(self._original, copy), _COUNTED))
         if told and self._mapped is not None:  # the copy was given more since then
             self._mapped = None

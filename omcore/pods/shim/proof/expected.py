@@ -225,7 +225,12 @@ def _listing(one: Difference, _: Surroundings) -> bool:
 TABLE = (
     Expected(
         "The host name, and the numbers of devices, inodes and mounts",
-        "They belong to the node. Only an SQLite database must keep its inode number.",
+        "They belong to the node. An SQLite database must keep its inode number. For other programs that "
+        "[compare these numbers](moving.md#device-and-inode-numbers), a change is named as a loss.",
+    ),
+    Expected(
+        "The device and inode numbers that glibc's loader has noted for each library",
+        "They are set to the present ones, so that `dlopen()` takes no other file for a loaded library.",
     ),
     Expected(
         "The pipes and the terminal that `omview run` or a deputy gave it",
