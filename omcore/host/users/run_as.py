@@ -53,6 +53,7 @@ _FREE_RECOVERY = Terms(_HOUR_S, charged=False, recovery=True)
 STEPS = {
     "moves.preflight.steps:look": _FREE,
     "moves.preflight.steps:compare": Terms(),
+    "moves.preflight.changed_numbers:check": _FREE,
     "adoption.steps:stand": _FREE,
     "adoption.steps:runs": _FREE,
     "adoption.steps:save": Terms(DUMP_S + 20.0, charged=False, capable=True),

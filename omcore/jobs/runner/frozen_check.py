@@ -19,7 +19,7 @@ from omcore.errors import CheckpointFailed
 from omcore.host.linux import proc, procfs
 from omcore.jobs.context import JobContext
 from omcore.jobs.network_options import MoveTerms
-from omcore.moves.preflight import process_state
+from omcore.moves.preflight import changed_numbers, process_state
 from omcore.moves.preflight.findings import namespaces
 from omcore.moves.preflight.inventory import CLOSED
 from omcore.moves.preflight.needs import Needs
@@ -135,3 +135,21 @@ async def check_written_files(context: Context, dest: NodeId, needs: Needs, alon
     if found := next((check for check in answer.checks if check.code == WRITTEN), None):
         text = f"it cannot move to {context.cluster.name(dest)}: {clean(found.text, 400)}"
         raise CheckpointFailed(text, clean(found.hint, 400), code=WRITTEN)
+
+
+async def lost_numbers(
+    context: Context, dest: NodeId, needs: Needs, along: tuple[str, ...], terms: MoveTerms
+) -> tuple[Check, ...]:
+    """Return the losses by file numbers that change on `dest`; raises OmError if they prevent the move.
+
+    A script may have started its `find` since preflight.  Most jobs compare no numbers, and `dest` is not asked.
+    """
+    if not needs.compared:
+        return ()
+    asked = pack(replace(needs, files=(), directories=(), ports=(), datagrams=(), machine=None))
+    places = dict.fromkeys(along, "")
+    question = CheckNeeds(asked, "", "home" if terms.home else "check", source=context.me, places=places)
+    answer = await context.ask(dest, question, NeedsChecked, _ASK_S)
+    found = (check for check in answer.checks if check.code == changed_numbers.CODE)
+    losses = [Check.warning(one.code, clean(one.text, 400), clean(one.hint, 400), loss=True) for one in found]
+    return losses_of(losses, False, terms.unasked)

@@ -18,7 +18,7 @@ from omcore.jobs.context import JobContext
 from omcore.jobs.network_options import MoveTerms, terms_of
 from omcore.jobs.runner.ahead import CopyAhead
 from omcore.jobs.runner.copy_pods import CopyPods
-from omcore.jobs.runner.frozen_check import Frozen, check_written_files
+from omcore.jobs.runner.frozen_check import Frozen, check_written_files, lost_numbers
 from omcore.jobs.runner.rehearsal import rehearse
 from omcore.moves.preflight.findings import read_sockets
 from omcore.moves.preflight.preflight import fate_of_connections
@@ -213,13 +213,15 @@ class Source:
             await self._settle(move, await self._copy.second_look.check_move(pod.root_pid, self._terms, self._tcp_fate))
 
     async def _settle(self, move: Epoch, frozen: Frozen) -> None:
-        """Have the destination check the files that the frozen job writes, and tell home what the job loses."""
-        copy = self._copy
+        """Have the destination check the frozen job's files, and tell home what the job loses."""
+        copy, losses = self._copy, frozen.losses
         if self._terms.ships and frozen.needs and copy.record and copy.record.peer and copy.freezes(move):
             along = (*self._apart, *self._jobs.records.files(copy.id).apart, RUN)
             await check_written_files(self._context, copy.record.peer, frozen.needs, along)
-        if frozen.losses and copy.freezes(move) and (home := copy.home()) is not None:
-            self._context.post(home, Progressed(copy.id, *move, Step.SHIP.value, losses=frozen.losses))
+        if frozen.needs and copy.record and copy.record.peer and copy.freezes(move):
+            losses += await lost_numbers(self._context, copy.record.peer, frozen.needs, self._apart, self._terms)
+        if losses and copy.freezes(move) and (home := copy.home()) is not None:
+            self._context.post(home, Progressed(copy.id, *move, Step.SHIP.value, losses=losses))
 
     async def seal(self) -> None:
         """Send the seal that ends the image stream, by which the source agrees to commit the move."""

@@ -29,12 +29,13 @@ from omcore.moves.driver.reachability import Reachability
 from omcore.moves.files import scratch
 from omcore.moves.files.home_mount import mount_checks
 from omcore.moves.files.missing import Lacking, find_lacking
+from omcore.moves.preflight import changed_numbers
 from omcore.moves.preflight.needs import Needs
 from omcore.moves.preflight.obstacles import STAYS
 from omcore.moves.preflight.steps import Compare, Look, Seen, compare, look
 from omcore.pods.control.pod import Scratch
 from omcore.pods.home_network.requirements import tun_checks
-from omcore.pods.shim.scratch.files import RUN
+from omcore.pods.shim.scratch.files import PLACES, RUN
 from omcore.types import Account, Actor, Check, JobId, Machine, Movable, NodeId, replace
 
 SYSTEM_V_S = 2.0
@@ -305,6 +306,11 @@ class Preflight:
             self._reachability.why_no_stream(question.source or self._context.me),
         )
         checks = (*closed, *checks, *lacking.checks, *(tun_checks(account) if question.home_net else ()))
+        if needs.compared and question.source is not None:  # an image has its own record of these files
+            arrival = changed_numbers.Arrival(
+                needs.compared, PLACES if needs.worker else along, question.files == "home"
+            )
+            checks += await self._jobs.permissions.as_user(account).do(changed_numbers.check, arrival)
         ahead = has_room(self._jobs, needs.rss_bytes, copies=1)
         return NeedsChecked(checks, self._jobs.room(), lacking.paths, apart, home_net=True, ahead=ahead, workers=True)
 

@@ -17,6 +17,7 @@ from collections.abc import Iterable, Iterator
 from enum import Enum, auto
 from typing import NamedTuple
 
+from omcore.common.text import clean
 from omcore.host.linux import procfs
 from omcore.moves.preflight.job_facts import ComparedFile
 from omcore.pods.shim import elf
@@ -66,7 +67,7 @@ def compared_files(pids: Iterable[int]) -> list[ComparedFile]:
     for pid in pids:
         with contextlib.suppress(OSError):  # it has ended, or may not be read
             if files := _compared(pid):
-                owner = f"{procfs.stat(pid).name} {pid}"
+                owner = f"{clean(procfs.stat(pid).name, 40)} {pid}"
                 found += [ComparedFile(owner, one.path, one.info.st_dev, one.info.st_ino) for one in files]
     return found
 

@@ -22,6 +22,7 @@ from omcore.moves.preflight import (
     relayed_sockets,
     unopened_paths,
 )
+from omcore.moves.preflight.compared_numbers import compared_files
 from omcore.moves.preflight.descriptors import Descriptors
 from omcore.moves.preflight.job_facts import Findings, Held, Task
 from omcore.moves.preflight.mappings import Mappings
@@ -112,6 +113,7 @@ class _Examination:
         found.highest_pid = max(self._numbers, default=0)
         self._outside_proc_directories()
         self._mapped_files()
+        found.compared = compared_files(pids)
         found.sockets = SocketReader(self._descriptors.sockets, self._members).read()
         for _ in range(_SOCKET_LOOKS):
             # A server may have accepted a connection, or forked for it, after we had listed its descriptors.

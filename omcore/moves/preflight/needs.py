@@ -26,11 +26,11 @@ from omcore.host.linux.user_name import user_name
 from omcore.host.processor.history import history_of
 from omcore.host.processor.kind import kind_of
 from omcore.host.processor.rules import TRACED_WORKER
-from omcore.moves.preflight import priorities
+from omcore.moves.preflight import changed_numbers, priorities
 from omcore.moves.preflight.compatibility import FATAL_KERNEL, compare, cpu_checks, criu_says, versions
 from omcore.moves.preflight.elf import build_id
 from omcore.moves.preflight.inventory import DEPUTY
-from omcore.moves.preflight.job_facts import Findings, OpenFile
+from omcore.moves.preflight.job_facts import ComparedFile, Findings, OpenFile
 from omcore.moves.preflight.obstacles import ON_REQUEST
 from omcore.moves.preflight.priorities import Asked, NeededLimit
 from omcore.moves.preflight.processors import ProcessorUse
@@ -98,6 +98,7 @@ class Needs(msgspec.Struct, frozen=True):
     worker: bool = False  # its calls on what it shares with its job are forwarded
     has_workers: bool = False
     limits: tuple[NeededLimit, ...] = ()
+    compared: tuple[ComparedFile, ...] = ()  # some of the files that it knows by their numbers
 
 
 def needs_of(findings: Findings, criu: tuple[int, ...] = (), machine: Machine | None = None) -> Needs:
@@ -121,6 +122,8 @@ def needs_of(findings: Findings, criu: tuple[int, ...] = (), machine: Machine | 
     order = sorted(wanted.values(), key=lambda file: (not file.build_id, file.path))
     directories = tuple(sorted(set(local)))[:64]
     room = ENCODED_LIMIT_BYTES - _MACHINE_BYTES - sum(len(os.fsencode(path)) + 8 for path in directories)
+    compared = changed_numbers.samples(findings.compared)
+    room -= sum(len(os.fsencode(file.path)) + _FILE_OVERHEAD_BYTES for file in compared)
     files: list[NeededFile] = []
     for need in order[:_MOST_FILES]:
         room -= len(os.fsencode(need.path + need.target)) + _FILE_OVERHEAD_BYTES
@@ -149,6 +152,7 @@ def needs_of(findings: Findings, criu: tuple[int, ...] = (), machine: Machine | 
         worker=findings.worker,
         has_workers=any(task.name == DEPUTY and task.threads > 1 for task in findings.tasks),
         limits=tuple(findings.limits.values()),
+        compared=compared,
     )
 
 

@@ -291,6 +291,13 @@ ROWS = (
         "tests/e2e/test_scratch.py::test_a_job_stays_while_it_has_an_sqlite_database_open",
     ),
     lost(
+        "file_numbers",
+        "the [device and inode numbers](moving.md#device-and-inode-numbers) that a program compares, where they change",
+        "{owner} probably knows {thing} by its device and inode numbers, which change: it may skip or confuse files",
+        "Move it when that program has ended, or has closed the file.",
+        "tests/e2e/test_file_numbers.py::test_a_walk_is_a_loss_only_where_the_numbers_change",
+    ),
+    lost(
         "inotify_unread",
         "unread inotify events",
         "{owner} has not yet read which files changed (inotify), and these events are lost",
