@@ -43,8 +43,7 @@ def set_aside(work):
 
 @pytest.fixture
 def other_machine(monkeypatch):
-    """Each resume takes this machine for another than that of the save."""
-    monkeypatch.setattr("omcore.checkpoints.saved.restoring.host_tag", secrets.token_hex)
+    """Each resume meets another /tmp than the save, under the same machine ID, as in containers and clones."""
     monkeypatch.setattr("omcore.moves.files.scratch.places", lambda: dict.fromkeys(PLACES, secrets.token_hex()))
 
 
@@ -102,6 +101,18 @@ async def test_the_user_decides_about_a_directory_that_others_may_share(ash, wor
         await resume(ash, work / "job")
     await resume(ash, work / "job", put_back=True)
     assert contents(top) == {"a": b"1", "b": b"2"}
+
+
+@pytest.mark.long
+async def test_a_directory_that_has_become_a_file_is_put_back(ash, work, name):
+    job = await with_directory(ash, work, top := name(), "os.chdir(d); os.mkdir('sub'); put('sub/x', '1')", 0o755)
+    await save(job, work / "job", keep_running=True)
+    await job.do("os.rename('sub', 'moved'), put('sub', 'file')")
+    await kill(job)
+    with pytest.raises(Refused):
+        await resume(ash, work / "job")
+    await resume(ash, work / "job", put_back=True)
+    assert (sorted(os.listdir(top)), contents(top / "sub")) == (["a", "b", "sub"], {"x": b"1"})
 
 
 async def test_a_failed_resume_leaves_tmp_as_it_was(ash, work, name, monkeypatch):

@@ -12,6 +12,7 @@ import os
 import pwd
 import re
 import stat
+import time
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Literal
@@ -82,7 +83,7 @@ class TmpPlanner:
             file.path
             for file in saved.opened
             if file.path not in self.entries
-            or (self.restart.same_node and os.path.lexists(file.path))
+            or (self._ran_here(file.path) and os.path.lexists(file.path))
             or (file.use == "reads" and self._has_grown(file.path))
         }
 
@@ -108,6 +109,13 @@ class TmpPlanner:
     def _is_stale(self, path: str, here: State) -> bool:
         """Return whether a local file is just as the job had it at an earlier time."""
         return any(map(here.same_writing, self.earlier.get(path, ())))
+
+    def _ran_here(self, path: str) -> bool:
+        """Return whether the image was taken in this very place.  Containers on one machine each have a /tmp."""
+        restart = self.restart
+        rebooted = time.time_ns() - time.clock_gettime_ns(time.CLOCK_BOOTTIME) > restart.at_ns
+        # A checkpoint at home has no entries, and does not identify its places.
+        return restart.same_node and (place_of(path) in restart.same_places or rebooted or not self.entries)
 
     def _may_touch(self, path: str) -> bool:
         return place_of(path) in self.shared and not (path + "/").startswith(self._hidden)
@@ -136,7 +144,7 @@ class TmpPlanner:
         """Return whether this planner answers for a closed file, so that the rules for other closed files need not."""
         if not self._may_touch(path):
             return False
-        return self._in_own_directory(path) or (path in self.entries and not self.restart.same_node)
+        return self._in_own_directory(path) or (path in self.entries and not self._ran_here(path))
 
     # -- signs of whose a file is
 
@@ -191,10 +199,10 @@ class TmpPlanner:
             return "job"
         if path in self._busy:
             return "others"
-        if not entry and self.restart.same_node and info.st_ctime_ns < restart.at_ns - _SLACK_NS:
-            return "others"  # it was there at the freeze, and was left out
         if self._is_stale(path, here):
             return "job"
+        if not entry and self._ran_here(path) and info.st_ctime_ns < restart.at_ns - _SLACK_NS:
+            return "others"  # it was there at the freeze, and was left out
         own = self._in_own_directory(path)
         if not (own or named or self._is_near(path)):
             return "others"
@@ -204,14 +212,14 @@ class TmpPlanner:
         if own or path in self._written:
             return "job"
         if self._is_watched(path) and not restart.rested:
-            return "others"
+            return "doubt" if entry or here.mtime < restart.at_ns - _SLACK_NS else "others"
         if entry and entry.mtime >= restart.began_ns - _SLACK_NS and path in self._names.paths:
             return "job"
         return "told" if by_others else "doubt"
 
     def _is_watched(self, path: str) -> bool:
-        """Return whether the rules for closed files near the job's working directory apply instead."""
-        return self.restart.same_node and not set(self._saved.searched).isdisjoint(way_to(path))
+        """Return whether the rules for closed files near the job's working directory apply, and judge new files."""
+        return self._ran_here(path) and not set(self._saved.searched).isdisjoint(way_to(path))
 
     # -- the plan
 
@@ -271,7 +279,7 @@ class TmpPlanner:
     def _was_left_out(self, path: str, info: os.stat_result) -> bool:
         """Return whether a name at the top is too old to be the job's later work, or is among its other files."""
         restart = self.restart
-        since = restart.at_ns if self.restart.same_node else restart.began_ns
+        since = restart.at_ns if self._ran_here(path) else restart.began_ns
         older = (born_ns(path) or info.st_ctime_ns) < since - _SLACK_NS
         return path not in self.earlier and (older or path in self._other_tops)
 
