@@ -61,6 +61,7 @@ class Seat:
 
     def __init__(self, line: TerminalConnection) -> None:
         self._line = line
+        self.late_eof = False  # it has ended the input of a suspended job
 
     def write(self, message: object) -> None:
         """Queue a message for the deputy; the terminal's flow control limits how much can be queued."""
@@ -110,12 +111,15 @@ class Attach:
             node = self._context.cluster.name(job.runner)
             await line.send(requests.Notice(f"{node} is too old to give a job descriptors above 2. {UPDATE}"))
         if not request.spec.detach:
-            await self.sit(job, line, (0, 0, 0), 0)
+            await self.sit(job, line, (0, 0, 0), 0, feeds=True)
 
     async def _attach(self, caller: Caller, request: requests.Attach) -> None:
         job = self._here(request.job, caller.actor)
         typed, shown = job.terminal.next_typed, job.terminal.shown if job.meta.checkpoints else {}
-        await caller.channel.send(requests.Attached(job.id, typed, job.meta.tty, job.meta.name, shown=shown))
+        expected, fed = job.terminal.expected, bool(job.terminal.feeders)
+        await caller.channel.send(
+            requests.Attached(job.id, typed, job.meta.tty, job.meta.name, shown=shown, expected=expected, fed=fed)
+        )
         if request.rows and request.cols and job.meta.tty:
             job.streams.resize(request.rows, request.cols)
         await self.sit(job, caller.channel, request.offsets, REPLAY if job.meta.tty else 0)
@@ -163,10 +167,14 @@ class Attach:
         home = self._home_name(job)
         raise UsageError(f"The terminal of that job is at its home, {home}.", f"Run this on {home}.")
 
-    async def sit(self, job: HomeJob, line: TerminalConnection, offsets: tuple[int, int, int], replay: int) -> None:
+    async def sit(
+        self, job: HomeJob, line: TerminalConnection, offsets: tuple[int, int, int], replay: int, feeds: bool = False
+    ) -> None:
         """Keep a deputy attached until the job has ended and all its output has been sent."""
         seat = Seat(line)
         job.terminal.attach(seat, offsets, replay)
+        if feeds:
+            job.terminal.feeders.add(seat)
         pid = line.pid
         self._sessions.seat(pid, job.id)
         seat.write(job.terminal.input_state())
@@ -199,6 +207,8 @@ class Attach:
             ended.cancel()
             self._sessions.unseat(pid)
             job.terminal.detach(seat)
+            if seat.late_eof and job.suspended:  # the logout or ^C may also have killed the writer of its pipe
+                job.terminal.withdraw_eof()
 
 
 def _heard(job: HomeJob, seat: Seat, message: Any) -> None:
@@ -206,7 +216,13 @@ def _heard(job: HomeJob, seat: Seat, message: Any) -> None:
         case requests.Consumed():
             job.terminal.consumed(seat, message.stream, message.offset)
         case requests.Input():
+            job.terminal.feeders.add(seat)
+            if message.size is not None:
+                job.terminal.announce(message.size)
+            seat.late_eof |= message.eof and bool(job.suspended) and job.terminal.eof_at is None
             job.terminal.type(message.offset, message.data, message.eof)
+            if message.eof and not job.suspended:
+                job.note_end_of_input(job.streams.taken)
         case requests.Resize():
             job.streams.resize(message.rows, message.cols)
         case requests.SendSignal():

@@ -9,6 +9,7 @@ import msgspec
 from omcore.common.text import clean
 from omcore.engine.runtime.peer_text import plain_name
 from omcore.types import CheckpointPolicy, Files, Resources, replace
+from omcore.types.input_mark import InputMark
 
 NAME_CHARS = 64
 COMMAND_CHARS = 512
@@ -34,6 +35,7 @@ class About(msgspec.Struct, frozen=True):
     checkpoints: CheckpointPolicy | None = None
     uid: Annotated[int, msgspec.Meta(ge=-1, lt=1 << 32)] = -1  # of its owner; told with checkpoints only
     request: Resources | None = None  # what is reserved for it wherever it runs
+    input: InputMark | None = None  # in an image only: see `omcore.jobs.home.input_marks`
 
 
 def checked_about(about: About) -> About:

@@ -56,6 +56,7 @@ from omcore.types import (
     RunSpec,
     replace,
 )
+from omcore.types.input_mark import InputMark
 
 LAUNCH_S, RESERVE_S, REPORT_S = 20.0, 5.0, 3.0
 LIFE_COST = 10.0
@@ -195,6 +196,7 @@ class JobStarter:
             lasting=bool(entry),
             request=spec.queue,
             entry=entry,
+            input=InputMark(closed=spec.detach and not spec.tty) if spec.checkpoints and 0 not in spec.tty else None,
         )
         share = self._context.cpu.of(actor.uid)
         try:

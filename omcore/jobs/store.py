@@ -35,6 +35,7 @@ from omcore.moves.state_machine.records import NEVER, Epoch, Journal, Record
 from omcore.pods.control.spawn import is_alive
 from omcore.pods.shim.criu_images import RELAY
 from omcore.types import Account, CheckpointPolicy, Files, HomeDoor, JobId, JobWishes, Resources
+from omcore.types.input_mark import InputMark
 
 META = "job.json"
 FILES = "files"
@@ -87,6 +88,7 @@ class Meta(msgspec.Struct, frozen=True):
     known_as: JobId = JobId("")  # of a part that was saved and resumed: the id that its deputy has for it
     request: Resources | None = None  # what is reserved for it wherever it runs
     entry: JobId = JobId("")  # of the queue: the list that has started it, or its own id
+    input: InputMark | None = None  # of a job that has checkpoints or has resumed: it has at least this much
 
     @property
     def task_of(self) -> JobId:

@@ -141,7 +141,7 @@ class JobView(msgspec.Struct, frozen=True):
     frozen: bool = False  # because its node is not lent now
     # "exited" | "killed" | "saved" | "dropped" | "lost" | "superseded"; "": not ended, a `queue` entry, an older home
     end: str = ""
-    note_about: str | None = None  # "files" in /tmp, what a suspended job is "waiting" for, or "" for anything else
+    note_about: str | None = None  # "files" in /tmp, missing "input", what a suspended job is "waiting" for, or ""
 
     def __post_init__(self) -> None:
         """Supply what an older node has not sent."""

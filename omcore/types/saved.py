@@ -7,6 +7,7 @@ from typing import Literal
 import msgspec
 
 from omcore.types.ids import JobId
+from omcore.types.input_mark import InputMark
 
 SAVED_STATUS = 75
 """The exit status of a job that was saved and ended: EX_TEMPFAIL."""
@@ -32,5 +33,6 @@ class SavedView(msgspec.Struct, frozen=True):
     own_tmp: bool  # see `RunSpec.own_tmp`
     why_not: str = ""  # after a dry run: it cannot resume here
     hint: str = ""
-    note: str = ""  # what resuming did to its files
+    note: str = ""  # a warning of a save or a dry run, or what resuming did to its files
     code: str = ""  # the `OmError.code` that goes with `why_not`
+    input: InputMark | None = None  # where its standard input continues; None: it has ended, or is a terminal

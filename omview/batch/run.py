@@ -27,10 +27,10 @@ from omview.batch.slurm import Allocation
 from omview.batch.temporary import Temporary
 from omview.batch.transcript import ERR, OUT, Transcript
 from omview.terminal.attach import Attachment
-from omview.terminal.resumed import attach_request, skip_input
+from omview.terminal.resumed import attach_request, input_of, skip_input
 
 LOOK_S = 2.0
-ASK_SLURM_S = 300.0  # the limit may be changed
+ASK_SLURM_S = 30.0  # a preemption with GraceTime only shortens the limit, often to a minute or two
 OUTPUT_S = 60.0
 SIGTERM_S = 20.0  # that Slurm's SIGTERM may take after a requeue
 ROUND_S = 0.3  # Slurm signals one process after the other
@@ -77,6 +77,7 @@ class BatchRun:
         self._ended_by_us = False
         self._progress = False  # this allocation has saved the job
         self._trouble = ""  # why the last save failed
+        self._noted = ""  # the last warning of a save
         self._again = f"omview batch --dir {shlex.quote(str(directory.path))}"
 
     async def run(self) -> int:
@@ -128,11 +129,12 @@ class BatchRun:
             if not self._has_output(saved):
                 self._output.written[:2] = cut[:2]
                 self._warn(f"the job's earlier output is missing from {directory.output}")
-            await asyncio.to_thread(skip_input, saved, f"Submit it with the same input: {self._again} <INPUT")
+            hint = f"Submit it with the same input: {self._again} <INPUT"
+            await skip_input(saved.name, input_of(saved), hint, self._warn)
             return saved
         if ran_before or self._slurm.requeued:
             self._warn("there is no save of this job, so it starts again from the beginning")
-        if script.refused:
+        if script.unsure:
             self._warn("this node lets a preempted job be saved only if the script says: exec omview batch")
         if not await self._slurm.may_requeue():
             self._warn("Slurm will not requeue this job at its time limit; submit it with: sbatch --requeue")
@@ -153,7 +155,7 @@ class BatchRun:
                 str(self._directory.saved), again=True, as_is=as_is, put_back=put_back, command=self._again
             )
             saved = await client.resume_file(request)
-            attached = asyncio.create_task(terminal.attach(await dial(), attach_request(saved)))
+            attached = asyncio.create_task(terminal.attach(await dial(), attach_request(saved), input_of(saved)))
         else:
             attached = asyncio.create_task(terminal.run(await dial(), self._temporary.spec))
         self._directory.log(
@@ -210,6 +212,9 @@ class BatchRun:
                 schedule.saved(time.monotonic(), took_s := time.monotonic() - now, saved.size_bytes)
                 self._directory.log(f"saved {mib(saved.size_bytes)} in {took_s:.1f} s" + ", and ended" * last)
                 self._progress, self._trouble = True, ""
+                if saved.note not in ("", self._noted):
+                    self._noted = saved.note
+                    self._warn(saved.note)
         except (OmError, OSError) as error:
             schedule.failed(time.monotonic())
             text = error.text if isinstance(error, OmError) else f"{job.name} was not saved: {error}."

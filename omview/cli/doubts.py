@@ -39,6 +39,8 @@ def say_doubts(jobs: Iterable[JobView]) -> None:
             click.echo(f"\n{paint(f'× {job.name or job.id[:SHORT_ID]} is', 'bad', wants_colour())} {job.note}.")
         elif job.suspended and job.suspended != FOR_ROOM:  # that one resumes automatically
             click.echo(f"\n{job.name} is suspended {clean(job.suspended, 40)}. To resume it: omview resume {job.name}")
+        elif job.note_about == "input":
+            click.echo(f"\n{paint(f'! {job.name}:', 'busy', wants_colour())} {clean(job.note, 1000)}")
         elif job.files_note:
             click.echo(f"\n{paint(f'! {job.name}:', 'busy', wants_colour())} {clean(job.files_note, 1000)}.")
         if job.checkpoints and job.state not in (JobState.LOST, JobState.ENDED):
@@ -48,7 +50,7 @@ def say_doubts(jobs: Iterable[JobView]) -> None:
 def _say_checkpoints(job: JobView, checkpoints: Protection) -> None:
     if job.doubt is not None and job.doubt.unheard_s is not None and checkpoints.age_s is not None:
         click.echo(f"    omview restore {job.name}: resume it from its last checkpoint (asks first)")
-    elif checkpoints.failed:
+    elif checkpoints.failed and job.note_about != "input":  # that note is printed already
         click.echo(f"\n{paint(f'! {job.name}:', 'busy', wants_colour())} {clean(job.note, 1000)}.")
 
 

@@ -337,19 +337,20 @@ async def _start(spec: RunSpec) -> requests.Attached:
 
 @click.command()
 @click.argument("job")
-def attach(job: str) -> None:
+@click.option("--new-input", is_flag=True, help="Standard input is the rest of a resumed job's input, not all of it.")
+def attach(job: str, new_input: bool) -> None:
     """Connect this terminal to JOB. To detach and leave it running, type `~.` at the start of a line."""
     fill_standard_fds()
-    sys.exit(end_like(asyncio.run(_attach(job))))
+    sys.exit(end_like(asyncio.run(_attach(job, new_input))))
 
 
-async def _attach(word: str) -> int:
+async def _attach(word: str, new_input: bool) -> int:
     client = await connect()
     found = find_job(await client.snapshot(), word)
     caller = Caller()
     rows, cols = window_size(caller.screen) if caller.screen is not None else (0, 0)
     attachment = Attachment(connect, own=False, escape=True)
-    return await attachment.attach(client, requests.Attach(found.id, rows=rows, cols=cols))
+    return await attachment.attach(client, requests.Attach(found.id, rows=rows, cols=cols), new_input=new_input)
 
 
 @click.command()

@@ -16,12 +16,20 @@ from omcore.common.exit_status import end_like
 from omcore.common.text import clean, mib
 from omcore.engine.launch import connect_or_start
 from omcore.errors import Refused, UsageError
-from omcore.types import ClusterView, JobView, SavedView
+from omcore.types import ClusterView, JobView, SavedView, replace
 from omview.cli.connect import view_with, with_client
 from omview.cli.find import find_job, node_name
 from omview.terminal.attach import Attachment
 from omview.terminal.caller import fill_standard_fds
-from omview.terminal.resumed import attach_request, input_missing, skip_input
+from omview.terminal.resumed import (
+    attach_request,
+    input_missing,
+    input_of,
+    is_pipe,
+    left_in_file,
+    same_input_hint,
+    skip_input,
+)
 
 tcp_option = click.option("--tcp", type=click.Choice(["close"]), help="Close open connections instead of refusing.")
 as_is_option = click.option(
@@ -57,6 +65,7 @@ def save(job: str, file: str, keep_running: bool, no_libraries: bool, tcp: str |
     saved, name = with_client(session), clean(shlex.quote(file), 500)
     then = "It keeps running." if keep_running else f"To resume it: omview resume {name}"
     click.echo(f"{saved.name} is saved in {name} ({mib(saved.size_bytes)}). {then}")
+    _warn(saved.note)
 
 
 @click.command()
@@ -68,7 +77,7 @@ def suspend(job: str, tcp: str | None) -> None:
     async def session(client: Client) -> str:
         return await client.suspend(Suspend(find_job(await view_with(client, job), job).id, tcp or ""))
 
-    click.echo(clean(with_client(session), 1000))
+    click.echo(clean(with_client(session), 2000))
 
 
 @click.command()
@@ -119,21 +128,29 @@ def _job_meant(view: ClusterView, word: str, is_path: bool) -> JobView | None:
 
 
 async def _from_file(client: SocketClient, request: ResumeFile, new_input: bool) -> int:
-    if not (request.dry or new_input) and (saved := await client.inspect_saved(request.path)).skip_input_bytes:
-        hint = f"Give it the same input again: omview resume {shlex.quote(request.path)} <INPUT; or add --new-input"
-        if request.detach:
-            raise input_missing(saved, hint)
-        skip_input(saved, hint)
-    saved = await client.resume_file(request)
+    mark = None
+    if not (request.dry or new_input):
+        saved = await client.inspect_saved(request.path)
+        mark, hint = input_of(saved), same_input_hint(f"omview resume {shlex.quote(request.path)}")
+        if not request.detach:
+            await skip_input(saved.name, mark, hint, _warn)
+        elif mark.offset:
+            raise input_missing(saved.name, mark, hint)
+    # A detached job gets nothing of our input.  So its own ends only if the user says that the rest is empty.
+    saved = await client.resume_file(replace(request, keep_input=not new_input or is_pipe() or bool(left_in_file())))
     if request.dry:
         _describe(saved)
         return 0
-    if saved.note:
-        click.echo(f"omview: {clean(saved.note, 2000)}", err=True)
+    _warn(saved.note)
     if request.detach:
         click.echo(saved.job)
         return 0
-    return await Attachment(connect, own=True, escape=False).attach(client, attach_request(saved))
+    return await Attachment(connect, own=True, escape=False).attach(client, attach_request(saved), mark, new_input)
+
+
+def _warn(text: str) -> None:
+    if text:
+        click.echo(f"omview: {clean(text, 2000)}", err=True)
 
 
 def _describe(saved: SavedView) -> None:
@@ -149,6 +166,8 @@ def _describe(saved: SavedView) -> None:
     for name, fact in facts.items():
         if fact:
             click.echo(f"{name:<10} {clean(str(fact), 600)}")
+    if saved.note:
+        click.echo(clean(saved.note, 2000))
     if saved.why_not:
         raise Refused(f"It cannot resume here. {saved.why_not}", saved.hint, code=saved.code)
     click.echo("It can resume here. Nothing was changed.")

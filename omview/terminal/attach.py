@@ -16,13 +16,15 @@ from collections.abc import Callable, Iterable
 
 from omcore.client import SocketClient, Stream
 from omcore.cluster.protocol import requests
-from omcore.cluster.protocol.input_window import CHUNK, InputWindow
+from omcore.cluster.protocol.input_window import CHUNK
 from omcore.errors import EngineUnreachable, OmError
 from omcore.host.linux.raw_terminal import RawTerminal, foreground
 from omcore.types import JobId, RunSpec
+from omcore.types.input_mark import InputMark
 from omview.terminal.caller import Caller, window_size
 from omview.terminal.courier import Connect, Courier, DescriptorSession
 from omview.terminal.delivery import DIFFERS, Deliveries
+from omview.terminal.input_feed import InputFeed
 from omview.terminal.writer import Writer
 
 FORWARDED = (
@@ -93,8 +95,7 @@ class Attachment:
         self._written = dict.fromkeys(ORDER, 0)
         self._broken: set[str] = set()
         self._lost_output = False  # a write failed, so exit status 0 becomes 1
-        self._input = InputWindow()
-        self._eof = False
+        self._input = InputFeed(self._send_input, self._say, self._input_changed)
         self._reading = False
         self._foreground_timer: asyncio.TimerHandle | None = None
         self._may_leave = False  # ^C ends this command, because the job is queued or no engine answers
@@ -113,8 +114,14 @@ class Attachment:
         self._serve_descriptors = lambda item: courier.begin(client, item)
         return await self._live(client, requests.Run(spec))
 
-    async def attach(self, client: SocketClient, request: requests.Attach) -> int:
-        """Connect to a running job."""
+    async def attach(
+        self, client: SocketClient, request: requests.Attach, skipped: InputMark | None = None, new_input: bool = False
+    ) -> int:
+        """Connect to a running job; raises `UsageError` if it needs its input again, and ours is another.
+
+        `skipped`: the caller has called `skip_input` already.  `new_input`: our input is only the rest.
+        """
+        self._input.skipped, self._input.held = skipped, not (skipped or new_input)
         return await self._live(client, request)
 
     async def _live(self, client: SocketClient, request: requests.Run | requests.Attach) -> int:
@@ -132,7 +139,7 @@ class Attachment:
                 if leave.done() and not follow.done():
                     follow.cancel()
                     stream.cancel()
-                    return self._status
+                    break
                 try:
                     return await follow
                 except EngineUnreachable:
@@ -142,10 +149,14 @@ class Attachment:
                     await client.close()
                     found = await self._reconnect()
                     if found is None:
-                        return self._status
+                        break
                     client, stream = found
+            if self._input.error:
+                raise self._input.error
+            return self._status
         finally:
             leave.cancel()
+            self._input.close()
             if self._descriptors:
                 self._descriptors.cancel()
             self._stop_reading()
@@ -222,8 +233,7 @@ class Attachment:
         for number in self._pending_signals:
             self._stream_signal(number)
         self._pending_signals.clear()
-        self._input.connected(item.typed)
-        self._push()
+        self._input.connected(item)
         if first:
             self._descriptors = self._serve_descriptors(item)
             if 0 in self._caller.tty and 0 in self._tty:
@@ -286,8 +296,19 @@ class Attachment:
 
     # -- input
 
+    def _send_input(self, item: requests.Input) -> None:
+        if self._stream is not None:  # else the next connection gets it
+            self._stream.send(item)
+
+    def _input_changed(self) -> None:
+        if self._input.error:
+            self._stop_reading()
+            self._left.set()
+        else:
+            self._start_reading()
+
     def _start_reading(self) -> None:
-        if self._reading or self._eof:
+        if self._reading or self._input.eof or (self._input.held and 0 not in self._caller.tty):
             return
         background = not self._raw.enter() if self._raw else 0 in self._caller.tty and not foreground(0)
         if background:
@@ -320,8 +341,8 @@ class Attachment:
                 asyncio.get_running_loop().remove_reader(0)
 
     async def _read_file(self) -> None:
-        while self._reading and not self._eof:
-            while self._input.full:
+        while self._reading and not self._input.eof:
+            while self._input.window.full:
                 self._room.clear()
                 await self._room.wait()
             try:
@@ -340,7 +361,7 @@ class Attachment:
             data = b""
         self._tell_size()  # SIGWINCH may arrive after input typed into the resized window
         self._take(data)
-        if self._input.full:
+        if self._input.window.full:
             self._stop_reading()
 
     def _take(self, data: bytes) -> None:
@@ -354,30 +375,18 @@ class Attachment:
             if leave:
                 self._say("detached; the job keeps running")
                 self._leave(0)
-        self._input.add(data)
-        self._push()
+        self._input.window.add(data)
+        self._input.push()
 
     def _typed_eof(self) -> None:
-        self._eof = True
+        self._input.eof = True
         self._stop_reading()
-        self._push()
-
-    def _push(self) -> None:
-        if self._stream is None or not self._input.numbered:
-            return
-        for offset, data in self._input.take_unsent():
-            self._stream.send(requests.Input(offset, data))
-        if self._eof:
-            self._stream.send(requests.Input(self._input.end, b"", True))
+        self._input.push()
 
     def _input_state(self, item: requests.InputState) -> None:
-        numbered = self._input.numbered
-        if self._input.acknowledge(item.taken, item.typed, item.again):
-            self._push()
-        if not numbered:
-            return
+        self._input.acknowledged(item)
         self._room.set()
-        if not self._input.full:
+        if not self._input.window.full:
             self._start_reading()
 
     # -- signals

@@ -64,7 +64,7 @@ class Source:
         while True:
             with contextlib.suppress(BlockingIOError):
                 return self._through_pipe(syscalls.tee, 1 if self._tokens else pieces.MOST_DATA)
-            await self._readable()
+            await readable(self._fd)
 
     async def take(self, count: int) -> None:
         """Consume `count` bytes that the job has read. If another process took a jobserver token, wait for the next."""
@@ -79,7 +79,7 @@ class Source:
             except BlockingIOError:
                 if not self._tokens:
                     return
-                await self._readable()
+                await readable(self._fd)
 
     def _through_pipe(self, call: Callable[[int, int, int], int], most: int) -> bytes:
         """Read with tee or splice, which can be non-blocking without changing flags that the caller shares."""
@@ -93,15 +93,17 @@ class Source:
             os.close(reader)
             os.close(writer)
 
-    async def _readable(self) -> None:
-        loop, ready = asyncio.get_running_loop(), asyncio.Event()
-        fd = os.dup(self._fd)  # the loop takes one waiter for each number
-        loop.add_reader(fd, ready.set)
-        try:
-            await ready.wait()
-        finally:
-            loop.remove_reader(fd)
-            os.close(fd)
+
+async def readable(pipe: int) -> None:
+    """Wait until a pipe or socket has data, or has ended."""
+    loop, ready = asyncio.get_running_loop(), asyncio.Event()
+    fd = os.dup(pipe)  # the loop takes one waiter for each number
+    loop.add_reader(fd, ready.set)
+    try:
+        await ready.wait()
+    finally:
+        loop.remove_reader(fd)
+        os.close(fd)
 
 
 def _widen(pipe: int) -> None:

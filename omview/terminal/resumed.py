@@ -1,32 +1,79 @@
-"""Prepares the caller's standard input and terminal for a job that resumes from a file."""
+"""Prepares the caller's standard input and terminal for a job that continues from an image."""
 
 from __future__ import annotations
 
+import asyncio
+import contextlib
 import os
 import stat
+import zlib
+from collections.abc import Callable
 
 from omcore.cluster.protocol.requests import Attach
 from omcore.errors import UsageError
 from omcore.types import SavedView
+from omcore.types.input_mark import InputMark
 from omview.terminal.caller import Caller, window_size
+from omview.terminal.courier import readable
+
+_PIECE = 1 << 20
 
 
-def skip_input(saved: SavedView, hint: str) -> None:
-    """Skip the bytes of stdin that a saved job had already received; raises `UsageError` at an early EOF.  Blocking."""
-    left, info = saved.skip_input_bytes, os.fstat(0)
-    if stat.S_ISREG(info.st_mode):
-        left = left and max(0, os.lseek(0, left, os.SEEK_CUR) - info.st_size)
-    elif not os.isatty(0):
-        while left and (data := os.read(0, min(left, 1 << 20))):
-            left -= len(data)
-    if left:
-        raise input_missing(saved, hint)
+def input_of(saved: SavedView) -> InputMark:
+    """Return where the input of a saved job continues.  An older engine tells only the offset."""
+    return saved.input or InputMark(saved.skip_input_bytes, None)
 
 
-def input_missing(saved: SavedView, hint: str) -> UsageError:
+def left_in_file() -> int | None:
+    """Return how many bytes of standard input are unread; None if it is not a file with a size."""
+    with contextlib.suppress(OSError):
+        # Files in /proc and /sys have no blocks, and their sizes mean nothing.
+        if stat.S_ISREG((info := os.fstat(0)).st_mode) and (info.st_blocks or info.st_size > _PIECE):
+            return max(0, info.st_size - os.lseek(0, 0, os.SEEK_CUR))
+    return None
+
+
+def is_pipe() -> bool:
+    """Return whether standard input is a pipe or a socket."""
+    return stat.S_IFMT(os.fstat(0).st_mode) in (stat.S_IFIFO, stat.S_IFSOCK)
+
+
+async def skip_input(name: str, mark: InputMark, hint: str, warn: Callable[[str], None]) -> None:
+    """Read standard input up to `mark`; raises `UsageError` unless it is the input that the job had."""
+    if (size := left_in_file()) is not None and size < mark.size:
+        raise input_short(name, size, mark.size, hint)
+    left, crc = mark.offset, 0
+    while left:
+        if not (data := await _read(min(left, _PIECE))):
+            raise input_missing(name, mark, hint)
+        left, crc = left - len(data), zlib.crc32(data, crc)
+    if mark.crc is None and mark.offset:
+        warn(f"skipped the {mark.offset} bytes of input that {name} has had; there is no checksum to compare them with")
+    elif mark.crc not in (None, crc):
+        raise UsageError(f"This standard input differs from the {mark.offset} bytes that {name} has received.", hint)
+
+
+async def _read(most: int) -> bytes:
+    try:
+        await (readable(0) if is_pipe() else asyncio.sleep(0))
+        return b"" if os.isatty(0) else os.read(0, most)
+    except OSError:  # closed, or a directory
+        return b""
+
+
+def same_input_hint(command: str) -> str:
+    """Return the next step after `command` was given the wrong input."""
+    return f"Give it the same input again: {command} <INPUT; or only the rest, with --new-input"
+
+
+def input_missing(name: str, mark: InputMark, hint: str) -> UsageError:
     """Return the error for a job that would miss the rest of its input."""
-    text = f"{saved.name} had received {saved.skip_input_bytes} bytes of its standard input, and waits for the rest."
-    return UsageError(text, hint)
+    return UsageError(f"{name} had received {mark.offset} bytes of its standard input, and waits for the rest.", hint)
+
+
+def input_short(name: str, size: int, least: int, hint: str) -> UsageError:
+    """Return the error for an input that ends earlier than the job's first one."""
+    return UsageError(f"This standard input has {size} bytes, but that of {name} had at least {least}.", hint)
 
 
 def attach_request(resumed: SavedView) -> Attach:

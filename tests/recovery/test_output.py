@@ -89,6 +89,6 @@ async def test_a_pipe_that_got_other_bytes_fails_the_command(ash, birch, work):
 
 @pytest.mark.long
 async def test_attach_continues_the_file_of_a_run_that_gave_up(ash, birch, work):
-    then = '"$0" -m omview restore --yes sim && "$0" -m omview attach sim >>out'
+    then = '"$0" -m omview restore --yes sim && "$0" -m omview attach --new-input sim >>out'
     assert await restarted(ash, birch, work, f">out || {{ {then}; }}", "", ["1", "2"], "ask") == 0
     assert (work / "out").read_text() == "ready\n1\n2\n"

@@ -89,7 +89,8 @@ class Protected:
 
     def about(self) -> bytes:
         """Return the job's serialized description, which a keeper needs to restart it."""
-        return pack(replace(self.home.about(), uid=self.home.meta.uid))
+        about = self.home.about(self._taken if self.home.meta.input else None)
+        return pack(replace(about, uid=self.home.meta.uid))
 
     @property
     def lost(self) -> bool:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import random
 from collections.abc import Iterable
 from typing import NamedTuple
@@ -10,11 +9,11 @@ from typing import NamedTuple
 from omcore.checkpoints.recovery import verdict
 from omcore.checkpoints.recovery.calls import ASK_S, ask_long, refusing_os_errors
 from omcore.checkpoints.recovery.keeper import LOOK_S, Keeper
-from omcore.checkpoints.recovery.open_files import writers
 from omcore.checkpoints.recovery.owners import check_whose, trusted
 from omcore.checkpoints.recovery.protected import Protected
-from omcore.checkpoints.recovery.restoring import MOST_NAMED, some
+from omcore.checkpoints.recovery.restoring import report_changed
 from omcore.cluster.protocol import messages
+from omcore.cluster.protocol.codec import unpack
 from omcore.cluster.protocol.messages import Kept, Manifest, Said, Serial
 from omcore.cluster.protocol.requests import Restore
 from omcore.common import faults
@@ -22,13 +21,16 @@ from omcore.common.text import clean
 from omcore.engine.runtime.context import Context
 from omcore.errors import ImageRefused, OmError, PeerUnreachable, Refused, UsageError
 from omcore.jobs.home.doubts import TWICE, lasting
+from omcore.jobs.home.input_marks import input_sentence, mark_of_image
 from omcore.jobs.home.streams import ASK_RUNNER_S
+from omcore.jobs.info import About
 from omcore.jobs.job_settings import JobSettings
 from omcore.jobs.registry import Jobs
 from omcore.jobs.waiting import until
 from omcore.moves.state_machine import inputs
 from omcore.moves.state_machine.records import Duty, End, Epoch, How, Journal
 from omcore.types import NodeId, RestorePlan, replace
+from omcore.types.input_mark import InputMark
 
 DISK_S = 10.0
 LEAP = 2
@@ -118,12 +120,15 @@ class Restarter:
         node, session = await self._prepare(
             job, self._candidates(job, request, manifest, survey), keep, request, unasked
         )
-        await self._commit(job, book, node, silent, no_input)
+        about = unpack(manifest.about, About)
+        # An older checkpoint does not say whether an empty input had ended, as that of each detached job has.
+        mark = mark_of_image(about, manifest.taken) if about.input or manifest.taken else None
+        await self._commit(job, book, node, silent, no_input, mark)
         files = await self._go(job, node, session)
         job.write(replace(job.ledger, counted=tuple(one for one in job.ledger.counted if one.serial <= choice.serial)))
         there = context.cluster.name(node)
         context.audit.note("restored", job=home.id, node=there, checkpoint=choice.serial[1], proven=not silent)
-        text = f"{name} has resumed on {there} from {cost}. {files}".rstrip()
+        text = " ".join(filter(None, (f"{name} has resumed on {there} from {cost}.", files, input_sentence(home))))
         job.say("back", text)
         return RestorePlan(text, risk)
 
@@ -208,7 +213,13 @@ class Restarter:
         raise refusals[0] if refusals else Refused("No node on which it may run is responding.", hint)
 
     async def _commit(
-        self, job: Protected, was: Journal, node: NodeId, silent: tuple[NodeId, ...], no_input: bool
+        self,
+        job: Protected,
+        was: Journal,
+        node: NodeId,
+        silent: tuple[NodeId, ...],
+        no_input: bool,
+        mark: InputMark | None,
     ) -> None:
         """Journal the restart on `node`; raises `Refused` if the job has reappeared since the journal state `was`."""
         context, home = self._context, job.home
@@ -226,7 +237,7 @@ class Restarter:
         epoch = Epoch(book.generation + (LEAP if silent else 1), 1)
         left = tuple(one for one in book.leftovers if one.node != node or one.duty is Duty.DEPOSE)
         self._jobs.events.ended(home.id)  # an old copy loses its way to home's files
-        home.terminal.begin_again(forget_input=no_input)
+        home.continue_input(mark, forget=no_input)
         home.reopen(
             Journal(home.id, epoch.generation, node, epoch, 0, book.token, None, left, epoch, None, book.before)
         )
@@ -246,9 +257,4 @@ class Restarter:
                 await until(context, lambda: home.end is not None, ASK_S)
                 raise
         job.trouble, job.due = "", context.now() + job.policy.every_s
-        changed = [clean(path, 4096) for path in said.files[:MOST_NAMED]]
-        busy = await asyncio.to_thread(writers, changed)  # such as the file that `omview run` cuts back
-        if changed := [path for path in changed if path not in busy]:
-            closed = f"Files that it did not have open stay as they are, and these have changed since: {some(changed)}."
-            return f"{clean(said.text, 1000)} {closed}".lstrip()
-        return clean(said.text, 1000)
+        return f"{clean(said.text, 1000)} {await report_changed(said.files)}".strip()

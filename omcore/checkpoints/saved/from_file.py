@@ -14,7 +14,7 @@ from pathlib import Path
 
 from omcore.checkpoints.recovery.calls import Once
 from omcore.checkpoints.saved import marks
-from omcore.checkpoints.saved.file_format import SavedFile, view_of
+from omcore.checkpoints.saved.file_format import Label, SavedFile, view_of
 from omcore.checkpoints.saved.order import Order
 from omcore.checkpoints.saved.restoring import Choices, FileRestorer, Unpacked, forget
 from omcore.checkpoints.saved.saving import FileSaver, check_own_engine
@@ -24,6 +24,7 @@ from omcore.cluster.protocol.requests import InspectSaved, ResumeFile, Save
 from omcore.engine.runtime.handlers import Caller, Handlers
 from omcore.errors import MigrationError, Refused, UsageError
 from omcore.jobs.home.home_job import HomeJob
+from omcore.jobs.home.input_marks import input_sentence, mark_of_image
 from omcore.jobs.info import About, checked_about
 from omcore.jobs.job_settings import JobSettings
 from omcore.jobs.network_options import NetworkOptions, checked
@@ -33,8 +34,14 @@ from omcore.jobs.waiting import until
 from omcore.moves.driver.takeover import meta_of
 from omcore.moves.state_machine.records import first_record
 from omcore.types import JobId, SavedView, replace
+from omcore.types.input_mark import InputMark
 
 READER_S = 60.0
+
+
+def input_mark(label: Label) -> InputMark | None:
+    """Return where the standard input of a saved job continues; None if that is a terminal."""
+    return mark_of_image(unpack(label.about, About), label.input_bytes, label.input_ended)
 
 
 class SavedJobs:
@@ -66,6 +73,10 @@ class SavedJobs:
             saved = await asyncio.to_thread(SavedFile, path)
             with contextlib.closing(saved):
                 view = view_of(saved.label, saved.size)
+                if (mark := input_mark(saved.label)) and not mark.ended:
+                    view = replace(view, input=mark, skip_input_bytes=mark.offset)
+                else:
+                    view = replace(view, skip_input_bytes=0)
                 if isinstance(request, InspectSaved):
                     return view
                 try:
@@ -83,7 +94,7 @@ class SavedJobs:
                 raise Refused(f"{old.meta.name} has not ended, and would run twice.", f"omview kill {old.meta.name}")
         async with self._restorer.unpacked(saved, Choices(command, request.as_is, request.put_back)) as unpacked:
             if request.dry:
-                return view
+                return replace(view, note=unpacked.note)
             async with contextlib.AsyncExitStack() as undo:
                 if await asyncio.to_thread(marks.claim, saved, self._context.info.name, request.again):
                     undo.push_async_callback(asyncio.to_thread, marks.release, saved)
@@ -94,7 +105,7 @@ class SavedJobs:
                     unpacked,
                     meta,
                     first_record(job, self._context.me, token),
-                    lambda: self._write_down(meta, token, unpacked, request.detach),
+                    lambda: self._write_down(meta, token, unpacked, request),
                     saved.path.with_name(f"{saved.path.name}.set-aside"),
                 )
                 undo.pop_all()
@@ -104,7 +115,9 @@ class SavedJobs:
         self._context.audit.note("resumed", job=job, program=home.meta.name)
         self._context.cluster.event("started", home.meta.name, "resumed from a file")
         self._context.changed()
-        return replace(view, job=job, name=home.meta.name, note=note)
+        cut = view.skip_input_bytes and home.terminal.eof_at is not None
+        rest = f"Its standard input ends after {home.terminal.eof_at} bytes." if cut else input_sentence(home)
+        return replace(view, job=job, name=home.meta.name, note=f"{note} {rest}".strip())
 
     def _meta(self, job: JobId, unpacked: Unpacked) -> Meta:
         jobs, label = self._jobs, unpacked.saved.label
@@ -113,15 +126,17 @@ class SavedJobs:
         files = "ship" if unpacked.libraries else meta.files
         return replace(meta, name=jobs.free_name(meta.name), began=label.output_bytes, files=files)
 
-    async def _write_down(self, meta: Meta, token: bytes, unpacked: Unpacked, detach: bool) -> None:
+    async def _write_down(self, meta: Meta, token: bytes, unpacked: Unpacked, request: ResumeFile) -> None:
         jobs, label = self._jobs, unpacked.saved.label
         meta = replace(meta, name=jobs.free_name(meta.name))  # another job may have taken it meanwhile
         jobs.homes_store.save(meta)
         home = jobs.new_home(meta, self._context.me, token)
-        home.terminal.typed = home.terminal.taken = label.input_bytes
-        if label.input_ended or (detach and not meta.tty):
-            home.terminal.eof_at = label.input_bytes
-        home.terminal.awaited = not detach  # or a fast writer would outrun the kept output before anybody reads it
+        ends = request.detach and not request.keep_input
+        if mark := input_mark(replace(label, input_ended=label.input_ended or ends)):
+            home.continue_input(mark)
+        else:
+            home.terminal.typed = home.terminal.taken = label.input_bytes
+        home.terminal.awaited = not request.detach  # or a fast writer would outrun the kept output before it is read
 
     async def _await_reader(self, home: HomeJob) -> None:
         await until(self._context, lambda: home.terminal.attached or not home.terminal.awaited, READER_S)

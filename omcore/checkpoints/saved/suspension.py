@@ -16,7 +16,8 @@ from omcore.checkpoints.recovery.calls import Once
 from omcore.checkpoints.recovery.keeper import holds_copy
 from omcore.checkpoints.recovery.protected import Protected
 from omcore.checkpoints.saved import workspace
-from omcore.checkpoints.saved.file_format import SavedFile, view_of
+from omcore.checkpoints.saved.file_format import Label, SavedFile, view_of
+from omcore.checkpoints.saved.from_file import input_mark
 from omcore.checkpoints.saved.gathering import SETTLE_S
 from omcore.checkpoints.saved.order import Order
 from omcore.checkpoints.saved.restoring import Choices, FileRestorer
@@ -26,6 +27,7 @@ from omcore.common.paths import ASIDE
 from omcore.common.text import mib
 from omcore.errors import IN_A_MOMENT, TRANSIENT, OmError, Refused, UsageError
 from omcore.jobs.home.home_job import HomeJob
+from omcore.jobs.home.input_marks import input_sentence
 from omcore.jobs.registry import Jobs
 from omcore.jobs.waiting import until
 from omcore.moves.driver.migrate import Migrator
@@ -77,7 +79,7 @@ class Suspensions:
         save = Save(home.id, str(await asyncio.to_thread(self.file_of(home.id).resolve)), tcp=request.tcp)
         order = Order(home, save, request.reason, unasked=request.reason in UNASKED)
         view = await self._once(object(), lambda: self._saver.save(order))
-        return f"{view.name} is suspended: {mib(view.size_bytes)} on the disk of {view.node}."
+        return f"{view.name} is suspended: {mib(view.size_bytes)} on the disk of {view.node}. {view.note}".rstrip()
 
     async def resume(self, request: Resume) -> str:
         """Resume a job here, and move it to the chosen or the best node."""
@@ -111,11 +113,13 @@ class Suspensions:
             choices = Choices(f"omview resume {name}", request.as_is, request.put_back)
             async with self._restorer.unpacked(saved, choices) as unpacked:
                 if request.dry:
-                    return f"{name} can resume. Nothing was changed."
+                    return f"{name} can resume. Nothing was changed. {unpacked.note}".rstrip()
                 node = self._choose(home, request.on, view_of(saved.label, 0).memory_bytes)
                 record = await self._next_record(home)
                 meta = replace(home.meta, files="ship") if unpacked.libraries else home.meta
-                note = await self._restorer.restore(unpacked, meta, record, lambda: self._reopen(home, record))
+                note = await self._restorer.restore(
+                    unpacked, meta, record, lambda: self._reopen(home, record, saved.label)
+                )
         with contextlib.suppress(OSError):  # it is then deleted with the job's directory
             await asyncio.to_thread(path.unlink)
         if unpacked.libraries:
@@ -124,9 +128,8 @@ class Suspensions:
         self._context.cluster.event("back", name, "resumed")
         home.terminal.tell(Notice(f"{name} has resumed", routine=True))
         stays = await self._move(home, node, asked=bool(request.on))
-        return " ".join(
-            filter(None, (f"{name} has resumed on {self._context.cluster.name(home.runner)}.", stays, note))
-        )
+        resumed = f"{name} has resumed on {self._context.cluster.name(home.runner)}."
+        return " ".join(filter(None, (resumed, stays, note, input_sentence(home))))
 
     def _choose(self, home: HomeJob, on: str, size: int) -> NodeId:
         if on not in ("", "home"):
@@ -146,13 +149,15 @@ class Suspensions:
         record = Record(home.id, CopyState.RUNNING, epoch, self._context.me, epoch.generation, book.token, epoch)
         return replace(record, before=book.before)
 
-    async def _reopen(self, home: HomeJob, record: Record) -> None:
+    async def _reopen(self, home: HomeJob, record: Record, label: Label) -> None:
         book = home.machine.book
         if isinstance(job := home.checkpoints, Protected):  # keepers deleted its checkpoints at the suspension
             job.write(replace(job.ledger, counted=()))
             job.due = self._context.now()
         left = tuple(one for one in book.leftovers if one.node != self._context.me or one.duty is Duty.DEPOSE)
-        home.terminal.begin_again(forget_input=False)
+        mark = input_mark(label)
+        # It is behind the terminal if it was suspended while a restart replayed its input.
+        home.continue_input(mark, forget=mark is not None and label.input_bytes < home.terminal.forgotten)
         book = replace(book, generation=record.generation, owner=self._context.me, epoch=record.epoch)
         home.reopen(replace(book, last=0, leftovers=left, end=None))
         # With a time limit the job would be lost if the disk answered after all.

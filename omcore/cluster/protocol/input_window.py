@@ -28,6 +28,10 @@ class InputWindow:
         """Whether the caller must stop reading input until some is acknowledged."""
         return len(self._kept) >= WINDOW
 
+    def reaches(self, offset: int) -> bool:
+        """Return whether the input can continue at `offset` without a gap or a repetition."""
+        return self._start <= offset <= self.end
+
     def add(self, data: bytes) -> None:
         """Append input."""
         self._kept += data

@@ -68,11 +68,13 @@ class HomeJob(HomeJobState):
             return 1.0
         return self.context.patience(journal.owner, journal.move.dest if journal.move else None)
 
-    def about(self) -> About:
-        """Return the description of the job that is sent to its runner."""
+    def about(self, input_bytes: int | None = None) -> About:
+        """Return the description of the job for its runner, or for an image that holds `input_bytes` of its input."""
         meta = self.meta
         about = About(meta.name, meta.command, meta.user, meta.cwd, meta.tty, meta.files, checkpoints=meta.checkpoints)
         about = replace(about, request=meta.request)
+        if input_bytes is not None and 0 not in meta.tty:
+            about = replace(about, input=self.terminal.mark_at(input_bytes))
         age_s = max(0.0, time.time() - meta.started)
         wishes = tuple(" ".join(meta.wishes.words).split())
         return checked_about(replace(about, locked=meta.locked, wishes=wishes, moves=meta.moves, age_s=age_s))
@@ -402,6 +404,7 @@ class HomeJob(HomeJobState):
         for progress in tuple(self._tracks.values()):
             progress.ended(Step.BACK, self.context.now(), MigrationError(why))
         if self.suspended:  # its terminal waits
+            self.terminal.mark = self.about(self.terminal.taken).input
             self.terminal.tell(requests.Notice(self.notice, routine=True))
             self.context.cluster.event("set", self.meta.name, end.text)
             self.context.changed()

@@ -5,6 +5,7 @@ from __future__ import annotations
 import time
 
 from omcore.jobs.home.exit_messages import kind_of_end
+from omcore.jobs.home.input_marks import input_note
 from omcore.jobs.home.state import HomeJobState
 from omcore.types import DoubtView, JobState, JobView, Movable
 from omcore.types.saved import FOR_ROOM
@@ -30,7 +31,9 @@ def job_view(home: HomeJobState, state: JobState, doubt: DoubtView | None) -> Jo
         stdio=tty,
         attached=home.terminal.attached,
         status=home.status,
-        note=home.with_remark(_end_note(home) or home.note or home.waits_for),
+        note=home.with_remark(
+            _end_note(home) or "; ".join(filter(None, (home.note or home.waits_for, input_note(home))))
+        ),
         checkpoints=home.checkpoints.view() if home.checkpoints else None,
         movable=Movable.NO if home.end else movable,
         doubt=doubt,
@@ -53,6 +56,8 @@ def _note_about(home: HomeJobState) -> str:
         return "waiting"
     if home.end is not None and home.end.of_files:
         return "files"
+    if input_note(home):
+        return "input"
     return "files" if home.note and home.note == home.files_note and not home.farewell else ""
 
 

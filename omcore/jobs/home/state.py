@@ -24,6 +24,7 @@ from omcore.moves.state_machine.home_state import HomeState
 from omcore.moves.state_machine.inputs import Input
 from omcore.moves.state_machine.records import End, Epoch, How, Journal
 from omcore.types import JobId, NodeId, Protection, replace
+from omcore.types.input_mark import InputMark
 
 log = logging.getLogger(__name__)
 
@@ -69,6 +70,7 @@ class HomeJobState(ABC):
         self._file = JournalFile(directory / JOURNAL)
         self.terminal = Terminal(directory, self.context.config.keep_log_bytes, meta.began)
         self.terminal.awaited = bool(meta.part_of)
+        self.terminal.mark = meta.input
         self.deputy_signals = 0  # of a part: the number of the last signal that its deputy passed on
         self.waits_for = ""  # names the unresponsive nodes that run parts of the job
         self.runner: NodeId = journal.owner
@@ -103,6 +105,17 @@ class HomeJobState(ABC):
             yield
         finally:
             self.launching = False
+
+    def continue_input(self, mark: InputMark | None, forget: bool = False) -> None:
+        """Prepare the terminal for an image with this mark.  `forget`: the input since then cannot be replayed."""
+        self.terminal.begin_again(forget, mark)
+        if mark != self.meta.input:
+            self.write_down(replace(self.meta, input=mark))
+
+    def note_end_of_input(self, taken: int) -> None:
+        """Record that the job has all of its input, so that the next engine does not ask for more."""
+        if self.meta.input and not self.meta.input.ended and taken == self.terminal.eof_at:
+            self.write_down(replace(self.meta, input=InputMark(taken, None, taken, closed=True)))
 
     def release_files(self) -> None:
         """Close the journal and the logs of an ended job that nobody reads; they open again when they are needed."""

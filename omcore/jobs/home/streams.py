@@ -60,6 +60,7 @@ class HomeStreams:
         self.family = Family()  # of a part
         self.on_family: set[Callable[[], None]] = set()
         self.heard = 0.0
+        self.taken = 0  # of the input, by the runner's last report; less than the terminal's during a replay
         self._asked = 0.0
         self._urgent = False  # query the runner at the next tick
         self._await: End | None = None
@@ -123,8 +124,9 @@ class HomeStreams:
             self.terminal.adopt_input(message.taken, message.sig_taken)
         self.heard = self._context.now()
         self._urgent = False
-        self.started = True
+        self.started, self.taken = True, message.taken
         self.terminal.took_input(message.taken)
+        self._home.note_end_of_input(message.taken)
         if self._home.checkpoints:
             self._home.checkpoints.took_input(message.taken, message.hello)
         self.terminal.took_signals(message.sig_taken)

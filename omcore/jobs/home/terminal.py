@@ -16,6 +16,7 @@ from __future__ import annotations
 
 import contextlib
 import signal
+import zlib
 from collections import deque
 from collections.abc import Callable
 from pathlib import Path
@@ -26,6 +27,7 @@ from omcore.cluster.protocol.codec import CHUNK
 from omcore.cluster.protocol.frames import STREAMS
 from omcore.common.file_server import Stalled
 from omcore.jobs.home.stream_files import MOST_SIGNALS, LogFile, SignalFile
+from omcore.types.input_mark import InputMark
 
 WINDOW = 256 * 1024
 """Bytes of a stream that may be in flight between two parties."""
@@ -69,7 +71,12 @@ class Terminal:
         self._seen_before = dict.fromkeys(STREAMS, 0)  # the highest offsets shown before a rewind
         self._acked = dict.fromkeys(STREAMS, 0)
         self._synced = dict.fromkeys(STREAMS, 0)
-        self._pending: deque[tuple[int, bytes]] = deque()
+        self._pending: deque[tuple[int, bytes, int | None]] = deque()  # offset, data, checksum of all before
+        self._crc: int | None = 0  # up to `typed`
+        self._size = 0  # see `InputMark`
+        self.mark: InputMark | None = None  # the job has at least this; None: a new terminal appends its input
+        self._follows_runner = True  # `typed` is unknown, so the runner's count replaces it
+        self.feeders: set[Viewer] = set()  # the deputies that provide input
         self.typed = 0
         self.taken = 0
         self.eof_at: int | None = None
@@ -246,6 +253,7 @@ class Terminal:
 
     def detach(self, viewer: Viewer) -> None:
         """Detach a deputy, so that the job no longer waits for it."""
+        self.feeders.discard(viewer)
         if self._seats.pop(viewer, None):
             for name in STREAMS:
                 self._acknowledge(name)
@@ -286,12 +294,39 @@ class Terminal:
             return
         start = self.typed
         if data:
-            self._pending.append((start, data))
+            self._pending.append((start, data, self._crc))
+            self._crc = None if self._crc is None else zlib.crc32(data, self._crc)
             self.typed += len(data)
         if eof:
             self.eof_at = self.typed
         if data or eof:
             self.on_input(start, data, eof)
+
+    def announce(self, size: int) -> None:
+        """Note that the whole input has at least `size` bytes."""
+        self._size = size
+
+    def withdraw_eof(self) -> None:
+        """Take back an end of the input that the job has not got, unless the input was announced to end there."""
+        if not 0 < self._size == self.eof_at:
+            self.eof_at = None
+
+    def mark_at(self, offset: int) -> InputMark:
+        """Return the mark for a job that has its input up to `offset`."""
+        offset = min(offset, self.typed)
+        crc = self._crc if offset == self.typed else None
+        for start, data, before in self._pending if offset < self.typed else ():
+            if before is not None and start <= offset < start + len(data):
+                crc = zlib.crc32(data[: offset - start], before)
+        if self.eof_at is not None:
+            return InputMark(offset, crc, self.eof_at, closed=True)
+        size = max(self.typed, self._size)
+        return InputMark(offset, crc, size, self.mark is not None and self.mark.closed and self.mark.size == size)
+
+    @property
+    def expected(self) -> InputMark | None:
+        """The mark up to which a new terminal must skip its input, if any."""
+        return self.mark_at(self.typed) if self.mark and self.eof_at is None else None
 
     @property
     def next_typed(self) -> int:
@@ -302,7 +337,7 @@ class Terminal:
         """Return the input offsets that deputies need to know."""
         offset, size = self._wanted
         return requests.InputState(
-            self.next_typed, self.taken, again, size if offset == self.typed else 0, self._closed
+            self.next_typed, self.taken, again, size if offset == self.typed else 0, self._closed, self.expected
         )
 
     def want(self, offset: int, size: int) -> None:
@@ -324,7 +359,7 @@ class Terminal:
             return
         self.taken = min(offset, self.typed)
         while self._pending and self._pending[0][0] + len(self._pending[0][1]) <= self.taken:
-            self.on_forget(*self._pending.popleft())
+            self.on_forget(*self._pending.popleft()[:2])
         self.tell(self.input_state())
 
     @property
@@ -332,21 +367,39 @@ class Terminal:
         """The offset before which input can no longer be resent."""
         return self._pending[0][0] if self._pending else self.typed
 
-    def begin_again(self, forget_input: bool) -> None:
-        """Prepare for a restart from a checkpoint.  Pending signals are renumbered when the runner reports."""
+    def begin_again(self, forget_input: bool, mark: InputMark | None = None) -> None:
+        """Prepare to continue from an image with this mark.  Pending signals are renumbered when the runner reports."""
         self._early = [*(signum for _, signum in self._signals), *(self._early or ())]
         self._signals.clear()
         self.signal_seq = 0
         self._keep_signals()
         if forget_input:
             self._pending.clear()
-            self.typed, self.taken, self.eof_at = 0, 0, None
+            self.typed, self.taken, self.eof_at, self._crc = 0, 0, None, 0
+        self.mark, self._follows_runner = mark, mark is None
+        if mark:
+            self._advance(mark)
+
+    def _advance(self, mark: InputMark) -> None:
+        """Continue the input at `mark`, unless more of it is known here."""
+        if mark.offset > self.typed:
+            self._pending.clear()
+            self.typed, self.taken, self._crc = mark.offset, mark.offset, mark.crc
+        self._size = self._size or mark.size
+        if mark.ended and mark.offset == self.typed:
+            self.type(self.typed, b"", eof=True)
 
     def adopt_input(self, taken: int, sig_taken: int) -> None:
         """Adopt the runner's first input counters, which are all that is known after an engine restart."""
         first, early, self._early = self._early is not None, self._early or (), None
-        gap = taken > self.typed
-        self.typed = max(self.typed, taken)
+        before = self.typed
+        if mark := self.mark:
+            whole = mark.closed and taken >= mark.size and not self.feeders  # the rest was in its image
+            self._advance(InputMark(taken, None, taken, closed=True) if whole else mark)
+        if self._follows_runner and taken > self.typed:
+            self.typed, self._crc = taken, None
+        self._follows_runner = mark is None  # a terminal that skips to `typed` relies on it
+        gap = self.typed > before or (first and mark is not None)
         if first or gap:
             # Until now, input from a deputy that was ahead of us was ignored, and a new deputy had no offset.
             self.tell(self.input_state(again=gap))
@@ -358,7 +411,7 @@ class Terminal:
 
     def resend_input(self, taken: int, sig_taken: int) -> None:
         """Resend all input and signals that the runner has not taken."""
-        for start, data in tuple(self._pending):
+        for start, data, _ in tuple(self._pending):
             skip = max(0, taken - start)
             if skip < len(data):
                 self.on_input(start + skip, data[skip:], False)

@@ -39,6 +39,7 @@ class ResumeFile(msgspec.Struct, frozen=True):
     put_back: bool = False
     dry: bool = False
     command: str = ""  # for hints: how the user tries again
+    keep_input: bool = False  # with `detach`: an unfinished standard input waits for an `Attach`, instead of ending
 
 
 class Suspend(msgspec.Struct, frozen=True):

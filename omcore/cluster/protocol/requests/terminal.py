@@ -6,6 +6,7 @@ import msgspec
 
 from omcore import older_wording
 from omcore.types import JobId
+from omcore.types.input_mark import ByteCount, InputMark
 
 
 class Attach(msgspec.Struct, frozen=True):
@@ -50,6 +51,8 @@ class Attached(msgspec.Struct, frozen=True):
     name: str = ""
     descriptors: bool = False  # the engine knows `RunSpec.descriptors`
     shown: dict[str, int] = {}  # how far terminals before have got each stream; after a restart some of it comes again
+    expected: InputMark | None = None  # a new terminal gives the input from its start, and skips it up to here
+    fed: bool = False  # another terminal provides that input
 
 
 class Output(msgspec.Struct, frozen=True):
@@ -80,6 +83,7 @@ class Input(msgspec.Struct, frozen=True):
     offset: int
     data: bytes
     eof: bool = False
+    size: ByteCount | None = None  # announces that the whole input has at least this many bytes
 
 
 class InputState(msgspec.Struct, frozen=True):
@@ -94,6 +98,7 @@ class InputState(msgspec.Struct, frozen=True):
     again: bool = False
     wanted: int = 0  # bytes that a part waits for, of an input that it shares with its job
     closed: tuple[int, int, int] = (-1, -1, -1)  # where a part has closed its input, output and errors; -1: not
+    expected: InputMark | None = None  # see `Attached`
 
 
 class CloseOutput(msgspec.Struct, frozen=True):
