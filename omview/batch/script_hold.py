@@ -13,19 +13,27 @@ import threading
 from collections.abc import Callable
 
 from omcore.host.linux import procfs, ptrace
+from omview.terminal.caller import is_shell
 
 HELD = (signal.SIGTERM, signal.SIGUSR1)
 
 
-def _script_processes() -> list[int]:
-    """Return the processes between slurmstepd and us; none if it is not above us."""
+def _script_processes() -> tuple[list[int], bool]:
+    """Return the processes between slurmstepd and us, and whether they are certainly all of the script's."""
     found, pid = list[int](), os.getppid()
     while status := procfs.status_or_empty(pid):
         if status["Name"] == "slurmstepd":
-            return found
+            return found, True
         found.append(pid)
         pid = int(status["PPid"])
-    return found if pid else []  # /proc may hide root's processes
+    # hidepid or a PID namespace hides slurmstepd.  Only with the former are all that we see below it.
+    return found if pid else [], not any(map(_may_be_script, found))
+
+
+def _may_be_script(pid: int) -> bool:
+    with contextlib.suppress(OSError):
+        return is_shell(pid) or b"\0SLURM_JOB_ID=" in b"\0" + procfs.read(pid, "environ")
+    return False
 
 
 class ScriptHold:
@@ -33,10 +41,10 @@ class ScriptHold:
 
     def __init__(self, signalled: Callable[[int], object]) -> None:
         self._signalled = signalled
-        self._pids = _script_processes()
+        self._pids, certain = _script_processes()
         self._released = False
         self._threads: list[threading.Thread] = []
-        self.refused = False  # the kernel does not let us trace them
+        self.unsure = not certain  # or the kernel does not let us trace them
         for pid in self._pids:
             tried = threading.Event()
             self._threads.append(threading.Thread(target=self._trace, args=(pid, tried), daemon=True))
@@ -47,7 +55,7 @@ class ScriptHold:
         try:
             ptrace.ptrace(ptrace.SEIZE, pid)
         except ptrace.SeizeError:
-            self.refused = True
+            self.unsure = True
             return
         finally:
             tried.set()
