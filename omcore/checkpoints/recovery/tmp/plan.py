@@ -170,6 +170,10 @@ class TmpPlanner:
         """The directories that the job knows only as the way to one below, which may hold those of many jobs."""
         return {os.path.dirname(path) for path in self._names.paths if self._was_directory(path)}
 
+    @functools.cached_property
+    def _versions(self) -> set[tuple[str, int, int]]:
+        return {(os.path.basename(path), entry.size, entry.mtime) for path, entry in self.entries.items()}
+
     def _was_directory(self, path: str) -> bool:
         return path in self.entries and stat.S_ISDIR(self.entries[path].mode)
 
@@ -201,7 +205,9 @@ class TmpPlanner:
             return "others"
         if self._is_stale(path, here):
             return "job"
-        if not entry and self._ran_here(path) and info.st_ctime_ns < restart.at_ns - _SLACK_NS:
+        # Renaming a directory does not change the ctime of what is in it.
+        known = entry or (os.path.basename(path), here.size, here.mtime) in self._versions
+        if not known and self._ran_here(path) and info.st_ctime_ns < restart.at_ns - _SLACK_NS:
             return "others"  # it was there at the freeze, and was left out
         own = self._in_own_directory(path)
         if not (own or named or self._is_near(path)):
