@@ -86,12 +86,21 @@ def test_the_cut_is_set_aside_and_can_be_taken_back_and_repeated(work, log, tmp_
 
 @pytest.mark.parametrize(
     "change",
-    ["echo 22 >log", ": >log", "cp -p log new; mv new log", "mv log a; echo 2 >>a; ln -s a log"],
+    ["echo 22 >log", ": >log", "cp -p log new; mv new log"],
 )
 def test_a_file_that_was_written_anew_is_not_in_the_way(work, log, change):
     files = saved(work)
     subprocess.run(["sh", "-c", change], cwd=work, check=True)
     assert Planner(HERE, files).plan() == Planner(replace(HERE, put_back=True), files).plan() == []
+
+
+@pytest.mark.parametrize("change", ["mv log a; echo 2 >>a; ln -s a log", "rm log; mkdir log"])
+def test_a_name_that_is_another_kind_of_file_is_named_and_never_touched(work, log, change):
+    files = saved(work)
+    subprocess.run(["sh", "-c", change], cwd=work, check=True)
+    with pytest.raises(Refused, match="log has been written"):
+        Planner(replace(HERE, put_back=True), files).plan()
+    assert Planner(replace(HERE, put_back=True, as_is=True), files).plan() == []
 
 
 def test_a_file_of_another_program_or_disk_is_never_cut(work, log):

@@ -42,6 +42,14 @@ def is_another(file: Saved, path: str) -> bool:
     return not is_same_inode(file, path) and _has_other_content(file, path, info)
 
 
+def is_another_kind(file: Saved, path: str) -> bool:
+    """Return whether a name now leads to another kind of file, or is another symbolic link; raises OSError."""
+    if file.stamp is None or not os.path.lexists(path):
+        return False
+    kind = stat.S_IFMT(os.lstat(path).st_mode)
+    return kind != stat.S_IFMT(file.stamp.mode) or (kind == stat.S_IFLNK and not is_same_inode(file, path))
+
+
 def differs(log: Saved) -> bool:
     """Return whether a log's namesake on another disk is not a copy of it; raises OSError."""
     if (info := _plain(log.path)) is None:

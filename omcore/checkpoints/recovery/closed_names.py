@@ -13,7 +13,7 @@ from collections.abc import Callable, Collection, Iterator, Sequence
 from itertools import islice
 from pathlib import Path
 
-from omcore.checkpoints.recovery.closed_changes import is_another
+from omcore.checkpoints.recovery.closed_changes import is_another, is_another_kind
 from omcore.checkpoints.recovery.closed_logs import MOST_NAMES, in_and_below, is_listed, on_known_ways
 from omcore.checkpoints.recovery.inodes import born_ns, stamp_of
 from omcore.checkpoints.recovery.names_in_memory import mentioned, occurring
@@ -56,6 +56,10 @@ class Names:
         """Return the files that the job knew by name, other than its logs, whose names now lead to other files."""
         others = [file for path, file in self.before.items() if path not in self._logs and is_another(file, path)]
         return self.named(self._near(others))
+
+    def of_another_kind(self) -> list[Saved]:
+        """Return the names that the job knew and that no copy can restore, such as a link that leads elsewhere now."""
+        return self.named(self._near([file for path, file in self.before.items() if is_another_kind(file, path)]))
 
     def made(self, at_ns: int) -> list[Saved]:
         """Return what is new since `at_ns` and may be the job's work, with its present stamp."""

@@ -74,12 +74,12 @@ class ClosedFiles:
 
     def _ask(self, changes: Sequence[Change]) -> None:
         restart = self._restart
-        self.changed = _describe(changes)
+        self.changed = _describe(changes, restart.image)
         if restart.running or restart.as_is or not changes:
             return
         keep = restart.with_option("--as-is")
         if lacking := [change for change in changes if not change.steps]:
-            text = f"{_describe(lacking)}, which cannot undo that, and the job may {_risk(lacking)}."
+            text = f"{_describe(lacking, restart.image)}, which cannot undo that, and the job may {_risk(lacking)}."
             raise Refused(text, f"Undo it yourself; or, if it does not matter to the job: {keep}")
         if not restart.put_back:
             back = f"If the job did all that, undo it: {restart.with_option('--put-back')}"
@@ -139,6 +139,9 @@ class ClosedFiles:
                 yield _change(file, "grown", "cut")
             elif closed_changes.was_read_and_rewritten(file, now) or closed_changes.is_another(file, now):
                 yield _change(file, "been written", "replace", possible=file.copied)
+        for file in self._names.of_another_kind():
+            if self._is_here(file.path):
+                yield Change(file.path, "been written")
         for file in self._names.exchanged():
             if self._is_here(file.path) and not self._was_open(file.path):
                 seen.add(file.path)
@@ -194,13 +197,13 @@ def _risk(changes: Sequence[Change]) -> str:
     return next(risk for how, risk in _RISKS.items() if any(change.how == how for change in changes))
 
 
-def _describe(changes: Sequence[Change]) -> str:
+def _describe(changes: Sequence[Change], image: str) -> str:
     """Say which closed files have changed and how, briefly enough to leave room for a hint."""
     clauses: list[str] = []
     for how in _RISKS:
         if paths := [change.path for change in changes if change.how == how]:
             clauses.append(f"{_list(paths, whole=not clauses)} {'have' if paths[1:] else 'has'} {how}")
-    return f"{' and '.join(clauses)} since the checkpoint" if clauses else ""
+    return f"{' and '.join(clauses)} since {image}" if clauses else ""
 
 
 def _list(paths: Sequence[str], whole: bool = True) -> str:

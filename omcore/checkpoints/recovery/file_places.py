@@ -69,7 +69,7 @@ class Places:
     def guard(self, path: str) -> None:
         """Raise `Refused` for a path that a restart must not touch."""
         if self._leads_elsewhere(path):
-            text = f"{clean(path, 200)} leads elsewhere than at the checkpoint."
+            text = f"{clean(path, 200)} leads elsewhere than at {self._restart.image}."
             raise Refused(text, self._restart.after("If there is a new link on that path, move it away"))
 
     def _leads_elsewhere(self, path: str) -> bool:

@@ -126,7 +126,7 @@ class Planner:
         lacking = any(os.path.dirname(file.path) == path and not file.copied for file in self._saved.closed)
         # In /tmp, which a reboot empties, `ClosedFiles` names what is missing.
         if (node.partial or lacking) and not (self._restart.as_is or place_of(path)):
-            text = f"{name} is gone, with files that were closed and are not in the checkpoint."
+            text = f"{name} is gone, with files that were closed and are not in {self._restart.image}."
             raise Refused(
                 text, f"Put it back; or, if the job needs none of them: {self._restart.with_option('--as-is')}"
             )
@@ -155,7 +155,9 @@ class Planner:
                 yield Step("create", file)
                 return
             else:
-                text = f"{name} is gone, and the checkpoint has no copy of it." if own else f"{name} is not here."
+                text = (
+                    f"{name} is gone, and {self._restart.image} has no copy of it." if own else f"{name} is not here."
+                )
                 raise Refused(text, self._restart.after("Put it back"))
         now = self.now(file.path)
         if not os.path.isfile(now):
@@ -166,11 +168,11 @@ class Planner:
                 self._grown.append(file)
             yield from self._mode(file, os.stat(now).st_mode, asked=True)
         elif same is None:
-            text = f"{name} may have changed since the checkpoint, which has nothing to compare it with."
+            text = f"{name} may have changed since {self._restart.image}, which has nothing to compare it with."
             raise Refused(text, f"If it is the same, or has only grown: {self._restart.with_option('--as-is')}")
         else:
             how = "another size" if os.path.getsize(now) != file.size else "other content"
-            yield from self._exchange(file, f"{name} has {how} than at the checkpoint.", "")
+            yield from self._exchange(file, f"{name} has {how} than at {self._restart.image}.", "")
 
     def _same(self, file: Saved, path: str, renamed: bool) -> bool | None:
         """Return whether a file begins with the content that the job was reading; None if nobody can tell."""
@@ -261,7 +263,7 @@ class Planner:
     def _insist_on_log(self, file: Saved) -> None:
         if self._restart.as_is:
             return
-        text = f"{clean(file.path, 200)} no longer holds what the job had written at the checkpoint."
+        text = f"{clean(file.path, 200)} no longer holds what the job had written at {self._restart.image}."
         back = (
             f"To get that back: {self._restart.with_option('--put-back')}" if file.spare is not None else "Put it back"
         )
@@ -315,7 +317,7 @@ class Planner:
         was = stat.S_IMODE(file.stamp.mode) if file.stamp else now & ~0o777 | file.mode & 0o777
         if now == was:
             return
-        text = f"{clean(file.path, 200)} has the mode {now:o}, and had {was:o} at the checkpoint."
+        text = f"{clean(file.path, 200)} has the mode {now:o}, and had {was:o} at {self._restart.image}."
         if os.geteuid() not in (0, os.stat(self.now(file.path)).st_uid) or (asked and not self._places.own(file.path)):
             raise Refused(text, self._restart.after("Have that changed"))
         if asked and not self._restart.put_back:
@@ -358,5 +360,5 @@ class Planner:
         for path in (*reversed(above(step.file.path)), step.file.path):
             uid = os.lstat(self.now(path)).st_uid if os.path.lexists(self.now(path)) else 0
             if uid not in (os.geteuid(), 0) and not step.trusts(path, uid):
-                text = f"{clean(path, 200)} belongs to another user than at the checkpoint."
+                text = f"{clean(path, 200)} belongs to another user than at {self._restart.image}."
                 raise Refused(text, self._restart.after("Have it moved away"))

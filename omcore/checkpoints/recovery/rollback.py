@@ -135,7 +135,7 @@ def _changed_since(restart: Restart, saved: SavedFiles) -> tuple[str, ...]:
     for entry in entries(working, MOST_LOOKED_AT):
         with contextlib.suppress(OSError):
             info = entry.stat(follow_symlinks=False)
-            own = entry.path in known or any(entry.path.startswith(path + "/") for path in restart.hidden)
+            own = entry.path in known or any((entry.path + "/").startswith(path + "/") for path in restart.hidden)
             if stat.S_ISREG(info.st_mode) and info.st_size and info.st_mtime_ns > restart.at_ns and not own:
                 found.append(entry.path)
     return tuple(found)

@@ -78,7 +78,9 @@ class FileRestorer:
             for needs in every:
                 await self._check_node(saved, node_fit.unplanned(needs, listed, choices.as_is, mounted), choices)
             files = Restart(str(images), hidden, label.host == host_tag(), choices.as_is, put_back=choices.put_back)
-            files = replace(files, command=choices.command, at_ns=int(label.saved_at * 1e9), rested=rested)
+            files = replace(
+                files, command=choices.command, at_ns=int(label.saved_at * 1e9), rested=rested, image="the save"
+            )
             files = await asyncio.to_thread(tmp_files.with_places, files, saved)
             if not (files.same_node or choices.as_is):
                 await asyncio.to_thread(_check_volumes, saved, listed, choices)

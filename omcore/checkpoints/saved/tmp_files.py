@@ -53,8 +53,10 @@ def with_places(restart: Restart, saved: SavedFile) -> Restart:
 
 
 def _ours_beside(path: Path) -> Iterator[str]:
-    """Yield the saves beside this one and what belongs to them, if they are in /tmp, where no image lists them."""
-    for name, info in listing(str(path.parent)) if place_of(str(path)) else ():
+    """Yield the saves beside this one and what belongs to them.  A later one could pass for the job's work."""
+    for name, info in listing(str(path.parent)):
+        if not place_of(name) and Path(name).suffix != path.suffix:
+            continue  # each look may cost a call to a file server
         with contextlib.suppress(OSError):
             file, large = Path(name), stat.S_ISREG(info.st_mode) and info.st_size > _LEAST_SAVE_BYTES
             if file.name.startswith(IMAGES_PREFIX) or (large and is_saved_job(file)):

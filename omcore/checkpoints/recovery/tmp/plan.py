@@ -314,7 +314,7 @@ class TmpPlanner:
         if entry.uid != os.geteuid() != 0 and here.same_content(entry.state()):
             plan.same.append(path)  # it was another user's before, whose number a pod does not see
         elif path in self._names.paths:
-            text = f"{clean(path, 200)} belongs to another user than at the checkpoint."
+            text = f"{clean(path, 200)} belongs to another user than at {self.restart.image}."
             raise Refused(text, self.restart.after("Have it moved away"))
 
     def _decide(self, verdicts: dict[str, Verdict], plan: Plan) -> None:
