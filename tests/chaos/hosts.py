@@ -108,7 +108,7 @@ class Host:
 
     async def ready(self) -> SocketClient:
         """Connect as soon as its engine answers."""
-        async with asyncio.timeout(60):
+        async with asyncio.timeout(120):  # a fault after the end of a move may just have stalled it for a minute
             while True:
                 with contextlib.suppress(OmError):
                     return await self.client()
