@@ -139,6 +139,7 @@ def test_after_sigkill_it_resumes_from_its_last_save(site):
     site.root("pkill -KILL -u ana", work.state("BatchHost"))
     work.ends()
     work.type(f"scontrol requeue {work.job}")
+    work.logged("resumed")  # a file that is made before could be the job's own work
     work.ends_as_undisturbed()
 
 
@@ -150,6 +151,7 @@ def test_a_program_that_gets_slurms_sigterm_itself_is_not_taken_for_finished(sit
     site.root("pkill -TERM -u ana", work.state("BatchHost"))
     work.ends()
     work.type(f"scontrol requeue {work.job}")
+    work.logged("resumed")  # a file that is made before could be the job's own work
     work.ends_as_undisturbed()
 
 

@@ -57,7 +57,8 @@ def allocation_with_logout(node, work):
 def test_a_job_is_saved_requeued_and_ends_after_a_logout(node, work):
     batch = allocation_with_logout(node, work)
     pid = (work / "pid").read_text().strip()
-    held = node.on("node1", "find", f"/proc/{pid}/fd", "-lname", "*/state/lock", "-printf", "%l")
+    links = node.on("node1", "sh", "-c", f"readlink /proc/{pid}/fd/* || true")  # descriptors close meanwhile
+    (held,) = (link for link in links.splitlines() if link.endswith("/state/lock"))
     node.on("node1", "sh", "-c", f"kill -USR1 {pid}")
     assert batch.wait(60) == SAVED_STATUS
     assert "and ended" in (work / "saves/log").read_text()

@@ -82,6 +82,8 @@ class Names:
             with contextlib.suppress(OSError):
                 info = os.lstat(path)
                 recent = saved.all_names or (born_ns(path) or info.st_mtime_ns) >= at_ns - _SLACK_NS
+                # An older image lists no names, and its release let users signal a job by an empty file.
+                recent = recent and bool(info.st_size or saved.names or saved.all_names)
                 if recent and info.st_uid == os.geteuid() and is_listed(path, info):
                     yield Saved(path, "absent", stamp=stamp_of(path, info, True))
 
