@@ -161,7 +161,7 @@ async def test_after_a_reboot_of_its_home_it_asks_for_its_input(ash, user, work,
         await job.lost()
         assert "waits for its standard input" in (await job.restore()).text
     await job.back()
-    (work / "go").touch()  # it reads what its image holds, beyond the mark
+    (work / "go").touch()  # it reads what its image holds
     assert job.home.view().note_about == "input"
     await user.type("omview attach sim " + ("<other" if restart == "ask" else "</dev/null"), fails=True)
     await user.finish("omview attach sim <in")

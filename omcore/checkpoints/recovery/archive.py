@@ -19,6 +19,7 @@ from pathlib import Path
 import msgspec
 
 from omcore.checkpoints.recovery import changes
+from omcore.checkpoints.recovery.saved_files import path_of
 from omcore.cluster.keys import vault
 from omcore.cluster.keys.vault import CHUNK
 from omcore.cluster.protocol.codec import pack, unpack
@@ -63,11 +64,6 @@ def prepare_to_write() -> None:
     """Load the archive libraries and lower this process's priority, so that packing does not slow the job down."""
     load_libraries()
     os.nice(_NICE)
-
-
-def path_of(directory: int) -> Path:
-    """Return the /proc/self/fd path of an open directory, which may not be reachable by any other path."""
-    return Path(f"/proc/self/fd/{directory}")
 
 
 @bounded

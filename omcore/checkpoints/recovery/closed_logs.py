@@ -30,6 +30,7 @@ LOOK_S = 0.25
 """The time limit for scanning, and again for reading; over a network the count limits alone would allow seconds."""
 _LEAST_LOOKED_AT, _LEAST_READ = 300, 20  # whatever the clock says, or a busy machine would miss a log by chance
 TAIL_BYTES = 4096  # less than for an open log: most of these files are of no concern, and the job is frozen
+_VOLATILE = ("/dev/", "/proc/", "/sys/", "/run/")
 _WORD = re.compile(r"""[^\0\s"'<>|&;()=]+""")
 
 
@@ -154,10 +155,10 @@ class Candidates:
 
 
 def is_listed(path: str, info: os.stat_result) -> bool:
-    """Return False for sockets, the files of packages, and words of a command line such as "." or "/dev/stdout"."""
-    if stat.S_ISSOCK(info.st_mode):
+    """Return False for sockets, the files of the system, and words of a command line such as "." or "/dev/stdout"."""
+    if stat.S_ISSOCK(info.st_mode) or path in PLACES or os.path.dirname(path) == "/":
         return False
-    return os.path.normpath(path) == path and (bool(place_of(path)) or not path.startswith((*SYSTEM, "/dev/")))
+    return os.path.normpath(path) == path and (bool(place_of(path)) or not path.startswith((*SYSTEM, *_VOLATILE)))
 
 
 def in_and_below(root: str, directories: Sequence[str]) -> Iterator[str]:

@@ -140,7 +140,7 @@ class ClosedFiles:
             elif closed_changes.was_read_and_rewritten(file, now) or closed_changes.is_another(file, now):
                 yield _change(file, "been written", "replace", possible=file.copied)
         for file in self._names.of_another_kind():
-            if self._is_here(file.path):
+            if self._is_here(file.path) and file.path not in self._places.in_scratch:
                 yield Change(file.path, "been written")
         for file in self._names.exchanged():
             if self._is_here(file.path) and not self._was_open(file.path):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import zlib
 from collections.abc import Iterator
 
 from omcore.cluster.protocol.codec import CHUNK
@@ -18,6 +19,7 @@ class InputLog:
         self.start = 0
         self.sharing = 1  # on a system engine, the number of one user's jobs that share the limits
         self._data = bytearray()
+        self._crc: int | None = 0  # of all before `start`; None: unknown
         self._sent = 0
 
     @property
@@ -29,8 +31,9 @@ class InputLog:
         """Whether so much input is buffered that a checkpoint should be taken early."""
         return len(self._data) > PRESSING_BYTES // self.sharing
 
-    def add(self, offset: int, data: bytes) -> None:
-        if offset != self.end:
+    def add(self, offset: int, data: bytes, crc_before: int | None) -> None:
+        if offset != self.end or not self._data:
+            self._crc = crc_before
             self.start, self._data = offset, bytearray()
         self._data += data
         self.share(self.sharing)
@@ -41,8 +44,16 @@ class InputLog:
 
     def forget(self, before: int) -> None:
         count = max(0, min(before, self.end) - self.start)
+        self._crc = self.crc_at(self.start + count)
         del self._data[:count]
         self.start += count
+
+    def crc_at(self, offset: int) -> int | None:
+        """Return the checksum of the input up to `offset`, if it is known."""
+        if self._crc is None or not self.start <= offset <= self.end:
+            return None
+        with memoryview(self._data) as data:
+            return zlib.crc32(data[: offset - self.start], self._crc)
 
     def covers(self, start: int, end: int) -> bool:
         return start >= end or (self.start <= start and end <= self.end)

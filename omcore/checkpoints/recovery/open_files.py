@@ -12,7 +12,6 @@ from pathlib import Path
 import msgspec
 
 from omcore.checkpoints.recovery import locks
-from omcore.checkpoints.recovery.archive import path_of
 from omcore.checkpoints.recovery.closed_logs import MOST_NAMES, Candidates, in_and_below, of_the_job
 from omcore.checkpoints.recovery.directories import Directories, is_shared
 from omcore.checkpoints.recovery.inodes import stamp_of
@@ -31,6 +30,7 @@ from omcore.checkpoints.recovery.saved_files import (
     copy,
     is_sparse,
     open_unnoticed,
+    path_of,
     summary,
     tail_of,
 )
@@ -97,6 +97,7 @@ class Found(msgspec.Struct, frozen=True):
     compared: dict[str, Numbers] = {}
     tops: tuple[str, ...] = ()  # see `Candidates.made_in`
     in_tmp: list[Saved] = []  # the closed files there
+    input_bytes: int = 0  # of its standard input, that it has read or that are in the image
 
 
 class Volumes(msgspec.Struct, frozen=True):
@@ -121,8 +122,9 @@ def save(job: Saving, images: int) -> Found:
     """Copy a job's open files while it is frozen; raises OSError or CheckpointFailed."""
     files = OpenFiles(job, path_of(images))
     files.save()
-    files.note_sockets(read_relay(images).get("socket_names", ()))
-    return files.found
+    state = read_relay(images)
+    files.note_sockets(state.get("socket_names", ()))
+    return replace(files.found, input_bytes=state["relay"]["taken"] + len(state["relay"]["queue"]))
 
 
 def finish(found: Found, images: int) -> bytes:

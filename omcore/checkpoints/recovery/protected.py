@@ -23,6 +23,7 @@ from omcore.jobs.home.home_job import TELL_S, HomeJob
 from omcore.jobs.registry import Jobs
 from omcore.moves.state_machine.records import End, Epoch, How
 from omcore.types import CheckpointPolicy, NodeId, Protection, replace
+from omcore.types.input_mark import InputMark
 
 log = logging.getLogger(__name__)
 
@@ -39,6 +40,7 @@ class Counted(msgspec.Struct, frozen=True):
     serial: Serial
     at: float  # seconds since 1970
     keepers: tuple[NodeId, ...]
+    input: InputMark | None = None  # exact, while the one in its description was taken before the freeze
 
 
 class Ledger(msgspec.Struct, frozen=True):
@@ -89,8 +91,15 @@ class Protected:
 
     def about(self) -> bytes:
         """Return the job's serialized description, which a keeper needs to restart it."""
-        about = self.home.about(self._taken if self.home.meta.input else None)
+        about = self.home.about(self.home.terminal.typed if self.home.meta.input else None)
         return pack(replace(about, uid=self.home.meta.uid))
+
+    def mark_at(self, offset: int) -> InputMark | None:
+        """Return the mark for a new checkpoint that holds the input up to `offset`."""
+        if not self.home.meta.input:
+            return None
+        mark = self.home.terminal.mark_at(offset)
+        return mark if mark.crc is not None else replace(mark, crc=self.input.crc_at(mark.offset))
 
     @property
     def lost(self) -> bool:

@@ -98,7 +98,7 @@ class Restarter:
         context, home, name = self._context, job.home, job.home.meta.name
         book = home.machine.book
         survey, silent = await self._survey(job, unasked)
-        counted = {one.serial for one in job.ledger.counted}
+        counted = {one.serial: one for one in job.ledger.counted}
         choice = choose({key: who for key, who in verdict.keepers(survey).items() if key in counted}, request.number)
         idle_s = max(1.0, context.now() - home.streams.heard - ASK_RUNNER_S) if home.streams.heard else 0.0
         cost, risk = choice.cost(idle_s), risk_of(context, silent)
@@ -121,8 +121,9 @@ class Restarter:
             job, self._candidates(job, request, manifest, survey), keep, request, unasked
         )
         about = unpack(manifest.about, About)
+        about = replace(about, input=counted[choice.serial].input or about.input)
         # An older checkpoint does not say whether an empty input had ended, as that of each detached job has.
-        mark = mark_of_image(about, manifest.taken) if about.input or manifest.taken else None
+        mark = mark_of_image(about, manifest.taken + manifest.queued) if about.input or manifest.taken else None
         await self._commit(job, book, node, silent, no_input, mark)
         files = await self._go(job, node, session)
         job.write(replace(job.ledger, counted=tuple(one for one in job.ledger.counted if one.serial <= choice.serial)))

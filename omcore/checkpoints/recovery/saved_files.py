@@ -140,6 +140,11 @@ def summary(saved: SavedFiles) -> bytes:
     return packed
 
 
+def path_of(directory: int) -> Path:
+    """Return the /proc/self/fd path of an open directory, which may not be reachable by any other path."""
+    return Path(f"/proc/self/fd/{directory}")
+
+
 def content_of(images: Path, number: int) -> Path:
     """Return the path of a file's copy among the images."""
     return images / f"saved-file-{number}.img"

@@ -177,6 +177,7 @@ class Saver:
             taken=cut.taken,
             acked=cut.acked,
             files=listed,
+            queued=max(0, files.input_bytes - cut.taken),
         )
         return manifest, cut.at
 

@@ -85,6 +85,7 @@ class Taker:
             await asyncio.to_thread(home.terminal.sync, dict.fromkeys(home.terminal.logs, 0))
             await asyncio.to_thread(sync_path, self._jobs.homes_store.root)
             older, new = job.ledger.counted, Counted(manifest.serial, at, tuple(dict.fromkeys((context.me, runner))))
+            new = replace(new, input=job.mark_at(manifest.taken + manifest.queued))
             job.write(replace(job.ledger, counted=(new, *older), restarts=0))
             faults.point("checkpoint.counted")
             job.input.forget(manifest.taken)

@@ -229,7 +229,7 @@ class FileSaver:
             raise NotMovable(text, "Let the job open that file itself.")
         written = {name: base + len(kept) for name, (base, kept, _) in relay["streams"].items()}
         out, err, tty = (written.get(name, 0) for name in STREAMS)
-        received = relay["taken"] + len(relay["queue"])
+        received = files.input_bytes
         return Label(
             key=secrets.token_bytes(32),
             job=home.id,

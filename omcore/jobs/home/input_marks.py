@@ -1,8 +1,8 @@
 """Finds where the standard input of a job continues after an image, and says if nobody provides it.
 
 Each image carries an `InputMark`.  A new terminal gives the input again from its start, compares it up to the mark, and
-sends the rest (`omview/terminal/resumed.py`).  A mark may lie before the end of what the image holds, since the job's
-pod drops the bytes that it has.  It must never lie after it.
+sends the rest (`omview/terminal/resumed.py`).  The mark must be exact: the job's pod drops what comes before the end of
+the input that it has, even if that is new input.
 """
 
 from __future__ import annotations
@@ -13,14 +13,14 @@ from omcore.types.input_mark import InputMark
 
 
 def mark_of_image(about: About, offset: int, ended: bool = False) -> InputMark | None:
-    """Return the mark of an image that holds the input up to `offset` at least; None if a user types that input."""
+    """Return the mark of an image that holds the input up to `offset`; None if a user types that input."""
     if 0 in about.tty:
         return None
     if ended:
         return InputMark(offset, None, offset, closed=True)
-    if about.input and about.input.offset <= offset:
+    if about.input and about.input.offset == offset:
         return about.input
-    known = about.input or InputMark()  # older releases stored none
+    known = about.input or InputMark()  # older releases stored none, and a new home has only an earlier one
     return InputMark(offset, None if offset else 0, known.size, known.closed)
 
 

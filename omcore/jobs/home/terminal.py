@@ -95,7 +95,7 @@ class Terminal:
         self.on_ack: Callable[[str, int], None] = lambda stream, offset: None
         self.on_input: Callable[[int, bytes, bool], None] = lambda offset, data, eof: None
         self.on_signal: Callable[[int, int], None] = lambda seq, signum: None
-        self.on_forget: Callable[[int, bytes], None] = lambda offset, data: None
+        self.on_forget: Callable[[int, bytes, int | None], None] = lambda offset, data, crc_before: None
         self.on_unsynced: Callable[[], None] = lambda: None
 
     # -- output: runner -> log -> deputies
@@ -359,7 +359,7 @@ class Terminal:
             return
         self.taken = min(offset, self.typed)
         while self._pending and self._pending[0][0] + len(self._pending[0][1]) <= self.taken:
-            self.on_forget(*self._pending.popleft()[:2])
+            self.on_forget(*self._pending.popleft())
         self.tell(self.input_state())
 
     @property
