@@ -15,9 +15,9 @@ from pathlib import Path
 
 import pytest
 
-from omcore.checkpoints.recovery import rollback
-from omcore.checkpoints.recovery.plan_types import Restart
-from omcore.checkpoints.recovery.saved_files import LIST, Node, Saved, SavedFiles, Stamp, content_of
+from omcore.checkpoints.recovery.files import rollback
+from omcore.checkpoints.recovery.files.plan_types import Restart
+from omcore.checkpoints.recovery.files.saved_files import LIST, Node, Saved, SavedFiles, Stamp, content_of
 from omcore.cluster.protocol.codec import pack
 from omcore.errors import Refused
 from omcore.host.users.own_files import write_file

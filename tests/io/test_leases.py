@@ -7,10 +7,10 @@ from contextlib import contextmanager
 
 import pytest
 
-from omcore.checkpoints.recovery import rollback, saved_files
-from omcore.checkpoints.recovery.closed_logs import Candidates
-from omcore.checkpoints.recovery.file_plan import Restart
-from omcore.checkpoints.recovery.saved_files import Saved, SavedFiles
+from omcore.checkpoints.recovery.files import rollback, saved_files
+from omcore.checkpoints.recovery.files.closed_logs import Candidates
+from omcore.checkpoints.recovery.files.file_plan import Restart
+from omcore.checkpoints.recovery.files.saved_files import Saved, SavedFiles
 from omcore.errors import Refused
 from omcore.moves.files import checksum_worker
 from omcore.moves.preflight.connections import stdin_at_eof

@@ -7,7 +7,7 @@ import time
 
 import pytest
 
-from omcore.checkpoints.recovery.directories import Directories, is_shared
+from omcore.checkpoints.recovery.files.directories import Directories, is_shared
 from omcore.common.paths import find_paths
 from omcore.host.linux import procfs, syscalls
 from omcore.moves.files import shares, volumes

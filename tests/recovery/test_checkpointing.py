@@ -12,8 +12,8 @@ from pathlib import Path
 import pytest
 
 from omcore.checkpoints.recovery import archive
+from omcore.checkpoints.recovery.files.open_files import OpenFiles
 from omcore.checkpoints.recovery.keeper import Keeper
-from omcore.checkpoints.recovery.open_files import OpenFiles
 from omcore.cluster.protocol import messages, requests
 from omcore.cluster.protocol.requests import MovePart
 from omcore.errors import CheckpointFailed, OmError, Refused, UsageError

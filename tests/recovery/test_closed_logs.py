@@ -9,12 +9,12 @@ import subprocess
 import msgspec
 import pytest
 
-from omcore.checkpoints.recovery import closed_logs, names_in_memory, rollback
-from omcore.checkpoints.recovery.closed_logs import Candidates
-from omcore.checkpoints.recovery.directories import Directories
-from omcore.checkpoints.recovery.file_plan import Planner
-from omcore.checkpoints.recovery.plan_types import Restart
-from omcore.checkpoints.recovery.saved_files import LIST, Saved, SavedFiles
+from omcore.checkpoints.recovery.files import closed_logs, names_in_memory, rollback
+from omcore.checkpoints.recovery.files.closed_logs import Candidates
+from omcore.checkpoints.recovery.files.directories import Directories
+from omcore.checkpoints.recovery.files.file_plan import Planner
+from omcore.checkpoints.recovery.files.plan_types import Restart
+from omcore.checkpoints.recovery.files.saved_files import LIST, Saved, SavedFiles
 from omcore.cluster.protocol.codec import pack, unpack
 from omcore.errors import Refused
 from omcore.types import CheckpointPolicy, replace

@@ -147,7 +147,9 @@ async def test_a_namesake_on_another_disk_is_never_touched(
 ) -> None:
     await meet(ash, birch)
     for module in ("open_files", "directories"):
-        monkeypatch.setattr(f"omcore.checkpoints.recovery.{module}.identity", lambda _: f"{os.urandom(8).hex()} 1")
+        monkeypatch.setattr(
+            f"omcore.checkpoints.recovery.files.{module}.identity", lambda _: f"{os.urandom(8).hex()} 1"
+        )
     job = await Job.start(ash, work, "out = open('out', 'wb', 0)", on="birch", restart="ask")
     assert f"its files in {work} are on a disk of birch" in await job.checkpoint()
     await birch.reboot()

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from omcore.checkpoints.recovery.saved_files import copy
+from omcore.checkpoints.recovery.files.saved_files import copy
 from omcore.cluster.protocol.requests import ResumeFile
 from omcore.errors import CheckpointFailed, Refused
 from omcore.types import replace
@@ -143,7 +143,7 @@ async def test_names_that_went_and_came_are_named_and_put_back(ash, work, kind, 
 async def test_an_automatic_restart_waits_if_an_input_that_it_never_named_is_gone(
     ash, work, monkeypatch, in_the_freeze
 ):
-    monkeypatch.setattr("omcore.checkpoints.recovery.closed_logs.MOST_ENTRIES", in_the_freeze)
+    monkeypatch.setattr("omcore.checkpoints.recovery.files.closed_logs.MOST_ENTRIES", in_the_freeze)
     shell(work, "mkdir inbox; echo 1 >inbox/unheard-of; touch -d 2001-01-01 inbox/unheard-of")
     job = await Job.start(ash, work, "todo = lambda: os.listdir('inbox')")
     await job.checkpoint()
@@ -166,7 +166,7 @@ async def test_a_job_that_has_not_run_asks_only_for_its_own_work(ash, work):
 async def test_another_disk_must_have_the_jobs_closed_files(ash, work, monkeypatch):
     await (way := Ended(ash, work)).start("put('own.result', 'new')")
     monkeypatch.setattr("omcore.checkpoints.saved.restoring.host_tag", lambda: "another")
-    monkeypatch.setattr("omcore.checkpoints.recovery.directories.identity", lambda _: "another 1")
+    monkeypatch.setattr("omcore.checkpoints.recovery.files.directories.identity", lambda _: "another 1")
     for script in ("rm own.result", "printf old >own.result"):
         shell(work, script)
         assert f"lacks its {work}/own.result" in (await way.refusal(put_back=True)).text

@@ -19,7 +19,7 @@ from pathlib import Path
 import msgspec
 
 from omcore.checkpoints.recovery import changes
-from omcore.checkpoints.recovery.saved_files import path_of
+from omcore.checkpoints.recovery.files.saved_files import path_of
 from omcore.cluster.keys import vault
 from omcore.cluster.keys.vault import CHUNK
 from omcore.cluster.protocol.codec import pack, unpack

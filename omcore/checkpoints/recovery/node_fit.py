@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection
 
-from omcore.checkpoints.recovery.saved_files import SavedFiles
+from omcore.checkpoints.recovery.files.saved_files import SavedFiles
 from omcore.cluster.protocol.codec import pack
 from omcore.cluster.protocol.messages import CheckNeeds
 from omcore.errors import OTHER_FILES, Refused

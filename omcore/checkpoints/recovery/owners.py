@@ -8,7 +8,7 @@ import secrets
 import shutil
 from pathlib import Path
 
-from omcore.checkpoints.recovery.inodes import bytes_below
+from omcore.checkpoints.recovery.files.inodes import bytes_below
 from omcore.cluster.keys.private_files import sync_path
 from omcore.cluster.protocol.codec import unpack
 from omcore.cluster.protocol.messages import Manifest, PrepareRestart, TakeCheckpoint

@@ -7,12 +7,13 @@ import shlex
 import shutil
 from typing import NamedTuple
 
-from omcore.checkpoints.recovery import archive, node_fit, open_files, rollback
+from omcore.checkpoints.recovery import archive, node_fit
 from omcore.checkpoints.recovery.calls import refusing_os_errors
+from omcore.checkpoints.recovery.files import open_files, rollback
+from omcore.checkpoints.recovery.files.plan_types import Restart
+from omcore.checkpoints.recovery.files.saved_files import Saved, SavedFiles, Stamp
+from omcore.checkpoints.recovery.files.spares import SYSTEM
 from omcore.checkpoints.recovery.owners import about_of, new_images, stops
-from omcore.checkpoints.recovery.plan_types import Restart
-from omcore.checkpoints.recovery.saved_files import Saved, SavedFiles, Stamp
-from omcore.checkpoints.recovery.spares import SYSTEM
 from omcore.checkpoints.recovery.store import Entry, Store, open_archives
 from omcore.cluster.protocol.codec import unpack
 from omcore.cluster.protocol.messages import Look, Manifest, Serial

@@ -11,14 +11,15 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import NamedTuple
 
-from omcore.checkpoints.recovery import archive, rollback
+from omcore.checkpoints.recovery import archive
 from omcore.checkpoints.recovery.calls import Once, refusing_os_errors
+from omcore.checkpoints.recovery.files import rollback
+from omcore.checkpoints.recovery.files.open_files import writers
+from omcore.checkpoints.recovery.files.plan_types import Restart
+from omcore.checkpoints.recovery.files.saved_files import some
 from omcore.checkpoints.recovery.keeper import Keeper, holds_copy
-from omcore.checkpoints.recovery.open_files import writers
 from omcore.checkpoints.recovery.owners import ON_DISK, about_of, aside_of, check_whose, new_images, owner_of
-from omcore.checkpoints.recovery.plan_types import Restart
 from omcore.checkpoints.recovery.restart_checks import Prospect
-from omcore.checkpoints.recovery.saved_files import some
 from omcore.checkpoints.recovery.store import open_archives
 from omcore.cluster.protocol.codec import unpack
 from omcore.cluster.protocol.messages import Authority, Look, Manifest, PrepareRestart, RestartNow, Said

@@ -13,10 +13,11 @@ from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import NamedTuple
 
-from omcore.checkpoints.recovery import archive, open_files
+from omcore.checkpoints.recovery import archive
 from omcore.checkpoints.recovery.calls import Once
+from omcore.checkpoints.recovery.files import open_files
+from omcore.checkpoints.recovery.files.open_files import Found, Saving
 from omcore.checkpoints.recovery.keeper import Keeper
-from omcore.checkpoints.recovery.open_files import Found, Saving
 from omcore.checkpoints.recovery.owners import about_of, check_whose, needs_disk, new_images, stops
 from omcore.checkpoints.recovery.store import Entry, open_archives
 from omcore.cluster.protocol.codec import pack, unpack

@@ -20,8 +20,8 @@ from typing import Annotated
 
 import msgspec
 
-from omcore.checkpoints.recovery.names_in_memory import LENGTH_SUFFIX
-from omcore.checkpoints.recovery.saved_files import copy, is_sparse, open_unnoticed
+from omcore.checkpoints.recovery.files.names_in_memory import LENGTH_SUFFIX
+from omcore.checkpoints.recovery.files.saved_files import copy, is_sparse, open_unnoticed
 from omcore.cluster.keys import vault
 from omcore.cluster.keys.private_files import sync_path
 from omcore.cluster.protocol.codec import pack, unpack

@@ -10,8 +10,8 @@ import hashlib
 import os
 from collections.abc import Collection, Iterable
 
-from omcore.checkpoints.recovery.saved_files import open_unnoticed
-from omcore.checkpoints.recovery.spares import SYSTEM
+from omcore.checkpoints.recovery.files.saved_files import open_unnoticed
+from omcore.checkpoints.recovery.files.spares import SYSTEM
 from omcore.checkpoints.saved.file_format import Member, SavedFile, checksum
 from omcore.errors import Refused
 from omcore.moves.files.parcel import DIGEST_BYTES, PERSON, check_path

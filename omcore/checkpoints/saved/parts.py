@@ -13,7 +13,7 @@ import time
 from collections.abc import Iterable
 from pathlib import Path
 
-from omcore.checkpoints.recovery.image_files import AS_REGULAR, ID, MODE, NAME, SIZE
+from omcore.checkpoints.recovery.files.image_files import AS_REGULAR, ID, MODE, NAME, SIZE
 from omcore.checkpoints.saved import workspace
 from omcore.checkpoints.saved.file_format import SavedPart
 from omcore.cluster.protocol.codec import pack, unpack

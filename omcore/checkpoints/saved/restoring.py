@@ -11,11 +11,12 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from pathlib import Path
 from typing import NamedTuple
 
-from omcore.checkpoints.recovery import node_fit, open_files, rollback
+from omcore.checkpoints.recovery import node_fit
+from omcore.checkpoints.recovery.files import open_files, rollback
+from omcore.checkpoints.recovery.files.plan_types import Restart
+from omcore.checkpoints.recovery.files.saved_files import LIST, SavedFiles, above, some
 from omcore.checkpoints.recovery.owners import IN_MEMORY
-from omcore.checkpoints.recovery.plan_types import Restart
 from omcore.checkpoints.recovery.restoring import MARK, report, report_changed
-from omcore.checkpoints.recovery.saved_files import LIST, SavedFiles, above, some
 from omcore.checkpoints.recovery.saving import disk_s
 from omcore.checkpoints.saved import libraries, marks, parts, tmp_files, workspace
 from omcore.checkpoints.saved.file_format import Member, SavedFile, images_of, view_of

@@ -11,12 +11,12 @@ import time
 from pathlib import Path
 from typing import NamedTuple
 
-from omcore.checkpoints.recovery import image_files, open_files
+from omcore.checkpoints.recovery.files import image_files, open_files
+from omcore.checkpoints.recovery.files.saved_files import some
+from omcore.checkpoints.recovery.files.spares import SYSTEM
 from omcore.checkpoints.recovery.owners import IN_MEMORY
 from omcore.checkpoints.recovery.protected import Protected
-from omcore.checkpoints.recovery.saved_files import some
 from omcore.checkpoints.recovery.saving import disk_s, lasting_needs
-from omcore.checkpoints.recovery.spares import SYSTEM
 from omcore.checkpoints.saved import file_format, libraries, parts, tmp_files, workspace
 from omcore.checkpoints.saved.file_format import Label, SavedPart, images_of
 from omcore.checkpoints.saved.gathering import SETTLE_S, Gathering

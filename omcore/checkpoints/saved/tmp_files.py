@@ -1,7 +1,7 @@
 """Decides which closed files in /tmp, /var/tmp and /dev/shm are saved with a job.  Blocking.
 
 A save takes all files that the user has written there since the job began, because Linux does not record who wrote a
-file.  `omcore.checkpoints.recovery.tmp` decides which of them are put back.
+file.  `omcore.checkpoints.recovery.files.tmp` decides which of them are put back.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ import stat
 from collections.abc import Iterator
 from pathlib import Path
 
-from omcore.checkpoints.recovery.plan_types import Restart
+from omcore.checkpoints.recovery.files.plan_types import Restart
 from omcore.checkpoints.saved.file_format import SavedFile, is_saved_job
 from omcore.checkpoints.saved.marks import mark_of
 from omcore.cluster.protocol.codec import unpack

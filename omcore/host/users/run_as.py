@@ -53,7 +53,7 @@ _FREE_RECOVERY = Terms(_HOUR_S, charged=False, recovery=True)
 STEPS = {
     "moves.preflight.steps:look": _FREE,
     "moves.preflight.steps:compare": Terms(),
-    "moves.preflight.changed_numbers:check": _FREE,
+    "moves.preflight.file_numbers.changed_numbers:check": _FREE,
     "adoption.steps:stand": _FREE,
     "adoption.steps:runs": _FREE,
     "adoption.steps:save": Terms(DUMP_S + 20.0, charged=False, capable=True),
@@ -70,11 +70,11 @@ STEPS = {
     "moves.files.scratch:keep": Terms(_HOUR_S, charged=False),
     "moves.files.scratch:spool": _FREE,
     "moves.files.scratch:unspool": _FREE,
-    "checkpoints.recovery.open_files:connections": _FREE_RECOVERY,
-    "checkpoints.recovery.inodes:bytes_below": _FREE_RECOVERY,
-    "checkpoints.recovery.open_files:save": _RECOVERY,
-    "checkpoints.recovery.open_files:finish": _RECOVERY,
-    "checkpoints.recovery.open_files:elsewhere": _RECOVERY,
+    "checkpoints.recovery.files.open_files:connections": _FREE_RECOVERY,
+    "checkpoints.recovery.files.inodes:bytes_below": _FREE_RECOVERY,
+    "checkpoints.recovery.files.open_files:save": _RECOVERY,
+    "checkpoints.recovery.files.open_files:finish": _RECOVERY,
+    "checkpoints.recovery.files.open_files:elsewhere": _RECOVERY,
     "checkpoints.recovery.archive:write": Terms(
         _HOUR_S, recovery=True, prepare="checkpoints.recovery.archive:prepare_to_write"
     ),
@@ -82,10 +82,10 @@ STEPS = {
     "checkpoints.recovery.archive:read": Terms(
         _HOUR_S, charged=False, recovery=True, prepare="checkpoints.recovery.archive:load_libraries"
     ),
-    "checkpoints.recovery.rollback:foresee": _RECOVERY,
-    "checkpoints.recovery.rollback:check": _RECOVERY,
-    "checkpoints.recovery.rollback:carry_out": _RECOVERY,
-    "checkpoints.recovery.rollback:take_back": _FREE_RECOVERY,
+    "checkpoints.recovery.files.rollback:foresee": _RECOVERY,
+    "checkpoints.recovery.files.rollback:check": _RECOVERY,
+    "checkpoints.recovery.files.rollback:carry_out": _RECOVERY,
+    "checkpoints.recovery.files.rollback:take_back": _FREE_RECOVERY,
 }
 
 

@@ -19,7 +19,8 @@ from omcore.errors import CheckpointFailed
 from omcore.host.linux import proc, procfs
 from omcore.jobs.context import JobContext
 from omcore.jobs.network_options import MoveTerms
-from omcore.moves.preflight import changed_numbers, process_state
+from omcore.moves.preflight import process_state
+from omcore.moves.preflight.file_numbers import changed_numbers
 from omcore.moves.preflight.findings import namespaces
 from omcore.moves.preflight.inventory import CLOSED
 from omcore.moves.preflight.needs import Needs

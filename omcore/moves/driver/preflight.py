@@ -29,7 +29,7 @@ from omcore.moves.driver.reachability import Reachability
 from omcore.moves.files import scratch
 from omcore.moves.files.home_mount import mount_checks
 from omcore.moves.files.missing import Lacking, find_lacking
-from omcore.moves.preflight import changed_numbers
+from omcore.moves.preflight.file_numbers import changed_numbers
 from omcore.moves.preflight.needs import Needs
 from omcore.moves.preflight.obstacles import STAYS
 from omcore.moves.preflight.steps import Compare, Look, Seen, compare, look

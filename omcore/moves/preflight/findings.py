@@ -22,8 +22,8 @@ from omcore.moves.preflight import (
     relayed_sockets,
     unopened_paths,
 )
-from omcore.moves.preflight.compared_numbers import compared_files
 from omcore.moves.preflight.descriptors import Descriptors
+from omcore.moves.preflight.file_numbers.compared_numbers import compared_files
 from omcore.moves.preflight.job_facts import Findings, Held, Task
 from omcore.moves.preflight.mappings import Mappings
 from omcore.moves.preflight.outsiders import Members

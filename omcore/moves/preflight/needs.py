@@ -26,9 +26,10 @@ from omcore.host.linux.user_name import user_name
 from omcore.host.processor.history import history_of
 from omcore.host.processor.kind import kind_of
 from omcore.host.processor.rules import TRACED_WORKER
-from omcore.moves.preflight import changed_numbers, priorities
+from omcore.moves.preflight import priorities
 from omcore.moves.preflight.compatibility import FATAL_KERNEL, compare, cpu_checks, criu_says, versions
 from omcore.moves.preflight.elf import build_id
+from omcore.moves.preflight.file_numbers import changed_numbers
 from omcore.moves.preflight.inventory import DEPUTY
 from omcore.moves.preflight.job_facts import ComparedFile, Findings, OpenFile
 from omcore.moves.preflight.obstacles import ON_REQUEST

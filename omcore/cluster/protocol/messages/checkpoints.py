@@ -61,7 +61,7 @@ class Manifest(msgspec.Struct, frozen=True):
     taken: _Count  # of its input
     acked: tuple[_Count, _Count, _Count]  # its output from here on is in the image
     base: Base | None = None  # None: the archive is whole
-    files: bytes = b""  # see `omcore.checkpoints.recovery.saved_files.summary`
+    files: bytes = b""  # see `omcore.checkpoints.recovery.files.saved_files.summary`
     queued: _Count = 0  # input beyond `taken` that is in the image too; an older runner does not tell
 
     @property

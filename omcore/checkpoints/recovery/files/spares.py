@@ -10,8 +10,8 @@ import contextlib
 import os
 from pathlib import Path
 
-from omcore.checkpoints.recovery.inodes import untouched
-from omcore.checkpoints.recovery.saved_files import (
+from omcore.checkpoints.recovery.files.inodes import untouched
+from omcore.checkpoints.recovery.files.saved_files import (
     Saved,
     content_of,
     copy,

@@ -11,12 +11,12 @@ from pathlib import Path
 
 import msgspec
 
-from omcore.checkpoints.recovery import locks
-from omcore.checkpoints.recovery.closed_logs import MOST_NAMES, Candidates, in_and_below, of_the_job
-from omcore.checkpoints.recovery.directories import Directories, is_shared
-from omcore.checkpoints.recovery.inodes import stamp_of
-from omcore.checkpoints.recovery.names_in_memory import series_of
-from omcore.checkpoints.recovery.saved_files import (
+from omcore.checkpoints.recovery.files import locks
+from omcore.checkpoints.recovery.files.closed_logs import MOST_NAMES, Candidates, in_and_below, of_the_job
+from omcore.checkpoints.recovery.files.directories import Directories, is_shared
+from omcore.checkpoints.recovery.files.inodes import stamp_of
+from omcore.checkpoints.recovery.files.names_in_memory import series_of
+from omcore.checkpoints.recovery.files.saved_files import (
     LIST,
     Lock,
     Node,
@@ -34,15 +34,15 @@ from omcore.checkpoints.recovery.saved_files import (
     summary,
     tail_of,
 )
-from omcore.checkpoints.recovery.spares import SYSTEM, Spares, is_installed, with_digest
+from omcore.checkpoints.recovery.files.spares import SYSTEM, Spares, is_installed, with_digest
 from omcore.cluster.protocol.codec import pack
 from omcore.common.libc import checked, libc
 from omcore.common.text import clean, mib
 from omcore.errors import CheckpointFailed
 from omcore.host.linux import proc, procfs
 from omcore.moves.files.volumes import identity
-from omcore.moves.preflight.compared_numbers import compared_paths
 from omcore.moves.preflight.elf import build_id
+from omcore.moves.preflight.file_numbers.compared_numbers import compared_paths
 from omcore.moves.preflight.file_positions import position
 from omcore.moves.preflight.findings import read_sockets
 from omcore.moves.preflight.preflight import fate_of_connections

@@ -13,11 +13,11 @@ from collections.abc import Callable, Collection, Iterator, Sequence
 from itertools import islice
 from pathlib import Path
 
-from omcore.checkpoints.recovery.closed_changes import is_another, is_another_kind
-from omcore.checkpoints.recovery.closed_logs import MOST_NAMES, in_and_below, is_listed, on_known_ways
-from omcore.checkpoints.recovery.inodes import born_ns, stamp_of
-from omcore.checkpoints.recovery.names_in_memory import mentioned, occurring
-from omcore.checkpoints.recovery.saved_files import Saved, SavedFiles
+from omcore.checkpoints.recovery.files.closed_changes import is_another, is_another_kind
+from omcore.checkpoints.recovery.files.closed_logs import MOST_NAMES, in_and_below, is_listed, on_known_ways
+from omcore.checkpoints.recovery.files.inodes import born_ns, stamp_of
+from omcore.checkpoints.recovery.files.names_in_memory import mentioned, occurring
+from omcore.checkpoints.recovery.files.saved_files import Saved, SavedFiles
 from omcore.pods.shim.scratch.files import PLACES
 
 _SLACK_NS = 10**9  # the times of files come from a coarse clock

@@ -6,11 +6,11 @@ import functools
 import os
 from collections.abc import Callable
 
-from omcore.checkpoints.recovery import image_files
-from omcore.checkpoints.recovery.directories import is_shared
-from omcore.checkpoints.recovery.inodes import Renamed
-from omcore.checkpoints.recovery.plan_types import Restart
-from omcore.checkpoints.recovery.saved_files import Saved, SavedFiles, above
+from omcore.checkpoints.recovery.files import image_files
+from omcore.checkpoints.recovery.files.directories import is_shared
+from omcore.checkpoints.recovery.files.inodes import Renamed
+from omcore.checkpoints.recovery.files.plan_types import Restart
+from omcore.checkpoints.recovery.files.saved_files import Saved, SavedFiles, above
 from omcore.common.text import clean
 from omcore.errors import Refused
 

@@ -12,7 +12,7 @@ import os
 import struct
 from collections.abc import Iterable
 
-from omcore.checkpoints.recovery.saved_files import Lock, check_not_leased
+from omcore.checkpoints.recovery.files.saved_files import Lock, check_not_leased
 from omcore.host.linux import proc, procfs
 
 _FLOCK = struct.Struct("HHQQi4x")

@@ -7,7 +7,7 @@ import re
 from collections.abc import Iterable
 from pathlib import Path
 
-from omcore.checkpoints.recovery.names_in_memory import chunks
+from omcore.checkpoints.recovery.files.names_in_memory import chunks
 from omcore.pods.shim.scratch.files import PLACES, place_of
 
 _MOST_TEXTS = 100_000

@@ -11,9 +11,9 @@ import stat
 from collections.abc import Iterator
 from pathlib import Path
 
-from omcore.checkpoints.recovery.closed_logs import TAIL_BYTES, named_in
-from omcore.checkpoints.recovery.inodes import born_ns, is_same_inode
-from omcore.checkpoints.recovery.saved_files import Saved, SavedFiles, digest_of, open_unnoticed, tail_of
+from omcore.checkpoints.recovery.files.closed_logs import TAIL_BYTES, named_in
+from omcore.checkpoints.recovery.files.inodes import born_ns, is_same_inode
+from omcore.checkpoints.recovery.files.saved_files import Saved, SavedFiles, digest_of, open_unnoticed, tail_of
 
 
 def was_appended_to(file: Saved, path: str) -> bool:

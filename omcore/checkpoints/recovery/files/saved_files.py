@@ -114,7 +114,7 @@ class SavedFiles(msgspec.Struct, frozen=True):
     siblings: tuple[Saved, ...] = ()  # closed ones that may be its work too, copied in case they are deleted
     began_ns: int = 1 << 62  # the job's start
     locks: tuple[Lock, ...] = ()
-    compared: dict[str, Numbers] = {}  # see `omcore.moves.preflight.compared_numbers`
+    compared: dict[str, Numbers] = {}  # see `omcore.moves.preflight.file_numbers.compared_numbers`
 
     @property
     def opened(self) -> tuple[Saved, ...]:

@@ -13,8 +13,8 @@ import stat
 from collections.abc import Iterator
 from pathlib import Path
 
-from omcore.checkpoints.recovery.plan_types import Step
-from omcore.checkpoints.recovery.saved_files import Node, Stamp, content_of, copy
+from omcore.checkpoints.recovery.files.plan_types import Step
+from omcore.checkpoints.recovery.files.saved_files import Node, Stamp, content_of, copy
 from omcore.cluster.keys.private_files import sync_path
 from omcore.pods.shim.scratch.safe_files import Handle, Spot
 

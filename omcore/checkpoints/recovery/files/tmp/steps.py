@@ -10,8 +10,8 @@ import stat
 
 import msgspec
 
-from omcore.checkpoints.recovery.saved_files import copy
-from omcore.checkpoints.recovery.tmp.plan import Plan, TmpPlanner, some_paths
+from omcore.checkpoints.recovery.files.saved_files import copy
+from omcore.checkpoints.recovery.files.tmp.plan import Plan, TmpPlanner, some_paths
 from omcore.cluster.protocol import frames
 from omcore.common.libc import checked, libc
 from omcore.common.text import clean

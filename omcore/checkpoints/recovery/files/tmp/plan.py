@@ -19,11 +19,11 @@ from typing import Literal
 
 import msgspec
 
-from omcore.checkpoints.recovery.inodes import born_ns
-from omcore.checkpoints.recovery.names_in_memory import mentioned
-from omcore.checkpoints.recovery.plan_types import Restart
-from omcore.checkpoints.recovery.saved_files import SavedFiles
-from omcore.checkpoints.recovery.tmp.names import Names, sources_of, way_to
+from omcore.checkpoints.recovery.files.inodes import born_ns
+from omcore.checkpoints.recovery.files.names_in_memory import mentioned
+from omcore.checkpoints.recovery.files.plan_types import Restart
+from omcore.checkpoints.recovery.files.saved_files import SavedFiles
+from omcore.checkpoints.recovery.files.tmp.names import Names, sources_of, way_to
 from omcore.common.text import clean
 from omcore.errors import ImageRefused, Refused
 from omcore.host.linux import procfs

@@ -14,7 +14,7 @@ import struct
 from collections.abc import Collection, Iterator, Sequence
 from pathlib import Path
 
-from omcore.checkpoints.recovery.name_patterns import fitting, pattern_at
+from omcore.checkpoints.recovery.files.name_patterns import fitting, pattern_at
 
 MOST_PASSES = 20
 SEARCHED_BYTES, LEAST_PASSES = 1 << 30, 2

@@ -13,13 +13,13 @@ from pathlib import Path
 
 import msgspec
 
-from omcore.checkpoints.recovery import file_steps, image_files
-from omcore.checkpoints.recovery.file_plan import Planner
-from omcore.checkpoints.recovery.inodes import entries
-from omcore.checkpoints.recovery.plan_types import Restart, Step
-from omcore.checkpoints.recovery.saved_files import LIST, Node, Saved, SavedFiles, Stamp
-from omcore.checkpoints.recovery.tmp import steps as tmp_steps
-from omcore.checkpoints.recovery.tmp.plan import TmpPlanner
+from omcore.checkpoints.recovery.files import file_steps, image_files
+from omcore.checkpoints.recovery.files.file_plan import Planner
+from omcore.checkpoints.recovery.files.inodes import entries
+from omcore.checkpoints.recovery.files.plan_types import Restart, Step
+from omcore.checkpoints.recovery.files.saved_files import LIST, Node, Saved, SavedFiles, Stamp
+from omcore.checkpoints.recovery.files.tmp import steps as tmp_steps
+from omcore.checkpoints.recovery.files.tmp.plan import TmpPlanner
 from omcore.cluster.protocol.codec import unpack
 from omcore.common.text import clean
 from omcore.errors import Refused

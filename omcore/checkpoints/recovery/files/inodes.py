@@ -11,7 +11,7 @@ from collections import deque
 from collections.abc import Iterable, Iterator
 from itertools import islice
 
-from omcore.checkpoints.recovery.saved_files import Saved, Stamp, above
+from omcore.checkpoints.recovery.files.saved_files import Saved, Stamp, above
 from omcore.common.libc import libc
 
 MOST_SEARCHED = 20_000

@@ -8,7 +8,7 @@ import os
 from collections.abc import Container, Iterable, Iterator
 from pathlib import Path
 
-from omcore.checkpoints.recovery.saved_files import Saved
+from omcore.checkpoints.recovery.files.saved_files import Saved
 from omcore.pods.shim import criu_images
 from omcore.pods.shim.scratch import image as scratch_image
 

@@ -11,14 +11,14 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Literal, NamedTuple
 
-from omcore.checkpoints.recovery import closed_changes
-from omcore.checkpoints.recovery.closed_logs import MOST_ENTRIES, MOST_NAMES
-from omcore.checkpoints.recovery.closed_names import Names, is_directory
-from omcore.checkpoints.recovery.file_places import Places
-from omcore.checkpoints.recovery.inodes import born_ns, entries, stamp_of, untouched
-from omcore.checkpoints.recovery.open_files import writers
-from omcore.checkpoints.recovery.plan_types import Action, Restart, Step
-from omcore.checkpoints.recovery.saved_files import Saved, SavedFiles, above
+from omcore.checkpoints.recovery.files import closed_changes
+from omcore.checkpoints.recovery.files.closed_logs import MOST_ENTRIES, MOST_NAMES
+from omcore.checkpoints.recovery.files.closed_names import Names, is_directory
+from omcore.checkpoints.recovery.files.file_places import Places
+from omcore.checkpoints.recovery.files.inodes import born_ns, entries, stamp_of, untouched
+from omcore.checkpoints.recovery.files.open_files import writers
+from omcore.checkpoints.recovery.files.plan_types import Action, Restart, Step
+from omcore.checkpoints.recovery.files.saved_files import Saved, SavedFiles, above
 from omcore.common.text import clean
 from omcore.errors import Refused
 from omcore.pods.shim.scratch.files import place_of

@@ -13,13 +13,13 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import BinaryIO
 
-from omcore.checkpoints.recovery import locks
-from omcore.checkpoints.recovery.closed_plan import ClosedFiles
-from omcore.checkpoints.recovery.file_places import Places
-from omcore.checkpoints.recovery.inodes import is_same_inode, untouched
-from omcore.checkpoints.recovery.open_files import writers
-from omcore.checkpoints.recovery.plan_types import Restart, Step
-from omcore.checkpoints.recovery.saved_files import (
+from omcore.checkpoints.recovery.files import locks
+from omcore.checkpoints.recovery.files.closed_plan import ClosedFiles
+from omcore.checkpoints.recovery.files.file_places import Places
+from omcore.checkpoints.recovery.files.inodes import is_same_inode, untouched
+from omcore.checkpoints.recovery.files.open_files import writers
+from omcore.checkpoints.recovery.files.plan_types import Restart, Step
+from omcore.checkpoints.recovery.files.saved_files import (
     Node,
     Saved,
     SavedFiles,
@@ -30,7 +30,7 @@ from omcore.checkpoints.recovery.saved_files import (
     some,
     tail_of,
 )
-from omcore.checkpoints.recovery.spares import with_digest
+from omcore.checkpoints.recovery.files.spares import with_digest
 from omcore.common.text import clean
 from omcore.errors import Refused
 from omcore.pods.shim.caches.network_mounts import NetworkMounts, refresh

@@ -16,10 +16,10 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from itertools import chain, islice
 from pathlib import Path
 
-from omcore.checkpoints.recovery.inodes import born_ns, stamp_of
-from omcore.checkpoints.recovery.names_in_memory import mentioned
-from omcore.checkpoints.recovery.saved_files import Saved, Stamp, open_unnoticed, tail_of
-from omcore.checkpoints.recovery.spares import SYSTEM
+from omcore.checkpoints.recovery.files.inodes import born_ns, stamp_of
+from omcore.checkpoints.recovery.files.names_in_memory import mentioned
+from omcore.checkpoints.recovery.files.saved_files import Saved, Stamp, open_unnoticed, tail_of
+from omcore.checkpoints.recovery.files.spares import SYSTEM
 from omcore.host.linux import proc, procfs
 from omcore.pods.shim.scratch.files import PLACES, place_of
 

@@ -6,7 +6,7 @@ from typing import Literal, NamedTuple
 
 import msgspec
 
-from omcore.checkpoints.recovery.saved_files import Saved
+from omcore.checkpoints.recovery.files.saved_files import Saved
 from omcore.pods.shim.scratch.files import place_of
 
 Action = Literal["rename", "make", "create", "cut", "replace", "remove", "rmdir", "chmod"]

@@ -7,8 +7,8 @@ import os
 import stat
 from collections.abc import Iterable
 
-from omcore.checkpoints.recovery.inodes import entries, stamp_of
-from omcore.checkpoints.recovery.saved_files import Node, Saved, above
+from omcore.checkpoints.recovery.files.inodes import entries, stamp_of
+from omcore.checkpoints.recovery.files.saved_files import Node, Saved, above
 from omcore.moves.files.volumes import identity, is_served, servers
 from omcore.pods.shim.caches.network_mounts import NetworkMounts
 from omcore.types import replace
