@@ -267,6 +267,13 @@ def test_control_c_ends_the_command_and_exec_alike(two: LabStatus) -> None:
     assert terminal.end() == -signal.SIGINT
 
 
+def test_closing_the_terminal_ends_the_command(two: LabStatus) -> None:
+    terminal = Terminal(*exec_words(two, "sh", "-c", f"echo ready; exec sleep {SECONDS}"))
+    terminal.expect(b"ready")
+    os.close(terminal.master)
+    assert os.waitstatus_to_exitcode(os.waitpid(terminal.pid, 0)[1]) == -signal.SIGHUP
+
+
 def test_control_z_stops_and_fg_goes_on(two: LabStatus) -> None:
     shell = Terminal("bash", "--norc", "--noprofile", "-i")
     shell.type(b"PS1='$ '; " + " ".join(exec_words(two, "sh", "-c", "'echo rea''dy; exec cat'")).encode() + b"\n")

@@ -124,7 +124,8 @@ def _supervise(child: int, terminal: int | None) -> int:
             return os.waitstatus_to_exitcode(state)
         got = signal.sigwaitinfo(heard)
         # from the kernel (code > 0): the terminal has told the command already, it is in the foreground too
-        if got.si_signo != signal.SIGCHLD and got.si_code <= 0:
+        hangup = got.si_signo == signal.SIGHUP and os.getsid(0) == os.getpid()  # only the session's leader is told
+        if got.si_signo != signal.SIGCHLD and (got.si_code <= 0 or hangup):
             with suppress(ProcessLookupError):
                 os.kill(child, got.si_signo)
 
