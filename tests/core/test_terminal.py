@@ -214,6 +214,16 @@ def test_the_input_window_is_bounded(terminal: Seen) -> None:
     assert terminal.typed == 2 * WINDOW + 2
 
 
+def test_input_that_did_not_fit_is_asked_for_again(terminal: Seen) -> None:
+    terminal.adopt_input(0, 0)
+    terminal.type(0, bytes(WINDOW + 1), False)  # of a terminal that has gone
+    terminal.attach(viewer := Viewer(), (0, 0, 0))
+    terminal.type(WINDOW + 1, bytes(WINDOW), False)
+    terminal.took_input(1)
+    terminal.took_input(2)
+    assert [(one.typed, one.again) for one in viewer.states()] == [(WINDOW + 1, True), (WINDOW + 1, False)]
+
+
 def test_nothing_comes_after_the_end_of_input(terminal: Seen) -> None:
     terminal.type(0, b"abc", True)
     terminal.type(3, b"d", False)

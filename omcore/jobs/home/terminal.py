@@ -77,6 +77,7 @@ class Terminal:
         self.mark: InputMark | None = None  # the job has at least this; None: a new terminal appends its input
         self._follows_runner = True  # `typed` is unknown, so the runner's count replaces it
         self.feeders: set[Viewer] = set()  # the deputies that provide input
+        self._dropped = False  # input did not fit, and must be asked for again
         self.typed = 0
         self.taken = 0
         self.eof_at: int | None = None
@@ -291,6 +292,7 @@ class Terminal:
             return
         data = data[self.typed - offset :] if offset < self.typed else data
         if self.typed - self.taken + len(data) > 2 * WINDOW:
+            self._dropped = True  # a new deputy's window comes on top of what earlier ones have left
             return
         start = self.typed
         if data:
@@ -360,7 +362,8 @@ class Terminal:
         self.taken = min(offset, self.typed)
         while self._pending and self._pending[0][0] + len(self._pending[0][1]) <= self.taken:
             self.on_forget(*self._pending.popleft())
-        self.tell(self.input_state())
+        again, self._dropped = self._dropped, False
+        self.tell(self.input_state(again))
 
     @property
     def forgotten(self) -> int:
