@@ -153,6 +153,22 @@ async def test_an_automatic_restart_waits_if_an_input_that_it_never_named_is_gon
     assert job.runs_on(ash) == []
 
 
+async def test_a_refusal_names_all_changes_and_its_hint_spares_the_users_files(ash, work, monkeypatch):
+    monkeypatch.setattr("omcore.checkpoints.recovery.files.directories.MOST_CLOSED", 0)  # as in an older directory
+    shell(work, "mkdir run; touch -d 2001-01-01 script.sh run/older.input")
+    setup = "script = open('../script.sh'); put('steps.log', 'one'); name = 'frame%d.data'"
+    await (way := Checkpointed(ash, work / "run")).start(setup)
+    shell(work, "rm run/older.input; echo two >>run/steps.log; touch 4.sh")
+    await way.stop()
+    refusal = await way.refusal()
+    assert "older.input has been deleted and steps.log has grown since" in refusal.text
+    assert refusal.hint.endswith("--as-is --put-back")
+    await until(lambda: way.job.protected.lost_s > 3)  # beyond the delay of the order that carries this age
+    shell(work, "touch run/frame1.data")
+    await way.resume(as_is=True, put_back=True)
+    assert tree(work) == {"run": False, "script.sh": "", "4.sh": "", "run/steps.log": "one", "run/frame1.data": ""}
+
+
 async def test_a_job_that_has_not_run_asks_only_for_its_own_work(ash, work):
     shell(work, "touch -d 2001-01-01 older.input")
     await (way := Ended(ash, work)).start("put('own.result', 'mine'); names = 'older.input', 'proceed'")

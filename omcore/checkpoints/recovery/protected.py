@@ -74,6 +74,7 @@ class Protected:
         self.trouble = ""  # why the last checkpoint or restart failed
         self.confirmed: set[NodeId] = set()  # nodes that told this engine that they know of no newer home
         self.lost_at = self.retry_at = self._context.now()
+        self._ended_at = self.lost_at  # unlike that, also after a restart that failed
         age_s = self.view().age_s
         self.due = self._context.now() + (min(FIRST_S, policy.every_s) if age_s is None else policy.every_s - age_s)
         self.input = InputLog()
@@ -105,6 +106,12 @@ class Protected:
     def lost(self) -> bool:
         """Whether the job is lost, and has a checkpoint to resume from."""
         return self.home.end is not None and self.home.end.how is How.LOST and bool(self.ledger.counted)
+
+    @property
+    def lost_s(self) -> float:
+        """For how long the job has certainly not run; 0 if only the user says that its node is off."""
+        proven = self.lost and not (self.home.hopeful or self.ledger.suspects)
+        return self._context.now() - self._ended_at if proven else 0.0
 
     @property
     def over(self) -> bool:
@@ -151,6 +158,7 @@ class Protected:
         return self.lost or (recent and bool(self.ledger.suspects))
 
     def ended(self) -> None:
+        self._ended_at = self._context.now()
         if self.taking is not None:
             self.taking.cancel()
         if not self.restarting:

@@ -140,7 +140,7 @@ class Restarter:
         nodes = self._candidates(job, request, manifest, survey)
         if not nodes or not choice.keepers.keys() >= set(nodes):
             return
-        look = messages.Look(as_is=request.as_is, put_back=request.put_back, trying=True)
+        look = messages.Look(as_is=request.as_is, put_back=request.put_back, trying=True, lost_s=job.lost_s)
         question = messages.AskStandings(job.home.id, look=look)
         told = (await self._context.ask_all(nodes, question, messages.Standings, LOOK_S)).told
         found = verdict.keepers({node: next(iter(one.jobs), None) for node, one in told.items()})
@@ -198,7 +198,7 @@ class Restarter:
     ) -> tuple[NodeId, str]:
         """Return the first node that is ready to run the job, and its session; else raise the first refusal."""
         order = messages.PrepareRestart(
-            job.by, keep.manifest.serial, job.about(), request.as_is, unasked, request.put_back
+            job.by, keep.manifest.serial, job.about(), request.as_is, unasked, request.put_back, job.lost_s
         )
         refusals = []
         for node in nodes:

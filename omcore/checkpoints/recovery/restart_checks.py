@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import shlex
 import shutil
+import time
 from typing import NamedTuple
 
 from omcore.checkpoints.recovery import archive, node_fit
@@ -117,6 +118,8 @@ class Prospects:
         began_ns = at_ns - int(about_of(manifest).age_s * 1e9)
         private = () if home == self._context.me else manifest.apart
         restart = replace(restart, began_ns=began_ns, private=private, same_places=manifest.apart)
+        if look.lost_s:
+            restart = replace(restart, lost_ns=time.time_ns() - int(look.lost_s * 1e9))
         return replace(restart, put_back=look.put_back, command=_command(manifest), running=look.running, at_ns=at_ns)
 
     async def _check_files(self, entry: Entry, owner: UserRunner, look: Look, saved: SavedFiles) -> str:

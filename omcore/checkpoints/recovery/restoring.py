@@ -105,7 +105,7 @@ class Restorer:
         if holds_copy(before):
             shutil.rmtree(images, ignore_errors=True)
             raise Refused(f"{self._context.info.name} holds a copy of it.", "See: omview ps --stopped")
-        look = Look(as_is=order.as_is, put_back=order.put_back)
+        look = Look(as_is=order.as_is, put_back=order.put_back, lost_s=order.lost_s)
         files = self._keeper.prospects.files_of(entry, look, str(images), home)
         jobs.events.dropped(job)
         session = Session(home, jobs.new_copy(job), manifest, about, owner, files)

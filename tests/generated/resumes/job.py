@@ -156,7 +156,7 @@ class Job(Plain):
         self.hosts.power_off(node)
         if node == self.home:
             self._end(self.terminal, signal.SIGKILL)
-            (self.directory / "terminal" / "output").unlink()  # the manual says to take it from `omview logs` now
+            (self.directory / "terminal" / "output").write_bytes(b"")  # the manual says to use `omview logs` now
 
     def _restart(self, role, runs):
         self.hosts.power_on(self._node(role))

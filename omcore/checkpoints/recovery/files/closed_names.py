@@ -6,6 +6,7 @@ Linux does not record who did that.  A false match costs the user a question, an
 from __future__ import annotations
 
 import contextlib
+import functools
 import os
 import re
 import stat
@@ -17,10 +18,12 @@ from omcore.checkpoints.recovery.files.closed_changes import is_another, is_anot
 from omcore.checkpoints.recovery.files.closed_logs import MOST_NAMES, in_and_below, is_listed, on_known_ways
 from omcore.checkpoints.recovery.files.inodes import born_ns, stamp_of
 from omcore.checkpoints.recovery.files.names_in_memory import mentioned, occurring
-from omcore.checkpoints.recovery.files.saved_files import Saved, SavedFiles
+from omcore.checkpoints.recovery.files.saved_files import Saved, SavedFiles, above
+from omcore.pods.shim.caches.network_mounts import NetworkMounts
 from omcore.pods.shim.scratch.files import PLACES
 
 _SLACK_NS = 10**9  # the times of files come from a coarse clock
+_SERVER_AHEAD_NS = 900 * 10**9  # a file server stamps files by its own clock
 _CACHE = "__pycache__"  # Python makes it again, and checks what it finds there
 
 
@@ -61,26 +64,29 @@ class Names:
         """Return the names that the job knew and that no copy can restore, such as a link that leads elsewhere now."""
         return self.named(self._near([file for path, file in self.before.items() if is_another_kind(file, path)]))
 
-    def made(self, at_ns: int) -> list[Saved]:
-        """Return what is new since `at_ns` and may be the job's work, with its present stamp."""
-        new = self._near(list(self._new(at_ns))) if self._sources else []
+    def made(self, at_ns: int, lost_ns: int) -> list[Saved]:
+        """Return what was made between these times and may be the job's work, with its present stamp."""
+        new = self._near(list(self._new(at_ns, lost_ns))) if self._sources else []
         named = set(self.named(new))
         older = (Path(path) for path, file in self.before.items() if new and not is_directory(file))
         stems = {stem for path in older for stem in (path.name, path.stem)}
-        signs = {file: list(_signs(Path(file.path), stems)) for file in new if file not in named}
+        guessed = (file for file in new if file not in named and self._writes_near(file.path))
+        signs = {file: list(_signs(Path(file.path), stems)) for file in guessed}
         found = occurring([piece for every in signs.values() for sign in every for piece in sign], self._sources)
         return [
             file
             for file in new
-            if file in named or self._is_in_its_directory(file.path) or any(map(found.issuperset, signs[file]))
+            if file in named or self._is_in_its_directory(file.path) or any(map(found.issuperset, signs.get(file, ())))
         ]
 
-    def _new(self, at_ns: int) -> Iterator[Saved]:
-        saved = self._saved
+    def _new(self, at_ns: int, lost_ns: int) -> Iterator[Saved]:
+        saved, mounts = self._saved, NetworkMounts()
         known = {*self.before, *saved.nodes, *saved.sockets, *(file.path for file in saved.opened)}
         for path in sorted({*islice(in_and_below("", saved.searched), 2 * MOST_NAMES), *saved.sizes} - known):
             with contextlib.suppress(OSError):
                 info = os.lstat(path)
+                if born_ns(path) > lost_ns + (_SERVER_AHEAD_NS if mounts.kind_at(path) else 0):
+                    continue
                 recent = saved.all_names or (born_ns(path) or info.st_mtime_ns) >= at_ns - _SLACK_NS
                 # An older image lists no names, and its release let users signal a job by an empty file.
                 recent = recent and bool(info.st_size or saved.names or saved.all_names)
@@ -91,6 +97,15 @@ class Names:
         files = [file for file in files if _CACHE not in file.path.split("/") and self._counts(file.path)]
         known = set(on_known_ways(self._sources, files, self._saved.searched, ())) if self._sources else set()
         return [file for file in files if file in known or file.path in self._logs]
+
+    @functools.cached_property
+    def _workplaces(self) -> set[str]:
+        held = {path for path, node in self._saved.nodes.items() if node.held}
+        return held | {os.path.dirname(file.path) for file in self._saved.files}
+
+    def _writes_near(self, path: str) -> bool:
+        """Return False for a directory from which the job only reads, such as that of its script."""
+        return not self._workplaces.isdisjoint(above(path))
 
     def _is_in_its_directory(self, path: str) -> bool:
         directory = self.before.get(os.path.dirname(path))

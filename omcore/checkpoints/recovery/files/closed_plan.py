@@ -22,6 +22,7 @@ from omcore.checkpoints.recovery.files.saved_files import Saved, SavedFiles, abo
 from omcore.common.text import clean
 from omcore.errors import Refused
 from omcore.pods.shim.scratch.files import place_of
+from omcore.types import replace
 
 How = Literal["been deleted", "been renamed", "grown", "been written", "been made"]
 _RISKS: dict[How, str] = {
@@ -78,14 +79,17 @@ class ClosedFiles:
         if restart.running or restart.as_is or not changes:
             return
         keep = restart.with_option("--as-is")
-        if lacking := [change for change in changes if not change.steps]:
-            text = f"{_describe(lacking, restart.image)}, which cannot undo that, and the job may {_risk(lacking)}."
-            raise Refused(text, f"Undo it yourself; or, if it does not matter to the job: {keep}")
+        text = f"{self.changed}, and the job may {_risk(changes)}."
+        if lacking := [change.path for change in changes if not change.steps]:
+            both = replace(restart, put_back=True).with_option("--as-is")
+            then = f"undo the rest: {both}" if len(lacking) < len(changes) else f"resume: {keep}"
+            names = _list(lacking, os.path.dirname(lacking[0]))
+            raise Refused(text, f"omview cannot undo that for {names}; do so if it matters, then {then}")
         if not restart.put_back:
             back = f"If the job did all that, undo it: {restart.with_option('--put-back')}"
             if restart.rested:
                 back = f"To undo that: {restart.with_option('--put-back')}"
-            raise Refused(f"{self.changed}, and the job may {_risk(changes)}.", f"{back}; or keep it: {keep}")
+            raise Refused(text, f"{back}; or keep it: {keep}")
 
     def _check_other_disk(self, gone: Sequence[Saved]) -> None:
         """Refuse a directory that has the name of the job's, but lacks its files or has other versions of them."""
@@ -151,7 +155,7 @@ class ClosedFiles:
                 yield _change(file, "grown", "cut")
 
     def _made(self, known: set[str]) -> Iterator[Change]:
-        for file in self._names.made(self._restart.at_ns):
+        for file in self._names.made(self._restart.at_ns, self._restart.lost_ns):
             covered = not known.isdisjoint((file.path, *above(file.path)))
             if self._is_here(file.path) and not covered and not self._was_open(file.path):
                 known.add(file.path)
@@ -199,15 +203,17 @@ def _risk(changes: Sequence[Change]) -> str:
 
 def _describe(changes: Sequence[Change], image: str) -> str:
     """Say which closed files have changed and how, briefly enough to leave room for a hint."""
-    clauses: list[str] = []
+    clauses, directory = [], ""
     for how in _RISKS:
         if paths := [change.path for change in changes if change.how == how]:
-            clauses.append(f"{_list(paths, whole=not clauses)} {'have' if paths[1:] else 'has'} {how}")
+            clauses.append(f"{_list(paths, directory)} {'have' if paths[1:] else 'has'} {how}")
+            directory = directory or os.path.dirname(paths[0])
     return f"{' and '.join(clauses)} since {image}" if clauses else ""
 
 
-def _list(paths: Sequence[str], whole: bool = True) -> str:
-    names = [clean(os.path.basename(path), 40) for path in paths[:4]]
-    if whole:
+def _list(paths: Sequence[str], directory: str = "") -> str:
+    """Name a few paths relative to a directory.  Without one, the first is named in full and gives the directory."""
+    names = [clean(os.path.relpath(path, directory or os.path.dirname(paths[0])), 100) for path in paths[:4]]
+    if not directory:
         names[0] = clean(paths[0], 200)
     return ", ".join(names) + (f" and {len(paths) - 4} more" if paths[4:] else "")

@@ -50,6 +50,7 @@ class Restart(msgspec.Struct, frozen=True):
     began_ns: int = 0  # when the job began, by this node's clock
     private: tuple[str, ...] = ()  # scratch directories that its new pod does not share with this node
     same_places: tuple[str, ...] = ()  # scratch directories in which a missing file counts as deleted on purpose
+    lost_ns: int = 1 << 62  # since when the job has certainly not run
     image: str = "the checkpoint"  # what messages call it
 
     def with_option(self, option: str = "") -> str:

@@ -229,7 +229,7 @@ def _without_zeros(fd: int, start: int, end: int) -> Iterator[tuple[int, int]]:
 def some(paths: Sequence[str]) -> str:
     """Format the first few of these file names for a message."""
     names = ", ".join(clean(Path(path).name, 40) for path in paths[:4])
-    return f"{names} and more" if paths[4:] else names
+    return f"{names} and {len(paths) - 4} more" if paths[4:] else names
 
 
 def above(path: str) -> list[str]:

@@ -109,6 +109,7 @@ class Look(msgspec.Struct, frozen=True):
     as_is: bool = False  # these two: see `omcore.cluster.protocol.requests.Restore`
     put_back: bool = False
     trying: bool = False  # it would be tried even if the last one failed
+    lost_s: _Seconds = 0.0  # for how long the job has certainly not run; 0: unknown
 
 
 class AskStandings(msgspec.Struct, frozen=True):
@@ -177,6 +178,7 @@ class PrepareRestart(msgspec.Struct, frozen=True):
     as_is: bool
     unasked: bool  # no person chose this node: the job must find its very working directory
     put_back: bool = False
+    lost_s: _Seconds = 0.0  # see `Look`
 
 
 class RestartNow(msgspec.Struct, frozen=True):

@@ -213,7 +213,7 @@ class TmpPlanner:
         if not (own or named or self._is_near(path)):
             return "others"
         by_others = restart.rested and here.mtime >= restart.at_ns - _SLACK_NS
-        if by_others and (not entry or _has_only_grown(entry, here)):
+        if by_others and (not entry or (self._ran_here(path) and _has_only_grown(entry, here))):
             return "told"
         if own or path in self._written:
             return "job"
