@@ -298,6 +298,7 @@ def test_where_slurm_tracks_by_parents_no_process_escapes():
         work.ends()
         work.until(lambda: not any(word in leftovers(site) for word in ("python", "omview-batch-")))
         work.type(f"scontrol requeue {work.job}")
+        work.logged("resumed", 2)
         work.ends_as_undisturbed()
 
 

@@ -105,7 +105,7 @@ class Restarter:
         source = context.me if context.me in choice.keepers else next(iter(choice.keepers))
         manifest = await context.ask(source, messages.SendCheckpoint(job.by, choice.serial), Manifest, ASK_S)
         check_whose(self._jobs, manifest, home.meta.uid)
-        no_input = not job.input.covers(manifest.taken, home.terminal.forgotten)
+        no_input = not job.input.covers(manifest.taken + manifest.queued, home.terminal.forgotten)
         cost += ", without the input that it got since" if no_input else ""
         if request.dry:
             await self._foresee(job, request, choice, manifest, survey)
