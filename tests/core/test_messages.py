@@ -33,6 +33,7 @@ from omcore.types import (
     RunSpec,
     Series,
 )
+from omcore.types.input_mark import InputMark
 
 CODECS = {"peer": PEER, "control": CONTROL}
 KINDS = [(name, kind) for name, codec in CODECS.items() for kind in codec.kinds.values()]
@@ -72,7 +73,7 @@ def no_nan() -> None:
     st.register_type_strategy(float, st.floats(allow_nan=False, allow_infinity=False))
     st.register_type_strategy(int, st.integers(-(2**63), 2**63 - 1))
     st.register_type_strategy(str, st.text(st.characters(codec="utf-8"), max_size=20))
-    for kind in (CopiedAhead, messages.MemoryUse):
+    for kind in (CopiedAhead, messages.MemoryUse, InputMark, requests.Input):
         st.register_type_strategy(kind, bounded(inspect.type_info(kind)))
     for kind in (
         Resources,
