@@ -5,6 +5,7 @@ from __future__ import annotations
 # The values of `OmError.code`.  They travel between nodes, and never change.
 TRANSIENT = "transient"  # the obstacle passes, so a move is retried a few times
 OTHER_FILES = "other_files"  # a file was missing or differed at the restore
+FILES_CHANGED = "files_changed"  # since its checkpoint, where the job ran; no other node may restart it unasked
 AFTER_ROUNDS = "after_rounds"  # the freeze after copying ahead was rolled back
 NEEDS_CRIU = "needs_criu"  # a node lacks a suitable CRIU
 BUG = "bug"  # a shim has met an error that nobody foresaw

@@ -13,7 +13,8 @@ from tests.generated.test_generated import being, generate
 @pytest.mark.criu
 @pytest.mark.lab
 @pytest.mark.parametrize(
-    ("who", "seeds"), [("user", "3,66,425"), pytest.param("root", "5,7,11,18,27,32,55,1022", marks=pytest.mark.long)]
+    ("who", "seeds"),
+    [("user", "3,66,425"), pytest.param("root", "5,7,11,18,27,32,55,1022,1038", marks=pytest.mark.long)],
 )
 def test_a_resumed_job_is_right_or_stops_with_the_cause(who, seeds):
     status, said = generate("--events", "resumes", "--seeds", seeds, "--shrink", "0", *being(who))

@@ -19,7 +19,7 @@ from omcore.cluster.protocol.requests import Restore
 from omcore.common import faults
 from omcore.common.text import clean
 from omcore.engine.runtime.context import Context
-from omcore.errors import ImageRefused, OmError, PeerUnreachable, Refused, UsageError
+from omcore.errors import FILES_CHANGED, ImageRefused, OmError, PeerUnreachable, Refused, UsageError
 from omcore.jobs.home.doubts import TWICE, lasting
 from omcore.jobs.home.input_marks import input_sentence, mark_of_image
 from omcore.jobs.home.streams import ASK_RUNNER_S
@@ -209,6 +209,8 @@ class Restarter:
             except ImageRefused:
                 raise
             except OmError as error:
+                if error.code == FILES_CHANGED:  # the next node has another /tmp, and would not see the change
+                    raise
                 refusals.append(error)
         hint = f"Name one: omview restore {job.home.meta.name} --on NODE"
         raise refusals[0] if refusals else Refused("No node on which it may run is responding.", hint)

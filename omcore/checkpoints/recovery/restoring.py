@@ -26,7 +26,7 @@ from omcore.cluster.protocol.messages import Authority, Look, Manifest, PrepareR
 from omcore.common import faults
 from omcore.common.text import clean
 from omcore.engine.runtime.handlers import Handlers
-from omcore.errors import CopyDiffers, ImageRefused, OmError, PodError, Refused, WrongProcessor
+from omcore.errors import FILES_CHANGED, CopyDiffers, ImageRefused, OmError, PodError, Refused, WrongProcessor
 from omcore.host.users.run_as import UserRunner
 from omcore.jobs.guests import refuse_guest
 from omcore.jobs.info import About
@@ -114,7 +114,7 @@ class Restorer:
             if before is not None:
                 await before.close()
             await self._unpack(session)
-            await owner.do(rollback.check, files)
+            await _check_files(owner, files)
             undo.pop_all()
         name = secrets.token_hex(16)
         self._sessions[name] = session
@@ -225,6 +225,15 @@ class Restorer:
         (records.root / record.job / MARK).touch()
         session.copy.starter = session.home
         await session.copy.prepare(record, session.owner.account, checked(unpack(manifest.ties, NetworkOptions)))
+
+
+async def _check_files(owner: UserRunner, files: Restart) -> None:
+    try:
+        await owner.do(rollback.check, files)
+    except Refused as no:
+        if no.code or not files.same_node:
+            raise
+        raise Refused(no.text, no.hint, code=FILES_CHANGED) from no
 
 
 def report(outcome: rollback.Outcome, aside: str) -> str:

@@ -32,7 +32,7 @@ from omcore.checkpoints.recovery.files.saved_files import (
 )
 from omcore.checkpoints.recovery.files.spares import with_digest
 from omcore.common.text import clean
-from omcore.errors import Refused
+from omcore.errors import OTHER_FILES, Refused
 from omcore.pods.shim.caches.network_mounts import NetworkMounts, refresh
 from omcore.pods.shim.scratch.files import place_of
 
@@ -55,7 +55,7 @@ class Planner:
         saved, restart = self._saved, self._restart
         for mount in saved.mounts if restart.same_node else ():
             if not (os.path.isdir(mount + "/.") and os.path.ismount(mount)):  # the dot wakes an automounter
-                raise Refused(f"{clean(mount, 200)} is not mounted.", "Mount it.")
+                raise Refused(f"{clean(mount, 200)} is not mounted.", "Mount it.", code=OTHER_FILES)
         mounts, known = NetworkMounts(), (file.path for file in (*saved.opened, *saved.closed, *saved.logs))
         refresh(path for path in (*known, *saved.nodes, *saved.sizes, *saved.searched) if mounts.kind_at(path))
         for path in (*(file.path for file in saved.files), *saved.directories):
