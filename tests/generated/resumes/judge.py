@@ -68,6 +68,8 @@ def is_unchanged(steps):
 def _may_stop(step, how, subject):
     if how == "empty":  # a checkpoint at home lacks the closed files there
         return step[:2] == ("crash", "home")
+    if step[0] == "crash" and habit_of(subject) == "table":  # a closed input looks like a log that got its first line
+        return True
     return how != "logout" and not (how == "grow" and habit_of(subject) in INPUTS)
 
 
