@@ -42,17 +42,17 @@ def test_every_habit_and_change_is_drawn_and_many_cases_have_no_change():
 @pytest.mark.parametrize(
     ("step", "said", "kinds"),
     [
-        ("save node1 replace:work/feed", "/work/feed.dat differs", []),
-        ("save node1 replace:work/feed", "/work/log.dat differs", ["mismatch"]),
-        ("save node1 grow:work/feed", "/work/feed.dat differs", ["mismatch"]),
-        ("save node1 empty:tmp", "/tmp/sub is gone", ["mismatch"]),
-        ("crash guest use:work/parts", "/work/parts-0.dat is gone", []),
-        ("crash guest use:work/log", "/work/log.dat differs", ["asked"]),
+        ("save node1 replace:work/feed", "work/feed.dat differs", []),
+        ("save node1 replace:work/feed", "work/log.dat differs", ["mismatch"]),
+        ("save node1 grow:work/feed", "work/feed.dat differs", ["mismatch"]),
+        ("save node1 empty:tmp", "tmp/sub is gone", ["mismatch"]),
+        ("crash guest use:work/parts", "work/parts-0.dat is gone", []),
+        ("crash guest use:work/log", "work/log.dat differs", ["asked"]),
         ("suspend node1", "it failed", ["mismatch"]),
     ],
 )
 def test_a_refusal_must_name_a_change_that_justifies_it(step, said, kinds):
-    assert [one.kind for one in judge_refusal(tuple(step.split()), said, "/{}".format)] == kinds
+    assert [one.kind for one in judge_refusal(tuple(step.split()), said, str)] == kinds
 
 
 def test_a_run_fails_if_too_many_unchanged_cases_ask():
