@@ -18,6 +18,7 @@ from omcore.config import DEFAULT_PORT, parse_config
 from omcore.errors import LabError
 
 HOST_ROOT = "/run/omview-lab"  # in each host, on its own tmpfs: everything that belongs to that host alone
+COMMANDS = f"{HOST_ROOT}/bin"
 ENGINE_LOG = f"{HOST_ROOT}/engine.log"
 MAX_HOSTS = 100
 COVERED = ("/tmp", "/run", "/dev/shm")  # each host has its own
@@ -71,7 +72,7 @@ def host_uptime_s(number: int) -> int:
 def default_engine() -> tuple[str, ...]:
     """Return the command that starts an engine from this installation."""
     if os.access(os.path.join(os.path.dirname(sys.executable), "omview"), os.X_OK):
-        return ("omview", "serve")  # the hosts' PATH begins there
+        return ("omview", "serve")  # see `COMMANDS`
     return (sys.executable, "-m", "omview", "serve")
 
 
@@ -91,9 +92,9 @@ def host_environment(base: Mapping[str, str], name: str) -> dict[str, str]:
     ):
         env[variable] = f"{HOST_ROOT}/{folder}"
     env["HOSTNAME"] = name
-    ours = os.path.dirname(sys.executable)
-    path = env.get("PATH") or os.defpath
-    env["PATH"] = path if path.split(":")[0] == ours else f"{ours}:{path}"
+    # Only omview goes first.  Its Python, without the user's packages, is the last resort.
+    places = COMMANDS, *(env.get("PATH") or os.defpath).split(":"), os.path.dirname(sys.executable)
+    env["PATH"] = ":".join(dict.fromkeys(places))
     return env
 
 

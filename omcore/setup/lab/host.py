@@ -6,6 +6,7 @@ import os
 import shutil
 import signal
 import socket
+import sys
 from collections.abc import Mapping
 from contextlib import suppress
 from typing import NoReturn
@@ -17,6 +18,7 @@ from omcore.host.users.namespace import enter_user_namespace
 from omcore.setup.lab import cached_view, variety
 from omcore.setup.lab import namespaces as ns
 from omcore.setup.lab.cluster import (
+    COMMANDS,
     COVERED,
     ENGINE_LOG,
     HOST_ROOT,
@@ -79,6 +81,8 @@ def _set_up(plan: Plan, number: int) -> None:
     before = os.umask(0o077)
     for folder in ("", "state", "run", "config", "cache"):
         os.mkdir(os.path.join(HOST_ROOT, folder))
+    os.mkdir(COMMANDS)
+    os.symlink(os.path.join(os.path.dirname(sys.executable), "omview"), f"{COMMANDS}/omview")
     if state >= 0:
         target = find_paths(env).state
         target.parent.mkdir(parents=True, exist_ok=True)
