@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import os
+import shlex
 import time
 from collections.abc import Sequence
 
@@ -133,7 +135,12 @@ def _find(view: ClusterView, kept: Sequence[CheckpointView], word: str) -> JobVi
     """Find a job in the view or by its checkpoints, because no node lists a job whose home is gone."""
     known = {one.job: JobView(one.job, one.name, (), "", 0, 0, 0, JobState.LOST) for one in kept}
     known |= {job.id: job for job in view.jobs}
-    return find_job(replace(view, jobs=tuple(known.values())), word)
+    try:
+        return find_job(replace(view, jobs=tuple(known.values())), word)
+    except UsageError as error:
+        if os.path.isfile(word) and all(job.name != word for job in known.values()):
+            error.hint = f"To continue a job that was saved in that file: omview resume {shlex.quote(word)}"
+        raise
 
 
 def _row(one: CheckpointView) -> list[Cell | str]:

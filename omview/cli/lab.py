@@ -16,6 +16,7 @@ from omcore.setup.lab import status as lab_status
 from omcore.setup.lab import up as make_lab
 from omview.cli import progress
 from omview.cli.output import Cell, Column, as_json, print_json, print_table
+from omview.cli.sizes import mebibytes
 from omview.json_text import Json
 
 MIB = 2**20
@@ -42,7 +43,9 @@ def lab() -> None:
     metavar="CORES",
     help="Cores per host, e.g. 0.5; 0 for no limit (default: an equal share of this machine).",
 )
-@click.option("--memory", type=int, metavar="MIB", help="Memory per host (default: no limit).")
+@click.option(
+    "--memory", callback=mebibytes, metavar="SIZE", help="Memory per host: 2G, or a number of MiB (default: no limit)."
+)
 @click.option("--jobs", is_flag=True, help="Start a few demo jobs, too.")
 @click.option(
     "--set",

@@ -17,6 +17,7 @@ from omcore.scheduling.sim.recording import Recording, ReplayReport, replay
 from omview.cli import progress
 from omview.cli.input_files import read_at_most
 from omview.cli.output import Column, as_json, print_json, print_table
+from omview.cli.sizes import mebibytes
 from omview.json_text import Json
 
 MOST_RECORDING_BYTES = 512 << 20
@@ -99,7 +100,14 @@ def gossip(
 )
 @click.option("--speeds", default="1", show_default=True, metavar="S,..", help="Speeds of the nodes, in turn.")
 @click.option("--cores", type=float, default=1.0, show_default=True, metavar="C", help="Cores of each node.")
-@click.option("--mem", type=int, default=64, show_default=True, metavar="MB", help="Memory of a job.")
+@click.option(
+    "--mem",
+    callback=mebibytes,
+    default="64",
+    show_default=True,
+    metavar="SIZE",
+    help="Memory of a job: 2G, or a number of MiB.",
+)
 @policy_option
 @margin_option
 @seed_option

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import contextlib
+
 import click
 
 from omcore.language import units
@@ -28,4 +30,15 @@ def size(ctx: click.Context, param: click.Parameter, value: str | None) -> int:
     number = int(units.parse(value, units.BYTES) or 0)
     if not 0 < number < 1 << 50:
         raise click.BadParameter(f"{ascii(value[:40])} is not a size; examples: 512M, 2G", ctx, param)
+    if units.parse(value, {"": 1}) and number < 1 << 20:
+        click.echo(f"omview: {param.opts[0]} {number} means {number} bytes. For megabytes, write {number}M.", err=True)
     return number
+
+
+def mebibytes(ctx: click.Context, param: click.Parameter, value: str | None) -> int | None:
+    """Return the MiB in "2G", "512M" or a plain number, which means MiB.  The caller checks the range."""
+    if value is None:
+        return None
+    with contextlib.suppress(ValueError):
+        return int(value)
+    return -(-size(ctx, param, value + "M" * (units.parse(value, {"": 1}) is not None)) >> 20)

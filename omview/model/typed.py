@@ -13,7 +13,7 @@ from omcore.language.signals import parse_signal
 TIMES = "For example 03:00, 3am, yesterday 22:15, 2026-11-20 14:00, or 90m, 2h, 3d ago."
 _AGO_UNITS = {unit: size for unit, size in units.SECONDS.items() if unit}  # a bare number is a time of day
 _MOST_AGO_S = 10_000 * units.SECONDS["d"]
-_TIME = re.compile(r"(?:(yesterday|\d{4}-\d\d-\d\d) +)?(\d\d?)(?:[:.]?(\d\d))? *(?:([ap])\.?m\.?)?")
+_TIME = re.compile(r"(?:(yesterday|\d{4}-\d\d-\d\d) +)?(\d\d?)(?:[:.]?(\d\d)(?::(\d\d))?)? *(?:([ap])\.?m\.?)?")
 _QUOTED = re.compile(r"""\\.|'[^']*'|"((?:\\.|[^"\\])*)\"""")
 _FOR_A_SHELL = re.compile(r"[|&;<>()$`*?\[{]|(?:^|\s)[~#]|^\s*(?:\w+=|(?:!|\.|cd|time|exec|source|exit|ulimit)\s)")
 
@@ -25,13 +25,13 @@ def moment(text: str, now: float) -> float:
     if ago_s is not None and ago_s < _MOST_AGO_S:
         return now - ago_s
     found = _TIME.fullmatch(text)
-    if found is None or (found[4] and int(found[2]) > 12):
+    if found is None or (found[5] and int(found[2]) > 12):
         raise UsageError("That is not a time.", TIMES)
-    day, hour, minute, half = found.groups("")
+    day, hour, minute, second, half = found.groups("")
     try:
         base = datetime.fromisoformat(day) if "-" in day else datetime.fromtimestamp(now)
         hours = int(hour) % 12 + 12 * (half == "p") if half else int(hour)
-        then = base.replace(hour=hours, minute=int(minute or 0), second=0, microsecond=0)
+        then = base.replace(hour=hours, minute=int(minute or 0), second=int(second or 0), microsecond=int(second or 0))
         if day == "yesterday" or (not day and then.timestamp() > now):
             then -= timedelta(days=1)
         at = then.timestamp()
