@@ -38,12 +38,12 @@ test-fast: venv ## The tests that need neither CRIU nor root: three minutes at m
 
 test: venv apt criu ## What every change must pass: make check, the fast tests, real moves; 12 to 20 minutes on two cores
 	@$(MAKE) -j2 check compile-tests
-	@bash tools/apt.sh g++
+	@bash tools/apt.sh g++ parallel zsh
 	@$(PYTEST) -rfEs -m "not long"
 
 test-all: venv apt criu ## Every test, also those marked `long`
 	@$(MAKE) -j2 check compile-tests
-	@bash tools/apt.sh g++ $(SLURM) chromium slapd nscd nslcd=libnss-ldapd Rscript=r-base-core node=nodejs python3-sklearn python3-tqdm python3-torch python3-mpi4py
+	@bash tools/apt.sh g++ parallel zsh $(SLURM) chromium slapd nscd nslcd=libnss-ldapd Rscript=r-base-core node=nodejs python3-sklearn python3-tqdm python3-torch python3-mpi4py
 	@$(PYTEST)
 
 # Once and beside the checks; otherwise each worker would compile all tests. The run itself reports errors.

@@ -22,12 +22,14 @@ class OmError(Exception):
     title = "Something failed"
     exit_code = 1
     repeated = False  # it ended a call to another node that was sent more than once
+    node = ""  # the name of the node on which a job has not started
 
-    def __init__(self, text: str, hint: str = "", *, code: str = "") -> None:
+    def __init__(self, text: str, hint: str = "", *, code: str = "", missing: str = "") -> None:
         super().__init__(text)
         self.text = text
         self.hint = hint
         self.code = code
+        self.missing = missing  # the program or directory for lack of which a job has not started
 
     @property
     def transient(self) -> bool:

@@ -9,6 +9,7 @@ from omcore.client.waiting import watch
 from omcore.cluster.protocol import requests
 from omcore.errors import ProtocolError
 from omcore.types import (
+    KNOWS_STEERING,
     NO_CHOICE,
     PACE,
     BoardView,
@@ -44,7 +45,9 @@ from omcore.types import (
     StoppedView,
     TaskState,
     TaskView,
+    replace,
 )
+from omcore.types.queue import MOST_RESULT_WORDS, MOST_TASKS
 
 T = TypeVar("T")
 
@@ -206,7 +209,13 @@ class Client:
 
     def watch(self, *jobs: JobId) -> AsyncIterator[dict[JobId, JobView]]:
         """Follow these jobs or lists until all have ended, or are lost for good."""
-        return watch(self.snapshot, jobs)
+
+        async def look(wanted: set[JobId]) -> ClusterView:
+            view = await self.snapshot()
+            missing = wanted - {job.id for job in view.jobs}
+            return await self.with_results(view, *missing) if missing else view
+
+        return watch(look, jobs)
 
     async def wait(self, job: JobId) -> JobView:
         """Wait until a job or list has ended, and return its final state."""
@@ -227,9 +236,33 @@ class Client:
         """Return the next piece of what a task has printed in its latest run."""
         return await self._one(requests.AskTaskOutput(job, number, offsets), JobOutput)
 
-    async def retry(self, job: JobId) -> str:
-        """Queue the failed and cancelled tasks of a list again; return a message."""
-        return (await self._one(requests.Retry(job), requests.Text)).text
+    async def retry(self, job: JobId, number: int | None = None) -> str:
+        """Queue the failed and cancelled tasks of a list again, or one of them; return a message."""
+        request = requests.Retry(job) if number is None else requests.RetryTask(job, number)
+        return (await self._one(request, requests.Text)).text
+
+    async def cancel_task(self, job: JobId, number: int, signum: int = 15) -> None:
+        """Cancel one task of a list.  If it runs, it gets the signal."""
+        await self._done(requests.CancelTask(job, number, signum))
+
+    async def source(self, job: JobId) -> str:
+        """Return the file from which a list was read, or ""."""
+        return (await self._one(requests.AskTasks(job, MOST_TASKS), requests.Tasks)).source
+
+    async def correct(self, job: JobId, commands: dict[int, str]) -> None:
+        """Replace the commands of the tasks with these numbers, unless they run or are done.  Only at their home."""
+        await self._done(requests.CorrectTasks(job, commands))
+
+    async def with_results(self, view: ClusterView, *words: str) -> ClusterView:
+        """Add to a view the older ended queued jobs with these names or ids; without words, all of this node."""
+        if not any(node.me and node.info.knows >= KNOWS_STEERING for node in view.nodes):
+            return view
+        found: dict[JobId, JobView] = {}
+        for at in range(0, len(words) or 1, MOST_RESULT_WORDS):
+            async for page in self._items(requests.AskResults(words[at : at + MOST_RESULT_WORDS]), requests.Results):
+                found |= {job.id: job for job in page.found}
+        older = map(found.__getitem__, found.keys() - {job.id for job in view.jobs})
+        return replace(view, jobs=(*sorted(older, key=lambda job: job.ended_at), *view.jobs))
 
     # -- moves
 

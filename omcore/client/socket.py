@@ -28,7 +28,9 @@ def error_of(failed: requests.Failed) -> OmError:
     if not (isinstance(kind, type) and issubclass(kind, OmError)):
         kind = OmError
     code = older_wording.error_code(failed.text, failed.hint) if failed.code is None else failed.code
-    return kind(failed.text, failed.hint, code=code)
+    error = kind(failed.text, failed.hint, code=code, missing=failed.missing)
+    error.node = failed.node
+    return error
 
 
 class Stream:
@@ -163,10 +165,19 @@ class SocketClient(Client):
         return self.open(requests.Run(spec))
 
     async def submit(
-        self, spec: RunSpec, commands: Iterable[str], retries: int = 0, at_once: int = 0
+        self,
+        spec: RunSpec,
+        commands: Iterable[str],
+        retries: int = 0,
+        at_once: int = 0,
+        *,
+        shell_command: tuple[str, ...] = (),
+        max_fails: int = 0,
+        source: str = "",
     ) -> requests.Attached:
         """Queue shell commands as one list; answers when all are on the disk.  After an error none of them runs."""
-        stream, pieces = self.open(requests.SubmitList(spec, retries, at_once)), _pieces(commands)
+        stream = self.open(requests.SubmitList(spec, retries, at_once, shell_command, max_fails, source))
+        pieces = _pieces(commands)
         try:
             while not isinstance(item := await anext(stream), requests.Attached):
                 stream.send(requests.Piece(next(pieces, b"")))

@@ -14,13 +14,13 @@ MOST_MISSES = 10  # an engine that has just started does not know all jobs yet
 
 
 async def watch(
-    look: Callable[[], Awaitable[ClusterView]], jobs: Sequence[JobId]
+    look: Callable[[set[JobId]], Awaitable[ClusterView]], jobs: Sequence[JobId]
 ) -> AsyncIterator[dict[JobId, JobView]]:
     """Yield the latest view of each job until all have ended.  Raises `UsageError` for one that nobody knows."""
     found: dict[JobId, JobView] = {}
     left, misses, pause_s = set(jobs), Counter[JobId](), FIRST_S
     while left:
-        view = await look()
+        view = await look(left)
         seen = {job.id: job for job in view.jobs if job.id in left}
         silent = {node.number for node in view.nodes if node.state is not NodeState.UP}
         missing = (job for job in left - seen.keys() if job not in found or found[job].home not in silent)

@@ -77,6 +77,7 @@ class Attach:
         start: Callable[[Caller, RunSpec], Awaitable[HomeJob | None]],
         sessions: Sessions,
         home_name: Callable[[JobId], str],
+        send_kept_output: Callable[[Caller, JobId], Awaitable[bool]],
     ) -> None:
         """`start` starts or queues a job; it returns None, having answered the caller, if the job has not started."""
         self._context = jobs.context
@@ -84,6 +85,7 @@ class Attach:
         self._start = start
         self._sessions = sessions
         self._home_name = home_name
+        self._send_kept_output = send_kept_output
 
     def handlers(self) -> Handlers:
         return Handlers(
@@ -101,14 +103,15 @@ class Attach:
         line = caller.channel
         if (job := await self._start(caller, request.spec)) is None:
             return
-        await line.send(requests.Attached(job.id, job.terminal.typed, job.meta.tty, job.meta.name, descriptors=True))
+        node = self._context.cluster.name(job.runner)
+        await line.send(
+            requests.Attached(job.id, job.terminal.typed, job.meta.tty, job.meta.name, descriptors=True, node=node)
+        )
         if request.spec.checkpoints:
-            node = self._context.cluster.name(job.runner)
             await line.send(
                 requests.Notice(await asyncio.to_thread(start_notice, request.spec.cwd, node), routine=True)
             )
         if request.spec.descriptors and job.streams.descriptors.unknown_to_runner:
-            node = self._context.cluster.name(job.runner)
             await line.send(requests.Notice(f"{node} is too old to give a job descriptors above 2. {UPDATE}"))
         if not request.spec.detach:
             await self.sit(job, line, (0, 0, 0), 0, feeds=True)
@@ -130,6 +133,8 @@ class Attach:
 
     async def logs(self, caller: Caller, request: requests.AskLogs) -> None:
         """Send what a job has printed, and with `follow` what it prints from now on."""
+        if request.job not in self._jobs.homes and await self._send_kept_output(caller, request.job):
+            return
         job = self._here(request.job, caller.actor)
         sent: list[int] = []
         for name, log in job.terminal.logs.items():

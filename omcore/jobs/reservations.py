@@ -110,7 +110,8 @@ class Reservations:
         admission.wants[ticket] = want
         if granted := not admission.lacks(usage)[ticket]:
             taken = {gpu for claim in admission.claims(usage).values() for gpu in claim.gpus}
-            gpus = [gpu for gpu in cuda_devices(self._context.config.queue_gpus) if gpu not in taken]
+            cards = cuda_devices(self._context.config.queue_gpus, self._context.gpu_users)
+            gpus = [gpu for gpu in cards if gpu not in taken]
             self._grant(asked.job, home, Claim(user, asked.request, tuple(gpus[: asked.request.gpus])))
             want.since = now
         waits = bool(admission.lacks(usage)[ticket])

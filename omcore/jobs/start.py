@@ -43,6 +43,7 @@ from omcore.jobs.reservations import Reservations
 from omcore.jobs.runner.local_copy import LocalCopy
 from omcore.jobs.store import Meta, PodFiles, new_job_id, valid_job_id
 from omcore.jobs.waiting import until
+from omcore.language.task_lines import as_typed
 from omcore.moves.files import scratch
 from omcore.pods.shim.caches.network_mounts import refresh
 from omcore.types import (
@@ -181,7 +182,7 @@ class JobStarter:
         meta = Meta(
             id=job,
             name=spec.name,
-            command=shown_command(spec.command),
+            command=shown_command(as_typed(spec.command) if spec.batch else spec.command),
             user=user.name,
             uid=user.uid,
             cwd=spec.cwd,
@@ -237,7 +238,9 @@ class JobStarter:
             home.launching = False
             hint = "If it did start, it shows up in: omview jobs"
             raise PeerUnreachable(f"{error.text.rstrip('.')}: the job may or may not have started.", hint) from error
-        except Exception:
+        except Exception as error:
+            if isinstance(error, OmError):
+                error.node = self._context.cluster.name(runner)
             self._networks.ended(home)
             home.close()
             self._jobs.homes.pop(home.id, None)
@@ -355,7 +358,8 @@ class JobStarter:
             account = account_for(self._jobs, sender, launch.actor)
             # On a system engine the shim checks this as the user, so that hidden directories are not revealed.
             if not self._jobs.permissions.system and not await asyncio.to_thread(_is_directory, launch.spec.cwd):
-                raise UsageError(f"{name} has no directory {clean(launch.spec.cwd, 200)}.")
+                directory = clean(launch.spec.cwd, 300)
+                raise UsageError(f"{name} has no directory {directory}.", missing=directory)
             about = checked_about(unpack(launch.about, About)) if launch.about else About()
             try:
                 self._jobs.records.write_about(launch.job, replace(about, noted=time.time()))

@@ -7,13 +7,16 @@ together on|off
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from itertools import islice
 
 from omcore.common.text import clean
 from omcore.errors import UsageError
 from omcore.language.hostlist import expand
 from omcore.types import JobWishes, replace
+from omcore.types.queue import MOST_TASKS
 
 NAMES = ("only", "not", "priority", "max-moves", "hint", "together")
+OF_LISTS = ("-j", "max-fails")
 HINTS = ("cpu", "io")
 PRIORITY_MOST = 9
 MOVES_MOST = 1000
@@ -32,6 +35,8 @@ def changed(wishes: JobWishes, words: Sequence[str], nodes: Mapping[str, int]) -
         raise UsageError("Each job setting needs a value.", HINT)
     said: dict[str, str] = {}
     for name, value in zip(words[::2], words[1::2], strict=True):
+        if name in OF_LISTS:
+            raise UsageError(f"Only a list of tasks has the setting {name}.", "To make one: omview run -d --each FILE")
         if name not in NAMES:
             raise UsageError(f"Unknown job setting {ascii(clean(name, 40))}.", HINT)
         if said.setdefault(name, value) != value:
@@ -42,6 +47,21 @@ def changed(wishes: JobWishes, words: Sequence[str], nodes: Mapping[str, int]) -
     if not wishes.only and nodes and not set(nodes.values()) - numbers(wishes.never, nodes):
         raise UsageError(f"not {wishes.never} leaves no node.", "omview job JOB not none")
     return wishes
+
+
+def list_settings(words: Sequence[str]) -> tuple[dict[str, int | None], tuple[str, ...]]:
+    """Return the values of the settings that only lists have (None for `any`), and the other words."""
+    found: dict[str, int | None] = {}
+    others: list[str] = []
+    rest = iter(words[: MOST_WORDS + 2])
+    for word in rest:
+        name, value = ("-j", word[2:]) if word.startswith("-j") else (word.removeprefix("--"), "")
+        if name in OF_LISTS:
+            value = value or next(rest, "")
+            found[name] = None if value == "any" else _number(value, name, int(name != "-j"), MOST_TASKS)
+        else:
+            others += word, *islice(rest, 1)
+    return found, tuple(others)
 
 
 def numbers(text: str, nodes: Mapping[str, int]) -> frozenset[int]:
@@ -85,6 +105,6 @@ def _list(text: str, nodes: Mapping[str, int]) -> str:
 
 def _number(word: str, name: str, least: int, most: int) -> int:
     digits = word.removeprefix("-")
-    if not (digits.isascii() and digits.isdecimal() and len(digits) < 6 and least <= int(word) <= most):
+    if not (digits.isascii() and digits.isdecimal() and len(digits) < 8 and least <= int(word) <= most):
         raise UsageError(f"{name} is a whole number from {least} to {most}, not {ascii(clean(word, 40))}.")
     return int(word)

@@ -1,6 +1,6 @@
 """Splits the text of a shell script into its commands, each with all of its lines.
 
-This follows the POSIX grammar only far enough to find where a command ends.  Other mistakes are left to the shell.
+This follows the grammar of sh and bash just far enough to find where a command ends.  Mistakes are left to the shell.
 """
 
 from __future__ import annotations
@@ -8,7 +8,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator
 
-_RESERVED = r"(?:if|then|elif|else|fi|for|select|while|until|do|done|case|esac|function|[{}!])(?![^\s;&|<>])"
+_RESERVED = r"(?:if|then|elif|else|fi|for|select|while|until|do|done|case|esac|function|time|[{}!])(?![^\s;&|<>])"
 # A group before *+ or ++ must be atomic: Python before 3.11.5 keeps what a failed repetition has consumed.
 _PLAIN = r"""(?>[^\n'"`\\()<;&|\#$]++|\$(?!\{)|\$\{\w++\}|<(?!<)|'[^'\n]*+'|"(?>[^"\n`\\$]|\$(?![({]))*+")"""
 _SIMPLE_COMMAND = rf"[ \t]*+(?!{_RESERVED}){_PLAIN}++"
@@ -22,6 +22,8 @@ _IN_QUOTES = re.compile(r"""[^"`\\$]*+""")
 _IN_BRACES = re.compile(r"""[^}'"`\\$]*+""")
 _IN_ARITHMETIC = re.compile(r"""[^()`\\$]*+""")
 _BACKQUOTES = re.compile(r"`(?>[^`\\]|\\.)*+`", re.DOTALL)
+_C_STRING = re.compile(r"\$'(?>[^'\\\n]|\\.)*+'")
+_ARITHMETIC_COMMAND = re.compile(r"\(\((?>[^()\n'\"`\\#]|\([^()\n]*+\))*+\)\)")  # its << is no here-document
 _SPOILT_CONTINUATION = re.compile(r"(?<=[ \t])\\[ \t]+\n[ \t]+\S")
 _PATTERN_REMOVAL = re.compile(r"\w+[#%]")
 _QUOTING = re.compile(r"""\\\n|\\(.)|'([^']*)'|"([^"]*)\"""")
@@ -119,23 +121,29 @@ class _Scanner:
             last = _QUOTING.sub(lambda found: found[1] or found[2] or found[3] or "", word)
             self._documents.append((at, last, operator == "<<-", last != word))
         elif operator == "(":
-            self._list(")", at)
+            self._parentheses(at)
             return first, ""
         elif operator[0] == "(":  # of a function, unless it is an empty array
             return (False, "") if self._text[at - 1] == "=" else (True, "()")
         return operator[0] not in "<>", operator if operator in ("&&", "||", "|", "|&") else ""
 
+    def _parentheses(self, opened: int) -> None:
+        if arithmetic := _ARITHMETIC_COMMAND.match(self._text, opened):
+            self._at = arithmetic.end()
+        else:
+            self._list(")", opened)
+
     def _after_first_word(self, word: str, at: int) -> tuple[bool, str]:
         """Read what a first word opens; return whether a command may start next, and the token requiring one, or ""."""
         if word in ("for", "select", "function") and self._token()[0] == "(":  # its name; or bash's `for ((`
-            self._list(")", at)
+            self._parentheses(self._at - 1)
         if word in _CLOSERS:
             self._list(_CLOSERS[word], at)
         elif word == "case":
             self._case(at)
         elif word == "function":
             return True, word
-        elif word not in (*_INSIDE, "!"):
+        elif word not in (*_INSIDE, "!", "time"):
             return False, ""
         return True, ""
 
@@ -192,6 +200,8 @@ class _Scanner:
             self._at = found.end() if (found := _BACKQUOTES.match(text, opened)) else 0
         elif sign == '"':
             self._enclosed(_IN_QUOTES, '"', opened, in_quotes=True)
+        elif not in_quotes and (found := _C_STRING.match(text, opened)):
+            self._at = found.end()
         elif text.startswith("$((", opened):
             self._at += 1
             self._enclosed(_IN_ARITHMETIC, ")", opened, in_quotes=True)

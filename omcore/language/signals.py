@@ -9,6 +9,9 @@ _NAMES |= {known.value: known.name for known in signal.Signals}
 _NUMBERS = {name: number for number, name in _NAMES.items()}
 _NUMBERS |= {alias: known.value for alias, known in signal.Signals.__members__.items()}
 
+ENDING = (signal.SIGTERM, signal.SIGKILL, signal.SIGINT, signal.SIGHUP, signal.SIGQUIT)
+"""The signals that also cancel what waits in the queue."""
+
 
 def signal_name(number: int) -> str:
     """Return a name such as SIGTERM or SIGRTMIN+3, or "signal 32" if there is none."""

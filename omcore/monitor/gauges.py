@@ -20,8 +20,12 @@ LOOK_S = 10.0  # a client counts as watching for this long after its last reques
 class Gauging:
     """Measures GPUs, disks and programs into `latest`.  Nothing waits for it, so a hung driver blocks nothing else."""
 
-    def __init__(self, context: Context, roots: Callable[[], Mapping[int, JobId]]) -> None:
+    def __init__(
+        self, context: Context, roots: Callable[[], Mapping[int, JobId]], announce: Callable[[], None]
+    ) -> None:
+        """`announce` tells the other nodes that this one has changed."""
         self._context, self._roots = context, roots
+        self._announce = announce
         self.gpus = gpus.GpuSensor() if context.config.gpus else None
         self._space = disks.SpaceSensor()
         self._busy: BusySensor | None = None
@@ -49,6 +53,10 @@ class Gauging:
     async def _read(self, now: float, watched: bool) -> None:
         self._gauges = await asyncio.to_thread(self._measure, now, watched, self._roots())
         self._read_at = now
+        context = self._context
+        context.gpu_users = self.gpus.nvidia_users if self.gpus else ()
+        if len(gpus.cuda_devices(context.config.queue_gpus, context.gpu_users)) != context.info.queue_gpus:
+            self._announce()
 
     def _measure(self, now: float, watched: bool, roots: Mapping[int, JobId]) -> Gauges:
         first = self._busy is None

@@ -30,6 +30,7 @@ class NextCall(Call):
     after: int
     task: int
     command: Sequence[str]
+    programs: Sequence[str]
 
 
 class AddressCall(Call):

@@ -141,7 +141,9 @@ class JobView(msgspec.Struct, frozen=True):
     frozen: bool = False  # because its node is not lent now
     # "exited" | "killed" | "saved" | "dropped" | "lost" | "superseded"; "": not ended, a `queue` entry, an older home
     end: str = ""
-    note_about: str | None = None  # "files" in /tmp, missing "input", what a suspended job is "waiting" for, or ""
+    # "files" in /tmp, missing "input", what a suspended job is "waiting" for, killed "leftovers", or ""
+    note_about: str | None = None
+    ended_at: float = 0.0  # seconds since 1970; 0: not ended, or an older home
 
     def __post_init__(self) -> None:
         """Supply what an older node has not sent."""
@@ -225,7 +227,7 @@ class RunSpec(msgspec.Struct, frozen=True):
     ports: tuple[str, ...] = ()  # with the net "home": words of `omcore.language.ports`
     home_ports: tuple[int, ...] = ()
     checkpoints: CheckpointPolicy | None = None
-    batch: bool = False  # one of many: their kept output does not push that of other jobs out
+    batch: bool = False  # a line of a list: it lasts as long as its programs in the background
     ignored: tuple[int, ...] = ()  # signals
     blocked: tuple[int, ...] = ()
     settings: tuple[tuple[str, str], ...] = ()  # priorities and processors, see `omcore.host.linux.thread_settings`
@@ -234,3 +236,4 @@ class RunSpec(msgspec.Struct, frozen=True):
     own_tmp: bool = False  # even at home it has an empty /tmp of its own, whose files reach the node's when it ends
     queue: Resources | None = None  # it waits until a node reserves this much; `on` "" then means any node
     task: int = 0  # set by the queue: the number of a task that others may follow in the same pod
+    programs: tuple[str, ...] = ()  # a node that lacks one of these refuses to start it

@@ -11,6 +11,7 @@ from omcore.types.ids import JobId
 
 MOST_TASKS = 1_000_000
 MOST_RETRIES = 100
+MOST_RESULT_WORDS = 32  # in one question, so that the answer fits in a message
 MOST_CORES = 1 << 16
 LONGEST_COMMAND = (128 << 10) - 1
 """In bytes: the kernel's limit for one argument."""
@@ -65,6 +66,15 @@ class QueueView(msgspec.Struct, frozen=True):
     left_s: float | None = None  # at the pace so far
     submitted: float = 0.0  # seconds since 1970
     suspended: Count = 0  # of those that count as running
+    held: bool = False  # no further task starts
+    at_once: Count = 0  # 0: as many as there is room for
+    max_fails: Count = 0
+
+    @property
+    def settings(self) -> tuple[str, ...]:
+        """The list's own settings, as arguments of `omview job`."""
+        at_once = "-j 0 (held)" if self.held else f"-j {self.at_once}" if self.at_once else ""
+        return tuple(filter(None, (at_once, f"max-fails {self.max_fails}" if self.max_fails else "")))
 
     @property
     def ended(self) -> int:

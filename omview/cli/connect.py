@@ -10,7 +10,7 @@ from omcore import client as engine
 from omcore.client import Client
 from omcore.errors import EngineUnreachable
 from omcore.types import ClusterView
-from omview.cli.find import names_live_job
+from omview.cli.find import is_known, names_live_job
 
 T = TypeVar("T")
 
@@ -33,10 +33,19 @@ async def first_view(client: Client) -> ClusterView:
     return await first(client.snapshots())
 
 
+async def whole_view(client: Client) -> ClusterView:
+    """Return the cluster as it is now, with all ended jobs that this node keeps."""
+    return await client.with_results(await first_view(client))
+
+
 async def view_with(client: Client, *words: str) -> ClusterView:
     """Return a cluster view for finding the jobs that `words` name.  Wait for slow nodes only if a job is missing."""
     view = await first_view(client)
-    return view if all(names_live_job(view, word) for word in words) else await client.snapshot()
+    if all(names_live_job(view, word) for word in words):
+        return view
+    view = await client.snapshot()
+    unknown = [word for word in words if not is_known(view, word)]
+    return await client.with_results(view, *unknown) if unknown else view
 
 
 async def first(stream: AsyncIterator[T]) -> T:

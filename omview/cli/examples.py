@@ -20,7 +20,7 @@ EXAMPLES = {
     "job": ("sim", "sim not birch,cedar", "sim priority 5 max-moves 2"),
     "wait": ("sim train", "sweep && ./plot"),
     "tasks": ("sweep", "sweep --failed"),
-    "retry": ("sweep",),
+    "retry": ("sweep", "sweep.17"),
     "jobs": ("", "--all --json", "'movable cpu>50'"),
     "ps": ("--sort mem -n 10", "'cpu>50 user=ana node=gpu[1-4] !locked'"),
     "nodes": ("", "'load>1 free>4G !drain'"),

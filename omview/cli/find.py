@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import difflib
+import os
 from collections.abc import Iterable
 
+from omcore.client.waiting import has_ended
 from omcore.errors import UsageError
+from omcore.host.linux.user_name import user_name
 from omcore.language.hostlist import expand
-from omcore.types import ClusterView, JobState, JobView, NodeView, replace
+from omcore.types import KNOWS_STEERING, ClusterView, JobState, JobView, NodeView, replace
 from omcore.types.queue import MOST_TASKS
 from omview.model.cluster import node_name as node_name
 
@@ -18,7 +21,7 @@ SHORT_ID = 8
 def find_job(view: ClusterView, word: str) -> JobView:
     """Return the job whose id, name or unique id prefix is `word`.
 
-    An ended job is returned only if no live job matches. Raises UsageError with a suggestion.
+    Of several jobs with that name, it is the one that runs, or else the newest. Raises UsageError with a suggestion.
     """
     jobs = sorted(view.jobs, key=lambda job: job.state is JobState.ENDED)
     for fits in (
@@ -26,9 +29,7 @@ def find_job(view: ClusterView, word: str) -> JobView:
         [job for job in jobs if job.name == word],
         [job for job in jobs if len(word) >= SHORTEST_PREFIX and job.id.startswith(word.lower())],
     ):
-        live = [job for job in fits if job.state is not JobState.ENDED] or fits
-        if live and all(job.queue and job.state is JobState.ENDED and job.name == word for job in live):
-            return max(live, key=lambda job: job.queue.submitted if job.queue else 0.0)
+        live = [job for job in fits if not has_ended(job)] or (_newest(fits) if fits and fits[0].name == word else fits)
         if len(live) == 1:
             return live[0]
         if live:
@@ -43,6 +44,31 @@ def find_job(view: ClusterView, word: str) -> JobView:
         raise UsageError(f"There is no job {word!a}.", f"{word} is a node. To list its jobs: omview jobs node={word}")
     names = [job.name for job in jobs if job.name]
     raise UsageError(f"There is no job {ascii(word)}.", _near(word, names) or "omview jobs lists them")
+
+
+def _newest(ended: list[JobView]) -> list[JobView]:
+    """Return the newest of these jobs, preferring the user's own; several if an older home does not tell."""
+    user = user_name(os.getuid())
+
+    def rank(job: JobView) -> tuple[bool, float]:
+        return job.user == user, job.queue.submitted if job.queue else job.ended_at
+
+    best = max(map(rank, ended))
+    return [job for job in ended if rank(job) == best]
+
+
+def is_known(view: ClusterView, word: str) -> bool:
+    """Return True if `word` is the whole name or id of a job in the view, or names a task or a process."""
+    return "/" in word or any(word in (job.name, job.id) for job in view.jobs) or _task(view, word) is not None
+
+
+def require_steering(view: ClusterView, job: JobView) -> None:
+    """Raise UsageError if the home of a list is too old to cancel or retry single tasks."""
+    if any(node.number == job.home and node.info.knows < KNOWS_STEERING for node in view.nodes):
+        home = node_name(view, job.home)
+        raise UsageError(
+            f"The engine on {home} is too old for single tasks.", "Update it, then: omview serve --restart"
+        )
 
 
 def find_task(view: ClusterView, word: str) -> tuple[JobView, int | None]:

@@ -3,16 +3,14 @@
 from __future__ import annotations
 
 import itertools
-from collections.abc import Awaitable, Callable
 
 import click
 
 from omcore.client import Client
 from omcore.common.text import clean
 from omcore.language.signals import parse_signal, signal_name
-from omcore.types import JobView
 from omview.cli.connect import view_with, with_client
-from omview.cli.find import SHORT_ID, find_job
+from omview.cli.find import SHORT_ID, find_job, find_task, require_steering
 from omview.cli.listing import job_fields
 from omview.cli.output import as_json, print_json
 
@@ -45,14 +43,14 @@ def lock(job: tuple[str, ...]) -> None:
 
     JOB is a name, an id, or a prefix of an id.
     """
-    _each(job, lambda client, found: client.lock(found.id, True), "locked")
+    _lock(job, True)
 
 
 @click.command()
 @job_words
 def unlock(job: tuple[str, ...]) -> None:
     """Allow JOB to move again."""
-    _each(job, lambda client, found: client.lock(found.id, False), "unlocked")
+    _lock(job, False)
 
 
 @click.command(cls=_Kill)
@@ -72,9 +70,24 @@ def kill(number: int, job: tuple[str, ...]) -> int:
 
     If the job's node is not responding, the signal is delivered when it is back, and the exit status is 1. KILL does
     not wait for a lost node or a move in doubt: it abandons the job. TERM, KILL, INT, HUP and QUIT also cancel a queued
-    job, and the queued tasks of a list.
+    job, the queued tasks of a list, or one task: sweep.17
     """
-    return _each(job, lambda client, found: client.send_signal(found.id, number), f"sent {signal_name(number)} to")
+
+    async def session(client: Client) -> int:
+        view, code = await view_with(client, *job), 0
+        for found, task in [find_task(view, word) for word in job]:  # all first, so that a typo changes nothing
+            if task is not None:
+                require_steering(view, found)
+                await client.cancel_task(found.id, task, number)
+                click.echo(f"cancelled {found.name}.{task}")
+            elif waits := await client.send_signal(found.id, number):
+                click.echo(f"omview: {clean(waits, 1000)}", err=True)
+                code = 1
+            else:
+                click.echo(f"sent {signal_name(number)} to {found.name or found.id[:SHORT_ID]}")
+        return code
+
+    return with_client(session)
 
 
 @click.command("job", context_settings={"ignore_unknown_options": True})
@@ -94,6 +107,8 @@ def settings(job: str, words: tuple[str, ...], as_json: bool) -> None:
     together on|off       balance the whole job, not single processes
     port PORT[:JOB_PORT]  forward this port of its home to it (--net home)
     no-port PORT          close that port; open connections stay
+    -j N|any              of a list: run N tasks at a time; 0 holds the rest
+    max-fails N|any       of a list: cancel the rest when N tasks have failed
 
     Changing a setting does not move the job. `omview lock` prevents all moves.
     """
@@ -109,26 +124,18 @@ def settings(job: str, words: tuple[str, ...], as_json: bool) -> None:
         if words:
             return await client.set_job(found.id, words)
         ports = (*(f"port {port.word}" for port in found.ports), *(f"home-port {port}" for port in found.home_ports))
-        said = ", ".join((*found.wishes.words, *ports)) or "nothing is set, so it may run on any node"
+        of_list = found.queue.settings if found.queue else ()
+        said = ", ".join((*found.wishes.words, *ports, *of_list)) or "nothing is set, so it may run on any node"
         return f"{found.name or found.id[:SHORT_ID]}: {said}" + (", locked" if found.locked else "")
 
     click.echo(clean(with_client(session), 1000))
 
 
-def _each(words: tuple[str, ...], act: Callable[[Client, JobView], Awaitable[str | None]], done: str) -> int:
-    """Act on each job after finding all of them, so that a mistyped name changes nothing.
+def _lock(words: tuple[str, ...], locked: bool) -> None:
+    async def session(client: Client) -> None:
+        view = await view_with(client, *words)
+        for found in [find_job(view, word) for word in words]:  # all first, so that a typo changes nothing
+            await client.lock(found.id, locked)
+            click.echo(f"{'locked' if locked else 'unlocked'} {found.name or found.id[:SHORT_ID]}")
 
-    If `act` returns a reason why something is not done yet, the exit code is 1.
-    """
-
-    async def session(client: Client) -> int:
-        view, code = await view_with(client, *words), 0
-        for found in [find_job(view, word) for word in words]:
-            if waits := await act(client, found):
-                click.echo(f"omview: {clean(waits, 1000)}", err=True)
-                code = 1
-            else:
-                click.echo(f"{done} {found.name or found.id[:SHORT_ID]}")
-        return code
-
-    return with_client(session)
+    with_client(session)

@@ -30,7 +30,7 @@ from omcore.types import (
     QueueView,
     TaskState,
 )
-from omview.cli.connect import close_stream, first_view, with_client
+from omview.cli.connect import close_stream, first_view, whole_view, with_client
 from omview.cli.doubts import doubt_fields, list_stopped, say_doubts
 from omview.cli.find import SHORT_ID, find_node, node_name
 from omview.cli.output import Cell, Column, as_json, print_json, print_table
@@ -78,7 +78,7 @@ def nodes(words: tuple[str, ...], as_json: bool) -> None:
 
 @click.command()
 @filtered
-@click.option("--all", "everything", is_flag=True, help="Include ended jobs, and the running tasks of lists.")
+@click.option("--all", "-a", "everything", is_flag=True, help="Include ended jobs, and the running tasks of lists.")
 @as_json
 def jobs(words: tuple[str, ...], everything: bool, as_json: bool) -> None:
     """List the jobs of the cluster: where each started (HOME) and where it runs now (ON).
@@ -86,7 +86,7 @@ def jobs(words: tuple[str, ...], everything: bool, as_json: bool) -> None:
     A filter such as 'movable cpu>50 home=ash' keeps those that match.
     """
     test = parse(" ".join(words), PROCESSES)
-    view = with_client(first_view)
+    view = with_client(whole_view if everything else first_view)
     families = Families(view)
     chosen = [job for job in view.jobs if everything or job.state is not JobState.ENDED]
     if not (everything or words or as_json):  # a task has a row of its own only if it needs attention

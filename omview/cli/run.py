@@ -1,4 +1,4 @@
-"""`omview run`, `attach` and `logs`: starts a program as a job, connects with its terminal, prints its output."""
+"""`omview run` and `attach`: starts a program as a job, and connects with its terminal."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import asyncio
 import contextlib
 import os
 import shlex
-import signal
+import shutil
 import sys
 
 import click
@@ -14,22 +14,23 @@ import click
 from omcore.client import SocketClient, connect
 from omcore.cluster.protocol import requests
 from omcore.common.exit_status import end_like
-from omcore.common.text import clean, lines_of
+from omcore.common.text import clean
 from omcore.engine.launch import connect_or_start
-from omcore.errors import CommandNotFound, EngineUnreachable, ProtocolError, Refused, UsageError
+from omcore.errors import CommandNotFound, EngineUnreachable, ProtocolError, UsageError
 from omcore.language.ports import parse_ports
-from omcore.types import FILES, SHARE_MEMORY, CheckpointPolicy, ClusterView, Files, JobId, Restart, RunSpec, replace
+from omcore.types import FILES, SHARE_MEMORY, CheckpointPolicy, ClusterView, Files, Restart, RunSpec, replace
 from omcore.types.checkpoints import MOST_KEPT
-from omcore.types.queue import MOST_CORES, MOST_RETRIES, Resources
+from omcore.types.queue import MOST_CORES, MOST_RETRIES, MOST_TASKS, Resources
 from omview import net_consent
-from omview.cli.find import find_job, find_task
-from omview.cli.run_each import MOST_AT_ONCE, read_commands, run_each
+from omview.cli.find import find_job
+from omview.cli.list_file import read_commands, warnings_for
+from omview.cli.run_each import MOST_AT_ONCE, Rules, run_each
 from omview.cli.run_queue import connect_to_queue, submit, without_pipes
 from omview.cli.sizes import seconds, size
 from omview.terminal import courier, descriptors
 from omview.terminal.attach import Attachment
 from omview.terminal.caller import Caller, fill_standard_fds, held_back_by, make_spec, window_size
-from omview.terminal.delivery import DIFFERS, Deliveries
+from omview.terminal.user_shell import shell_for_lines
 
 
 @click.command(context_settings={"ignore_unknown_options": False, "allow_interspersed_args": False})
@@ -64,6 +65,12 @@ from omview.terminal.delivery import DIFFERS, Deliveries
     default=0,
     metavar="N",
     help="With --each: repeat a failed line up to N times.",
+)
+@click.option(
+    "--max-fails",
+    type=click.IntRange(1, MOST_TASKS),
+    metavar="N",
+    help="With --each: start no more lines after N have failed.",
 )
 @click.option(
     "--detach", "-d", is_flag=True, help="Run in the background, so that it outlives this terminal; print its id."
@@ -166,6 +173,7 @@ def run(
     cores: int | None,
     gpus: int | None,
     retries: int,
+    max_fails: int | None,
     each: str | None,
     at_once: int | None,
     failed: str,
@@ -178,9 +186,9 @@ def run(
     Pipes, redirections, signals, window size, ^C, ^Z and the exit status work as they do without omview. So do
     descriptors above 2; omview warns if it cannot pass one.
 
-    With --each, every line of FILE is a shell command, run without input. A command may span lines, as in a script. By
-    default, one runs per core of the cluster. Failed commands are written to a file that you can pass to --each again,
-    and the exit status is 1.
+    With --each, every line of FILE is a command for your bash or zsh, run without input. A command may span lines, as
+    in a script. By default, one runs per core of the cluster. Failed commands are written to a file that you can pass
+    to --each again, and the exit status is 1.
 
     With -d and --each, the list survives a logout or a reboot, and each line waits for room as with -q. See `omview
     help queue`.
@@ -216,26 +224,32 @@ def run(
                 "--failed cannot be used with -d; omview retry runs the failed lines of such a list."
             )
         lines = read_commands(each)
+        for warning in warnings_for(lines):
+            _say(warning)
+        rules = Rules(at_once or 0, retries, max_fails or 0, shell_for_lines())
         spec = with_all(make_spec((), name=name, on=on or "best", detach=detach, tty=False))
         passing = descriptors.plan(spec, fds, lines, at_once != 1 and len(lines) > 1, descriptors.named_in(each))
         if detach:
-            asyncio.run(submit(each, lines, _with_descriptors(spec, without_pipes(passing)), retries, at_once or 0))
+            asyncio.run(submit(each, lines, _with_descriptors(spec, without_pipes(passing)), rules))
             return 0
         if mem and not queue and spec.on == "best":
             spec = replace(spec, queue=Resources(mem_bytes=mem))
         engine = connect_to_queue if queue else connect_or_start
-        status = run_each(each, lines, _with_descriptors(spec, passing), at_once or 0, failed, engine, retries)
+        status = run_each(each, lines, _with_descriptors(spec, passing), rules, failed, engine)
         _say(passing.failure_hint() if status == 1 else "")
         return status
     if at_once or failed:
         raise click.UsageError("-j and --failed require --each.")
-    if retries:
-        raise click.UsageError("--retries requires --each.")
+    if retries or max_fails:
+        raise click.UsageError(f"--{'retries' if retries else 'max-fails'} requires --each.")
     if not command:
         raise click.UsageError("Missing argument 'COMMAND...'.")
     spec = with_all(make_spec(command, name=name, on=on, detach=detach, tty=not no_tty))
     passing = descriptors.plan(spec, fds)
     spec = _with_descriptors(spec, without_pipes(passing) if queue and detach else passing)
+    if queue and detach and not shutil.which(command[0]):
+        hint = _start_hint(command) or "The job fails unless another node has it."
+        _say(f"{command[0]} {'cannot be run' if os.path.exists(command[0]) else 'was not found'} here. {hint}")
     try:
         if detach:
             started = asyncio.run(_start(spec))
@@ -351,55 +365,3 @@ async def _attach(word: str, new_input: bool) -> int:
     rows, cols = window_size(caller.screen) if caller.screen is not None else (0, 0)
     attachment = Attachment(connect, own=False, escape=True)
     return await attachment.attach(client, requests.Attach(found.id, rows=rows, cols=cols), new_input=new_input)
-
-
-@click.command()
-@click.argument("job")
-@click.option("--follow", "-f", is_flag=True, help="Keep printing until the job ends.")
-@click.option("--criu", is_flag=True, help="Print CRIU's log of a failed move instead.")
-def logs(job: str, follow: bool, criu: bool) -> None:
-    """Print the saved output of JOB. Its stderr goes to stderr.
-
-    JOB may be a list, or one of its tasks: sweep.17
-    """
-    with contextlib.suppress(BrokenPipeError):
-        asyncio.run(_criu_log(job) if criu else _logs(job, follow))
-
-
-async def _criu_log(word: str) -> None:
-    async with await connect() as client:
-        said = await client.criu_log(find_job(await client.snapshot(), word).id)
-    for line in lines_of(said):
-        click.echo(clean(line.replace("\t", " "), 4000))
-
-
-async def _logs(word: str, follow: bool) -> None:
-    async with await connect() as client:
-        found, number = find_task(await client.snapshot(), word)
-        if not (found.queue and found.queue.is_list):
-            await _print(client, found.id, follow)
-        elif follow and found.status is None:
-            raise UsageError("Only a running task can be followed.", f"See: omview tasks {found.name}")
-        else:
-            from omview.cli.tasks import print_output  # imported late, so that jobs start fast
-
-            await print_output(client, found, number)
-
-
-async def _print(client: SocketClient, job: JobId, follow: bool) -> None:
-    signal.signal(signal.SIGPIPE, signal.SIG_DFL)
-    stream = client.logs(job, follow)
-    deliveries = Deliveries()
-    targets = {name: deliveries.open(name, fd) for name, fd in (("out", 1), ("err", 2), ("tty", 1))}
-    for target in targets.values():
-        target.catch_up()
-    async for item in stream:
-        if isinstance(item, requests.Output):
-            targets[item.stream].write(item.offset, item.data)
-            stream.send(requests.Consumed(item.stream, item.offset + len(item.data)))
-        elif isinstance(item, requests.Rewound):
-            targets[item.stream].rewind(item.offset)
-    for target in targets.values():
-        target.finish()
-    if any(target.differs for target in targets.values()):
-        raise Refused(DIFFERS.capitalize(), f"See: omview logs {job}")

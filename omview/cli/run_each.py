@@ -14,36 +14,41 @@ import stat
 import sys
 import time
 from collections.abc import Callable, Sequence
-from itertools import islice
 from pathlib import Path
-from typing import BinaryIO
+from typing import NamedTuple
 
 import click
 import msgspec
 
 from omcore.client import SocketClient, Stream
 from omcore.cluster.protocol import requests
-from omcore.common.text import NotText, clean, decode
-from omcore.errors import EngineUnreachable, OmError, UsageError
+from omcore.common.text import clean
+from omcore.errors import EngineUnreachable, OmError, Refused
 from omcore.host.users.own_files import write_file
-from omcore.language.shell_commands import Unfinished, commands_of
+from omcore.language import task_lines
 from omcore.language.signals import ending
-from omcore.types import Descriptor, NodeState, RunSpec, replace
+from omcore.types import ClusterView, NodeState, RunSpec
 from omview import format as fmt
 from omview.cli import progress
+from omview.cli.connect import first_view
+from omview.cli.each_nodes import EachNodes
 from omview.cli.errors import INTERRUPTED
-from omview.cli.input_files import read_at_most
 from omview.terminal.courier import Connect, Courier
 from omview.terminal.repeats import Repeats
 
 MOST_AT_ONCE = 200
 PER_CONNECTION = 32  # the engine allows 64 requests per connection
-MOST_LINES = 1_000_000
-MOST_BYTES = 512 << 20
 LINE_MOST = 1 << 20  # unterminated lines are flushed at this size
 FDS = {"out": 1, "err": 2, "tty": 1}
 
-Make = Callable[[str], RunSpec]
+
+class Rules(NamedTuple):
+    """How the lines of a list run."""
+
+    at_once: int = 0  # 0: one for each core of the cluster
+    retries: int = 0
+    max_fails: int = 0
+    shell: tuple[str, ...] = task_lines.POSIX_SHELL
 
 
 class Tally(msgspec.Struct):
@@ -53,6 +58,7 @@ class Tally(msgspec.Struct):
     running: int = 0
     waiting: int = 0  # commands counted in `running` that are still in the engine's queue
     done: int = 0
+    not_begun: int = 0  # of those in `bad`
     bad: dict[int, str] = {}  # place in the file -> the line
     began: float = msgspec.field(default_factory=time.monotonic)
 
@@ -73,16 +79,15 @@ class Tally(msgspec.Struct):
     def summary(self, where: str) -> str:
         """Return the final counts as one line. `where` is the file that holds the failed commands."""
         took = fmt.age(time.monotonic() - self.began)
-        words = f"{self.total} commands in {took}: {self.done} done, {len(self.bad)} failed"
-        return words + (f", they are in {where}" if where else "")
+        words = f"{self.total} commands in {took}: {self.done} done, {len(self.bad) - self.not_begun} failed"
+        words += f", {self.not_begun} not started" if self.not_begun else ""
+        return words + (f", they are in {clean(where, 1000)}" if where else "")
 
 
-def run_each(
-    path: str, lines: Sequence[str], spec: RunSpec, at_once: int, failed: str, connect: Connect, retries: int = 0
-) -> int:
+def run_each(path: str, lines: Sequence[str], spec: RunSpec, rules: Rules, failed: str, connect: Connect) -> int:
     """Run the commands of the file `path`, each as `spec` says; return 0 if all succeeded."""
     for_failed = Path(failed or ("failed" if path == "-" or path.startswith(("/dev/", "/proc/")) else f"{path}.failed"))
-    work = Each(lines, lambda line: replace(spec, command=("/bin/sh", "-c", line)), at_once, spec.descriptors, retries)
+    work = Each(lines, spec, rules)
     lost = asyncio.run(work.run(connect))
     tally = work.tally
     where = ""
@@ -92,7 +97,7 @@ def run_each(
             write_file(where, "".join(f"{line}\n" for line in tally.failed).encode())
         except OSError as error:
             where = ""
-            click.echo(f"omview: {for_failed} cannot be written: {error.strerror}", err=True)
+            click.echo(f"omview: {clean(str(for_failed), 1000)} cannot be written: {error.strerror}", err=True)
     elif not work.stopping and path != "-" and os.path.isfile(path):  # a pipe may be fed from that very file
         with contextlib.suppress(OSError):
             _remove_old_failures(for_failed, path, lines)
@@ -118,55 +123,24 @@ def _remove_old_failures(old: Path, source: str, succeeded: Sequence[str]) -> No
             if file.read(len(written)) == written:
                 matched += len(written)
     if matched < info.st_size:
-        click.echo(f"omview: {old} is not from this run; it was kept because it has other lines", err=True)
+        name = clean(str(old), 1000)
+        click.echo(f"omview: {name} is not from this run; it was kept because it has other lines", err=True)
     elif matched:
         old.unlink()
 
 
-def read_commands(path: str) -> list[str]:
-    """Return the commands of a file (`-`: standard input) without blank lines and comments."""
-    where = "Standard input" if path == "-" else path
-    try:
-        with contextlib.nullcontext(sys.stdin.buffer) if path == "-" else open(path, "rb") as file:
-            text = decode(_read(file, where))
-    except MemoryError:
-        raise UsageError(f"{where} does not fit into memory. Nothing was run.", "Split it.") from None
-    except NotText as error:
-        raise UsageError(f"{where}, {error}. Nothing was run.", "Save it as UTF-8.") from error
-    except OSError as error:
-        raise UsageError(f"{path} cannot be read: {error.strerror}.") from error
-    try:
-        lines = list(islice(commands_of(text.replace("\r\n", "\n")), MOST_LINES + 1))
-    except Unfinished as error:
-        hint = "Complete that command, or quote what the shell should not interpret."
-        raise UsageError(f"{where}, {clean(str(error), 200)}. Nothing was run.", hint) from error
-    if not lines:
-        raise UsageError(
-            f"There is no command in {path}.", "Write one command per line, as you would type it in a shell."
-        )
-    if len(lines) > MOST_LINES:
-        raise UsageError(f"{path} has more than {MOST_LINES} commands.", "Split it.")
-    return lines
-
-
-def _read(file: BinaryIO, where: str) -> bytes:
-    if (data := read_at_most(file, MOST_BYTES)) is None:
-        raise UsageError(f"{where} is larger than {MOST_BYTES >> 20} MiB. Nothing was run.", "Split it.")
-    return data
-
-
 class Each:
-    """Runs a list of commands as jobs. `make(line)` builds each RunSpec; `at_once=0` means one per cluster core."""
+    """Runs a list of commands as jobs, each as `spec` says."""
 
-    def __init__(
-        self, lines: Sequence[str], make: Make, at_once: int, descriptors: Sequence[Descriptor] = (), retries: int = 0
-    ) -> None:
-        self._retries = retries
+    _nodes: EachNodes  # once it runs
+
+    def __init__(self, lines: Sequence[str], spec: RunSpec, rules: Rules) -> None:
+        reserved = spec.queue.cores if spec.queue else 0
+        self._spec = task_lines.with_threads(spec, reserved or int(not rules.at_once))
+        self._rules = rules
         self._waiting: set[Stream] = set()
-        self._descriptors = descriptors
         self._queue = list(reversed(list(enumerate(lines))))
-        self._make = make
-        self._at_once = at_once
+        self._one_ended = asyncio.Event()
         self._streams: set[Stream] = set()
         self._lost: EngineUnreachable | None = None
         self._told = False  # whether the reason for waiting was printed
@@ -176,8 +150,10 @@ class Each:
     async def run(self, connect: Connect) -> EngineUnreachable | None:
         """Run all commands, or those that began before ^C; return the error if the engine went away."""
         clients = [await connect()]
-        at_once = min(self._at_once or await _cores(clients[0]), MOST_AT_ONCE, len(self._queue))
-        courier = Courier(self._descriptors, connect, self._say, many=True)
+        view = await first_view(clients[0])
+        self._nodes = EachNodes(view, self._spec)
+        at_once = min(self._rules.at_once or _cores(view), MOST_AT_ONCE, len(self._queue))
+        courier = Courier(self._spec.descriptors, connect, self._say, many=True)
         each = 2 if courier.ends else 1  # open requests per job
         at_once, per_connection = min(at_once, MOST_AT_ONCE // each), PER_CONNECTION // each
         clients += [await connect() for _ in range(1, -(-at_once // per_connection))]
@@ -197,8 +173,16 @@ class Each:
             progress.show()
             for client in clients:
                 await client.close()
-        self.tally.bad.update(self._queue)  # never begun
+        if remark := self._nodes.failing.remark():
+            self._say(remark)
+        if self._failed_too_often() and self._queue:
+            self._say(f"the list was stopped by --max-fails {self._rules.max_fails}")
+        self.tally.not_begun = len(self._queue)
+        self.tally.bad.update(self._queue)
         return self._lost
+
+    def _failed_too_often(self) -> bool:
+        return 0 < self._rules.max_fails <= len(self.tally.bad)
 
     def _stop(self) -> None:
         """Start no more commands after ^C, and ask the running ones to end."""
@@ -207,14 +191,15 @@ class Each:
             stream.send(requests.SendSignal(signal.SIGTERM))
 
     async def _work(self, client: SocketClient, courier: Courier) -> None:
-        while self._queue and not self.stopping and self._lost is None:
+        while self._queue and not self.stopping and self._lost is None and not self._failed_too_often():
             number, line = self._queue.pop()
             self.tally.running += 1
             self._draw()
-            why = ""
+            why = node = ""
             try:
-                for _ in range(1 + self._retries):
-                    if not (why := await self._one(client, line, courier)) or self.stopping:
+                for _ in range(1 + self._rules.retries):
+                    why, node = await self._where_it_can(client, number + 1, line, node, courier)
+                    if not why or self.stopping:
                         break
             except EngineUnreachable as error:
                 self._lost, why = error, error.text
@@ -229,9 +214,33 @@ class Each:
                 self.tally.done += 1
             self._draw()
 
-    async def _one(self, client: SocketClient, line: str, courier: Courier) -> str:
-        """Run one command; return why it failed, or ""."""
-        stream = client.run(replace(self._make(line), batch=True))
+    async def _where_it_can(
+        self, client: SocketClient, number: int, line: str, failed_on: str, courier: Courier
+    ) -> tuple[str, str]:
+        """Run one line once, on a node that has its programs if there is one."""
+        plain = task_lines.spec_of(self._spec, self._rules.shell, number, line)
+        refusals = 0
+        while refusals < len(self._nodes) and not self.stopping:
+            spec, cores = self._nodes.place(plain, line, failed_on)
+            if 0 < cores <= len(self._streams) and not (self._rules.at_once or failed_on):
+                self._one_ended.clear()
+                self.tally.running -= 1
+                await self._one_ended.wait()
+                self.tally.running += 1
+                continue
+            try:
+                return await self._one(client, spec, line, courier)
+            except OmError as error:
+                no_node_left = isinstance(error, Refused) and cores and not error.node
+                if not (error.missing or no_node_left):
+                    raise
+                refusals += 1 if self._nodes.refused(error) else len(self._nodes)
+        return ("it was not started", "") if self.stopping else await self._one(client, plain, line, courier)
+
+    async def _one(self, client: SocketClient, spec: RunSpec, line: str, courier: Courier) -> tuple[str, str]:
+        """Run one command.  Return why it failed or "", and the node on which it has started."""
+        stream = client.run(spec)
+        node, status, began = "", None, 0.0
         lines = _Lines(self._write)
         self._streams.add(stream)
         serving = None
@@ -244,6 +253,8 @@ class Each:
                             self._told = True
                             self._say(f"the next line {item.text.partition(' ')[2]}")
                     case requests.Attached():
+                        node, began = item.node, time.monotonic()
+                        self._nodes.started(node, spec)
                         self._waits(stream, False)
                         stream.send(requests.Input(0, b"", True))
                         serving = courier.begin(client, item)
@@ -256,16 +267,21 @@ class Each:
                         self._say(item.text)
                     case requests.JobEnded():
                         lines.flush()
-                        if serving and serving.failed:
-                            return _ending(item) or "a descriptor above 2 could not be served"
-                        return _ending(item) or ("a restart changed output that was printed" if lines.differs else "")
+                        if (status := item.status) is not None and item.text:
+                            self._say(f"{clean(line, 200)}: {item.text}")
+                        differs = "a restart changed output that was printed" if lines.differs else ""
+                        unserved = "a descriptor above 2 could not be served" if serving and serving.failed else ""
+                        return _ending(item) or unserved or differs, node
         finally:
+            if began:
+                self._nodes.ended(node, None if self.stopping else status, time.monotonic() - began)
+            self._one_ended.set()
             self._streams.discard(stream)
             self._waits(stream, False)
             if serving:
                 serving.cancel()
             lines.flush()
-        return "the connection to the engine was lost"
+        return "the connection to the engine was lost", node
 
     def _waits(self, stream: Stream, waits: bool) -> None:
         (self._waiting.add if waits else self._waiting.discard)(stream)
@@ -324,9 +340,8 @@ class _Lines:
                 self._kept[name] = b""
 
 
-async def _cores(client: SocketClient) -> int:
-    nodes = (await client.snapshot()).nodes
-    return max(1, int(sum(node.sample.cores for node in nodes if node.state is NodeState.UP)))
+def _cores(view: ClusterView) -> int:
+    return max(1, int(sum(node.sample.cores for node in view.nodes if node.state is NodeState.UP)))
 
 
 def _ending(end: requests.JobEnded) -> str:

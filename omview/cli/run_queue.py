@@ -11,17 +11,23 @@ import click
 from omcore.client import SocketClient
 from omcore.engine.launch import connect_or_start
 from omcore.errors import UsageError
-from omcore.types import KNOWS_QUEUE, RunSpec, replace
+from omcore.types import KNOWS_QUEUE, KNOWS_STEERING, RunSpec, replace
+from omview.cli.connect import first_view
+from omview.cli.run_each import Rules
 from omview.terminal.descriptors import Passing
 
 
 async def connect_to_queue() -> SocketClient:
     """Connect to the engine. Raises UsageError if it has no queue, since it would start jobs immediately."""
     client = await connect_or_start()
-    if client.other_version and any(one.me and one.info.knows < KNOWS_QUEUE for one in (await client.snapshot()).nodes):
+    if client.other_version and not await _knows(client, KNOWS_QUEUE):
         await client.close()
         raise UsageError("The engine that runs here has no queue.", "omview serve --restart")
     return client
+
+
+async def _knows(client: SocketClient, level: int) -> bool:
+    return not any(one.me and one.info.knows < level for one in (await first_view(client)).nodes)
 
 
 def without_pipes(passing: Passing) -> Passing:
@@ -32,11 +38,27 @@ def without_pipes(passing: Passing) -> Passing:
     return Passing([one for one in passing.passed if one.number not in served], passing.refused + refused)
 
 
-async def submit(path: str, lines: Sequence[str], spec: RunSpec, retries: int, at_once: int) -> None:
+async def submit(path: str, lines: Sequence[str], spec: RunSpec, rules: Rules) -> None:
     """Queue the commands read from `path` as a task list, and print its id.  The default name is that of the file."""
-    shown = "list" if path == "-" or path.startswith(("/dev/fd/", "/dev/stdin", "/proc/")) else os.path.basename(path)
+    is_file = path != "-" and not path.startswith(("/dev/fd/", "/dev/stdin", "/proc/"))
+    spec = replace(spec, command=(os.path.basename(path) if is_file else "list",))
+    source = os.path.realpath(path) if is_file else ""  # noqa: ASYNC240  # nothing else runs meanwhile
     async with await connect_to_queue() as client:
-        made = await client.submit(replace(spec, command=(shown,)), lines, retries, at_once)
+        if not await _knows(client, KNOWS_STEERING):
+            if rules.max_fails:
+                raise UsageError("The engine that runs here is too old for --max-fails.", "omview serve --restart")
+            click.echo(
+                "omview: this older engine runs lines in /bin/sh. To update it: omview serve --restart", err=True
+            )
+        made = await client.submit(
+            spec,
+            lines,
+            rules.retries,
+            rules.at_once,
+            shell_command=rules.shell,
+            max_fails=rules.max_fails,
+            source=source,
+        )
     click.echo(made.job)
     if sys.stderr.isatty():
         count = f"{len(lines):,} task{' is' if len(lines) == 1 else 's are'}"

@@ -1,8 +1,6 @@
-"""Commands on lists of tasks: `omview tasks` and `retry`, and `logs` of a list.  Fields of --json: docs/json.md."""
+"""`omview tasks`: shows the tasks of a list.  Fields of --json: docs/json.md."""
 
 from __future__ import annotations
-
-import sys
 
 import click
 
@@ -61,32 +59,3 @@ def task_fields(task: TaskView) -> Json:
         "took_s": round(task.took_s, 3) if task.runs else None,
         "note": task.note or None,
     }
-
-
-@click.command()
-@click.argument("job", metavar="LIST")
-def retry(job: str) -> None:
-    """Run the failed and cancelled tasks of a list again.  Those that are done are not repeated."""
-
-    async def session(client: Client) -> str:
-        return await client.retry(find_job(await view_with(client, job), job).id)
-
-    click.echo(clean(with_client(session), 400))
-
-
-async def print_output(client: Client, found: JobView, number: int | None) -> None:
-    """Print the saved output of one task, or of all tasks in order if `number` is None."""
-    numbers = [task.number async for task in client.tasks(found.id) if task.runs] if number is None else [number]
-    for one in numbers:
-        offsets, more = [0, 0], True
-        while more:
-            piece = await client.task_output(found.id, one, (offsets[0], offsets[1], 0))
-            for stream, target in enumerate((sys.stdout.buffer, sys.stderr.buffer)):
-                at, data = piece.streams[stream]
-                if at > offsets[stream]:
-                    lost = f"{at - offsets[stream]:,} bytes of {found.name}.{one}"
-                    click.echo(f"omview: the first {lost} were not kept; see the setting keep_log_bytes", err=True)
-                target.write(data)
-                target.flush()
-                offsets[stream] = at + len(data)
-            more = piece.more

@@ -3,16 +3,20 @@
 from __future__ import annotations
 
 import contextlib
+import os
 import time
 from collections.abc import Iterable
 
 import click
 
-from omcore.client import Client
+from omcore.client import Client, Elsewhere
 from omcore.client.waiting import has_ended
 from omcore.common.text import clean
-from omcore.errors import EngineUnreachable
-from omcore.types import JobId, JobView
+from omcore.errors import EngineUnreachable, UsageError
+from omcore.host.linux.user_name import user_name
+from omcore.language.signals import ending
+from omcore.types import JobId, JobState, JobView
+from omcore.types.saved import FOR_ROOM
 from omview.cli import progress
 from omview.cli.connect import view_with, with_client
 from omview.cli.find import find_job
@@ -22,34 +26,55 @@ PATIENCE_S = 60  # how long to wait for a restarting engine
 
 
 @click.command()
-@click.argument("job", nargs=-1, required=True)
+@click.argument("job", nargs=-1)
 def wait(job: tuple[str, ...]) -> int:
     """Wait until each JOB or list has ended, and exit with the status of the first one that has failed.
+
+    Without JOB, wait for all your jobs and lists that have not ended yet.
 
     The status of a list is 1 unless all its tasks are done. A signal gives 128 plus its number, and a lost job 255.
     Interrupting this command leaves the jobs running.
     """
-    view = with_client(lambda client: view_with(client, *job))
-    found = {one.id: one for one in (find_job(view, word) for word in job)}
+    found: dict[JobId, JobView] = {}
     try:
-        _follow(found)
+        if job:
+            view = with_client(lambda client: view_with(client, *job))
+            found = {one.id: one for one in (find_job(view, word) for word in job)}
+            _follow(found)
+        while not job and (more := with_client(_unfinished)):  # other homes list only so many at a time
+            found |= more
+            _follow(found)
     finally:
         progress.show()
     for one in found.values():
-        if one.status != 0 and (text := _failure(one)):
+        if text := _remark(one, among_others=len(found) > 1 or not job):
             click.echo(clean(f"omview: {one.name}: {text}", 1000), err=True)
     status = next((one.status for one in found.values() if one.status != 0), 0)
     return LOST if status is None else status if status >= 0 else 128 - status
 
 
+async def _unfinished(client: Client) -> dict[JobId, JobView]:
+    if Elsewhere.host:
+        raise UsageError("With --host, omview does not know which jobs are yours.", "Name them: omview wait JOB...")
+    user = user_name(os.getuid())
+    own = (job for job in (await client.snapshot()).jobs if job.user == user and not (job.task_of or job.part_of))
+    return {job.id: job for job in own if not has_ended(job)}
+
+
 def _follow(found: dict[JobId, JobView]) -> None:
     heard = time.monotonic()
+    told: set[JobId] = set()
 
     async def watch(client: Client) -> None:
         nonlocal heard
         async for now in client.watch(*(job for job, view in found.items() if not has_ended(view))):
             heard = time.monotonic()
             found.update(now)
+            for job in now.values():
+                if job.id not in told and not has_ended(job) and (text := _obstacle(job)):
+                    told.add(job.id)
+                    progress.show()
+                    click.echo(clean(f"omview: {job.name}: {text}", 1000), err=True)
             progress.show(_line(found.values()))
 
     while time.monotonic() - heard < PATIENCE_S:
@@ -65,7 +90,21 @@ def _line(jobs: Iterable[JobView]) -> str:
     return progress.bar(queue.ended, queue.total, queue.words, queue.left_s) if queue else ""
 
 
-def _failure(job: JobView) -> str:
-    if job.queue and job.queue.is_list:
-        return f"{job.queue.words}. To run the others again: omview retry {job.name}"
-    return job.note
+def _obstacle(job: JobView) -> str:
+    """Return why a job may not end unless the user does something, or ""."""
+    if job.suspended and job.suspended != FOR_ROOM:
+        return f"it is suspended. To resume it: omview resume {job.name}"
+    held = job.queue is not None and job.queue.held and job.queue.waiting
+    return job.note if held or job.state is JobState.LOST or job.note_about == "input" else ""
+
+
+def _remark(job: JobView, among_others: bool) -> str:
+    """Return what the user should know about an ended job, or ""."""
+    if job.queue and job.queue.is_list and job.status:
+        return (
+            f"{'; '.join(filter(None, (job.queue.words, job.note)))}. To run the others again: omview retry {job.name}"
+        )
+    if job.status == 0:
+        return job.note if job.queue or job.note_about == "leftovers" else ""
+    status = ending(job.status, "exit status ", "ended by ") if among_others and job.status and not job.queue else ""
+    return "; ".join(filter(None, (status, job.note)))

@@ -6,8 +6,8 @@ import pytest
 
 from omcore.config import load_config
 from omcore.errors import ConfigError, UsageError
+from omview.cli.list_file import read_commands
 from omview.cli.root import run_cli
-from omview.cli.run_each import read_commands
 
 
 def test_settings():
@@ -23,7 +23,7 @@ def test_a_value_in_the_settings(tmp_path, value):
 
 
 def test_a_list_of_commands(monkeypatch):
-    monkeypatch.setattr("omview.cli.run_each.MOST_BYTES", 2 << 20)
+    monkeypatch.setattr("omview.cli.list_file.MOST_BYTES", 2 << 20)
     with pytest.raises(UsageError, match="larger than 2 MiB"):
         read_commands("/dev/zero")
 

@@ -6,7 +6,8 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from omview.cli.run_each import Each, run_each
+from omcore.types import RunSpec
+from omview.cli.run_each import Each, Rules, run_each
 
 LINES = ["a", "echo 'b\nb'", "c"]
 
@@ -21,7 +22,7 @@ def old(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
 
 def succeed(path: str = "todo", failed: str = "") -> None:
-    assert run_each(path, LINES, Mock(), 1, failed, Mock()) == 0
+    assert run_each(path, LINES, RunSpec((), "/", ()), Rules(1), failed, Mock()) == 0
 
 
 def test_failures_that_have_now_succeeded_are_removed(old: Path) -> None:

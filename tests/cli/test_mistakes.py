@@ -47,7 +47,6 @@ MISTAKES = [
     ("kill birch", 1, "omview jobs node=birch"),
     ("kill -TREM worker", 2, "kill -l"),
     ("kill -0 worker", 2, "kill -l"),
-    ("jobs -a", 2, "--all"),
     ("jobs --host ash", 2, "omview --host ... jobs"),
     ("job worker priority 3 --json", 2, "omview job worker --json"),
     ("save worker", 2, "omview save sim sim.saved"),

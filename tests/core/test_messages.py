@@ -73,7 +73,7 @@ def no_nan() -> None:
     st.register_type_strategy(float, st.floats(allow_nan=False, allow_infinity=False))
     st.register_type_strategy(int, st.integers(-(2**63), 2**63 - 1))
     st.register_type_strategy(str, st.text(st.characters(codec="utf-8"), max_size=20))
-    for kind in (CopiedAhead, messages.MemoryUse, InputMark, requests.Input):
+    for kind in (CopiedAhead, messages.MemoryUse, InputMark, requests.Input, messages.FindResults, requests.AskResults):
         st.register_type_strategy(kind, bounded(inspect.type_info(kind)))
     for kind in (
         Resources,

@@ -12,17 +12,15 @@ import pytest
 from omcore.client import SocketClient, connect
 from omcore.errors import Refused, UsageError
 from omcore.types import RunSpec
-from omview.cli.run_each import Each, read_commands
+from omview.cli.list_file import read_commands
+from omview.cli.run_each import Each, Rules
 from tests.io.enginekit import Engine, attached, pair, spec, until
 
 pytestmark = pytest.mark.xdist_group("engines")
 
 
 def each(lines: list[str], at_once: int = 2, on: str = "") -> Each:
-    def make(line: str) -> RunSpec:
-        return spec("/bin/sh", "-c", line, on=on)
-
-    return Each(lines, make, at_once)
+    return Each(lines, spec(on=on), Rules(at_once))
 
 
 async def run(engine: Engine, work: Each) -> None:

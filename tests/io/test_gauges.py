@@ -80,6 +80,26 @@ def test_nvidia_tells_what_it_can_although_calls_fail(tmp_path: Path) -> None:
     assert told == f"{GpuView('A100', 71.0, 31, 40, 64)} {{4242: (70, 30)}}\n"
 
 
+@pytest.mark.skipif(not shutil.which("gcc"), reason="needs gcc")
+def test_a_driver_that_loads_late_is_counted_and_a_used_card_goes_last(tmp_path):
+    stand_in = """
+    int loads;
+    int nvmlInitWithFlags(unsigned flags) { return ++loads < 2 ? 9 : 0; }
+    int nvmlDeviceGetCount_v2(unsigned *count) { *count = 3; return loads < 2; }
+    int nvmlDeviceGetHandleByIndex_v2(unsigned index, long *card) { *card = index + 1; return 0; }
+    int nvmlDeviceGetComputeRunningProcesses_v3(long card, unsigned *count, long *one) {
+        *count = card == 1; return *count && !one ? 7 : 0; }
+    """
+    (tmp_path / "dev/dxg").mkdir(parents=True)
+    build = ["gcc", "-shared", "-fPIC", "-xc", "-", "-o", tmp_path / "libnvidia-ml.so.1"]
+    subprocess.run(build, input=stand_in.encode(), check=True)
+    script = "from omcore.host.sensors.gpus import *; s = GpuSensor('.'); s.read(0); print(s.nvidia_users); s.read(1)"
+    script += "; print(*cuda_devices('auto', s.nvidia_users), '/', *cuda_devices((0, 1), s.nvidia_users))"
+    env = {"LD_LIBRARY_PATH": str(tmp_path), "CUDA_VISIBLE_DEVICES": "0,2"}
+    told = subprocess.check_output([sys.executable, "-c", script], cwd=tmp_path, env=env, text=True)
+    assert told == "()\n2 1 0 / 1 0\n"
+
+
 def test_copies_of_a_descriptor_of_a_gpu_count_once() -> None:
     amd = "pos:\t0\ndrm-client-id:\t7\ndrm-memory-vram:\t2 KiB\ndrm-engine-gfx:\t500 ns\ndrm-engine-capacity-gfx:\t2\n"
     xe = "drm-client-id:\t8\ndrm-cycles-rcs:\t30\ndrm-total-cycles-rcs:\t90\n"

@@ -19,7 +19,7 @@ pytestmark = [
 
 @pytest.fixture(scope="module")
 def site():
-    with shared_lab(f"queue-{uuid.uuid4().hex[:8]}", "lend_idle_s = 10") as made:
+    with shared_lab(f"queue-{uuid.uuid4().hex[:8]}", "lend_idle_s = 10\nkeep_log_hours = 0.01") as made:
         yield made
 
 
@@ -43,6 +43,14 @@ def test_a_list_runs_as_its_user_and_is_closed_to_others(site):
             assert "not yours" in site.type("bob", f"omview {words}", node, fails=True)
     assert "Look on node1" in site.type("ana", "omview logs sweep.1", "node2", fails=True)
     assert "1 task is queued again" in site.type("ana", "omview retry sweep", "node2")
+
+
+def test_a_kept_result_is_closed_to_other_users(site):
+    job = site.type("ana", "omview run -qd --name kept -- echo secret").strip()
+    site.type("ana", "omview wait kept")
+    soon(lambda: job not in site.type("ana", "sleep 2; omview jobs --all --json", "node2"))
+    assert site.type("ana", "omview logs kept") == "secret\n"
+    assert "not yours" in site.type("bob", "omview logs kept", fails=True)
 
 
 def test_one_user_waits_for_what_another_has_reserved(site):

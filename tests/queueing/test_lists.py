@@ -40,6 +40,7 @@ async def test_only_the_tasks_that_died_with_the_home_run_again(ash, birch, work
     commands = [f"echo {n} >>began; {GATE if n > 2 else ':'}; echo {n} >>ended; echo {n}" for n in range(1, 11)]
     job = await submit(ash, work, commands)
     await until(lambda: len(lines(work / "began")) == 6 and row(ash, job).queue.done == 2)
+    await until(lambda: set(ash.node.jobs.queue.entries[job].running) == {3, 4, 5, 6})
     ash.node.jobs.queue.stop()  # a real power failure leaves no time to start more
     await getattr(ash, failure)()
     (work / "go").touch()

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import shlex
 import signal
 from collections.abc import Callable
 from pathlib import Path
@@ -26,6 +27,7 @@ from omcore.cluster.protocol.requests import Migrate, Notice, Resume, Save, Susp
 from omcore.common.paths import ASIDE
 from omcore.common.text import mib
 from omcore.errors import IN_A_MOMENT, TRANSIENT, OmError, Refused, UsageError
+from omcore.jobs.home.exit_messages import SAVED_IN
 from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.home.input_marks import input_sentence
 from omcore.jobs.registry import Jobs
@@ -96,6 +98,9 @@ class Suspensions:
         home = self._jobs.home_of(job)
         if home.suspended and not home.launching:
             await self._written(home)  # an engine answers before it has synced the journals that it found
+        if home.end is not None and home.end.cause == "saved":
+            hint = f"To resume it, name that file: omview resume {shlex.quote(home.end.text.removeprefix(SAVED_IN))}"
+            raise UsageError(f"{home.meta.name} was {home.end.text}.", hint)
         if not home.suspended:
             raise UsageError(f"{home.meta.name} is not suspended.", "See: omview jobs --all")
         if home.launching or holds_copy(self._jobs.copies.get(job)):

@@ -63,6 +63,7 @@ K_IN_CLOSED = 27  # no payload: nobody reads the input any more
 K_FAMILY = 28  # packed list: the fields of the message `Family`
 K_TASK_DONE = 40  # packed {"task", "out", "err"}: see `omcore/pods/shim/lifecycle/series.py`
 K_BUG = 41  # the text of a traceback
+K_AWAITED = 42  # text: the programs in the background for which a task waits after its shell has ended
 
 SERIES_S = 3.0
 """For so long after its start, a pod may take further tasks of its list."""

@@ -179,7 +179,7 @@ class Components(ABC):
         self.move_counts = MoveCounts(jobs.jobs, jobs.migrator)
         self.hardware = Hardware(context, self.host)
         self.journal = Journal(context, self.past, self.recorder, jobs.migrator.moves)
-        self.gauging = Gauging(context, jobs.jobs.roots)
+        self.gauging = Gauging(context, jobs.jobs.roots, self.node_settings.tell)
         self.news = News(
             context,
             self.permissions,
@@ -213,7 +213,9 @@ class Components(ABC):
         """Register the components' handlers; `build_on_number` registers those that it recreates."""
         context, permissions, jobs = self.context, self.permissions, self.jobs
         to_home = ToHome(jobs.jobs, jobs.at_home, jobs.takeovers, self.overview)
-        self.attach = Attach(jobs.jobs, jobs.queue.run, self.sessions, to_home.home_name)
+        self.attach = Attach(
+            jobs.jobs, jobs.queue.run, self.sessions, to_home.home_name, jobs.queue.results.send_output
+        )
         self.answers.add(
             self,
             self.membership,

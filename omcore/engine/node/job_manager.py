@@ -296,7 +296,7 @@ class JobManager:
             whose = job.meta.uid, job.meta.batch
             newer[whose] -= 1
             if (newer[whose] >= KEEP_ENDED or job.meta.ended < old) and not job.needed:
-                self.jobs.forget_home(job)
+                (self.queue.results.take if job.meta.entry == job.id else self.jobs.forget_home)(job)
 
     # -- messages
 
@@ -379,6 +379,7 @@ class JobManager:
             self.reservations,
             self.queue,
             self.queue.displaced,
+            self.queue.results,
         )
 
     # -- what jobs report, see `JobEvents`

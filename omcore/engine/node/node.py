@@ -63,7 +63,7 @@ from omcore.pods.control import crowd_group
 from omcore.pods.shim.forwarding import fuse, holdings
 from omcore.scheduling.driver.crowding import Crowding
 from omcore.types import (
-    KNOWS_QUEUE,
+    KNOWS_STEERING,
     Drop,
     LoadSample,
     NodeId,
@@ -298,6 +298,7 @@ class Node(Components):
         serial = max(old.serial + 1, int(time.time()))
         settings, addresses = self.node_settings.told, self.listening.addresses
         info = own_info(context.state, context.config, self.criu, serial, settings, addresses, self.permissions.system)
+        info = replace(info, queue_gpus=len(cuda_devices(context.config.queue_gpus, context.gpu_users)))
         self.duplicate_key.said(serial)
         context.cluster.update_me(info)
         if info.number != old.number:
@@ -485,7 +486,7 @@ def own_info(
         settings=settings,
         ports=open_ports(config, addresses),
         firewall=firewall_here(),
-        knows=KNOWS_QUEUE,
+        knows=KNOWS_STEERING,
         queue_gpus=len(cuda_devices(config.queue_gpus)),
         live_tmp=not system and platform.machine() == holdings.MACHINE and fuse.may_mount(),
         processor=str(this_kind() or ""),

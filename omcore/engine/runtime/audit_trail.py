@@ -203,6 +203,12 @@ def _request_fields(message: Any) -> dict[str, str | int] | None:
             return {"what": "queue", "target": clean(message.spec.name, 64) or "a list"}
         case requests.Retry():
             return {"what": "retry", "target": message.job}
+        case requests.RetryTask():
+            return {"what": "retry", "target": f"task {message.number} of {message.job}"}
+        case requests.CancelTask():
+            return {"what": "cancel", "target": f"task {message.number} of {message.job}"}
+        case requests.CorrectTasks():
+            return {"what": "queue", "target": f"corrected lines of {message.job}"}
         case requests.Save():
             return {"what": "save", "target": message.job}
         case requests.Suspend():

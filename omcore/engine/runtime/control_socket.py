@@ -331,4 +331,6 @@ async def _answer(handler: Handler, message: Any, channel: Channel) -> None:
             await handler(message, channel)
             await channel.send(Done())
         except OmError as error:
-            await channel.send(Failed(type(error).__name__, error.text, error.hint, error.code))
+            await channel.send(
+                Failed(type(error).__name__, error.text, error.hint, error.code, error.missing, error.node)
+            )

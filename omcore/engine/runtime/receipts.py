@@ -88,5 +88,5 @@ def _may_begin_again(order: object) -> bool:
     if isinstance(order, messages.Forward | messages.CheckpointOrder):
         # With `Resolve` and `Restore` a user vouches for one situation, which the first attempt may have changed.
         once = requests.Signal, requests.Retry, requests.Resolve, requests.Restore
-        return not isinstance(requests.CONTROL.decode(order.request), once)
+        return not isinstance(requests.CONTROL.decode(order.request), (*once, requests.RetryTask, requests.CancelTask))
     return isinstance(order, messages.BringFiles | messages.AskMove | messages.MakeWay)

@@ -117,7 +117,9 @@ class Calls:
             answer = Answer(call.number, PEER.encode(body))
             PEER.encode(answer)  # both must fit
         except OmError as error:
-            answer = Answer(call.number, b"", type(error).__name__, error.text[:400], error.hint[:1000], error.code)
+            answer = Answer(
+                call.number, b"", type(error).__name__, error.text[:400], error.hint[:1000], error.code, error.missing
+            )
         except Exception as error:
             log.exception("a question failed")
             # Callers take any other error to mean that nothing was done.  The error's own text may be private.
@@ -139,7 +141,9 @@ def _open(answer: Answer, kind: type[T], speaker: str = "") -> T:
         error = getattr(errors, answer.error, OmError)
         known = isinstance(error, type) and issubclass(error, OmError)
         code = older_wording.error_code(answer.text, answer.hint) if answer.code is None else answer.code[:32]
-        raise (error if known else OmError)(answer.text[:400], said_by(speaker, answer.hint[:1000]), code=code)
+        raise (error if known else OmError)(
+            answer.text[:400], said_by(speaker, answer.hint[:1000]), code=code, missing=answer.missing[:300]
+        )
     body = PEER.decode(answer.body)
     if not isinstance(body, kind):
         raise RemoteProtocolError(f"an answer of kind {type(body).__name__}")

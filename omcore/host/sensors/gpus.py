@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import re
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import cache
 from pathlib import Path
 from typing import Any, Literal
@@ -18,14 +18,24 @@ MOST = 32
 _VENDORS = {"0x1002": "AMD", "0x8086": "Intel"}
 _IDLE_FILES = ("gt/gt0/rc6_residency_ms", "power/rc6_residency_ms", "device/tile0/gt0/gtidle/idle_residency_ms")
 _NVIDIA_SIGNS = ("proc/driver/nvidia", "dev/dxg")  # the second is WSL's
+_LOST = 1 << 30  # the users of a card that does not answer, which makes it the last choice
 _SAMPLES_US = 4_000_000  # how far back NVIDIA's samples of processes count
 
 
+def cuda_devices(chosen: tuple[int, ...] | Literal["auto"], users: Sequence[int] = ()) -> tuple[str, ...]:
+    """Return the GPUs that jobs can reserve, numbered as by nvidia-smi: the chosen ones, or all NVIDIA cards.
+
+    `users` is `GpuSensor.nvidia_users`.  Unused cards come first, and among equals those that the engine was given.
+    """
+    found = range(len(users) or _listed_by_driver()) if chosen == "auto" else sorted(set(chosen))
+    given, busy = os.environ.get("CUDA_VISIBLE_DEVICES", "").split(","), dict(enumerate(users))
+    return tuple(map(str, sorted(found, key=lambda card: (busy.get(card, 0), str(card) not in given))))
+
+
 @cache
-def cuda_devices(chosen: tuple[int, ...] | Literal["auto"]) -> tuple[str, ...]:
-    """Return the GPUs that jobs can reserve, numbered as by nvidia-smi: the chosen ones, or all NVIDIA cards."""
-    found = range(len(list(Path("/proc/driver/nvidia/gpus").glob("*")))) if chosen == "auto" else sorted(set(chosen))
-    return tuple(map(str, found))
+def _listed_by_driver() -> int:
+    """Count the cards without NVML, which has not answered yet or is switched off."""
+    return len(list(Path("/proc/driver/nvidia/gpus").glob("*")))
 
 
 class GpuSensor:
@@ -37,14 +47,17 @@ class GpuSensor:
         self._nvidia: _Nvidia | None = None
         self.nvidia_processes: dict[int, tuple[int, int]] = {}
         """Percent of one GPU and bytes by PID, as of the last reading.  Other drivers tell that in /proc."""
+        self.nvidia_users: tuple[int, ...] = ()
+        """How many processes compute on each NVIDIA card, as of the last reading."""
         self._counters: dict[Path, tuple[float, int]] = {}
 
     def read(self, now: float) -> tuple[GpuView, ...]:
         """Return all cards; `now` is monotonic seconds."""
-        if self._nvidia is None and any((self._root / sign).exists() for sign in _NVIDIA_SIGNS):
+        if not (self._nvidia and self._nvidia.ready) and any((self._root / sign).exists() for sign in _NVIDIA_SIGNS):
             self._nvidia = _Nvidia()
         found = self._nvidia.cards() if self._nvidia else []
         self.nvidia_processes = self._nvidia.processes() if self._nvidia else {}
+        self.nvidia_users = self._nvidia.users() if self._nvidia else ()
         for card in sorted(self._root.glob("sys/class/drm/card*")):
             if re.fullmatch(r"card\d+", card.name) and (vendor := _VENDORS.get(_text(card / "device/vendor"))):
                 found.append(self._card(card, vendor, now))
@@ -89,6 +102,7 @@ class _Nvidia:
 
         self._nvml = pynvml
         self._call(pynvml.nvmlInit)
+        self.ready = self._call(pynvml.nvmlDeviceGetCount) is not None  # else the driver may still be loading
 
     def _call(self, function: Callable[..., Any], *arguments: object) -> Any:
         try:
@@ -97,9 +111,15 @@ class _Nvidia:
             return None
 
     def _handles(self) -> list[Any]:
+        return [handle for handle in self._by_number() if handle is not None]
+
+    def _by_number(self) -> list[Any]:
         count = self._call(self._nvml.nvmlDeviceGetCount) or 0
-        handles = (self._call(self._nvml.nvmlDeviceGetHandleByIndex, index) for index in range(count))
-        return [handle for handle in handles if handle is not None]
+        return [self._call(self._nvml.nvmlDeviceGetHandleByIndex, index) for index in range(count)]
+
+    def users(self) -> tuple[int, ...]:
+        ask = self._nvml.nvmlDeviceGetComputeRunningProcesses_v3
+        return tuple(_LOST if card is None else len(self._call(ask, card) or ()) for card in self._by_number())
 
     def cards(self) -> list[GpuView]:
         nvml, found = self._nvml, []

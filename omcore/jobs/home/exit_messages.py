@@ -8,6 +8,8 @@ from omcore.moves.state_machine.home_end import ITS_NODE
 from omcore.moves.state_machine.records import End, How
 from omcore.types import SAVED_STATUS, SUSPENDED
 
+SAVED_IN = "saved in "
+
 
 def kind_of_end(end: End) -> str:
     """Return the word for `JobView.end`."""
@@ -16,7 +18,7 @@ def kind_of_end(end: End) -> str:
 
 def end_of_saved(path: str, totals: tuple[int, ...]) -> End:
     """Return the end of a job that was saved in a file.  A program may exit with `SAVED_STATUS`, too."""
-    return End(How.EXITED, SAVED_STATUS, totals, f"saved in {clean(path, 150)}", cause="saved")
+    return End(How.EXITED, SAVED_STATUS, totals, SAVED_IN + clean(path, 150), cause="saved")
 
 
 def end_of_suspended(reason: str) -> End:
@@ -41,3 +43,8 @@ def ending(end: End) -> str:
     if end.status < 0:
         return f"ended by {signal_name(-end.status)}"
     return f"ended with status {end.status}" if end.status else "ended well"
+
+
+def left_behind(end: End | None) -> str:
+    """Return which processes were killed at the job's end, or ""."""
+    return f"what it left running was killed: {clean(end.killed, 100)}" if end and end.killed else ""

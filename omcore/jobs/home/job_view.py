@@ -48,6 +48,7 @@ def job_view(home: HomeJobState, state: JobState, doubt: DoubtView | None) -> Jo
         task_of=meta.task_of,
         end=kind_of_end(home.end) if home.end and not home.suspended else "",
         note_about=_note_about(home),
+        ended_at=meta.ended,
     )
 
 
@@ -56,6 +57,8 @@ def _note_about(home: HomeJobState) -> str:
         return "waiting"
     if home.end is not None and home.end.of_files:
         return "files"
+    if home.end is not None and home.end.killed:
+        return "leftovers"
     if input_note(home):
         return "input"
     return "files" if home.note and home.note == home.files_note and not home.farewell else ""

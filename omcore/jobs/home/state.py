@@ -14,7 +14,7 @@ from typing import Protocol
 from omcore.cluster.keys.vault import NEW
 from omcore.common.file_server import bounded, deferred
 from omcore.jobs.context import JobContext
-from omcore.jobs.home.exit_messages import farewell
+from omcore.jobs.home.exit_messages import farewell, left_behind
 from omcore.jobs.home.progress import MoveProgress
 from omcore.jobs.home.terminal import Terminal
 from omcore.jobs.store import JOURNAL, JournalFile, Meta
@@ -83,6 +83,7 @@ class HomeJobState(ABC):
                 self.write_down(replace(meta, ended=time.time()))
         self.launching = False
         self.in_queue = bool(meta.entry)  # the queue has not written its result yet
+        self.cancelled = False  # the user has sent it a signal that ends programs
         self.saving = False  # to a file
         self.note = journal.end.text if journal.end else ""
         self.files_note = ""  # the last `note` that was about its temporary files
@@ -177,8 +178,9 @@ class HomeJobState(ABC):
         return self.moving and not self.saving
 
     def with_remark(self, text: str) -> str:
-        """Append the remark about the job's checkpoints to a text."""
-        return "; ".join(filter(None, (text, self.checkpoints.remark if self.checkpoints else "")))
+        """Append the remarks about the job's leftovers and checkpoints to a text."""
+        killed = "" if self.meta.part_of else left_behind(self.end)  # a part's job is told instead
+        return "; ".join(filter(None, (text, killed, self.checkpoints.remark if self.checkpoints else "")))
 
     def runner_is(self, runner: NodeId, epoch: Epoch) -> None:
         """Record the job's current runner and epoch."""

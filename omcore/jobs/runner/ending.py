@@ -5,6 +5,11 @@ from __future__ import annotations
 import asyncio
 import signal
 
+from omcore.cluster.protocol.frames import STREAMS
+from omcore.common.text import clean
+from omcore.moves.state_machine.records import End, How
+from omcore.pods.control.events import Ended
+
 
 class Ending:
     """The state of an ended job whose scratch files are not yet home; see `moves/driver/scratch_home.py`."""
@@ -28,3 +33,20 @@ class Ending:
         if signum == signal.SIGKILL:
             self.hurry.set()
         return True
+
+    def record(self, event: Ended, farewell: str, cause: str, killed: str) -> End:
+        """Return the job's end for its home.  `killed` names the processes that it has left behind."""
+        totals = tuple(event.totals.get(stream, 0) for stream in STREAMS)
+        if event.lost:
+            return End(How.LOST, 255, totals, "the node it came from was lost before all of its memory was here")
+        how = How.KILLED if event.status < 0 else How.EXITED
+        return End(
+            how,
+            event.status,
+            totals,
+            farewell,
+            task=event.task,
+            cause=cause,
+            of_files=self.in_farewell,
+            killed=clean(killed, 100),
+        )

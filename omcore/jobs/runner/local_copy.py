@@ -11,7 +11,6 @@ from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import Any
 
-from omcore.cluster.protocol.frames import STREAMS
 from omcore.cluster.protocol.messages import AskOwner, NextTask, PieceOut, StreamSignal, TaskDone, Wished
 from omcore.common import faults
 from omcore.errors import OmError, PodError
@@ -27,7 +26,7 @@ from omcore.jobs.runner.source import Source
 from omcore.jobs.runner.streams import RunnerStreams
 from omcore.moves.state_machine import inputs, outputs
 from omcore.moves.state_machine.messages import Drop, Reclaim
-from omcore.moves.state_machine.records import CopyState, End, Epoch, How, Record, first_record
+from omcore.moves.state_machine.records import CopyState, End, Epoch, Record, first_record
 from omcore.moves.state_machine.source import LATE
 from omcore.pods.control.events import (
     Continued,
@@ -413,11 +412,8 @@ class LocalCopy(CopyPods):
         self.feed(inputs.JobExited(epoch, self._end(event)))
 
     def _end(self, event: Ended) -> End:
-        totals = tuple(event.totals.get(stream, 0) for stream in STREAMS)
-        if event.lost:
-            return End(How.LOST, 255, totals, "the node it came from was lost before all of its memory was here")
-        how, of_files = How.KILLED if event.status < 0 else How.EXITED, self.ending.in_farewell
-        return End(how, event.status, totals, self.farewell, task=event.task, cause=self.cause, of_files=of_files)
+        family = self.pod.counters.family if self.pod else None
+        return self.ending.record(event, self.farewell, self.cause, family.killed if family else "")
 
     def rehome(self) -> None:
         """Report the stream offsets to the job's new home."""
@@ -473,6 +469,8 @@ class LocalCopy(CopyPods):
             return self.part.pid
         record = self.machine.record
         pod = self.pods.get(record.pod) if record is not None and record.state in _ALIVE else None
+        if pod is not None and pod.awaited and pod.phase == "running":
+            return pod.shim_pid  # the root has ended, and all that is left descends from the shim
         return 0 if pod is None else pod.root_pid
 
     @property

@@ -9,6 +9,7 @@ from omcore.cluster.protocol.messages import NextTask
 from omcore.errors import PodError
 from omcore.jobs.context import JobContext
 from omcore.jobs.info import checked_about
+from omcore.language.task_lines import as_typed
 from omcore.pods.control.pod import Pod
 from omcore.types import NodeId, replace
 
@@ -18,6 +19,8 @@ async def start_next(jobs: JobContext, pod: Pod, home: NodeId, order: NextTask) 
     settings, guest = jobs.context.settings, home != jobs.context.me
     closed = jobs.going_down or settings.drain or (guest and settings.guests_why_not)
     with contextlib.suppress(PodError, OSError):
-        if await pod.next_task(order.after, 0 if closed else order.task, order.command) and guest:
-            about = checked_about(replace(jobs.records.about(order.job), name=order.name, command=order.command))
+        if await pod.next_task(order.after, 0 if closed else order.task, order.command, order.programs) and guest:
+            about = checked_about(
+                replace(jobs.records.about(order.job), name=order.name, command=as_typed(order.command))
+            )
             jobs.records.write_about(order.job, replace(about, noted=time.time()))

@@ -14,7 +14,7 @@ from omcore.jobs.job_settings import JobSettings
 from omcore.jobs.ownership import check_holder, check_owner
 from omcore.jobs.registry import Jobs
 from omcore.language import ports
-from omcore.language.signals import signal_name
+from omcore.language.signals import ENDING, signal_name
 from omcore.moves.driver.migrate import Migrator
 from omcore.moves.driver.resolve import Resolver
 from omcore.moves.driver.takeover import ANYWAY, Takeovers
@@ -86,7 +86,7 @@ class AtHome:
         if self._jobs.is_queued(message.job):
             return await self._queued(message.job, message)
         match message:
-            case requests.AskTasks() | requests.AskTaskOutput() | requests.Retry():
+            case requests.AskTasks() | requests.AskTaskOutput() | requests.Retry() | requests.RetryTask():
                 name = self._jobs.home_of(message.job).meta.name
                 raise UsageError(f"{name} is not a list of tasks.", "To make one: omview run -d --each FILE")
             case requests.AskPlan():
@@ -138,6 +138,7 @@ class AtHome:
         if not home.signal(signum):
             hint = "It gets them when its move is over, or its node is back; SIGKILL is always accepted."
             raise Refused(f"{home.meta.name} has {MOST_SIGNALS} signals waiting for it.", hint)
+        home.cancelled |= signum in ENDING
         if signum == signal.SIGKILL and (home.doubt is not None or home.hearing.silent_s is not None):
             said = await self._resolver.resolve(job, "drop")  # no copy would take the signal
             return "" if home.end is not None else said

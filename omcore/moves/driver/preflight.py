@@ -106,6 +106,8 @@ class Preflight:
         """Update the metrics of one job on this node."""
         copy, looked = self._jobs.copies[job], self._looked.get(job)
         movable, why_not = (looked.movable, looked.why_not) if looked else (Movable.UNKNOWN, "")
+        if copy.pod is not None and copy.pod.awaited:
+            movable, why_not = Movable.NO, _only_background(copy.pod.awaited)
         self._jobs.usage.measure(job, copy.root_pid(), copy.stopped, movable, why_not, now)
 
     def figures(self) -> tuple[Figures, ...]:
@@ -145,6 +147,8 @@ class Preflight:
             owner = self._jobs.records.owner(job)
             if copy is not None and copy.part is not None:
                 looked = self.answered(copy.part.seen())
+            elif copy is not None and copy.pod is not None and copy.pod.awaited:
+                raise NotMovable(_only_background(copy.pod.awaited), "End such a line with `wait`, or leave out the &.")
             else:
                 network = self._jobs.records.network(job)
                 tcp_fate = "keep" if network.at_home else tcp or network.tcp
@@ -330,3 +334,7 @@ class Preflight:
         images = str(self._jobs.images)
         question = Compare(needs, version, self._jobs.room(), images, machine, criu, files, lazy)
         return self._jobs.permissions.as_user(account).call(compare, question)
+
+
+def _only_background(names: str) -> str:
+    return f"its shell has ended, and it waits for programs in the background: {clean(names, 100)}"

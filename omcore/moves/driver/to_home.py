@@ -35,6 +35,9 @@ SAID_AT_HOME = (
     requests.AskTasks,
     requests.AskTaskOutput,
     requests.Retry,
+    requests.RetryTask,
+    requests.CancelTask,
+    requests.CorrectTasks,
 )
 _QUESTIONS = (requests.AskPlan, requests.AskPart, requests.AskTasks, requests.AskTaskOutput)
 
@@ -128,6 +131,8 @@ class ToHome:
         cluster = self._context.cluster
         actor = self._permissions.admitted(question.actor, sender, cluster)
         self._at_home.check(request, actor)
+        if isinstance(request, requests.CorrectTasks):  # it would let another node choose what runs here
+            raise Refused("The commands of a list can be changed only at its home.", f"Run this on {cluster.me.name}.")
         reads = isinstance(request, requests.AskTasks | requests.AskTaskOutput)
         if reads and not self._permissions.may_pull(sender, cluster.number(sender)):
             raise Refused(f"{cluster.me.name} does not show its tasks on other nodes.", f"Look on {cluster.me.name}.")

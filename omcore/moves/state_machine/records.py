@@ -83,6 +83,7 @@ class End(msgspec.Struct, frozen=True):
     cause: str | None = None  # "saved", "suspended", "shutdown" (its node's), or "" for any other
     suspended: str = ""  # a `SuspendReason`
     of_files: bool = False  # `text` says what became of its temporary files
+    killed: str = ""  # the names of the processes that it has left behind
 
     def __post_init__(self) -> None:
         """Supply what an older node has not sent or stored."""

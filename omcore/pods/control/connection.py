@@ -79,6 +79,7 @@ class PodConnection:
         self._handing = asyncio.Lock()  # the shim takes only the newest connection for descriptors
         self.history = ""  # of the job's processors; the shim of an older omview keeps none
         self.stranded = False  # a thread is held at an instruction that this processor lacks
+        self.awaited = ""  # the programs in the background of a task whose root has ended
         self.criu = criu
         self._on_event = on_event
         self.link = ShimLink(directory, self._heard, self._reconnected, lambda: self._on_event(Gone()))
@@ -205,6 +206,8 @@ class PodConnection:
             self._learn_history(payload.decode())
             if self.stranded:
                 self._on_event(MissesInstruction())
+        elif kind == frames.K_AWAITED:
+            self.awaited = payload[:200].decode(errors="replace")
         elif kind == frames.K_WHOLE:
             self.fetching = False
             self._on_event(Whole())

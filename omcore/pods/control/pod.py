@@ -133,6 +133,8 @@ class Pod(PodConnection):
                 "limits": run.limits,
                 "first": first,
                 "task": run.task,
+                "batch": run.batch,
+                "programs": run.programs,
                 "processor": history,
                 "ignored": run.ignored,
                 "blocked": run.blocked,
@@ -145,9 +147,10 @@ class Pod(PodConnection):
             raise _start_error(answer)
         return self.root_pid
 
-    async def next_task(self, after: int, task: int, command: tuple[str, ...]) -> bool:
+    async def next_task(self, after: int, task: int, command: tuple[str, ...], programs: tuple[str, ...]) -> bool:
         """Answer `TaskSucceeded` with another task, or with 0.  Return whether one has started; raises PodError."""
-        return bool((await self.link.call(NextCall(op="next", after=after, task=task, command=command)))["ok"])
+        call = NextCall(op="next", after=after, task=task, command=command, programs=programs)
+        return bool((await self.link.call(call))["ok"])
 
     async def configure(self, address: str, gateway: str) -> None:
         """Set the IP address of the network interface that was moved into this empty pod; raises PodError."""
@@ -398,13 +401,16 @@ def _start_error(answer: dict[str, Any]) -> PodError:
     subject = clean(answer["subject"], 300)
     if step == "exec" and answer["errno"] == errno.ENOENT:
         if "/" in subject and found:
-            return CommandNotExecutable(f"{subject}: its interpreter was not found", "See its first line: #!")
+            return CommandNotExecutable(
+                f"{subject}: its interpreter was not found", "See its first line: #!", missing=subject
+            )
         hint = "Check the spelling, and PATH in the job's environment."
-        return CommandNotFound(f"{subject}: command not found", hint)
+        return CommandNotFound(f"{subject}: command not found", hint, missing=subject)
     if step == "exec":
-        return CommandNotExecutable(f"{subject}: {why}", "Is it a program, and may you run it?")
+        return CommandNotExecutable(f"{subject}: {why}", "Is it a program, and may you run it?", missing=subject)
     if step == "cwd":
-        return PodError(f"{subject}: {why}", "The working directory must exist inside the pod; /run is empty there.")
+        hint = "The working directory must exist inside the pod; /run is empty there."
+        return PodError(f"{subject}: {why}", hint, missing=subject)
     return PodError(f"cannot start the job ({step} {subject}): {why}")
 
 

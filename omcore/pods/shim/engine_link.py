@@ -39,6 +39,7 @@ class EngineConnection:
         self._told_waits_at = 0
         self.family: tuple[object, ...] = (False, 0, b"", "", None)
         self._told_family: tuple[object, ...] = self.family
+        self.awaited = self._told_awaited = ""
 
     def read(self) -> bytes:
         """Read from the engine; return b"" at EOF, and raise BlockingIOError if no data is ready."""
@@ -134,6 +135,9 @@ class EngineConnection:
         if relay and relay.input.refused and not self._told_refused:
             self._told_refused = True
             self._waiting += frames.frame(frames.K_IN_CLOSED)
+        if self.awaited != self._told_awaited:
+            self._told_awaited = self.awaited
+            self._waiting += frames.frame(frames.K_AWAITED, self.awaited.encode())
         if self.family != self._told_family:
             self._told_family = self.family
             self._waiting += frames.frame(frames.K_FAMILY, frames.pack(list(self.family)))

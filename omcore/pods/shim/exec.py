@@ -27,7 +27,7 @@ CRIU_ENVIRONMENT = {
 }
 _SIGPIPE, _SIGSTOP, _SIGXFSZ = 13, 19, 25
 _TRACE_EXEC = 0x10
-_ENOEXEC, _EINVAL = 8, 22
+_ENOENT, _ENOEXEC, _EACCES, _EINVAL = 2, 8, 13, 22
 
 
 def prepared(run: dict[str, Any]) -> dict[str, Any]:
@@ -112,6 +112,9 @@ def _become_job(run: dict[str, Any], relay: Relay, hardening: Hardening, step: l
         first_process.take_descriptors(run["descriptors"], relay.channels, report)
     _limits(files, step)  # only now: a descriptor may be above it
     syscalls.reset_signals(run.get("ignored", ()), run.get("blocked", ()))
+    for name in run.get("programs", ()):
+        step[:] = ["exec", name]
+        _require(name, run["env"])
     step[:] = ["exec", run["command"][0]]
     _exec(run["command"], run["env"])
 
@@ -132,13 +135,22 @@ def _limit(number: int, soft: int, hard: int) -> None:
         resource.setrlimit(number, (soft if 0 <= soft < hard else hard, hard))
 
 
+def _paths(name: str, environment: dict[bytes, bytes]) -> list[str]:
+    places = os.fsdecode(environment.get(b"PATH", os.defpath)).split(":")
+    return [name] if "/" in name else [f"{place or '.'}/{name}" for place in places]
+
+
+def _require(name: str, environment: dict[bytes, bytes]) -> None:
+    """Raise OSError unless a shell would find this program, or has inherited a function of that name."""
+    paths = _paths(name, environment)
+    if b"BASH_FUNC_%s%%%%" % os.fsencode(name) not in environment and not any(os.access(one, os.X_OK) for one in paths):
+        raise OSError(_EACCES if any(map(os.path.exists, paths)) else _ENOENT, name)
+
+
 def _exec(command: list[str], environment: dict[bytes, bytes]) -> None:
     """Execute a command, searching the job's own PATH as a shell would; a script without #! is run by sh."""
-    name = command[0]
-    places = [""] if "/" in name else os.fsdecode(environment.get(b"PATH", os.defpath)).split(":")
     problem = FileNotFoundError(2, "not found")
-    for place in places:
-        path = os.path.join(place or ".", name) if "/" not in name else name
+    for path in _paths(command[0], environment):
         try:
             os.execve(path, command, environment)
         except OSError as error:

@@ -145,6 +145,7 @@ class Loop:
         if not self._ends_at:
             self._ends_at = now + _ENDS_S
             if self._job.phase == "running":
+                self._job.leftovers.signalled(_TERM)
                 os.kill(-1, _TERM)
         return max(0, int((self._ends_at - now) * 1000)) if self._job.phase == "running" else 0
 
@@ -230,7 +231,8 @@ class Loop:
             try:
                 self._engine.tell_bugs()
                 self._engine.link.tell_history(job.tracer.history)
-                self._engine.link.family = job.family.report()
+                self._engine.link.family = job.family.report(job.leftovers.killed)
+                self._engine.link.awaited = job.leftovers.awaited
                 quiet = job.phase in ("restored", "restoring") or series.is_open
                 self._blocked = self._engine.link.send(
                     job.relay, job.stopped, job.status, quiet, job.pages.lost, series.task

@@ -141,6 +141,12 @@ class Dispatcher:
         """Return True if a node other than `node` could take the waiter's job and has not failed to start it."""
         return bool(self._best(waiter.demand, lambda other: other != node and other not in waiter.failures))
 
+    def names_for(self, demand: Demand) -> list[str]:
+        """Return the names of the nodes that take jobs now, and could meet a demand."""
+        return [
+            node.name for node in self.allowed(demand, self._look().values()) if not demand.request - capacity(node)
+        ]
+
     async def reserve(self, job: JobId, demand: Demand) -> NodeId | None:
         """Reserve a job's resources on the fastest node that has them free now; return that node, or None."""
         question = Reserve(job, demand.request, demand.actor, demand.wishes.priority)

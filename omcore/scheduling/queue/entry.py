@@ -6,104 +6,37 @@ import asyncio
 import contextlib
 import signal
 import time
-from collections import Counter
 from collections.abc import Awaitable, Callable, Coroutine
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, TypeVar
 
-from omcore.checkpoints.saved.suspension import Suspensions
 from omcore.cluster.protocol.messages import NextTask, TaskDone
 from omcore.common.text import clean
 from omcore.errors import CommandNotExecutable, CommandNotFound, OmError, Refused
+from omcore.jobs.home.exit_messages import left_behind
 from omcore.jobs.home.home_job import HomeJob
-from omcore.jobs.job_settings import JobSettings
-from omcore.jobs.registry import Jobs
-from omcore.jobs.start import Granted, JobStarter
-from omcore.jobs.store import new_job_id
+from omcore.jobs.start import Granted
+from omcore.language import task_lines
 from omcore.moves.state_machine import inputs
 from omcore.scheduling.queue import series
-from omcore.scheduling.queue.dispatch import Demand, Dispatcher, Waiter
 from omcore.scheduling.queue.outcome import outcome_of, output_of
-from omcore.scheduling.queue.store import Chunk, QueueStore, Settings, Summary
-from omcore.types import JobId, JobState, JobView, Movable, NodeId, QueueView, TaskState, TaskView, replace
+from omcore.scheduling.queue.queued import Queued, Shared
+from omcore.scheduling.queue.store import Chunk, Settings, Summary
+from omcore.scheduling.queue.task_choice import LOOKED_AT, TaskChoice
+from omcore.types import (
+    KNOWS_STEERING,
+    JobId,
+    JobView,
+    NodeId,
+    RunSpec,
+    TaskState,
+    TaskView,
+    replace,
+)
 
 T = TypeVar("T")
 
 MOST_INTERRUPTIONS = 5  # limited, because the task itself may be what crashes the nodes
 DISK_S = 2.0
-
-
-class Shared(NamedTuple):
-    """The engine components and callbacks that all entries of a queue share."""
-
-    jobs: Jobs
-    settings: JobSettings
-    starter: JobStarter
-    suspensions: Suspensions
-    store: QueueStore
-    dispatcher: Dispatcher
-    room_bytes: Callable[[int], float]  # returns the unused storage quota of a uid
-    remove: Callable[[JobId], None]
-    series: dict[JobId, series.Series]
-
-
-class Queued(Waiter):
-    """A queued job or task list, which has a row in `omview jobs` but no process."""
-
-    def __init__(self, shared: Shared, settings: Settings, counts: dict[TaskState, int]) -> None:
-        super().__init__(shared.jobs.context.now())
-        self._shared, self._context, self.settings = shared, shared.jobs.context, settings
-        self.counts = Counter(counts)
-        self.running: dict[int, HomeJob] = {}
-        self.size_bytes = 0
-        self._starting = 0  # tasks that are being started, but still counted as waiting
-
-    @property
-    def name(self) -> str:
-        return self.settings.name
-
-    @property
-    def uid(self) -> int:
-        return self.settings.actor.uid
-
-    @property
-    def ended(self) -> bool:
-        return not (self.counts["waiting"] or self.counts["running"])
-
-    @property
-    def demand(self) -> Demand:
-        return Demand(self.settings.actor, self.settings.request, self.settings.wishes, self.settings.on)
-
-    @property
-    def ready(self) -> int:
-        waiting, most = self.counts["waiting"], self.settings.at_once
-        return max(0, (min(waiting, most - self.counts["running"]) if most else waiting) - self._starting)
-
-    def next_id(self) -> JobId:
-        return new_job_id() if self.settings.is_list else self.settings.id
-
-    async def change(self, how: Callable[[Settings], Settings]) -> None:
-        """Change the queue entry's settings; raises `OmError`."""
-        self.settings = how(self.settings)
-        self._shared.dispatcher.changed()
-
-    async def cancel(self, signum: int) -> None:
-        """Cancel the queue entry, so that it starts no more jobs."""
-        await self.change(lambda old: replace(old, cancelled=signum))
-
-    def view(self) -> JobView:
-        """Return the queue entry's row for `omview jobs`."""
-        settings, here = self.settings, self._context.info.number
-        state = JobState.ENDED if self.ended else JobState.STARTING
-        counts = (self.counts[state] for state in ("waiting", "running", "done", "failed", "cancelled"))
-        return JobView(
-            *(settings.id, settings.name, settings.command, settings.actor.name, here, here, 0, state),
-            age_s=max(0.0, (settings.ended or time.time()) - settings.submitted),
-            note=self._shared.dispatcher.why(self),
-            movable=Movable.NO,
-            wishes=settings.wishes,
-            request=settings.request,
-            queue=replace(QueueView(settings.is_list, *counts), submitted=settings.submitted),
-        )
 
 
 class Entry(Queued):
@@ -118,6 +51,10 @@ class Entry(Queued):
         self._short = False  # the latest task has succeeded quickly
         self._took_s, self._timed = 0.0, 0  # total duration and number of the runs that ended under this engine
         self._places = 0.0  # moving average of the number of running tasks
+        self._choice = TaskChoice()
+        self._unable: set[str] = set()  # the nodes on which the latest start has failed for another reason
+        self._has_failed = bool(self.counts["failed"])
+        self._cancelled: dict[int, int] = {}  # the signals for single tasks that still run
         for task in summary.running:
             self._context.spawn(self._follow(task))
 
@@ -126,18 +63,28 @@ class Entry(Queued):
         assert view.queue is not None
         if not self.ended:
             limited = f"it runs at most {self.settings.at_once} at a time (-j)"
+            if self.settings.held:
+                limited = f"it is held. To let it continue: omview job {self.name} -j {self.settings.at_once or 'any'}"
             note = limited if self.counts["waiting"] > self._starting and not self.ready else view.note
             suspended = sum(bool(home.suspended) for home in self.running.values())
             queue = replace(view.queue, left_s=self._left_s(), suspended=suspended)
-            return replace(view, note=self._trouble or note, queue=queue)
+            return replace(view, note=self._trouble or self._with_remarks(note), queue=queue)
         if self.settings.is_list:
-            return replace(view, status=int(view.queue.done < view.queue.total))
+            return replace(view, status=int(view.queue.done < view.queue.total), note=self._with_remarks(""))
         if self.last is None or self.last.status is None:
             return replace(view, status=-self.settings.cancelled, note="it was cancelled before it started")
         return replace(view, status=self.last.status, note=self.last.note, note_about=self.last.note_about)
 
+    def _with_remarks(self, note: str) -> str:
+        settings = self.settings
+        stopped = self.failed_too_often and self.counts["cancelled"]
+        limit = f"it was stopped by --max-fails {settings.max_fails}" if stopped else ""
+        return "; ".join(
+            filter(None, (limit, self._choice.failing.remark() or settings.failing, settings.killed, note))
+        )
+
     def _left_s(self) -> float | None:
-        if not (self._timed and self.counts["running"]):
+        if self.settings.held or not (self._timed and self.counts["running"]):
             return None
         return self._took_s / self._timed * (self.counts["waiting"] / max(1.0, self._places) + 0.5)
 
@@ -157,17 +104,52 @@ class Entry(Queued):
     async def cancel(self, signum: int) -> None:
         await self.change(lambda old: replace(old, cancelled=signum), ("waiting",), "cancelled")
         for home in list(self.running.values()):
-            await self._end(home)
+            await self._end(home, signum)
         await self.conclude()
 
-    async def _end(self, home: HomeJob) -> None:
+    async def cancel_task(self, number: int, signum: int) -> TaskState:
+        """Cancel one task if it waits or runs.  Return the state that it had."""
+        if (state := await self._turn(lambda old: old, number, ("waiting",), "cancelled")) == "running":
+            self._cancelled[number] = signum
+            if home := self.running.get(number):
+                await self._end(home, signum)
+        await self.conclude()
+        return state
+
+    async def run_again(self, number: int = 0) -> TaskState:
+        """Queue one task again, or with 0 all, if it has failed or was cancelled.  Return the state that it had."""
+
+        def reopened(old: Settings) -> Settings:
+            others = self.counts["failed"] if number else 0
+            return replace(old, cancelled=0, ended=0.0, earlier_fails=others, failing="")
+
+        self.failures.clear()
+        self._choice.failing.try_again(self._context.now())
+        if number:
+            return await self._turn(reopened, number, ("failed", "cancelled"), "waiting")
+        await self.change(reopened, ("failed", "cancelled"))
+        return "failed"
+
+    async def _turn(
+        self, how: Callable[[Settings], Settings], number: int, states: tuple[TaskState, ...], become: TaskState
+    ) -> TaskState:
+        async with self._lock:
+            settings = how(self.settings)
+            if (state := await self._shared.store.turn(settings, number, states, become)) in states:
+                self.settings = settings
+                self._count(state, become)
+        self._shared.dispatcher.changed()
+        self._context.changed()
+        return state
+
+    async def _end(self, home: HomeJob, signum: int) -> None:
         while home.saving or (home.suspended and home.launching):  # noqa: ASYNC110  # neither has an event
             await asyncio.sleep(0.1)
         if home.suspended:
             await self._shared.suspensions.discard(home.id)
         elif home.end is None:
-            home.signal(self.settings.cancelled)
-            if self.settings.cancelled == signal.SIGKILL and home.hearing.silent_s is not None:
+            home.signal(signum)
+            if signum == signal.SIGKILL and home.hearing.silent_s is not None:
                 home.feed(inputs.Decision("drop"))
 
     # -- tasks
@@ -177,35 +159,68 @@ class Entry(Queued):
         return self._start(job, node)
 
     async def _start(self, job: JobId, node: NodeId) -> None:
-        shared = self._shared
+        shared, name = self._shared, self._context.cluster.name(node)
         async with self._lock:
             try:
-                if not self.counts["waiting"]:
+                if not self._may_start(self.counts["running"]):
                     return
-                how, task = await shared.store.begin(
-                    self.settings.id, job, self._context.cluster.name(node), time.time()
-                )
+                how, task = await shared.store.begin(self.settings.id, await self._choose(name), job, name, time.time())
                 self._count("waiting", "running")
             finally:
                 self._starting -= 1
         settings, spec = self.settings, replace(how.spec, name=self.name, task=0)
         if settings.is_list:
-            spec = replace(spec, name=series.name_of(self.name, task), command=series.command_of(task), batch=True)
-            if self._short and self.counts["waiting"] and series.is_possible(shared.jobs, spec):
+            spec = task_lines.spec_of(spec, settings.shell_command, task.number, task.command)
+            spec = replace(spec, name=series.name_of(self.name, task), programs=self._programs(task))
+            if self._short and self.counts["waiting"] and series.is_possible(shared.jobs, spec, node):
                 spec, shared.series[job] = replace(spec, task=task.number), series.Series(node)
+        self._unable.discard(name)
         granted = Granted(job, node, settings.wishes, settings.id)
         try:
             shared.jobs.permissions.check_runs(settings.actor)
             await shared.starter.run(spec, settings.actor, how.gid, how.caller, granted)
         except (CommandNotFound, CommandNotExecutable) as error:
             shared.series.pop(job, None)
-            status = 127 if isinstance(error, CommandNotFound) else 126
-            await self._record(replace(task, state="failed", status=status, note=clean(error.text, 400)))
+            await self._not_found(task, spec, error)
             return
         except OmError:
+            self._unable.add(name)
             self._context.spawn(self._follow(task))  # after a timeout, the job may have started anyway
             raise
+        if self._context.cluster.infos[node].knows >= KNOWS_STEERING:  # an older node has not looked
+            self._choice.failing.started(name, spec.programs)
         self._context.spawn(self._follow(task))
+
+    def _may_start(self, running: int) -> bool:
+        full = 0 < self.settings.at_once <= running
+        return bool(self.counts["waiting"]) and not (full or self.settings.held or self.failed_too_often)
+
+    async def _choose(self, node: str) -> int:
+        """Return the number of the next task for this node, or 0 for the first.  Raises `Refused` if none suits it."""
+        if not (self._has_failed or self._choice.failing):
+            return 0
+        waiting = await self._shared.store.tasks(self.settings.id, 0, "waiting", LOOKED_AT)
+        busy = {self._context.cluster.name(home.runner) for home in self.running.values()}
+        return self._choice.choose(self.settings, waiting, node, self._nodes(), busy, self._context.now()).number
+
+    def _nodes(self) -> list[str]:
+        return [name for name in self._shared.dispatcher.names_for(self.demand) if name not in self._unable]
+
+    def _programs(self, task: TaskView) -> tuple[str, ...]:
+        return self._choice.programs(self.settings, task, self._nodes() if self._choice.failing else ())
+
+    async def _not_found(self, task: TaskView, spec: RunSpec, error: OmError) -> None:
+        """Queue a task again whose node lacks a program.  It has failed if no node can begin its command."""
+        self._choice.failing.refused(task.node, error.missing, self._context.now())
+        if error.missing in self._programs(task):
+            await self._put_back(task)
+            return
+        self.failures.clear()  # all nodes are equally bad
+        self._shared.dispatcher.changed()
+        if error.missing in spec.programs and error.missing != spec.command[0]:
+            await self._put_back(task)
+        else:
+            await self._record(replace(task, state="failed", status=error.exit_code, note=clean(error.text, 400)))
 
     async def _follow(self, task: TaskView) -> None:
         if (home := self._shared.jobs.homes.get(task.job)) is None:
@@ -213,12 +228,12 @@ class Entry(Queued):
             await self._put_back(task)
             return
         self.running[task.number] = home
-        if self.settings.cancelled and not home.terminal.signalled:
+        if (signum := self._cancelled.get(task.number, self.settings.cancelled)) and not home.terminal.signalled:
             with contextlib.suppress(OmError):
-                await self._end(home)
+                await self._end(home, signum)
         if self.settings.is_list:
             home.terminal.type(0, b"", eof=True)  # the previous engine may have died before sending EOF
-            series.rename(home, self.name, task)
+            series.rename(home, self.settings, task)
             if home.id in self._shared.series:
                 task = await self._run_series(task, home)
             await home.ended.wait()
@@ -235,14 +250,14 @@ class Entry(Queued):
         async for done in self._shared.series[home.id].results(home):
             try:
                 following = await self._pass_on(task, home, done) if done.task == task.number else None
-            except Refused:  # the job's end brings the result again, and that waits for the disk
+            except Refused:  # no task suits the node, or the disk is full; the job's end brings the result again
                 following = None
             if following is None:
                 self._context.post(home.runner, NextTask(home.id, done.task))
                 break
             self.running[following.number] = self.running.pop(task.number)
-            series.rename(home, self.name, task := following)
-            self._context.post(home.runner, series.order_for(home, done, task))
+            series.rename(home, self.settings, task := following)
+            self._context.post(home.runner, series.order_for(home, self.settings, done, task, self._programs(task)))
         del self._shared.series[home.id]
         return task
 
@@ -254,7 +269,12 @@ class Entry(Queued):
         async with self._lock:
             if self.counts["waiting"] <= self._starting or not series.is_untouched(home):
                 return None
-            following = await self._shared.store.follow(self.settings.id, task, output, now)
+            if not self._may_start(self.counts["running"] - 1):
+                return None
+            self._choice.failing.ended(task.node, 0, task.took_s, self._context.now())
+            following = await self._shared.store.follow(
+                self.settings.id, task, output, await self._choose(task.node), now
+            )
             self._count("waiting", "done")
         self.size_bytes += len(done.out) + len(done.err)
         self._note_time(task)
@@ -276,10 +296,17 @@ class Entry(Queued):
         if home.end.task not in (0, task.number):
             await self._put_back(task)
             return
-        took_s, note = max(0.0, home.meta.ended - task.started), clean(home.farewell or home.end.text, 400)
+        took_s = max(0.0, home.meta.ended - task.started)
+        note = clean("; ".join(filter(None, (home.farewell or home.end.text, killed := left_behind(home.end)))), 400)
+        if killed and not self.settings.killed:
+            await self._retry(lambda: self.change(lambda old: replace(old, killed=f"task {task.number}: {killed}")))
+        if home.cancelled:
+            self._cancelled[task.number] = signal.SIGTERM
         task = replace(task, status=home.status, node=self._context.cluster.name(home.runner), took_s=took_s, note=note)
         task = replace(task, note_about="files" if home.end.of_files else "")
         outcome, again = await outcome_of(home.end), False
+        if outcome in ("done", "failed") and not (self.settings.cancelled or task.number in self._cancelled):
+            self._judge_node(task)
         if home.hopeful:  # if the lost node comes back, its copy is killed
             home.feed(inputs.Decision("drop"))
         if outcome in ("failed", "interrupted"):
@@ -303,11 +330,17 @@ class Entry(Queued):
         state: TaskState = "done" if outcome == "done" else "waiting" if again else "failed"
         await self._record(replace(task, state=state), outcome == "failed", output)
 
+    def _judge_node(self, task: TaskView) -> None:
+        self._has_failed |= bool(task.status)
+        self._choice.failing.ended(task.node, task.status or 0, task.took_s, self._context.now())
+
     async def _record(self, task: TaskView, failed: bool = False, output: list[Chunk] | None = None) -> None:
         async def write() -> None:
             async with self._lock:
-                last = replace(task, state="cancelled") if self.settings.cancelled and task.state != "done" else task
+                cancelled = self.settings.cancelled or task.number in self._cancelled
+                last = replace(task, state="cancelled") if cancelled and task.state != "done" else task
                 await self._shared.store.finish(self.settings.id, last, failed, output or ())
+                self._cancelled.pop(task.number, None)
                 self.last, was_ready = last, self.ready
                 self._count("running", last.state)
                 if self.ready and not was_ready:
@@ -317,10 +350,13 @@ class Entry(Queued):
         await self.conclude()
 
     async def conclude(self) -> None:
-        """Record the entry's end time, if no task is left to run."""
+        """Cancel the waiting tasks after too many failures.  Record the entry's end, if no task is left to run."""
+        if self.failed_too_often and self.counts["waiting"]:
+            await self._retry(lambda: self.change(lambda old: old, ("waiting",), "cancelled"))
         if self.ended and not self.settings.ended:
+            failing = self._choice.failing.remark()
             with contextlib.suppress(Refused):  # tried again when the engine next starts
-                await self.change(lambda old: replace(old, ended=time.time() * self.ended))
+                await self.change(lambda old: replace(old, ended=time.time() * self.ended, failing=failing))
             view = self.view()
             assert view.queue is not None
             self._context.cluster.event("ended", self.name, view.queue.words if view.queue.is_list else "did not start")

@@ -12,7 +12,7 @@ from omcore.engine.runtime.control_socket import Channel
 from omcore.errors import CommandNotExecutable, CommandNotFound, OmError, Refused
 from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.start import Granted
-from omcore.scheduling.queue.entry import Queued, Shared
+from omcore.scheduling.queue.queued import Queued, Shared
 from omcore.scheduling.queue.store import Settings, Start
 from omcore.types import JobId, NodeId, replace
 

@@ -7,7 +7,7 @@ from collections.abc import Collection
 from omcore.engine.runtime.node_views import node_views
 from omcore.errors import Refused, RemoteProtocolError
 from omcore.scheduling.queue.dispatch import Demand, capacity
-from omcore.scheduling.queue.entry import Queued, Shared
+from omcore.scheduling.queue.queued import Queued, Shared
 from omcore.scheduling.queue.store import ROW_BYTES
 from omcore.types import KNOWS_QUEUE
 from omcore.types.queue import LONGEST_COMMAND, MOST_TASKS

@@ -2,19 +2,27 @@
 
 from __future__ import annotations
 
-import signal
 import time
 
 from omcore.cluster.protocol import requests
 from omcore.cluster.protocol.codec import CHUNK
 from omcore.errors import NotMovable, Refused, UsageError
-from omcore.language.job_settings import changed
+from omcore.language.job_settings import changed, list_settings
+from omcore.language.signals import ENDING
 from omcore.monitor.output import read_output
-from omcore.scheduling.queue.entry import Entry, Queued, Shared
-from omcore.scheduling.queue.limits import check_possible
+from omcore.scheduling.queue.entry import Entry
+from omcore.scheduling.queue.limits import check_possible, commands_in
+from omcore.scheduling.queue.queued import Queued, Shared
+from omcore.scheduling.queue.store import Settings
 from omcore.types import JobId, JobOutput, TaskView, replace
 
-ENDING = (signal.SIGTERM, signal.SIGKILL, signal.SIGINT, signal.SIGHUP, signal.SIGQUIT)
+_STATES = {
+    "waiting": "is waiting",
+    "running": "is running",
+    "done": "is done",
+    "failed": "has failed",
+    "cancelled": "was cancelled",
+}
 
 
 async def obey(shared: Shared, entry: Queued, order: object) -> object:
@@ -23,11 +31,19 @@ async def obey(shared: Shared, entry: Queued, order: object) -> object:
         match order:
             case requests.AskTasks():
                 tasks = await shared.store.tasks(order.job, order.after, order.state)
-                return requests.Tasks(tuple(_as_now(shared, entry, task) for task in tasks))
+                return requests.Tasks(tuple(_as_now(shared, entry, task) for task in tasks), entry.settings.source)
             case requests.AskTaskOutput():
                 return await _output(shared, entry, order)
             case requests.Retry():
                 return requests.Text(await _retry(shared, entry))
+            case requests.RetryTask():
+                return requests.Text(await _retry_task(shared, entry, order.number))
+            case requests.CancelTask():
+                await _cancel_task(entry, order)
+                return None
+            case requests.CorrectTasks():
+                await _correct(shared, entry, order.commands)
+                return None
     if entry.ended:
         raise UsageError(f"{entry.name} has ended.")
     match order:
@@ -49,9 +65,13 @@ def _as_now(shared: Shared, entry: Entry, task: TaskView) -> TaskView:
     return replace(task, node=home.context.cluster.name(home.runner), note=home.notice[:150])
 
 
-async def _output(shared: Shared, entry: Entry, asked: requests.AskTaskOutput) -> JobOutput:
-    if not 1 <= asked.number <= (total := entry.counts.total()):
+def _check_number(entry: Entry, number: int) -> None:
+    if not 1 <= number <= (total := entry.counts.total()):
         raise UsageError(f"{entry.name} has the tasks 1 to {total}.", f"See: omview tasks {entry.name}")
+
+
+async def _output(shared: Shared, entry: Entry, asked: requests.AskTaskOutput) -> JobOutput:
+    _check_number(entry, asked.number)
     if home := entry.running.get(asked.number):
         return read_output(home, asked.offsets, 1 << 60)
     task, (out, err, tty) = await shared.store.output(asked.job, asked.number, asked.offsets)
@@ -62,21 +82,72 @@ async def _output(shared: Shared, entry: Entry, asked: requests.AskTaskOutput) -
 async def _retry(shared: Shared, entry: Entry) -> str:
     if not (count := entry.counts["failed"] + entry.counts["cancelled"]):
         return f"{entry.name} has no failed tasks."
+    _check_name(shared, entry)
+    await entry.run_again()
+    return f"{entry.name}: {count} task{' is' if count == 1 else 's are'} queued again.{_held(entry)}"
+
+
+async def _retry_task(shared: Shared, entry: Entry, number: int) -> str:
+    _check_number(entry, number)
+    _check_name(shared, entry)
+    if (state := await entry.run_again(number)) not in ("failed", "cancelled"):
+        text = f"{entry.name}.{number} {_STATES[state]}; only a failed or cancelled task can run again."
+        raise UsageError(text, f"See: omview tasks {entry.name}")
+    return f"{entry.name}.{number} is queued again.{_held(entry)}"
+
+
+def _held(entry: Entry) -> str:
+    return f" The list is held. To let it continue: omview job {entry.name} -j any" if entry.settings.held else ""
+
+
+def _check_name(shared: Shared, entry: Entry) -> None:
     if entry.ended and entry.name in shared.jobs.names():
         raise UsageError(f"Another job is called {entry.name} now.", "Try again when that one has ended.")
-    entry.failures.clear()
-    await entry.change(lambda old: replace(old, cancelled=0, ended=0.0), ("failed", "cancelled"))
-    return f"{entry.name}: {count} task{' is' if count == 1 else 's are'} queued again."
+
+
+async def _cancel_task(entry: Entry, order: requests.CancelTask) -> None:
+    _check_number(entry, order.number)
+    name = f"{entry.name}.{order.number}"
+    if order.signum not in ENDING:
+        raise UsageError(f"{name} is not running, or has only just started.", f"To cancel it: omview kill {name}")
+    if (state := await entry.cancel_task(order.number, order.signum)) not in ("waiting", "running"):
+        raise UsageError(f"{name} {_STATES[state]} already.", f"See: omview tasks {entry.name}")
+
+
+async def _correct(shared: Shared, entry: Entry, commands: dict[int, str]) -> None:
+    for number in commands:
+        _check_number(entry, number)
+    checked, size = commands_in("\0".join(commands.values()).encode(errors="surrogatepass"), 0)
+    if len(checked) != len(commands):
+        raise UsageError("A command cannot contain a NUL character.")
+    if size > shared.room_bytes(entry.uid):
+        raise Refused("Your lists have used up their quota in this engine.", "Queue the lines as a new list.")
+    entry.size_bytes += size
+    await shared.store.correct(entry.settings.id, commands)
 
 
 async def _set(shared: Shared, entry: Queued, words: tuple[str, ...]) -> str:
-    wishes = changed(entry.settings.wishes, words, shared.settings.names())
-    check_possible(shared, entry.demand._replace(wishes=wishes))
-    await entry.change(lambda old: replace(old, wishes=wishes))
+    numbers, words = list_settings(words) if entry.settings.is_list else ({}, words)
+    wishes = entry.settings.wishes
+    if words or not numbers:
+        wishes = changed(wishes, words, shared.settings.names())
+        check_possible(shared, entry.demand._replace(wishes=wishes))
+    await entry.change(lambda old: _with_numbers(replace(old, wishes=wishes), numbers))
     for home in entry.running.values():
-        if not home.ended.is_set() and (home.end is None or home.suspended):
+        if words and not home.ended.is_set() and (home.end is None or home.suspended):
             shared.settings.set(home.id, words)
-    return f"{entry.name}: {', '.join(wishes.words) or 'nothing is set'}"
+    if isinstance(entry, Entry):
+        await entry.conclude()
+    queue = entry.view().queue
+    return f"{entry.name}: {', '.join((*wishes.words, *(queue.settings if queue else ()))) or 'nothing is set'}"
+
+
+def _with_numbers(settings: Settings, numbers: dict[str, int | None]) -> Settings:
+    if numbers.get("-j") == 0:
+        settings = replace(settings, held=True)
+    elif "-j" in numbers:
+        settings = replace(settings, held=False, at_once=numbers["-j"] or 0)
+    return replace(settings, max_fails=numbers.get("max-fails", settings.max_fails) or 0)
 
 
 async def _signal(entry: Queued, signum: int) -> None:

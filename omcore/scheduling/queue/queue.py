@@ -21,16 +21,19 @@ from omcore.jobs.job_settings import JobSettings
 from omcore.jobs.registry import Jobs
 from omcore.jobs.start import JobStarter, shown_command
 from omcore.jobs.store import new_job_id
+from omcore.language.task_lines import POSIX_SHELL, with_threads
 from omcore.moves.driver.migrate import Migrator
 from omcore.scheduling.queue import limits, orders
 from omcore.scheduling.queue.dispatch import Demand, Dispatcher, Waiter
 from omcore.scheduling.queue.displaced import Displaced
-from omcore.scheduling.queue.entry import Entry, Queued, Shared
+from omcore.scheduling.queue.entry import Entry
 from omcore.scheduling.queue.foreground import Foreground
+from omcore.scheduling.queue.queued import Queued, Shared
+from omcore.scheduling.queue.results import KEEP_S, Results
 from omcore.scheduling.queue.store import QueueStore, Settings, Start, Summary
 from omcore.types import JobId, NodeId, Resources, RunSpec, replace
 
-KEEP_S, KEEP_ENDED, TIDY_S = 30 * 86400.0, 50, 60.0
+KEEP_ENDED, TIDY_S = 50, 60.0
 USER_BYTES = 1 << 30
 """Each user's quota for queued commands and their output, on a system engine."""
 SHOWN_CHARS = 200
@@ -51,6 +54,7 @@ class Queue:
         self._shared = Shared(
             jobs, settings, starter, suspensions, store, self.dispatcher, self._room, self._remove, {}
         )
+        self.results = Results(jobs, store)
         jobs.series = self._shared.series
         self._arriving = Counter[int]()  # bytes of each user's partly received lists
         self._naming = asyncio.Lock()
@@ -126,7 +130,11 @@ class Queue:
         if spec.ports or spec.net.startswith("own="):
             raise UsageError("The tasks of a list cannot share a port or an address.", "Leave that option out.")
         settings = replace(self._accept(caller, spec), is_list=True, retries=request.retries, at_once=request.at_once)
-        await self._keep(caller, spec, settings)
+        if len(pack((request.shell, request.source))) > 8192 or any("\0" in word or not word for word in request.shell):
+            raise RemoteProtocolError("that is not a shell and the name of a file")
+        shell = request.shell or POSIX_SHELL
+        settings = replace(settings, shell_command=shell, max_fails=request.max_fails, source=request.source)
+        await self._keep(caller, with_threads(spec, settings.request.cores), settings)
 
     def _accept(self, caller: Caller, spec: RunSpec) -> Settings:
         starter, cluster = self._shared.starter, self._context.cluster
@@ -219,8 +227,15 @@ class Queue:
             for entry in reversed(self._ended()):
                 newer[kind := (entry.uid, entry.settings.is_list)] += 1
                 if newer[kind] > KEEP_ENDED or entry.settings.ended < time.time() - KEEP_S:
-                    self._remove(entry.settings.id)
-                    self._context.spawn(self._delete(entry.settings.id))
+                    self._context.spawn(self._retire(entry))
+            self._context.spawn(self.results.expire())
+
+    async def _retire(self, entry: Queued) -> None:
+        with contextlib.suppress(Refused):
+            if not entry.settings.is_list:
+                await self.results.keep(entry.uid, entry.view())
+            if entry.ended:
+                await self._delete(entry.settings.id)
 
 
 async def _pieces(caller: Caller, is_list: bool) -> AsyncIterator[bytes]:

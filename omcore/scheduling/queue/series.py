@@ -22,7 +22,9 @@ from omcore.jobs.names import LONGEST
 from omcore.jobs.network_options import network_options_for
 from omcore.jobs.registry import Jobs
 from omcore.jobs.start import shown_command
-from omcore.types import NodeId, RunSpec, TaskView, replace
+from omcore.language.task_lines import command_of
+from omcore.scheduling.queue.store import Settings
+from omcore.types import KNOWS_STEERING, NodeId, RunSpec, TaskView, replace
 
 SHORT_S = SERIES_S / 3
 """A list gets series while its latest task has succeeded within this time."""
@@ -33,13 +35,10 @@ def name_of(entry: str, task: TaskView) -> str:
     return f"{entry[: LONGEST - 8]}.{task.number}"
 
 
-def command_of(task: TaskView) -> tuple[str, ...]:
-    """Return the command that runs a task."""
-    return "/bin/sh", "-c", task.command
-
-
-def is_possible(jobs: Jobs, spec: RunSpec) -> bool:
+def is_possible(jobs: Jobs, spec: RunSpec, node: NodeId) -> bool:
     """Return whether such tasks may share a job.  A system engine charges its users' shares for whole jobs only."""
+    if jobs.context.cluster.infos[node].knows < KNOWS_STEERING:  # all its tasks would get the first one's number
+        return False
     try:
         network = network_options_for(spec, jobs.context.config.net)
     except UsageError:  # the default has changed since the list was queued; the job's start reports it
@@ -82,12 +81,15 @@ def is_untouched(home: HomeJob) -> bool:
     return not (home.end or home.moving or terminal.attached or terminal.signal_seq or terminal.signalled)
 
 
-def rename(home: HomeJob, entry: str, task: TaskView) -> None:
+def rename(home: HomeJob, entry: Settings, task: TaskView) -> None:
     """Show a job as that of this task.  The task's row is what is stored, so a new engine does this again."""
-    if home.meta.name != (name := name_of(entry, task)):
-        home.meta = replace(home.meta, name=name, command=shown_command(command_of(task)), started=task.started)
+    if home.meta.name != (name := name_of(entry.name, task)):
+        command = shown_command((entry.shell_command[0], "-c", task.command))
+        home.meta = replace(home.meta, name=name, command=command, started=task.started)
 
 
-def order_for(home: HomeJob, done: TaskDone, task: TaskView) -> NextTask:
+def order_for(home: HomeJob, entry: Settings, done: TaskDone, task: TaskView, programs: tuple[str, ...]) -> NextTask:
     """Return the message that starts this task."""
-    return NextTask(home.id, done.task, task.number, home.meta.name, command_of(task))
+    return NextTask(
+        home.id, done.task, task.number, home.meta.name, command_of(entry.shell_command, task.command), programs
+    )

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import functools
 import os
 import sqlite3
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Callable, Coroutine, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any, Concatenate, ParamSpec, TypeVar
@@ -17,6 +18,7 @@ from omcore.cluster.protocol.codec import CHUNK, pack, unpack
 from omcore.common import stored
 from omcore.errors import OmError, Refused
 from omcore.host.users.confinement import Confinement
+from omcore.language.task_lines import POSIX_SHELL
 from omcore.types import Actor, JobId, JobWishes, Resources, RunSpec, TaskState, TaskView, replace
 
 P = ParamSpec("P")
@@ -34,6 +36,15 @@ create table if not exists tasks (
 create index if not exists by_state on tasks (key, state, number);
 create table if not exists output (
     key integer, number integer, stream integer, offset integer, data blob, primary key (key, number, stream, offset));
+"""
+_RESULT_TABLES = """
+create table if not exists results (
+    id text primary key, name text, uid integer, failed integer, ended real, size integer, view blob);
+create index if not exists by_name on results (name);
+create index if not exists by_end on results (ended);
+create index if not exists by_user on results (uid, failed, ended, size, id);
+create table if not exists result_output (
+    id text, stream integer, offset integer, data blob, primary key (id, stream, offset));
 """
 _VIEW = "number, command, state, runs, job, status, node, started, took_s, note"
 _KEY = "(select key from entries where id = ?)"
@@ -56,6 +67,13 @@ class Settings(msgspec.Struct, frozen=True):
     at_once: int = 0
     cancelled: int = 0  # the signal that cancelled the entry, or 0
     ended: float = 0.0
+    shell_command: tuple[str, ...] = POSIX_SHELL
+    source: str = ""  # the file from which the commands were read
+    held: bool = False  # no further task starts
+    max_fails: int = 0
+    earlier_fails: int = 0  # failed tasks that a retry has left alone; they do not count for `max_fails`
+    failing: str = ""  # what the user should know about nodes
+    killed: str = ""  # and about processes that a task has left behind
 
 
 class Start(msgspec.Struct, frozen=True):
@@ -79,9 +97,11 @@ Chunk = tuple[int, int, bytes]
 """A piece of a task's output: stream, offset and bytes."""
 
 
-def _transaction(
+def transaction(
     work: Callable[Concatenate[QueueStore, sqlite3.Connection, P], T],
 ) -> Callable[Concatenate[QueueStore, P], Coroutine[Any, Any, T]]:
+    """Make a function run in the database's thread, as one transaction."""
+
     @functools.wraps(work)
     async def call(store: QueueStore, /, *args: P.args, **kwargs: P.kwargs) -> T:
         def run() -> T:
@@ -107,6 +127,11 @@ class QueueStore:
         self.thread = ThreadPoolExecutor(1, "queue")
         self._db: sqlite3.Connection | None = None
 
+    @property
+    def is_open(self) -> bool:
+        """Whether this home has a queue, and could read it."""
+        return self._db is not None
+
     def connection(self) -> sqlite3.Connection:
         """Return the connection.  For NFS it avoids SQLite's locks and shared memory; the state directory is locked."""
         if self._db is None:
@@ -120,6 +145,9 @@ class QueueStore:
                 db.executescript(f"pragma auto_vacuum = full; pragma journal_mode = wal; {_TABLES}")
                 db.execute(f"pragma user_version = {stored.FORMAT}")
             db.executescript(f"pragma synchronous = full; pragma journal_size_limit = {8 << 20}")
+            with contextlib.suppress(sqlite3.OperationalError):  # on a full disk, an older file must still open
+                db.executescript(f"begin; {_RESULT_TABLES} commit")
+            db.rollback()
             self._db = db
         return self._db
 
@@ -129,7 +157,7 @@ class QueueStore:
         if self._db is not None:
             self._db.close()
 
-    @_transaction
+    @transaction
     def load(self, db: sqlite3.Connection) -> list[tuple[Settings, Summary]]:
         """Return all queue entries.  Those without settings were never fully submitted, and are deleted."""
         found = []
@@ -145,18 +173,18 @@ class QueueStore:
             found.append((unpack(settings, Settings), summary))
         return found
 
-    @_transaction
+    @transaction
     def create(self, db: sqlite3.Connection, entry: JobId, start: Start) -> None:
         """Create a queue entry, which becomes valid with its first `save`."""
         db.execute("insert into entries (id, start) values (?, ?)", (entry, pack(start)))
 
-    @_transaction
+    @transaction
     def add(self, db: sqlite3.Connection, entry: JobId, first: int, commands: Sequence[str]) -> None:
         """Add tasks to an entry, numbered from `first`."""
         rows = ((entry, *row) for row in enumerate(commands, first))
         db.executemany(f"insert into tasks (key, number, command) values ({_KEY}, ?, ?)", rows)
 
-    @_transaction
+    @transaction
     def save(
         self, db: sqlite3.Connection, settings: Settings, states: Sequence[TaskState] = (), become: str = ""
     ) -> None:
@@ -165,49 +193,70 @@ class QueueStore:
         change = f"update tasks set state = ?, runs = 0, failures = 0 where key = {_KEY} and state = ?"
         db.executemany(change, ((become, settings.id, state) for state in states))
 
-    @_transaction
+    @transaction
     def delete(self, db: sqlite3.Connection, entry: JobId) -> None:
         """Delete an entry with its tasks and their output."""
         _delete(db, entry)
 
-    @_transaction
-    def begin(self, db: sqlite3.Connection, entry: JobId, job: JobId, node: str, now: float) -> tuple[Start, TaskView]:
-        """Mark the first waiting task as running as `job`, and return its start parameters and the task."""
-        task = _begin(db, entry, job, node, now)
+    @transaction
+    def turn(
+        self, db: sqlite3.Connection, settings: Settings, number: int, states: Sequence[TaskState], become: TaskState
+    ) -> TaskState:
+        """Like `save`, for one task.  Return its former state; if that is not among `states`, nothing is written."""
+        if (state := _task(db, settings.id, number).state) in states:
+            db.execute("update entries set settings = ? where id = ?", (pack(settings), settings.id))
+            change = f"update tasks set state = ?, runs = 0, failures = 0 where {_TASK}"
+            db.execute(change, (become, settings.id, number))
+        return state
+
+    @transaction
+    def correct(self, db: sqlite3.Connection, entry: JobId, commands: Mapping[int, str]) -> None:
+        """Replace the commands of these tasks, unless they run or are done.  Their nodes are not to blame any more."""
+        change = f"update tasks set command = ?, node = '' where {_TASK} and state not in ('running', 'done')"
+        db.executemany(change, ((command, entry, number) for number, command in commands.items()))
+
+    @transaction
+    def begin(
+        self, db: sqlite3.Connection, entry: JobId, number: int, job: JobId, node: str, now: float
+    ) -> tuple[Start, TaskView]:
+        """Mark a task (0: the first that waits) as running as `job`, and return its start parameters and the task."""
+        task = _begin(db, entry, number, job, node, now)
         return unpack(db.execute("select start from entries where id = ?", (entry,)).fetchone()[0], Start), task
 
-    @_transaction
+    @transaction
     def failures(self, db: sqlite3.Connection, entry: JobId, number: int) -> int:
         """Return how many runs of a task have failed, not counting interruptions."""
         return int(db.execute(f"select failures from tasks where {_TASK}", (entry, number)).fetchone()[0])
 
-    @_transaction
+    @transaction
     def finish(
         self, db: sqlite3.Connection, entry: JobId, task: TaskView, failed: bool, output: Sequence[Chunk]
     ) -> None:
         """Store the result and output of a task's run, replacing those of any earlier run."""
         _finish(db, entry, task, failed, output)
 
-    @_transaction
+    @transaction
     def follow(
-        self, db: sqlite3.Connection, entry: JobId, done: TaskView, output: Sequence[Chunk], now: float
+        self, db: sqlite3.Connection, entry: JobId, done: TaskView, output: Sequence[Chunk], number: int, now: float
     ) -> TaskView:
-        """Store the result of a task, and pass its job on to the first waiting one, which is returned."""
+        """Store the result of a task, and pass its job on to another one as `begin` does."""
         _finish(db, entry, replace(done, job=JobId("")), False, output)
-        return _begin(db, entry, done.job, done.node, now)
+        return _begin(db, entry, number, done.job, done.node, now)
 
-    @_transaction
-    def tasks(self, db: sqlite3.Connection, entry: JobId, after: int, state: TaskState | None) -> list[TaskView]:
+    @transaction
+    def tasks(
+        self, db: sqlite3.Connection, entry: JobId, after: int, state: TaskState | None, most: int = -1
+    ) -> list[TaskView]:
         """Return the tasks after number `after`, as many as fit in one message."""
         query = f"select {_VIEW} from tasks where key = {_KEY} and number > ? {'and state = ?' if state else ''}"
         found, room = [], PAGE_BYTES
-        for row in db.execute(f"{query} order by number", (entry, after, *filter(None, [state]))):
+        for row in db.execute(f"{query} order by number limit ?", (entry, after, *filter(None, [state]), most)):
             found.append(task := TaskView(*row))
             if (room := room - ROW_BYTES - len((task.command + task.note).encode())) < 0:
                 break
         return found
 
-    @_transaction
+    @transaction
     def output(
         self, db: sqlite3.Connection, entry: JobId, number: int, offsets: Sequence[int]
     ) -> tuple[TaskView, list[tuple[int, bytes]]]:
@@ -220,9 +269,9 @@ class QueueStore:
         return _task(db, entry, number), found
 
 
-def _begin(db: sqlite3.Connection, entry: JobId, job: JobId, node: str, now: float) -> TaskView:
+def _begin(db: sqlite3.Connection, entry: JobId, number: int, job: JobId, node: str, now: float) -> TaskView:
     first = f"select number from tasks where key = {_KEY} and state = 'waiting' order by number limit 1"
-    (number,) = db.execute(first, (entry,)).fetchone()
+    number = number or db.execute(first, (entry,)).fetchone()[0]
     fields = "state = 'running', runs = runs + 1, job = ?, node = ?, started = ?, status = null, note = ''"
     db.execute(f"update tasks set {fields} where {_TASK}", (job, node, now, entry, number))
     return _task(db, entry, number)

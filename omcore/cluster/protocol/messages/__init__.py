@@ -146,6 +146,7 @@ TABLE = (
     Row(153, queue.RoomFree, WORK, JOB),
     Row(154, queue.MakeWay, WORK, ORDER, begins=True),  # accepted from the job's runner only
     Row(155, queue.TaskDone, WORK, JOB),  # likewise
+    Row(157, queue.FindResults, ALL, TALK),
     Row(156, queue.NextTask, WORK, JOB, begins=True),  # accepted from the job's home only
     # moves
     Row(9, moves.Examine, WORK, TALK),

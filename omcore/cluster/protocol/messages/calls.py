@@ -21,6 +21,7 @@ class Answer(msgspec.Struct, frozen=True):
     text: str = ""
     hint: str = ""
     code: str | None = None  # `OmError.code`; an older node sends none
+    missing: str = ""  # as in `OmError`
 
 
 class Nothing(msgspec.Struct, frozen=True):

@@ -8,7 +8,7 @@ import msgspec
 
 from omcore.cluster.protocol.frames import MAX_TASK_OUTPUT
 from omcore.types import Actor, JobId, Resources
-from omcore.types.queue import MOST_TASKS
+from omcore.types.queue import MOST_RESULT_WORDS, MOST_TASKS
 
 MOST_LASTS_S = 3600.0
 TaskNumber = Annotated[int, msgspec.Meta(ge=0, le=MOST_TASKS)]
@@ -76,3 +76,10 @@ class NextTask(msgspec.Struct, frozen=True):
     task: TaskNumber = 0
     name: str = ""
     command: tuple[str, ...] = ()
+    programs: tuple[str, ...] = ()  # as in `RunSpec`
+
+
+class FindResults(msgspec.Struct, frozen=True):
+    """Asks a home for the kept results of the queued jobs with these names or ids.  Answered by `Jobs`."""
+
+    words: Annotated[tuple[str, ...], msgspec.Meta(max_length=MOST_RESULT_WORDS)]

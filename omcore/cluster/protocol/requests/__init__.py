@@ -141,6 +141,10 @@ TABLE = (
     Row(192, queue.AskTasks, OWNER, looks=True),
     Row(193, queue.AskTaskOutput, OWNER, looks=True),
     Row(194, queue.Retry, OWNER),
+    Row(197, queue.RetryTask, OWNER),
+    Row(198, queue.CancelTask, OWNER),
+    Row(199, queue.CorrectTasks, OWNER),
+    Row(200, queue.AskResults, ANYBODY, looks=True),
     # terminals
     Row(12, terminal.Attach, OWNER),
     Row(13, terminal.AskLogs, OWNER, looks=True),
@@ -202,6 +206,7 @@ ITEMS: dict[int, type] = {
     190: SavedView,
     195: queue.Tasks,
     196: queue.Waiting,
+    201: queue.Results,
     # a terminal, both ways
     20: terminal.Attached,
     21: terminal.Output,

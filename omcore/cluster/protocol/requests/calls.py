@@ -31,6 +31,8 @@ class Failed(msgspec.Struct, frozen=True):
     text: str
     hint: str = ""
     code: str | None = None  # `OmError.code`; an older engine sends none
+    missing: str = ""  # as in `OmError`
+    node: str = ""
 
 
 class Cancel(msgspec.Struct, frozen=True):

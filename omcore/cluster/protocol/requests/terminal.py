@@ -53,6 +53,7 @@ class Attached(msgspec.Struct, frozen=True):
     shown: dict[str, int] = {}  # how far terminals before have got each stream; after a restart some of it comes again
     expected: InputMark | None = None  # a new terminal gives the input from its start, and skips it up to here
     fed: bool = False  # another terminal provides that input
+    node: str = ""  # the name of the node on which a new job has started
 
 
 class Output(msgspec.Struct, frozen=True):

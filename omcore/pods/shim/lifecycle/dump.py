@@ -319,6 +319,7 @@ class Dumper:
             "outsider": False,
             "stopped": job.stopped,
             "family": job.family.save(job.root),
+            "is_task": job.leftovers.of_task,
             "orphans": processes.has_orphans(found, job.root),
             "relay": relay.save(),
             "lazy": call["lazy"],

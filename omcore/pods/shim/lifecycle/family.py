@@ -1,16 +1,15 @@
-"""What a part's job must learn about the part: its first child, its signals to its parent, its stops, its leftovers.
+"""What a part's job must learn about the part: its first child, its signals to its parent, and its stops.
 
 The report is a state and not a series of events, so it can be repeated after any move or restart.
 """
 
 from __future__ import annotations
 
-import os
 import select
 import time
 
 from omcore.cluster.protocol import frames
-from omcore.host.linux import procfs, syscalls
+from omcore.host.linux import syscalls
 from omcore.pods.shim import processes
 
 TYPE_CHECKING = False
@@ -21,9 +20,7 @@ if TYPE_CHECKING:
     from omcore.pods.shim.stdio import Relay
 
 _LOOK_MS = 250  # nothing announces a fork
-_GRACE_S = 2.0  # for a `tee` or a signal handler to finish; a daemon delays the part's exit by as much
 _SETTLES_MS = 100  # close() does not wait for the deputy, which must make that call before it stops
-_MOST_NAMES = 5
 
 
 class Family:
@@ -31,11 +28,8 @@ class Family:
 
     def __init__(self) -> None:
         self.fd = -1  # of the signals for PID 1, which the part takes for its parent; -1: this is no part
-        self.root_status: int | None = None  # the wait status of a root whose leftovers still run
-        self._until = 0.0
         self._forked = False
         self._count, self._signals = 0, b""  # for the parent: how many in all, and the last ones
-        self._killed = ""
         self._stop: list[Any] | None = None  # the fields of the message `PartStop`
         self._stop_seen, self._stop_due = (0, 0), 0.0
 
@@ -53,9 +47,9 @@ class Family:
         self.hear(root)
         return [self._forked, self._count, self._signals] if self.fd >= 0 else None
 
-    def report(self) -> tuple[bool, int, bytes, str, list[Any] | None]:
+    def report(self, killed: str) -> tuple[bool, int, bytes, str, list[Any] | None]:
         """Return the fields of the message `Family`."""
-        return self._forked, self._count, self._signals, self._killed, self._stop
+        return self._forked, self._count, self._signals, killed, self._stop
 
     def hear(self, root: int) -> None:
         """Collect the signals that the part's root has sent to its parent."""
@@ -64,12 +58,10 @@ class Family:
                 self._count += 1
                 self._signals = (self._signals + bytes([number]))[-frames.PARENT_SIGNALS :]
 
-    def look(self) -> int | None:
-        """Look for the running part's first child; return the milliseconds until the next call, or None."""
-        if self.fd < 0:
-            return None
-        self._forked = self._forked or len(processes.pids()) > 1
-        return None if self.root_status is None else _LOOK_MS
+    def look(self) -> None:
+        """Look for the running part's first child."""
+        if self.fd >= 0:
+            self._forked = self._forked or len(processes.pids()) > 1
 
     def wait(self, poll: select.poll, timeout_ms: float | None) -> list[tuple[int, int]]:
         """Poll, but return early for the part's first child.  A turn of the main loop for each look would cost more."""
@@ -82,7 +74,7 @@ class Family:
         return ready
 
     def look_at_stop(self, number: int, relay: Relay | None, needs_no_deputy: Callable[[], bool]) -> int | None:
-        """Report the root's stop by signal `number` once its deputy may stop too; return a pause as `look` does."""
+        """Report the root's stop by signal `number` once its deputy may stop too; return milliseconds to wait."""
         if self.fd < 0 or relay is None:
             return None
         now, seen = time.monotonic(), (number, relay.signals_taken)
@@ -103,22 +95,3 @@ class Family:
         closed = [one is not None and one.fd < 0 for one in streams[:2]]
         self._stop = [*seen, [one.made if one else 0 for one in streams], closed]
         return None
-
-    def waits_for_leftovers(self, root: int, status: int, pager: int) -> bool:
-        """Return whether a part whose root has exited must not end yet.  If time is up, note what will be killed.
-
-        `pager`: the process that fetches pages after a lazy move, or 0.
-        """
-        if self.fd < 0:
-            return False
-        self.hear(root)
-        self._until = self._until or time.monotonic() + _GRACE_S
-        pids = set(processes.pids()) - {pager, *procfs.children(pager)}
-        left = [one["Name"] for one in map(procfs.status_or_empty, pids) if "Name" in one]
-        if left and time.monotonic() < self._until:
-            self.root_status = status
-            return True
-        names = sorted({os.fsencode(name.strip()).decode("utf-8", "replace") for name in left})
-        self.root_status = None
-        self._killed = ", ".join(names[:_MOST_NAMES]) + " and more" * (len(names) > _MOST_NAMES)
-        return False

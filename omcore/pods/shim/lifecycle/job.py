@@ -10,6 +10,7 @@ from omcore.pods.shim.carried import clocks
 from omcore.pods.shim.forwarding.forwarder import Forwarder
 from omcore.pods.shim.lazy_pages import Pages
 from omcore.pods.shim.lifecycle.family import Family
+from omcore.pods.shim.lifecycle.leftovers import Leftovers
 from omcore.pods.shim.processor.tracer import Tracer
 from omcore.pods.shim.stdio import Relay
 
@@ -29,6 +30,7 @@ class Job:
     def __init__(self, tracer: Tracer, pages: Pages) -> None:
         self.tracer, self.pages, self.forwarder = tracer, pages, Forwarder()
         self.family = Family()
+        self.leftovers = Leftovers()
         self.phase: Phase = "empty"
         self.root = 0
         self.stopped = 0  # signal that stopped the root; 0: it runs
@@ -105,10 +107,13 @@ class Job:
     def _signal(self, number: int) -> None:
         if number & ~frames.ALONE == processes.SIGCONT:
             self.stopped = 0  # before wait() says so, or the old stop would pass for one that followed this signal
+        self.leftovers.signalled(number & ~frames.ALONE)
         try:
             if number == KILL:
                 self.killed = True
                 kill_all()
+            elif self.leftovers.root_status is not None:
+                os.kill(-1, number & ~frames.ALONE)
             elif number & frames.ALONE:
                 os.kill(self.root, number & ~frames.ALONE)
             else:

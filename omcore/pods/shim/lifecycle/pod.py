@@ -18,6 +18,7 @@ from omcore.pods.shim.lifecycle.engine import Engine
 from omcore.pods.shim.lifecycle.files import Files
 from omcore.pods.shim.lifecycle.freezer import Freezer
 from omcore.pods.shim.lifecycle.job import Job
+from omcore.pods.shim.lifecycle.leftovers import Leftovers
 from omcore.pods.shim.lifecycle.parts import Parts
 from omcore.pods.shim.lifecycle.pause import Pause
 from omcore.pods.shim.lifecycle.reaper import Reaper
@@ -37,6 +38,7 @@ if TYPE_CHECKING:
     from omcore.pods.protocol import AddressCall, Call, CriuCall, DeputiesCall, NextCall, PauseCall, Phase, StartCall
 
 _BLOCKED = 32  # the field of /proc/PID/stat
+_NEED_THE_ROOT = ("dump", "ahead", "part", "system_v")
 
 
 class Pod:
@@ -95,6 +97,8 @@ class Pod:
             phase, handler = self._calls.get(operation, (None, None))
             if handler is None or phase not in (None, self.job.phase):
                 raise Refused(f"cannot {operation}: the pod is {self.job.phase}")
+            if operation in _NEED_THE_ROOT and self.job.leftovers.root_status is not None:
+                raise Refused("its first process has ended")
             handler(call)
         except Exception as error:  # each handler has rolled back by now
             self.engine.fail(call, error)
@@ -122,7 +126,9 @@ class Pod:
         self.series.close()
         if not (awaited and call["task"] and call["command"]):
             raise Refused("it takes no further task")
-        self._run(call, self.series.run | {"command": call["command"], "task": call["task"], "first": 0})
+        run = self.series.run | {"command": call["command"], "task": call["task"], "first": 0}
+        run["env"] = self.series.run["env"] | {b"OMVIEW_TASK": b"%d" % call["task"]}
+        self._run(call, run | {"programs": call.get("programs", ())})
 
     def _run(self, call: Call, run: dict[str, Any]) -> None:
         self.files.before_start(run)
@@ -144,6 +150,7 @@ class Pod:
             self.job.forget()
             relay.input.end(0)
         self.job.relay, self.job.root, self.job.phase, self.job.status = relay, pid, "running", None
+        self.job.leftovers = Leftovers(of_task=run.get("batch", False))
         if self.job.tracer.wanted:
             self.freezer.wake_new_job()
         self.engine.succeed(call)

@@ -12,6 +12,7 @@ from omcore.pods.shim.lifecycle.dump import Dumper
 from omcore.pods.shim.lifecycle.engine import Engine
 from omcore.pods.shim.lifecycle.freezer import Freezer
 from omcore.pods.shim.lifecycle.job import KILL, Job, kill_all
+from omcore.pods.shim.lifecycle.leftovers import LOOK_MS
 from omcore.pods.shim.lifecycle.parts import Parts
 from omcore.pods.shim.lifecycle.restore import Restorer
 from omcore.pods.shim.proof import rehearsal
@@ -43,8 +44,8 @@ class Reaper:
                 break
             if not (tracer.traced and self._concerns_tracer(pid, status)):
                 self._changed(pid, status)
-        if self._job.family.root_status is not None and self._job.phase == "running":
-            self._root_changed(self._job.family.root_status)
+        if self._job.leftovers.root_status is not None and self._job.phase == "running":
+            self._root_changed(self._job.leftovers.root_status)
         if self._job.phase == "ended" and self._job.relay and self._job.relay.pty:
             self._job.relay.pty.close_slave()
 
@@ -76,7 +77,7 @@ class Reaper:
         elif pid == self._job.pages.pid:
             if exited:
                 self._pages_done(status)
-        elif pid == self._job.root:
+        elif pid == self._job.root and self._job.leftovers.root_status is None:  # else the PID is another's now
             self._root_changed(status)
         elif pid == self._job.forwarder.pid:
             if exited:
@@ -88,13 +89,17 @@ class Reaper:
             self._parts.sender_ended(pid)
         elif self._freezer.holds and exited:
             os._exit(3)  # a part of a stopped copy was killed: as with its root
+        elif exited:
+            self._job.leftovers.ended(status)
 
     def tend_family(self) -> int | None:
-        """Watch a running part's processes; return the milliseconds until the next call, or None."""
-        if self._job.family.root_status is not None:
+        """Watch a part's processes, and a job's leftovers; return the milliseconds until the next call, or None."""
+        if self._job.leftovers.root_status is not None:
             self.reap()
         job = self._job
-        due = job.family.look_at_stop(job.stopped, job.relay, job.needs_no_deputy), job.family.look()
+        job.family.look()
+        leftovers_ms = None if job.leftovers.root_status is None else LOOK_MS
+        due = job.family.look_at_stop(job.stopped, job.relay, job.needs_no_deputy), leftovers_ms
         return min((one for one in due if one is not None), default=None)
 
     def pages_ready(self) -> None:
@@ -139,7 +144,7 @@ class Reaper:
             self._follow_root(status)
         except Exception:
             if _has_exited(status) and self._job.status is None:  # nothing would ever report its end again
-                self._job.family.root_status = None
+                self._job.leftovers.root_status = None
                 self._job.tell_user("the job has ended, but a bug kept omview from waiting for what it left behind.")
                 self._end(os.waitstatus_to_exitcode(status) or 1)
             raise
@@ -152,18 +157,27 @@ class Reaper:
         elif os.WIFCONTINUED(status):
             if job.phase == "running":
                 job.stopped = 0
-        elif job.phase == "running" and job.family.waits_for_leftovers(job.root, status, job.pages.pid):
-            return
-        elif job.phase in ("running", "dumping"):
-            served = not job.forwarder.pid or job.forwarder.lives()  # else it may have ended over an error of ours
-            if served and (job.forwarder.relays or job.forwarder.pages) and job.phase == "running":
-                job.last_status = os.waitstatus_to_exitcode(status)
-                job.forwarder.finish()
-                return
-            self._parts.root_ended()
-            self._end(os.waitstatus_to_exitcode(status) if served and job.last_status is None else -KILL)
+        elif job.phase == "running":
+            job.family.hear(job.root)
+            job.stopped = 0
+            if (final := job.leftovers.final_status(status, job.tasks())) is not None:
+                self._finish(final)
+        elif job.phase == "dumping" and job.leftovers.of_task and os.WIFEXITED(status):
+            job.leftovers.root_status = status  # the dump fails, and `reap` comes back to this
+        elif job.phase == "dumping":
+            self._finish(status)
         elif job.phase in ("frozen", "restored"):
             os._exit(3)  # a stopped copy was killed: only this pod ends, not the job
+
+    def _finish(self, status: int) -> None:
+        job = self._job
+        served = not job.forwarder.pid or job.forwarder.lives()  # else it may have ended over an error of ours
+        if served and (job.forwarder.relays or job.forwarder.pages) and job.phase == "running":
+            job.last_status = os.waitstatus_to_exitcode(status)
+            job.forwarder.finish()
+            return
+        self._parts.root_ended()
+        self._end(os.waitstatus_to_exitcode(status) if served and job.last_status is None else -KILL)
 
     def _end(self, status: int) -> None:
         self._job.end(status)

@@ -116,6 +116,7 @@ class Restorer:
         hardening.old_libraries.lay_out(images)
         groups.prepare(images, saved["papers"], hardening.userns)
         job.family.load(saved)
+        job.leftovers.of_task = bool(saved.get("is_task"))
         job.relay = Relay.load(saved["relay"])
         carried.before_restore(images, saved, call.get("last_copy", False), self._until_restored, self._stand_ins.hold)
         if hardening.own_net:

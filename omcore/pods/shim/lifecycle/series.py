@@ -68,6 +68,7 @@ class Series:
             return None
         streams = job.relay.streams.values()
         unusual = job.status or job.stopped or job.tracer.wanted or job.relay.pty or job.relay.channels.open
+        unusual = unusual or bool(job.leftovers.killed)
         if unusual or now >= self._until or sum(stream.made for stream in streams) > MAX_TASK_OUTPUT:
             self.close()
         elif job.status == 0 and not self._reported and all(stream.fd < 0 for stream in streams):

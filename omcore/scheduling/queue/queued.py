@@ -1,0 +1,118 @@
+"""What every job and list in the queue has: its settings, its counts, and a row in `omview jobs`."""
+
+from __future__ import annotations
+
+import time
+from collections import Counter
+from collections.abc import Callable
+from typing import NamedTuple
+
+from omcore.checkpoints.saved.suspension import Suspensions
+from omcore.jobs.home.home_job import HomeJob
+from omcore.jobs.job_settings import JobSettings
+from omcore.jobs.registry import Jobs
+from omcore.jobs.start import JobStarter
+from omcore.jobs.store import new_job_id
+from omcore.scheduling.queue import series
+from omcore.scheduling.queue.dispatch import Demand, Dispatcher, Waiter
+from omcore.scheduling.queue.store import QueueStore, Settings
+from omcore.types import (
+    JobId,
+    JobState,
+    JobView,
+    Movable,
+    QueueView,
+    TaskState,
+    replace,
+)
+
+
+class Shared(NamedTuple):
+    """The engine components and callbacks that all entries of a queue share."""
+
+    jobs: Jobs
+    settings: JobSettings
+    starter: JobStarter
+    suspensions: Suspensions
+    store: QueueStore
+    dispatcher: Dispatcher
+    room_bytes: Callable[[int], float]  # returns the unused storage quota of a uid
+    remove: Callable[[JobId], None]
+    series: dict[JobId, series.Series]
+
+
+class Queued(Waiter):
+    """A queued job or task list, which has a row in `omview jobs` but no process."""
+
+    def __init__(self, shared: Shared, settings: Settings, counts: dict[TaskState, int]) -> None:
+        super().__init__(shared.jobs.context.now())
+        self._shared, self._context, self.settings = shared, shared.jobs.context, settings
+        self.counts = Counter(counts)
+        self.running: dict[int, HomeJob] = {}
+        self.size_bytes = 0
+        self._starting = 0  # tasks that are being started, but still counted as waiting
+
+    @property
+    def name(self) -> str:
+        return self.settings.name
+
+    @property
+    def uid(self) -> int:
+        return self.settings.actor.uid
+
+    @property
+    def ended(self) -> bool:
+        return not (self.counts["waiting"] or self.counts["running"])
+
+    @property
+    def demand(self) -> Demand:
+        return Demand(self.settings.actor, self.settings.request, self.settings.wishes, self.settings.on)
+
+    @property
+    def failed_too_often(self) -> bool:
+        return 0 < self.settings.max_fails <= self.counts["failed"] - self.settings.earlier_fails
+
+    @property
+    def ready(self) -> int:
+        if self.settings.held or self.failed_too_often:
+            return 0
+        waiting, most = self.counts["waiting"], self.settings.at_once
+        return max(0, (min(waiting, most - self.counts["running"]) if most else waiting) - self._starting)
+
+    def next_id(self) -> JobId:
+        return new_job_id() if self.settings.is_list else self.settings.id
+
+    async def change(self, how: Callable[[Settings], Settings]) -> None:
+        """Change the queue entry's settings; raises `OmError`."""
+        self.settings = how(self.settings)
+        self._shared.dispatcher.changed()
+
+    async def cancel(self, signum: int) -> None:
+        """Cancel the queue entry, so that it starts no more jobs."""
+        await self.change(lambda old: replace(old, cancelled=signum))
+
+    def view(self) -> JobView:
+        """Return the queue entry's row for `omview jobs`."""
+        settings, here = self.settings, self._context.info.number
+        state = JobState.ENDED if self.ended else JobState.STARTING
+        return JobView(
+            *(settings.id, settings.name, settings.command, settings.actor.name, here, here, 0, state),
+            age_s=max(0.0, (settings.ended or time.time()) - settings.submitted),
+            note=self._shared.dispatcher.why(self),
+            movable=Movable.NO,
+            wishes=settings.wishes,
+            request=settings.request,
+            queue=QueueView(
+                is_list=settings.is_list,
+                waiting=self.counts["waiting"],
+                running=self.counts["running"],
+                done=self.counts["done"],
+                failed=self.counts["failed"],
+                cancelled=self.counts["cancelled"],
+                submitted=settings.submitted,
+                held=settings.held,
+                at_once=settings.at_once,
+                max_fails=settings.max_fails,
+            ),
+            ended_at=settings.ended,
+        )

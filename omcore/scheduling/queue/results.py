@@ -1,0 +1,111 @@
+"""Keeps the results of queued jobs after they have left the cluster view, which has room for only a few ended jobs."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import time
+from collections.abc import AsyncIterator, Sequence
+
+from omcore.cluster.keys.passes import Role
+from omcore.cluster.protocol import messages, requests
+from omcore.cluster.protocol.frames import STREAMS
+from omcore.common.file_server import stalled
+from omcore.engine.runtime.handlers import Caller, Handlers
+from omcore.errors import Refused
+from omcore.host.users.rules import owns
+from omcore.host.users.visibility import FIGURES
+from omcore.jobs.home.home_job import HomeJob
+from omcore.jobs.registry import Jobs
+from omcore.jobs.store import valid_job_id
+from omcore.scheduling.queue import result_store
+from omcore.scheduling.queue.outcome import output_of
+from omcore.scheduling.queue.store import Chunk, QueueStore
+from omcore.types import KNOWS_STEERING, JobId, JobView, NodeId
+
+KEEP_S = 30 * 86400.0
+USER_BYTES = 1 << 30
+ANSWER_S, DISK_S = 3.0, 60.0
+
+
+class Results:
+    """The results of this home's single queued jobs."""
+
+    def __init__(self, jobs: Jobs, store: QueueStore) -> None:
+        self._jobs, self._context, self._store = jobs, jobs.context, store
+        self._taken: set[JobId] = set()
+        self._writing = asyncio.Lock()  # so that the output of only one job is in memory
+
+    def handlers(self) -> Handlers:
+        return Handlers(nodes={messages.FindResults: self._answer}, front_ends={requests.AskResults: self._ask})
+
+    def take(self, home: HomeJob) -> None:
+        """Store the result of an ended job, and only then forget the job."""
+        if home.id not in self._taken:
+            self._taken.add(home.id)
+            self._context.spawn(self._take(home))
+
+    async def _take(self, home: HomeJob) -> None:
+        try:
+            async with self._writing:
+                await self.keep(home.meta.uid, home.view(), output_of(home))
+            if home.ended.is_set() and not home.needed:
+                self._jobs.forget_home(home)
+        except (Refused, OSError):
+            await asyncio.sleep(DISK_S)
+        finally:
+            self._taken.discard(home.id)
+
+    async def keep(self, uid: int, view: JobView, output: Sequence[Chunk] = ()) -> None:
+        """Store a result; raises `Refused`."""
+        await result_store.keep(self._store, uid, view, output, USER_BYTES)
+
+    async def expire(self) -> None:
+        """Delete the results whose time is over."""
+        if self._store.is_open:
+            kept_s = max(KEEP_S, self._context.config.keep_log_hours * 3600)
+            with contextlib.suppress(Refused):
+                await result_store.expire(self._store, time.time() - kept_s)
+
+    async def _named(self, words: Sequence[str]) -> list[JobView]:
+        return await result_store.named(self._store, words) if self._store.is_open and not stalled() else []
+
+    async def _answer(self, asker: NodeId, question: messages.FindResults) -> messages.Jobs:
+        works = self._context.role(asker) is Role.WORK and self._context.config.share == "work"
+        sight = self._jobs.permissions.sight(None) if works else FIGURES
+        return messages.Jobs(sight.jobs(await self._named(question.words)), (), ())
+
+    async def _ask(self, caller: Caller, request: requests.AskResults) -> AsyncIterator[requests.Results]:
+        async for page in self._everywhere(request.words) if request.words else self._all_here():
+            yield requests.Results(caller.sight.jobs(page))
+
+    async def _all_here(self) -> AsyncIterator[Sequence[JobView]]:
+        after = JobId("")
+        while self._store.is_open and not stalled() and (page := await result_store.listed(self._store, after)):
+            yield page
+            after = page[-1].id
+
+    async def _everywhere(self, words: tuple[str, ...]) -> AsyncIterator[Sequence[JobView]]:
+        context = self._context
+        yield (ours := await self._named(words))
+        known = {word for job in ours for word in (job.id, job.name)}
+        if missing := tuple(word for word in words if word not in known):
+            nodes = set(context.others()) - context.lost()
+            able = (node for node in nodes if context.cluster.infos[node].knows >= KNOWS_STEERING)
+            answers = await context.ask_all(able, messages.FindResults(missing), messages.Jobs, ANSWER_S)
+            for answer in answers.told.values():
+                yield answer.homes
+
+    async def send_output(self, caller: Caller, job: JobId) -> bool:
+        """Send what a job has printed.  Return False if its result is not kept here."""
+        if not (self._store.is_open and valid_job_id(job)):
+            return False
+        if (uid := await result_store.owner(self._store, job)) is None:
+            return False
+        if self._jobs.permissions.system and not owns(caller.actor, uid):
+            raise Refused("That is another user's job, not yours.", "Ask its owner or root.")
+        stream, offset = 0, -1
+        while piece := await result_store.output_after(self._store, job, stream, offset):
+            stream, offset, data = piece
+            await caller.channel.send(requests.Output(STREAMS[stream], offset, data))
+        return True

@@ -1,0 +1,61 @@
+"""Reads the file of `omview run --each`, and warns of lines that will not do what they seem to."""
+
+from __future__ import annotations
+
+import contextlib
+import sys
+from collections.abc import Iterator, Sequence
+from itertools import islice
+from typing import BinaryIO
+
+from omcore.common.text import NotText, clean, decode
+from omcore.errors import UsageError
+from omcore.language.shell_commands import Unfinished, commands_of
+from omcore.language.task_lines import only_sets_up
+from omview.cli.input_files import read_at_most
+
+MOST_LINES = 1_000_000
+MOST_BYTES = 512 << 20
+
+
+def read_commands(path: str) -> list[str]:
+    """Return the commands of a file (`-`: standard input) without blank lines and comments."""
+    where = "Standard input" if path == "-" else path
+    try:
+        with contextlib.nullcontext(sys.stdin.buffer) if path == "-" else open(path, "rb") as file:
+            text = decode(_read(file, where))
+    except MemoryError:
+        raise UsageError(f"{where} does not fit into memory. Nothing was run.", "Split it.") from None
+    except NotText as error:
+        raise UsageError(f"{where}, {error}. Nothing was run.", "Save it as UTF-8.") from error
+    except OSError as error:
+        raise UsageError(f"{path} cannot be read: {error.strerror}.") from error
+    try:
+        lines = list(islice(commands_of(text.replace("\r\n", "\n")), MOST_LINES + 1))
+    except Unfinished as error:
+        hint = "Complete that command, or quote what the shell should not interpret."
+        raise UsageError(f"{where}, {clean(str(error), 200)}. Nothing was run.", hint) from error
+    if not lines:
+        raise UsageError(
+            f"There is no command in {path}.", "Write one command per line, as you would type it in a shell."
+        )
+    if len(lines) > MOST_LINES:
+        raise UsageError(f"{path} has more than {MOST_LINES} commands.", "Split it.")
+    return lines
+
+
+def _read(file: BinaryIO, where: str) -> bytes:
+    if (data := read_at_most(file, MOST_BYTES)) is None:
+        raise UsageError(f"{where} is larger than {MOST_BYTES >> 20} MiB. Nothing was run.", "Split it.")
+    return data
+
+
+def warnings_for(lines: Sequence[str]) -> Iterator[str]:
+    """Yield one warning for each kind of line that works in a script, but not in a list."""
+    if line := next(filter(only_sets_up, lines), None):
+        yield (
+            f"`{clean(line.strip(), 60)}` has no effect on the other lines, because each has a shell of its own. "
+            "Type it before omview run, or put it in front of each command with &&."
+        )
+    if line := next((line for line in lines if line.rstrip().endswith(" &")), None):
+        yield f"`{clean(line.strip(), 60)}` counts as done even if its program fails, and cannot move. Leave out the &."

@@ -1,0 +1,160 @@
+"""`omview logs`: prints the saved output of a job, a list or a task."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import signal
+import sys
+from collections import defaultdict, deque
+from collections.abc import AsyncIterator
+
+import click
+
+from omcore.client import Client, SocketClient, connect
+from omcore.cluster.protocol import requests
+from omcore.common.text import clean, lines_of
+from omcore.errors import Refused, UsageError
+from omcore.types import JobId, JobState, JobView
+from omcore.types.queue import MOST_TASKS
+from omview.cli.connect import view_with
+from omview.cli.find import find_job, find_task
+from omview.terminal.delivery import DIFFERS, Deliveries
+
+BUFFERED = "Without a terminal, many programs hold their output back until they end. For Python, use python3 -u."
+
+
+@click.command()
+@click.argument("job")
+@click.option("--follow", "-f", is_flag=True, help="Keep printing until the job ends.")
+@click.option(
+    "-n", "last", type=click.IntRange(0, MOST_TASKS), metavar="N", help="Only the last N lines of stdout and of stderr."
+)
+@click.option("--criu", is_flag=True, help="Print CRIU's log of a failed move instead.")
+def logs(job: str, follow: bool, last: int | None, criu: bool) -> None:
+    """Print the saved output of JOB. Its stderr goes to stderr.
+
+    JOB may be a list, or one of its tasks: sweep.17
+    """
+    with contextlib.suppress(BrokenPipeError):
+        asyncio.run(_criu_log(job) if criu else _logs(job, follow, last))
+
+
+async def _criu_log(word: str) -> None:
+    async with await connect() as client:
+        said = await client.criu_log(find_job(await client.snapshot(), word).id)
+    for line in lines_of(said):
+        click.echo(clean(line.replace("\t", " "), 4000))
+
+
+async def _logs(word: str, follow: bool, last: int | None) -> None:
+    async with await connect() as client:
+        found, number = find_task(await view_with(client, word), word)
+        if found.queue is None:
+            await _print_job(client, found, follow, last)
+        elif not found.queue.is_list:
+            text = f"{found.name} {'did not start' if found.state is JobState.ENDED else 'has not started'}"
+            raise UsageError(f"{text}: {clean(found.note, 400).rstrip('.') or 'it is about to'}.")
+        elif follow and found.status is None:
+            raise UsageError("Only a running task can be followed.", f"See: omview tasks {found.name}")
+        else:
+            await _print_tasks(client, found, number, last)
+
+
+async def _print_job(client: SocketClient, job: JobView, follow: bool, last: int | None) -> None:
+    signal.signal(signal.SIGPIPE, signal.SIG_DFL)
+    starts = {} if last is None else await _starts_of_last(client.logs(job.id), last)
+    if job.stdio == "pipes" and _is_cut_short(job.status) and not await _has_output(client, job.id):
+        _say(f"{job.name} has printed nothing. {BUFFERED}")
+    stream = client.logs(job.id, follow)
+    deliveries = Deliveries()
+    targets = {name: deliveries.open(name, fd) for name, fd in (("out", 1), ("err", 2), ("tty", 1))}
+    for target in targets.values():
+        target.catch_up()
+    async for item in stream:
+        if isinstance(item, requests.Output):
+            if (skipped := max(0, starts.get(item.stream, 0) - item.offset)) < len(item.data):
+                targets[item.stream].write(item.offset + skipped, item.data[skipped:])
+            stream.send(requests.Consumed(item.stream, item.offset + len(item.data)))
+        elif isinstance(item, requests.Rewound):
+            targets[item.stream].rewind(item.offset)
+    for target in targets.values():
+        target.finish()
+    if job.note_about == "leftovers":
+        _say(f"{job.name}: {job.note}")
+    if any(target.differs for target in targets.values()):
+        raise Refused(DIFFERS.capitalize(), f"See: omview logs {job.id}")
+
+
+def _is_cut_short(status: int | None) -> bool:
+    """Return whether a program with this status has had no chance to write out its buffers."""
+    return status is None or not 0 <= status <= 128
+
+
+async def _has_output(client: Client, job: JobId) -> bool:
+    try:
+        return any(offset or data for offset, data in (await client.output(job, last_bytes=1)).streams)
+    except UsageError:  # only its result is left, or its home is too old
+        return True
+
+
+async def _print_tasks(client: Client, found: JobView, number: int | None, last: int | None) -> None:
+    """Print the output of one task, or of all in their order."""
+    if number is not None:
+        await client.task_output(found.id, number)  # refuses a number that the list does not have
+    printed = cut_short = False
+    async for task in client.tasks(found.id, after=(number or 1) - 1):
+        name = f"{found.name}.{task.number}"
+        if task.runs or number:
+            printed |= await _print_task(client, found.id, task.number, name, last)
+            cut_short |= bool(task.runs) and _is_cut_short(task.status)
+        if number:
+            if task.note or not (task.runs or printed):
+                _say(f"{name}: {task.note or 'it has not started'}")
+            break
+    if cut_short and not printed:
+        _say(f"{name if number else found.name} has printed nothing. {BUFFERED}")
+
+
+async def _print_task(client: Client, job: JobId, number: int, name: str, last: int | None) -> bool:
+    """Print a task's output, and return whether it has any."""
+    starts = {} if last is None else await _starts_of_last(_task_output(client, job, number), last)
+    seen = set()
+    async for item in _task_output(client, job, number):
+        if item.stream not in seen and item.offset and last is None:
+            _say(f"the first {item.offset:,} bytes of {name} were not kept; see the setting keep_log_bytes")
+        seen.add(item.stream)
+        target = sys.stdout.buffer if item.stream == "out" else sys.stderr.buffer
+        target.write(item.data[max(0, starts.get(item.stream, 0) - item.offset) :])
+        target.flush()
+    return bool(seen)
+
+
+async def _task_output(client: Client, job: JobId, number: int) -> AsyncIterator[requests.Output]:
+    offsets, more = [0, 0], True
+    while more:
+        piece = await client.task_output(job, number, (offsets[0], offsets[1], 0))
+        for stream, name in enumerate(("out", "err")):
+            at, data = piece.streams[stream]
+            if data:
+                yield requests.Output(name, at, data)
+            offsets[stream] = at + len(data)
+        more = piece.more
+
+
+async def _starts_of_last(output: AsyncIterator[requests.Output], count: int) -> dict[str, int]:
+    """Return the offset in each stream at which its last `count` lines begin."""
+    starts: dict[str, deque[int]] = defaultdict(lambda: deque([0], maxlen=count + 1))
+    ends = {}
+    async for item in output:
+        at, ends[item.stream] = 0, item.offset + len(item.data)
+        while at := item.data.find(b"\n", at) + 1:
+            starts[item.stream].append(item.offset + at)
+    for name, end in ends.items():
+        if starts[name][-1] != end:
+            starts[name].append(end)
+    return {name: found[0] for name, found in starts.items()}
+
+
+def _say(text: str) -> None:
+    click.echo(f"omview: {clean(text, 1000)}", err=True)

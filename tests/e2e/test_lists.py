@@ -1,0 +1,144 @@
+"""Lists as people type them, in a lab of three."""
+
+import json
+import shutil
+import subprocess
+import uuid
+from pathlib import Path
+
+import pytest
+
+pytestmark = [pytest.mark.criu, pytest.mark.lab]
+long = pytest.mark.long
+BASH_LINES = Path(__file__).with_name("bash_lines.txt")
+POSIX_LINES = r"""
+echo 'a\tb\nc'
+x='a  b'; for w in $x; do echo $w; done
+echo none-* =x
+false; status=$?; for path in a; do expr $status + 1; done
+sh -c 'echo out; echo err >&2' 2>&1 >/dev/null | cat
+echo $((010 + 1))
+"""
+
+
+@pytest.fixture
+def place(cluster):
+    (made := cluster.shared / f"list-{uuid.uuid4().hex[:8]}").mkdir()
+    return made
+
+
+@pytest.fixture
+def typed(cluster, place):
+    def run(line, shell="bash"):
+        return cluster.on("node1", shell, "-c", f"cd {place}; {line}; exit", timeout=180)
+
+    return run
+
+
+def files(directory):
+    return {path.relative_to(directory): path.read_bytes() for path in directory.rglob("*.out")}
+
+
+@pytest.mark.skipif(not shutil.which("parallel"), reason="needs GNU parallel")
+@pytest.mark.parametrize("detached", [True, pytest.param(False, marks=long)])
+def test_bash_lines_do_what_they_do_under_gnu_parallel(typed, place, detached):
+    (place / "settings.sh").write_text("GREETING=hello\n")
+    lines = BASH_LINES.read_text().splitlines()
+    begin = "exported() {{ echo called > $1.out; }}; export -f exported; mkdir {0}; cd {0}".format
+    typed(
+        f"{begin('theirs')}; HOME=$PWD parallel -j4 --joblog log <{BASH_LINES} 9>&1 | cat"
+    )  # until the last has ended
+    rows = sorted(
+        (int(row[0]), int(row[6])) for row in map(str.split, (place / "theirs/log").read_text().splitlines()[1:])
+    )
+    statuses = [status for _, status in rows]
+    assert (len(statuses), set(statuses)) == (40, {0, 1, 3, 4, 124, 126, 127})
+    if detached:
+        said = typed(f"{begin('ours')}; omview wait $(omview run -d --name forty --each {BASH_LINES})")
+        assert [task["status"] for task in json.loads(typed("omview tasks forty --json").stdout or "[]")] == statuses, (
+            said
+        )
+    else:
+        said = typed(f"{begin('ours')}; omview run --failed bad --each {BASH_LINES}").stderr
+        assert sorted(line for line in said.splitlines() if ": exit status " in line) == sorted(
+            f"omview: {line}: exit status {status}" for line, status in zip(lines, statuses, strict=True) if status
+        )
+    assert files(place / "ours") == files(place / "theirs")
+
+
+@pytest.mark.parametrize(
+    ("shell", "own"), [("bash", "a=(x.c); echo ${a[0]%.c}{1..2}"), ("zsh", "a=(x.c); print ${a[1]:r}{1..2} *.no(N)")]
+)
+def test_posix_lines_give_what_they_give_in_sh(typed, place, shell, own):
+    if not shutil.which(shell):
+        pytest.skip(f"needs {shell}")
+    (place / "list").write_text(POSIX_LINES + own)
+    wanted = subprocess.check_output(["/bin/sh", "-c", POSIX_LINES], text=True, cwd=place)
+    said = typed("omview run -j1 --each list", shell)
+    assert said.stdout == f"{wanted}x1 x2\n", said.stderr
+
+
+@pytest.mark.parametrize("how", ["omview wait $(omview run -d --each list)", "omview run --each list"])
+def test_nodes_that_lack_the_program_use_up_no_lines(typed, place, how):
+    (place / "list").write_text("".join(f"echo {n} >>began; mysim {n} | cat >>ended\n" for n in range(12)))
+    own = f"/tmp/{place.name}"
+    said = typed(f"mkdir {own}; echo 'sleep 1; echo $1' >{own}/mysim; chmod +x {own}/mysim; PATH={own}:$PATH; {how}")
+    assert (said.returncode, "mysim was not found on node2 and node3" in said.stderr) == (0, True), said.stderr
+    for log in ("began", "ended"):
+        assert sorted(map(int, (place / log).read_text().split())) == list(range(12))
+
+
+@long
+@pytest.mark.parametrize("how", ["omview wait $(omview run -d --each list)", "omview run --each list"])
+def test_a_node_that_fails_gets_few_lines_and_none_runs_twice(typed, place, how):
+    (place / "list").write_text("echo $OMVIEW_TASK >>began; [ $(uname -n) != node3 ] && sleep 2 && echo >>ended\n" * 30)
+    assert "tasks failed on node3, but succeeded on node1 and node2" in typed(how).stderr
+    assert sorted(map(int, (place / "began").read_text().split())) == list(range(1, 31))
+    assert len((place / "ended").read_text()) >= 23
+
+
+@long
+def test_a_directory_that_other_nodes_lack_fails_no_line(typed):
+    said = typed("cd $(mktemp -d); yes 'sleep 0.5; uname -n' | head -6 | omview run --each -")
+    assert (said.returncode, said.stdout) == (0, "node1\n" * 6), said.stderr
+
+
+def test_a_list_with_a_typo_stops_and_is_mended(typed, place):
+    (place / "typo").write_text("cd /\n" + "".join(f"sqe {n} 9\n" for n in range(5)))
+    said = typed("omview run -d -j1 --max-fails 2 --each typo; omview wait typo").stderr
+    assert "`cd /` has no effect on the other lines" in said
+    assert "1/6 done, 2 failed, 3 cancelled; it was stopped by --max-fails 2" in said
+    said = typed("sed -i s/sqe/seq/ typo; omview retry typo.4 && omview wait typo").stderr
+    assert ("1 corrected line was taken" in said, "2/6 done, 2 failed" in said) == (True, True), said
+    said = typed("omview retry typo >&2 && omview wait typo && omview logs -n 2 typo.6")
+    assert ("4 corrected lines were taken" in said.stderr, said.stdout) == (True, "8\n9\n"), said.stderr
+
+
+@long
+def test_another_list_under_the_same_name_is_no_correction(typed):
+    typed("printf 'true\nfalse' >reused; omview run -d --each reused; omview wait reused")
+    said = typed("printf 'echo 1\necho 2' >reused; omview retry reused && omview wait reused")
+    assert (said.returncode, "has also changed for task 1, which is done" in said.stderr) == (1, True)
+
+
+def test_a_foreground_list_stops_too_and_prints_no_escapes(typed):
+    said = typed(r"yes false | head -5 >$'a\e[2J'; omview run -j1 --max-fails 2 --each a*").stderr
+    assert ("0 done, 2 failed, 3 not started" in said, "\x1b" in said) == (True, False)
+
+
+@long
+def test_small_traps_are_explained(cluster, typed):
+    cluster.end_jobs()
+    said = typed("omview run -qd --name slip --mem 500 -- ./simulat; omview wait slip; omview logs slip").stderr
+    for words in ("write 500M", "./simulat was not found here", "slip did not start: ./simulat: command not found"):
+        assert words in said
+    typed("omview run -d --name quiet -- python3 -Ec 'import time; print(1); time.sleep(600)'")
+    assert "python3 -u" in typed("omview logs quiet").stderr
+    said = typed("omview save quiet q.job; omview resume quiet; omview restore q.job").stderr
+    assert [line.endswith("q.job") for line in said.splitlines() if "hint" in line] == [True, True], said
+    typed(
+        "omview run -d --name last -- sh -c 'seq 5; until [ -e go ]; do sleep 0.1; done; exit 3'; omview suspend last"
+    )
+    said = typed("omview wait 2> >(read; omview resume last >/dev/null; touch go; cat)")
+    assert (said.returncode, said.stdout) == (3, "omview: last: exit status 3\n")
+    assert typed("omview logs -n 2 last").stdout == "4\n5\n"
