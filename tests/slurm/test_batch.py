@@ -267,7 +267,8 @@ def test_a_job_on_several_nodes_is_saved_with_its_parts(site):
 @long
 def test_a_logout_from_its_nodes_does_not_keep_a_job_from_being_saved():
     with slurm_site(f"logout{os.getpid()}", strict=False) as site:
-        is_saved_with_its_parts(site, "find /dev/shm -xdev -user ana -delete")
+        logout = "find /dev/shm -xdev -user ana -delete"
+        is_saved_with_its_parts(site, f"until {logout}; do :; done")  # a move may add and delete files meanwhile
         wait_for(lambda: "omview-batch-" not in leftovers(site))
 
 
