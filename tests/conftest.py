@@ -56,6 +56,15 @@ def _quick_views() -> Iterator[None]:
         yield
 
 
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_protocol(item):
+    """In a lab, `python3` is this interpreter.  The user's own may be a script that starts one, as pyenv's is."""
+    with pytest.MonkeyPatch.context() as patch:
+        if item.get_closest_marker("lab"):
+            patch.setenv("PATH", str(Path(sys.executable).parent), prepend=":")
+        return (yield)
+
+
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     """Labs first and one after the other: two at once starve each other, and late ones would be the tail."""
     for item in items:

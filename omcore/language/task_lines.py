@@ -18,7 +18,7 @@ _WORD = r"""(?>[^\s'"`\\;&|<>()]++|'[^']*+'|"[^"`\\(]*+"|\\.)++"""
 _TOKEN = re.compile(rf"[ \t]*+(?:(?P<redirection>[\d&]?[<>][>&|]?[ \t]*+{_WORD})|(?P<word>{_WORD})|&&|\|[|&]?|[;&])")
 _ASSIGNMENT = re.compile(r"[A-Za-z_]\w*=")
 _PROGRAM = re.compile(r"[\w./][\w./+@-]{0,199}")
-_PREFIXES = ("time", "nohup", "nice", "exec", "env")
+_PREFIX = re.compile(r"time|timeout|nohup|nice|exec|env|-[nk]|-?[\d.]+[smhd]?")  # with their usual arguments
 _HARMLESS = ("cd", "echo", "printf", "pwd", "true", "wait", "umask", "ulimit", "set", ":")
 _ONLY_FOR_THE_SHELL = ("cd", "pushd", "export", "unset", "alias", "umask", "set")
 _ACTIVATES = re.compile(r"\s*(?:(?:source|\.) \S*/activate|conda activate [^;&|\n]*|module load [^;&|\n]*)\s*")
@@ -58,7 +58,7 @@ def programs_of(line: str) -> tuple[str, ...]:
     """Return programs that a line plainly calls.  They only choose its node: a line runs even if no node has them."""
     found: list[str] = []
     for at, words in enumerate(_commands(line)[0]):
-        name = next((word for word in words if word not in _PREFIXES and not _ASSIGNMENT.match(word)), ":")
+        name = next((word for word in words if not (_PREFIX.fullmatch(word) or _ASSIGNMENT.match(word))), ":")
         if any(word.startswith("PATH=") for word in words):
             break
         if name in _HARMLESS or (at and "/" in name):  # the line may have made that file, or changed its directory

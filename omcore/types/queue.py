@@ -89,6 +89,7 @@ class QueueView(msgspec.Struct, frozen=True):
         """The task counts as text, for example "12/500 done, 2 failed, 6 running"."""
         counts = {"failed": self.failed, "cancelled": self.cancelled}
         counts |= {"running": self.running - self.suspended, "suspended": self.suspended}
+        counts["held"] = self.waiting * self.held
         others = (f"{count} {name}" for name, count in counts.items() if count)
         return ", ".join((f"{self.done}/{self.total} done", *others))
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import re
 import sys
 from collections.abc import Iterator, Sequence
 from itertools import islice
@@ -13,9 +14,13 @@ from omcore.errors import UsageError
 from omcore.language.shell_commands import Unfinished, commands_of
 from omcore.language.task_lines import only_sets_up
 from omview.cli.input_files import read_at_most
+from omview.terminal.user_shell import echo_expands
 
 MOST_LINES = 1_000_000
 MOST_BYTES = 512 << 20
+_MOST_NAMED = 4
+_MOST_CHECKED = 10_000  # a longer list is generated, and repeats itself
+_ECHO = re.compile(r"\becho (?!-n?[eE])[^|;&\n]{0,300}\\[abcefnrtuvx0\\]")
 
 
 def read_commands(path: str) -> list[str]:
@@ -52,10 +57,15 @@ def _read(file: BinaryIO, where: str) -> bytes:
 
 def warnings_for(lines: Sequence[str]) -> Iterator[str]:
     """Yield one warning for each kind of line that works in a script, but not in a list."""
-    if line := next(filter(only_sets_up, lines), None):
+    lines = lines[:_MOST_CHECKED]
+    if idle := [f"`{clean(line.strip(), 60)}`" for line in islice(filter(only_sets_up, lines), _MOST_NAMED)]:
         yield (
-            f"`{clean(line.strip(), 60)}` has no effect on the other lines, because each has a shell of its own. "
-            "Type it before omview run, or put it in front of each command with &&."
+            f"{', '.join(idle)} {'have' if idle[1:] else 'has'} no effect on the other lines, because each has a shell "
+            "of its own. Type that before omview run, or put it in front of each command with &&."
         )
+    if "wait" in lines:
+        yield "`wait` does not wait for the other lines. Run what follows it after the list has ended."
+    if echo_expands() and (line := next((line for line in lines if "\\" in line and _ECHO.search(line)), None)):
+        yield f"in `{clean(line.strip(), 60)}`, echo expands backslashes as in /bin/sh. To keep them, write echo -E."
     if line := next((line for line in lines if line.rstrip().endswith(" &")), None):
         yield f"`{clean(line.strip(), 60)}` counts as done even if its program fails, and cannot move. Leave out the &."

@@ -18,7 +18,7 @@ from omcore.errors import Refused, UsageError
 from omcore.types import JobId, JobState, JobView
 from omcore.types.queue import MOST_TASKS
 from omview.cli.connect import view_with
-from omview.cli.find import find_job, find_task
+from omview.cli.find import find_job, find_task, node_name
 from omview.terminal.delivery import DIFFERS, Deliveries
 
 BUFFERED = "Without a terminal, many programs hold their output back until they end. For Python, use python3 -u."
@@ -49,7 +49,10 @@ async def _criu_log(word: str) -> None:
 
 async def _logs(word: str, follow: bool, last: int | None) -> None:
     async with await connect() as client:
-        found, number = find_task(await view_with(client, word), word)
+        found, number = find_task(view := await view_with(client, word), word)
+        if found.queue is None and found.home != view.number and found.state is JobState.ENDED and found.request:
+            home = node_name(view, found.home)
+            raise UsageError(f"The output of {found.name} is at its home, {home}.", f"Run this on {home}.")
         if found.queue is None:
             await _print_job(client, found, follow, last)
         elif not found.queue.is_list:

@@ -35,6 +35,8 @@ def retry(job: str) -> None:
         found, number = find_task(view, job)
         if found.task_of:
             raise UsageError(f"{found.name} is running.", f"To cancel it: omview kill {found.name}")
+        if not (found.queue and found.queue.is_list):
+            raise UsageError(f"{found.name} is not a list of tasks.", "Start it again with omview run.")
         if number is not None:
             require_steering(view, found)
         if remark := await _take_corrections(client, view, found, number):
@@ -46,7 +48,7 @@ def retry(job: str) -> None:
 
 async def _take_corrections(client: Client, view: ClusterView, job: JobView, number: int | None) -> str:
     """Give the engine the lines that were corrected in the list's file.  Return what the user should know."""
-    if not (job.queue and job.queue.is_list and job.queue.failed + job.queue.cancelled):
+    if not (job.queue and job.queue.failed + job.queue.cancelled + job.queue.waiting):
         return ""
     if Elsewhere.host or job.home != view.number or job.user != user_name(os.getuid()):
         return f"the lines run as they were queued. Only {job.user} on {node_name(view, job.home)} can correct them."
@@ -62,10 +64,11 @@ async def _take_corrections(client: Client, view: ClusterView, job: JobView, num
         return f"the lines run as they were queued, because {path} {why}. {anew}"
     meant = (task for task in tasks if task.state not in ("done", "running") and number in (None, task.number))
     corrected = {task.number: line for task in meant if (line := lines[task.number - 1]) != task.command}
+    if not corrected:
+        return ""
     await _send(client, job, corrected)
-    return f"{len(corrected):,} corrected line{' was' if len(corrected) == 1 else 's were'} taken from {path}" * bool(
-        corrected
-    )
+    count, first = f"{len(corrected):,} corrected line{' was' if len(corrected) == 1 else 's were'}", min(corrected)
+    return f"{count} taken from {path}. Task {first} is now: {clean(corrected[first], 200)}"
 
 
 def _is_own_file(path: str) -> bool:

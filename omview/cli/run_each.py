@@ -274,7 +274,8 @@ class Each:
                         return _ending(item) or unserved or differs, node
         finally:
             if began:
-                self._nodes.ended(node, None if self.stopping else status, time.monotonic() - began)
+                is_nowhere = status and set(task_lines.programs_of(line)).difference(spec.programs)
+                self._nodes.ended(node, None if self.stopping or is_nowhere else status, time.monotonic() - began)
             self._one_ended.set()
             self._streams.discard(stream)
             self._waits(stream, False)

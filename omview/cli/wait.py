@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import os
 import time
-from collections.abc import Iterable
+from collections.abc import Container, Iterable
 
 import click
 
@@ -18,10 +18,11 @@ from omcore.language.signals import ending
 from omcore.types import JobId, JobState, JobView
 from omcore.types.saved import FOR_ROOM
 from omview.cli import progress
-from omview.cli.connect import view_with, with_client
+from omview.cli.connect import view_with, whole_view, with_client
 from omview.cli.find import find_job
 
 LOST = 255
+EARLIER_S = 86400.0
 PATIENCE_S = 60  # how long to wait for a restarting engine
 
 
@@ -49,6 +50,8 @@ def wait(job: tuple[str, ...]) -> int:
     for one in found.values():
         if text := _remark(one, among_others=len(found) > 1 or not job):
             click.echo(clean(f"omview: {one.name}: {text}", 1000), err=True)
+    if not job:
+        _name_earlier_failures(with_client(whole_view).jobs, found)
     status = next((one.status for one in found.values() if one.status != 0), 0)
     return LOST if status is None else status if status >= 0 else 128 - status
 
@@ -59,6 +62,16 @@ async def _unfinished(client: Client) -> dict[JobId, JobView]:
     user = user_name(os.getuid())
     own = (job for job in (await client.snapshot()).jobs if job.user == user and not (job.task_of or job.part_of))
     return {job.id: job for job in own if not has_ended(job)}
+
+
+def _name_earlier_failures(jobs: Iterable[JobView], awaited: Container[JobId]) -> None:
+    """Name the user's queued jobs that failed before the wait began, perhaps while the others were being queued."""
+    user, since = user_name(os.getuid()), time.time() - EARLIER_S
+    own = (job for job in jobs if job.user == user and job.request and job.ended_at > since)
+    newest = {job.name: job for job in sorted(own, key=lambda job: job.ended_at)}
+    if names := [name for name, job in newest.items() if job.status != 0 and job.id not in awaited]:
+        some = "…, " * (len(names) > 5) + ", ".join(names[-5:])
+        click.echo(clean(f"omview: failed earlier, and not counted here: {some}. See: omview jobs -a", 1000), err=True)
 
 
 def _follow(found: dict[JobId, JobView]) -> None:

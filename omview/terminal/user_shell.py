@@ -12,12 +12,16 @@ _ZSH_SYNTAX = ("noignorebraces", "noksharrays", "noshglob", "noshfileexpansion",
 
 def shell_for_lines() -> tuple[str, ...]:
     """Return the calling shell, else the login shell, else bash, else /bin/sh; with its options."""
-    escapes = os.path.basename(os.path.realpath("/bin/sh")) == "dash"  # its `echo` expands backslashes
     for path in (_parent(), os.environ.get("SHELL", ""), "bash"):
         name = os.path.basename(path)
         if name in ("bash", "zsh") and (found := shutil.which(path)):
-            return _on_any_node(found), *(_bash_options if name == "bash" else _zsh_options)(escapes)
+            return _on_any_node(found), *(_bash_options if name == "bash" else _zsh_options)(echo_expands())
     return POSIX_SHELL
+
+
+def echo_expands() -> bool:
+    """Return whether `echo` expands backslashes in /bin/sh."""
+    return os.path.basename(os.path.realpath("/bin/sh")) == "dash"
 
 
 def _parent() -> str:

@@ -4,6 +4,7 @@ import pytest
 
 from omcore.language.task_lines import only_sets_up, programs_of
 from omcore.scheduling.failing_nodes import FIRST_PAUSE_S, FailingNodes
+from omview.cli import list_file
 
 
 @pytest.mark.parametrize(
@@ -13,6 +14,7 @@ from omcore.scheduling.failing_nodes import FIRST_PAUSE_S, FailingNodes
         ("A=1 nohup ./sim >log 2>&1 &", "./sim"),
         ("cd d && time mysim | gzip >out; ./plot", "mysim gzip"),
         ("mysim $(seed; other)", "mysim"),
+        ("timeout -k 5 2h nice -n 19 mysim", "mysim"),
         ("mysim || fallback", ""),
         ("source env/bin/activate; mysim", ""),
         ("PATH=/opt/bin mysim", ""),
@@ -36,6 +38,13 @@ def test_lines_that_only_set_up_their_own_shell_are_known():
     ]
     working = ["cd runs && ./sim", "A=1 ./sim", "cdo info x", "setup", "source run.sh", "module load gcc; make"]
     assert list(filter(only_sets_up, idle + working)) == idle
+
+
+def test_lines_from_a_script_get_warnings(monkeypatch):
+    monkeypatch.setattr(list_file, "echo_expands", lambda: True)
+    said = list(list_file.warnings_for(["cd a", "export B=1", "./sim &", "wait", r"echo '\begin'"]))
+    assert [text.split("`")[1] for text in said] == ["cd a", "wait", r"echo '\begin'", "./sim &"]
+    assert not list(list_file.warnings_for([r"echo -e 'a\tb'", r"echo a | tr a '\n'", "./sim & wait"]))
 
 
 def test_a_failing_node_is_avoided_only_while_another_does_better():

@@ -1,12 +1,16 @@
 """Lists as people type them, in a lab of three."""
 
 import json
+import os
 import shutil
 import subprocess
+import sys
 import uuid
 from pathlib import Path
 
 import pytest
+
+from omcore.setup.lab.cluster import COMMANDS
 
 pytestmark = [pytest.mark.criu, pytest.mark.lab]
 long = pytest.mark.long
@@ -107,7 +111,7 @@ def test_a_list_with_a_typo_stops_and_is_mended(typed, place):
     (place / "typo").write_text("cd /\n" + "".join(f"sqe {n} 9\n" for n in range(5)))
     said = typed("omview run -d -j1 --max-fails 2 --each typo; omview wait typo").stderr
     assert "`cd /` has no effect on the other lines" in said
-    assert "1/6 done, 2 failed, 3 cancelled; it was stopped by --max-fails 2" in said
+    assert "1/6 done, 2 failed, 3 cancelled; it was stopped by --max-fails 2. To run" in said
     said = typed("sed -i s/sqe/seq/ typo; omview retry typo.4 && omview wait typo").stderr
     assert ("1 corrected line was taken" in said, "2/6 done, 2 failed" in said) == (True, True), said
     said = typed("omview retry typo >&2 && omview wait typo && omview logs -n 2 typo.6")
@@ -126,6 +130,13 @@ def test_a_foreground_list_stops_too_and_prints_no_escapes(typed):
     assert ("0 done, 2 failed, 3 not started" in said, "\x1b" in said) == (True, False)
 
 
+def test_a_lab_has_the_users_own_python(cluster):
+    words = cluster.words("node1", "sh", "-c", "command -v python3; command -v omview")
+    found = subprocess.check_output(words, env={**os.environ, "PATH": "/usr/bin:/bin"}, text=True).split()
+    ours = str(Path(sys.executable).with_name("python3"))
+    assert (found[0], found[-1]) == (shutil.which("python3", path="/usr/bin:/bin") or ours, f"{COMMANDS}/omview")
+
+
 @long
 def test_small_traps_are_explained(cluster, typed):
     cluster.end_jobs()
@@ -140,5 +151,6 @@ def test_small_traps_are_explained(cluster, typed):
         "omview run -d --name last -- sh -c 'seq 5; until [ -e go ]; do sleep 0.1; done; exit 3'; omview suspend last"
     )
     said = typed("omview wait 2> >(read; omview resume last >/dev/null; touch go; cat)")
-    assert (said.returncode, said.stdout) == (3, "omview: last: exit status 3\n")
+    assert (said.returncode, said.stdout.splitlines()[0]) == (3, "omview: last: exit status 3")
+    assert "slip" in said.stdout.partition("failed earlier")[2]
     assert typed("omview logs -n 2 last").stdout == "4\n5\n"

@@ -37,7 +37,7 @@ async def test_a_held_list_stays_held_over_a_restart(ash, work):
     await waits(ash, job, "omview job sweep -j 1")
     await ash.revive()
     await wait(ash, await queue(ash, "later", "true", cores=2))
-    assert row(ash, job).queue.words == "2/5 done"
+    assert row(ash, job).queue.words == "2/5 done, 3 held"
     await ash.client.set_job(job, ("-j2",))
     await until(lambda: len(lines(work / "log")) == 2)
 

@@ -137,7 +137,7 @@ def _limit(number: int, soft: int, hard: int) -> None:
 
 def _paths(name: str, environment: dict[bytes, bytes]) -> list[str]:
     places = os.fsdecode(environment.get(b"PATH", os.defpath)).split(":")
-    return [name] if "/" in name else [f"{place or '.'}/{name}" for place in places]
+    return [name] if "/" in name else [os.path.join(place or ".", name) for place in places]
 
 
 def _require(name: str, environment: dict[bytes, bytes]) -> None:

@@ -332,7 +332,9 @@ class Entry(Queued):
 
     def _judge_node(self, task: TaskView) -> None:
         self._has_failed |= bool(task.status)
-        self._choice.failing.ended(task.node, task.status or 0, task.took_s, self._context.now())
+        is_nowhere = task.status and set(task_lines.programs_of(task.command)).difference(self._programs(task))
+        if not is_nowhere:  # a mistyped name is no fault of the node
+            self._choice.failing.ended(task.node, task.status or 0, task.took_s, self._context.now())
 
     async def _record(self, task: TaskView, failed: bool = False, output: list[Chunk] | None = None) -> None:
         async def write() -> None:

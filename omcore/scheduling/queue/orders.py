@@ -97,7 +97,8 @@ async def _retry_task(shared: Shared, entry: Entry, number: int) -> str:
 
 
 def _held(entry: Entry) -> str:
-    return f" The list is held. To let it continue: omview job {entry.name} -j any" if entry.settings.held else ""
+    command = f"omview job {entry.name} -j {entry.settings.at_once or 'any'}"
+    return f" The list is held. To let it continue: {command}" if entry.settings.held else ""
 
 
 def _check_name(shared: Shared, entry: Entry) -> None:

@@ -76,7 +76,7 @@ def remove(directory: Path | None) -> None:
 def _program() -> Path:
     """Return the path by which omview was invoked. Symlinks are not resolved, because updates change their targets."""
     for path in (Path(sys.argv[0]), Path(sys.executable).with_name("omview"), Path(shutil.which("omview") or "")):
-        if path.name == "omview" and path.is_file():
+        if path.name == "omview" and path.is_file() and not path.is_relative_to("/run"):  # jobs do not see /run
             return path.absolute()
     raise OmError("There is no program called omview to link to.", "Without links: python -m omview classic mosctl ...")
 
