@@ -21,6 +21,7 @@ LAB, MIB = "bench-queue", 1 << 20
 TASKS, MANY, WAITING = 2000, 20_000, 100_000
 MIXED, MIXED_S = (20, 100, 250), 15
 SPIN = "while :; do :; done"
+SHELLS = ("sh", "bash", "zsh")
 
 
 def _cpu_s() -> float:
@@ -117,7 +118,7 @@ def owner() -> list[Number]:
         with subprocess.Popen(words, stdin=subprocess.PIPE) as program:
             time.sleep(4)
             on_host = psutil.Process(made.status.hosts[1].pid).children(recursive=True)
-            guests = [one for one in on_host if one.name() == "sh" and one.status() == psutil.STATUS_RUNNING]
+            guests = [one for one in on_host if one.name() in SHELLS and one.status() == psutil.STATUS_RUNNING]
             if len(guests) != 2 or program.stdin is None:
                 raise SystemExit("the guests do not compute")
             program.stdin.close()
