@@ -6,7 +6,8 @@ from omcore.cluster.protocol.messages import Figures
 from omcore.host.sensors.host import HostSensor
 from omcore.host.sensors.job_usage import JobMeter
 from omcore.jobs.known_settings import KnownSettings
-from omcore.types import JobId, Movable
+from omcore.types import JobId, Movable, replace
+from omcore.types.jobs import Staying
 
 _IDLE_LOAD = 0.01  # the shim of a sleeping job still answers its engine
 _RESTING_TURNS = 11  # a prime, so that evenly spaced PIDs get different turns
@@ -21,6 +22,7 @@ class UsageMeter:
         self._meters: dict[JobId, JobMeter] = {}
         self._figures: dict[JobId, Figures] = {}
         self._turn = 0
+        self.staying: dict[JobId, tuple[Staying, ...]] = {}
         self.resting: dict[JobId, int] = {}
         """The roots of the jobs that slept when they were last measured."""
 
@@ -69,7 +71,10 @@ class UsageMeter:
 
     def all(self) -> tuple[Figures, ...]:
         """Return the latest metrics of all jobs on this node."""
-        return tuple(self._figures.values())
+        return tuple(
+            replace(one, staying=self.staying[job]) if job in self.staying else one
+            for job, one in self._figures.items()
+        )
 
     def of(self, job: JobId) -> Figures | None:
         """Return the latest metrics of a job on this node."""

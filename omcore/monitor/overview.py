@@ -81,7 +81,7 @@ class Overview:
         copy = self._jobs.copies.get(figures.job)
         if sight.whole or (copy is not None and copy.home() == asker):
             return figures
-        return replace(figures, pid=0 if sight.hides else figures.pid, why_not=withheld(figures.why_not))
+        return replace(figures, pid=0 if sight.hides else figures.pid, why_not=withheld(figures.why_not), staying=())
 
     async def poll(self) -> None:
         """Ask every live node for its jobs; called while a client is watching."""
@@ -228,5 +228,6 @@ def merge_figures(job: JobView, figures: messages.Figures | None) -> JobView:
         movable=job.movable if job.locked else figures.movable,
         why_not=job.why_not or figures.why_not,
         frozen=figures.frozen,
+        staying=figures.staying,
         note="it is frozen, because its node is not lent now" if figures.frozen else job.note,
     )

@@ -101,6 +101,14 @@ class JobPort(msgspec.Struct, frozen=True):
         return f"{address}{self.home}" + (f":{self.job}" if self.job != self.home else "")
 
 
+class Staying(msgspec.Struct, frozen=True):
+    """Why balancing leaves some busy processes with their job."""
+
+    pids: tuple[tuple[int, int], ...]  # of each: its PID in the job, and on the job's node
+    why: str
+    hint: str = ""
+
+
 class JobView(msgspec.Struct, frozen=True):
     """One job, as reported by its home."""
 
@@ -144,6 +152,7 @@ class JobView(msgspec.Struct, frozen=True):
     # "files" in /tmp, missing "input", what a suspended job is "waiting" for, killed "leftovers", or ""
     note_about: str | None = None
     ended_at: float = 0.0  # seconds since 1970; 0: not ended, or an older home
+    staying: tuple[Staying, ...] = ()
 
     def __post_init__(self) -> None:
         """Supply what an older node has not sent."""

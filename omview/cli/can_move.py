@@ -5,12 +5,13 @@ from __future__ import annotations
 import click
 
 from omcore.client import Client
-from omcore.types import FILES, Check, ClusterView, Files, Forecast, MoveChoice, MovePlan, Verdict, verdict
+from omcore.types import FILES, Check, ClusterView, Files, Forecast, MoveChoice, MovePlan, Verdict, replace, verdict
 from omview import format as fmt
 from omview.cli.can_move_name import by_name
 from omview.cli.connect import view_with, with_client
 from omview.cli.find import SHORT_ID, find_job, find_node, find_part, node_name
 from omview.cli.output import Cell, Column, as_json, paint, print_json, print_table, wants_colour
+from omview.cli.staying import reason_for, sentence
 from omview.json_text import Json
 
 STYLES = {Verdict.YES: "good", Verdict.LOSS: "busy", Verdict.NO: "bad"}
@@ -48,6 +49,9 @@ def can_move(
             plan = await client.plan_process(int(what))
         elif (part := find_part(view, what)) is not None:
             plan = await client.plan_part(part[0].id, part[1])
+            if reason := reason_for(*part):
+                note = Check.warning("balancing", f"Balancing leaves it with its job: {sentence(reason)}")
+                plan = replace(plan, checks=(*plan.checks, note))
         else:
             plan = await client.plan(find_job(view, what).id, MoveChoice(files, tcp or "", lazy))
         if to is None:

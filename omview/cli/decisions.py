@@ -24,8 +24,9 @@ from omcore.types import (
     replace,
 )
 from omview import format as fmt
+from omview.cli import staying
 from omview.cli.connect import first_view, view_with, with_client
-from omview.cli.find import find_job, node_name
+from omview.cli.find import find_job, find_part, node_name
 from omview.cli.output import Cell, Column, as_json, print_json, print_line, print_table
 from omview.format import about, freeze, gain, load, mem
 from omview.model.cluster import per_core
@@ -130,6 +131,8 @@ def why(job: str, until: str, as_json: bool) -> None:
 
     Each decision shows the nodes and jobs that were considered, why they were rejected, and the move's forecast and
     result. Moves requested by a user or a drain are listed too. JOB may have ended up to 30 days ago.
+
+    For a job with several busy processes, it says why they stay. JOB/PID means one of them.
     """
     age_s = _age_s(until)
     view, found, name, note = with_client(lambda client: _about(client, job, age_s))
@@ -141,7 +144,10 @@ def why(job: str, until: str, as_json: bool) -> None:
         return
     if note:
         click.echo(f"{name}: {clean(note, 1000).rstrip('.')}." + "\n" * bool(lately or found.moves))
-    if not (lately or any(job.name == name and (job.queue or job.suspended) for job in view.jobs)):
+    spread = [line for one in view.jobs if one.name == name for line in staying.story(view, one)]
+    if spread:
+        click.echo("\n".join(spread) + "\n" * bool(lately or found.moves))
+    if not (lately or spread or note or any(job.name == name and (job.queue or job.suspended) for job in view.jobs)):
         click.echo(f"No balancer decided anything about {name} lately; `omview decisions` shows the others.")
     story: list[tuple[float, DecisionView | MoveView]] = [(one.age_s, one) for one in lately]
     story += [(move.started_age_s, move) for move in found.moves if move.by != "balancer"][:SHOWN]
@@ -158,12 +164,25 @@ async def _about(client: Client, word: str, age_s: float) -> tuple[ClusterView, 
         job = find_job(view, word)
     except UsageError:
         found = await client.decisions(job=clean(word, 200), age_s=age_s)
+        if part := _process(view, word):
+            if reason := staying.reason_for(*part):
+                return view, found, word, f"it stays with its job: {staying.sentence(reason)}"
+            if not found.moves:
+                text = f"{part[0].name} has no process {part[1]} that is busy beside another."
+                raise UsageError(text, f"See: omview why {part[0].name}") from None
         if not word or not found.moves or any(one.name == word for one in view.jobs):
             raise
         return view, found, found.moves[0].name, ""
     found = await client.decisions(job=job.id, age_s=age_s)
     own = tuple(one for one in found.decisions if one.job == job.id)  # older engines do not filter by job
     return view, replace(found, decisions=own), job.name, _note(job)
+
+
+def _process(view: ClusterView, word: str) -> tuple[JobView, int] | None:
+    try:
+        return find_part(view, word)
+    except UsageError:  # the log may still know it
+        return None
 
 
 def _note(job: JobView) -> str:

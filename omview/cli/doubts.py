@@ -15,6 +15,7 @@ from omview import format as fmt
 from omview.cli.connect import first_view, with_client
 from omview.cli.find import SHORT_ID, find_node, node_name
 from omview.cli.output import Cell, Column, paint, print_json, print_table, wants_colour
+from omview.cli.staying import sentence
 from omview.json_text import Json
 
 WAITS_FOR = {
@@ -43,6 +44,8 @@ def say_doubts(jobs: Iterable[JobView]) -> None:
             click.echo(f"\n{paint(f'! {job.name}:', 'busy', wants_colour())} {clean(job.note, 1000)}")
         elif job.files_note:
             click.echo(f"\n{paint(f'! {job.name}:', 'busy', wants_colour())} {clean(job.files_note, 1000)}.")
+        elif job.staying and not (job.wishes.together or job.locked):
+            click.echo(f"\nProcesses of {job.name} stay with it: {sentence(job.staying[0])}")
         if job.checkpoints and job.state not in (JobState.LOST, JobState.ENDED):
             _say_checkpoints(job, job.checkpoints)
 

@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 
 from omcore.setup.lab.cluster import COMMANDS
+from tests.e2e.conftest import lab_of_three
 
 pytestmark = [pytest.mark.criu, pytest.mark.lab]
 long = pytest.mark.long
@@ -23,6 +24,12 @@ false; status=$?; for path in a; do expr $status + 1; done
 sh -c 'echo out; echo err >&2' 2>&1 >/dev/null | cat
 echo $((010 + 1))
 """
+
+
+@pytest.fixture(scope="module")
+def cluster(shared):
+    """A lab of their own, because ended lists stay."""
+    yield from lab_of_three(shared)
 
 
 @pytest.fixture

@@ -9,11 +9,14 @@ from msgspec.structs import replace
 
 from omcore.cluster.protocol import messages
 from omcore.types import Check, DrainRow, DrainView, Forecast, JobView, MovePlan, MoveResult, MoveView
+from omcore.types.jobs import Staying
 
 T = TypeVar("T")
 
 _WITHIN: dict[type, tuple[str, ...]] = {
-    messages.Jobs: ("homes", "moves", "orphans"),
+    messages.Jobs: ("homes", "moves", "orphans", "held"),
+    messages.Figures: ("staying",),
+    JobView: ("staying",),
     messages.Examined: ("checks",),
     messages.NeedsChecked: ("checks",),
     messages.Drained: ("view",),
@@ -22,7 +25,7 @@ _WITHIN: dict[type, tuple[str, ...]] = {
     Forecast: ("checks",),
 }
 """The fields of answers that lead to a hint or to the name of a job."""
-_HINTS = (Check, DrainRow, Forecast, MoveResult, MoveView)
+_HINTS = (Check, DrainRow, Forecast, MoveResult, MoveView, Staying)
 _NAMES = (DrainRow, JobView, MovePlan, MoveView)
 
 

@@ -84,6 +84,7 @@ class HomeJobState(ABC):
         self.launching = False
         self.in_queue = bool(meta.entry)  # the queue has not written its result yet
         self.cancelled = False  # the user has sent it a signal that ends programs
+        self.knows_why_it_stays = False  # its terminal was told why its processes do not spread
         self.saving = False  # to a file
         self.note = journal.end.text if journal.end else ""
         self.files_note = ""  # the last `note` that was about its temporary files

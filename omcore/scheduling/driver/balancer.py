@@ -45,6 +45,7 @@ from omcore.scheduling.driver.chatty_workers import TalkingWorkers, busy_load
 from omcore.scheduling.driver.node_settings import NodeSettingsStore
 from omcore.scheduling.driver.recalled_workers import RecalledWorkers
 from omcore.scheduling.driver.seen_nodes import seen_nodes
+from omcore.scheduling.driver.staying import StayReasons
 from omcore.types import Actor, DecisionView, JobId, NodeId, Step, replace
 
 log = logging.getLogger(__name__)
@@ -97,6 +98,7 @@ class Balancing:
         self._parts = parts
         self._turns: WeakValueDictionary[JobId, asyncio.Semaphore] = WeakValueDictionary()
         self._processes = BusyProcesses(jobs, runner, adoptions, self._balancer.forget)
+        self._staying = StayReasons(jobs, self._processes)
         self._workers = TalkingWorkers(jobs, runner.listeners.calls)
         self._recalled = RecalledWorkers(jobs, runner, migrator)
         self._kept: deque[Kept] = deque(maxlen=KEPT)
@@ -111,6 +113,7 @@ class Balancing:
                 messages.AskMove: self._move_from_here,
                 messages.AskDecisions: self._decided,
                 messages.Recall: self._recalled.answer,
+                messages.Stays: self._staying.heard,
             }
         )
 
@@ -130,6 +133,7 @@ class Balancing:
         if self._settings.balances and candidates and self._context.settings.takes_part:
             others = seen_nodes(self._context, LOOKED_AT, self._rng, and_back=True)
             self._perform(self._balancer.tick(self._here(), others, candidates, now))
+        self._staying.tick(candidates, self._settings.balances, now)
 
     def decisions(self, most: int = KEPT) -> tuple[DecisionView, ...]:
         """Return the balancer's recent decisions, newest first."""

@@ -82,6 +82,14 @@ class BusyProcesses:
         """Return the process with this candidate id, unless it has become a job."""
         return next((one for one in self._known.values() if one.id == candidate), None)
 
+    def why_stays(self, unit: Unit) -> tuple[str, str] | None:
+        """Return what keeps a busy process of a job from being offered to other nodes, and a remedy."""
+        if (one := self._known.get((unit.pid, unit.start))) is None:
+            return "it has only just started", f"Only a process that is busy for {LEAST_BUSY_S:.0f} s or more leaves."
+        if one.leaving:
+            return "it is about to leave", ""
+        return (one.why_stays, one.child.hint) if one.why_stays else None
+
     def beside(self, jobs: list[Candidate], now: float) -> list[Candidate]:
         """Return jobs and single processes as balancer candidates.  A movable process's load is taken off its job."""
         before, rests = self._known, self._rests

@@ -14,11 +14,13 @@ from omcore.adoption import balancer_rules
 from omcore.host.linux.proc import io_counters, stat
 from omcore.host.sensors.busy_processes import Unit
 from omcore.moves.parts.runner import PartRunner
+from omcore.moves.preflight.obstacles import first_obstacle
 from omcore.moves.preflight.surroundings import Surroundings
 from omcore.types import Check, JobId
 
 UNKNOWN = "it has not been checked yet"
 NOT_COUNTED = "it shares pipes, sockets or semaphores with its job, and its calls have not been counted yet"
+_LONGER_TASKS = "Give each task more work and less data, for example with a larger chunksize."
 COUNTED_CPU_S = 0.5  # over which a worker's calls are counted
 STANDS_FOR_S = 30.0
 
@@ -30,6 +32,7 @@ class Child(msgspec.Struct):
     counted: tuple[int, int, float] | None = None  # a worker's I/O calls, bytes and CPU time at the last check
     soon: bool = False  # check again soon: the counts are inconclusive
     stayed: bool = False  # so a sibling's inspection does not stand for it
+    hint: str = ""  # what would let it leave
 
 
 class Example(msgspec.Struct, frozen=True):
@@ -50,6 +53,7 @@ class ChildChecks:
         """Return why a process must not be offered to other nodes, or "".  Raises OmError or OSError."""
         self._examples = {key: one for key, one in self._examples.items() if now < one.until}
         found, counters, child.soon = stat(unit.pid), io_counters(unit.pid), False
+        child.hint = ""
         example = self._examples.get((job, found.ppid, found.comm)) if found else None
         if example is not None and counters is not None and _stands_for(example, child, counters.totals, unit.cpu_s):
             io, unrest = counters.totals, 0.0
@@ -58,11 +62,14 @@ class ChildChecks:
             inspection = await self._runner.look(job, unit.pid)
             standing = inspection.standing
             if why := balancer_rules.why_stays(standing, inspection.checks, unit.cpu_s):
+                obstacle = first_obstacle(inspection.checks, unasked=True)
+                child.hint = obstacle.hint if obstacle else ""
                 return why
             example, io, unrest = Example(now + STANDS_FOR_S, standing.worker), standing.io, standing.unrest
             self._examples[job, standing.ppid, standing.name] = example
         child.worker = example.worker
         why = _why_worker_stays(child, io, unit.cpu_s, unrest) if child.worker else ""
+        child.hint = _LONGER_TASKS if why and why != UNKNOWN else ""
         child.stayed = bool(why) and not child.soon
         return why
 

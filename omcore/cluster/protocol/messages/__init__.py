@@ -129,6 +129,7 @@ TABLE = (
     Row(124, JobOutput, WORK, TALK),
     # jobs
     Row(5, jobs.AskJobs, ALL, TALK),
+    Row(158, jobs.Stays, WORK, JOB),  # accepted from the job's runner only
     Row(6, jobs.Jobs, ALL, TALK),
     Row(13, jobs.Forward, WORK, ORDER, begins=True),
     Row(14, jobs.Forwarded, WORK, TALK),
@@ -146,8 +147,8 @@ TABLE = (
     Row(153, queue.RoomFree, WORK, JOB),
     Row(154, queue.MakeWay, WORK, ORDER, begins=True),  # accepted from the job's runner only
     Row(155, queue.TaskDone, WORK, JOB),  # likewise
-    Row(157, queue.FindResults, ALL, TALK),
     Row(156, queue.NextTask, WORK, JOB, begins=True),  # accepted from the job's home only
+    Row(157, queue.FindResults, ALL, TALK),
     # moves
     Row(9, moves.Examine, WORK, TALK),
     Row(10, moves.Examined, WORK, TALK),

@@ -7,6 +7,7 @@ from typing import ClassVar
 import msgspec
 
 from omcore.types import Actor, HomeDoor, JobId, JobView, Movable, MoveView, RunSpec
+from omcore.types.jobs import Staying
 
 
 class AskJobs(msgspec.Struct, frozen=True):
@@ -27,6 +28,15 @@ class Figures(msgspec.Struct, frozen=True):
     load: float = 0.0  # runnable tasks on average
     cpu_s: float = 0.0  # CPU time so far, on all nodes
     frozen: bool = False  # see `JobView`
+    staying: tuple[Staying, ...] = ()
+
+
+class Stays(msgspec.Struct, frozen=True):
+    """From a job's runner to its home: other nodes are idle, but its processes stay.  Answered by `Nothing`."""
+
+    job: JobId
+    why: str
+    hint: str
 
 
 class Jobs(msgspec.Struct, frozen=True):

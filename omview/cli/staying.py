@@ -1,0 +1,35 @@
+"""Words for why balancing leaves the busy processes of a job where they are."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from omcore.common.text import clean
+from omcore.types import ClusterView, JobView
+from omcore.types.jobs import Staying
+from omview.cli.find import node_name
+
+_MOST_PIDS = 8
+
+
+def reason_for(job: JobView, pid: int) -> Staying | None:
+    """Return why a process stays.  `pid` is its PID in the job, or else on the job's node."""
+    return next((one for side in (0, 1) for one in job.staying if any(pair[side] == pid for pair in one.pids)), None)
+
+
+def sentence(reason: Staying) -> str:
+    """Return a reason with its remedy."""
+    return clean(f"{reason.why}. {reason.hint}".rstrip(), 500)
+
+
+def story(view: ClusterView, job: JobView) -> Iterator[str]:
+    """Yield a line for each part that has left a job, and for each reason why other processes stay."""
+    for part in view.jobs:
+        if part.part_of == job.id:
+            yield f"{part.name} has left its job, and runs on {node_name(view, part.node)}."
+    for reason in job.staying:
+        pids = ", ".join(str(pid) for pid, _ in reason.pids[:_MOST_PIDS]) + " and more" * (
+            len(reason.pids) > _MOST_PIDS
+        )
+        who = f"Processes {pids} stay" if reason.pids[1:] else f"Process {pids} stays"
+        yield f"{who} on {node_name(view, job.node)}: {sentence(reason)}"
