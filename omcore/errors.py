@@ -110,8 +110,8 @@ class CheckpointFailed(MigrationError):
     `in_criu`: CRIU was started and did not succeed, whether or not it left a log.
     """
 
-    def __init__(self, text: str, hint: str = "", log_tail: str = "", in_criu: bool = False, *, code: str = "") -> None:
-        super().__init__(text, hint, code=code)
+    def __init__(self, text: str, hint: str = "", log_tail: str = "", in_criu: bool = False, **fields: str) -> None:
+        super().__init__(text, hint, **fields)
         self.in_criu = in_criu
         self.log_tail = log_tail
 

@@ -29,17 +29,17 @@ ALL_HAVE = {
         O_CREAT O_DIRECT O_DIRECTORY O_EXCL O_NOATIME O_NOCTTY O_NOFOLLOW O_NONBLOCK O_PATH O_RDONLY O_RDWR O_SYNC
         O_TMPFILE O_TRUNC O_WRONLY POSIX_SPAWN_DUP2 PRIO_PROCESS P_PID R_OK SCHED_RESET_ON_FORK SEEK_CUR SEEK_DATA
         SEEK_END SEEK_HOLE SEEK_SET SPLICE_F_NONBLOCK ST_RDONLY WCONTINUED WCOREDUMP WEXITED WEXITSTATUS WIFCONTINUED
-        WIFSIGNALED WIFSTOPPED WNOHANG WNOWAIT WSTOPPED WSTOPSIG WTERMSIG WUNTRACED W_OK X_OK _exit access chdir chmod
-        chown close confstr cpu_count defpath devnull dup dup2 environ execv execve execvp execvpe fchdir fchmod fchown
-        fdatasync fdopen fork fsdecode fsencode fspath fstat fstatvfs fsync ftruncate get_blocking get_exec_path
-        get_inheritable get_terminal_size getcwd getegid geteuid getgid getgrouplist getgroups getpgid getpgrp getpid
-        getppid getpriority getsid getuid getxattr isatty kill killpg lchown link listdir listxattr lseek lstat major
-        makedev makedirs minor mkdir mkfifo mknod nice open openpty path pathsep pipe pipe2 posix_fallocate posix_spawn
-        pread preadv pwrite read readlink readv removedirs removexattr rename replace rmdir scandir sched_getaffinity
-        sched_getparam sched_getscheduler sched_param sched_setaffinity sched_setscheduler sendfile set_blocking
-        set_inheritable seteuid setgroups setpgid setpriority setresgid setresuid setsid setxattr splice stat
-        stat_result statvfs strerror symlink sysconf tcgetpgrp tcsetpgrp truncate ttyname umask uname unlink urandom
-        utime wait waitid waitpid waitstatus_to_exitcode walk write writev
+        WIFEXITED WIFSIGNALED WIFSTOPPED WNOHANG WNOWAIT WSTOPPED WSTOPSIG WTERMSIG WUNTRACED W_OK X_OK _exit access
+        chdir chmod chown close confstr cpu_count defpath devnull dup dup2 environ execv execve execvp execvpe fchdir
+        fchmod fchown fdatasync fdopen fork fsdecode fsencode fspath fstat fstatvfs fsync ftruncate get_blocking
+        get_exec_path get_inheritable get_terminal_size getcwd getegid geteuid getgid getgrouplist getgroups getpgid
+        getpgrp getpid getppid getpriority getsid getuid getxattr isatty kill killpg lchown link listdir listxattr lseek
+        lstat major makedev makedirs minor mkdir mkfifo mknod nice open openpty path pathsep pipe pipe2 posix_fallocate
+        posix_spawn pread preadv pwrite read readlink readv removedirs removexattr rename replace rmdir scandir
+        sched_getaffinity sched_getparam sched_getscheduler sched_param sched_setaffinity sched_setscheduler sendfile
+        set_blocking set_inheritable seteuid setgroups setpgid setpriority setresgid setresuid setsid setxattr splice
+        stat stat_result statvfs strerror symlink sysconf tcgetpgrp tcsetpgrp truncate ttyname umask uname unlink
+        urandom utime wait waitid waitpid waitstatus_to_exitcode walk write writev
     """,
     "resource": """
         RLIMIT_MEMLOCK RLIMIT_NPROC RLIMIT_SIGPENDING
