@@ -25,6 +25,7 @@ def test_running_threads_are_held_by_thread_hold() -> None:
         r"\bSEIZE\b|0x4206|libc\.ptrace\(",
         "omcore/host/linux/ptrace.py",
         "omcore/pods/shim/carried/stop_reports.py",  # reads a wait status and stops nothing
+        "omcore/pods/shim/trapped/debugged.py",  # recognises the request of a debugger
         "omview/batch/script_hold.py",  # intercepts the signals of a shell that keeps running
     )
 

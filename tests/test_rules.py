@@ -149,7 +149,8 @@ def test_the_files_of_proc_have_one_parser() -> None:
     may = {
         "omcore/host/linux/procfs.py",
         "omcore/common/paths.py",  # lies below `linux` in the layers
-        "omcore/pods/shim/carried/stat_files.py",  # passes the text on
+        "omcore/pods/shim/carried/proc_view/stat_files.py",  # passes the text on
+        "omcore/pods/shim/trapped/distant.py",  # polls for a change, and reads nothing
         *(
             "omcore/host/linux/proc.py",
             "omcore/host/sensors/processes.py",

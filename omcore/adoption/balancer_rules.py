@@ -21,6 +21,8 @@ CALL_S = 0.0005
 LEAVES_BELOW, RETURNS_ABOVE = 0.1, 0.25
 """Seconds in forwarded calls per CPU second below which a worker may leave its job, and above which it returns."""
 CALLS_FOR_EACH_TRANSFER = 3  # a pool's worker takes and gives a lock for each read and write
+PIECE_BYTES, WITH_DATA_BELOW = 64 << 10, 0.2
+"""A large task comes in pieces, which need no lock.  With those a worker may wait somewhat more."""
 MOST_UNREST = 0.15
 TALKS = "its tasks are too short: it would wait for its job more than a tenth of the time"
 NO_POOL = "it shares pipes, sockets or semaphores with its job, and is not a worker of a pool"
@@ -45,9 +47,12 @@ def why_worker_stays(transfers: int, size: int, cpu_s: float, unrest: float) -> 
 
     `unrest`: the activity of its semaphores, as measured by `moves/preflight/workers.py`.
     """
-    if CALLS_FOR_EACH_TRANSFER * transfers * CALL_S > LEAVES_BELOW * cpu_s or unrest > MOST_UNREST:
+    pieces = size // PIECE_BYTES
+    tasks_s = CALLS_FOR_EACH_TRANSFER * max(0, transfers - pieces) * CALL_S
+    if tasks_s > LEAVES_BELOW * cpu_s or unrest > MOST_UNREST:
         return TALKS
-    return "it reads and writes more than it computes" if size > MOST_BYTES_A_SECOND * max(1.0, cpu_s) else ""
+    too_much = tasks_s + pieces * CALL_S > WITH_DATA_BELOW * max(1.0, cpu_s)
+    return "it reads and writes more than it computes" if too_much else ""
 
 
 def why_excluded(surroundings: Surroundings, config: Config, user: str, ordinary: bool) -> str:

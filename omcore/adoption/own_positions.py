@@ -6,20 +6,20 @@ inherit, so it counts as a loss only with a sign that the part reads on.  `part_
 
 from __future__ import annotations
 
+import contextlib
+import os
 import re
 from collections import defaultdict
 from collections.abc import Iterator
 
 from omcore.common.text import clean
 from omcore.host.linux import procfs
-from omcore.moves.preflight import script_logs
 from omcore.moves.preflight.connections import neighbours
 from omcore.moves.preflight.file_positions import Position, is_shared, positions
 from omcore.moves.preflight.surroundings import Surroundings
 from omcore.types import Check
 
-_NAMED = re.compile(r"""(?:<&|\b(?:read|mapfile|readarray)\b[^\n;|&]{0,80}?\s-[a-z]{0,9}u)\s?["']?(\d+|\$)""")
-"""A shell's read from a descriptor; "$" if a variable holds its number."""
+_SHELL = re.compile(r"(a|da|ba|z|m?k|t?c|fi)?sh[\d.]*|busybox")
 
 
 def checks(surroundings: Surroundings) -> Iterator[Check]:
@@ -33,7 +33,7 @@ def checks(surroundings: Surroundings) -> Iterator[Check]:
 
 
 def _shared(surroundings: Surroundings) -> Iterator[Position]:
-    settled = surroundings.outputs | {one.path for one in surroundings.turns}
+    settled = surroundings.outputs | {one.path for one in surroundings.turns} | {*surroundings.in_turns}
     settled |= {path + suffix for path, _ in surroundings.regions for suffix in ("", procfs.DELETED)}
     own = defaultdict(list)
     for file in positions(surroundings.pids):
@@ -44,14 +44,19 @@ def _shared(surroundings: Surroundings) -> Iterator[Position]:
 
 
 def _likely_read(files: list[Position], surroundings: Surroundings) -> list[Position]:
-    """Return the files that the tree knows of: a shell by its script, and a fork because its own program opened them.
+    """Return the files that the tree may know: a shell by their numbers, a fork because its program opened them.
 
     The worker of a pool is a fork too, but gets its input through the pool.
     """
     if not files:
         return []
     pid = surroundings.pid
-    if procfs.is_fork(pid, surroundings.ppid) and not surroundings.worker and not script_logs.is_shell(pid):
+    if procfs.is_fork(pid, surroundings.ppid) and not surroundings.worker and not _is_shell(pid):
         return files
-    named = {word for text in script_logs.shell_scripts(surroundings.pids) for word in _NAMED.findall(text)}
-    return [file for file in files if named & {str(file.fd), "$"}]
+    return [file for file in files if _is_shell(file.pid) and not file.flags & os.O_CLOEXEC]  # but not its script
+
+
+def _is_shell(pid: int) -> bool:
+    with contextlib.suppress(OSError):  # it has ended
+        return bool(_SHELL.fullmatch(os.path.basename(os.readlink(f"/proc/{pid}/exe").removesuffix(procfs.DELETED))))
+    return False

@@ -13,7 +13,6 @@ from omcore.host.linux.ptrace import MACHINES
 from omcore.moves.preflight.job_facts import Findings
 from omcore.moves.preflight.preflight import DEPUTY
 from omcore.moves.preflight.surroundings import Surroundings
-from omcore.moves.preflight.table import UNKNOWN
 from omcore.moves.preflight.workers import SHARE_OR_STAY
 from omcore.pods.shim.forwarding.holdings import is_forwarded
 from omcore.types import Check
@@ -22,7 +21,6 @@ STOPPED = "stopped"
 _WHOLE = "Move all of the job."
 _OWN_INPUT = "Start it with an input of its own, for example < /dev/null"
 _OWN_FILE = "Give each process a file of its own, or move all of the job."
-_OWN_LOG = "Move all of the job. If no other process appends to that file: omview migrate --allow-unknown"
 _TOGETHER = "Close it in one of them, or move all of the job."
 
 
@@ -65,11 +63,6 @@ def may_leave(surroundings: Surroundings, findings: Findings, arch: str) -> Iter
         yield Check.refusal(
             "network_shared", f"{both}, and over the network one could miss or overwrite the other's data", _OWN_FILE
         )
-    if surroundings.network_log:
-        text = (
-            f"{who} may append to {clean(surroundings.network_log, 120)}, and over the network that loses others' lines"
-        )
-        yield Check.refusal(UNKNOWN, text, _OWN_LOG)
     for path in findings.watched[:1]:
         text = f"{who} watches {clean(path, 120) or 'a file'} (inotify), and would not be told of its job's changes"
         yield Check.warning("watches_files", text, "If it waits for those, move all of the job.", loss=True)
@@ -103,6 +96,9 @@ def _terminal(surroundings: Surroundings, who: str) -> Iterator[Check]:
     """Yield terminal obstacles: a deputy forwards lines, but cannot change the mode or the foreground group."""
     if surroundings.makes_terminal:
         yield Check.refusal("terminal", f"{who} has made a terminal of its own", _WHOLE)
+    elif surroundings.tty_key and not (surroundings.tty_fds or surroundings.trapped):
+        text = f"{who} has its terminal open, but not as a standard stream"
+        yield Check.refusal("terminal", text, "Start the job with: omview run --no-tty")
     elif surroundings.takes_keys:
         yield Check.refusal("keys", f"{who} reads single keys from its job's terminal", _OWN_INPUT)
     elif surroundings.tty_group != surroundings.group and surroundings.tty_group in surroundings.pids:

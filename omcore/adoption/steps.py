@@ -12,7 +12,7 @@ from pathlib import Path
 
 import msgspec
 
-from omcore.adoption import family_signs, image, own_positions, paged_memory, shared_ports
+from omcore.adoption import image, own_positions, paged_memory, shared_ports, trapping
 from omcore.adoption.part_rules import may_leave, needs_forwarding
 from omcore.adoption.rules import replaceable
 from omcore.errors import BUG, CheckpointFailed
@@ -97,6 +97,7 @@ def _inspection(surroundings: Surroundings, question: Look) -> Inspection:
     findings = examine(
         question.pid, worker=surroundings.worker, relayed=surroundings.relayed, regions=surroundings.regions
     )
+    of_trapping = trapping.prepare(surroundings, findings, question.traps) if surroundings.worker else []
     forwards_streams = surroundings.worker and not surroundings.for_files
     if forwards_streams:
         links = {f"socket:[{inode}]" for inode in surroundings.relayed}
@@ -124,9 +125,10 @@ def _inspection(surroundings: Surroundings, question: Look) -> Inspection:
             *workers.obstacles(findings, away=False),
             *workers.in_its_job(findings, surroundings),
             *paged_memory.obstacles(surroundings),
+            *of_trapping,
         )
-    if question.part and question.unasked:
-        checks += tuple(family_signs.losses(question.pid, surroundings.ppid))
+    if question.part and findings.alive and not any(check.code == "job_listens" for check in checks):
+        checks += tuple(workers.listening_job(question.pid))
     waits = () if question.part else interrupted_calls.before_freeze(surroundings.pids)
     return Inspection(surroundings, checks, judged(findings, question), waits)
 

@@ -137,6 +137,8 @@ class SavePartCall(CriuCall, ImagesCall):
     names: list[int | str]
     shared: bool
     relayed: NotRequired[list[int]]
+    trapped: NotRequired[bool]
+    in_turns: NotRequired[list[str]]
 
 
 class ReplacePartCall(Call):

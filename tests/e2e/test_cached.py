@@ -8,6 +8,7 @@ import pytest
 
 from tests.e2e.conftest import lab_of_three
 from tests.e2e.kit import finish
+from tests.tiers import long_except
 from tools.machines.nfs_scenes import JOBS
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.slow]
@@ -63,8 +64,7 @@ def test_the_doctor_says_which_nodes_share_the_directory(cached):
 def test_a_parent_sees_what_its_part_did(cached, place):
     job = start(cached, place, "python3", "-S", shutil.copy(JOBS, cached.shared), "parent")
     part = f"job/{int(job.stdout.readline().split()[1])}"
-    assert "--allow-unknown" in cached.omview("node1", "migrate", part, "node2").stderr  # its script has an append
-    assert cached.omview("node1", "migrate", "--allow-unknown", part, "node2").returncode == 0
+    cached.migrate(part, "node2")
     assert finish(job) == (0, b"right\n", b"")
 
 
@@ -80,22 +80,24 @@ def test_a_job_sees_at_home_what_it_did_elsewhere(cached, place):
     assert [(place / "out" / name).read_text() for name in ("log", "log.1")] == ["last\n", ""]
 
 
-@pytest.mark.parametrize(
-    "script",
-    [
-        "exec 3>log; sleep 600",
-        "while sleep 1; do echo >>log; done",
-        """python3 -c 'import time; time.sleep(600); open("log", "a")'""",
-    ],
-    ids=["open", "shut", "python"],
-)
-def test_a_child_that_could_lose_lines_stays(cached, place, script):
-    job = start(cached, place, "sh", "-c", f"{script} & echo $!; wait")
-    refused = cached.omview("node1", "migrate", f"job/{int(job.stdout.readline())}", "node2")
-    assert refused.returncode
-    assert "over the network" in " ".join(refused.stderr.split())
-    cached.end_jobs()
-    finish(job)
+APPENDS = {
+    "inherited": "echo child >&3",
+    "opened": "echo child >>log",
+    "by_a_link": "ln -s $PWD/log /tmp/link$$; echo child >>/tmp/link$$",
+    "by_a_program": "echo child | tee -a log >/dev/null",
+}
+
+
+@pytest.mark.parametrize("how", long_except(APPENDS, "opened"))
+def test_a_part_loses_no_line_of_a_common_log(cached, place, how):
+    child = f"until [ -e /tmp/go$$ ]; do :; done; {APPENDS[how]}; touch /tmp/done$$; sleep 1"
+    parent = "until [ -e /tmp/done$$ ]; do sleep 0.1; done; echo parent >&3; wait"
+    job = start(cached, place, "sh", "-c", f"exec 3>>log; ({child}) & echo $$ $!; {parent}")
+    shell_pid, pid = job.stdout.readline().decode().split()
+    cached.migrate(f"job/{pid}", "node2")
+    cached.on("node1", "touch", f"/tmp/go{shell_pid}")
+    assert finish(job) == (0, b"", b"")
+    assert (place / "log").read_text() == "child\nparent\n"
 
 
 def test_make_links_what_other_nodes_have_made(cached, place):

@@ -162,7 +162,9 @@ def _what_is_different_for_a_part(step, left, leaving, steps):
     if ("start", "sharing") in steps and step[1:2] + step[4:] == ("advise", "remove"):
         # That gathers the workers, and waits for one that has since locked the memory or made it code.
         return any(one[1:2] == ("lock_page",) or one[-1] == "rx" for one in steps)
-    if "family" in traits(step):  # it cannot see or signal the other processes, nor set the terminal's mode
+    if "trapped" in traits(step):  # only with a live /tmp, and without shared memory
+        return bool(left) and (("start", "live") not in steps or ("start", "sharing") in steps)
+    if "family" in traits(step):  # it has a process group of its own, and cannot set the terminal's mode
         return bool(left)
     if step[1] == "stop" and step[3] != "STOP":  # its parent cannot give it a process group
         return child_of(process_of(step), step[2]) in left

@@ -206,7 +206,7 @@ def news(pid):
     seen = os.waitid(os.P_PID, pid, os.WSTOPPED | os.WCONTINUED | os.WNOHANG)
     while (state := open(f"/proc/{pid}/stat").read().split()[2]) == "R":  # a tracer has just let go of it
         os.sched_yield()
-    return seen and seen.si_status, state == "T"
+    return seen and seen.si_status, state == ("t" if os.path.exists("/run/omview/trapped") else "T")
 def scene():
     children = [child(SIGTSTP), child(SIGTTIN), child(SIGSTOP), child(SIGTSTP, collect=True)]
     children += [child(SIGSTOP, SIGCONT), child(SIGSTOP, SIGCONT, collect=True)]

@@ -10,6 +10,7 @@ import pytest
 from omcore.cluster.protocol import requests
 from omcore.host.linux.proc import tree
 from omcore.host.sensors.busy_processes import Unit
+from omcore.pods.shim.forwarding import fuse
 from omcore.scheduling.decisions.facts import Candidate
 from omcore.scheduling.driver import busy_processes
 from omcore.scheduling.driver.busy_processes import old_enough
@@ -19,6 +20,7 @@ from tests.io.test_balancing import balanced
 
 pytestmark = [pytest.mark.criu, pytest.mark.slow]
 
+TMP = "OMVIEW_TMP=" + ("" if fuse.may_mount() else "copy")
 SCRIPT = """
 cd $1
 for status in 1 2 3 4; do
@@ -34,7 +36,7 @@ async def test_four_busy_children_of_a_script_use_three_nodes(
     monkeypatch.setattr(busy_processes, "LEAST_CPU_S", 0.3)  # on a busy machine a second of it takes long
     await meet(ash, birch, cedar)
     (root / "run.sh").write_text(SCRIPT)
-    stream = ash.client.run(spec("bash", str(root / "run.sh"), str(root)))
+    stream = ash.client.run(spec("env", TMP, "bash", str(root / "run.sh"), str(root)))
     job = await attached(stream)
     copy = ash.node.jobs.copies[job]
     await until(lambda: len(tree(copy.root_pid())) == 5)

@@ -2,7 +2,6 @@
 
 import os
 import subprocess
-import sys
 import time
 
 import pytest
@@ -11,7 +10,6 @@ from omcore.checkpoints.recovery.files.directories import Directories, is_shared
 from omcore.common.paths import find_paths
 from omcore.host.linux import procfs, syscalls
 from omcore.moves.files import shares, volumes
-from omcore.moves.preflight import script_logs
 from omcore.pods.shim.caches import image, network_mounts, used
 from omcore.pods.shim.caches.network_mounts import NetworkMounts
 from omcore.pods.shim.caches.watch import SKEW_S, Watch
@@ -105,94 +103,6 @@ def test_the_next_node_asks_from_the_top_and_insists_on_the_open_file(share, ima
     with pytest.raises(OSError, match="another file has taken the name"):
         image.load(images)
     image.load(images, same_files=False)
-
-
-@pytest.mark.parametrize(
-    ("line", "log"),
-    [("echo >>log", "log"), ('date | tee -a "$OUT"', "$OUT"), ("echo >log 2>>/dev/null", ""), ("echo >> ../x", "")],
-)
-def test_a_script_that_appends_on_the_network_is_found(share, line, log):
-    (share / "script").write_text(f"echo; read x || exit; {line}\n")
-    with subprocess.Popen(["sh", "script"], cwd=share, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as shell:
-        shell.stdout.readline()
-        assert script_logs.find([shell.pid]) == log
-
-
-@pytest.mark.parametrize(
-    ("text", "logs"),
-    [
-        ('with open("log", "a") as file:', ["log"]),
-        ("open(\n    'log', mode='ab')", ["log"]),
-        ('open(os.path.join(top(), "log"), "a+")', ["a file"]),
-        ('open(f"{top}/log", "a")', ["a file"]),
-        ('Path(name).open("a")', ["a file"]),
-        ('table.to_csv(name, header=False, mode="a")', ["a file"]),
-        ("os.open(name, os.O_WRONLY | os.O_APPEND)", ["a file"]),
-        ('os.system("echo done >> log")', ["log"]),
-        ("open(my $out, '>>', 'log') or die;", ["log"]),
-        ('open(OUT, ">>$log");', ["$log"]),
-        ('{ print $1 >> "log"; close("log") }', ["log"]),
-        ('cat(x, file = "log", append = TRUE)', ["a file"]),
-        ('fs.appendFileSync("log", line)', ["log"]),
-        ('open("/local/log", mode="a"); open("log", "w"); print(open("log"), "a")', []),
-        ('print(x >> bits); x >>= 1; names.append("a"); f(x, "a")\n>>> 1', []),
-    ],
-)
-def test_appends_in_other_languages_are_found(share, text, logs):
-    assert list(script_logs.logs_in(text, False, str(share), NetworkMounts())) == logs
-
-
-@pytest.mark.parametrize("mode", "aw")
-@pytest.mark.parametrize(
-    "command",
-    [
-        ["sh", "-c", "echo; read x && sh a/run.sh"],
-        [sys.executable, "-u", "a/main.py"],
-        [sys.executable, "-u", "-m", "a.main"],
-    ],
-    ids=["later", "script", "module"],
-)
-def test_an_append_is_found_in_the_files_that_a_script_names(share, command, mode):
-    (share / "a/run.sh").write_text("python3 a/main.py; sh a/run.sh\n")
-    (share / "a/main.py").write_text("import sys\nprint(1 >> 2)\nif sys.stdin.read():\n    import notes\n")
-    (share / "a/notes.py").write_text(f"open('log', '{mode}')\n")
-    with subprocess.Popen(command, cwd=share, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as program:
-        program.stdout.readline()
-        assert script_logs.find([program.pid]) == ("log" if mode == "a" else "")
-
-
-@pytest.mark.parametrize(
-    ("imports", "files"),
-    [
-        ("import os as system, notes", {"notes.py": ""}),
-        ("import os; import pack.other", {"pack/__init__.py": ""}),
-        ("from pack import other, \\\n notes", {"pack/notes.py": ""}),
-        ("from pack import (\n other,  # first (old)\n notes as n,\n)", {"pack/notes.py": ""}),
-        ("from pack import *", {"pack/__init__.py": "from . import notes", "pack/notes.py": ""}),
-        ("import pack.sub.one", {"pack/sub/one.py": "from ..notes import note", "pack/notes.py": ""}),
-        ("import pack.one", {"pack/one.py": "import pack.notes", "pack/notes.py": ""}),
-        ("".join(f"import m{n}\n" for n in range(300)) + "import notes", {"notes.py": ""}),
-    ],
-    ids=["list", "package", "continued", "brackets", "relative", "above", "absolute", "many"],
-)
-def test_an_append_is_found_behind_each_form_of_import(share, imports, files):
-    (share / "a/main.py").write_text(f"print(flush=True)\nopen(0).read() or exit()\n{imports}\n")
-    for name, text in files.items():
-        (share / "a" / name).parent.mkdir(parents=True, exist_ok=True)
-        (share / "a" / name).write_text(text or "open('log', 'a')")
-    with subprocess.Popen(
-        [sys.executable, "a/main.py"], cwd=share, stdin=subprocess.PIPE, stdout=subprocess.PIPE
-    ) as it:
-        it.stdout.readline()
-        assert script_logs.find([it.pid]) == "log"
-
-
-def test_a_script_is_found_above_a_symbolic_link(share):
-    (share / "link").symlink_to("a/b")
-    (share / "a/script").write_text("echo; read x || exit; echo >>log\n")
-    with subprocess.Popen(["sh", "link/../script"], cwd=share, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as shell:
-        shell.stdout.readline()
-        assert script_logs.find([shell.pid]) == "log"
 
 
 @pytest.mark.parametrize(

@@ -2,14 +2,12 @@
 
 import asyncio
 import os
-import signal
 import sys
 from functools import partial
 from pathlib import Path
 
 import pytest
 
-from omcore.adoption.balancer_rules import why_stays
 from omcore.cluster.protocol import requests
 from omcore.host.linux import procfs
 from omcore.host.linux.proc import tree
@@ -152,7 +150,7 @@ async def test_it_is_as_in_a_plain_run(root, ash, birch, scene, upset):
 async def test_the_terminal_names_what_a_part_has_left_running(root, ash, birch, monkeypatch):
     await pair(ash, birch)
     part = "until [ -e go ]; do :; done; sleep 999 & exit 7"
-    async with job(ash, root, f"cd $1; sh -c '{part}' 2>/dev/null; echo status $?") as made:
+    async with job(ash, root, f"cd $1; OMVIEW_TMP=copy sh -c '{part}' 2>/dev/null; echo status $?") as made:
         await until(lambda: made.find(part))
         await ash.client.adopt(made.find(part), "birch")
         name, told = the_part(ash).meta.name, []
@@ -162,29 +160,6 @@ async def test_the_terminal_names_what_a_part_has_left_running(root, ash, birch,
     assert made.said == b"status 7\n"
     (notice,) = (one.text for one in told if isinstance(one, requests.Notice))
     assert notice.startswith(f"{name} has ended away from its job, so what it left running was killed: sleep.")
-
-
-@pytest.mark.parametrize(
-    ("program", "text", "why"),
-    [
-        (sys.executable, "import os\nprint(flush=True)\nwhile os.getppid() != 1: pass", "uses getppid"),
-        ("bash", "echo; while kill -0 ${PPID}; do :; done", "uses PPID"),
-        ("bash", "echo; while :; do :; done; kill -s STOP $$", ""),
-        ("bash", "sleep 600 & echo; while :; do :; done; kill -s STOP $$; wait", "stops itself"),
-        ("bash", "echo; while :; do :; done\nnohup gzip result >log 2>&1 &\n", "in the background"),
-        ("bash", "echo; while :; do :; done\ngzip result &\nwait", ""),
-        ("bash", "echo; while :; do : $((3 & 1)); done &&\necho done >&2", ""),
-    ],
-    ids=["getppid", "PPID", "stops", "stops_with_child", "background", "waits", "neither"],
-)
-async def test_the_balancer_leaves_a_script_that_would_notice(root, ash, program, text, why):
-    (root / "script").write_text(text)
-    async with job(ash, root, f"cd $1; {program} script & wait") as made:
-        await until(lambda: made.said)
-        found = await ash.node.balancer._processes._runner.look(made.id, made.find("script"))
-        await ash.client.signal(made.id, signal.SIGKILL)
-    said = why_stays(found.standing, found.checks, 1.0)
-    assert why in said if why else not said
 
 
 POOL = """

@@ -55,9 +55,12 @@ for number in range(1, 99):
 POOL = """
 import multiprocessing, os, time
 def task(number):
+    parent, used = os.getppid(), time.process_time()
     print(os.getpid(), flush=True)
     while os.uname().nodename == "node1":
         time.sleep(0.1)
+    os.kill(parent, 0)
+    assert os.getppid() == parent and time.process_time() > used
     return number * number, os.uname().nodename
 with multiprocessing.get_context("fork").Pool(1) as pool:
     print(*pool.apply(task, [7]))

@@ -149,6 +149,7 @@ async def job(engine, place, program, *words):
         print(
             made.status,
             *made.rest,
+            *made.notices,
             *(log.read_text() for log in engine.places.state.parents[1].rglob("shim.log")),
             sep="\n",
         )

@@ -72,8 +72,9 @@ async def test_a_node_that_cannot_be_dialled_calls_back(root, ash, birch, monkey
     "victim", ["server", pytest.param("worker", marks=pytest.mark.long), pytest.param("node", marks=pytest.mark.long)]
 )
 async def test_a_death_is_that_of_a_worker(root, ash, birch, victim):
+    """Python waits for ever, also on one machine, if a worker dies in the middle of a large result."""
     await meet(ash, birch)
-    async with job(ash, root, "pools.py", "executor", "fork") as made:
+    async with job(ash, root, "pools.py", "executor", "fork", "small") as made:
         pid, _ = await made.workers(2)
         pod = pod_of(birch, await made.send(pid, "birch"))
         await made.works_away(pid)

@@ -29,7 +29,7 @@ CHANGES = f"""import os, signal, sys
 signal.signal(signal.SIGUSR1, lambda *_: os.execvp("env", ["env", *sys.argv[1:], sys.executable, "second.py"]))
 {BUSY}"""
 SECOND = f"import os\nopen('changed', 'w').close()\n{BUSY}"
-NEEDS_PARENT = f"{SECOND}assert os.getppid() != 1"
+WATCHES = f"import ctypes\nlibc = ctypes.CDLL(None)\nlibc.inotify_add_watch(libc.inotify_init(), b'/etc', 2)\n{SECOND}"
 
 
 @pytest.fixture(autouse=True)
@@ -57,8 +57,8 @@ async def offered(ash, count):
 @pytest.mark.parametrize("when", ["before the move", "before the freeze"])
 @pytest.mark.parametrize(
     ("second", "setting", "why"),
-    [(NEEDS_PARENT, "", "uses getppid"), (SECOND, "OMVIEW_STAY=1", "OMVIEW_STAY=1")],
-    ids=["getppid", "stay"],
+    [(WATCHES, "", "inotify"), (SECOND, "OMVIEW_STAY=1", "OMVIEW_STAY=1")],
+    ids=["watch", "stay"],
 )
 async def test_a_process_that_has_become_another_program_stays(
     root, ash, birch, monkeypatch, when, second, setting, why
@@ -164,14 +164,14 @@ async def test_a_worker_does_not_leave_on_the_inspection_of_a_plain_sibling(root
 async def test_one_inspection_stands_for_siblings_until_they_leave(root, ash, birch, looks):
     await meet(ash, birch)
     line = "$0 first.py & $0 first.py & until [ -e go ]; do sleep 0.2; done; $0 second.py & wait"
-    async with script(ash, root, line, first=BUSY, second=NEEDS_PARENT) as made:
+    async with script(ash, root, line, first=BUSY, second=WATCHES) as made:
         await offered(ash, 2)
         (made.place / "go").touch()
         _, like, unlike = await offered(ash, 3)
         assert len(looks) == 1
         await ash.node.balancer._move(unlike.id, birch.node.info.number)
-        assert "uses getppid" in unlike.why_stays
-        assert "uses getppid" in await ash.node.balancer._processes._why_stays(unlike)
+        assert "inotify" in unlike.why_stays
+        assert "inotify" in await ash.node.balancer._processes._why_stays(unlike)
         await ash.node.balancer._move(part := like.id, birch.node.info.number)
         assert ash.node.jobs.homes[part].runner == birch.node.me
         assert await made.end() == (0, [])

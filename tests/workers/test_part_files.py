@@ -162,8 +162,8 @@ FORKS = "os.wait() if os.fork() else leave()"
 WAITS = "echo worker $$; until [ -e stop ]; do :; done"
 POSITIONS = {
     "a fork": (python(OPENS + FORKS), [True]),
-    "a script that names it": (("bash", "-c", f"exec 3</etc/passwd; dash -c '{WAITS}; read x <&3'; :"), [True]),
-    "a loop's list": (("bash", "-c", f"{{ read -u 3 x; bash -c '{WAITS}' & wait; }} 3</etc/passwd"), [False]),
+    "a shell": (("bash", "-c", f"exec 3</etc/passwd; dash -c '{WAITS}; read x <&3'; :"), [True]),
+    "a loop's list": (("bash", "-c", '{ read -u 3 x; "$@" & wait; } 3</etc/passwd', "-", *python("leave()")), [False]),
     "a pool": (python(OPENS + "multiprocessing.get_context('fork').Pool(1).apply(leave)"), [False]),
     "read to its end": (python(f"{OPENS}os.read(fd, 1 << 20)\n{FORKS}"), [False]),
     "a log": (python(f"log = open('log', 'a')\n{FORKS}"), [False]),
@@ -182,20 +182,20 @@ async def test_a_shared_position_is_named_and_a_likely_reader_stays(root, ash, c
 
 
 COPIES = {
-    "a file": ("file = open('scratch', 'w+')", [True]),
+    "a file": ("file = open('scratch', 'w+')", []),
     "a deleted file": ("file = open('scratch', 'w+'); os.unlink('scratch')", []),
-    "a child": ("os.system(':')", [False]),
+    "an ended child": ("os.system(':')", []),
     "a directory": ("os.open('.', os.O_RDONLY)", [False]),
 }
 
 
-@pytest.mark.parametrize("case", long_except(COPIES, "a file"))
-async def test_a_copy_of_tmp_is_named_and_a_writer_there_stays(root, ash, case):
+@pytest.mark.parametrize("case", long_except(COPIES, "a directory"))
+async def test_a_copy_of_tmp_is_named_and_keeps_the_balancer_away(root, ash, case):
     has, losses = COPIES[case]
     async with job(ash, root, *python(f"if os.fork(): os.wait()\nelse: {has}; leave()")) as made:
         found, why = await judged(ash, made, "tmp_copied")
         assert found == losses
-        assert "/scratch" in why if any(losses) else not why
+        assert "a copy of" in why if case == "a directory" else not why
         assert await made.end() == (0, [])
 
 

@@ -110,7 +110,8 @@ async def test_a_new_engine_knows_that_a_worker_has_its_jobs_files(root, ash, bi
 
 
 @pytest.mark.long
-async def test_a_worker_that_escapes_a_stop_is_still_served(root, ash, birch):
+async def test_a_worker_that_escapes_a_stop_is_still_served(root, ash, birch, monkeypatch):
+    monkeypatch.setattr("omcore.adoption.trapping.why_untraceable", lambda _: "is to be traced by this test")
     await meet(ash, birch)
     async with job(ash, root, "scenes.py", "pause") as made:
         (pid,) = await made.workers()

@@ -2,8 +2,8 @@
 
 import pytest
 
-from omcore.cluster.protocol.requests import MovePart
-from omcore.jobs.store import new_job_id
+from omcore.adoption.balancer_rules import why_stays
+from omcore.host.linux import procfs
 from tests.io.enginekit import meet
 from tests.tiers import long_except
 from tests.workers.kit import MARKS, job, pod_of
@@ -20,10 +20,11 @@ for _ in range(2):
         os._exit(0)
 print(os.wait()[1], os.wait()[1])
 """
+RUNS = "subprocess.Popen(['sleep', '99']); time.sleep(1.1)"
 MANUAL = {
-    "a child": ("", "os.system(':')", "it starts programs"),
+    "a child": ("", RUNS, "it runs programs"),
     "asked": ("copy", "os.system(':')", ""),
-    "live": ("live", "os.system(':')", ""),
+    "live": ("live", RUNS, ""),
     "a unix listener": ("", "s = socket.socket(socket.AF_UNIX); s.bind(f'/tmp/s{os.getpid()}'); s.listen()", "listens"),
 }
 
@@ -38,15 +39,18 @@ async def test_a_manual_move_names_a_copy(root, ash, birch, case):
         assert [why in text for text in moved.losses if "a copy of" in text] == [True] * bool(why)
 
 
-@pytest.mark.long
-async def test_the_terminal_names_the_first_copy_that_balancing_makes(root, ash, birch, monkeypatch):
-    monkeypatch.setattr("omcore.moves.preflight.live_tmp.GETS_A_COPY", "in another version's words, a copy of")
-    await meet(ash, birch)
-    async with job(ash, root, *python(TWO_CHILDREN.format("os.open('.', os.O_RDONLY)"))) as made:
-        for pid in await made.workers(2):
-            with ash.node.jobs.part_runner.unless(part := new_job_id(), lambda *_: ""):
-                moved = await ash.node.jobs.parting.part(MovePart(made.id, pid, "birch"), "balancer", part)
-            assert not pod_of(birch, moved.job).is_worker
-        await ash.client.signal(made.id, 9)
-        await made.end()
-        assert sum("a copy of its job's /tmp" in text for text in made.notices) == 1
+@pytest.mark.parametrize(
+    ("tmp", "has", "why"),
+    [
+        ("", "os.open('.', os.O_RDONLY)", "a copy of its job's /tmp"),
+        ("copy", "os.open('.', os.O_RDONLY)", ""),
+        ("copy", "s = socket.socket(type=socket.SOCK_DGRAM); s.bind(('127.0.0.1', 0))", "listens at port"),
+    ],
+    ids=["unasked", "asked", "udp"],
+)
+async def test_balancing_makes_a_copy_only_on_request(root, ash, tmp, has, why):
+    async with job(ash, root, "env", f"OMVIEW_TMP={tmp}", *python(TWO_CHILDREN.format(has))) as made:
+        await made.workers(2)
+        found = await ash.node.jobs.part_runner.look(made.id, procfs.children(pod_of(ash, made.id).root_pid)[0])
+        said = why_stays(found.standing, found.checks, 1.0)
+        assert why in said if why else not said

@@ -32,11 +32,11 @@ STALL = """nft 'add table inet stall; add chain inet stall in { type filter hook
 nft add rule inet stall in tcp dport 2049 drop"""
 STALL_S = 90.0
 WRITERS = """
-lines() { n=0; until [ $(uname -n) = m2 ]; do eval "echo $1 $2"; n=$((n + 1)); sleep 2; done; echo $n >$1; }
+lines() { n=0; until [ -e /tmp/enough$$ ]; do eval "echo $1 $2"; n=$((n + 1)); sleep 2; done; echo $n >$1; }
 exec 3>>log
 lines open '>&3' & open=$!
 (exec 3>&-; lines closed '>>log') & closed=$!
-exec 4>lock; flock 4; echo ready $open $closed; wait
+exec 4>lock; flock 4; echo ready $$ $open $closed; wait
 [ $(wc -l <log) = $(($(cat open) + $(cat closed))) ] && ! flock -n lock true && echo right || echo Error
 """
 
@@ -117,7 +117,7 @@ def results(first: Machine, second: Machine) -> None:
     """NFS 3 and 4.2: a parent sees the files of its part at once, and make those of a recipe that ran on m2"""
     for version in ("4.2", "3"):
         bea = Work(first, second, version)
-        bea.say(f"migrate --allow-unknown {bea.name}/{bea.start('parent').split()[-1]} m2")
+        bea.say(f"migrate {bea.name}/{bea.start('parent').split()[-1]} m2")
         bea.hear("right")
         rules = f"all: lib/made\n\tcat $<\nlib/made:\n\t{PROGRAM} run --on m2 -- sh -c 'uname -n >$@'\n"
         said = first.run(f"cd {bea.place}; mkdir lib; cat >Makefile; ls lib/made; make -s </dev/null", "bea", rules)
@@ -125,15 +125,14 @@ def results(first: Machine, second: Machine) -> None:
 
 
 def writers(first: Machine, second: Machine) -> None:
-    """NFS 3 and 4.2: children that append to their job's log stay; the job moves with its lock, and loses no line"""
+    """NFS 3 and 4.2: children that append to their job's log leave it, and lose no line"""
     for version in ("4.2", "3"):
         bea = Work(first, second, version)
-        bea.say(f"run --detach --name {bea.name} -- sh -c {shlex.quote(WRITERS)}")
-        for child in bea.hear("ready").split()[1:]:
-            refused, said = bea.tries(f"migrate {bea.name}/{child} m2")
-            assert refused, said
-            assert "over the network" in " ".join(said.split()), said
-        bea.say(f"migrate {bea.name} m2")
+        bea.say(f"run --detach --name {bea.name} -- env OMVIEW_TMP=live sh -c {shlex.quote(WRITERS)}")
+        shell, *children = bea.hear("ready").split()[1:]
+        for child in children:
+            bea.say(f"migrate {bea.name}/{child} m2")
+        first.run(f"sleep 20; touch /tmp/enough{shell}", "bea")
         bea.hear("right")
 
 
@@ -176,7 +175,7 @@ def automount(first: Machine, second: Machine) -> None:
 def server(first: Machine, second: Machine) -> None:
     """m1 uses as a local disk what it serves to m2: a part's files show at once, and checkpoints are good on both"""
     bea = Work(first, second, "own")
-    bea.say(f"migrate --allow-unknown {bea.name}/{bea.start('parent', '--on m2').split()[-1]} m1")
+    bea.say(f"migrate {bea.name}/{bea.start('parent', '--on m2').split()[-1]} m1")
     bea.hear("right")
     bea = Work(first, second, "own")
     bea.start("appends", "--checkpoint 1h")

@@ -30,6 +30,7 @@ _ARGUMENTS = ("first", "second", "third", "fourth", "fifth", "sixth")
 
 
 WALL = 0x40000000  # of waitpid(): threads too
+O_TRACE_SECCOMP = 0x80
 ALL_SIGNALS = 2**64 - 1
 
 
@@ -86,6 +87,7 @@ MACHINES = {
             **{"mlock2": 325, "pkey_mprotect": 329, "pkey_alloc": 330, "pkey_free": 331, "fcntl": 72, "mseal": 462},
             **{"getitimer": 36, "setitimer": 38, "timer_settime": 223, "timer_gettime": 224, "clock_gettime": 228},
             **{"rt_sigtimedwait": 128, "rt_sigqueueinfo": 129, "rt_tgsigqueueinfo": 297, "arch_prctl": 158},
+            "seccomp": 317,
         },
         {
             **{"pc": 128, "sp": 152, "number": 80, "asked": 120, "result": 80, "rcx": 88, "rbx": 40},

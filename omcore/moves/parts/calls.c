@@ -5,16 +5,18 @@ the slot's own thread.  A slot keeps its last answer, so a call that comes again
 All of this is ordinary memory, and moves with the job.  */
 
 enum { MMAP = 9, SLEEP = 35, FCNTL = 72, UMASK = 95, FUTEX = 202, SIGNAL_THREAD = 234, PREADV2 = 327, PWRITEV2 = 328 };
-enum { SEM_TRY = 1000, SEM_POST, SEM_VALUE, SEM_WAIT };  /* numbers of calls that are not the kernel's */
+enum { SEM_TRY = 1000, SEM_POST, SEM_VALUE, SEM_WAIT, WRITTEN, USAGE, OUTLIVE };  /* numbers of calls that are not the kernel's */
 enum { AT_ONCE, MAY_BLOCK, CANCEL };
 enum { SLOTS = 256, FIRST_KEPT = 16, MOST_KEPT = 256, BUFFER = 136 << 10, STACK = 64 << 10, GIGA = 1000000000 };
+enum { USAGE_BYTES = 127, END_THREAD = 60 };
 enum { CANCEL_SIGNAL = 33 };  /* the C library keeps it for itself, so no program sends it to us */
 enum { EBADF_ = 9, ENOSYS_ = 38, EOVERFLOW_ = 75, ETIMEDOUT_ = 110 };
 enum { WAKE = 1, WAIT_UNTIL = 9, PRIVATE = 128, ANY = -1, NOWAIT = 8 };
 
-/* What a part may ask for: calls on descriptors and paths, and none that concerns processes or memory. */
+/* What a part may ask for: calls on descriptors and paths, then those on its relatives.  None concerns our memory. */
 static const short allowed[] = {0, 1, 3, 7, 8, 17, 18, 48, 72, 73, 74, 76, 77, 137, 188, 191, 194, 197, 217, 257, 258,
-                                259, 260, 262, 263, 265, 266, 267, 268, 269, 280, 285, 316};
+                                259, 260, 262, 263, 265, 266, 267, 268, 269, 280, 285, 316,
+                                62, 109, 110, 121, 124, 129, 140, 141, 200};
 
 struct ask { U server, serial; L arguments[6]; unsigned slot, number, size; int back; B pointers, kind, unused[6]; };
 struct answer { U serial; L result; unsigned slot, size; };
@@ -24,6 +26,7 @@ static struct slot slots[SLOTS];
 static U *semaphores[MOST_KEPT];
 static L calls_line = -1;
 static int sending;
+static struct slot *volatile leaving;  /* has the call OUTLIVE, which the first thread makes */
 
 static L call6(L n, L a, L b, L c, L d, L e, L f) {
     register L r10 __asm__("r10") = d;
@@ -125,8 +128,24 @@ static L on_semaphore(struct slot *s) {
 
 /* ---- calls */
 
+static L await_output(struct slot *s) {
+    for (int i = 0; i < 3; i++)
+        for (L ms = 1; out[i].used && !out[i].broken && out[i].written < (U)s->ask.arguments[i]; ms += ms < 50) {
+            if (s->cancelled) return -EINTR_;
+            rest(ms);
+        }
+    return 0;
+}
+
+static L note_usage(struct slot *s) {
+    if (usage && *usage != 'i') memcpy(usage, s->buffer, USAGE_BYTES);
+    return 0;
+}
+
 static L make(struct slot *s) {
     L a[6], result = -ENOSYS_;
+    if (s->ask.number == WRITTEN) return await_output(s);
+    if (s->ask.number == USAGE) return note_usage(s);
     if (s->ask.number >= SEM_TRY) return on_semaphore(s);
     for (int i = 0; i < 6; i++) a[i] = s->ask.arguments[i] + (s->ask.pointers >> i & 1 ? (L)s->buffer : 0);
     for (U i = 0; i < sizeof allowed / sizeof *allowed; i++)
@@ -172,6 +191,15 @@ static void cancel(struct slot *s) {
     call(SIGNAL_THREAD, call(GETPID, 0, 0, 0, 0, 0), s->thread, CANCEL_SIGNAL, 0, 0);
 }
 
+static void begin_to_outlive(struct slot *s) {
+    L me = call(GETPID, 0, 0, 0, 0, 0);
+    for (int i = 0; i < SLOTS; i++)
+        while (slots[i].busy) { cancel(&slots[i]); rest(1); }
+    leaving = s;
+    call(SIGNAL_THREAD, me, me, CANCEL_SIGNAL, 0, 0);
+    call(END_THREAD, 0, 0, 0, 0, 0);
+}
+
 static int take_call(void) {  /* 0: the line is broken */
     static B again[BUFFER];
     struct ask ask;
@@ -191,6 +219,7 @@ static int take_call(void) {  /* 0: the line is broken */
     if (known) return 1;
     s->ask = ask;
     s->cancelled = 0;
+    if (ask.number == OUTLIVE && usage) begin_to_outlive(s);
     L result = ask.kind == AT_ONCE ? make(s) : without_waiting(s);
     if (ask.kind == AT_ONCE || result) { conclude(s, result); return 1; }
     __atomic_store_n(&s->busy, 1, __ATOMIC_SEQ_CST);
@@ -210,6 +239,24 @@ static void serve_line(__attribute__((unused)) struct slot *none) {
         while (up && take_call()) pause = 0;
         rest(pause);
     }
+}
+
+/* The part's first process has ended, and others run on.  We end as it did, and a fork of ours stands for the rest.
+The shim knows that one by our PID in the place of its usage.  */
+static int outlives(int signal) {
+    struct slot *s = leaving;
+    if (!s || signal != CANCEL_SIGNAL) return 0;
+    lock();
+    dismiss_witness();
+    witness = 0;
+    leaving = 0;
+    number((B *)usage, call(GETPID, 0, 0, 0, 0, 0));
+    if (call(CLONE, SIGCHLD_, 0, 0, 0, 0)) end(s->ask.arguments[0]);
+    sending = 0;
+    for (int i = 0; i < SLOTS; i++) slots[i].thread = 0;
+    conclude(s, 0);
+    if (start_thread(serve_line, 0, memory(STACK) + STACK) < 0) end(-SIGKILL_);
+    return 1;
 }
 
 static void nothing(void) {}

@@ -54,7 +54,7 @@ enum { PIPE_BUF_ = 4096, TIOCGWINSZ_ = 0x5413, END_KEY = 4 };
 enum { ROOM = 5 * FRAME };  /* all that home sends ahead: a full pipe must not hold up what else it has to say */
 
 struct poll { int fd; short wanted, came; };
-struct stream { int fd; B used, file, broken, closes; U received, later, last; L size; B data[ROOM + FRAME]; };
+struct stream { int fd; B used, file, broken, closes; U received, later, last; volatile U written; L size; B data[ROOM + FRAME]; };
 
 static struct stream out[3];              /* out, err, terminal: as numbered in frames */
 static B frame[FRAME + 64], kept[FRAME];  /* kept: read at 0, and not yet taken by the part for good */
@@ -63,6 +63,7 @@ static struct __attribute__((packed)) { U number; B signal; } passing;  /* signa
 static L kept_size, sent, wanted, line = -1, input = -1, signals;
 static B ever, numbered, at_end, told_to_stop, shared, typed_in, goes_on, over;
 static const char *job;
+static char *usage;  /* the first word of our environment, if there is any: see carried/proc_view/deputy_looks.py */
 
 void *memmove(void *to, const void *from, U size) {
     B *a = to; const B *b = from;
@@ -149,6 +150,7 @@ static void dial(void) {
 static void wrote(int i) {
     B where[9] = {(B)i};
     U offset = out[i].received - (U)out[i].size;
+    out[i].written = offset;
     memcpy(where + 1, &offset, 8);
     say(WROTE, where, 9, 0, 0);
 }
@@ -307,9 +309,11 @@ static void stop(int signal) {
 
 #include "own_stop.c"
 
+static int outlives(int signal);
+
 static void signalled(void) {
     B what[128];
-    if (call(READ, signals, (L)what, 128, 0, 0) != 128 || is_wake_up(what)) return;
+    if (call(READ, signals, (L)what, 128, 0, 0) != 128 || is_wake_up(what) || outlives(what[0])) return;
     B n = what[0], alone = is_alone(n);
     if (n == SIGWINCH_ && out[2].used && !call(IOCTL, out[2].fd, TIOCGWINSZ_, (L)what, 0, 0)) say(WINDOW, what, 4, 0, 0);
     if (n == SIGPIPE_ || n == SIGCHLD_ || n == SIGWINCH_ || n == 21 || n == 22) return;
@@ -416,6 +420,7 @@ static void hear(void) {
 #else
 static void keep(const char *list) { (void)list; }
 static void begin_calls(int carries) { (void)carries; }
+static int outlives(int signal) { (void)signal; return 0; }
 #endif
 
 /* ---- its life */
@@ -445,6 +450,7 @@ __attribute__((noreturn, used)) void begin(L *stack) {
     call(CHDIR, (L) "/", 0, 0, 0, 0);
     if (stack[0] < 5) end(255);
     job = words[1];
+    usage = words[stack[0] + 1];
     first_word = words[0];
     for (const char *c = words[4]; *c; c++) if (*c == '+') call_witness();
     int carries = 0;

@@ -9,11 +9,10 @@ from __future__ import annotations
 import asyncio
 import secrets
 import time
-from weakref import WeakSet
 
 from omcore.cluster.protocol.codec import unpack
 from omcore.cluster.protocol.messages import MOST_PARTS, BeginPart, ExaminePart, PartBegun, PartExamined
-from omcore.cluster.protocol.requests import Migrate, MovePart, Notice
+from omcore.cluster.protocol.requests import Migrate, MovePart
 from omcore.common.text import clean
 from omcore.errors import NotMovable, OmError, PeerUnreachable, PodError, Refused, UsageError
 from omcore.jobs.guests import refuse_job
@@ -25,7 +24,6 @@ from omcore.jobs.store import Meta, new_job_id, valid_job_id
 from omcore.moves.driver.migrate import Migrator
 from omcore.moves.driver.retry import MOST_TRIES, with_retries
 from omcore.moves.parts.deputy_watch import DeputyWatch
-from omcore.moves.preflight.obstacles import TMP_COPIED
 from omcore.types import Check, Files, JobId, MovePlan, MoveResult, Pace, replace
 
 ASK_S = 20.0
@@ -39,7 +37,6 @@ class Parts:
         self._migrator = migrator
         self._context = jobs.context
         self.watch = DeputyWatch(jobs)
-        self._told_of_copy: WeakSet[HomeJob] = WeakSet()
 
     async def gather(self, request: Migrate, by: str) -> MoveResult:
         """Move a job and all its parts home.  If a move fails, its error is raised after the others have finished."""
@@ -178,20 +175,7 @@ class Parts:
         finally:
             self.watch.leaving.discard(part.id)
         self._context.audit.note("parted", job=part.id, pid=part.meta.deputy, of=whole.id)
-        if order.unasked and self._context.info.live_tmp:  # otherwise a copy is the rule here
-            self._name_copy(part, result)
         return result
-
-    def _name_copy(self, part: HomeJob, result: MoveResult) -> None:
-        """Tell the user, once for each job, that balancing has given a part a copy of /tmp."""
-        job = self._jobs.ancestry(part)[-1]
-        if TMP_COPIED in result.loss_codes and job not in self._told_of_copy:
-            self._told_of_copy.add(job)
-            warning = result.losses[result.loss_codes.index(TMP_COPIED)]
-            text = f"{part.meta.name} has left its job, and {clean(warning, 400)}"
-            self._context.cluster.event("copied", job.meta.name, text)
-            hint = "OMVIEW_TMP=live rules out a copy, and OMVIEW_TMP=copy accepts it."
-            job.terminal.tell(Notice(f"{text}. {hint}", routine=True))
 
 
 def _not_written(error: OSError) -> PodError:

@@ -100,13 +100,15 @@ class Leaver:
             raise CheckpointFailed("There is no CRIU here.", "omview doctor --fix", code=NEEDS_CRIU)
         if scratch is not None:  # should it be restored here after all, then with the files that it took along
             records.write_files(self._job, replace(records.files(self._job), apart=scratch.elsewhere))
-        key = surroundings.ends[surroundings.tty_fds[0]].key if surroundings.tty_fds else ""
+        key = surroundings.ends[surroundings.tty_fds[0]].key if surroundings.tty_fds else surroundings.tty_key
         streams = Streams(
             surroundings.tty_fds,
             key,
             tuple(image.names(surroundings)),
             shares_input(surroundings),
             surroundings.relayed,
+            surroundings.trapped,
+            surroundings.in_turns,
         )
         async with self._lock:
             self.seen()
@@ -160,7 +162,8 @@ class Leaver:
 
 def _ties(surroundings: Surroundings) -> tuple[object, ...]:
     as_worker = surroundings.worker, surroundings.for_files, surroundings.relayed, bool(surroundings.regions)
-    return surroundings.start, surroundings.ends, as_worker, shares_input(surroundings)
+    kept = surroundings.trapped, surroundings.in_turns
+    return surroundings.start, surroundings.ends, as_worker, kept, shares_input(surroundings)
 
 
 def recovered(records: RecordStore, record: Record) -> Record:

@@ -43,7 +43,7 @@ from omcore.pods.control.part import Departure, inner_pid
 from omcore.pods.control.pod import Pod
 from omcore.pods.shim.forwarding import fuse
 from omcore.pods.shim.forwarding.holdings import MACHINE
-from omcore.types import Check, JobId, NodeId, replace
+from omcore.types import KNOWS_TRAPS, Check, JobId, NodeId, replace
 
 PLACES_S = 15.0
 UNMOVED_S = 600.0
@@ -77,7 +77,7 @@ class PartRunner:
     async def look(self, job: JobId, pid: int) -> Inspection:
         """Examine a local job's process as a candidate for the balancer; raises UsageError if it has ended."""
         question = await self._question(job, pid, workers=True)
-        return await self._inspect(job, replace(question, unasked=True, samples=True))
+        return await self._inspect(job, replace(question, live_tmp="any", samples=True))
 
     async def _inspect(self, job: JobId, question: Look) -> Inspection:
         """Run all checks of a possible part; raises UsageError if it has ended."""
@@ -114,7 +114,9 @@ class PartRunner:
         history = pod.history if pod else ""
         question = replace(await self._preflight.question(pid), part=True, history=history, workers=workers)
         paging = workers and pod is not None and pod.knows_paging
-        return replace(question, paging=paging, no_live_tmp=self._why_no_worker(workers, history))
+        older = (node for node, info in self._context.cluster.infos.items() if info.criu and info.knows < KNOWS_TRAPS)
+        traps = workers and pod is not None and pod.knows_traps and all(map(self._context.is_lost, older))
+        return replace(question, paging=paging, traps=traps, no_live_tmp=self._why_no_worker(workers, history))
 
     def _why_no_worker(self, known: bool, history: str) -> str:
         if not known:
@@ -159,9 +161,11 @@ class PartRunner:
         objection = self._objections.get(order.part)
         if order.unasked and objection is None:
             raise Refused("The balancer is not waiting for this move.")
-        question = replace(await self._question(order.job, pid, order.workers), unasked=objection is not None)
-        if order.live_tmp:  # in a manual move a parent gets a copy, so that its children can leave it in turn
-            question = replace(question, live_tmp="any" if order.unasked else "childless")
+        question = await self._question(order.job, pid, order.workers)
+        if objection is not None:  # the balancer takes no part that would get a copy of /tmp
+            question = replace(question, live_tmp="any")
+        elif order.live_tmp:  # a parent gets a copy, so that its children can leave it in turn
+            question = replace(question, live_tmp="childless")
         inspection = await self._inspect(order.job, question)
         surroundings, obstacle = inspection.standing, first_obstacle(inspection.checks, order.allow_unknown)
         if objection is not None and (why := objection(surroundings, inspection.checks)):

@@ -11,7 +11,7 @@ from functools import cache, partial
 
 from omcore.host.linux import procfs
 from omcore.host.linux.proc import children, read_bytes, stat, tree
-from omcore.moves.preflight import process_state, script_logs, shared_files
+from omcore.moves.preflight import process_state, shared_files
 from omcore.moves.preflight.file_positions import Position, SharedPosition, is_carried, is_shared, position
 from omcore.moves.preflight.outsiders import other_end_is_outside
 from omcore.moves.preflight.surroundings import End, Holder, Surroundings
@@ -42,8 +42,10 @@ def read_connections(found: Surroundings, part: bool) -> None:
             elif path == "/dev/ptmx":
                 found.makes_terminal = True
             elif path.startswith(("/dev/pts/", "/dev/tty")):
-                device = os.stat(f"/proc/{pid}/fd/{fd}").st_rdev
-                if device not in (found.tty, _TTY_ALIAS) and path not in terminals:
+                about = os.stat(f"/proc/{pid}/fd/{fd}")
+                if about.st_rdev == found.tty:
+                    found.tty_key = f"{about.st_rdev:x}:{about.st_dev:x}"
+                elif about.st_rdev != _TTY_ALIAS and path not in terminals:
                     terminals.append(path)
             elif path.startswith("/") and st.S_ISFIFO(os.stat(f"/proc/{pid}/fd/{fd}").st_mode):
                 fifos.append(path)
@@ -67,7 +69,6 @@ def read_connections(found: Surroundings, part: bool) -> None:
             if len(own[inode]) == 1 and other_end_is_outside(found.pid, f"pipe:[{inode}]", reads, is_open):
                 # The descriptors of a user's shim cannot be listed; it relays such a pipe to the job's caller.
                 found.outside[inode] = [Holder(1, "omview-pod", False in own[inode])]
-        found.network_log = script_logs.find(found.pids)
         for path, pid, on_network in shared_files.find(found.pids, set(others) - set(found.pids), found.outputs):
             shared = (SharedPosition(path, f"{name_of(pid)} {pid}", False),)
             if on_network:

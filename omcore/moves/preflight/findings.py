@@ -32,7 +32,7 @@ from omcore.moves.preflight.shared_memory import find_sharers
 from omcore.moves.preflight.table import Fate, row_of
 from omcore.pods.shim.forwarding.holdings import SERVER, is_worker
 from omcore.pods.shim.forwarding.memory.regions import is_mounted
-from omcore.pods.shim.processes import MOUNTS_NOTE
+from omcore.pods.shim.processes import MOUNTS_NOTE, seccomp_mode
 from omcore.types import replace
 
 _FIRST_USER_NAMESPACE = "user:[4026531837]"  # PROC_USER_INIT_INO
@@ -230,6 +230,7 @@ class _Examination:
         stat = _stat(pid)
         status = procfs.status_or_empty(pid)
         who = f"{stat.comm} {pid}"
+        filtered = seccomp_mode(pid, status) != "0" and stat.state not in "ZX"
         tracer = int(status.get("TracerPid", "0"))
         found.tasks.append(
             Task(
@@ -241,7 +242,7 @@ class _Examination:
                 uids=tuple(map(int, status.get("Uid", "").split())),
                 gid=int((status.get("Gid", "").split() or ["0"])[0]),
                 tracer=_name(tracer) if tracer and not _is_shim(tracer) else "",
-                seccomp=status.get("Seccomp", "0") != "0" or (found.rootless and process_state.thread_filters(pid)),
+                seccomp=filtered or (found.rootless and process_state.thread_filters(pid)),
                 parent=stat.ppid,
             )
         )

@@ -100,6 +100,7 @@ class Findings(msgspec.Struct):
     asked: list[Asked] = []  # scheduling settings that the destination should provide
     private: list[Held] = []  # files in the pod's own /run, which stays behind
     worker: bool = False  # its calls on what it shares are forwarded, or would be: see `pods/shim/forwarding`
+    trapped: bool = False  # it would be a worker whose calls are trapped: see `pods/shim/trapped`
     regions: tuple[tuple[str, int], ...] = ()  # of shared memory that would be paged: see `pods/shim/forwarding/memory`
     paging: bool = False  # its pod has a pager
     limits: dict[int, NeededLimit] = {}  # by resource

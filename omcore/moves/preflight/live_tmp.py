@@ -8,11 +8,11 @@ from __future__ import annotations
 
 import contextlib
 import os
-import re
+import time
 
 from omcore.common.text import clean
 from omcore.host.linux import procfs
-from omcore.moves.preflight import script_logs, workers
+from omcore.moves.preflight import workers
 from omcore.moves.preflight.file_positions import positions
 from omcore.moves.preflight.obstacles import TMP_COPIED
 from omcore.moves.preflight.surroundings import Surroundings
@@ -21,7 +21,7 @@ from omcore.types import Check
 
 GETS_A_COPY = "it gets a copy of"
 SWITCH = "OMVIEW_TMP"
-_MEETS, _IN_TMP = re.compile(r"\b(flock|mkfifo)\s"), re.compile(r"\bmktemp\b|TMPDIR|/tmp/|/dev/shm/")
+_RISK = "shares neither locks there nor logs on NFS safely"
 _ASKED = f"{SWITCH}=live is in its environment"
 
 
@@ -42,9 +42,6 @@ def reason(surroundings: Surroundings) -> str:
             return "it has a file there open together with its job"
         if surroundings.has_children and "--jobserver-auth=fifo:" in environment.get("MAKEFLAGS", ""):
             return "make's jobserver is there"
-        for text in script_logs.shell_scripts(surroundings.pids):
-            if (found := _MEETS.search(text)) and _IN_TMP.search(text):
-                return f"its script uses {found[1]}"
     return ""
 
 
@@ -52,9 +49,14 @@ def why_not_by_default(surroundings: Surroundings, which: str) -> str:
     """Return why a part without a `reason` is not offered a live view, or "".  `which` is `Look.live_tmp`."""
     if not which:
         return "a live /tmp is not possible on every node"
-    if which == "childless" and surroundings.has_children:
-        return "it starts programs, which could not leave it otherwise"
+    if which == "childless" and any(map(_could_leave, procfs.stats(surroundings.pids[1:]))):
+        return "it runs programs, which could not leave it otherwise"
     return "all calls of its own pool would be forwarded otherwise" if workers.has_own_pool(surroundings.pids) else ""
+
+
+def _could_leave(child: procfs.Stat) -> bool:
+    """Return whether a child has computed or lasted for a second, unlike the small commands of a script."""
+    return bool(child.busy) or time.clock_gettime(time.CLOCK_BOOTTIME) > child.start / os.sysconf("SC_CLK_TCK") + 1
 
 
 def copied(surroundings: Surroundings, why: str, obstacle: str) -> Check:
@@ -66,6 +68,6 @@ def copied(surroundings: Surroundings, why: str, obstacle: str) -> Check:
             if changes and is_forwarded(file.path):
                 text = f"{GETS_A_COPY} {clean(file.path, 200)}, whose changes its job sees only at its end"
                 return Check.warning(TMP_COPIED, text, hint, loss=True)
-        return Check.warning(TMP_COPIED, f"{GETS_A_COPY} its job's /tmp: {obstacle}")
+        return Check.warning(TMP_COPIED, f"{GETS_A_COPY} its job's /tmp, and {_RISK}: {obstacle}", hint)
     text = f"{GETS_A_COPY} its job's /tmp, although {why}: {obstacle}"
     return Check(False, why == _ASKED, TMP_COPIED, text, "Move all of the job.", loss=why != _ASKED)

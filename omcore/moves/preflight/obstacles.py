@@ -14,7 +14,9 @@ ON_REQUEST = "cpu_lacks"
 NO_WAY_BACK = "criu_one_way"
 """The code of the warning that the destination has a newer CRIU.  It prevents automatic moves too."""
 TMP_COPIED = "tmp_copied"
-"""The code of the warning that a part gets a copy of /tmp unasked."""
+"""The code of the warning that a part gets a copy of /tmp unasked.  It prevents automatic moves too."""
+UNTRAPPED = "untrapped"
+"""The code of the warning that a worker's calls cannot be trapped.  It prevents automatic moves too."""
 WRITTEN = "file_written"
 """The code of the refusal that a file which the job writes is another one at the destination."""
 
@@ -33,5 +35,5 @@ def first_obstacle(checks: Iterable[Check], allow_unknown: bool = False, unasked
     checks = tuple(checks)
     waived = UNKNOWN if allow_unknown and not unasked else None
     fatal = next((check for check in checks if check.fatal and check.code != waived), None)
-    asking = (check for check in checks if check.loss or check.code in (ON_REQUEST, NO_WAY_BACK))
+    asking = (check for check in checks if check.loss or check.code in (ON_REQUEST, NO_WAY_BACK, TMP_COPIED, UNTRAPPED))
     return fatal or (next(asking, None) if unasked else None)

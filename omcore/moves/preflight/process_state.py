@@ -135,7 +135,7 @@ def ends(thread: int) -> bool:
 def thread_filters(pid: int, most: int = 64) -> bool:
     """Return whether one of a process's first threads, other than the main one, has a seccomp filter."""
     tasks = os.listdir(f"/proc/{pid}/task")[1:most]
-    return any(procfs.status_or_empty(f"{pid}/task/{task}").get("Seccomp", "0") != "0" for task in tasks)
+    return any(processes.seccomp_mode(pid, procfs.status_or_empty(f"{pid}/task/{task}")) != "0" for task in tasks)
 
 
 def _waits(pid: int) -> bool:

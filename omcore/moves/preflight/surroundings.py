@@ -43,6 +43,7 @@ class Surroundings(msgspec.Struct):
     session: int = 0
     group: int = 0
     tty: int = 0  # device of the controlling terminal; 0: none
+    tty_key: str = ""  # CRIU's name for that, if the tree has it open
     tty_group: int = 0  # in the foreground there
     kernel: bool = False
     bits32: bool = False
@@ -74,7 +75,6 @@ class Surroundings(msgspec.Struct):
         SharedPosition, ...
     ] = ()  # files in /tmp and its like that a process outside has open; one writes
     network_shared: tuple[SharedPosition, ...] = ()  # the same on a network file system
-    network_log: str = ""  # a file there that a script of the tree appends to and closes again
     traffic_bytes: int = 0  # read and written so far, in the directions in which it has streams to be carried
     nice: int = 0
     sockets: bool = False  # the tree has one open
@@ -83,6 +83,8 @@ class Surroundings(msgspec.Struct):
     has_children: bool = False  # or has had some
     worker: bool = False  # its calls on pipes, semaphores and files in /tmp are to be forwarded
     for_files: bool = False  # it is a worker only to see /tmp live, and its deputy carries its standard streams
+    trapped: bool = False  # it is a worker whose calls that depend on the place are to be trapped
+    in_turns: tuple[str, ...] = ()  # files that such a worker's deputy is to write
     relayed: tuple[int, ...] = ()  # the inodes of a worker's sockets to its job
     may_share_memory: bool = False  # its user has allowed that
     regions: tuple[tuple[str, int], ...] = ()  # the shared memory that would be paged from its job's node

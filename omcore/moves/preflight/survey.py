@@ -15,6 +15,7 @@ from omcore.host.linux.proc import Stat, io_counters, read_bytes, stat, tree
 from omcore.moves.preflight.connections import link_target, name_of, read_connections
 from omcore.moves.preflight.surroundings import End, Surroundings
 from omcore.pods.shim.carried.memory import first_code
+from omcore.pods.shim.processes import seccomp_mode
 
 KERNEL_THREAD = 0x00200000  # PF_KTHREAD
 NAMESPACES = ("mnt", "pid", "user", "net", "ipc", "uts", "cgroup")
@@ -81,7 +82,7 @@ def _read_identity(found: Surroundings, now: Stat) -> None:
 def _read_context(found: Surroundings, machine: Mapping[str, str]) -> None:
     pid = found.pid
     status = procfs.status_or_empty(pid)
-    found.seccomp = status.get("Seccomp", "0").strip() != "0"
+    found.seccomp = seccomp_mode(pid, status) != "0"
     found.cwd = link_target(f"/proc/{pid}/cwd")
     found.exe = link_target(f"/proc/{pid}/exe")
     with contextlib.suppress(OSError):

@@ -109,7 +109,7 @@ def losses(findings: Findings) -> Iterator[Check]:
     if any(sock.state == "relayed" and sock.kind == "unix" for sock in findings.sockets):
         text = "its socket to its job will carry bytes, but no open files or connections"
         yield Check.warning("relayed_socket", text, "If it passes those, move all of the job.", loss=True)
-    for file in findings.files:
+    for file in () if findings.trapped else findings.files:
         if holdings.is_in_view(file.path) and not file.deleted and file.flags & os.O_ACCMODE == os.O_RDWR:
             text = f"it has {clean(file.path, 200)} open, and will not be able to map that file as shared memory"
             yield Check.warning("forwarded_file", text, "If it does that, move all of the job.", loss=True)
@@ -163,15 +163,23 @@ def _shared_memory(job: list[int]) -> Iterator[Check]:
                 yield _no("shared_memory", text, SHARE_OR_STAY)
 
 
+def listening_job(pid: int) -> Iterator[Check]:
+    """Yield a loss for any part whose job, or which itself, has a socket that the other could mean to reach."""
+    for who, place in islice(_sockets(job_of(pid), ports=True, datagrams=True), 1):
+        text = f"{who} listens at {place}, where a process on another node could not reach it"
+        yield Check.warning("job_port", clean(text, 300), "If they talk by that, move all of the job.", loss=True)
+
+
 def _listeners(job: list[int], ports: bool) -> Iterator[Check]:
+    for who, place in _sockets(job, ports, datagrams=False):
+        yield _no("job_listens", f"{who} listens at {place}, where a worker on another node could not reach it", _WHOLE)
+
+
+def _sockets(job: list[int], ports: bool, datagrams: bool) -> Iterator[tuple[str, str]]:
     for pid, _, sock in borrow_sockets(procfs.sockets(job)):
-        if sock.family != socket.AF_UNIX and not ports:
-            continue
-        if sock.getsockopt(socket.SOL_SOCKET, socket.SO_ACCEPTCONN) and not _is_fork_server(pid):
-            name = sock.getsockname()
-            place = f"port {name[1]}" if isinstance(name, tuple) else os.fsdecode(name).replace("\0", "@")
-            text = f"{_who(pid)} listens at {place}, where a worker on another node could not reach it"
-            yield _no("job_listens", text, _WHOLE)
+        wanted = (ports or sock.family == socket.AF_UNIX) and (datagrams or sock.type != socket.SOCK_DGRAM)
+        if wanted and (place := holdings.reachable_at(sock)) and not _is_fork_server(pid):
+            yield _who(pid), place
 
 
 def _is_fork_server(pid: int) -> bool:

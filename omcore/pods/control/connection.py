@@ -73,7 +73,7 @@ class PodConnection:
         self.copies_ahead = False  # False for the shim of an older omview
         self.has_deputies = False  # a process has left its job
         self.paused = False  # frozen so that the machine's owner can work
-        self.knows_workers = self.knows_paging = False  # False for the shim of an older omview
+        self.knows_workers = self.knows_paging = self.knows_traps = False  # False for the shim of an older omview
         self.is_worker = False
         self.lender = ""  # the job whose /tmp this worker has mounted
         self._handing = asyncio.Lock()  # the shim takes only the newest connection for descriptors
@@ -234,6 +234,7 @@ class PodConnection:
         self.paused = state.get("paused") is True
         self.has_deputies = state.get("deputies", False)
         self.knows_workers, self.knows_paging = state.get("workers", False), state.get("paging", False)
+        self.knows_traps = state.get("traps", False)
         self.is_worker, self.lender = state.get("is_worker", False), state.get("lender", "")
         self._learn_history(state.get("processor", ""))
         self.tty = tuple(state["tty"])

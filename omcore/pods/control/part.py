@@ -30,6 +30,8 @@ class Streams(msgspec.Struct, frozen=True):
     names: tuple[int | str, ...]  # CRIU's name for each stream that a pipe replaces, otherwise 0
     shared: bool  # others read its input, too
     relayed: tuple[int, ...] = ()  # the inodes of a worker's sockets to its job
+    trapped: bool = False  # its calls that depend on the place are to be
+    in_turns: tuple[str, ...] = ()  # the files that its deputy is to write
 
 
 class Departure:
@@ -89,6 +91,8 @@ class Departure:
             names=list(streams.names),
             shared=streams.shared,
             relayed=list(streams.relayed),
+            trapped=streams.trapped,
+            in_turns=list(streams.in_turns),
         )
         return await self._ask(timeout + _REPLACE_S * self._patience, call)
 

@@ -77,7 +77,7 @@ from omcore.pods.protocol import (
     WaiveCall,
 )
 from omcore.pods.shim.criu_images import MAX_RELAY, RELAY
-from omcore.pods.shim.scratch.files import PLACES
+from omcore.pods.shim.scratch.files import LIVE
 from omcore.types import RunSpec
 
 _PROBE_S = 60.0
@@ -274,7 +274,7 @@ class Pod(PodConnection):
 
     async def borrow(self, job: str, lender: Pod) -> None:
         """Mount in this worker's pod the /tmp of its job, which runs in the pod `lender`; raises OmError or OSError."""
-        handed = await lender._handed_over("lend", 1 + len(PLACES))
+        handed = await lender._handed_over("lend", 1 + len(LIVE))
         try:
             async with self._descriptor_socket() as sock:
                 socket.send_fds(sock, [b"f"], handed)

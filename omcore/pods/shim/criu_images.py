@@ -33,7 +33,7 @@ def read_relay(images: int) -> dict[str, Any]:
     """Read relay.img, the job's streams and other state that CRIU does not save; raises OSError or ValueError."""
     data = read(images, RELAY)
     state = unpack(data)
-    if not isinstance(state, dict) or state.get("version") not in (1, 2, 3, 4, 5, 6, 7):
+    if not isinstance(state, dict) or state.get("version") not in (1, 2, 3, 4, 5, 6, 7, 8):
         raise ValueError("relay.img is of another version")
     return state
 

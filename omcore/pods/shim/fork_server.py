@@ -17,12 +17,14 @@ import os
 from omcore.host.forking.loop import KEEP_S, serve
 from omcore.host.linux import syscalls
 from omcore.pods.shim import main as shim_main
+from omcore.pods.shim.lifecycle.restore import load_worker_code
 
 
 def main() -> None:
     """Make pods until the engine closes descriptor 0 or there was none to make for `KEEP_S`."""
     syscalls.set_name(b"omview-pods")
     codecs.lookup("ascii")  # or each pod would import it
+    load_worker_code()
     gc.freeze()  # what is loaded stays shared with the pods
     serve(_run_shim, descriptors=4, idle_s=KEEP_S)
 

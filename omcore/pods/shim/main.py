@@ -124,6 +124,7 @@ class Loop:
         if job.phase == "running" and (relay := job.relay):
             due.append(self._attempt(lambda: self._demand.look(relay)))
             due.append(self._attempt(job.tracer.tick, job.abort_for))
+            due.append(self._attempt(job.tracer.trapped.report_usage) if job.tracer.trapped else None)
             due.append(self._attempt(pod.parts.tend_memory, pod.parts.give_up_memory))
         return due
 
@@ -158,6 +159,8 @@ class Loop:
             return self._accept, self._hang_up
         if fd == job.family.fd:
             return lambda: job.family.hear(job.root), None
+        if job.tracer.trapped and fd == job.tracer.trapped.ready.fileno():
+            return job.tracer.serve, job.abort_for
         if fd == job.pages.status:
             return pod.reaper.pages_ready, None
         if fd == rounds.fd and job.phase == "running":
@@ -195,6 +198,8 @@ class Loop:
         wanted = {self._children: select.POLLIN, self._listener: select.POLLIN}
         if job.family.fd >= 0:
             wanted[job.family.fd] = select.POLLIN
+        if job.tracer.trapped:
+            wanted[job.tracer.trapped.ready.fileno()] = select.POLLIN
         if job.pages.status >= 0:
             wanted[job.pages.status] = select.POLLIN
         if pod.dumper.rounds.fd >= 0 and job.phase == "running":  # lifting the protection would lengthen the freeze

@@ -23,17 +23,10 @@ from omcore.host.linux.thread_hold import ThreadHold
 from omcore.pods.shim import criu_images, failures, outsider, processes
 from omcore.pods.shim.caches import image as network_paths
 from omcore.pods.shim.caches.watch import Watch
-from omcore.pods.shim.carried import (
-    clocks,
-    ignored_traps,
-    inner_terminals,
-    interrupted_calls,
-    settings,
-    stops,
-    waking,
-)
+from omcore.pods.shim.carried import clocks, ignored_traps, inner_terminals, interrupted_calls, settings, stops, waking
 from omcore.pods.shim.carried.descriptors import terminal_files
 from omcore.pods.shim.carried.kind import Changed
+from omcore.pods.shim.carried.proc_view import deputy_looks
 from omcore.pods.shim.carried.state import CarriedState, criu_words
 from omcore.pods.shim.carried.stops import ChildNews
 from omcore.pods.shim.failures import Refused
@@ -46,6 +39,7 @@ from omcore.pods.shim.scratch.files import DEPUTY, Wanted
 from omcore.pods.shim.scratch.places import Scratch
 from omcore.pods.shim.scripted_criu import ScriptedCriu
 from omcore.pods.shim.transaction import Transaction, repair
+from omcore.pods.shim.trapped.cpu_times import CpuTimes
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -356,7 +350,8 @@ class Departure:
         size = self.carried.save(images, found, self.clock, own)
         if self.shared:
             living = [task.pid for task in found if not task.ended]
-            self.shared.save(images, living, call["names"], call["wrappers"], call.get("relayed", []))
+            trapped = {"times": CpuTimes([]).save(living), "clocks": [], "group": found[0].pgid}
+            self.shared.save(images, living, call, trapped if call.get("trapped") else None)
         return size
 
     # -- replacing or resuming
@@ -376,8 +371,10 @@ class Departure:
         self.carried.memory.exits.disarm_original(frozen=False)
         if self.shared:
             words.append(self.shared.give(self.root).encode())
+        looks = deputy_looks.environment(self.root)
+        deputy_looks.show(self.root)  # PID 1 undoes that if the process stays
         try:
-            seizure.replace(DEPUTY.encode(), words, [], machine)
+            seizure.replace(DEPUTY.encode(), words, looks, machine)
         except SeizeError as error:
             raise Refused(str(error)) from error
         self._undo.commit()

@@ -18,6 +18,8 @@ SIGCONT = 18
 SIGSTOP = 19
 MOUNTS_NOTE = "/run/omview/mounts"
 """In a pod of root: the IDs of the mounts that were there before the job."""
+TRAP_NOTE = "/run/omview/trapped"
+"""Exists in a pod whose job has the seccomp filter of `trapped/`."""
 _OF_TIMERS = 1 << 13 | 1 << 25 | 1 << 26  # SIGALRM, SIGVTALRM, SIGPROF
 _HARMLESS = 1 << 16 | 1 << 17 | 1 << 22 | 1 << 27  # SIGCHLD, SIGCONT, SIGURG, SIGWINCH
 _TICKS = os.sysconf("SC_CLK_TCK")
@@ -140,9 +142,15 @@ def expects_signal(pid: int) -> bool:
         return False
 
 
-def filters_calls(pid: int) -> bool:
-    """Return whether seccomp restricts the system calls of a process, by a filter or in its strict mode."""
-    return procfs.status(pid).get("Seccomp", "0") != "0"
+def filters_calls(thread: int) -> bool:
+    """Return whether seccomp restricts the system calls of a thread, other than by omview's own filter."""
+    return seccomp_mode(thread, procfs.status(thread)) != "0"
+
+
+def seccomp_mode(thread: int, status: dict[str, str]) -> str:
+    """Return the line `Seccomp` of a thread's status, as it would be without omview's own filter."""
+    ours = status.get("Seccomp_filters") == "1" and os.path.exists(f"/proc/{thread}/root{TRAP_NOTE}")
+    return "0" if ours else status.get("Seccomp", "0")
 
 
 def difference(left: dict[str, list[str]], came: dict[str, list[str]], groups: str | None) -> str:
@@ -193,7 +201,7 @@ def sleeps(thread: int) -> int:
 def mostly_waits(pid: int) -> bool:
     """Return whether a process has computed for less than half of its life; False where it has ended."""
     now = time.clock_gettime(time.CLOCK_BOOTTIME) * _TICKS
-    try:  # /proc/PID/stat may show the start on another node: see `carried/start_times.py`
+    try:  # /proc/PID/stat may show the start on another node: see `carried/proc_view/start_times.py`
         return procfs.stat(pid).busy < (now - procfs.stat(f"{pid}/task/{pid}").start) / 2
     except (FileNotFoundError, ProcessLookupError):
         return False

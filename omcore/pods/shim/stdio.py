@@ -9,6 +9,7 @@ from __future__ import annotations
 import fcntl
 import os
 import select
+import termios
 
 from omcore.cluster.protocol.frames import MAX_DATA, STREAMS, WINDOW
 from omcore.pods.shim.inherited.channels import Channels
@@ -46,6 +47,10 @@ class Stream:
     def full(self) -> bool:
         """Whether the buffer of unacknowledged output is full, so that the job's writes must wait."""
         return len(self.kept) >= WINDOW
+
+    def unread(self) -> int:
+        """Return how much the job has written that was not read yet."""
+        return int.from_bytes(fcntl.ioctl(self.fd, termios.FIONREAD, bytes(4)), "little") if self.fd >= 0 else 0
 
     def read(self, limit: int = WINDOW) -> bool:
         """Read the job's output once, buffering at most `limit` bytes; False if there is none now.  Closes at EOF."""

@@ -104,7 +104,8 @@ class BusyProcesses:
                 one.look_at = math.inf
                 self._context.spawn(self._look(one))
             found = replace(job or Candidate(one.id), id=one.id, pinned=one.why_stays, moved_s=None)
-            return replace(found, load=unit.load, cpu_s=unit.cpu_s, rss_bytes=unit.rss_bytes)
+            unfit = found.unfit | self._without_live_tmp() if one.child.live else found.unfit
+            return replace(found, unfit=unfit, load=unit.load, cpu_s=unit.cpu_s, rss_bytes=unit.rss_bytes)
 
         self._seen = {job.id: self._seen.get(job.id, now) for job in jobs}
         leaving = {one.id: one.job for one in self._known.values() if one.leaving}
@@ -125,6 +126,11 @@ class BusyProcesses:
         for key in before.keys() - self._known.keys():
             self._forget(before[key].id)
         return found
+
+    def _without_live_tmp(self) -> frozenset[int]:
+        """Return the nodes that cannot take a worker.  The system service does not know that beforehand."""
+        infos = self._context.cluster.infos.values() if self._context.info.live_tmp else ()
+        return frozenset(info.number for info in infos if not info.live_tmp)
 
     def _new(self, job: Candidate) -> Candidate:
         """Keep the balancer from moving a new job while it is not known whether it will have busy children."""

@@ -22,13 +22,15 @@ UNKNOWN = "it has not been checked yet"
 NOT_COUNTED = "it shares pipes, sockets or semaphores with its job, and its calls have not been counted yet"
 _LONGER_TASKS = "Give each task more work and less data, for example with a larger chunksize."
 COUNTED_CPU_S = 0.5  # over which a worker's calls are counted
+STARTS_CPU_S = 5.0  # until then it may still be loading its libraries
 STANDS_FOR_S = 30.0
 
 
 class Child(msgspec.Struct):
     """What the checks of one process have found."""
 
-    worker: bool = False
+    worker: bool = False  # of a pool
+    live: bool = False  # it would see its job's /tmp live
     counted: tuple[int, int, float] | None = None  # a worker's I/O calls, bytes and CPU time at the last check
     soon: bool = False  # check again soon: the counts are inconclusive
     stayed: bool = False  # so a sibling's inspection does not stand for it
@@ -40,6 +42,7 @@ class Example(msgspec.Struct, frozen=True):
 
     until: float
     worker: bool
+    live: bool
 
 
 class ChildChecks:
@@ -65,9 +68,10 @@ class ChildChecks:
                 obstacle = first_obstacle(inspection.checks, unasked=True)
                 child.hint = obstacle.hint if obstacle else ""
                 return why
-            example, io, unrest = Example(now + STANDS_FOR_S, standing.worker), standing.io, standing.unrest
+            example = Example(now + STANDS_FOR_S, standing.worker and not standing.for_files, standing.worker)
+            io, unrest = standing.io, standing.unrest
             self._examples[job, standing.ppid, standing.name] = example
-        child.worker = example.worker
+        child.worker, child.live = example.worker, example.live
         why = _why_worker_stays(child, io, unit.cpu_s, unrest) if child.worker else ""
         child.hint = _LONGER_TASKS if why and why != UNKNOWN else ""
         child.stayed = bool(why) and not child.soon
@@ -102,4 +106,5 @@ def _why_worker_stays(child: Child, io: tuple[int, int], cpu_s: float, unrest: f
     child.soon = bool(why) and (first or used_s < COUNTED_CPU_S)
     if first or not child.soon:
         child.counted = *io, cpu_s
+    child.soon |= bool(why) and unrest <= balancer_rules.MOST_UNREST and cpu_s < STARTS_CPU_S
     return UNKNOWN if why and first else why

@@ -145,7 +145,7 @@ def fuse_lines() -> Lines:
     if fuse.may_mount():
         yield _ok("/dev/fuse", "workers of a pool can leave this node and come to it")
     else:
-        text = "missing or closed: workers stay in their job, and parts get only a copy of its /tmp"
+        text = "missing or closed: balancing spreads a job only with OMVIEW_TMP=copy, and never a pool"
         yield _warn("/dev/fuse", text, "as root: modprobe fuse; chmod 666 /dev/fuse")
 
 

@@ -329,6 +329,12 @@ def family():
     return [known.index(pid) if pid in known else "other" if pid else "first" for pid in asked]
 
 
+@operation("groups", traits="trapped")
+def parent():
+    """Whether the parent has its PID, and the first process is found by its own."""
+    return bool(ancestors) and os.getppid() == ancestors[-1] and os.kill(ancestors[0], 0) is None
+
+
 @operation("ages", CHILD, weight=4)
 def same_start(name):
     """Java and psutil tell by this that a PID is still their child."""

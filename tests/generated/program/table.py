@@ -31,7 +31,7 @@ def operation(topics, *arguments, weight=2, traits=""):
 
     Traits: "disk" reads or changes names or metadata of files; "blind" does so, but has the same effect and answer
     when it is repeated; "holds" keeps the file that it names; "thread" may run in a second thread; "family" sees or
-    signals processes other than its own children.
+    signals processes other than its own children; "trapped" does so by calls that are trapped for a part.
     """
 
     def declare(function):

@@ -19,7 +19,7 @@ def pair(kind):
 
 
 def leave():
-    while os.getppid() != 1:
+    while not os.path.exists("/run/omview/shared"):
         pass
 
 
@@ -31,7 +31,7 @@ def echo(child, sock):
             try:
                 while data := sock.recv(3001, socket.MSG_DONTWAIT):
                     sock.sendall(data)
-                    os.write(1, b"away %d\n" % os.getpid() * (os.getppid() == 1))
+                    os.write(1, b"away %d\n" % os.getpid() * (os.path.exists("/run/omview/shared")))
                     time.sleep(0.005)
                 return
             except BlockingIOError:

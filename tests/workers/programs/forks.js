@@ -3,7 +3,7 @@ const fs = require("fs");
 const sum = (n) => Array.from({ length: 20000 }, (_, i) => (i * n) % 7).reduce((a, b) => a + b);
 if (process.send) {
   process.on("message", (n) => {
-    console.log(n ? (process.ppid === 1 ? "away" : "here") : "worker", process.pid);
+    console.log(n ? (require("fs").existsSync("/run/omview/shared") ? "away" : "here") : "worker", process.pid);
     process.send([n, sum(n)]);
   });
 } else {

@@ -26,7 +26,7 @@ def joblib_arrays():
 
 
 def scorer(model, rows, classes):
-    return {"score": model.score(rows, classes), "pid": os.getpid(), "away": int(os.getppid() == 1)}
+    return {"score": model.score(rows, classes), "pid": os.getpid(), "away": int(os.path.exists("/run/omview/shared"))}
 
 
 def cross_validation():
@@ -48,7 +48,7 @@ def until_away(data):
     """This pool lives for one call only, so its first tasks last until their workers have been moved."""
     if data is None:
         os.write(1, b"worker %d\n" % os.getpid())
-        while os.getppid() != 1:
+        while not os.path.exists("/run/omview/shared"):
             pass
     return task(data or b"")
 

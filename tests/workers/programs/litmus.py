@@ -61,7 +61,7 @@ def exclusion(side):
 test = globals()[sys.argv[1]]
 if not os.fork():
     os.write(1, b"worker %d\n" % os.getpid())
-    while os.getppid() != 1:
+    while not os.path.exists("/run/omview/shared"):
         pass
     meet(1)
     os.write(report[1], bytes(test(1)))

@@ -51,9 +51,9 @@ def task(number, half):
     barrier.wait()
     assert view()[(1 - half) * HALF :][:HALF] == pattern(number, 1 - half)
     time.sleep(0.3 * (1 + os.getloadavg()[0] / 4))  # or they would be gathered
-    if os.getppid() == 1:
+    if os.path.exists("/run/omview/shared"):
         obey("worker")
-    return os.getpid(), os.getppid() == 1
+    return os.getpid(), os.path.exists("/run/omview/shared")
 
 
 def by_name():

@@ -1,4 +1,4 @@
-"""pools.py KIND START_METHOD: hands tasks to two workers until the file `stop` appears, and checks each result."""
+"""pools.py KIND START_METHOD [small]: hands tasks to two workers until the file `stop` appears, and checks them."""
 
 import concurrent.futures
 import hashlib
@@ -12,13 +12,13 @@ def task(data):
     until = time.process_time() + 0.02
     while time.process_time() < until:
         pass
-    return os.getpid(), os.getppid() == 1, hashlib.sha256(data).digest(), data[::-1]
+    return os.getpid(), os.path.exists("/run/omview/shared"), hashlib.sha256(data).digest(), data[::-1]
 
 
 def drive(mapper):
     known, size = set(), 1
     while not os.path.exists("stop"):
-        size = size * 7 % 400_009  # from a few bytes to several times what a pipe holds
+        size = size * 7 % (1009 if "small" in sys.argv else 400_009)  # up to several times what a pipe holds
         tasks = [os.urandom(size >> shift) for shift in range(8)]
         for data, (pid, away, digest, back) in zip(tasks, mapper(tasks), strict=True):
             assert (digest, back) == (hashlib.sha256(data).digest(), data[::-1])

@@ -476,7 +476,7 @@ def main(words):
     report = end_of("report", reads=bool(other))
     if not other:
         os.write(1, b"worker %d\n" % os.getpid())
-        while words[0] != "--plain" and os.getppid() != 1:
+        while words[0] != "--plain" and not os.path.exists("/run/omview/shared"):
             pass
         while words[0] == "--later" and not os.path.exists("go"):
             os.write(1, b"away %d\n" % os.getpid())

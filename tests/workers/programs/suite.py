@@ -10,7 +10,7 @@ import pytest
 def test_it_runs_elsewhere(number, tmp_path, capfd):
     with open(f"worker-{os.getpid()}", "w"):
         pass
-    while os.getppid() != 1:
+    while not os.path.exists("/run/omview/shared"):
         pass
     (tmp_path / "file").write_text(str(number))
     subprocess.run(["cat", tmp_path / "file"], check=True)

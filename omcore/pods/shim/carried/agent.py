@@ -65,8 +65,11 @@ class Agent:
     def __init__(self, pid: int, tid: int) -> None:
         self.pid, self._tid = pid, tid
         self._machine = ptrace.MACHINES[os.uname().machine]
-        if processes.filters_calls(pid):
+        status = procfs.status(pid)
+        if processes.seccomp_mode(pid, status) != "0":
             ptrace.suspend_filter(tid)
+        elif status.get("Seccomp", "0") != "0":  # omview's own filter lets a call run once it has stopped for us
+            ptrace.set_options(tid, ptrace.O_TRACE_SECCOMP)
         self._before = ptrace.registers(tid, self._machine)
         self._at = self._instruction()
         self._blocked = ptrace.mask(tid)

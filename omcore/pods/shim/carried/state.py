@@ -27,7 +27,6 @@ from omcore.pods.shim.carried import (
     settings,
     signal_timers,
     socket_names,
-    start_times,
     stop_reports,
     stops,
     tcp,
@@ -55,6 +54,7 @@ from omcore.pods.shim.carried.interrupted_calls import Waits
 from omcore.pods.shim.carried.kind import Changed, Entry, Kind, Pids, Step, Tree, UndoneEntry, WholeJob
 from omcore.pods.shim.carried.memory import library_numbers
 from omcore.pods.shim.carried.memory.state import Memory
+from omcore.pods.shim.carried.proc_view import start_times
 from omcore.pods.shim.proof.check import Original
 
 TYPE_CHECKING = False

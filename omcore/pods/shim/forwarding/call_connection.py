@@ -26,6 +26,8 @@ _NUMBERS = {
     **{"fchownat": 260, "fstatat": 262, "unlinkat": 263, "linkat": 265, "symlinkat": 266, "readlinkat": 267},
     **{"fchmodat": 268, "faccessat": 269, "utimensat": 280, "fallocate": 285, "renameat": 316, "shutdown": 48},
     **{"sem_trywait": 1000, "sem_post": 1001, "sem_getvalue": 1002, "sem_wait": 1003},
+    **{"kill": 62, "setpgid": 109, "getppid": 110, "getpgid": 121, "getsid": 124, "rt_sigqueueinfo": 129},
+    **{"getpriority": 140, "setpriority": 141, "tkill": 200, "written": 1004, "usage": 1005, "outlive": 1006},
 }
 _ASK, _ANSWER = struct.Struct("<QQ6qIIIiBB6x"), struct.Struct("<QqII")
 _AT_ONCE, _MAY_BLOCK, _CANCEL = range(3)
@@ -105,6 +107,18 @@ class CallConnection:
         call.then = then
         self._waiting.append(call)
         self.start()
+
+    def tell(self, call: Call) -> bool:
+        """Send a call that cannot block and whose answer nobody waits for; False if that is not possible now."""
+        if self.fd < 0 or self.paused or self.outgoing or len(self.open) >= _SLOTS:
+            return False
+        self._give_slot(call)
+        del self.open[call.slot]
+        return True
+
+    def repeat_interrupted(self) -> None:
+        """Make each call that is waiting now again, should the deputy interrupt it."""
+        self._yielding.update(self._in_turn)
 
     def start(self) -> None:
         """Assign free slots (the IDs of calls in flight) to queued calls, so that they are sent to the deputy."""

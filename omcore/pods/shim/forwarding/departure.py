@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import fcntl
 import os
+import stat
 
 from omcore.host.linux import procfs
 from omcore.host.linux.ptrace import SeizeError
@@ -11,7 +12,7 @@ from omcore.pods.shim import processes
 from omcore.pods.shim.carried.agent import DescriptorPasser
 from omcore.pods.shim.carried.memory import nameless
 from omcore.pods.shim.carried.memory.calls import Inside
-from omcore.pods.shim.forwarding import holdings, images, nodes, semaphores, sockets
+from omcore.pods.shim.forwarding import holdings, images, kept_files, nodes, semaphores, sockets
 from omcore.pods.shim.forwarding.memory import regions
 from omcore.pods.shim.open_files import events
 
@@ -19,6 +20,8 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Hashable
     from typing import Any
+
+    from omcore.pods.protocol import SavePartCall
 
 IDLE = "it waits for a semaphore, as a worker does that has no task"
 
@@ -45,12 +48,14 @@ class Shared:
         """Return the descriptors of the semaphore files, and the socket for shared memory (-1 if none)."""
         return [*self._semaphore_files.values(), self.keeper]
 
-    def save(self, directory: int, pids: list[int], carried: list[int | str], code: bytes, relayed: list[int]) -> None:
+    def save(self, directory: int, pids: list[int], call: SavePartCall, trapped: dict[str, Any] | None) -> None:
         """Redirect shared files to the FUSE server in a new worker's images, and add that server's initial state.
 
-        `carried`: CRIU's names of the standard streams that the deputy writes itself.  `code`: the sem_*() wrappers.
-        `relayed`: the inodes of its sockets to its job.
+        `trapped`: the state of its trapped calls, except for what concerns files; None if they are not to be trapped.
         """
+        carried, relayed = call["names"], call.get("relayed", [])
+        in_turns, locked = call.get("in_turns", []), kept_files.locked(pids) if trapped else set()
+        kept: list[list[Any]] = []
         memory = self._memory(pids)
         for _, text in holdings.obstacles(pids, away=False):
             raise ValueError(f"it {text}")
@@ -60,19 +65,34 @@ class Shared:
 
         def of_descriptor(pid: int, fd: int, link: str, file: int) -> int | None:
             pipe = link.startswith("pipe:[") and link not in private
-            if not (pipe or holdings.is_forwarded(link)) or link[1:] in carried:
+            terminal = trapped and not call["tty"] and link.startswith(("/dev/pts/", "/dev/tty"))
+            stays = pipe or terminal or link in in_turns or link in locked
+            if not (stays or holdings.is_forwarded(link)) or link[1:] in carried:
                 return None
             if file not in self._numbers:
                 self._keep_file(file, processes.borrow(pid, fd))
+                kept.append([self._numbers[file], os.fsencode(link), link in in_turns, link in locked])
             return self._numbers[file]
 
         far = {str(pid): rows for pid in pids if (rows := self._semaphores(pid))}
-        directories = images.redirect(directory, pids, of_descriptor, self._of_mapping, carried)
+        directories = images.redirect(directory, pids, of_descriptor, self._of_mapping, carried, in_turns)
+        if locked:
+            kept_files.drop_locks(directory, locked)
         for inode, place in sockets.find(pids, relayed).items():
             self._keep(("socket", inode), processes.borrow(*place))
         ends = [[inode, self._numbers.get(("socket", inode)), b"", b""] for inode in relayed]
-        state = {"files": self._files, "directories": directories, "semaphores": far, "code": code, "memory": memory}
-        images.add_state(directory, state | {"sockets": sockets.disconnect(directory, pids, ends)})
+        outputs = [fd for fd, name in enumerate(carried) if isinstance(name, str)] + [row[0] for row in kept if row[2]]
+        state = {
+            "files": self._files,
+            "kept": kept,
+            "directories": directories,
+            "semaphores": far,
+            "code": call["wrappers"],
+            "memory": memory,
+            "sockets": sockets.disconnect(directory, pids, ends),
+            "trapped": trapped | {"outputs": outputs, "locks": bool(locked)} if trapped else None,
+        }
+        images.add_state(directory, state)
 
     def _memory(self, pids: list[int]) -> dict[str, Any] | None:
         if self.keeper < 0:
@@ -91,7 +111,10 @@ class Shared:
 
     def _keep_file(self, key: Hashable, fd: int) -> None:
         self._keep(key, fd)
-        self._files.append([self._numbers[key], fcntl.fcntl(fd, fcntl.F_GETFL), nodes.about(os.fstat(fd))])
+        about = nodes.about(os.fstat(fd))
+        if stat.S_ISCHR(about[3]):  # the server treats a terminal as it does a pipe
+            about[3] = stat.S_IFIFO | 0o600
+        self._files.append([self._numbers[key], fcntl.fcntl(fd, fcntl.F_GETFL), about])
 
     def _semaphores(self, pid: int) -> list[list[int]]:
         rows = []

@@ -13,6 +13,7 @@ import struct
 
 from omcore.pods.shim.forwarding import fuse
 from omcore.pods.shim.forwarding.call_connection import OUT, RESULT, Call
+from omcore.pods.shim.forwarding.holdings import is_in_view
 from omcore.pods.shim.forwarding.names import HERE
 from omcore.pods.shim.forwarding.nodes import NO_HANDLE, STAT, Handle, Node, Tree
 
@@ -23,6 +24,8 @@ if TYPE_CHECKING:
     from omcore.pods.shim.forwarding.nodes import Steps
     from omcore.pods.shim.forwarding.recall import Recall
 
+LOCK_DIRECTORY, LOCK_OPERATION = 0x6F70, 0xF
+"""The ioctl() that stands for flock() on a directory, and its bits for the operation."""
 _PASSED = os.O_ACCMODE | os.O_APPEND | os.O_NONBLOCK | os.O_TRUNC | os.O_SYNC | os.O_DIRECTORY
 _CHANGEABLE = os.O_APPEND | os.O_NONBLOCK
 _AT_ONCE = os.O_NONBLOCK | os.O_NOCTTY  # a lease must not hold up all other calls
@@ -38,7 +41,7 @@ def open_reply(handle: Handle) -> bytes:
     """Count one more open of a handle, and build the FUSE reply that says how the file may be cached."""
     node, flags = handle.node, fuse.DIRECT_IO
     handle.opened += 1
-    if node.pipe:
+    if node.pipe or handle.in_turns:
         flags |= fuse.STREAM
     elif not handle.flags & os.O_ACCMODE:
         before, node.cached = node.cached, (node.about[7], *node.about[-4:])
@@ -109,7 +112,8 @@ class Files:
     def _write(self, request: fuse.Request, _node: Node) -> Steps:
         handle, (_, offset, size, flags) = self._handle(request), fuse.TRANSFER.unpack_from(request.body)
         yield from follow_flags(handle, flags)
-        count, _data = yield Call("pwrite", handle.fd, request.body[fuse.TRANSFER.size :], size, offset)
+        data = request.body[fuse.TRANSFER.size :]
+        count, _data = yield Call("write" if handle.in_turns else "pwrite", handle.fd, data, size, offset)
         return struct.pack("<I4x", count)
 
     def _list(self, request: fuse.Request, _: Node) -> Steps:
@@ -136,7 +140,9 @@ class Files:
     def _lock(self, request: fuse.Request, node: Node) -> Steps:
         handle, (_, owner, start, end, kind, is_flock) = self._handle(request), _LOCK.unpack(request.body)
         waits = request.operation == fuse.SETLKW
+        self._recall.ties(request, [handle])
         if is_flock:
+            handle.locked = True
             yield Call("flock", handle.fd, _FLOCKS[kind] | (0 if waits else fcntl.LOCK_NB), blocks=waits)
             return b""
         if (node.number, owner) not in self.lockers:
@@ -155,6 +161,16 @@ class Files:
         found = struct.pack("<qqII", start, start + length - 1 if length else _TO_THE_END, kind, 0)
         return found if request.operation == fuse.GETLK else b""
 
+    def lock_directory(self, request: fuse.Request) -> Steps | None:
+        """Return the steps for an ioctl(), if it is `LOCK_DIRECTORY`."""
+
+        def steps(operation: int) -> Steps:
+            yield Call("flock", self._handle(request).fd, operation, blocks=not operation & fcntl.LOCK_NB)
+            return bytes(16)
+
+        (command,) = struct.unpack_from("<12xI", request.body)
+        return steps(command & LOCK_OPERATION) if command & ~LOCK_OPERATION == LOCK_DIRECTORY else None
+
     def _add_locker(self, node: Node, owner: int, handle: Handle) -> Steps:
         """Open a separate file description for one process's locks, as all of a worker's processes share one deputy."""
         path = b"/proc/self/fd/%d" % handle.fd
@@ -168,6 +184,9 @@ class Files:
 
     def _flush(self, request: fuse.Request, node: Node) -> Steps:
         number, owner = struct.unpack_from("<Q8xQ", request.body)
+        handle = self._tree.handles.get(number)
+        if handle and handle.locked and handle.flags & os.O_ACCMODE and not is_in_view(os.fsdecode(handle.path)):
+            yield Call("fsync", handle.fd)  # the worker may open it again on its own node
         if number == NO_HANDLE or (key := (node.number, owner)) not in self.lockers:
             return b""
         fd = self.lockers[key][0]

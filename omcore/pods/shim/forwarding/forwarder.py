@@ -2,21 +2,21 @@
 
 from __future__ import annotations
 
-import fcntl
 import os
 
 from omcore.cluster.protocol import frames
 from omcore.host.linux import procfs, syscalls
 from omcore.host.linux.ptrace import SeizeError
 from omcore.pods.shim import criu_images, processes
-from omcore.pods.shim.forwarding import fuse, holdings, images, semaphores, server, sockets
+from omcore.pods.shim.forwarding import commands, fuse, holdings, images, real_descriptors, semaphores, sockets
 from omcore.pods.shim.forwarding.memory import direct_reads, pager, worker_memory
 from omcore.pods.shim.forwarding.nodes import top_name
 from omcore.pods.shim.forwarding.places import Borrowed
-from omcore.pods.shim.scratch.files import PAGED, PLACES, SERVED
+from omcore.pods.shim.scratch.files import LIVE, PAGED, SERVED
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
+    from collections.abc import Callable
     from typing import Any
 
 _EXITING = 4  # PF_EXITING
@@ -29,7 +29,7 @@ class Forwarder:
         self.pid = 0
         self.places = Borrowed()
         self.relays = False  # the server has got sockets
-        self._orders = -1
+        self._orders = self.errands = -1  # see `errands.py` for the second
         self._mounted: list[str] = []
         self._open: dict[str, Any] = {}
         self._memory: dict[str, Any] | None = None
@@ -39,18 +39,19 @@ class Forwarder:
         """Whether the worker's FUSE server also serves memory that is shared across nodes."""
         return bool(self.pid and self._memory)
 
-    def begin(self, saved: dict[str, Any], root: int) -> None:
-        """Start the server and mount its files, before CRIU restores the worker."""
+    def begin(self, saved: dict[str, Any], serve: Callable[[list[int]], None]) -> None:
+        """Start a server that calls `serve` with its descriptors, and mount its files before CRIU restores."""
         os.makedirs(SERVED, 0o755, exist_ok=True)
         device = fuse.mount(holdings.SERVER, SERVED)
         self._mounted = [SERVED]
         self._orders, theirs = syscalls.socketpair()
-        given, self._memory = [device, theirs], saved.get("memory")
+        self.errands, their_errands = syscalls.socketpair(packets=True)
+        given, self._memory = [device, theirs, their_errands], saved.get("memory")
         if self._memory:
             given += [*pager.mount(), direct_reads.start()]
             self._mounted.append(PAGED)
-        self.pid = processes.start_own(holdings.SERVER, given, lambda: server.Server(saved, root, *given).serve())
-        for place in filter(os.path.isdir, PLACES):
+        self.pid = processes.start_own(holdings.SERVER, given, lambda: serve(given))
+        for place in filter(os.path.isdir, LIVE):
             syscalls.mount(f"{SERVED}/{top_name(place)}", place, flags=syscalls.MS_BIND)
             self._mounted.append(place)
 
@@ -58,13 +59,13 @@ class Forwarder:
         """Connect the restored, stopped worker's sockets with its server."""
         for pid, fd, *_ in saved.get("sockets", []):
             with open(sockets.connect(pid, fd), "rb", buffering=0) as other_end:
-                os.write(self._orders, server.SOCKET)
+                os.write(self._orders, commands.SOCKET)
                 syscalls.send_fds(self._orders, [other_end.fileno()])
             self.relays = True
 
     def finish(self) -> None:
         """Tell the server to flush its sockets and shared memory and exit, once the worker's root has exited."""
-        self.ask(server.FINISH)
+        self.ask(commands.FINISH)
 
     def wrap(self, saved: dict[str, Any], pids: list[int]) -> None:
         """Redirect the sem_*() calls of a restored, stopped worker to its server; needed only on its first move."""
@@ -80,7 +81,7 @@ class Forwarder:
         """Switch the stopped worker from FUSE to the job's original shared memory files, if the job sends them."""
         if worker_memory.take_real_files(self.places.link, pids):
             self._memory, self.places.for_good = None, True
-            self.ask(server.JOINED)  # first: a pager takes the end of its mount for a failure
+            self.ask(commands.JOINED)  # first: a pager takes the end of its mount for a failure
             syscalls.unmount(PAGED)
 
     def end(self) -> None:
@@ -89,6 +90,7 @@ class Forwarder:
             syscalls.unmount(self._mounted.pop())
         if self.pid:
             os.close(self._orders)
+            os.close(self.errands)
         self.pid = 0
 
     def lives(self) -> bool:
@@ -109,13 +111,13 @@ class Forwarder:
     def go(self) -> None:
         """Unpause the server before the worker runs, and wait: a paused server would refuse the worker's calls."""
         if self.pid:
-            self.ask(server.BESIDE if self.places.lender else server.GO)
+            self.ask(commands.BESIDE if self.places.lender else commands.GO)
 
     def new_line(self) -> int:
         """Give the server a new connection for its calls to the deputy, and return the end for the engine."""
         ours, theirs = syscalls.socketpair()
         try:
-            os.write(self._orders, server.CONNECT)
+            os.write(self._orders, commands.CONNECT)
             syscalls.send_fds(self._orders, [theirs])
         except OSError:
             os.close(ours)
@@ -129,9 +131,14 @@ class Forwarder:
 
         A forwarded call that the stop interrupted was either executed or cancelled, and only the deputy knows which.
         """
-        self._open = self.ask(server.STILL)
+        self._open = self.ask(commands.STILL)
         if why := self._open.get("refused"):
             raise ValueError(why)
+
+    def borrow(self, lender: str, handed: list[int], pids: list[int]) -> None:
+        """Give the settled worker its job's real temporary directories, and the real files that it may map there."""
+        self.places.take(lender, handed, pids)
+        real_descriptors.give(self._open["mappable"], pids)
 
     def prepare_dump(self, pids: list[int]) -> None:
         """Check that the stopped worker holds only resources that the next server can take over."""
@@ -146,17 +153,14 @@ class Forwarder:
         """Return the extra CRIU options for dumping the stopped worker."""
         return sockets.criu_words(pids, [row[0] for row in self._open.get("sockets", [])])
 
-    def save(self, directory: int, pids: list[int]) -> None:
-        """Correct the images of the dumped worker, and add the initial state for the FUSE server on its next node."""
+    def save(self, directory: int, pids: list[int], trapped: dict[str, Any] | None) -> None:
+        """Correct the images of the dumped worker, and add the state of its server and of its `trapped` calls."""
         inodes = dict(self._open["inodes"])
         directories = images.redirect(directory, pids, _descriptor_in_deputy, lambda _, one: inodes[one.inode])
         ends = sockets.disconnect(directory, pids, self._open["sockets"])
         state = {"files": self._open["files"], "directories": directories, "sockets": ends, "memory": self._memory}
-        images.add_state(directory, state)
+        images.add_state(directory, state | {"kept": self._open["kept"], "trapped": trapped})
 
 
 def _descriptor_in_deputy(pid: int, fd: int, link: str, _: int) -> int | None:
-    if not holdings.is_forwarded(link):
-        return None
-    with open(processes.borrow(pid, fd), "rb", buffering=0) as file:
-        return fcntl.ioctl(file, server.WHICH_HANDLE)
+    return real_descriptors.in_deputy(pid, fd) if holdings.is_forwarded(link) else None

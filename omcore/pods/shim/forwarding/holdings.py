@@ -9,8 +9,9 @@ import stat
 
 from omcore.host.linux import procfs, syscalls
 from omcore.pods.shim import processes
+from omcore.pods.shim.caches.network_mounts import NetworkMounts
 from omcore.pods.shim.carried import inotify
-from omcore.pods.shim.scratch.files import PAGED, PLACES, SEMAPHORES, SERVED, place_of
+from omcore.pods.shim.scratch.files import LIVE, PAGED, SEMAPHORES, SERVED
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -20,6 +21,7 @@ FIRST_KEPT, MOST_KEPT = 16, 256
 """The first number and maximum count of a deputy's initial descriptors; must match `moves/parts/calls.c`."""
 SERVER, MACHINE = "omview-server", "x86_64"
 _PAGE = 4096
+_IN_LIVE = tuple(f"{place}/" for place in LIVE)
 _LEAST_FILES = FIRST_KEPT + 2 * MOST_KEPT  # RLIMIT_NOFILE that a deputy needs to renumber its descriptors
 
 
@@ -33,8 +35,8 @@ def is_semaphore(mapping: procfs.Mapping) -> bool:
 
 
 def is_in_view(path: str) -> bool:
-    """Return whether a path is in /tmp, /var/tmp, /dev/shm or the FUSE mount: those that a worker's server serves."""
-    return place_of(path) in PLACES or path.startswith(SERVED + "/")
+    """Return whether a path is in one of the directories that a worker's server serves."""
+    return f"{path}/".startswith(_IN_LIVE) or path.startswith(SERVED + "/")
 
 
 def is_forwarded(path: str) -> bool:
@@ -69,7 +71,7 @@ def working_directories(pids: Iterable[int]) -> dict[int, str]:
     found = {}
     for pid in pids:
         try:
-            if place_of(path := os.readlink(f"/proc/{pid}/cwd")) in PLACES:
+            if is_in_view(path := os.readlink(f"/proc/{pid}/cwd")):
                 found[pid] = path
         except (FileNotFoundError, ProcessLookupError):
             continue
@@ -77,7 +79,7 @@ def working_directories(pids: Iterable[int]) -> dict[int, str]:
 
 
 def of_borrowed_places(pids: list[int]) -> Iterator[tuple[int, str]]:
-    """Yield (PID, sentence fragment) for each temporary file of its job that a worker uses without its server."""
+    """Yield (PID, sentence fragment) for each file or port that a worker uses on its job's own kernel."""
     for pid in pids:
         try:
             yield from ((pid, f"uses {path} together with its job") for path in _borrowed(pid))
@@ -97,13 +99,43 @@ def _borrowed(pid: int) -> Iterator[str]:
         if path and (is_in_view(path) or not os.path.isabs(path)):
             yield path
     yield from _borrowed_watches(pid)
+    if os.stat(f"/proc/{pid}/root/tmp").st_dev != served and os.path.exists(f"/proc/{pid}/root{processes.TRAP_NOTE}"):
+        yield from _of_trapped_calls(pid)
+
+
+def _of_trapped_calls(pid: int) -> Iterator[str]:
+    """Yield what a worker that has returned to its job holds of the things for which `trapped/distant.py` returns."""
+    for _, _, sock in processes.borrow_sockets(procfs.sockets([pid])):
+        if name := reachable_at(sock):
+            yield name
+    if network := NetworkMounts(procfs.mounts(pid)):
+        yield from (one.path for one in procfs.shared_for_writing(pid) if network.kind_at(one.path))
+        for _, fd, link in procfs.descriptors([pid]):
+            if network.kind_at(link):
+                appends = int(procfs.fdinfo(pid, fd)["flags"], 8) & os.O_APPEND
+                if appends or stat.S_ISFIFO(os.stat(f"/proc/{pid}/fd/{fd}").st_mode):
+                    yield link
+        watched = inotify.names(inotify.watched([pid]), [pid], f"/proc/{pid}/root")
+        yield from filter(network.kind_at, watched.values())
+
+
+def reachable_at(sock: _socket.socket) -> str:
+    """Return the port or name at which a socket listens or gets datagrams; "" if it does not."""
+    listens = sock.getsockopt(_socket.SOL_SOCKET, _socket.SO_ACCEPTCONN)
+    if sock.family not in (_socket.AF_UNIX, _socket.AF_INET, _socket.AF_INET6):
+        return ""
+    if not (listens or sock.type == _socket.SOCK_DGRAM):
+        return ""
+    if isinstance(name := sock.getsockname(), tuple):
+        return f"port {name[1]}" if name[1] else ""
+    return os.fsdecode(name).replace("\0", "@")
 
 
 def _borrowed_watches(pid: int) -> Iterator[str]:
     """Yield what a worker watches in its job's real temporary directories; these may share a device with others."""
     if watched := inotify.watched([pid]):
         top = f"/proc/{pid}/root"
-        served, *places = (key and key[0] for key in (inotify.key_of(top + path) for path in (SERVED, *PLACES)))
+        served, *places = (key and key[0] for key in (inotify.key_of(top + path) for path in (SERVED, *LIVE)))
         wanted = [key for key in watched if key[0] in places and key[0] != served]
         names = inotify.names(wanted, [pid], top)
         yield from filter(is_in_view, (names.get(key, "/tmp") for key in wanted))

@@ -33,17 +33,18 @@ def redirect(
     of_descriptor: Callable[[int, int, str, int], int | None],
     of_mapping: Callable[[int, procfs.Mapping], int],
     carried: Container[int | str] = (),
+    streams: Container[str] = (),
 ) -> list[str]:
     """Point forwarded files at the FUSE server in the images; return the working directories that it must serve.
 
     `of_descriptor(pid, fd, link, CRIU's file ID)` and `of_mapping(pid, mapping)` return the deputy's descriptor for a
     file; None means that it is not forwarded.  `carried`: CRIU's names of the standard streams that the deputy writes
-    itself.  Raises OSError, ValueError or KeyError.
+    itself.  `streams`: the files whose position stays with the deputy.  Raises OSError, ValueError or KeyError.
     """
     files = {entry[_ID]: entry for entry in map(dict, criu_images.messages(images, "files.img"))}
     directories = []
     for pid in pids:
-        _descriptors(images, pid, files, of_descriptor)
+        _descriptors(images, pid, files, of_descriptor, streams)
         _mappings(images, pid, files, of_mapping)
         if holdings.is_in_view(cwd := os.readlink(f"/proc/{pid}/cwd")):
             number = dict(criu_images.messages(images, f"fs-{pid}.img")[0])[1]
@@ -56,7 +57,7 @@ def redirect(
 
 def add_state(images: int, state: dict[str, Any]) -> None:
     """Store the FUSE server's initial state in relay.img, under a format version that older pods refuse."""
-    version = 7 if state["memory"] else 6
+    version = 8 if state["trapped"] else 7 if state["memory"] else 6
     criu_images.write_relay(images, criu_images.read_relay(images) | {"version": version, "worker": state})
 
 
@@ -71,16 +72,21 @@ def _regular(number: int | bytes, path: str, flags: int | bytes, position: int |
 
 
 def _descriptors(
-    images: int, pid: int, files: dict[int | bytes, Entry], in_deputy: Callable[[int, int, str, int], int | None]
+    images: int,
+    pid: int,
+    files: dict[int | bytes, Entry],
+    in_deputy: Callable[[int, int, str, int], int | None],
+    streams: Container[str],
 ) -> None:
     name = criu_images.descriptor_table(images, pid)
     table = [dict(entry) for entry in criu_images.messages(images, name)]
     for entry in table:
         fd, number = int(entry[_NUMBER]), int(entry[_FILE])
-        if (kept := in_deputy(pid, fd, os.readlink(f"/proc/{pid}/fd/{fd}"), number)) is None:
+        link = os.readlink(f"/proc/{pid}/fd/{fd}")
+        if (kept := in_deputy(pid, fd, link, number)) is None:
             continue
         info = procfs.fdinfo(pid, fd)
-        position = int(info["pos"]) or _NO_POSITION
+        position = _NO_POSITION if link in streams else int(info["pos"]) or _NO_POSITION
         flags = int(info["flags"], 8) & ~os.O_CLOEXEC
         files[number], entry[_KIND] = _regular(number, f"{SERVED}/{kept}", flags, position), _REGULAR
     criu_images.write_entries(images, name, [criu_images.message(entry.items()) for entry in table])

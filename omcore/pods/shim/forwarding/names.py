@@ -9,7 +9,7 @@ import struct
 
 from omcore.pods.shim.forwarding import fuse
 from omcore.pods.shim.forwarding.call_connection import OUT, RESULT, Call
-from omcore.pods.shim.forwarding.nodes import STAT, Node, Tree
+from omcore.pods.shim.forwarding.nodes import STAT, Handle, Node, Tree
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -56,7 +56,7 @@ class Names:
     def _entry(self, parent: Node, name: bytes, lookup: fuse.Request | None = None) -> Steps:
         _, data = yield Call("fstatat", HERE, parent.path(name), OUT, _NO_FOLLOW, back=STAT.size)
         if lookup:
-            self._recall.finds(lookup, parent.shown(name), stat.S_ISSOCK(STAT.unpack(data)[3]))
+            self._recall.finds(lookup, parent.shown(name), STAT.unpack(data)[3])
         return self._tree.found(parent, name, data).entry()
 
     def _lookup(self, request: fuse.Request, node: Node) -> Steps:
@@ -114,9 +114,14 @@ class Names:
 
     def _remove(self, request: fuse.Request, node: Node) -> Steps:
         (name,) = request.names()
+        self._recall.ties(request, self._open_as(node.shown(name)))
         yield Call("unlinkat", HERE, node.path(name), _DIRECTORY if request.operation == fuse.RMDIR else 0)
         self._tree.remove(node, name)
         return b""
+
+    def _open_as(self, path: bytes) -> list[Handle]:
+        """Return the files that came here open under this name, which neither the kernel nor the tracer knows."""
+        return [one for one in self._tree.handles.values() if one.node.fixed and one.first_path == path]
 
     def _link(self, request: fuse.Request, node: Node) -> Steps:
         old, (name,) = self._tree.nodes[struct.unpack_from("<Q", request.body)[0]], request.names(8)
@@ -129,6 +134,8 @@ class Names:
         flags = struct.unpack_from("<8xI", request.body)[0] if longer else 0
         old, new = request.names(16 if longer else 8)
         yield Call("renameat", HERE, node.path(old), HERE, other.path(new), flags)
+        for handle in self._open_as(node.shown(old)):
+            handle.first_path = other.shown(new)
         moved, replaced = tree.remove(node, old), tree.remove(other, new)
         tree.rename(moved, other, new)
         if flags & _EXCHANGE:

@@ -8,7 +8,7 @@ import stat
 import struct
 
 from omcore.pods.shim.forwarding import fuse
-from omcore.pods.shim.scratch.files import PLACES
+from omcore.pods.shim.scratch.files import LIVE
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -36,6 +36,11 @@ def about(found: os.stat_result) -> list[int]:
     return [*first, found.st_size, found.st_blksize, found.st_blocks, *[0] * 6]
 
 
+def inode_of(about: list[int]) -> int:
+    """Return the inode number shown to the worker.  It includes the device, as one mount covers several."""
+    return (about[1] ^ about[0] << 44) & (1 << 63) - 1
+
+
 class Node:
     """A FUSE inode.  A `fixed` node is created by the server itself, and the kernel may cache its name for ever."""
 
@@ -60,8 +65,8 @@ class Node:
 
     @property
     def inode(self) -> int:
-        """The inode number shown to the worker.  It includes the device, as one mount covers several file systems."""
-        return (self.about[1] ^ self.about[0] << 44) & (1 << 63) - 1
+        """The inode number shown to the worker."""
+        return inode_of(self.about)
 
     def note(self, data: bytes) -> None:
         """Update the node from the deputy's stat() result."""
@@ -100,7 +105,7 @@ class Node:
             raise OSError(errno.ENOENT, "deleted")
         elif self.parent.number != fuse.ROOT:
             own = self.parent.path(self.name)
-        elif (place := "/" + self.name.decode().replace("-", "/")) in PLACES:
+        elif (place := "/" + self.name.decode().replace("-", "/")) in LIVE:
             own = place.encode()
         else:
             raise OSError(errno.ENOENT, "closed")
@@ -123,7 +128,19 @@ class Handle:
         self.pollers: set[int] = set()
         self.events = 0  # that they wait for
         self.watched: dict[int, Call] = {}  # the poll() that waits for each of these
+        self.in_turns = self.locked = False  # see `kept_files.py`
+        self.first_path = b""  # of a file that was open before the worker came here
         node.handles.append(self)
+
+    @property
+    def path(self) -> bytes:
+        """The file's path in the job."""
+        return self.first_path if self.node.fixed else self.node.shown()
+
+    @property
+    def mappable(self) -> bool:
+        """Whether the worker may want to map the file for writing, and can be given the real one for that."""
+        return self.flags & os.O_ACCMODE == os.O_RDWR and not (self.locked or self.node.pipe)
 
 
 class Tree:
@@ -134,7 +151,7 @@ class Tree:
         self.nodes = {fuse.ROOT: self.root}
         self.handles: dict[int, Handle] = {}
         self._last = fuse.ROOT
-        for place in PLACES:
+        for place in LIVE:
             self.add(self.root, top_name(place).encode(), stat.S_IFDIR | 0o1777, fixed=True)
 
     def add(self, parent: Node, name: bytes, mode: int, fixed: bool = False) -> Node:
@@ -175,7 +192,7 @@ class Tree:
 
     def expect(self, path: str) -> None:
         """Create the nodes for a directory path, so that lookups succeed before the deputy is connected."""
-        place = next(place for place in PLACES if f"{path}/".startswith(place + "/"))
+        place = next(place for place in LIVE if f"{path}/".startswith(place + "/"))
         node = self.root.children[top_name(place).encode()]
         for name in filter(None, os.fsencode(path[len(place) :]).split(b"/")):
             known = node.children.get(name)

@@ -15,13 +15,13 @@ from omcore.pods.shim.carried.memory.calls import Inside
 from omcore.pods.shim.forwarding import holdings
 from omcore.pods.shim.forwarding.memory import worker_memory
 from omcore.pods.shim.namespaces import allow_mount_copies
-from omcore.pods.shim.scratch.files import PLACES
+from omcore.pods.shim.scratch.files import LIVE
 
-MOST_DESCRIPTORS = 1 + len(PLACES)
+MOST_DESCRIPTORS = 1 + len(LIVE)
 
 
 def _places() -> list[str]:
-    return list(filter(os.path.isdir, PLACES))
+    return list(filter(os.path.isdir, LIVE))
 
 
 class Loans:
@@ -90,7 +90,7 @@ class Borrowed:
         link, *mounts = handed
         directories = holdings.working_directories(pids)
         try:
-            for place, mount in zip(_places(), mounts, strict=True):
+            for place, mount in zip(_places(), mounts, strict=False):  # an older pod lends fewer
                 syscalls.attach_mounts(mount, place)
                 self._mounted.append(place)
             self.lender, self.link = lender, os.dup(link)

@@ -2,6 +2,7 @@
 
 Those are: to bind or reach a socket, to make a named pipe, to watch a file, and to open one for both reading and
 writing.  The last could be forwarded, but a shared mapping may follow, and FUSE does not ask before that fails.
+Where mmap() is trapped, a new temporary file is forwarded all the same, for as long as it has a name and no lock.
 
 Such a call has no effect here, and the kernel keeps restarting it.  It cannot simply wait, because it holds
 the lock of its directory.  The engine asks what is needed, and moves the worker; `places.py` does the rest.
@@ -10,19 +11,25 @@ the lock of its directory.  The engine asks what is needed, and moves the worker
 from __future__ import annotations
 
 import os
+import stat
 import time
 
 from omcore.host.linux import procfs
+from omcore.pods.shim.caches.network_mounts import NetworkMounts
 from omcore.pods.shim.carried import inotify
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
+    from collections.abc import Iterable
+
     from omcore.pods.shim.forwarding.fuse import Request
+    from omcore.pods.shim.forwarding.nodes import Handle
 
 _AGAIN_S, _RECENT_S, _WAIVED_S = 0.05, 0.9, 60.0
 _UNKNOWN = b"running"
 _SENDING = (b"42", b"44", b"46", b"307", _UNKNOWN)  # connect, sendto, sendmsg, sendmmsg
 _ADD_WATCH = b"254"
+_FLAGS_OF_OPEN = {b"2": 1, b"257": 2}  # which argument of open() and openat() has them
 
 
 class Held(Exception):
@@ -32,10 +39,12 @@ class Held(Exception):
 class Recall:
     """Defers the FUSE requests that need the worker to be on its job's node.
 
-    A request is *vital* if the program would almost surely fail were the request forwarded instead.
+    A request is *vital* if the program would almost surely fail were the request forwarded instead.  `trapped`: the
+    worker's calls are.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, trapped: bool = False) -> None:
+        self.trapped = trapped
         self.held: list[tuple[float, Request]] = []
         self.beside = False  # the worker has mounted its job's real /tmp, so nothing more can be done for it
         self._needs: dict[bool, tuple[float, bytes]] = {}
@@ -43,26 +52,43 @@ class Recall:
 
     def require(self, request: Request, path: bytes, vital: bool = True) -> None:
         """Defer a request and raise Held, unless the worker is back already, is being debugged, or cannot return."""
-        now = time.monotonic()
-        debugged = procfs.status_or_empty(request.thread).get("TracerPid") != "0"  # we could not restart its call
-        if not (self.beside or debugged or now < self._waived_until[vital]):
-            self._needs[vital] = now, path
-            self.held.append((now + _AGAIN_S, request))
+        debugged = procfs.status_or_empty(request.thread).get("TracerPid") not in ("0", "1" if self.trapped else "0")
+        if not debugged and self.wants(path, vital):  # we could not restart a call under a debugger
+            self.held.append((time.monotonic() + _AGAIN_S, request))
             raise Held
+
+    def wants(self, path: bytes, vital: bool = True) -> bool:
+        """Note that a call needs the job's node, and return whether it is to wait for that."""
+        if self.beside or time.monotonic() < self._waived_until[vital]:
+            return False
+        self._needs[vital] = time.monotonic(), path
+        return True
 
     def opens(self, request: Request, path: bytes, flags: int) -> None:
         """Hold a request to open or create a regular file, if it is for both reading and writing."""
-        if flags & os.O_ACCMODE == os.O_RDWR:
-            self.require(request, path, vital=os.path.dirname(path) == b"/dev/shm" or path.endswith(b"-shm"))
+        vital = os.path.dirname(path) == b"/dev/shm" or path.endswith(b"-shm")
+        if flags & os.O_ACCMODE == os.O_RDWR and (vital or not (self.trapped and flags & os.O_EXCL)):
+            self.require(request, path, vital)
 
-    def finds(self, request: Request, path: bytes, is_socket: bool) -> None:
-        """Hold a successful lookup whose caller wants to watch a file or to reach a socket.  FUSE reports neither."""
+    def ties(self, request: Request, handles: Iterable[Handle]) -> None:
+        """Hold a request after which one of these open files could not be exchanged for the real one."""
+        for handle in handles:
+            if self.trapped and handle.mappable and handle.opened:
+                self.require(request, handle.path, vital=False)
+
+    def finds(self, request: Request, path: bytes, mode: int) -> None:
+        """Hold a successful lookup whose caller wants to watch a file or to reach a socket.  FUSE reports neither.
+
+        So does one that appends through a link: the tracer cannot see whether that leads to a network file system.
+        """
         try:
-            call = procfs.read(request.thread, "syscall").partition(b" ")[0].strip()
+            call, *arguments = procfs.read(request.thread, "syscall").split() or [_UNKNOWN]
         except OSError:
-            call = _UNKNOWN
+            call, arguments = _UNKNOWN, []
         watches = any(inotify.instances([request.thread])) if call == _UNKNOWN else call == _ADD_WATCH
-        if watches or (is_socket and call in _SENDING):
+        appends = call in _FLAGS_OF_OPEN and int(arguments[_FLAGS_OF_OPEN[call]], 16) & os.O_APPEND
+        may_leave = appends and self.trapped and stat.S_ISLNK(mode) and NetworkMounts()
+        if watches or may_leave or (stat.S_ISSOCK(mode) and call in _SENDING):
             self.require(request, path)
 
     def due(self) -> list[Request]:

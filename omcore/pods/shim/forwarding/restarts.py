@@ -2,6 +2,7 @@
 
 FUSE can only say EINTR.  That is wrong after a stop and for a handler with SA_RESTART.  So the thread is traced from
 just before the reply until it is about to take its signal, and gets the kernel's own code for "may be restarted".
+A worker whose calls are trapped has a tracer already, which the server asks to do that (`errands.py`).
 """
 
 from __future__ import annotations
@@ -15,6 +16,13 @@ from omcore.pods.shim.forwarding.holdings import MACHINE
 _X86 = ptrace.MACHINES[MACHINE]
 _INTERRUPTED = 2**64 - errno.EINTR
 RESTART, ALWAYS, UNLESS_HANDLED = 2**64 - 512, 2**64 - 513, 2**64 - 514  # ERESTARTSYS, ERESTARTNOINTR, ERESTARTNOHAND
+
+
+def restart(thread: int, code: int) -> None:
+    """Put `code` in the place of the EINTR with which a stopped thread's call has ended; raises SeizeError."""
+    registers = ptrace.registers(thread, _X86)
+    if _X86.get(registers, "result") == _INTERRUPTED:
+        ptrace.set_registers(thread, _X86.put(registers, result=code))
 
 
 class Restarts:
@@ -43,9 +51,7 @@ class Restarts:
     def _finish(self, thread: int, status: int) -> None:
         code = self.coming.pop(thread, RESTART)
         try:
-            registers = ptrace.registers(thread, _X86)
-            if _X86.get(registers, "result") == _INTERRUPTED:
-                ptrace.set_registers(thread, _X86.put(registers, result=code))
+            restart(thread, code)
         except ptrace.SeizeError:
             return  # it has ended
         ptrace.let_go_with(thread, status)

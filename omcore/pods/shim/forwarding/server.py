@@ -17,8 +17,9 @@ import time
 from omcore.cluster.protocol import frames
 from omcore.host.linux import procfs, syscalls
 from omcore.pods.shim import processes
-from omcore.pods.shim.forwarding import fuse, holdings, restarts, semaphores
+from omcore.pods.shim.forwarding import commands, fuse, holdings, restarts, semaphores
 from omcore.pods.shim.forwarding.call_connection import Call, CallConnection
+from omcore.pods.shim.forwarding.errands import Errands
 from omcore.pods.shim.forwarding.files import Files, open_reply
 from omcore.pods.shim.forwarding.memory import direct_reads
 from omcore.pods.shim.forwarding.memory.guest import WorkerPager
@@ -35,13 +36,6 @@ if TYPE_CHECKING:
 
     from omcore.pods.shim.forwarding.nodes import Steps
 
-GO, BESIDE, STILL, CONNECT, SOCKET, NEED, WAIVE, WAIVE_ALL, FINISH, JOINED = (bytes([one]) for one in b"gbsconwafj")
-"""The shim's commands.  A descriptor follows `CONNECT` and `SOCKET`; the others are answered.
-
-`BESIDE` is `GO` for a worker that has mounted its job's real /tmp.  `JOINED`: it maps the original shared memory again.
-"""
-WHICH_HANDLE = 0x6F6D
-"""An ioctl() that returns the deputy's descriptor for an open file."""
 _AGAIN_MS = 10  # a cancel may reach the deputy before its call has begun to wait
 _SETTLE_S = 3.0
 _KILLED = 1 << 8  # SIGKILL among the pending signals
@@ -67,10 +61,13 @@ class Server:
     `paging`: the descriptors for a pager, if the worker shares memory.
     """
 
-    def __init__(self, saved: dict[str, Any], root: int, device: int, orders: int, *paging: int) -> None:
+    def __init__(self, saved: dict[str, Any], root: int, device: int, orders: int, errands: int, *paging: int) -> None:
         self._device, self._orders, self._root = fuse.Device(device), orders, root
         self._line, self._tree, self._restarts = CallConnection(), Tree(), restarts.Restarts()
-        self._recall, self._relays, self._finishing = Recall(), Relays(self._line, saved.get("sockets", [])), False
+        self._recall = Recall(trapped=bool(saved.get("trapped")))
+        self._relays = Relays(self._line, saved.get("sockets", []))
+        self._errands = Errands(errands, self._line, self._device, self._outlive)
+        self._finishing = self._outlived = False
         self._memory = WorkerPager(self._line, self._restarts, saved["memory"], *paging) if paging else None
         self._files = Files(self._tree, self._recall)
         self._pipes = Pipes(self._tree, self._line, self._device, lambda unique: self._works[unique].interrupted)
@@ -85,6 +82,9 @@ class Server:
             node = self._tree.add(self._tree.root, b"%d" % fd, stat.S_IFREG | 0o600, fixed=True)
             node.about = about
             self._tree.open(fd, node, flags)
+        for fd, path, in_turns, locked in saved.get("kept", []):
+            handle = self._tree.handle(fd)
+            handle.first_path, handle.in_turns, handle.locked = path, in_turns, locked
         for path in saved["directories"]:
             self._tree.expect(path)
 
@@ -96,9 +96,11 @@ class Server:
             poll.register(fd, select.POLLIN)
         while not (self._finishing and self._delivered()):
             pause_s = self._memory.advance() if self._memory else None
+            of_errands = self._errands.flush()
             if line.outgoing:
                 line.flush()
             wanted = {line.fd: _READY if line.outgoing else select.POLLIN} if line.fd >= 0 else {}
+            wanted[self._errands.fd] = of_errands
             if relays.running:
                 wanted |= relays.events()
             if self._memory:
@@ -121,6 +123,9 @@ class Server:
                         self._handle_request(request)
                 elif fd == children:
                     self._restarts.hear(children)
+                elif fd == self._errands.fd:
+                    if self._device.fd not in dict(ready):  # what the worker has asked for earlier comes first
+                        self._errands.serve()
                 elif fd == line.fd:
                     line.receive()
                 elif fd == self._orders and not self._handle_command():
@@ -136,14 +141,27 @@ class Server:
         if self._cancel_at and time.monotonic() >= self._cancel_at:
             self._cancel()
         for request in self._recall.due():
-            self._restarts.begin(request.thread, restarts.ALWAYS)
-            self._device.reply(request.unique, error=errno.EINTR)
+            self._restart(request, restarts.ALWAYS)
         if self._finishing:
             processes.kill_job()  # a child may still have the worker's sockets or memory
         if self._memory and (self._settle_by or self._finishing) and not self._memory.pager.closed:
             self._memory.pager.closed = processes.all_stopped()
         if self._settle_by:
             self._settle()
+
+    def _restart(self, request: fuse.Request, code: int) -> None:
+        """End a request that has had no effect, so that the kernel makes its call again as `code` says."""
+        if self._recall.trapped and procfs.status_or_empty(request.thread).get("TracerPid") == "1":
+            self._errands.interrupt(request, code)
+        else:
+            self._restarts.begin(request.thread, code)
+            self._device.reply(request.unique, error=errno.EINTR)
+
+    def _outlive(self) -> None:
+        """Close what only the worker's root had open, because its deputy will not end with it."""
+        self._outlived = True
+        for handle in [one for one in self._tree.handles.values() if not one.opened]:
+            self._close(handle)
 
     def _serve_memory(self, memory: WorkerPager, ready: dict[int, int]) -> None:
         memory.pager.serve(ready)
@@ -163,34 +181,34 @@ class Server:
 
     def _handle_command(self) -> bool:
         order = os.read(self._orders, 1)
-        if order == CONNECT:
+        if order == commands.CONNECT:
             for fd in syscalls.receive_fds(self._orders, 1):
                 if self._line.paused:
                     os.close(fd)
                 else:
                     self._line.connect(fd)
-        elif order == SOCKET:
+        elif order == commands.SOCKET:
             self._relays.add(*syscalls.receive_fds(self._orders, 1))
-        elif order == FINISH:
+        elif order == commands.FINISH:
             self._finishing = True
             self._answer_shim({})
-        elif order == JOINED and self._memory:
+        elif order == commands.JOINED and self._memory:
             self._memory.close()
             self._memory = None
             self._answer_shim({})
-        elif order == STILL:
+        elif order == commands.STILL:
             self._relays.running = False
             self._pipes.watching, self._settle_by = False, time.monotonic() + _SETTLE_S
             self._cancel()
-        elif order in (GO, BESIDE):
-            self._recall.beside = order == BESIDE
+        elif order in (commands.GO, commands.BESIDE):
+            self._recall.beside = order == commands.BESIDE
             self._go()
             self._answer_shim({})
-        elif order == NEED:
+        elif order == commands.NEED:
             why = self._memory.pager.gathers if self._memory else ""
             self._answer_shim(self._recall.need() or {"path": why, "memory": True})
-        elif order in (WAIVE, WAIVE_ALL):
-            self._recall.waive(vital=order == WAIVE_ALL)
+        elif order in (commands.WAIVE, commands.WAIVE_ALL):
+            self._recall.waive(vital=order == commands.WAIVE_ALL)
             self._answer_shim({})
         return bool(order)
 
@@ -224,6 +242,8 @@ class Server:
             handles = self._tree.handles.values()
             said |= self._relays.saved()
             said["files"] = [[one.fd, one.flags, one.node.about] for one in handles]
+            said["kept"] = [[one.fd, one.path, one.in_turns, one.locked] for one in handles]
+            said["mappable"] = [[one.fd, one.path, one.node.inode] for one in handles if one.mappable]
             said["inodes"] = [[one.node.inode, one.fd] for one in handles]
         elif time.monotonic() > self._settle_by:
             said["refused"] = "it waits for an answer from its job"
@@ -275,6 +295,8 @@ class Server:
             return None
         if node is self._semaphores:
             return semaphores.forward(request) if operation == fuse.GETXATTR else None
+        if operation == fuse.IOCTL:
+            return self._files.lock_directory(request)
         handler = (self._pipe_handlers.get(operation) if node.pipe else None) or self._handlers.get(operation)
         return handler(request, node) if handler else None
 
@@ -291,7 +313,7 @@ class Server:
             return struct.pack("<QI4x", NO_HANDLE, fuse.KEEP_CACHE * (operation == fuse.OPEN))
         if operation == fuse.POLL:
             return struct.pack("<I4x", 0 if node.pipe and self._pipes.note_poller(request) else _READY)
-        if operation == fuse.IOCTL and struct.unpack_from("<12xI", request.body)[0] == WHICH_HANDLE:
+        if operation == fuse.IOCTL and struct.unpack_from("<12xI", request.body)[0] == commands.WHICH_HANDLE:
             return struct.pack("<i12x", self._tree.handle(struct.unpack_from("<Q", request.body)[0]).fd)
         empty = {fuse.READDIR: 0, fuse.FLUSH: 0, fuse.ACCESS: 0, fuse.STATFS: 80}
         if operation in empty:
@@ -322,10 +344,11 @@ class Server:
             print(f"request {request.operation}: {error!r}", file=sys.stderr, flush=True)
             number = errno.EIO
         del self._works[request.unique]
-        if not work.replied:
-            if number == errno.EINTR:
-                code = restarts.UNLESS_HANDLED if semaphores.is_timed(work.call) else restarts.RESTART
-                self._restarts.begin(request.thread, code)
+        if work.replied:
+            return
+        if number == errno.EINTR:
+            self._restart(request, restarts.UNLESS_HANDLED if semaphores.is_timed(work.call) else restarts.RESTART)
+        else:
             self._device.reply(request.unique, body, number)
 
     def _cancel(self) -> None:
@@ -348,7 +371,7 @@ class Server:
         if handle := self._tree.handles.get(struct.unpack_from("<Q", request.body)[0]):
             handle.opened -= 1
             # What the worker holds when it ends, its deputy closes by ending too, as its parent expects.
-            if not handle.opened and not self._line.paused and not self._root_ends():
+            if not handle.opened and not self._line.paused and (self._outlived or not self._root_ends()):
                 self._close(handle)
 
     def _root_ends(self) -> bool:

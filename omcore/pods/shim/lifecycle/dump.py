@@ -17,6 +17,7 @@ from omcore.pods.shim.carried import alarms, inner_terminals, interrupted_calls,
 from omcore.pods.shim.carried.descriptors import proc_reads
 from omcore.pods.shim.carried.kind import Changed, WholeJob
 from omcore.pods.shim.carried.memory import criu_calls, stand_ins, system_v
+from omcore.pods.shim.carried.proc_view import deputy_looks, stat_files
 from omcore.pods.shim.carried.state import criu_words
 from omcore.pods.shim.failures import Refused
 from omcore.pods.shim.lifecycle.criu import Criu, CriuRun
@@ -139,6 +140,8 @@ class Dumper:
             )
         if not any(task.pid == root and task.state not in "ZX" for task in found):
             raise Refused("the job has just ended")
+        if self._job.tracer.trapped and criu_calls.filtered([task for task in found if not task.ended]):
+            raise Refused("one of its processes is debugged, or has a seccomp filter", "Try again when that has ended.")
         counts = processes.system_v(root)
         if self._hardening.userns and (any(counts[1:]) or system_v.apart(task.pid for task in found)):
             text = "the job uses System V queues or semaphores, or memory that none of its processes has attached"
@@ -155,7 +158,7 @@ class Dumper:
         whole = WholeJob(call["tcp"], terminal, self._hardening.tap >= 0)
         with Transaction(job.tell_user) as dump:
             carried = freezer.begin_dump(dump, whole, lazy, call.get("verify", False))
-            lookups = carried.memory.lookups(job.root, found, thorough=self._has_failed)
+            lookups = carried.memory.lookups(job.root, found, self._has_failed, trapped=bool(job.tracer.trapped))
             began = time.monotonic()  # this counts towards the freeze too
             pids = [task.pid for task in found]
             waits = interrupted_calls.Waits(pids, job.clock(), self.rounds.waits.lasting(), self._seen)
@@ -172,6 +175,10 @@ class Dumper:
                 freezer.stop(dump, waits)
                 found = job.tasks()
                 own_ipc = self._check_processes(found)
+            if stat_files.edited():
+                dump.on_rollback("the names of its parts", lambda: deputy_looks.show_all(job.root, job.tasks()))
+                stat_files.stop_editing(stat_files.edited())
+                found = job.tasks()
             self._dump = _Dump(call, found, running, own_ipc)
             images = self._files.open_images(call) if call["images"] else self._take_quick()
             try:
@@ -326,7 +333,8 @@ class Dumper:
         }
         size = freezer.carried.save(work.images, found, job.clock(), own)
         if job.forwarder.pid:
-            job.forwarder.save(work.images, [task.pid for task in found if not task.ended])
+            living = [task.pid for task in found if not task.ended]
+            job.forwarder.save(work.images, living, job.tracer.trapped.save(living) if job.tracer.trapped else None)
         faults.point("source.drain.after")
         return size
 

@@ -58,12 +58,16 @@ class Freezer:
 
     def stop(self, change: Transaction, waits: Waits) -> None:
         """Stop the running job, and record what that hides.  Raises Refused or SeizeError."""
-        if self._job.forwarder.pid:  # its forwarded calls would end with EINTR under a tracer
+        if self._cannot_be_held():
             if not self._stop_by_signal(change, waits):
                 raise Refused.for_now("one of its processes has just stopped or continued")
         else:
             self._hold_and_stop(change, waits)
         self._leave_clocks()
+
+    def _cannot_be_held(self) -> bool:
+        """Return whether the job is a worker whose forwarded calls would end with EINTR under a tracer."""
+        return bool(self._job.forwarder.pid) and not self._job.tracer.traced
 
     def _leave_clocks(self) -> None:
         if self.reads_clocks:
@@ -127,7 +131,7 @@ class Freezer:
         self.carried = CarriedState(self._job.root, self._userns)
         with Transaction(self._job.tell_user) as stop:
             self._resume_on_rollback(stop)
-            if self._job.forwarder.pid or not self._holds_for_a_moment():
+            if self._cannot_be_held() or not self._holds_for_a_moment():
                 self._stop_by_signal(stop, Waits(processes.pids(), self._job.clock()))
             self._leave_clocks()
             work(stop)

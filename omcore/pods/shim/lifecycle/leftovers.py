@@ -1,7 +1,7 @@
 """Decides when a job is over whose root has exited while other processes still run.
 
-A task of a list lasts as long as its programs in the background.  All other processes, and daemons with a session of
-their own, get a moment to finish.  The rest are killed, and named to the user.
+A task of a list lasts as long as its programs in the background, except daemons with a session of their own.  What a
+worker leaves runs as long as its job.  All other processes get a moment to finish, and are then killed and named.
 """
 
 from __future__ import annotations
@@ -10,6 +10,10 @@ import os
 import time
 
 from omcore.pods.shim import processes
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Callable
 
 LOOK_MS = 250  # nothing announces that a process has detached itself
 _GRACE_S = 2.0  # for a `tee` or a signal handler to finish; a daemon delays the job's end by as much
@@ -26,6 +30,8 @@ class Leftovers:
         self.root_status: int | None = None  # the wait status of a root whose leftovers still run
         self.awaited = ""  # the names of those for which a task has waited more than a moment
         self.killed = ""
+        self.outlive: Callable[[int], None] | None = None  # tells a worker's job the wait status of its root
+        self._outlived = False
         self._until = 0.0
         self._failure = 0  # the wait status of an awaited program that was killed
 
@@ -39,7 +45,10 @@ class Leftovers:
         awaited = [one for one in left if waits and one.sid == os.getsid(0) and (one.ppid == 1 or not one.ended)]
         if awaited and now >= self._until:
             self.awaited = _names(awaited)
-        if awaited or (left and now < self._until):
+        if left and self.outlive and not self._outlived and now >= self._until:
+            self._outlived = True
+            self.outlive(status)
+        if awaited or (left and (self._outlived or now < self._until)):
             self.root_status = status
             return None
         self.root_status, self.killed = None, _names(left)

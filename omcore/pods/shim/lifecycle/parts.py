@@ -9,6 +9,7 @@ from omcore.host.processor.rules import TRACED_JOB, TRACED_WORKER
 from omcore.pods.shim import part, processes
 from omcore.pods.shim.carried import stops
 from omcore.pods.shim.carried.interrupted_calls import Waits
+from omcore.pods.shim.carried.proc_view import deputy_looks, stat_files
 from omcore.pods.shim.failures import Refused
 from omcore.pods.shim.forwarding.departure import Shared
 from omcore.pods.shim.forwarding.memory import worker_memory
@@ -68,13 +69,15 @@ class Parts:
         if self._job.tracer.catches:
             raise Refused(*TRACED_JOB)
         if self._job.forwarder.pid:
-            raise Refused("it belongs to a worker that has left its own job", "Move all of that worker.")
+            hint = "Move all of that part. One that is started with OMVIEW_TMP=copy can have parts of its own."
+            raise Refused("it belongs to a worker that has left its own job", hint)
         if call.get("worker") and self._job.tracer.wanted:
             raise Refused(*TRACED_WORKER)
         if self._memory.leases.files and not call.get("worker"):
             raise Refused("it would get a copy of /dev/shm, which workers share", "Start it with OMVIEW_TMP=live.")
         self._criu.fetch_kdat()
         self._files.watch_directories()
+        deputy_looks.prepare(self._job.root, [call["root"]])
         line = self._job.pages.stream()
         try:
             shared = self._shared_by(call["root"], call.get("memory", False)) if call.get("worker") else None
@@ -128,6 +131,10 @@ class Parts:
         """Handle the exit of a fork that saved a part; after the last one, trace the job again."""
         self.senders -= {pid}
         self._trace_again()
+        if not self.senders:
+            edited = stat_files.edited()
+            deputies = {task.pid for task in deputy_looks.as_they_are(edited) if task.name == deputy_looks.NAME}
+            stat_files.stop_editing([one for one in edited if one not in deputies])
 
     def _trace_again(self) -> None:
         if self._job.tracer.wanted and self._job.phase == "running" and not self.senders:

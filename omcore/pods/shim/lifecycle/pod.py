@@ -10,6 +10,7 @@ from omcore.host.linux import procfs, syscalls
 from omcore.host.processor.history import History, history_of
 from omcore.host.processor.kind import Kind
 from omcore.pods.shim import exec, network, part, processes, tap
+from omcore.pods.shim.carried.proc_view import deputy_looks
 from omcore.pods.shim.failures import Refused
 from omcore.pods.shim.lazy_pages import Pages
 from omcore.pods.shim.lifecycle.criu import Criu
@@ -106,7 +107,7 @@ class Pod:
 
     def state(self) -> dict[str, Any]:
         """Return the state that an engine needs to take control of this pod."""
-        knows = {"ahead": True, "workers": True, "paging": True}
+        knows = {"ahead": True, "workers": True, "paging": True, "traps": True}
         return {
             **self.job.state(),
             "userns": self._hardening.userns,
@@ -182,7 +183,7 @@ class Pod:
             return "S" if found == "T" and self.pause.in_effect and pid not in self.freezer.carried.asleep else found
 
         def state(pid: int) -> str:
-            tasks = self.job.tracer.as_untraced(procfs.stats([pid]))
+            tasks = self.job.tracer.as_untraced(deputy_looks.as_they_are([pid]))
             found = unpaused(pid, part.deputy_state(tasks))
             witnesses = self.job.tracer.as_untraced(procfs.stats(procfs.children(pid))) if found == "T" else []
             states = {unpaused(one.pid, one.state) for one in witnesses if not one.ended}
@@ -196,4 +197,7 @@ class Pod:
                     syscalls.signal_thread(pid, pid, processes.SIGCONT)
             except ProcessLookupError:
                 continue
-        self.engine.succeed(call, states="".join(map(state, call["pids"])), wakes=True)
+        states = {pid: state(pid) for pid in call["pids"]}
+        heirs = deputy_looks.heirs() if "X" in states.values() else {}
+        states |= {pid: state(heir) for pid, heir in heirs.items() if states.get(pid) == "X"}
+        self.engine.succeed(call, states="".join(states[pid] for pid in call["pids"]), wakes=True)

@@ -17,6 +17,7 @@ from omcore.pods.shim.carried import listings, socket_names, tcp
 from omcore.pods.shim.carried.descriptors import proc_files
 from omcore.pods.shim.carried.kind import WholeJob
 from omcore.pods.shim.carried.memory import library_numbers, vdso
+from omcore.pods.shim.carried.proc_view import deputy_looks
 from omcore.pods.shim.failures import Refused
 from omcore.pods.shim.lifecycle import groups
 from omcore.pods.shim.lifecycle.criu import Criu, CriuRun
@@ -36,7 +37,17 @@ if TYPE_CHECKING:
     from typing import Any
 
     from omcore.pods.protocol import Call, RestoreCall
+    from omcore.pods.shim.forwarding.server import Server
     from omcore.pods.shim.transaction import Repair
+    from omcore.pods.shim.trapped.calls import TrappedCalls
+
+
+def load_worker_code() -> tuple[type[Server], type[TrappedCalls]]:
+    """Import what only the pod of a worker needs.  It would add 5 % to the memory of every shim that starts a job."""
+    from omcore.pods.shim.forwarding.server import Server
+    from omcore.pods.shim.trapped.calls import TrappedCalls
+
+    return Server, TrappedCalls
 
 
 class Restorer:
@@ -138,7 +149,8 @@ class Restorer:
         work.pid = self._start_restore(work.saved, work.images)
 
     def _serve_worker(self, saved: dict[str, Any]) -> None:
-        self._job.forwarder.begin(saved["worker"], saved["root"])
+        server, _ = load_worker_code()
+        self._job.forwarder.begin(saved["worker"], lambda given: server(saved["worker"], saved["root"], *given).serve())
         if not self._hardening.userns:
             note_mounts()
 
@@ -289,6 +301,23 @@ class Restorer:
         if job.forwarder.pid and job.tracer.wanted:
             raise Unfit(*TRACED_WORKER)
         job.forwarder.wrap(worker, [task.pid for task in found])
+        if worker.get("trapped"):
+            _, trapped_calls = load_worker_code()
+            self._trap_calls(work.undo, trapped_calls(worker["trapped"], job.root, relay, job.forwarder), found)
+        deputy_looks.show_all(job.root, found)
+
+    def _trap_calls(self, restore: Transaction, trapped: TrappedCalls, found: list[processes.Task]) -> None:
+        def forget() -> None:
+            self._job.tracer.trapped = self._job.leftovers.outlive = None
+            trapped.close()
+
+        restore.on_rollback("its trapped calls", forget)
+        try:
+            trapped.install([task.pid for task in found if not task.ended])
+        except ptrace.SeizeError as error:
+            raise ValueError(f"its calls cannot be trapped: {error}") from error
+        self._job.tracer.trapped = trapped
+        self._job.leftovers.outlive = trapped.outlive
 
     def _unusable(self, text: str, hint: str) -> Refused:
         """Return the refusal of a restored copy.  After a trial restore, it rolls the move back."""

@@ -40,7 +40,7 @@ class HeldJob:
         until = time.monotonic() + _HOLDS_S
         while True:
             if self._traced:
-                self._job.tracer.take(processes.pids)
+                self._take_traced()
             else:
                 self._own.take(_not_stopped, _HOLDS_S)
                 _pass_on_ends()
@@ -54,6 +54,14 @@ class HeldJob:
             self.release()
             time.sleep(_PAUSE_S)
             self.waits = Waits(processes.pids(), self._job.clock(), self.waits.lasting())
+
+    def _take_traced(self) -> None:
+        try:
+            self._job.tracer.take(processes.pids)
+        except SeizeError as error:
+            if self._job.forwarder.pid:
+                raise Refused.for_now("it waits for an answer from its job") from error
+            raise
 
     def _is_changing(self, held: tuple[int, int]) -> bool:
         thread, pid = held

@@ -6,7 +6,7 @@ import os
 
 from omcore.host.linux import syscalls
 from omcore.pods.shim.failures import Refused
-from omcore.pods.shim.forwarding import places, server
+from omcore.pods.shim.forwarding import commands, places
 from omcore.pods.shim.forwarding.memory import worker_memory
 from omcore.pods.shim.lifecycle.engine import Engine
 from omcore.pods.shim.lifecycle.freezer import Freezer
@@ -23,6 +23,7 @@ class WorkerCalls:
 
     def __init__(self, job: Job, engine: Engine, freezer: Freezer, userns: bool) -> None:
         self._forwarder, self._pages = job.forwarder, job.pages
+        self._tracer = job.tracer
         self._engine, self._freezer, self._userns = engine, freezer, userns
 
     def connect(self, call: Call) -> None:
@@ -35,11 +36,14 @@ class WorkerCalls:
 
     def need(self, call: Call) -> None:
         """Report whether the worker is blocked in a system call that can only be made on its job's node."""
-        self._engine.succeed(call, **self._forwarder.ask(server.NEED))
+        own = self._tracer.trapped.recall.need() if self._tracer.trapped else {}
+        self._engine.succeed(call, **own or self._forwarder.ask(commands.NEED))
 
     def waive(self, call: WaiveCall) -> None:
         """Let system calls that cannot be forwarded run here, instead of waiting for a move to the job's node."""
-        self._forwarder.ask(server.WAIVE_ALL if call["vital"] else server.WAIVE)
+        self._forwarder.ask(commands.WAIVE_ALL if call["vital"] else commands.WAIVE)
+        if self._tracer.trapped:
+            self._tracer.trapped.recall.waive(call["vital"])
         self._engine.succeed(call)
 
     def borrow(self, call: BorrowCall) -> None:
@@ -49,7 +53,7 @@ class WorkerCalls:
             handed = syscalls.receive_fds(stream.fileno(), places.MOST_DESCRIPTORS)
         try:
             if not self._forwarder.places.lender:
-                self._freezer.change_worker(lambda pids: self._forwarder.places.take(call["lender"], handed, pids))
+                self._freezer.change_worker(lambda pids: self._forwarder.borrow(call["lender"], handed, pids))
                 if self._forwarder.pages:
                     worker_memory.say(self._forwarder.places.link, worker_memory.HERE)
         finally:

@@ -1,9 +1,10 @@
-"""The pod's PID 1 as the tracer of a running job.  It does two things.
+"""The pod's PID 1 as the tracer of a running job.  It does three things.
 
 On a processor that lacks instructions which the job has met elsewhere, it keeps a thread in front of an instruction
-that faults, until the engine has moved the job.  Under `--processor common` it answers CPUID.
+that faults, until the engine has moved the job.  Under `--processor common` it answers CPUID.  And it serves the
+trapped calls of a worker (`trapped/`).
 
-Either fault would kill an untraced thread.  So the job passes from the tracer to CRIU and back only while it is
+Each of these would fail in an untraced thread.  So the job passes from the tracer to CRIU and back only while it is
 stopped: by `hand_over` and `take_over`.
 """
 
@@ -24,16 +25,20 @@ from omcore.pods.shim.carried.agent import Agent
 from omcore.pods.shim.processor import debuggers, instructions, loader
 from omcore.pods.shim.processor.actions import Actions
 from omcore.pods.shim.processor.woken_calls import WokenCalls
+from omcore.pods.shim.trapped.caller import IS_POSTPONED, RUNS_TO_ITS_END, WAITS
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
+    from omcore.pods.shim.trapped.calls import TrappedCalls
+
 _X86 = ptrace.MACHINES["x86_64"]
 _OPTIONS = 0x3F  # PTRACE_O_TRACESYSGOOD, FORK, VFORK, CLONE, EXEC and VFORKDONE
-_VFORK, _EXEC, _VFORK_DONE, _STOP = 2, 4, 5, 128
+_VFORK, _EXEC, _VFORK_DONE, _TRAPPED, _STOP = 2, 4, 5, 7, 128
 _SIGTRAP, _SYSTEM_CALL = 5, 0x85
 _PAUSE_S, _RETRY_S = 0.0001, 0.25
+_WORKER_STOPS_S = 8.0  # its calls in progress must be answered first
 _BORN, _EXECUTED, _ARRIVED = "born", "executed", "arrived"
 
 
@@ -43,6 +48,7 @@ class Tracer:
     def __init__(self, reap: Callable[[], None]) -> None:
         self.history: History | None = None
         self.catches = False  # instructions that this processor lacks
+        self.trapped: TrappedCalls | None = None
         self.traced: set[int] = set()
         self.threads: dict[int, int] = {}  # the process of each held thread
         self.stopped: dict[int, int] = {}  # the signal that has stopped a thread
@@ -64,7 +70,10 @@ class Tracer:
     @property
     def wanted(self) -> bool:
         """Whether the job is to be traced here."""
-        return self.catches or self._answers is not None
+        return self.catches or self._answers is not None or self.trapped is not None
+
+    def _must_not_trace(self, pid: int) -> bool:
+        return not self.trapped and bool(debuggers.why_untraceable(pid))
 
     def as_untraced(self, found: list[procfs.Stat]) -> list[procfs.Stat]:
         """Replace the state "t" that our tracing causes in these stat records with "T" or "R", and return them."""
@@ -80,7 +89,7 @@ class Tracer:
 
         A process that must not be traced, such as a debugger, is only resumed.
         """
-        if debuggers.why_untraceable(pid):
+        if self._must_not_trace(pid):
             for thread in threads if self._answers else ():  # we may have traced it until a dump that has failed
                 try:
                     _allow_cpuid(thread, True)
@@ -91,7 +100,7 @@ class Tracer:
         for thread in threads:
             try:
                 self._prepare(thread, _ARRIVED)
-                ptrace.set_options(thread, _OPTIONS)
+                ptrace.set_options(thread, self._options())
                 self.traced.add(thread)
             except SeizeError:
                 continue  # it was killed
@@ -112,7 +121,7 @@ class Tracer:
         for task in reversed(processes.leaves_first(processes.tasks())):
             if task.pid in self.traced or task.ended:
                 continue
-            if task.ppid in left_out or debuggers.why_untraceable(task.pid):
+            if task.ppid in left_out or self._must_not_trace(task.pid):
                 left_out.add(task.pid)
             elif task.pid in hold.threads or procfs.status_or_empty(task.pid).get("TracerPid") == "0":
                 free.append(task.pid)
@@ -155,7 +164,7 @@ class Tracer:
 
     def take(self, pids: Callable[[], Iterable[int]]) -> None:
         """Stop all traced threads until `release`, which must also be called after a SeizeError."""
-        self._holding, until = True, time.monotonic() + STOPS_S
+        self._holding, until = True, time.monotonic() + (_WORKER_STOPS_S if self.trapped else STOPS_S)
         self._retry()
         while True:
             for child in self.threads.keys() & self._vforks.values():  # its parent cannot stop before its exec()
@@ -168,6 +177,7 @@ class Tracer:
                 raise SeizeError(f"thread {running[0]} does not stop")
             time.sleep(_PAUSE_S)
             self._reap()
+            self.serve()
 
     def _ask_to_stop(self, thread: int) -> bool:
         if thread not in self._vforks.values():
@@ -201,10 +211,17 @@ class Tracer:
 
     # -- serving
 
+    def serve(self) -> None:
+        """Handle what has come for the trapped calls of a worker."""
+        for thread in self.trapped.serve() if self.trapped else ():
+            self._resume(thread)
+
     def hears(self, thread: int, status: int) -> bool:
         """Handle a wait status; return True if it was a stop that concerns only the tracer."""
         if not os.WIFSTOPPED(status):
             self._forget(thread)
+            if self.trapped:
+                self.trapped.ended(thread)
             return False
         if thread not in self.traced:
             if not ptrace.newborn(status):
@@ -215,10 +232,15 @@ class Tracer:
         try:
             if event == _STOP:
                 self._paused(thread, status)
+            elif event == _TRAPPED and self.trapped:
+                self._enters(thread, self.trapped.enters(thread, self._holding))
             elif event:
                 self._event(thread, event)
             elif number != _SYSTEM_CALL:
                 self._signal(thread, number)
+            elif self.trapped:
+                self.trapped.leaves(thread)
+                self._resume(thread)
             elif self._holding or loader.has_asked_processor(thread):
                 self._resume(thread)
             else:
@@ -226,14 +248,34 @@ class Tracer:
         except (SeizeError, OSError) as error:  # as a rule it was killed
             if procfs.state(thread) == "t":
                 _log(error)
-                _reset_options(thread)
-                ptrace.let_on(thread, status)
+                self._reset_options(thread)
+                ptrace.let_on(thread, status & 0xFF if number == _SYSTEM_CALL else status)
         return True
 
+    def _enters(self, thread: int, verdict: int) -> None:
+        if verdict == RUNS_TO_ITS_END:
+            ptrace.to_next_call(thread)
+        elif verdict == IS_POSTPONED and not self._holding:
+            self._stranded.add(thread)
+            self._retry_at = self._retry_at or time.monotonic() + _RETRY_S
+        elif verdict != WAITS:
+            self._resume(thread)
+
+    def _options(self) -> int:
+        return _OPTIONS | (ptrace.O_TRACE_SECCOMP if self.trapped else 0)
+
+    def _reset_options(self, thread: int) -> None:
+        """Set the ptrace options again; an `Agent` may have replaced them."""
+        try:
+            ptrace.set_options(thread, self._options())
+        except SeizeError:
+            return  # it has ended
+
     def _resume(self, thread: int, signal: int = 0) -> None:
-        if thread in self._new or (self._holding and thread not in self._vforks.values()):
+        wanted = thread in self._new or (self.trapped and self.trapped.wants_stop(thread))
+        if wanted or (self._holding and thread not in self._vforks.values()):
             _interrupt(thread)
-        _reset_options(thread)
+        self._reset_options(thread)
         ptrace.go_on(thread, signal)
 
     def _event(self, thread: int, event: int) -> None:
@@ -244,11 +286,14 @@ class Tracer:
         elif event == _EXEC:
             for old in (thread, ptrace.message(thread)):  # the thread takes the ID of its process
                 self._forget(old)
-            if debuggers.why_untraceable(thread):
+                if self.trapped:
+                    self.trapped.forget_call(old)
+            if self._must_not_trace(thread):
                 ptrace.let_go(thread)
                 return
             self.traced.add(thread)
-            self._new[thread] = _EXECUTED
+            if not self.trapped:
+                self._new[thread] = _EXECUTED
             if self._answers and self._answers.spare_loader(thread):
                 ptrace.to_next_call(thread)
                 return
@@ -258,6 +303,8 @@ class Tracer:
         was_stopped, number = self.stopped.pop(thread, 0), os.WSTOPSIG(status)
         if number != _SIGTRAP:
             self.stopped[thread] = number
+        if self.trapped and self._serve_pause(thread, self.trapped):
+            return
         if how := self._new.pop(thread, ""):
             if self._prepare(thread, how):  # its calls for us may have hidden a stop, or the end of one
                 _interrupt(thread)
@@ -265,7 +312,7 @@ class Tracer:
                 return
         elif not (self._holding or was_stopped or thread in self.stopped):
             self._calls.mend(thread)
-            _reset_options(thread)
+            self._reset_options(thread)
         if not self._holding:
             ptrace.let_on(thread, status)
         elif any(map(instructions.is_refusal, ptrace.waiting(thread, own=True))):  # it must not stay for CRIU
@@ -274,8 +321,24 @@ class Tracer:
         else:
             self.threads[thread] = int(procfs.status(thread)["Tgid"])
 
+    def _serve_pause(self, thread: int, trapped: TrappedCalls) -> bool:
+        """Do what a worker's thread was stopped for; True if it has been resumed."""
+        trapped.restart(thread)
+        if trapped.gives_up(thread):
+            self._calls.mend(thread)
+            self._forget(thread)
+            ptrace.let_go(thread)
+        elif trapped.speeds_up(thread):  # its calls for us may have hidden a stop
+            _interrupt(thread)
+            self._resume(thread)
+        else:
+            return False
+        return True
+
     def _prepare(self, thread: int, how: str) -> bool:
         """Set up CPUID faulting and record signal actions for a newly traced thread; True if calls were injected."""
+        if self.trapped:
+            return False
         arms = self._answers is not None and how != _BORN  # CRIU and exec() clear the flag, a new thread inherits it
         try:
             if arms:
@@ -285,7 +348,10 @@ class Tracer:
             return True
 
     def _signal(self, thread: int, number: int) -> None:
-        if number in (instructions.SIGILL, instructions.SIGSEGV) and instructions.is_refusal(ptrace.signal_of(thread)):
+        if self.trapped:
+            self.trapped.restart(thread)
+        faults = () if self.trapped else (instructions.SIGILL, instructions.SIGSEGV)
+        if number in faults and instructions.is_refusal(ptrace.signal_of(thread)):
             self._fault(thread, number)
         else:
             self._resume(thread, 0 if self._calls.mend(thread, number) else number)
@@ -310,12 +376,14 @@ class Tracer:
             self._resume(thread)
 
     def tick(self) -> int | None:
-        """Retry threads stuck at a missing instruction, so that they get signals; return ms until the next retry."""
-        if not (self._retry_at and self.history):
+        """Retry threads that wait for another node, so that they get signals; return ms until the next retry."""
+        if not self._retry_at:
             return None
         if (now := time.monotonic()) >= self._retry_at:
             if not self._stranded:
-                self.history.waits_at, self._retry_at = 0, 0.0
+                self._retry_at = 0.0
+                if self.history:
+                    self.history.waits_at = 0
                 return None
             self._retry_at = now + _RETRY_S
             self._retry()
@@ -329,14 +397,6 @@ class Tracer:
 def _interrupt(thread: int) -> None:
     try:
         ptrace.interrupt(thread)
-    except SeizeError:
-        return  # it has ended
-
-
-def _reset_options(thread: int) -> None:
-    """Set the ptrace options again; an `Agent` may have replaced them to suspend a seccomp filter."""
-    try:
-        ptrace.set_options(thread, _OPTIONS)
     except SeizeError:
         return  # it has ended
 

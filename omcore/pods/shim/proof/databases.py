@@ -18,6 +18,13 @@ _LOCKED_BYTES = ("1073741824", "1073741825", "1073741826")  # where SQLite's loc
 _ENDINGS = (".sqlite", ".sqlite3", ".db")
 
 
+def has_log(path: str) -> bool:
+    """Return whether a regular file is a database in WAL mode; raises OSError."""
+    with open(os.open(path, os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC), "rb", buffering=0) as file:
+        header = file.read(_VERSION_AT + 1)
+    return header.startswith(_MAGIC) and header.endswith(_WAL_VERSION)
+
+
 def journal(pid: int, fd: int, path: str, size: int, locks: str) -> str:
     """Return ROLLBACK or WAL if this regular file is a database that the process may write to; else "".
 

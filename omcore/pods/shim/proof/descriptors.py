@@ -20,7 +20,7 @@ from omcore.pods.shim.scratch.state import ACLS, attributes_of
 Facts = dict[str, str]
 
 _NUMBERED = ("pipe:[", "socket:[")
-_OURS = "/run/omview/"  # such as what `carried/stat_files.py` shows in place of /proc/PID/stat
+_OURS = "/run/omview/"  # such as what `carried/proc_view/stat_files.py` shows in place of /proc/PID/stat
 _GET_PIPE_SIZE, _GET_SEALS = 1032, 1034
 _OF_COUNTERS = ("eventfd-count", eventfd.FIELD)
 _UNDEFINED_FLAGS = 0o100000 if os.uname().machine == "x86_64" else 0o400000  # O_LARGEFILE, which each open() adds

@@ -90,6 +90,12 @@ def _forwarded(one: Difference, _: Surroundings) -> bool:
         return False
     if one.kind == MAPPING:
         return one.new["file"] == SEMAPHORES or one.fact in ("file", "identity", "flag sh", "flag mw")
+    if one.old.get("type") == "c":  # its terminal
+        return one.fact not in ("existence", "flags", "close-on-exec flag")
+    if one.fact == "position":  # for these two, see forwarding/kept_files.py
+        return one.after == "0" and int(one.new["flags"], 8) & os.O_ACCMODE == os.O_WRONLY
+    if one.fact == "locks":
+        return not one.after and all("FLOCK" in lock for lock in one.before.split("; "))
     return one.fact in ("file", "type", "identity")
 
 
@@ -238,7 +244,7 @@ TABLE = (
         _stream,
     ),
     Expected(
-        "The pipes, semaphores and files in `/tmp` that a [worker](spread.md#workers) has",
+        "The pipes, semaphores, common logs, locked files and files in `/tmp` that a [worker](spread.md#workers) has",
         "They stay in its job, and files in its pod act as proxies.",
         _forwarded,
     ),

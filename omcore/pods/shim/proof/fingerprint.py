@@ -7,7 +7,7 @@ import zlib
 
 from omcore.cluster.protocol.frames import pack, unpack
 from omcore.host.linux import procfs
-from omcore.pods.shim import criu_images, vdso
+from omcore.pods.shim import criu_images, processes, vdso
 from omcore.pods.shim.proof import descriptors
 
 TYPE_CHECKING = False
@@ -116,6 +116,8 @@ def _describe(process: Process, task: procfs.Stat, pids: set[int]) -> None:
     blocked_by_all = -1
     for thread in procfs.threads(task.pid):
         status = procfs.status(f"{task.pid}/task/{thread}")
+        if "Seccomp" in status:
+            status["Seccomp"] = processes.seccomp_mode(thread, status)
         blocked = int(status["SigBlk"], 16)
         blocked_by_all &= blocked
         facts = process.threads[str(thread)] = {fact: status[row] for row, fact in _OF_THREAD.items() if row in status}

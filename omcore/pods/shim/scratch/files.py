@@ -19,6 +19,8 @@ if TYPE_CHECKING:
 PLACES = ("/tmp", "/var/tmp", "/dev/shm")
 RUN = "/run"
 """Each pod has a private /run, even at home."""
+LIVE = (*PLACES, "/run/lock", "/run/user")
+"""The directories of its job that a worker sees live."""
 DEPUTY, DEPUTIES_SOCKET = "/run/omview-deputy", "/run/omview-deputies"
 """The program of a job's deputies, which goes along, and the socket by which they reach this node's engine."""
 CALLS = "/run/omview-calls"

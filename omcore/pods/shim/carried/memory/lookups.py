@@ -8,6 +8,7 @@ wrong for nameless files.  So the call is trapped (`criu_calls.py`) and CRIU get
 
 CRIU holds all processes by then, so nothing changes in the meantime, and nothing is done to the job.  It also gets an
 edited /proc/PID/smaps where it would fail over the true one; see `system_v.py`, `unreadable.py` and `first_code.py`.
+And /proc/PID/status does not show it the seccomp filter of `trapped/`.
 """
 
 from __future__ import annotations
@@ -32,9 +33,11 @@ class Lookups:
     """Answers CRIU's file lookups during one dump of the tree below `root`.
 
     `every_key`: treat memory with a protection key as unreadable even in a process that seems to have a JIT compiler.
+    `trapped`: the tree has omview's own filter.
     """
 
-    def __init__(self, root: int, rootless: bool, every_key: bool) -> None:
+    def __init__(self, root: int, rootless: bool, every_key: bool, trapped: bool = False) -> None:
+        self._trapped = trapped
         self._root, self._rootless, self._every_key = root, rootless, every_key
         self._tree: list[int] = []
         self._disguised_files: dict[tuple[int, int], str] = {}
@@ -53,6 +56,8 @@ class Lookups:
                 self._link(call)
             elif (name := _text(call, 1)) == "smaps":
                 self._smaps(call)
+            elif name == "status" and self._trapped:
+                _hide_own_filter(call)
             elif "-" in name:
                 self._map_file(call, name)
         except (OSError, ValueError) as error:
@@ -108,10 +113,7 @@ class Lookups:
         if not starts and not code and not any(file.system_v for file in self._files.values()):
             return
         lines = [line if line[:1].isupper() else self._shown(pid, line, starts) for line in data.split(b"\n") if line]
-        with open(os.memfd_create("smaps"), "w+b") as file:
-            file.write(b"\n".join([*lines, b""]))
-            file.seek(0)
-            call.answer_with(file.fileno())
+        _answer_with_text(call, b"\n".join([*lines, b""]))
         self.disguised[pid], self.hidden_code[pid] = starts, {one.start for one in code}
 
     def _shown(self, pid: int, line: bytes, unreadable_starts: set[int]) -> bytes:
@@ -134,6 +136,23 @@ class Lookups:
         if name := nameless.name_of(os.stat(opened), os.path.dirname(os.readlink(opened)), self._tree):
             self.links[_text(call, 3).removeprefix(".")] = name
             call.answer(0)
+
+
+def _hide_own_filter(call: Call) -> None:
+    thread = _directory(call).rpartition("/")[2]
+    if (
+        thread.isdigit()
+        and int(thread) != call.pid
+        and b"\nSeccomp_filters:\t1\n" in (data := procfs.read(thread, "status"))
+    ):
+        _answer_with_text(call, data.replace(b"\nSeccomp:\t2\n", b"\nSeccomp:\t0\n"))
+
+
+def _answer_with_text(call: Call, text: bytes) -> None:
+    with open(os.memfd_create("edited"), "w+b") as file:
+        file.write(text)
+        file.seek(0)
+        call.answer_with(file.fileno())
 
 
 def _hand_over(call: Call, fd: int) -> None:

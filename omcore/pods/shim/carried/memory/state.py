@@ -38,15 +38,18 @@ class Memory:
         self._rootless = rootless
         self._lookups: Lookups | None = None
 
-    def lookups(self, root: int, found: list[processes.Task], thorough: bool) -> Callable[[Call], None] | None:
+    def lookups(
+        self, root: int, found: list[processes.Task], thorough: bool, trapped: bool = False
+    ) -> Callable[[Call], None] | None:
         """Return the handler for CRIU's trapped calls during the dump; None for most jobs, which need no trap.
 
         `thorough`: do not rely on a look at the running tree, which may change before CRIU stops it.
+        `trapped`: it has omview's own seccomp filter.
         """
         pids = [task.pid for task in found]
-        needed = self._rootless and (thorough or nameless.any_in(pids))
+        needed = trapped or (self._rootless and (thorough or nameless.any_in(pids)))
         if needed or (self._trap_helps(pids, thorough) and not filtered(found)):
-            self._lookups = Lookups(root, self._rootless, thorough)
+            self._lookups = Lookups(root, self._rootless, thorough, trapped)
         return self._lookups.serve if self._lookups else None
 
     def _trap_helps(self, pids: list[int], thorough: bool) -> bool:

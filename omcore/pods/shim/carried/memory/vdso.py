@@ -72,6 +72,7 @@ def step_out(pids: list[int]) -> None:
 
 def _step_process(vdso: Vdso) -> None:
     machine = ptrace.MACHINES["x86_64"]
+    trapped = os.path.exists(processes.TRAP_NOTE)
 
     def steps(thread: int) -> int:
         blocked = ptrace.mask(thread)
@@ -79,6 +80,9 @@ def _step_process(vdso: Vdso) -> None:
         try:
             until = time.monotonic() + _STEPS_S
             while time.monotonic() < until:
+                at = machine.get(ptrace.registers(thread, machine), "pc") if trapped else 0
+                if at and ptrace.word(thread, at).startswith(machine.call):
+                    break  # without its tracer the call would fail
                 ptrace.step(thread)
                 if ptrace.signalled(status := stops.arrive(thread)) and (
                     os.WSTOPSIG(status) != _SIGTRAP

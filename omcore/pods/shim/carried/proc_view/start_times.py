@@ -17,8 +17,9 @@ import time
 from omcore.host.linux import procfs, syscalls
 from omcore.host.linux.ptrace import SeizeError
 from omcore.pods.shim import criu_images, in_child
-from omcore.pods.shim.carried import clocks, stat_files
+from omcore.pods.shim.carried import clocks
 from omcore.pods.shim.carried.kind import Kind, Tree
+from omcore.pods.shim.carried.proc_view import stat_files
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -82,8 +83,11 @@ def kept(pids: list[int]) -> bool:
 
 def look(root: int, pids: list[int]) -> dict[str, Any]:
     """Return the start times as these stopped processes see them, for relay.img.  Raises OSError."""
-    if not kept(pids):
-        return {}
+    return as_seen(root, pids) if kept(pids) else {}
+
+
+def as_seen(root: int, pids: list[int]) -> dict[str, Any]:
+    """Return the boot time and these processes' start times, by the clocks of the process `root`.  Raises OSError."""
 
     def read() -> dict[str, Any]:
         with open("/proc/stat", "rb") as file:

@@ -1,0 +1,1 @@
+"""What a job reads in /proc where the kernel would tell it something else than before a move."""
