@@ -25,7 +25,7 @@ def sentence(reason: Staying) -> str:
 def story(view: ClusterView, job: JobView) -> Iterator[str]:
     """Yield a line for each part that has left a job, and for each reason why other processes stay."""
     for part in view.jobs:
-        if part.part_of == job.id:
+        if part.part_of == job.id and part.moves:
             yield f"{part.name} has left its job, and runs on {node_name(view, part.node)}."
     for reason in job.staying:
         pids = ", ".join(str(pid) for pid, _ in reason.pids[:_MOST_PIDS]) + " and more" * (
