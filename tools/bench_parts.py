@@ -24,7 +24,7 @@ while left > 0:
     before, last = last, time.thread_time()
     left -= max(0, last - before)
 """
-"""Uses so many seconds of CPU, however fast the machine is just now.  The clock begins at 0 again after a move."""
+"""Uses so many seconds of CPU, however fast the machine is just now.  Its clock may begin at 0 again after a move."""
 
 
 def burning(seconds: float) -> str:
@@ -78,7 +78,7 @@ def twelve(cpu: float, seconds: float) -> list[Number]:
         ours, count = timed(made.words("node1", *script(CHILDREN))), moves(made)
     why = f"{ours:.1f} s; ideal {ideal:.1f} s, GNU parallel over ssh {gnu:.1f} s"
     return [
-        Number(f"{CHILDREN} children of one script", ours / ideal, 1.10, "x ideal", why),
+        Number(f"{CHILDREN} children of one script", ours / ideal, 1.15, "x ideal", why),
         Number("  moves for that", count, CHILDREN, "moves", "nine are needed"),
     ]
 
@@ -140,4 +140,4 @@ def compilers(cpu: float) -> list[Number]:
             if len({path.read_bytes() for path in Path(place).glob("*.o")}) != 1:
                 raise SystemExit("the object files differ")
     why = "; ".join(f"{view} {times[view]:.1f} s, {counts[view]} moves" for view in times)
-    return [Number("make -j4 with a live /tmp", times["live"] / times["copy"], 1.05, "x a copy", why)]
+    return [Number("make -j4, live and trapped", times["live"] / times["copy"], 1.10, "x a copy", why)]

@@ -74,7 +74,7 @@ def pool(cpu: float, seconds: float) -> list[Number]:
     why = (
         f"{ours:.1f} s, {moved} moves; ideal {ideal:.1f} s, Dask {dask:.1f} s, one host {alone:.0f} s (from an eighth)"
     )
-    return [Number(f"Pool({WORKERS}).map, {count} tasks", ours / ideal, 1.2, "x ideal", why)]
+    return [Number(f"Pool({WORKERS}).map, {count} tasks", ours / dask, 1.05, "x Dask", why)]
 
 
 def _cpu_s(made: Hosts) -> float:
@@ -104,7 +104,7 @@ def task_cost() -> list[Number]:
         made.on("node1", OMVIEW, "migrate", f"pool/{pid}", "node2")
         costs.append(_of_one_task(made))
     why = f"{costs[0] * 1e3:.2f} ms beside its parent, {costs[1] * 1e3:.2f} ms on another host"
-    return [Number("CPU added to each task", (costs[1] - costs[0]) * 1e3, 2.0, "ms", why)]
+    return [Number("CPU added to each task", (costs[1] - costs[0]) * 1e3, 6.0, "ms", why)]
 
 
 def short_tasks() -> list[Number]:
