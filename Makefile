@@ -13,7 +13,7 @@ PYTEST := $(BIN)/python -m pytest -n 3 --dist loadgroup --durations=8
 SLURM := slurmctld slurmd sbatch=slurm-client munged=munge
 FAST_TESTS := $(addprefix tests/,core cli view snapshots contract sim test_rules.py test_mechanisms.py test_attack_cases.py)
 
-.PHONY: help venv apt criu demo test-fast test test-all compile-tests check docs test-install format bench bench-migrate bench-balance bench-spread bench-checkpoint bench-queue bench-caches bench-gossip bench-net bench-net-home test-net-home bench-loss bench-keys fuzz monkey test-guards test-suites test-generated test-kinds test-arm test-kernels test-machines test-processors test-slurm chaos deputy screenshots build clean
+.PHONY: help venv apt criu demo test-fast test test-all compile-tests check docs test-install format bench bench-migrate bench-balance bench-spread bench-checkpoint bench-queue bench-caches bench-gossip bench-net bench-net-home test-net-home bench-loss bench-keys fuzz monkey test-guards test-suites test-generated test-kinds test-workloads test-arm test-kernels test-machines test-processors test-slurm chaos deputy screenshots build clean
 
 help: ## List the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## /{printf "  make %-13s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -119,6 +119,10 @@ test-kinds: venv apt criu ## Move programs that people run, as root and as a use
 	@$(BIN)/python -m tools.kinds $(KINDS)
 	@[ -n "$(KINDS)" ] || $(MAKE) test-suites
 	@[ -n "$(KINDS)" ] || { bash tools/apt.sh parallel snakemake g++ ninja=ninja-build; $(BIN)/python -m pytest tests/e2e/test_spread.py tests/e2e/test_cached.py; }
+
+test-workloads: venv apt criu ## 23 ordinary parallel programs under automatic balancing, one at a time
+	@bash tools/apt.sh g++ parallel ffmpeg snakemake googletest libparallel-forkmanager-perl r-cran-future.apply $(addprefix python3-,distributed h5py optuna pandas pytest-xdist sklearn torch tqdm)
+	@OMVIEW_TEST_WORKLOADS=1 $(BIN)/python -m pytest tests/e2e/test_balanced.py -k ordinary
 
 test-generated: venv apt criu ## Random programs, plainly and moved, must do the same: MINUTES=60 AS=games SEEDS=1-20 EVENTS=resumes
 	@$(BIN)/python -m tests.generated $(if $(EVENTS),--events $(EVENTS)) $(if $(MINUTES),--minutes $(MINUTES)) $(if $(AS),--user $(AS)) $(if $(SEEDS),--seeds $(SEEDS))
