@@ -47,7 +47,17 @@ async def test_it_is_as_on_one_machine(work, ash, birch, scene):
 
 @pytest.mark.long
 @pytest.mark.parametrize(
-    "scene", ["signals_all_the_time", "clocks", "hot_clock", "kept_lock", "inherited_log", "seeks_in_output", "looks"]
+    "scene",
+    [
+        "background",
+        "signals_all_the_time",
+        "clocks",
+        "hot_clock",
+        "kept_lock",
+        "inherited_log",
+        "seeks_in_output",
+        "looks",
+    ],
 )
 async def test_also_after_both_have_moved_on(work, ash, birch, scene):
     await meet(ash, birch)

@@ -196,7 +196,7 @@ static void begin_to_outlive(struct slot *s) {
     for (int i = 0; i < SLOTS; i++)
         while (slots[i].busy) { cancel(&slots[i]); rest(1); }
     leaving = s;
-    call(SIGNAL_THREAD, me, me, CANCEL_SIGNAL, 0, 0);
+    call(SIGNAL_THREAD, me, me, SIGPIPE_, 0, 0);  /* after a move, its signalfd lacks the C library's signals */
     call(END_THREAD, 0, 0, 0, 0, 0);
 }
 
@@ -245,7 +245,7 @@ static void serve_line(__attribute__((unused)) struct slot *none) {
 The shim knows that one by our PID in the place of its usage.  */
 static int outlives(int signal) {
     struct slot *s = leaving;
-    if (!s || signal != CANCEL_SIGNAL) return 0;
+    if (!s || signal != SIGPIPE_) return 0;
     lock();
     dismiss_witness();
     witness = 0;
