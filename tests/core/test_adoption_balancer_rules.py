@@ -46,7 +46,8 @@ def test_a_worker_leaves_if_its_tasks_are_long_and_small() -> None:
 
     assert why_stays(replace(PLAIN, worker=True, like_parent=True, traffic_bytes=1 << 30), (), 1.0) == ""
     assert [of_tasks(seconds) for seconds in (0.001, 0.02, 0.05, 1.0)] == [TALKS, TALKS, "", ""]
-    assert "reads and writes" in of_tasks(0.1, size=1 << 20)
+    assert of_tasks(0.1, size=1 << 20) == ""  # as those of GridSearchCV
+    assert "reads and writes" in of_tasks(0.1, size=4 << 20)
     assert of_tasks(1.0, unrest=0.5) == TALKS
 
 

@@ -187,7 +187,7 @@ def test_files_that_wait_are_shown_hold_up_a_drain_and_are_kept_after_kill(clust
     """They are a part's, and the engine of the node where its parent runs is down."""
     go = cluster.shared / "go-waits"
     script = f"(echo $BASHPID; until [ -e {go} ]; do sleep 0.1; done; echo result >/tmp/waits; exit 5); echo status $?"
-    job, pid = started(cluster, "waits", script)
+    job, pid = started(cluster, "waits", f"OMVIEW_TMP=copy exec bash -c '{script}'")
     part = f"waits/{pid}"
     cluster.migrate(part, "node2")
     cluster.migrate("waits", "node3")
