@@ -159,6 +159,10 @@ async def test_a_power_failure_repeats_only_the_task_whose_files_it_destroys():
         run = RunSpec((), str(lab.shared), ("PATH=/usr/bin:/bin",), on="node2", queue=Resources(0, 1 << 20))
         job = (await home.ask(lambda client: client.submit(run, commands))).job
         await until(lambda: len(lines(lab.shared / "log")) == 3)
+        async with asyncio.timeout(WAIT_S), await home.ready() as client:
+            async for view in client.snapshots():  # a start that is still unanswered is repeated, and counts once
+                if sum(bool(one.pid) for one in view.jobs) == 3:
+                    break
         home.link(False)
         async with asyncio.timeout(WAIT_S), await node.ready() as client:
             async for view in client.snapshots():
@@ -173,9 +177,9 @@ async def test_a_power_failure_repeats_only_the_task_whose_files_it_destroys():
         home.link(True)
         async with asyncio.timeout(2 * WAIT_S), await home.ready() as client:
             await client.wait(job)
+            assert sorted(lines(lab.shared / "log")) == ["nfs", "plain", "tmp", "tmp"]
+            assert lines(home.root / "tmp/result") == ["kept"]
             assert [(task.status, task.runs) async for task in client.tasks(job)] == [(0, 2), (3, 1), (0, 1)]
             for number in (1, 2, 3):
                 assert (await client.task_output(job, number)).streams[0] == (0, b"%d\n" % number)
-        assert sorted(lines(lab.shared / "log")) == ["nfs", "plain", "tmp", "tmp"]
-        assert lines(home.root / "tmp/result") == ["kept"]
         await until(lambda: not stored())
