@@ -238,7 +238,7 @@ def watches_before(monkeypatch, owner, method, pid, work):
 @pytest.mark.parametrize("by", ["you", "balancer"])
 async def test_a_late_loss_of_a_part(ash, birch, work, monkeypatch, by):
     await pair(ash, birch)
-    run = spec("sh", "-c", '"$@"; :', "sh", sys.executable, "-S", "-c", WATCHER, detach=True)
+    run = spec("sh", "-c", 'OMVIEW_TMP=copy "$@"; :', "sh", sys.executable, "-S", "-c", WATCHER, detach=True)
     whole = await attached(ash.client.run(replace(run, cwd=str(work))))
     await until((work / "up").exists)
     child = tree(ash.node.jobs.jobs.copies[whole].root_pid())[1]
