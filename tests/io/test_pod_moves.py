@@ -206,7 +206,7 @@ async def test_system_v_memory_queues_and_semaphores_go_along() -> None:
 
 
 async def test_a_terminal_program_hops_with_typed_ahead_input() -> None:
-    script = "stty -echo; sleep 0.3; kill -STOP $$; stty echo; read a; echo [$a]; read b; echo [$b]; stty size; exit 3"
+    script = "stty -echo; sleep 0.3; kill -STOP $$; read a; echo [$a]; read b; stty echo; echo [$b]; stty size; exit 3"
     async with home() as here:
         job = await here.start(["sh", "-c", script], tty=(0, 1, 2))
         await job.sink.until(lambda: job.sink.stopped == signal.SIGSTOP)
