@@ -156,7 +156,7 @@ async def test_a_pool_is_suspended_and_spreads_again(ash, birch, work, words):
         for _ in range(2):
             await ash.client.suspend(Suspend(made.id))
             assert not ash.node.jobs.jobs.roots()
-            await ash.client.resume(Resume(made.id, "home"))
+            await ash.client.resume(Resume(made.id, "home", as_is=True))  # other tests delete files in /dev/shm
             await asyncio.gather(*map(made.works_away, pids))
             for part in ash.node.jobs.jobs.parts_of(made.id):
                 await ash.client.migrate(part.id, "birch")
