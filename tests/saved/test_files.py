@@ -91,6 +91,7 @@ async def test_an_input_that_changed_but_kept_its_size_is_noticed(ash, work):
     assert await (await resume(ash, work / "job", put_back=True)).do("given.read()") == "old"
 
 
+@pytest.mark.xdist_group("saved-tmp")
 async def test_files_in_tmp_come_back_after_it_was_emptied(ash, work):
     with tempfile.TemporaryDirectory(prefix="of-saved-", dir="/tmp") as place:
         setup = f"os.chdir({place!r}); open('closed', 'w').write('a'); held = open('held', 'wb', 0); held.write(b'b')"
@@ -100,6 +101,7 @@ async def test_files_in_tmp_come_back_after_it_was_emptied(ash, work):
         assert contents(Path(place)) == {"closed": b"a", "held": b"bc"}
 
 
+@pytest.mark.xdist_group("saved-tmp")
 async def test_a_neighbours_deleted_file_in_tmp_stays_deleted(ash, work):
     job = await start(ash, work)
     with tempfile.NamedTemporaryFile(prefix="of-saved-", dir="/tmp", delete=False) as other:
@@ -110,6 +112,7 @@ async def test_a_neighbours_deleted_file_in_tmp_stays_deleted(ash, work):
     assert not os.access(other.name, os.F_OK)
 
 
+@pytest.mark.xdist_group("saved-tmp")
 async def test_a_save_in_tmp_does_not_hold_the_one_before(ash, work):
     job = await start(ash, work)
     with tempfile.TemporaryDirectory(prefix="of-saved-", dir="/tmp") as place:

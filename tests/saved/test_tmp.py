@@ -12,7 +12,8 @@ from omcore.errors import CheckpointFailed, Refused
 from omcore.pods.shim.scratch.files import PLACES
 from tests.saved.kit import contents, kill, resume, save, start
 
-pytestmark = pytest.mark.criu
+# One at a time: their names begin alike, so `put_back` in one of them could set aside the files of another.
+pytestmark = [pytest.mark.criu, pytest.mark.xdist_group("saved-tmp")]
 TOOLS = "put = lambda path, text: open(path, 'w').write(text)"
 
 
