@@ -331,8 +331,18 @@ def family():
 
 @operation("groups", traits="trapped")
 def parent():
-    """Whether the parent has its PID, and the first process is found by its own."""
-    return bool(ancestors) and os.getppid() == ancestors[-1] and os.kill(ancestors[0], 0) is None
+    """Whether the parent has its PID, and what the calls on the job's first process find by its own."""
+    if not ancestors:
+        return False
+    first = ancestors[0]
+    os.kill(first, 0)
+    call("sigqueue", first, 0, 0)
+    return [
+        os.getppid() == ancestors[-1],
+        os.getpgid(first) >= 0,
+        os.getsid(first) >= 0,
+        os.getpriority(os.PRIO_PROCESS, first),
+    ]
 
 
 @operation("ages", CHILD, weight=4)
