@@ -291,6 +291,15 @@ def interrupt(tid: int) -> None:
     ptrace(_INTERRUPT, tid)
 
 
+def try_interrupt(tid: int) -> bool:
+    """Ask a thread to stop; False if it has ended, or we do not trace it."""
+    try:
+        interrupt(tid)
+    except SeizeError:
+        return False
+    return True
+
+
 def set_options(tid: int, options: int) -> None:
     """Replace the options with which a stopped thread is traced; raises SeizeError."""
     ptrace(_SETOPTIONS, tid, 0, options)

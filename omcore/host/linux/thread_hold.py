@@ -182,13 +182,7 @@ def _has_arrived(thread: int) -> bool:
 
 def _interrupt_stray(thread: int) -> bool:
     """Interrupt a thread that we trace but do not hold, after an exec() or a timeout; return False for any other."""
-    if _has_arrived(thread):
-        return False  # another hold has it
-    try:
-        ptrace.interrupt(thread)
-    except SeizeError:
-        return False
-    return True
+    return not _has_arrived(thread) and ptrace.try_interrupt(thread)  # if it has arrived, another hold has it
 
 
 def _reap(thread: int) -> None:

@@ -181,7 +181,7 @@ class Tracer:
 
     def _ask_to_stop(self, thread: int) -> bool:
         if thread not in self._vforks.values():
-            _interrupt(thread)
+            ptrace.try_interrupt(thread)
         return procfs.state(thread) not in "ZX"
 
     def _unreported(self, pids: Iterable[int]) -> list[int]:
@@ -197,7 +197,7 @@ class Tracer:
 
     def _release(self, pid: int, threads: list[int]) -> None:
         for thread in sorted(threads, key=pid.__ne__):
-            _interrupt(thread)  # the next stop tells whether a signal has stopped its process
+            ptrace.try_interrupt(thread)  # the next stop tells whether a signal has stopped its process
             self._resume(thread)
             until = time.monotonic() + STOPS_S
             while thread == pid and len(threads) > 1 and has_signal_to_take(pid) and time.monotonic() < until:
@@ -274,7 +274,7 @@ class Tracer:
     def _resume(self, thread: int, signal: int = 0) -> None:
         wanted = thread in self._new or (self.trapped and self.trapped.wants_stop(thread))
         if wanted or (self._holding and thread not in self._vforks.values()):
-            _interrupt(thread)
+            ptrace.try_interrupt(thread)
         self._reset_options(thread)
         ptrace.go_on(thread, signal)
 
@@ -307,7 +307,7 @@ class Tracer:
             return
         if how := self._new.pop(thread, ""):
             if self._prepare(thread, how):  # its calls for us may have hidden a stop, or the end of one
-                _interrupt(thread)
+                ptrace.try_interrupt(thread)
                 self._resume(thread)
                 return
         elif not (self._holding or was_stopped or thread in self.stopped):
@@ -329,7 +329,7 @@ class Tracer:
             self._forget(thread)
             ptrace.let_go(thread)
         elif trapped.speeds_up(thread):  # its calls for us may have hidden a stop
-            _interrupt(thread)
+            ptrace.try_interrupt(thread)
             self._resume(thread)
         else:
             return False
@@ -392,13 +392,6 @@ class Tracer:
     def _retry(self) -> None:
         while self._stranded:
             self._resume(self._stranded.pop())
-
-
-def _interrupt(thread: int) -> None:
-    try:
-        ptrace.interrupt(thread)
-    except SeizeError:
-        return  # it has ended
 
 
 def _allow_cpuid(thread: int, allowed: bool) -> None:

@@ -201,7 +201,7 @@ class TrappedCalls:
 
     def _makes_way(self, caller: Caller) -> bool:
         threads = self._debugged.in_the_way(caller)
-        self._given_up.update(filter(_interrupt, threads))
+        self._given_up.update(filter(ptrace.try_interrupt, threads))
         return bool(threads)
 
     def _lock(self, caller: Caller) -> int:
@@ -236,14 +236,6 @@ class TrappedCalls:
             return  # it was killed
 
     def _prepare_restart(self, thread: int, code: int, request: int) -> None:
-        if _interrupt(thread):
+        if ptrace.try_interrupt(thread):
             self._restarts[thread] = code
         errands.send(self._forwarder.errands, errands.RESTART, request)
-
-
-def _interrupt(thread: int) -> bool:
-    try:
-        ptrace.interrupt(thread)
-    except ptrace.SeizeError:
-        return False  # it has ended
-    return True
