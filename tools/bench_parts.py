@@ -141,3 +141,31 @@ def compilers(cpu: float) -> list[Number]:
                 raise SystemExit("the object files differ")
     why = "; ".join(f"{view} {times[view]:.1f} s, {counts[view]} moves" for view in times)
     return [Number("make -j4, live and trapped", times["live"] / times["copy"], 1.10, "x a copy", why)]
+
+
+COMPUTES = """import os, time
+print(os.getpid(), flush=True)
+while os.uname().nodename == "node1":
+    time.sleep(0.1)
+times = []
+for _ in range(40):
+    began = time.perf_counter()
+    sum(n * n % 7 for n in range(1_000_000))
+    times.append(time.perf_counter() - began)
+print(min(times))
+"""
+
+
+def trapped(rounds: int = 4) -> list[Number]:
+    """The best time of a computing task in a part whose calls are trapped, and in one whose calls are not."""
+    times: dict[str, list[float]] = {"live": [], "copy": []}
+    with hosts(LAB, 2) as made:
+        for view in [*times] * rounds:
+            script = "env", f"OMVIEW_TMP={view}", "sh", "-c", '"$@"; :', "-", PYTHON, "-S", "-c", COMPUTES
+            words = made.words("node1", OMVIEW, "run", "--no-tty", "--name", view, "--", *script)
+            with subprocess.Popen(words, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE) as job:
+                assert job.stdout is not None
+                made.on("node1", OMVIEW, "migrate", f"{view}/{int(job.stdout.readline())}", "node2")
+                times[view].append(float(job.stdout.read()))
+    live, copy = map(min, times.values())
+    return [Number("a computing task, trapped", live / copy, 1.02, "x untrapped", f"{live:.4f} s and {copy:.4f} s")]

@@ -7,7 +7,7 @@ drained, and one whose jobs want more memory than its control group allows must 
 kills one.  First of all: what balancing itself costs a node.
 
 bench_spread.py [cost] [eight] [nine] [drain] [usher] [twelve] [leaving] [short] [make] [pool] [task] [tiny]
-    [matrix] [--cpu CORES] [--work SECONDS]
+    [trapped] [matrix] [--cpu CORES] [--work SECONDS]
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from tools.balancer_cost import own_cost
 from tools.benchlab import HERE, OMVIEW, PYTHON, Hosts, Number, compile_all, hosts, wait_for
 
 LAB = "bench-spread"
-PARTS = "cost eight nine drain usher twelve leaving short make pool task tiny matrix"
+PARTS = "cost eight nine drain usher twelve leaving short make trapped pool task tiny matrix"
 HOSTS = 4
 BURN = "import sys\nfor n in range(int(sys.argv[1])): pass"
 CALIBRATE = 3_000_000
@@ -183,6 +183,8 @@ def main() -> int:
                 found = bench_parts.short()
             case "make":
                 found = bench_parts.compilers(asked.cpu)
+            case "trapped":
+                found = bench_parts.trapped()
             case "matrix":
                 found = [bench_shared_memory.product(asked.cpu, side) for side in bench_shared_memory.SIDES]
             case "pool":
