@@ -98,7 +98,7 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     suspend_for_memory: bool = False
     """When memory runs out, suspend a job of this node; resume it when it fits again."""
     adopt: Annotated[str, Meta(pattern="^(manual|auto)$")] = "manual"
-    """With `auto`, root's engine also balances programs that nobody started as jobs."""
+    """With `auto`, the engine also balances programs that nobody started as jobs."""
     adopt_users: Users = ()
     """The users whose programs are adopted automatically."""
     adopt_programs: tuple[str, ...] = ()

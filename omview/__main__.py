@@ -11,6 +11,11 @@ from omcore.common import startup
 def main() -> None:
     """Entry point of the console script."""
     startup.loading()
+    if sys.argv[1:] == ["shell", "--start"]:  # each new shell waits for this
+        from omcore.adoption.yama.start_up import code
+
+        os.write(1, os.fsencode(code()))
+        os._exit(0)
     startup.own_libraries_first()
     startup.any_locale()
     from omview.cli.errors import run_reporting_errors

@@ -490,7 +490,7 @@ class DemoClient(Client):
         self.calls.append(("processes", nodes))
         asked = nodes or tuple(each.number for each in self.shown.nodes)
         yield ProcDelta(asked, tuple(proc for proc in self.procs if proc.key.node in asked), full=True)
-        while True:
+        while not once:
             delta = await self.deltas.get()
             if delta is None:
                 raise EngineUnreachable("the list broke")
@@ -533,6 +533,12 @@ class DemoClient(Client):
 
     async def net(self) -> NetView:
         return NetView(1, self.shown.nodes[0].name, (), "off", 1.0, (), 0, 64, 0, 256, 0)
+
+    async def adopt_at(self, key: ProcKey, to: str) -> MoveResult:
+        return await self.adopt(key.pid, to)
+
+    async def plan_process_at(self, key: ProcKey) -> MovePlan:
+        return await self.plan_process(key.pid)
 
     async def adopt(
         self, pid: int, to: str, files: Files | None = None, container: bool = False, allow_unknown: bool = False

@@ -30,7 +30,8 @@ ALL_HAVE = {
         O_TMPFILE O_TRUNC O_WRONLY POSIX_SPAWN_DUP2 PRIO_PROCESS P_PID R_OK SCHED_RESET_ON_FORK SEEK_CUR SEEK_DATA
         SEEK_END SEEK_HOLE SEEK_SET SPLICE_F_NONBLOCK ST_RDONLY WCONTINUED WCOREDUMP WEXITED WEXITSTATUS WIFCONTINUED
         WIFEXITED WIFSIGNALED WIFSTOPPED WNOHANG WNOWAIT WSTOPPED WSTOPSIG WTERMSIG WUNTRACED W_OK X_OK _exit access
-        chdir chmod chown close confstr cpu_count defpath devnull dup dup2 environ execv execve execvp execvpe fchdir
+        chdir chmod chown close closerange
+        confstr cpu_count defpath devnull dup dup2 environ execv execve execvp execvpe fchdir
         fchmod fchown fdatasync fdopen fork fsdecode fsencode fspath fstat fstatvfs fsync ftruncate get_blocking
         get_exec_path get_inheritable get_terminal_size getcwd getegid geteuid getgid getgrouplist getgroups getpgid
         getpgrp getpid getppid getpriority getsid getuid getxattr isatty kill killpg lchown link listdir listxattr lseek

@@ -41,7 +41,7 @@ FRONT_END_MAY = tuple(
     for name in """__version__ client config errors language requests setup types cluster.protocol scheduling.sim
     common.audit common.paths common.remedies common.ssh common.startup common.stored common.text
     engine.agentless engine.allocation_engine engine.launch engine.replace_engine
-    common.exit_status host.linux host.processor host.users scheduling.failing_nodes""".split()
+    common.exit_status host.linux host.processor host.users scheduling.failing_nodes adoption.yama""".split()
 )
 BANNED_MODULES = {"pickle", "marshal", "shelve", "dill", "cloudpickle"}
 BANNED_CALLS = {"eval", "exec", "recv_pyobj", "send_pyobj", "system", "popen", "getoutput", "getstatusoutput"}

@@ -1,7 +1,7 @@
 """Adoption: a running process becomes a job, and a deputy takes over its PID.
 
     look      check the safety rules, what CRIU can save and what the destination lacks; changes nothing
-    freeze    freeze the process tree in a cgroup (version 2), which holds even if CRIU dies, and save it
+    freeze    hold the process tree (`hold.py`), check it again, and save it
     restore   restore a stopped copy in a pod on the same node
     replace   one execve() in the old process is the commit: a failure before it rolls everything back
 
@@ -19,27 +19,26 @@ import random
 import secrets
 import shutil
 import signal
-import subprocess
-import sys
 import time
-from pathlib import Path
+from collections.abc import AsyncIterator
 
-import msgspec
-
-from omcore.adoption import image, shared_ports
+from omcore.adoption import pod_image
+from omcore.adoption.cgroup_hold import CgroupHold
 from omcore.adoption.deputy_program import OURS, Program, program_for
 from omcore.adoption.deputy_registry import Adopted, DeputyRegistry, is_deputy_in_place
-from omcore.adoption.rules import LOCKED, Adopter, guard
-from omcore.adoption.steps import Inspection, Save, Saved, save, stand
+from omcore.adoption.hold import Hold, Look
+from omcore.adoption.ptrace_hold import PtraceHold
+from omcore.adoption.rules import LOCKED, Adopter, guard, notes
+from omcore.adoption.steps import Inspection, stand
+from omcore.adoption.yama import permission
 from omcore.cluster.protocol.codec import pack as pack_wire
-from omcore.cluster.protocol.frames import pack, unpack
 from omcore.cluster.protocol.messages import CheckNeeds, Examined, NeedsChecked
 from omcore.cluster.protocol.requests import Migrate
 from omcore.common import faults
 from omcore.common.text import clean
 from omcore.errors import NEEDS_CRIU, CheckpointFailed, NotMovable, OmError, PodError, Refused, UsageError
-from omcore.host.forking.client import STANDALONE
-from omcore.host.linux import freezer
+from omcore.host.linux import freezer, procfs
+from omcore.host.linux.kernel import yama
 from omcore.host.linux.proc import TICKS_PER_S
 from omcore.host.linux.user_name import user_name
 from omcore.host.users.accounts import account_of_process
@@ -52,34 +51,20 @@ from omcore.jobs.start import shown_command
 from omcore.jobs.store import Meta, new_job_id
 from omcore.moves.driver.migrate import Migrator
 from omcore.moves.driver.node_checks import no_way_back
-from omcore.moves.driver.preflight import Preflight, PreflightResult
+from omcore.moves.driver.preflight import Preflight
+from omcore.moves.files import scratch
 from omcore.moves.preflight.obstacles import first_obstacle
 from omcore.moves.preflight.surroundings import Surroundings
 from omcore.moves.preflight.survey import group_path, machine_spaces
 from omcore.moves.state_machine.records import FIRST, first_record
-from omcore.pods.shim.carried import interrupted_calls
 from omcore.types import Account, Check, Files, JobId, JobWishes, MovePlan, MoveResult, NodeId, replace
 
-SEIZE_S, ASK_S, SETTLE_S = 60.0, 10.0, 0.5
+ASK_S, SETTLE_S = 10.0, 0.5
 UNASKED_MOVES = 3  # per hour, for a program that the balancer adopted
 UNLOCKED_S, LOCK_PAUSE_S = 5.0, 0.03
 """How long to wait for a moment in which a program holds no file lock, and how long it runs between checks."""
 _ELSEWHERE_ONLY = "stdio_file"  # a loss only on a node that has another file of that name
-
-
-class Look(msgspec.Struct, frozen=True):
-    """The result of inspecting a process before its adoption."""
-
-    account: Account | None  # its owner, unless that is the engine's own user
-    standing: Surroundings
-    looked: PreflightResult
-    checks: tuple[Check, ...]
-    waits: interrupted_calls.Seen = ()
-
-    @property
-    def fatal(self) -> Check | None:
-        """The first check that forbids the adoption, if any."""
-        return first_obstacle(self.checks)
+_OF_THE_HOLD = ("stopped", "traced")
 
 
 class Adoptions:
@@ -91,30 +76,50 @@ class Adoptions:
         self._preflight = preflight
         self._migrator = migrator
         self._context = jobs.context
-        self._busy: set[int] = set()
         self._programs: dict[int, Program | None] = {}
-        self._in_progress: set[asyncio.Task[tuple[HomeJob, MoveResult]]] = set()
+        self._in_progress: dict[int, asyncio.Task[tuple[HomeJob, MoveResult]]] = {}
 
     # -- looking
 
-    async def look(self, pid: int, container: bool = False, asker: int = 0) -> Look:
-        """Run the adoption rules and the usual preflight checks on a process, without changing it."""
+    async def look(self, pid: int, container: bool = False, asker: int = 0, permitted: bool = False) -> Look:
+        """Run the adoption rules and the usual preflight checks on a process, without changing it.
+
+        Where Yama keeps us out, and we are not `permitted` by its ancestor, only its surroundings are checked.
+        """
         if not 0 < pid < 1 << 31:
             raise UsageError(f"There is no process {pid}.")
         account = await asyncio.to_thread(account_of_process, pid) if self._jobs.permissions.system else None
-        inspection = await self._inspect(pid, account)
+        inspection = await self._inspect(pid, account, from_outside=bool(_scope()) and not permitted)
         surroundings, seen = inspection.standing, inspection.seen
-        refusals = tuple(guard(surroundings, await self._adopter(account, asker), container))
+        refusals = tuple(guard(surroundings, await self._adopter(pid, account, asker), container))
         if seen is None:
             raise UsageError(f"{refusals[-1].text}.", refusals[-1].hint)
         looked = self._preflight.answered(seen)
-        return Look(account, surroundings, looked, (*refusals, *inspection.checks, *looked.checks), inspection.waits)
+        checks = (*refusals, *inspection.checks, *looked.checks)
+        noted = () if first_obstacle(checks, allow_unknown=True) else notes(surroundings)
+        return Look(account, surroundings, looked, (*noted, *checks), inspection.waits)
 
-    async def _inspect(self, pid: int, account: Account | None) -> Inspection:
-        question = replace(await self._preflight.question(pid), spaces=machine_spaces())
+    @contextlib.asynccontextmanager
+    async def _close_look(self, pid: int, container: bool, asker: int) -> AsyncIterator[tuple[Look, int]]:
+        """Check all of a process.  Also yields the connection to its ancestor if Yama requires one, or else -1."""
+        look = await self.look(pid, container, asker)
+        if not _scope() or look.fatal:
+            yield look, -1
+            return
+        try:
+            line = await asyncio.to_thread(permission.ask, pid)
+        except OSError as error:
+            text = f"{_name(look.standing)} cannot be traced: {error.strerror or 'omview-shell does not answer'}."
+            raise Refused(text, "Try again, or start it with: omview run COMMAND") from error
+        with line:
+            yield await self.look(pid, container, asker, permitted=True), line.fileno()
+
+    async def _inspect(self, pid: int, account: Account | None, from_outside: bool = False) -> Inspection:
+        question = await self._preflight.question(pid)
+        question = replace(question, spaces=machine_spaces(), rootless=os.geteuid() != 0, from_outside=from_outside)
         return await self._jobs.permissions.as_user(account).do(stand, question)
 
-    async def _adopter(self, account: Account | None, asker: int) -> Adopter:
+    async def _adopter(self, pid: int, account: Account | None, asker: int) -> Adopter:
         return Adopter(
             pid=os.getpid(),
             uid=os.geteuid(),
@@ -126,6 +131,9 @@ class Adoptions:
             asker=asker,
             system=self._jobs.permissions.system,
             has_deputy=await self.program(account) is not None,
+            scope=(scope := _scope()),
+            has_ancestor=scope == 1 and bool(permission.ancestor_of(pid)),
+            groups=(os.getgid(), *os.getgroups()),
         )
 
     async def program(self, account: Account | None) -> Program | None:
@@ -140,8 +148,8 @@ class Adoptions:
 
     async def plan(self, pid: int, container: bool = False, asker: int = 0) -> MovePlan:
         """Return the plan for adopting and moving a process, without changing it."""
-        look = await self.look(pid, container, asker)
-        looked = look.looked
+        async with self._close_look(pid, container, asker) as (look, _):
+            looked = look.looked
         load = self._jobs.host.runnable(pid) / self._context.sample.cores
         needs = pack_wire(looked.needs)
         examined = Examined(looked.movable, look.checks, needs, looked.rss_bytes, load, looked.tasks)
@@ -152,7 +160,8 @@ class Adoptions:
     async def _check_destination(self, look: Look, dest: NodeId, files: Files, unasked: bool) -> None:
         """Raise Refused if the destination cannot run the process."""
         name = self._context.cluster.name(dest)
-        question = CheckNeeds(pack_wire(look.looked.needs), "", files, source=self._context.me)
+        places = await asyncio.to_thread(scratch.places)
+        question = CheckNeeds(pack_wire(look.looked.needs), "", files, source=self._context.me, places=places)
         answer = await self._context.ask(dest, question, NeedsChecked, ASK_S)
         fatal = first_obstacle((*answer.checks, *no_way_back(self._context, None, dest)), unasked=unasked)
         if fatal is not None:
@@ -180,27 +189,29 @@ class Adoptions:
         If only the subsequent move fails, the process remains a job at home.
         """
         dest = self._context.me if to == "home" else self._context.cluster.find(to)
-        if pid in self._busy:
+        if pid in self._in_progress:
             raise Refused(f"Process {pid} is being adopted already.", "Wait a moment: omview jobs")
-        self._busy.add(pid)
-        try:
-            look = await self.look(pid, container, asker)
-            if start and look.standing.start != start:
-                raise UsageError(f"Process {pid} has ended.")
-            if (fatal := first_obstacle(look.checks, allow_unknown, bool(unasked))) is not None:
-                raise NotMovable(
-                    f"{_name(look.standing)} cannot be adopted: {fatal.text}.", fatal.hint, code=fatal.error_code
-                )
-            check_policy(self._jobs, files or "check")
-            if dest != self._context.me:
-                await self._check_destination(look, dest, files or "check", bool(unasked))
-            # The caller may disconnect at any moment, which must not leave an adoption half done.
-            work = asyncio.create_task(self._adopt_or_raise(look, files or "check", unasked, allow_unknown))
-            self._in_progress.add(work)
-            work.add_done_callback(self._in_progress.discard)
-            home, result = await asyncio.shield(work)
-        finally:
-            self._busy.discard(pid)
+
+        async def check_and_adopt() -> tuple[HomeJob, MoveResult]:
+            async with self._close_look(pid, container, asker) as (look, ancestor):
+                name = _name(look.standing)
+                if start and look.standing.start != start:
+                    raise UsageError(f"Process {pid} has ended.")
+                if (fatal := first_obstacle(look.checks, allow_unknown, bool(unasked))) is not None:
+                    raise NotMovable(f"{name} cannot be adopted: {fatal.text}.", fatal.hint, code=fatal.error_code)
+                check_policy(self._jobs, files or "check")
+                if dest != self._context.me:
+                    await self._check_destination(look, dest, files or "check", bool(unasked))
+                try:
+                    return await self._adopt(look, ancestor, files or "check", unasked, allow_unknown)
+                except OSError as error:
+                    text = f"{name} cannot be adopted: {error.strerror or error}."
+                    raise PodError(text, "It keeps running unchanged.") from error
+
+        # The caller may disconnect at any moment, which must not leave an adoption half done.
+        work = self._in_progress[pid] = asyncio.create_task(check_and_adopt())
+        work.add_done_callback(lambda _: self._in_progress.pop(pid))
+        home, result = await asyncio.shield(work)
         if dest == self._context.me:
             return result
         try:
@@ -212,34 +223,23 @@ class Adoptions:
         both = (result.freeze_s or 0.0) + (moved.freeze_s or 0.0)
         return _with_losses_of(result, replace(moved, freeze_s=both, total_s=result.total_s + moved.total_s))
 
-    async def _adopt_or_raise(
-        self, look: Look, files: Files, unasked: JobId | None, allow_unknown: bool
-    ) -> tuple[HomeJob, MoveResult]:
-        try:
-            return await self._adopt(look, files, unasked, allow_unknown)
-        except OSError as error:
-            text = f"{_name(look.standing)} cannot be adopted: {error.strerror or error}."
-            raise PodError(text, "It keeps running unchanged.") from error
-
     async def settle(self) -> None:
         """Wait at shutdown until the adoptions in progress have finished or rolled back."""
         if self._in_progress:
-            await asyncio.wait(self._in_progress, timeout=DUMP_S)
+            await asyncio.wait(self._in_progress.values(), timeout=DUMP_S)
 
     async def _adopt(
-        self, look: Look, files: Files, unasked: JobId | None, allow_unknown: bool
+        self, look: Look, ancestor: int, files: Files, unasked: JobId | None, allow_unknown: bool
     ) -> tuple[HomeJob, MoveResult]:
         jobs, surroundings, account, began = self._jobs, look.standing, look.account, self._context.now()
-        uid = account.uid if account else 0
-        refuse_job(jobs, uid)
+        refuse_job(jobs, surroundings.uids[0])
         job, token = unasked or new_job_id(), secrets.token_bytes(16)
         record = first_record(job, self._context.me, token)
         images = jobs.records.images(job, FIRST)
         program = await self.program(account)
         assert program is not None  # otherwise a check would have failed
-        place = await asyncio.to_thread(freezer.place_below, surroundings.pid, job, uid)
-        cgroups = freezer.procs_files(list(surroundings.pids))
-        adopted = Adopted(surroundings.pid, surroundings.start, str(place), cgroups, boot=jobs.incarnation.decode())
+        hold = self._hold(job, look, ancestor)
+        adopted = await hold.recorded(Adopted(surroundings.pid, surroundings.start, boot=jobs.incarnation.decode()))
         meta = replace(
             self._meta(job, surroundings, files), wishes=JobWishes(moves_hour=UNASKED_MOVES if unasked else -1)
         )
@@ -247,7 +247,8 @@ class Adoptions:
             undo.callback(jobs.homes_store.forget, job)
             self._deputies.write(job, adopted)  # first, or a crash would leave orphaned files
             jobs.homes_store.save(meta)
-            replacer = await self._start_replacer(undo)
+            await hold.start()
+            undo.push_async_callback(hold.end, False)
             home = jobs.new_home(meta, self._context.me, token)
             undo.callback(jobs.forget_home, home)
             copy = jobs.new_copy(job, undo)
@@ -255,19 +256,15 @@ class Adoptions:
             undo.push_async_callback(copy.give_up, record)
             undo.callback(shutil.rmtree, images, ignore_errors=True)
             await copy.pod_options.images(FIRST)
-            undo.push_async_callback(asyncio.to_thread, freezer.scatter, place, adopted.back)
-            frozen_at = self._context.now()
-            surroundings, losses = await self._freeze(place, look, allow_unknown, bool(unasked))
-            saved = await self._save(images, surroundings, place, look)
-            if saved.shared:
-                undo.push_async_callback(self._jobs.permissions.as_user(account).do, shared_ports.keep, saved.shared)
+            surroundings, losses = await self._freeze(hold, look, allow_unknown, bool(unasked))
+            size = await hold.save(surroundings)
 
             async def replace_it() -> None:
                 faults.point("source.adopt.armed")
                 try:
-                    await self._replace(replacer, surroundings, place, adopted, job, program)
+                    await self._replace(hold, surroundings, job, program)
                 except asyncio.CancelledError:
-                    if _has_committed(replacer, surroundings, job):
+                    if _has_committed(hold.tracer, surroundings, job):
                         undo.pop_all()  # the next engine resumes the copy
                     raise
                 undo.pop_all()  # this is the commit
@@ -275,8 +272,8 @@ class Adoptions:
                 faults.point("source.adopt.execed")
 
             await copy.adopt(images, record, replace_it)
-        frozen_s = self._context.now() - frozen_at
-        freezer.remove(place)
+        frozen_s = self._context.now() - hold.frozen_at
+        await hold.end(replaced=True)
         await asyncio.to_thread(shutil.rmtree, images, True)
         home.launched()
         jobs.events.runs(job)
@@ -285,7 +282,7 @@ class Adoptions:
         by = {"by": "balancer", "user": meta.user} if unasked else {}
         self._context.audit.note("adopted", job=job, pid=surroundings.pid, program=home.meta.name, **by)
         self._context.changed()
-        result = MoveResult(job, name, name, True, frozen_s, self._context.now() - began, saved.image_bytes)
+        result = MoveResult(job, name, name, True, frozen_s, self._context.now() - began, size)
         texts, codes = tuple(check.text for check in losses), tuple(check.code for check in losses)
         return home, replace(result, losses=texts, loss_codes=codes)
 
@@ -305,100 +302,67 @@ class Adoptions:
             files=files,
         )
 
-    async def _start_replacer(self, undo: contextlib.AsyncExitStack) -> asyncio.subprocess.Process:
-        """Start `replace_program.py`, which installs the deputy, early enough to keep its startup out of the freeze."""
-        words = (sys.executable, "-I", "-S", str(STANDALONE), "adoption.replace_program")
-        replacer = await asyncio.create_subprocess_exec(
-            *words, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL
-        )
+    def _hold(self, job: JobId, look: Look, ancestor: int) -> Hold:
+        if (criu := self._jobs.criu) is None:
+            raise CheckpointFailed("There is no CRIU here.", "omview doctor --fix", code=NEEDS_CRIU)
+        if os.geteuid() == 0:
+            return CgroupHold(self._jobs, criu, job, look)
+        return PtraceHold(self._jobs, criu, job, look, ancestor)
 
-        async def end() -> None:
-            if replacer.returncode is None:
-                assert replacer.stdin is not None
-                replacer.stdin.close()  # it exits if it has no task, and otherwise finishes the task
-                await replacer.wait()
-
-        undo.push_async_callback(end)
-        return replacer
-
-    async def _freeze(
-        self, place: Path, look: Look, allow_unknown: bool, unasked: bool
-    ) -> tuple[Surroundings, list[Check]]:
-        """Freeze the process tree, and return its surroundings and losses now; raises Refused if it must stay."""
-        surroundings, account = look.standing, look.account
-        back, until = freezer.procs_files(list(surroundings.pids)), self._context.now() + UNLOCKED_S
+    async def _freeze_without_lock(self, hold: Hold, look: Look) -> Inspection:
+        """Freeze a program at a moment when it holds no file lock, and inspect it; raises Refused."""
+        lock, until = _lock(look.checks), self._context.now() + UNLOCKED_S * self._context.patience()
         while True:
-            try:
-                await asyncio.to_thread(freezer.gather, place, surroundings.pid, account.uid if account else 0)
-            except OSError as error:
-                raise CheckpointFailed(f"It cannot be frozen: {error.strerror}.") from error
-            inspection = await self._inspect(surroundings.pid, account)
-            lock = next((check for check in inspection.checks if check.code == LOCKED), None)
-            if lock is None:
-                break
-            if self._context.now() > until:
-                name = _name(surroundings)
+            if frozen := hold.is_cheap or lock is None:
+                await hold.freeze()
+            inspection = await self._inspect(look.standing.pid, look.account)
+            if (lock := _lock(inspection.checks)) is None and frozen:
+                return inspection
+            if lock is not None and self._context.now() > until:
+                name = _name(look.standing)
                 text = f"{name} cannot be adopted: it holds a lock all the time, so its copy cannot take it."
                 raise Refused(text, lock.hint)
-            await asyncio.to_thread(freezer.scatter, place, back)
+            if frozen:
+                await hold.thaw()
             # Its sleep runs out while it is frozen, so equal pauses would meet the same point of its cycle each time.
             await asyncio.sleep(random.uniform(0, 2 * LOCK_PAUSE_S))
+
+    async def _freeze(
+        self, hold: Hold, look: Look, allow_unknown: bool, unasked: bool
+    ) -> tuple[Surroundings, list[Check]]:
+        """Freeze the process tree, and return its surroundings and losses now; raises Refused if it must stay."""
+        surroundings, inspection = look.standing, await self._freeze_without_lock(hold, look)
+        faults.point("source.adopt.held")
         now = inspection.standing
         if not now.alive or _fixed_facts(now) != _fixed_facts(surroundings):
             raise Refused(f"{_name(surroundings)} has just changed what it is connected to.", "Try again.")
         checks = (*inspection.checks, *(inspection.seen.checks if inspection.seen else ()))
+        if isinstance(hold, PtraceHold):
+            checks = tuple(check for check in checks if check.code not in _OF_THE_HOLD)
         if (fatal := first_obstacle(checks, allow_unknown, unasked)) is not None:
             raise Refused(
                 f"{_name(surroundings)} cannot be adopted now: {fatal.text}.", fatal.hint, code=fatal.error_code
             )
         return now, [check for check in checks if check.loss and check.code != _ELSEWHERE_ONLY]
 
-    async def _save(self, images: Path, surroundings: Surroundings, place: Path, look: Look) -> Saved:
-        account = look.account
-        if self._jobs.criu is None:
-            raise CheckpointFailed("There is no CRIU here.", "omview doctor --fix", code=NEEDS_CRIU)
-        probes = str(self._jobs.records.user_directory(account) / "adopting") if account else ""
-        history = look.looked.needs.processor.history
-        question = Save(self._jobs.criu, surroundings, str(images), str(place), probes, look.waits, history)
-        return await self._jobs.permissions.as_user(account).do(save, question)
-
-    async def _replace(
-        self,
-        replacer: asyncio.subprocess.Process,
-        surroundings: Surroundings,
-        place: Path,
-        adopted: Adopted,
-        job: JobId,
-        program: Program,
-    ) -> None:
+    async def _replace(self, hold: Hold, surroundings: Surroundings, job: JobId, program: Program) -> None:
         """Replace the program with its deputy.  Raises CheckpointFailed if the program is still there."""
         digits = "".join(map(str, surroundings.tty_fds)), "".join(map(str, surroundings.pipe_fds))
-        front = "front" if image.front_group(surroundings) else "behind"
+        front = "front" if pod_image.front_group(procfs.stats(surroundings.pids)) else "behind"
         words = (*program.words, str(self._deputies.socket), job, *digits, front)
-        task = {
-            "root": surroundings.pid,
-            "uid": surroundings.uids[0],
-            "pids": list(surroundings.pids),
-            "freeze": str(place / "cgroup.freeze"),
-            "path": os.fsencode(program.interpreter),
-            "argv": [os.fsencode(word) for word in words],
-            "env": [b"LC_ALL=C.UTF-8", b"PATH=/usr/bin:/bin"],
-            "signals": image.signals(self._jobs.records.images(job, FIRST), surroundings.pid),
-            "cgroups": [path for pid, path in adopted.back if pid == surroundings.pid],
-        }
-        said = b""
-        try:
-            async with asyncio.timeout(SEIZE_S):
-                said, _ = await replacer.communicate(pack(task))
-        except (TimeoutError, ConnectionError):
-            pass
-        # Trust what the kernel shows, whatever happened to the replacer.
-        if await asyncio.to_thread(_has_committed, replacer, surroundings, job):
-            return
-        problem = "no reason was given"
-        with contextlib.suppress(ValueError, KeyError, TypeError):
-            problem = unpack(said)["problem"]
-        raise CheckpointFailed(f"No deputy can be put in its place: {clean(str(problem), 200)}.")
+        problem = await hold.replace(surroundings, [*map(os.fsencode, words)]) or "no reason was given"
+        # Trust what the kernel shows, whatever happened to the tracer.
+        if not await asyncio.to_thread(_has_committed, hold.tracer, surroundings, job):
+            raise CheckpointFailed(f"No deputy can be put in its place: {clean(problem, 200)}.")
+
+
+def _scope() -> int:
+    """Return the scope of Yama, where that applies to this engine."""
+    return yama.scope() if os.geteuid() else 0
+
+
+def _lock(checks: tuple[Check, ...]) -> Check | None:
+    return next((check for check in checks if check.code == LOCKED), None)
 
 
 def _with_losses_of(adoption: MoveResult, move: MoveResult) -> MoveResult:
@@ -409,7 +373,7 @@ def _with_losses_of(adoption: MoveResult, move: MoveResult) -> MoveResult:
 
 
 def _has_committed(replacer: asyncio.subprocess.Process, surroundings: Surroundings, job: JobId) -> bool:
-    """Kill the `replace_program.py` process, then return whether the program has become its deputy.  Blocking."""
+    """Kill the process that replaces a program, then return whether the program has become its deputy.  Blocking."""
     if replacer.returncode is None:
         with contextlib.suppress(ProcessLookupError):
             os.kill(replacer.pid, signal.SIGKILL)  # the kernel lets go of what it held

@@ -9,6 +9,7 @@ import os
 from collections.abc import Iterable
 
 from omcore.adoption.part_rules import shares_input
+from omcore.adoption.rules import manager_of
 from omcore.config import Config
 from omcore.moves.preflight.obstacles import first_obstacle
 from omcore.moves.preflight.surroundings import Surroundings
@@ -26,7 +27,6 @@ PIECE_BYTES, WITH_DATA_BELOW = 64 << 10, 0.2
 MOST_UNREST = 0.15
 TALKS = "its tasks are too short: it would wait for its job more than a tenth of the time"
 NO_POOL = "it shares pipes, sockets or semaphores with its job, and is not a worker of a pool"
-_BATCH = ("slurm", "condor", "pbs", "torque", "lsf", "sge")
 
 
 def why_stays(surroundings: Surroundings, checks: Iterable[Check], cpu_s: float) -> str:
@@ -42,13 +42,13 @@ def why_stays(surroundings: Surroundings, checks: Iterable[Check], cpu_s: float)
     return ""
 
 
-def why_worker_stays(transfers: int, size: int, cpu_s: float, unrest: float) -> str:
+def why_worker_stays(transfers: int, size: int, cpu_s: float, unrest: float, locks: bool = True) -> str:
     """Return why a worker must stay, comparing its reads and writes (count, bytes) with its CPU time; "" if it may go.
 
-    `unrest`: the activity of its semaphores, as measured by `moves/preflight/workers.py`.
+    `unrest`: the activity of its semaphores, as measured by `moves/preflight/workers.py`.  `locks`: it has any.
     """
     pieces = size // PIECE_BYTES
-    tasks_s = CALLS_FOR_EACH_TRANSFER * max(0, transfers - pieces) * CALL_S
+    tasks_s = (CALLS_FOR_EACH_TRANSFER if locks else 1) * max(0, transfers - pieces) * CALL_S
     if tasks_s > LEAVES_BELOW * cpu_s or unrest > MOST_UNREST:
         return TALKS
     too_much = tasks_s + pieces * CALL_S > WITH_DATA_BELOW * max(1.0, cpu_s)
@@ -69,11 +69,8 @@ def why_not_adopted(surroundings: Surroundings, config: Config, user: str, ordin
     """Return why the balancer must not adopt a program, or "".  The rules of `why_stays` apply as well."""
     if why := why_excluded(surroundings, config, user, ordinary):
         return why
-    groups = surroundings.group_path.split("/")
-    if "system.slice" in groups or any(one.endswith(".service") and not one.startswith("user@") for one in groups):
-        return "it belongs to a service"
-    if any(one.removeprefix("ht").startswith(_BATCH) for one in groups):
-        return "it belongs to a batch system"
+    if whose := manager_of(surroundings):
+        return f"it belongs to {whose}"
     if surroundings.nice < 0:
         return "somebody has raised its priority"
     if surroundings.sockets:

@@ -13,16 +13,20 @@ from collections.abc import Iterator
 import msgspec
 
 from omcore.common.text import clean
+from omcore.host.linux.kernel.yama import ANCESTOR, SETTING
 from omcore.host.linux.ptrace import MACHINES
 from omcore.moves.preflight.job_facts import Findings
 from omcore.moves.preflight.surroundings import Surroundings
 from omcore.types import Check
+from omcore.types.moves import AS_USERS_JOB
 
 LEAST_MEMORY = 256 << 20
 """The deputy's interpreter must start under the limits of the program it stands for."""
 _SSHD = ("sshd", "sshd-session", "sshd-auth")
-_OURS = ("omview-pod", "omview-deputy")
+_OURS = ("omview-pod", "omview-deputy", "omview-holder", ANCESTOR)
+_STOP_WITH_CHILD = ("su", "runuser", "sudo")
 _CONTAINERS = ("/docker", "/libpod", "/lxc", "/kubepods", "/machine.slice", "/containerd", "/crio")
+_BATCH = ("slurm", "condor", "pbs", "torque", "lsf", "sge")
 LOCKED = "lock"
 _AS_JOB = "Start it with: omview run COMMAND"
 _OR_AS_JOB = "start it with: omview run COMMAND"
@@ -42,6 +46,9 @@ class Adopter(msgspec.Struct, frozen=True):
     asker: int = 0  # the process that asked; 0: not known
     system: bool = False  # it is the engine for all users
     has_deputy: bool = True  # the process's owner can run one
+    scope: int = 0  # of Yama, where that applies to this engine
+    has_ancestor: bool = False  # the process descends from `omview shell`
+    groups: tuple[int, ...] = ()  # the primary one first
 
 
 def guard(surroundings: Surroundings, adopter: Adopter, container: bool = False) -> Iterator[Check]:
@@ -60,7 +67,7 @@ def guard(surroundings: Surroundings, adopter: Adopter, container: bool = False)
     if not surroundings.alive:
         yield Check.refusal("gone", f"There is no process {pid}", "PIDs are those of this machine.")
         return
-    if surroundings.session == pid and surroundings.tty:
+    if surroundings.tty and (surroundings.session == pid or (surroundings.parent == ANCESTOR and surroundings.eldest)):
         text = f"{who} leads the session of its terminal, as a login shell does: the whole login would move with it"
         yield Check.refusal("session_leader", text, "Name a program that was started in it.")
     yield from _infrastructure(surroundings, adopter, who)
@@ -93,14 +100,54 @@ def _owner(surroundings: Surroundings, adopter: Adopter, who: str) -> Iterator[C
     elif not adopter.system and owner != adopter.uid:
         text = f"{who} is a program of {_user(owner)}, and this engine is that of {_user(adopter.uid)}"
         yield Check.refusal("other_user", text, "The engine for all users adopts it: omview serve --system")
+    elif adopter.uid != 0:
+        yield from _without_root(surroundings, adopter, who)
     if not adopter.has_deputy:
         text = f"{_user(owner)} cannot run Python here, which the deputy needs"
         yield Check.refusal("no_python", text, "Install the system package python3.")
 
 
+def _without_root(surroundings: Surroundings, adopter: Adopter, who: str) -> Iterator[Check]:
+    if adopter.scope == 1 and not adopter.has_ancestor:
+        text = f"This machine lets only its ancestors trace {who} ({SETTING} is 1)"
+        yield Check.refusal("yama", text, "To allow it for programs that you start later, run: omview shell")
+    if (surroundings.gid,) != adopter.groups[:1] or not set(surroundings.groups) <= set(adopter.groups):
+        text = f"{who} has other groups than this engine, and would lose them"
+        yield Check.refusal("groups", text, "In a shell with the same groups, run: omview serve --restart")
+    watches = surroundings.parent_session == surroundings.session or surroundings.parent in _STOP_WITH_CHILD
+    if surroundings.parent_closed and surroundings.ppid > 1 and watches:
+        text = f"Its parent, {clean(surroundings.parent, 40)}, cannot be traced, and would see {who} stop"
+        yield Check.refusal("parent", text, "Name one of its children, or " + _OR_AS_JOB)
+
+
+def parent_to_hold(surroundings: Surroundings) -> int:
+    """Return the parent from which a program's stop must be hidden; 0 if it only takes in orphans, or is closed."""
+    return 0 if surroundings.parent_closed or surroundings.parent in (ANCESTOR, "systemd") else surroundings.ppid
+
+
+def manager_of(surroundings: Surroundings) -> str:
+    """Return "a service" or "a batch system" if a program runs in the control group of one, else ""."""
+    groups = surroundings.group_path.split("/")
+    if "system.slice" in groups or any(one.endswith(".service") and not one.startswith("user@") for one in groups):
+        return "a service"
+    return "a batch system" if any(one.removeprefix("ht").startswith(_BATCH) for one in groups) else ""
+
+
+def notes(surroundings: Surroundings) -> Iterator[Check]:
+    """Yield what the user should know before a program becomes a job."""
+    if any(surroundings.uids):
+        yield Check.warning("as_job", AS_USERS_JOB)
+    if not surroundings.tty and (whose := manager_of(surroundings)):
+        yield Check.warning("service", f"It belongs to {whose}, which will see only its deputy")
+
+
 def _engine_obstacles(adopter: Adopter) -> Iterator[tuple[str, str, str]]:
-    if adopter.uid != 0:
-        yield "no_root", "Only an engine run by root can adopt a running process", _AS_JOB
+    if adopter.scope > 1:
+        yield (
+            "no_root",
+            f"This machine lets no user trace a program ({SETTING} is {adopter.scope})",
+            "Ask its administrator.",
+        )
     if adopter.arch not in MACHINES:
         known = " and ".join(sorted(MACHINES))
         yield "arch", f"On {clean(adopter.arch, 20)} nothing can be put in a program's place: only on {known}", _AS_JOB
@@ -109,7 +156,7 @@ def _engine_obstacles(adopter: Adopter) -> Iterator[tuple[str, str, str]]:
     if adopter.uid == 0 and adopter.lacks:
         text = f"This engine lacks {' and '.join(adopter.lacks)}, which adoption needs"
         yield "no_capability", text, "An engine that root starts manually has them: omview serve --daemon"
-    elif adopter.no_freezer:
+    elif adopter.uid == 0 and adopter.no_freezer:
         yield "no_freezer", f"It cannot be frozen: {adopter.no_freezer}", _AS_JOB
 
 

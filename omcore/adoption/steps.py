@@ -23,6 +23,8 @@ from omcore.moves.preflight import live_tmp, relayed_sockets, workers
 from omcore.moves.preflight.connections import neighbours, stdin_at_eof
 from omcore.moves.preflight.descriptors import READS_KEYS
 from omcore.moves.preflight.findings import examine
+from omcore.moves.preflight.job_facts import Findings
+from omcore.moves.preflight.needs import needs_of
 from omcore.moves.preflight.shared_objects import WITH_STATE, add_shared_objects
 from omcore.moves.preflight.steps import Look, Seen, judged
 from omcore.moves.preflight.surroundings import End, Surroundings
@@ -31,7 +33,7 @@ from omcore.pods.shim import failures
 from omcore.pods.shim.carried import interrupted_calls
 from omcore.pods.shim.criu_images import log_of
 from omcore.pods.shim.exec import CRIU_ENVIRONMENT
-from omcore.types import Check, replace
+from omcore.types import Check, Movable, replace
 
 
 class Inspection(msgspec.Struct, frozen=True):
@@ -60,16 +62,23 @@ def stand(question: Look) -> Inspection:
     surroundings = look_at(question.pid, question.spaces, question.part)
     if question.pid == 1 or surroundings.kernel or not surroundings.alive:
         return Inspection(surroundings)
+    if question.from_outside:
+        return _from_outside(surroundings, question)
     if question.workers and surroundings.sockets:
         surroundings.relayed = relayed_sockets.find(surroundings.pids, neighbours(question.pid, True))
     if question.paging:
         paged_memory.note(surroundings)
-    surroundings.worker = question.workers and needs_forwarding(
-        surroundings, workers.shares_semaphores(surroundings.pids)
-    )
+    surroundings.semaphores = question.workers and workers.shares_semaphores(surroundings.pids)
+    surroundings.worker = question.workers and needs_forwarding(surroundings, surroundings.semaphores)
     if not question.part:
         return _inspection(surroundings, question)
     return _with(_with_live_tmp_or_copy(surroundings, question), *own_positions.checks(surroundings))
+
+
+def _from_outside(surroundings: Surroundings, question: Look) -> Inspection:
+    nothing = Findings(question.pid, name=surroundings.name, arch=os.uname().machine)
+    seen = Seen(Movable.YES, (), needs_of(nothing, question.criu, question.machine), 0, len(surroundings.pids))
+    return Inspection(surroundings, tuple(replaceable(surroundings, nothing)), seen)
 
 
 def _with_live_tmp_or_copy(surroundings: Surroundings, question: Look) -> Inspection:
@@ -95,7 +104,11 @@ def _with(inspection: Inspection, *checks: Check) -> Inspection:
 
 def _inspection(surroundings: Surroundings, question: Look) -> Inspection:
     findings = examine(
-        question.pid, worker=surroundings.worker, relayed=surroundings.relayed, regions=surroundings.regions
+        question.pid,
+        worker=surroundings.worker,
+        relayed=surroundings.relayed,
+        regions=surroundings.regions,
+        rootless=question.rootless,
     )
     of_trapping = trapping.prepare(surroundings, findings, question.traps) if surroundings.worker else []
     forwards_streams = surroundings.worker and not surroundings.for_files

@@ -339,6 +339,14 @@ class Client:
         """
         return await self._one(requests.AskProcess(pid, container), MovePlan)
 
+    async def adopt_at(self, key: ProcKey, to: str) -> MoveResult:
+        """As `adopt`, for a process of any node.  That node becomes the job's home."""
+        return await self._one(requests.AdoptAt(key, to), MoveResult)
+
+    async def plan_process_at(self, key: ProcKey) -> MovePlan:
+        """As `plan_process`, for a process of any node."""
+        return await self._one(requests.AskProcessAt(key), MovePlan)
+
     async def moves_of(self, program: str) -> requests.MovesCounted:
         """Count the successful and failed moves of jobs that run this program, across the cluster."""
         return await self._one(requests.AskMovesOf(program), requests.MovesCounted)
@@ -366,7 +374,7 @@ class Client:
         await self._done(requests.Renice(key, nice))
 
     async def adoptable(self, key: ProcKey) -> tuple[Check, ...]:
-        """Return the obstacles to adopting a local process, without asking other nodes."""
+        """Return the obstacles to adopting a process of any node, without asking possible destinations."""
         return (await self._one(requests.AskAdoptable(key), MovePlan)).checks
 
     async def output(self, job: JobId, offsets: tuple[int, int, int] = (0, 0, 0), last_bytes: int = 65536) -> JobOutput:

@@ -18,6 +18,7 @@ from omcore.engine.runtime.context import Context
 from omcore.engine.runtime.handlers import Caller, Handlers
 from omcore.engine.runtime.receipts import new_receipt
 from omcore.errors import OmError, Refused, UsageError
+from omcore.host.linux.user_name import user_name
 from omcore.host.sensors.session_changes import SessionChange, SessionTracker
 from omcore.host.sensors.sessions import COMMAND_CHARS, SessionSensor, terminals
 from omcore.host.users.permissions import Permissions
@@ -184,7 +185,7 @@ class Sessions:
         """Return how many jobs of a session can move, and how many programs could be adopted; None if unknown yet."""
         deputies = self._jobs_in(view)
         count = len({job.id for job in deputies.values() if job.movable is Movable.YES})
-        if os.geteuid() != 0:  # only root's engine adopts
+        if os.geteuid() != 0 and view.user != clean(user_name(os.geteuid()), USER_LIMIT):
             return count
         known = True
         for proc in view.procs:

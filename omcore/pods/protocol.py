@@ -146,3 +146,28 @@ class ReplacePartCall(Call):
 
     program: bytes
     words: list[str]
+
+
+class AdoptedTree(TypedDict):
+    """What the image of an adopted program needs besides CRIU's: its streams, as for a part, and its processors."""
+
+    tty: list[int]
+    key: str
+    names: list[int | str]
+    history: str
+
+
+class SaveProgramCall(CriuCall, ImagesCall):
+    """Have `adoption/holder.py` save and hold its program."""
+
+    tree: AdoptedTree
+    parent: int  # to be held; 0: none
+    patience: int
+    probes: str  # the directory for CRIU's cache of kernel features
+
+
+class ReplaceProgramCall(Call):
+    """Have `adoption/holder.py` put a deputy in the place of the saved program."""
+
+    words: list[bytes]
+    environment: list[bytes]

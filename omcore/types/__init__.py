@@ -59,6 +59,7 @@ from omcore.types.moves import (
 )
 from omcore.types.net import BoardRow, BoardView, Drop, Link, LinkState, NetView, PeerNet
 from omcore.types.nodes import (
+    KNOWS_ADOPTION,
     KNOWS_GPUS,
     KNOWS_NEWS,
     KNOWS_PROOF,
@@ -124,6 +125,7 @@ __all__ = [
     "KNOWS_PROOF",
     "KNOWS_QUEUE",
     "KNOWS_STEERING",
+    "KNOWS_ADOPTION",
     "KNOWS_TRAPS",
     "Files",
     "Forecast",

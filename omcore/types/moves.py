@@ -163,6 +163,10 @@ class Verdict(StrEnum):
 _OF_CRIU = ("criu", "no_criu", "criu_missing", "criu_old", "criu_system")
 
 
+AS_USERS_JOB = "As a job it cannot use sudo, its parent is process 1, and other users' files show as nobody's"
+"""What changes for an ordinary user's program when it is adopted."""
+
+
 class Check(msgspec.Struct, frozen=True):
     """The result of one check on whether a job can move."""
 

@@ -25,6 +25,8 @@ KNOWS_STEERING = 5
 """The `NodeInfo.knows` level from which an engine steers single tasks, and keeps the results of queued jobs."""
 KNOWS_TRAPS = 6
 """The `NodeInfo.knows` level from which an engine runs workers whose calls are trapped."""
+KNOWS_ADOPTION = 7
+"""The `NodeInfo.knows` level from which an engine adopts a program at another node's request."""
 
 VIEW_ONLY = "view only"
 """How `NodeView.why_not` begins for a machine without an engine, which is looked at by plain ssh."""

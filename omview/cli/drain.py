@@ -7,10 +7,12 @@ import click
 from omcore.client import Client
 from omcore.common.text import clean
 from omcore.errors import OmError
-from omcore.types import ClusterView, DrainRow, DrainView, Leaving, replace
+from omcore.types import ClusterView, DrainRow, DrainView, Leaving, ProcView, replace
 from omview import format as fmt
+from omview import own_programs
 from omview.cli.connect import close_stream, first_view, with_client
 from omview.cli.drain_to_disk import DrainToDisk
+from omview.cli.errors import complain
 from omview.cli.find import find_node, find_nodes, is_node_list, node_name
 from omview.cli.output import Cell, Column, as_json, print_json, print_table
 from omview.cli.sizes import seconds
@@ -23,18 +25,24 @@ from omview.json_text import Json
 @click.option("--dry-run", is_flag=True, help="Show the plan; change nothing.")
 @click.option("--last", is_flag=True, help="Show what happened to the jobs at the last shutdown or drain.")
 @click.option("--suspend", is_flag=True, help="Suspend the node's own jobs that cannot leave; undrain resumes them.")
+@click.option("--adopt", is_flag=True, help="Take along your programs that are not jobs; they cannot use sudo then.")
 @as_json
-def drain(node: str, deadline: float, dry_run: bool, last: bool, suspend: bool, as_json: bool) -> int:
+def drain(node: str, deadline: float, dry_run: bool, last: bool, suspend: bool, adopt: bool, as_json: bool) -> int:
     """Move all jobs off NODE, and keep new ones away until `omview undrain NODE`.
 
     The plan is printed first: where each job goes, how long it is frozen, and which jobs cannot move. Exit status 0
-    means that NODE is safe to reboot and every moved job was seen running elsewhere. ^C does not stop the drain;
+    means that no job is left on NODE, and that every moved job was seen running elsewhere. ^C does not stop the drain;
     undrain does.
     """
-    if last and (dry_run or deadline or suspend):
+    if last and (dry_run or deadline or suspend or adopt):
         raise click.UsageError("--last cannot be used with other options")
     return _carry_out(
-        node, "look" if last else "plan" if dry_run else "drain", deadline, as_json, suspend and not dry_run
+        node,
+        "look" if last else "plan" if dry_run else "drain",
+        deadline,
+        as_json,
+        suspend and not dry_run,
+        adopt and not dry_run,
     )
 
 
@@ -68,21 +76,28 @@ def drain_here(deadline_s: float) -> int:
     return _carry_out("", "shutdown", deadline_s, False)
 
 
-def _carry_out(word: str, what: str, deadline_s: float, as_json: bool, suspend: bool = False) -> int:
-    status, report = _follow(word, what, deadline_s, as_json, suspend)
+def _carry_out(
+    word: str, what: str, deadline_s: float, as_json: bool, suspend: bool = False, adopt: bool = False
+) -> int:
+    status, report = _follow(word, what, deadline_s, as_json, suspend, adopt)
     if as_json and report:
         print_json(report)
     return status
 
 
-def _follow(word: str, what: str, deadline_s: float, as_json: bool, suspend: bool = False) -> tuple[int, Json]:
+def _follow(
+    word: str, what: str, deadline_s: float, as_json: bool, suspend: bool = False, adopt: bool = False
+) -> tuple[int, Json]:
     """Run a drain or similar operation on one node. Return the exit status, and the report for --json or None."""
     disk = DrainToDisk(quiet=as_json)
+    programs: list[ProcView] = []
 
     async def session(client: Client) -> tuple[ClusterView, DrainView | None]:
         view = await first_view(client)
         found = find_node(view, word) if word else next(node for node in view.nodes if node.me)
-        printer = None if as_json else _DrainPrinter(view, what)
+        if what in ("drain", "plan"):
+            programs.extend(await _programs_left(client, found.number, adopt))
+        printer = None if as_json else _DrainPrinter(view, what, programs)
         last = None
         stream = client.drain_node(str(found.number), what, deadline_s)
         try:
@@ -102,14 +117,27 @@ def _follow(word: str, what: str, deadline_s: float, as_json: bool, suspend: boo
     view, last = with_client(session)
     if last is None:
         return 1, None
-    status = 1 if last.staying or last.late or last.unseen or disk.failed else 0
-    return status, {**drain_fields(view, last), "suspended": [*disk.suspended], "resumed": [*disk.resumed]}
+    status = 1 if last.staying or last.late or last.unseen or disk.failed or (adopt and programs) else 0
+    report: dict[str, Json] = {**drain_fields(view, last), "programs": [one.key.pid for one in programs]}
+    return status, {**report, "suspended": [*disk.suspended], "resumed": [*disk.resumed]}
+
+
+async def _programs_left(client: Client, node: int, adopt: bool) -> list[ProcView]:
+    """Return the user's programs that the drain will leave behind; with `adopt`, try to make them jobs first."""
+    programs = await own_programs.find(client, node)
+    if not adopt:
+        return programs
+    failed = await own_programs.adopt_all(client, programs)
+    for _, error in failed:
+        complain(error.text, error.hint)
+    return [proc for proc, _ in failed]
 
 
 class _DrainPrinter:
     """Prints the plan, then each job when it has left or failed, then the result."""
 
-    def __init__(self, view: ClusterView, what: str) -> None:
+    def __init__(self, view: ClusterView, what: str, programs: list[ProcView]) -> None:
+        self._programs = programs
         self._view = view
         self._what = what
         self._planned = False
@@ -193,13 +221,16 @@ class _DrainPrinter:
         elif self._what in ("drain", "shutdown"):
             them = "it" if left == 1 else "them"
             back = f" {_jobs(left)} left; omview undrain {name} brings {them} back." if left else ""
-            click.echo(f"{name} is empty and safe to reboot.{back}")
+            click.echo(f"{name} {'has no jobs' if self._programs else 'is empty and safe to reboot'}.{back}")
         else:
             click.echo(DONE[self._what].format(name=name, jobs=_jobs(left)))
             before = [word for node in self._view.nodes if node.name == name for word in node.info.settings.words]
             ended = {"undrain": "drain", "rejoin": "isolated"}.get(self._what)
             if ended and (still := [word for word in before if word != ended]):
                 click.echo(f"Still set there: {', '.join(still)}. See: omview node {name}")
+        if self._programs:
+            click.echo(f"A reboot would end {own_programs.named(self._programs)}.")
+            click.echo(f"To take such programs along: omview drain {name} --adopt")
         if self._what in ("drain", "plan") and now.away:
             terminals = (
                 "Their terminals and outputs wait for it" if now.away != 1 else "Its terminal and output wait for it"

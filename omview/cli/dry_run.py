@@ -70,7 +70,7 @@ def _steps(view: ClusterView, plan: MovePlan, dest: int) -> list[str]:
         ]
     if not plan.job:
         steps = [
-            "it is frozen by a control group, with its descendants, and saved by CRIU",
+            "it is frozen with its descendants, and saved by CRIU",
             f"a stopped copy is restored in a pod (its own namespaces) on {here}",
             f"the program of process {plan.pid} becomes a deputy, in place: same PID, parent and terminal",
             f"it resumes in the pod, as a job of {here}; after a failure before the previous step, it continues "

@@ -107,8 +107,8 @@ def migrate(
     JOB/PID, or the PID on this machine, moves one process of a job with its descendants. A small stand-in, the deputy,
     keeps its place. Moving the job `home` brings such processes back.
 
-    Any other PID (up to 7 digits) is first adopted as a job, and leaves a deputy in its shell. This needs an engine run
-    by root. With `home`, it is adopted but not moved.
+    Any other PID (up to 7 digits) is first adopted as a job, and leaves a deputy in its shell. It cannot use sudo
+    afterwards. With `home`, it is adopted but not moved.
     """
     if node and to:
         raise click.UsageError("Give either NODE or --to, not both.")

@@ -11,7 +11,7 @@ GROUPS = {
     "Save jobs": "save suspend resume batch",
     "Recovery": "checkpoint checkpoints restore resolve",
     "Membership": "add remove invite join leave forget key",
-    "This machine": "doctor serve service completion version help",
+    "This machine": "doctor serve service shell completion version help",
     "Diagnostics": "net board audit",
     "Experiments": "lab sim record",
     "openMosix": "classic proc",

@@ -115,6 +115,7 @@ VERBS = {
     "version": Entry("omview.cli.version", "version", "Print the versions of omview and its dependencies", Reach.THERE),
     "help": Entry("omview.cli.help", "show_help", "Show or search the manual", Reach.HERE),
     "completion": Entry("omview.cli.completion", "completion", "Set up shell completion and the man pages", Reach.HERE),
+    "shell": Entry("omview.cli.shell", "shell", "Allow running programs to move on Ubuntu", Reach.HERE),
     "stdio": Entry("omview.cli.stdio", "stdio", "", Reach.HERE),
 }
 

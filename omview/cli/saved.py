@@ -18,7 +18,8 @@ from omcore.engine.launch import connect_or_start
 from omcore.errors import Refused, UsageError
 from omcore.types import ClusterView, JobView, SavedView, replace
 from omview.cli.connect import view_with, with_client
-from omview.cli.find import find_job, node_name
+from omview.cli.find import SHORT_ID, SHORTEST_PREFIX, find_job, node_name
+from omview.cli.move_arguments import is_process
 from omview.terminal.attach import Attachment
 from omview.terminal.caller import fill_standard_fds
 from omview.terminal.resumed import (
@@ -42,7 +43,7 @@ libraries_option = click.option(
 
 
 @click.command()
-@click.argument("job")
+@click.argument("job", metavar="JOB|PID")
 @click.argument("file")
 @click.option("--keep-running", is_flag=True, help="Keep the job running (default: it ends with status 75).")
 @libraries_option
@@ -51,13 +52,13 @@ def save(job: str, file: str, keep_running: bool, no_libraries: bool, tcp: str |
     """Save JOB in FILE, and end it.  `omview resume FILE` resumes it later, here or on another machine.
 
     FILE holds the job's memory unencrypted, and only you can read it. If saving fails, the job keeps running and an
-    older FILE stays intact.
+    older FILE stays intact. A PID of this machine is adopted as a job first.
     """
     path = os.path.abspath(file)
 
     async def session(client: Client) -> SavedView:
-        view = await view_with(client, job)
-        if (found := find_job(view, job)).home != view.number:
+        view, found = await _job_or_adopted(client, job, os.path.dirname(path))
+        if found.home != view.number:
             home = node_name(view, found.home)
             raise UsageError(f"{found.name} can be saved only at its home, {home}.", f"Run this on {home}.")
         return await client.save(Save(found.id, path, keep_running, not no_libraries, tcp or ""))
@@ -69,13 +70,17 @@ def save(job: str, file: str, keep_running: bool, no_libraries: bool, tcp: str |
 
 
 @click.command()
-@click.argument("job")
+@click.argument("job", metavar="JOB|PID")
 @tcp_option
 def suspend(job: str, tcp: str | None) -> None:
-    """Write JOB to the disk of its home, and free its memory.  It survives a reboot; `omview resume JOB` resumes it."""
+    """Write JOB to the disk of its home, and free its memory.  It survives a reboot; `omview resume JOB` resumes it.
+
+    A PID of this machine is adopted as a job first.
+    """
 
     async def session(client: Client) -> str:
-        return await client.suspend(Suspend(find_job(await view_with(client, job), job).id, tcp or ""))
+        _, found = await _job_or_adopted(client, job)
+        return await client.suspend(Suspend(found.id, tcp or ""))
 
     click.echo(clean(with_client(session), 2000))
 
@@ -115,6 +120,27 @@ def resume(
             return await _from_file(client, request, new_input)
 
     sys.exit(end_like(asyncio.run(session())))
+
+
+async def _job_or_adopted(client: Client, word: str, directory: str = "") -> tuple[ClusterView, JobView]:
+    """Return the job that `word` names.  A PID is adopted, unless it could not be saved in `directory` anyway."""
+    view = await view_with(client, word)
+    if is_process(view, word) and not (
+        len(word) >= SHORTEST_PREFIX and any(one.id.startswith(word) for one in view.jobs)
+    ):
+        plan = await client.plan_process(pid := int(word))
+        if plan.part_of:
+            raise UsageError(f"Process {pid} is one of a job's.", f"Name that job: {plan.part_of[:SHORT_ID]}")
+        if not (word := plan.job):
+            if view.engine == "system":
+                raise Refused("The engine for all users cannot save programs.", "Use your own: omview serve --daemon")
+            if directory and not os.access(directory, os.W_OK | os.X_OK):
+                raise Refused(f"No file can be made in {clean(directory, 300)}.", "Name a file in another directory.")
+            result = await client.adopt(pid, "home")
+            word, changes = result.job, [check.text for check in plan.checks if check.code == "as_job"]
+            _warn(". ".join([f"process {pid} is adopted", *changes, *result.losses]) + ".")
+        view = await view_with(client, word)
+    return view, find_job(view, word)
 
 
 def _job_meant(view: ClusterView, word: str, is_path: bool) -> JobView | None:

@@ -184,6 +184,8 @@ def _print(view: ClusterView, seen: SessionsSeen) -> None:
             f"\n{fmt.count(total.sessions, 'session')} of {fmt.count(total.people, 'person', 'people')}, "
             f"{fmt.count(total.chains, 'chain')}, {total.idle} idle for an hour or more."
         )
+        if any(path.session.movable for path in every):
+            click.echo("To move one program: omview migrate PID NODE; all of yours: omview drain NODE --adopt")
     else:
         click.echo("Nobody is logged in on the nodes that answered." if seen.silent else "Nobody is logged in.")
     _say_silent(view, seen)

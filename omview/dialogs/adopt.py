@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from omcore.types import ProcView
+from omcore.types.moves import AS_USERS_JOB
 from omview import format as fmt
 from omview.dialogs.base import Confirm, buttons
 from omview.widgets.sheet import Sheet
@@ -17,7 +18,7 @@ class AdoptDialog(Confirm):
     """Asks whether to adopt a process as a job."""
 
     BAR = "move"
-    WIDTH, HEIGHT = 76, 13
+    WIDTH, HEIGHT = 76, 14
 
     def __init__(self, proc: ProcView) -> None:
         super().__init__()
@@ -27,5 +28,7 @@ class AdoptDialog(Confirm):
         name, pid = fmt.cut_middle(self.proc.name, 30), fmt.pid_suffix(self.proc.key.pid)
         sheet.ink(3, 1, [("Make ", "text b"), (name, "move b"), (pid, "faint"), (" a job?", "text b")])
         sheet.put(3, 2, fmt.cut_middle(self.proc.command, sheet.width - 7), "muted")
-        sheet.paragraph(3, 4, WHAT, sheet.width - 7, 4)
+        y = sheet.paragraph(3, 4, WHAT, sheet.width - 7, 4)
+        if self.proc.user != "root":
+            sheet.paragraph(3, y, f"{AS_USERS_JOB}.", sheet.width - 7, 2, "busy")
         buttons(sheet, sheet.height - 3, "Cancel", "Adopt it", on_no=self.on_no)

@@ -3,9 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import ClassVar
 
-from omcore.types import ClusterView, DrainRow, DrainView, JobView, Leaving, NodeState, NodeView, SessionView
+from textual.binding import Binding, BindingType
+
+from omcore.types import ClusterView, DrainRow, DrainView, JobView, Leaving, NodeState, NodeView, ProcView, SessionView
 from omview import format as fmt
+from omview import own_programs
 from omview.dialogs.base import Confirm, buttons
 from omview.model.cluster import job_sign, live_jobs, node_name
 from omview.widgets.bars import level, nice_top, plain_bar
@@ -21,17 +25,25 @@ class DrainDialog(Confirm):
 
     BAR = "busy"
     WIDTH = 104
+    BINDINGS: ClassVar[list[BindingType]] = [Binding("a", "adopt", show=False)]
 
     def __init__(self, node: NodeView) -> None:
         super().__init__()
         self.node = node
         self.plan: DrainView | None = None
         self.people: tuple[SessionView, ...] = ()
+        self.programs: Sequence[ProcView] = ()
+        self.adopts = False
         self.first = 0
 
     def arrived(self, plan: DrainView) -> None:
         """Show the drain plan that the engine has returned."""
         self.plan = plan
+        self.redraw()
+
+    def action_adopt(self) -> None:
+        """Choose whether the user's programs that are not jobs are taken along."""
+        self.adopts = bool(self.programs) and not self.adopts
         self.redraw()
 
     def seen(self, people: tuple[SessionView, ...]) -> None:
@@ -55,9 +67,18 @@ class DrainDialog(Confirm):
 
     def _words(self, width: int) -> Ink:
         """Return the drain's summary as wrapped (line, style) pairs, with the first sentence in bold."""
-        first, _, rest = summary(self.node.name, self.plan).partition(". ")
+        first, _, rest = summary(self.node.name, self.plan, self.adopts or not self.programs).partition(". ")
         lines = fmt.wrap(first + ("." if rest else ""), width, 2)
-        return [*((line, "text b") for line in lines), *((line, "muted") for line in fmt.wrap(rest, width, 3) if line)]
+        parts = (lines, "text b"), (fmt.wrap(rest, width, 3), "muted"), (fmt.wrap(self._offer(), width, 2), "busy")
+        return [(line, spec) for some, spec in parts for line in some if line]
+
+    def _offer(self) -> str:
+        if not self.programs:
+            return ""
+        which, them = own_programs.named(self.programs), "them" if self.programs[1:] else "it"
+        if self.adopts:
+            return f"{which} will be adopted and move too, and cannot use sudo then. Press a to leave {them}."
+        return f"A reboot would end {which}. Press a to take {them} along."
 
     def _below(self) -> int:
         """Return the number of rows needed below the job list, for the resulting loads and the logged-in users."""
@@ -167,7 +188,7 @@ def loads_after(view: ClusterView, plan: DrainView) -> list[tuple[NodeView, floa
     return [(node, max(0.0, node.sample.load + change[node.number] / (node.sample.cores or 1.0))) for node in known]
 
 
-def summary(name: str, plan: DrainView | None) -> str:
+def summary(name: str, plan: DrainView | None, safe: bool = True) -> str:
     """Describe the plan for draining node `name`: how many jobs leave, which stay, and the effect on its jobs away."""
     if plan is None:
         return f"Asking where the jobs of {name} could go …"
@@ -175,7 +196,8 @@ def summary(name: str, plan: DrainView | None) -> str:
     if not plan.rows:
         text = f"No job runs on {name}. None will come or start there until it is undrained."
     elif not stay:
-        text = f"{fmt.count(go, 'job')} leave {name}, about {fmt.about(plan.expected_s)}. Then it is safe to reboot."
+        text = f"{fmt.count(go, 'job')} leave {name}, about {fmt.about(plan.expected_s)}."
+        text += " Then it is safe to reboot." * safe
         text = text.replace("1 job leave ", "1 job leaves ")
     else:
         names = fmt.some([row.name for row in plan.staying])

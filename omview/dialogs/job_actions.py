@@ -125,7 +125,7 @@ async def _show_reply(om: AppContext, note: str, ask: Callable[[], Awaitable[str
 
 def ask_adopt(om: AppContext, proc: ProcView) -> None:
     """Open the dialog for a move of a process that is not a job, which would be adopted first."""
-    if om.view is not None and _can_adopt(om, proc, om.view):
+    if om.view is not None and _can_adopt(om, proc):
         om.ask(_ask_adopt(om, proc, om.view), "plan")
 
 
@@ -133,30 +133,24 @@ def ask_make_job(om: AppContext, proc: ProcView) -> None:
     """Ask whether to adopt a process as a job without moving it."""
     from omview.dialogs.adopt import AdoptDialog
 
-    if om.view is not None and _can_adopt(om, proc, om.view):
+    if om.view is not None and _can_adopt(om, proc):
         confirm(om, AdoptDialog(proc), lambda: _make_job(om, proc), "migrate")
 
 
 async def _make_job(om: AppContext, proc: ProcView) -> None:
     name = fmt.with_pid(proc.name, proc.key.pid)
-    result = await om.feed.client.adopt(proc.key.pid, "home")
+    result = await om.feed.client.adopt_at(proc.key, "home")
     text = f"{name} is a job now. {key_for('job.migrate')} moves it."
     if not result.ok:
         text = f"{name} was not adopted: {fmt.with_hint(result.error, result.hint)}"
     om.sentence(f"adopt {proc.key.pid}", text, spec="accent" if result.ok else "busy")
 
 
-def _can_adopt(om: AppContext, proc: ProcView, view: ClusterView) -> bool:
-    """Return True if this node could adopt the process; otherwise show the reason in a toast."""
-    if proc.command.startswith("["):
+def _can_adopt(om: AppContext, proc: ProcView) -> bool:
+    """Return True if an engine could adopt the process; otherwise show the reason in a toast."""
+    if is_thread := proc.command.startswith("["):
         om.sentence("no-job", f"{proc.name} is a kernel thread and cannot move.", spec="busy")
-    elif proc.key.node != view.number:
-        where = node_name(view, proc.key.node)
-        text = f"{fmt.with_pid(proc.name, proc.key.pid)} is not a job. To adopt it, run omview on {where}."
-        om.sentence("no-job", text, spec="busy")
-    else:
-        return True
-    return False
+    return not is_thread
 
 
 async def _ask_adopt(om: AppContext, proc: ProcView, view: ClusterView, whole: JobView | None = None) -> None:
@@ -167,12 +161,12 @@ async def _ask_adopt(om: AppContext, proc: ProcView, view: ClusterView, whole: J
 
     def answered(answer: Answer) -> None:
         if answer is not None:
-            om.ask(_adopt(om, job, answer[0]), "migrate")
+            om.ask(_adopt(om, job, proc, answer[0]), "migrate")
 
     dialog = MigrateDialog(job, view, None, adopts=whole is None)
     om.push_screen(dialog, answered)
     try:
-        plan = await (client.plan_part(whole.id, job.pid) if whole else client.plan_process(job.pid))
+        plan = await (client.plan_part(whole.id, job.pid) if whole else client.plan_process_at(proc.key))
     except OmError:
         if dialog.is_current:
             dialog.dismiss(None)
@@ -180,12 +174,12 @@ async def _ask_adopt(om: AppContext, proc: ProcView, view: ClusterView, whole: J
     dialog.arrived(forbidden(plan))
 
 
-async def _adopt(om: AppContext, job: JobView, number: int) -> None:
+async def _adopt(om: AppContext, job: JobView, proc: ProcView, number: int) -> None:
     source, name, note = _name(om, job.node), _name(om, number), f"adopt {job.pid}"
     om.toast(note, _moving_lines(job, source, name, "asked", None, ""), spec="move", sticky=True)
     try:
         client, to = om.feed.client, str(number)
-        result = await (client.move_part(job.part_of, job.pid, to) if job.part_of else client.adopt(job.pid, to))
+        result = await (client.move_part(job.part_of, job.pid, to) if job.part_of else client.adopt_at(proc.key, to))
     except OmError as error:
         result = MoveResult(JobId(""), source, name, False, error=error.text, hint=error.hint, code=error.code)
     _tell_result(om, note, job, result)

@@ -364,7 +364,7 @@ class MigrateDialog(Question[tuple[int, MoveChoice]]):
             if why := self.target.ahead_why_not:
                 checks.append(Check.warning("ahead", f"Copy ahead is not expected to help: {why}"))
         fine = [check for check in plan.checks if check.ok]
-        checks.sort(key=lambda check: (not check.fatal, check.code not in ("cpu_one_way", "criu_one_way")))
+        checks.sort(key=lambda check: (not check.fatal, check.code not in ("as_job", "cpu_one_way", "criu_one_way")))
         if len(checks) + len(fine) > max(1, min(room, 5)) and len(fine) > 1:
             fine = [Check.passed("fine", f"{len(fine)} of {len(fine) + len(checks)} checks passed.")]
         if self.target is not None:

@@ -8,8 +8,9 @@ from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from omcore.errors import OmError
-from omcore.types import DrainView, Leaving, NodeView
+from omcore.types import DrainView, Leaving, NodeView, ProcView
 from omview import format as fmt
+from omview import own_programs
 from omview.commands import key_for
 from omview.context import AppContext, confirm
 
@@ -122,7 +123,7 @@ async def _plan(om: AppContext, node: NodeView) -> None:
     from omview.dialogs.drain import DrainDialog
 
     dialog = DrainDialog(node)
-    confirm(om, dialog, lambda: _follow(om, node, "drain"), "drain")
+    confirm(om, dialog, lambda: _drain(om, node, dialog.programs, dialog.adopts), "drain")
     try:
         async for plan in om.feed.client.drain_node(str(node.number), "plan"):
             dialog.arrived(plan)
@@ -132,6 +133,19 @@ async def _plan(om: AppContext, node: NodeView) -> None:
         raise
     with suppress(OmError):  # on failure, no sessions are listed
         dialog.seen(tuple(one for one in (await om.feed.client.sessions(node.number)).sessions if one.tty))
+    dialog.programs = await own_programs.find(om.feed.client, node.number)
+    dialog.redraw()
+
+
+async def _drain(om: AppContext, node: NodeView, programs: Sequence[ProcView], adopts: bool) -> None:
+    if adopts:
+        failed = await own_programs.adopt_all(om.feed.client, programs)
+        programs = [proc for proc, _ in failed]
+        for proc, error in failed:
+            om.sentence(f"adopt {proc.key.pid}", error.text, spec="busy")
+    elif not programs:  # the user may have answered before they were found
+        programs = await own_programs.find(om.feed.client, node.number)
+    await _follow(om, node, "drain", programs)
 
 
 async def _undrain(om: AppContext, node: NodeView) -> None:
@@ -144,7 +158,7 @@ async def _undrain(om: AppContext, node: NodeView) -> None:
             dialog.arrived(last)
 
 
-async def _follow(om: AppContext, node: NodeView, what: str) -> None:
+async def _follow(om: AppContext, node: NodeView, what: str, programs: Sequence[ProcView] = ()) -> None:
     """Show the progress of a drain, and its result."""
     key, last = f"drain {node.number}", None
     async for last in om.feed.client.drain_node(str(node.number), what):
@@ -153,11 +167,12 @@ async def _follow(om: AppContext, node: NodeView, what: str) -> None:
         words = f"  {gone} of {fmt.count(len(last.rows), 'job')}"
         om.toast(key, [[(f"» {verb} ", "move b"), (node.name, "text b"), (words, "text")]], spec="move", sticky=True)
     if last is not None:
-        om.sentence(key, ending(last, what), spec="busy" if last.staying or last.late or last.unseen else "accent")
+        unsafe = last.staying or last.late or last.unseen or programs
+        om.sentence(key, ending(last, what, programs), spec="busy" if unsafe else "accent")
 
 
-def ending(last: DrainView, what: str) -> str:
-    """Return how a drain ended, and how to undo it."""
+def ending(last: DrainView, what: str, programs: Sequence[ProcView] = ()) -> str:
+    """Return how a drain ended, and how to undo it.  `programs` are not jobs, and have stayed."""
     gone, name = sum(row.state is Leaving.LEFT for row in last.rows), last.name
     stay = len(last.staying)
     if stay:
@@ -171,4 +186,6 @@ def ending(last: DrainView, what: str) -> str:
     if what == "undrain":
         return f"{name} is no longer drained. {fmt.count(gone, 'job')} came back."
     left = f" {fmt.count(gone, 'job')} left it." if gone else ""
+    if programs:
+        return f"{name} has no jobs.{left} A reboot would end {own_programs.named(programs)}."
     return f"{name} is empty and safe to reboot.{left} Press {key_for('node.drain')} to undrain."

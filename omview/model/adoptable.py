@@ -9,7 +9,7 @@ from collections.abc import Container, Iterable, Sequence
 
 import msgspec
 
-from omcore.types import Check, ClusterView, ProcKey, ProcView
+from omcore.types import KNOWS_ADOPTION, Check, ClusterView, ProcKey, ProcView
 from omview import format as fmt
 from omview.commands import key_for
 from omview.model.cluster import node_name, since
@@ -40,17 +40,17 @@ class Adoptable:
 
     def __init__(self) -> None:
         self._known: dict[ProcKey, tuple[float, Verdict]] = {}
-        self._for_all: Verdict | None = None
+        self._for_all: dict[int, Verdict | None] = {}  # by node
 
     def of(self, proc: ProcView, view: ClusterView) -> Verdict:
         """Return the current verdict for a process, or `UNKNOWN`."""
         if why := _plainly_not(proc, view):
             return Verdict("no", "faint", why)
-        return self._for_all or self._known.get(proc.key, (0.0, UNKNOWN))[1]
+        return self._for_all.get(proc.key.node) or self._known.get(proc.key, (0.0, UNKNOWN))[1]
 
     def due(self, procs: Iterable[ProcView], view: ClusterView, now: float, *, cursor: bool) -> ProcKey | None:
         """Return the key of the first process whose verdict is missing or outdated."""
-        for proc in procs if cursor or self._for_all is None else ():
+        for proc in (one for one in procs if cursor or not self._for_all.get(one.key.node)):
             old = since(self._known.get(proc.key, (0.0, UNKNOWN))[0], now) > (CURSOR_S if cursor else OTHERS_S)
             if old and proc.job is None and proc.key.pid > 0 and not _plainly_not(proc, view):
                 return proc.key
@@ -67,7 +67,7 @@ class Adoptable:
         else:
             verdict = UNKNOWN if checks is None else Verdict("yes", "accent")
         if fatal is None or fatal.code != "unreadable":
-            self._for_all = verdict if fatal is not None and not verdict.own else None
+            self._for_all[key.node] = verdict if fatal is not None and not verdict.own else None
         self._known = {other: known for other, known in self._known.items() if other in alive}
         self._known[key] = now, verdict
 
@@ -82,7 +82,9 @@ def _plainly_not(proc: ProcView, view: ClusterView) -> str:
         return "It is the first process of its machine."
     if is_ours(proc):
         return "It belongs to omview."
-    if proc.key.node != view.number:
+    if proc.key.node != view.number and any(
+        node.number == proc.key.node and node.info.knows < KNOWS_ADOPTION for node in view.nodes
+    ):
         where = node_name(view, proc.key.node)
         return f"Only omview on {where} can adopt it. {key_for('node.shell')} opens a shell there."
     return ""

@@ -9,7 +9,8 @@ from typing import Any
 
 import pytest
 
-from omcore.adoption.image import relay_state
+from omcore.adoption.image import describe
+from omcore.adoption.pod_image import relay_state
 from omcore.adoption.rules import Adopter, guard, replaceable
 from omcore.host.linux.sockets import Sock
 from omcore.moves.preflight.file_positions import SharedPosition
@@ -89,12 +90,35 @@ def test_an_editor_of_a_file_called_omview_is_no_engine() -> None:
 
 
 def test_what_the_engine_cannot_do() -> None:
-    assert codes(surroundings(), replace(ENGINE, uid=1000)) == ["no_root", "other_user"]
+    assert codes(surroundings(), replace(ENGINE, uid=1000)) == ["other_user"]
     assert codes(surroundings(), replace(ENGINE, arch="riscv64")) == ["arch"]
     assert codes(surroundings(), replace(ENGINE, has_criu=False)) == ["no_criu"]
     assert codes(surroundings(), replace(ENGINE, no_freezer="no cgroups")) == ["no_freezer"]
     assert codes(surroundings(), replace(ENGINE, no_freezer="x", lacks=("CAP_SYS_PTRACE",))) == ["no_capability"]
     assert codes(surroundings(), replace(ENGINE, asker=4242)) == ["asker"]
+
+
+@pytest.mark.parametrize(
+    ("program", "engine", "refusals"),
+    [
+        ({}, {}, []),
+        ({}, {"scope": 1}, ["yama"]),
+        ({}, {"scope": 1, "has_ancestor": True}, []),
+        ({}, {"scope": 2, "has_ancestor": True}, ["no_root"]),
+        ({"groups": (20, 27)}, {}, ["groups"]),
+        ({"gid": 20}, {}, ["groups"]),
+        ({"groups": ()}, {}, []),
+        ({"parent_closed": True, "parent": "sshd"}, {}, []),
+        ({"parent_closed": True, "parent": "su"}, {}, ["parent"]),
+        ({"parent_closed": True, "parent_session": 9, "session": 9}, {}, ["parent"]),
+        ({"parent": "omview-shell", "eldest": True, "tty": 5}, {}, ["session_leader"]),
+        ({"parent": "omview-shell", "eldest": True, "tty": 0}, {}, []),
+    ],
+)
+def test_what_an_ordinary_user_adopts(program, engine, refusals):
+    own = surroundings(uids=(1000,) * 4, users=(1000,), gid=1000, groups=(20,))
+    adopter = replace(ENGINE, uid=1000, groups=(1000, 20), no_freezer="no cgroup", **engine)
+    assert codes(replace(own, **program), adopter) == refusals
 
 
 def test_members_of_containers_only_when_they_are_meant() -> None:
@@ -149,7 +173,7 @@ def test_a_neighbour_in_a_pipeline_is_fine() -> None:
 def test_two_streams_of_one_pipe_are_one() -> None:
     both = surroundings(ends=(End("null", "/dev/null"), PIPE, PIPE))
     assert both.pipe_fds == (1,)
-    relay = relay_state(both)
+    relay = relay_state([], describe(both, ""))
     assert relay["inodes"] == [0, 50, 0]
     assert relay["streams"] == {"out": [0, b"", False], "err": [0, b"", True]}
     assert relay["eof_at"] == 0
@@ -160,7 +184,7 @@ def test_output_to_a_file_of_others_goes_through_a_pipe() -> None:
     log = End("output", "/tmp/log", 60, "tmp/log")
     siblings = surroundings(ends=(End("null", "/dev/null"), log, log))
     assert list(replaceable(siblings, Findings(4242))) == []
-    assert relay_state(siblings)["inodes"] == [0, "tmp/log", 0]
+    assert relay_state([], describe(siblings, ""))["inodes"] == [0, "tmp/log", 0]
 
 
 def entry(pid: int, group: int, session: int) -> bytes:

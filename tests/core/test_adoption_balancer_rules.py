@@ -49,6 +49,7 @@ def test_a_worker_leaves_if_its_tasks_are_long_and_small() -> None:
     assert of_tasks(0.1, size=1 << 20) == ""  # as those of GridSearchCV
     assert "reads and writes" in of_tasks(0.1, size=4 << 20)
     assert of_tasks(1.0, unrest=0.5) == TALKS
+    assert [why_worker_stays(150, 9000, 1.0, 0.0, locks) for locks in (True, False)] == [TALKS, ""]
 
 
 def test_what_would_lose_something_stays() -> None:

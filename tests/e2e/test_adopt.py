@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import os
 import re
 import shutil
 import sys
@@ -12,12 +11,13 @@ from collections.abc import Iterator
 import pytest
 
 from tests.e2e.kit import Cluster, Screen
+from tests.io.adoptkit import may_adopt
 
 pytestmark = [
     pytest.mark.lab,
     pytest.mark.criu,
     pytest.mark.slow,
-    pytest.mark.skipif(os.geteuid() != 0, reason="only root adopts"),
+    may_adopt,
 ]
 
 BASH = "export PS1='$ '; exec bash --norc --noprofile -i"
@@ -144,3 +144,47 @@ def test_refusals_are_sentences(cluster: Cluster, shell: Screen) -> None:
         assert said.returncode == 1
         assert why in said.stderr, said.stderr
         assert "Traceback" not in said.stderr
+
+
+def waiting_program(shell):
+    shell.wait(r"\$ ")
+    shell.type(
+        "python3 -c 'import os, signal as s; s.pthread_sigmask(0, [10]); print(os.getpid(), 6 * 7, flush=True); "
+    )
+    shell.type("s.sigwait([10]); print(os.uname().nodename.upper())'\r")
+    return re.search(r"(\d+) 42", shell.wait(r"\d+ 42"))[1]
+
+
+def test_a_drain_offers_to_take_a_program_along(cluster, shell):
+    pid = waiting_program(shell)
+    try:
+        said = cluster.omview("node2", "drain", "node1").stdout
+        assert (f"python3 {pid}" in said, "--adopt" in said, "safe to reboot" in said) == (True, True, False), said
+        done = cluster.omview("node2", "drain", "node1", "--adopt")
+        assert (done.returncode, "safe to reboot" in done.stdout) == (0, True), done.stderr
+        cluster.on("node1", "kill", "-USR1", pid)
+        shell.wait("NODE[23]")
+    finally:
+        cluster.omview("node2", "undrain", "node1")
+
+
+def test_a_running_program_is_saved(cluster, shell):
+    pid, file = waiting_program(shell), str(cluster.shared / "program.saved")
+    assert cluster.omview("node1", "save", pid, "/no/such/place").returncode == 1
+    assert not cluster.living()
+    assert (done := cluster.omview("node1", "save", pid, file)).returncode == 0, done.stderr
+    shell.wait(r"\$ ")
+    assert (done := cluster.omview("node2", "resume", "-d", file)).returncode == 0, done.stderr
+    cluster.omview("node2", "kill", "-s", "USR1", job := done.stdout.strip())
+    assert "NODE2" in cluster.omview("node2", "logs", "-f", job).stdout
+
+
+def test_a_suspended_program_outlives_its_login(cluster, shell):
+    pid = waiting_program(shell)
+    assert (done := cluster.omview("node1", "suspend", pid)).returncode == 0, done.stderr
+    cluster.on("node1", "kill", "-HUP", pid)
+    shell.wait("stays suspended")
+    (job,) = cluster.living()
+    assert (done := cluster.omview("node1", "resume", job, "--on", "node2")).returncode == 0, done.stderr
+    cluster.omview("node1", "kill", "-s", "USR1", job)
+    assert "NODE2" in cluster.omview("node1", "logs", "-f", job).stdout

@@ -10,9 +10,14 @@ import signal
 import sys
 from pathlib import Path
 
+import pytest
+
+from omcore.host.linux.kernel import yama
 from omcore.types import Account
 from tests.e2e.kit import Screen
 from tests.io.enginekit import Engine
+
+may_adopt = pytest.mark.skipif(bool(os.geteuid() and yama.scope()), reason="Yama: see tests/kernels")
 
 ALONE = """
 import os, signal, sys, warnings  # what execvp() needs, before we are somebody who cannot read it
@@ -22,7 +27,8 @@ if who := [[int(word) for word in words.split(",") if word] for words in sys.arg
     os.setgroups(who[2])
     os.setresgid(*who[1] * 3)
     os.setresuid(*who[0] * 3)
-os.execvp("bash", ["bash", "--norc", "--noprofile", "-i"])
+start_up = ["--rcfile", "bashrc"] if os.path.exists("bashrc") else ["--norc"]
+os.execvp("bash", ["bash", *start_up, "--noprofile", "-i"])
 """
 """What the tests' own parents left open must not lead out of the tree, nor what they ignore (nohup) be ignored here."""
 
@@ -38,7 +44,7 @@ sys.exit(42)
 
 
 class Shell(Screen):
-    """An interactive bash that the engine did not start."""
+    """An interactive bash that the engine did not start.  It reads `bashrc`, if its directory has that."""
 
     def __init__(self, cwd: Path, account: Account | None = None) -> None:
         """`account`: whose it is, if not our own."""

@@ -253,7 +253,7 @@ class PartSweep:
         return bool(self.faults.failed())
 
 
-_OF_THE_CONNECTION = ("call Departure.serve", "call Departure._next")
+_OF_THE_CONNECTION = ("call serve",)
 """A fault in these steps ends the process that saves the part, without an answer."""
 
 

@@ -1,5 +1,7 @@
 """A shim that raises an exception which no handler names: `python -I -S faulty_shim.py DIRECTORY`.
 
+With further arguments it is the holder of an adoption.
+
 Before each call of its engine it takes an order from DIRECTORY/order, which holds until the next call:
 
     list            write each step that it takes into DIRECTORY/steps
@@ -18,6 +20,7 @@ DRIVERS = tuple(
     f"{OMCORE}/pods/shim/{name}.py"
     for name in (
         "part",
+        "leaving/held_tree",
         "carried/state",
         "carried/signal_timers",
         "lifecycle/dump",
@@ -25,7 +28,7 @@ DRIVERS = tuple(
         "lifecycle/restore",
         "lifecycle/stopping",
     )
-)
+) + tuple(f"{OMCORE}/adoption/{name}.py" for name in ("holder", "pod_image"))
 MECHANISM = ("/shim/transaction.py", "/shim/failures.py", "/common/faults.py")
 GENERATOR = 0x20
 
@@ -118,6 +121,11 @@ def main():
     from omcore.common import missing_calls
 
     missing_calls.add()
+    if sys.argv[2:]:
+        from omcore.adoption import holder
+
+        take_order()
+        holder.main()
     from omcore.pods.shim import main as shim
 
     sys.modules["omcore.pods.shim.processes"].mostly_waits = lambda pid: False  # however busy the machine is

@@ -20,13 +20,13 @@ from omcore.cluster.protocol import frames, requests
 from omcore.errors import CheckpointFailed, NotMovable, Refused
 from omcore.host.linux import procfs, ptrace, seizure, systemd
 from omcore.types import JobState
-from tests.io.adoptkit import Shell, asking, is_deputy, maps_of, no_group_left, parent_of, pss_bytes
+from tests.io.adoptkit import Shell, asking, is_deputy, maps_of, may_adopt, no_group_left, parent_of, pss_bytes
 from tests.io.enginekit import Engine, pair, seen, until
 
 pytestmark = [
     pytest.mark.criu,
     pytest.mark.slow,
-    pytest.mark.skipif(os.geteuid() != 0, reason="only root adopts"),
+    may_adopt,
     pytest.mark.xdist_group("adopt"),
 ]
 
@@ -444,6 +444,7 @@ async def test_what_cannot_be_saved_goes_on(
     await goes_on(ash, pid, shell)
 
 
+@pytest.mark.skipif(os.geteuid() != 0, reason="for others, see the fault sweep")
 async def test_a_bug_in_saving_it_costs_only_the_adoption(root, ash, shell, monkeypatch):
     pid = await shell.run(asking(root))
     monkeypatch.setattr(image.CarriedState, "save", lambda *_: [][0])
@@ -463,11 +464,12 @@ async def test_without_a_deputy_in_its_place_it_goes_on(
 
 
 @pytest.mark.long
+@pytest.mark.skipif(os.geteuid() != 0, reason="for others, the holder does that")
 async def test_where_nobody_puts_a_deputy_there_it_goes_on(
     root: Path, ash: Engine, shell: Shell, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     pid = await shell.run(asking(root))
-    monkeypatch.setattr(adopt, "STANDALONE", Path(os.devnull))  # ends at once
+    monkeypatch.setattr("omcore.adoption.cgroup_hold.STANDALONE", Path(os.devnull))  # ends at once
     with pytest.raises(CheckpointFailed, match="No deputy can be put in its place"):
         await ash.client.adopt(pid, "home")
     await goes_on(ash, pid, shell)

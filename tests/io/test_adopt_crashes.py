@@ -19,12 +19,12 @@ from omcore.client import SocketClient, connect
 from omcore.errors import OmError
 from omcore.host.linux import freezer
 from omcore.types import JobState
-from tests.io.adoptkit import Shell, asking, is_deputy, no_group_left
+from tests.io.adoptkit import Shell, asking, is_deputy, may_adopt, no_group_left
 
 pytestmark = [
     pytest.mark.criu,
     pytest.mark.slow,
-    pytest.mark.skipif(os.geteuid() != 0, reason="only root adopts"),
+    may_adopt,
 ]
 
 SERVE = (sys.executable, "-P", "-m", "omview", "serve")
@@ -116,9 +116,10 @@ async def struck_at(point: str, service: Service, pid: int) -> SocketClient:
 
 
 @pytest.mark.long
-async def test_before_the_deputy_stands_the_old_program_goes_on(root: Path, service: Service, shell: Shell) -> None:
+@pytest.mark.parametrize("point", ["held", "armed"])
+async def test_before_the_deputy_stands_the_old_program_goes_on(root, service, shell, point):
     pid = await shell.run(asking(root))
-    async with await struck_at("source.adopt.armed", service, pid) as client:
+    async with await struck_at(f"source.adopt.{point}", service, pid) as client:
         shell.type("old\n")
         await shell.see(rf"got old {pid}")
         assert not is_deputy(pid)

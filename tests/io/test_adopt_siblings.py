@@ -13,13 +13,13 @@ import pytest
 
 from omcore.adoption.deputy_output import Sink
 from omcore.errors import NotMovable
-from tests.io.adoptkit import Shell, is_deputy
+from tests.io.adoptkit import Shell, is_deputy, may_adopt
 from tests.io.enginekit import Engine, pair, until
 
 pytestmark = [
     pytest.mark.criu,
     pytest.mark.slow,
-    pytest.mark.skipif(os.geteuid() != 0, reason="only root adopts"),
+    may_adopt,
     pytest.mark.xdist_group("adopt"),
 ]
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import os
 import re
 import shutil
 from collections.abc import AsyncIterator
@@ -14,14 +13,14 @@ import pytest
 from omcore.errors import NotMovable
 from tests.e2e.kit import Screen
 from tests.io import sshkit
-from tests.io.adoptkit import asking, is_deputy, parent_of
+from tests.io.adoptkit import asking, is_deputy, may_adopt, parent_of
 from tests.io.enginekit import Engine, pair, seen
 
 pytestmark = [
     pytest.mark.long,
     pytest.mark.criu,
     pytest.mark.slow,
-    pytest.mark.skipif(os.geteuid() != 0, reason="only root adopts"),
+    may_adopt,
     pytest.mark.skipif(sshkit.SSHD is None or shutil.which("ssh") is None, reason="no sshd: make apt"),
 ]
 

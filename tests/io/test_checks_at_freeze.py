@@ -22,7 +22,7 @@ from omcore.pods.control.pod import Pod
 from omcore.pods.shim.scratch.files import place_of
 from omcore.requests import Migrate
 from omcore.types import replace
-from tests.io.adoptkit import is_deputy
+from tests.io.adoptkit import is_deputy, may_adopt
 from tests.io.enginekit import attached, pair, spec, until
 from tests.io.freezekit import LATE, once_before_the_dump, waiting
 from tests.io.podkit import CRIU
@@ -253,7 +253,7 @@ async def test_a_late_loss_of_a_part(ash, birch, work, monkeypatch, by):
     assert not is_deputy(child)
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="only root adopts")
+@may_adopt
 @pytest.mark.xdist_group("adopt")
 @pytest.mark.parametrize("by", ["you", "balancer"])
 async def test_a_late_loss_of_an_adoption(ash, birch, shell, work, monkeypatch, by):

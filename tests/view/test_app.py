@@ -249,9 +249,11 @@ async def test_a_right_click_shows_what_can_be_done_with_what_is_there() -> None
 async def test_a_process_of_another_node_is_adopted_there() -> None:
     others = tuple(proc for proc in demo.processes() if proc.key.node == 2 and proc.name == "cron")
     client = demo.DemoClient(STILL, others)
+    client.process_checks = ()
     async with running(client, "3", "end", "m") as (app, pilot):
-        await shows(app, pilot, "is not a job")
-        assert not [call for call in client.calls if call[0] in ("adopt", "plan_process")]
+        await shows(app, pilot, "Adopt and move cron from birch to")
+        await pilot.press("y")
+        await asked(client, pilot, "adopt")
 
 
 async def test_l_locks_and_unlocks_at_once() -> None:

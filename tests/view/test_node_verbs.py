@@ -121,6 +121,18 @@ async def test_yes_drains_and_says_when_it_is_safe_to_reboot() -> None:
         assert ("drain", "1", "drain", 0.0) in client.calls
 
 
+async def test_a_drain_takes_the_users_programs_along_if_asked(monkeypatch) -> None:
+    monkeypatch.setattr("omview.own_programs.user_name", lambda _: "ana")
+    client = demo.DemoClient(procs=tuple(proc for proc in demo.processes() if proc.key.pid == 31201))
+    client.process_checks = ()
+    client.drained = {"plan": (replace(PLAN, rows=(GOES,)),), "drain": (LEFT,)}
+    async with running(client, "D") as (app, pilot):
+        await shows(app, pilot, "A reboot would end 1 program of yours (bash 31201)")
+        await pilot.press("a", "y")
+        await shows(app, pilot, "empty and safe to reboot")
+        assert ("adopt", 31201, "home") in client.calls
+
+
 async def test_on_a_drained_node_the_same_key_asks_and_takes_it_back() -> None:
     client = demo.DemoClient(with_settings(NodeSettings(drain=True)))
     client.drained = {"undrain": (replace(LEFT, what="undrain"),)}

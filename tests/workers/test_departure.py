@@ -21,18 +21,18 @@ if not os.fork():
     os._exit(7)
 print(os.waitstatus_to_exitcode(os.wait()[1]))
 """
-STARTS_CRIU = "            self._start_criu(criu, call, images, found)\n"
+STARTS_CRIU = "            criu.start(criu_words(found, self.root), images, lookups)\n"
 SIGNALS_ONCE = """\
             if not hasattr(self, "signalled"):
                 self.signalled = os.kill(self.root, 10)
-                while not waits.any():
+                while may_stop():
                     time.sleep(0.001)
 """
 
 
 @pytest.mark.long
 async def test_one_whose_task_ends_while_criu_starts_leaves_with_the_next(root, ash, birch, monkeypatch):
-    build_in(root, monkeypatch, "pods/shim/part.py", STARTS_CRIU, SIGNALS_ONCE + STARTS_CRIU)
+    build_in(root, monkeypatch, "pods/shim/leaving/held_tree.py", STARTS_CRIU, SIGNALS_ONCE + STARTS_CRIU)
     monkeypatch.setattr("omcore.moves.parts.home.MOST_TRIES", 1)
     await meet(ash, birch)
     async with job(ash, root, sys.executable, "-c", RESTS_ON_A_SIGNAL) as made:

@@ -27,6 +27,8 @@ modprobe -a fuse tun
 chmod 666 /dev/fuse /dev/net/tun # as udev does
 chmod 1777 /tmp /var/tmp
 echo 1 >/proc/sys/kernel/yama/ptrace_scope
+mkfifo -m 666 /run/ptrace_scope # tests ask for another scope here
+while read -r scope; do echo "$scope" >/proc/sys/kernel/yama/ptrace_scope; done <>/run/ptrace_scope &
 echo 4194304 >/proc/sys/kernel/pid_max # as systemd does
 ulimit -Hn 524288
 ulimit -l 8192

@@ -30,7 +30,7 @@ NEED_FILES = frozenset((
     messages.KeepCheckpoint, messages.Launch, messages.OfferHome, messages.ParkImages, messages.PrepareRestart,
     messages.SendCheckpoint, messages.SendFiles, messages.SumFiles, messages.TakeCheckpoint, messages.TakeFiles,
     messages.TakeKey, requests.SubmitList, requests.AskTasks, requests.AskTaskOutput, requests.Retry,
-    requests.RetryTask, requests.CancelTask, requests.CorrectTasks,
+    requests.RetryTask, requests.CancelTask, requests.CorrectTasks, requests.AdoptAt, messages.AdoptHere,
 ))  # fmt: skip
 _LOADED_LATE = (
     "cryptography.exceptions",

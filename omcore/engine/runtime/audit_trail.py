@@ -89,6 +89,8 @@ class AuditTrail:
                 told = _forwarded_fields(question.request)
             case messages.SignalHere():
                 told = {"what": "signal", "target": f"process {question.key.pid}", "signal": question.signum}
+            case messages.AdoptHere():
+                told = {"what": "adopt", "target": f"process {question.key.pid}", "to": clean(question.to, 80)}
             case messages.ReniceHere():
                 told = {"what": "renice", "target": f"process {question.key.pid}", "to": str(question.nice)}
             case messages.TellTerminal():
@@ -190,6 +192,9 @@ def _request_fields(message: Any) -> dict[str, str | int] | None:
             return {"what": "migrate", "target": f"process {message.pid} of {message.job}", "to": message.to}
         case requests.Adopt():
             return {"what": "adopt", "target": f"process {message.pid}", "to": message.to}
+        case requests.AdoptAt():
+            target = f"process {message.key.pid} of node {message.key.node}"
+            return {"what": "adopt", "target": target, "to": message.to}
         case requests.CancelMove():
             return {"what": "cancel", "target": message.job}
         case requests.Resolve():

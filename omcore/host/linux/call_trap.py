@@ -12,8 +12,8 @@ import struct
 from omcore.common.libc import checked, libc
 
 _NUMBERS = {
-    "x86_64": {"seccomp": 317, "ioctl": 16, "openat": 257, "linkat": 265},
-    "aarch64": {"seccomp": 277, "ioctl": 29, "openat": 56, "linkat": 37},
+    "x86_64": {"seccomp": 317, "ioctl": 16, "openat": 257, "linkat": 265, "capget": 125},
+    "aarch64": {"seccomp": 277, "ioctl": 29, "openat": 56, "linkat": 37, "capget": 90},
 }.get(os.uname().machine, {})
 _SET_FILTER, _LISTENER, _KEEP_SPECULATION = 1, 8, 4
 _LOAD, _IF_EQUAL, _RETURN = 0x20, 0x15, 0x06
@@ -24,7 +24,7 @@ _RECEIVE, _SEND, _ADD_FD, _CONTINUE = 0xC0502100, 0xC0182101, 0x40182103, 1
 _NOTICE = struct.Struct("=QI4xI12x6Q")
 
 
-def install(request: int, lookups: bool) -> int:
+def install(request: int, lookups: bool, capget: bool = False) -> int:
     """Trap calls of this thread and its future children; returns the descriptor to poll.  Raises OSError.
 
     `request`: the ioctl() to trap, or 0.  `lookups`: trap linkat(), and openat() for reading below a descriptor.
@@ -33,7 +33,7 @@ def install(request: int, lookups: bool) -> int:
     if not _NUMBERS:
         raise OSError(errno.ENOSYS, "this processor architecture is not supported", "seccomp")
     notify, allow = (_RETURN, 0, 0, _NOTIFY), (_RETURN, 0, 0, _ALLOW)
-    rules = {}
+    rules = {"capget": [notify]} if capget else {}
     if request:
         rules["ioctl"] = [(_LOAD, 0, 0, _SECOND_AT), (_IF_EQUAL, 0, 1, request), notify, allow]
     if lookups:

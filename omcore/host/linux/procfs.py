@@ -417,6 +417,25 @@ def children(pid: int) -> list[int]:
     return found
 
 
+def lineage(pid: int) -> list[Stat]:
+    """Return a process and its ancestors, as far as they are visible."""
+    found = []
+    try:
+        while True:
+            found.append(stat(pid))
+            pid = found[-1].ppid
+    except OSError:  # there is no process 0
+        return found
+
+
+def family(root: int) -> list[int]:
+    """Return a process and its descendants, parents first."""
+    found = [root]
+    for pid in found:  # grows
+        found += children(pid)
+    return found
+
+
 def sockets(pids: Iterable[int]) -> Iterator[tuple[int, int]]:
     """Yield (PID, descriptor) once for each socket that these processes have open."""
     seen = set()

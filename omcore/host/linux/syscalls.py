@@ -241,6 +241,11 @@ def give_up_privileges() -> None:
     for cap in range(_last_capability() + 1):
         checked(_prctl(_PR_CAPBSET_DROP, cap))
     _set_inheritable(False)
+    forbid_new_privileges()
+
+
+def forbid_new_privileges() -> None:
+    """Disable set-uid for this process and its future children, which lets them have a seccomp filter."""
     checked(_prctl(_PR_SET_NO_NEW_PRIVS, 1))
 
 

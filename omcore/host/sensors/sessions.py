@@ -20,6 +20,7 @@ import msgspec
 
 from omcore.common.text import USER_LIMIT, clean
 from omcore.host.linux import procfs
+from omcore.host.linux.kernel.yama import ANCESTOR
 from omcore.host.linux.proc import PAGE_BYTES, TICKS_PER_S, Stat, read_bytes, stat, tty_name
 from omcore.host.linux.user_name import user_name
 from omcore.host.sensors.logins import remote_hosts
@@ -163,13 +164,16 @@ class _Tree(msgspec.Struct):
     below: dict[int, list[int]]
 
     def of(self, root: int) -> list[tuple[int, int]]:
-        """Return a process and all below it with their depths, parents first."""
+        """Return a process and all below it with their depths, parents first.  `omview shell` adds no depth."""
         found: list[tuple[int, int]] = []
         todo = [(root, 0)]
         while todo:
             pid, depth = todo.pop()
             found.append((pid, depth))
-            todo += [(child, depth + 1) for child in sorted(self.below.get(pid, ()), reverse=True)]
+            todo += [
+                (child, depth + (self.stats[pid].comm != ANCESTOR))
+                for child in sorted(self.below.get(pid, ()), reverse=True)
+            ]
         return found
 
 

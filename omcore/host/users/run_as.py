@@ -23,6 +23,7 @@ from omcore.common.credentials import become
 from omcore.common.libc import libc
 from omcore.errors import OmError, Refused
 from omcore.host.linux import syscalls
+from omcore.host.linux.kernel import yama
 from omcore.host.users import cgroups
 from omcore.host.users.helper import ACTION_S, Helper
 from omcore.types import Account
@@ -32,7 +33,6 @@ A = TypeVar("A")
 DUMP_S = 120.0
 _HOUR_S = 3600.0
 _PDEATHSIG = 1
-_YAMA = Path("/proc/sys/kernel/yama/ptrace_scope")
 
 
 class Terms(msgspec.Struct, frozen=True):
@@ -157,11 +157,7 @@ def _enter(terms: Terms, task: dict[str, Any]) -> None:
 
 def _criu_needs() -> tuple[int, ...]:
     """Return CRIU's capabilities: checkpoint, and ptrace if users may trace only their own children."""
-    try:
-        strict = _YAMA.read_text().strip() != "0"
-    except OSError:
-        strict = False
-    return (syscalls.CAP_CHECKPOINT_RESTORE, *((syscalls.CAP_SYS_PTRACE,) if strict else ()))
+    return (syscalls.CAP_CHECKPOINT_RESTORE, *((syscalls.CAP_SYS_PTRACE,) if yama.scope() else ()))
 
 
 def _name(step: Callable[..., object]) -> str:

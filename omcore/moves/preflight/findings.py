@@ -48,19 +48,24 @@ Regions = tuple[tuple[str, int], ...]
 
 
 def examine(
-    root_pid: int, glance: bool = False, worker: bool = False, relayed: tuple[int, ...] = (), regions: Regions = ()
+    root_pid: int,
+    glance: bool = False,
+    worker: bool = False,
+    relayed: tuple[int, ...] = (),
+    regions: Regions = (),
+    rootless: bool = False,
 ) -> Findings:
     """List what the tree of `root_pid` holds: blocking, about 4 ms for a small program and 2 ms per further process.
 
     The kernel walks all page tables to show mapping flags, which takes a few ms per GiB.  A `glance` skips this for
     large processes, and must not decide a move.  A process that exits meanwhile is omitted, or makes `alive` False.
     `worker` means that the tree would leave its job as a worker, with the `relayed` sockets relayed and the shared
-    memory `regions` paged.
+    memory `regions` paged.  `rootless` applies the limits of an ordinary user's pod to a tree outside of one.
     """
-    found = _Examination(root_pid, glance, worker, regions).run()
+    found = _Examination(root_pid, glance, worker, regions).run(rootless)
     # A program that changes its descriptors between two readings can seem to have an obstacle.
     refused = any(row_of(key).fate in (Fate.REFUSED, Fate.UNKNOWN) for key in found.holds)
-    found = _Examination(root_pid, glance, worker, regions).run() if refused else found
+    found = _Examination(root_pid, glance, worker, regions).run(rootless) if refused else found
     if found.worker:
         found.sockets = relayed_sockets.marked(found.sockets, relayed)
     return found
@@ -91,9 +96,9 @@ class _Examination:
         self._mappings = Mappings(self.found)
         self._descriptors = Descriptors(self.found, self._members, glance)
 
-    def run(self) -> Findings:
+    def run(self, rootless: bool) -> Findings:
         found, root = self.found, self.found.root_pid
-        pids = list(self._pids)
+        pids, found.rootless = list(self._pids), rootless
         try:
             self._examine_pod(root)
         except (FileNotFoundError, ProcessLookupError):
@@ -199,7 +204,7 @@ class _Examination:
         parent = self._usual = procfs.status_or_empty(stat.ppid) if stat.ppid else {}
         numbers = parent.get("NSpid", "").split()
         found.in_pod = len(numbers) > 1 and numbers[-1] == "1"
-        found.rootless = _in_user_namespace(root)
+        found.rootless |= _in_user_namespace(root)
         # IPC and network may be the job's alone, made by the pod for the root.
         self._space, self._root_dir = namespaces(root), os.readlink(f"/proc/{root}/root")
         if found.in_pod:

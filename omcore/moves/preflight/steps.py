@@ -39,6 +39,8 @@ class Look(msgspec.Struct, frozen=True):
     live_tmp: Literal["", "childless", "any"] = ""  # which part gets a live /tmp without a sign that it needs one
     paging: bool = False  # its pod can share memory with workers
     samples: bool = False  # measure how busy a worker's semaphores are, which takes 50 to 500 ms
+    rootless: bool = False  # CRIU would save it without any capability
+    from_outside: bool = False  # check only its surroundings: Yama would deny the rest, and log that
 
 
 class Seen(msgspec.Struct, frozen=True):

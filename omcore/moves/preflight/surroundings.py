@@ -40,6 +40,9 @@ class Surroundings(msgspec.Struct):
     state: str = ""
     ppid: int = 0
     parent: str = ""
+    parent_session: int = 0
+    parent_closed: bool = False  # we may not read it, and so not trace it
+    eldest: bool = False  # of its parent's children
     session: int = 0
     group: int = 0
     tty: int = 0  # device of the controlling terminal; 0: none
@@ -90,6 +93,7 @@ class Surroundings(msgspec.Struct):
     regions: tuple[tuple[str, int], ...] = ()  # the shared memory that would be paged from its job's node
     io: tuple[int, int] = (0, 0)  # the reads and writes of its first process so far, and their bytes
     like_parent: bool = False  # it runs the same program
+    semaphores: bool = False  # it shares some with its job
     unrest: float = 0.0  # the fraction of samples in which one of a worker's semaphores had changed
 
     @property

@@ -66,6 +66,8 @@ def _read_identity(found: Surroundings, now: Stat) -> None:
     found.tty = _device(now.tty_nr)
     parent = stat(now.ppid) if now.ppid else None
     found.parent = parent.comm if parent else ""
+    found.parent_session = parent.session if parent else 0
+    found.eldest = procfs.children(now.ppid)[:1] == [pid]
     words = (read_bytes(f"/proc/{pid}/cmdline", 65536) or b"").split(b"\0")
     found.command = tuple(word.decode("utf-8", "replace") for word in words[:-1]) or (now.comm,)
     found.pids = tuple(tree(pid))
@@ -85,8 +87,10 @@ def _read_context(found: Surroundings, machine: Mapping[str, str]) -> None:
     found.seccomp = seccomp_mode(pid, status) != "0"
     found.cwd = link_target(f"/proc/{pid}/cwd")
     found.exe = link_target(f"/proc/{pid}/exe")
-    with contextlib.suppress(OSError):
+    try:
         found.like_parent = found.exe == link_target(f"/proc/{found.ppid}/exe")
+    except OSError:
+        found.parent_closed = True
     with open(f"/proc/{pid}/exe", "rb") as file:
         found.bits32 = file.read(5)[4:] == bytes((_ELF_32,))
     found.low_code = first_code.any_in(list(found.pids))

@@ -34,19 +34,58 @@ class Streams(msgspec.Struct, frozen=True):
     in_turns: tuple[str, ...] = ()  # the files that its deputy is to write
 
 
+class HolderLine:
+    """The connection to a process that holds a tree (`shim/leaving/held_tree.py`).  `directory` names it in the log."""
+
+    def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, directory: Path) -> None:
+        self._reader, self._writer, self._directory = reader, writer, directory
+        self._splitter = frames.Splitter()
+
+    async def ask(self, within_s: float, call: Call) -> dict[str, int]:
+        """Make a call; raises CheckpointFailed, or PodError if there is no answer."""
+        answer: dict[str, Any] = {}
+        try:
+            async with asyncio.timeout(within_s):
+                self._writer.write(frames.frame(frames.K_CALL, frames.pack(call)))
+                while not answer:
+                    data = await self._reader.read(frames.MAX_DATA)
+                    if not data:
+                        raise ConnectionResetError
+                    for _, payload in self._splitter.feed(data):
+                        answer = frames.unpack(payload)
+        except (TimeoutError, OSError, ValueError):
+            raise PodError("the process that sends it has ended or is not responding") from None
+        if answer["ok"]:
+            return answer
+        for traceback in answer.get("bugs", [])[:_MOST_BUGS]:
+            log_bug(self._directory, str(traceback))
+        log, code = answer["log"], failure_code(answer)
+        hint = IN_A_MOMENT if code == TRANSIENT else answer.get("hint", "")
+        sentence, hint = explain(log) if log else (answer["text"], hint)
+        raise CheckpointFailed(sentence, hint, "\n".join(last_errors(log)[-8:]), code=code)
+
+    async def close(self) -> None:
+        """Disconnect and wait for the sender to notice.  A tree that was not replaced then resumes."""
+        if self._writer.is_closing():
+            return
+        try:
+            self._writer.write_eof()
+            async with asyncio.timeout(_REPLACE_S):
+                while await self._reader.read(frames.MAX_DATA):
+                    continue
+        except (TimeoutError, OSError):
+            pass
+        self._writer.close()
+
+
 class Departure:
     """The connection to the shim's child that saves a departing part.  Closing it before `replace` resumes the part."""
 
-    def __init__(
-        self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, inner: int, pod: Pod, patience: int
-    ) -> None:
-        self._reader = reader
-        self._writer = writer
-        self._splitter = frames.Splitter()
+    def __init__(self, line: HolderLine, inner: int, pod: Pod, patience: int) -> None:
+        self._line = line
         self.inner = inner
         self.shim_pid = pod.shim_pid
         self._userns = pod.userns
-        self._directory = pod.directory
         self._patience = patience  # the factor for timeouts on this machine
 
     @classmethod
@@ -67,7 +106,7 @@ class Departure:
                 sock.close()
                 raise error if isinstance(error, PodError) else PodError(f"its pod does not answer: {error}") from error
         reader, writer = await asyncio.open_unix_connection(sock=sock)
-        return cls(reader, writer, inner, pod, round(patience))
+        return cls(HolderLine(reader, writer, pod.directory), inner, pod, round(patience))
 
     async def save(
         self, criu: Criu, images: Path, streams: Streams, scratch: Scratch | None, first: int, timeout: float
@@ -94,46 +133,15 @@ class Departure:
             trapped=streams.trapped,
             in_turns=list(streams.in_turns),
         )
-        return await self._ask(timeout + _REPLACE_S * self._patience, call)
+        return await self._line.ask(timeout + _REPLACE_S * self._patience, call)
 
     async def replace(self, program: bytes, words: list[str]) -> None:
         """Replace the part with this deputy program; raises CheckpointFailed, or PodError if there is no answer."""
-        await self._ask(_REPLACE_S * self._patience, ReplacePartCall(op="replace", program=program, words=words))
-
-    async def _ask(self, within_s: float, call: Call) -> dict[str, int]:
-        answer: dict[str, Any] = {}
-        try:
-            async with asyncio.timeout(within_s):
-                self._writer.write(frames.frame(frames.K_CALL, frames.pack(call)))
-                while not answer:
-                    data = await self._reader.read(frames.MAX_DATA)
-                    if not data:
-                        raise ConnectionResetError
-                    for _, payload in self._splitter.feed(data):
-                        answer = frames.unpack(payload)
-        except (TimeoutError, OSError, ValueError):
-            raise PodError("the process that sends it has ended or is not responding") from None
-        if answer["ok"]:
-            return answer
-        for traceback in answer.get("bugs", [])[:_MOST_BUGS]:
-            log_bug(self._directory, str(traceback))
-        log, code = answer["log"], failure_code(answer)
-        hint = IN_A_MOMENT if code == TRANSIENT else answer.get("hint", "")
-        sentence, hint = explain(log) if log else (answer["text"], hint)
-        raise CheckpointFailed(sentence, hint, "\n".join(last_errors(log)[-8:]), code=code)
+        await self._line.ask(_REPLACE_S * self._patience, ReplacePartCall(op="replace", program=program, words=words))
 
     async def close(self) -> None:
-        """Disconnect and wait for the sender to notice.  A part that was not replaced then resumes."""
-        if self._writer.is_closing():
-            return
-        try:
-            self._writer.write_eof()
-            async with asyncio.timeout(_REPLACE_S):
-                while await self._reader.read(frames.MAX_DATA):
-                    continue
-        except (TimeoutError, OSError):
-            pass
-        self._writer.close()
+        """Disconnect.  A part that was not replaced then resumes."""
+        await self._line.close()
 
 
 def inner_pid(pid: int) -> int:

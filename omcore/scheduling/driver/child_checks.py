@@ -43,6 +43,7 @@ class Example(msgspec.Struct, frozen=True):
     until: float
     worker: bool
     live: bool
+    locks: bool
 
 
 class ChildChecks:
@@ -68,11 +69,13 @@ class ChildChecks:
                 obstacle = first_obstacle(inspection.checks, unasked=True)
                 child.hint = obstacle.hint if obstacle else ""
                 return why
-            example = Example(now + STANDS_FOR_S, standing.worker and not standing.for_files, standing.worker)
+            example = Example(
+                now + STANDS_FOR_S, standing.worker and not standing.for_files, standing.worker, standing.semaphores
+            )
             io, unrest = standing.io, standing.unrest
             self._examples[job, standing.ppid, standing.name] = example
         child.worker, child.live = example.worker, example.live
-        why = _why_worker_stays(child, io, unit.cpu_s, unrest) if child.worker else ""
+        why = _why_worker_stays(child, io, unit.cpu_s, unrest, example.locks) if child.worker else ""
         child.hint = _LONGER_TASKS if why and why != UNKNOWN else ""
         child.stayed = bool(why) and not child.soon
         return why
@@ -89,7 +92,7 @@ def _stands_for(example: Example, child: Child, io: tuple[int, int], cpu_s: floa
 
     One sample of busy semaphores can look calm by chance, and must not send a whole pool away.
     """
-    talks = bool(balancer_rules.why_worker_stays(*_since(child, io, cpu_s), 0.0))
+    talks = bool(balancer_rules.why_worker_stays(*_since(child, io, cpu_s), 0.0, example.locks))
     return not child.stayed and (talks or not example.worker)
 
 
@@ -99,10 +102,10 @@ def _since(child: Child, io: tuple[int, int], cpu_s: float) -> tuple[int, int, f
     return io[0] - before[0], io[1] - before[1], cpu_s - before[2]
 
 
-def _why_worker_stays(child: Child, io: tuple[int, int], cpu_s: float, unrest: float) -> str:
+def _why_worker_stays(child: Child, io: tuple[int, int], cpu_s: float, unrest: float, locks: bool) -> str:
     """Return why a worker's I/O rules out a move, or "".  Distrusts the first sample: startup reads many files."""
     (transfers, size, used_s), first = _since(child, io, cpu_s), child.counted is None
-    why = balancer_rules.why_worker_stays(transfers, size, used_s, unrest)
+    why = balancer_rules.why_worker_stays(transfers, size, used_s, unrest, locks)
     child.soon = bool(why) and (first or used_s < COUNTED_CPU_S)
     if first or not child.soon:
         child.counted = *io, cpu_s

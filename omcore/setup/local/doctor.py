@@ -229,7 +229,8 @@ def ptrace_lines(proc: Path = PROC) -> Lines:
         fix = "as root: remove kernel.yama.ptrace_scope=3 from /etc/sysctl.conf and /etc/sysctl.d, and reboot"
         yield _bad("ptrace", "switched off until the next boot: nothing can be moved", fix)
     else:  # scope 2 asks for a capability in the program's own user namespace, which CRIU has in a pod
-        yield _ok("ptrace", f"allowed (scope {scope})")
+        limits = {"1": "; to adopt running programs, see: omview shell", "2": "; users cannot adopt running programs"}
+        yield _ok("ptrace", f"allowed (scope {scope}){limits.get(scope, '')}")
 
 
 def program_lines() -> Lines:

@@ -37,7 +37,7 @@ from omcore.cluster.protocol.messages.queue import *
 from omcore.cluster.protocol.messages.terminal import *
 from omcore.cluster.protocol.messages.views import *
 from omcore.moves.state_machine import messages as handoff
-from omcore.types import JobOutput
+from omcore.types import JobOutput, MovePlan, MoveResult
 
 
 class Who(Enum):
@@ -127,6 +127,10 @@ TABLE = (
     Row(122, processes.ReniceHere, WORK, ORDER, begins=True),
     Row(123, processes.ReadOutput, WORK, TALK, begins=True),
     Row(124, JobOutput, WORK, TALK),
+    Row(125, processes.CheckHere, WORK, TALK, begins=True),
+    Row(126, MovePlan, WORK, TALK),
+    Row(127, processes.AdoptHere, WORK, ORDER, begins=True),
+    Row(128, MoveResult, WORK, TALK),
     # jobs
     Row(5, jobs.AskJobs, ALL, TALK),
     Row(158, jobs.Stays, WORK, JOB),  # accepted from the job's runner only

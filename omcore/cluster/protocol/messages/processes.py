@@ -53,6 +53,23 @@ class ReniceHere(msgspec.Struct, frozen=True):
     actor: Actor | None = None
 
 
+class CheckHere(msgspec.Struct, frozen=True):
+    """Asks a node whether its process can move, and with `targets` also where to.  Answered by a `MovePlan`."""
+
+    key: ProcKey
+    targets: bool
+    actor: Actor | None = None
+
+
+class AdoptHere(msgspec.Struct, frozen=True):
+    """Asks a node to adopt its process, and to move it to the node `to`.  Answered by a `MoveResult`."""
+
+    key: ProcKey
+    to: str
+    actor: Actor | None = None
+    receipt: bytes = b""  # see `omcore.engine.runtime.receipts`
+
+
 class ReadOutput(msgspec.Struct, frozen=True):
     """Asks a job's home for the job's output on behalf of the user `actor`; answered by a `JobOutput`."""
 

@@ -95,6 +95,8 @@ TABLE = (
     Row(110, processes.Renice, KERNEL),
     Row(111, processes.AskOutput, OWNER, looks=True),
     Row(113, processes.AskAdoptable, KERNEL, looks=True),
+    Row(114, processes.AskProcessAt, KERNEL, looks=True),
+    Row(115, processes.AdoptAt, KERNEL),
     # nodes
     Row(80, nodes.SetNode, ROOT),
     Row(81, nodes.Drain, ROOT),

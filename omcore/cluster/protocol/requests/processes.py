@@ -49,6 +49,19 @@ class AskOutput(msgspec.Struct, frozen=True):
 
 
 class AskAdoptable(msgspec.Struct, frozen=True):
-    """Send one `MovePlan` without targets: the obstacles to adopting a process of this machine."""
+    """Send one `MovePlan` without targets: the obstacles to adopting a process of any node."""
 
     key: ProcKey
+
+
+class AskProcessAt(msgspec.Struct, frozen=True):
+    """As `AskProcess`, for a process of any node."""
+
+    key: ProcKey
+
+
+class AdoptAt(msgspec.Struct, frozen=True):
+    """As `Adopt`, for a process of any node.  That node becomes the job's home."""
+
+    key: ProcKey
+    to: str

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import os
 import select
+import struct
 import sys
 import time
 
@@ -32,6 +33,13 @@ def filtered(found: list[processes.Task]) -> bool:
     return False
 
 
+def _answer_capget(call: call_trap.Call) -> None:
+    """Report CAP_CHECKPOINT_RESTORE, which CRIU asks for and a dump does not use.  The kernel checks each call."""
+    if sets := call.arguments[1]:
+        processes.poke(call.pid, sets, struct.pack("12xI8x", 1 << syscalls.CAP_CHECKPOINT_RESTORE - 32))
+        call.answer(0)
+
+
 class CriuCalls:
     """Intercepts system calls of the CRIU process that was started last.
 
@@ -44,11 +52,16 @@ class CriuCalls:
         self._lookup: Handler | None = None
 
     def start(
-        self, start_criu: Callable[[Callable[[], None] | None], int], scan: Handler | None, lookup: Handler | None
+        self,
+        start_criu: Callable[[Callable[[], None] | None], int],
+        scan: Handler | None,
+        lookup: Handler | None,
+        capget: bool = False,
     ) -> int:
         """Start CRIU and return its PID; raises OSError.  Where no trap can be set, CRIU runs without it.
 
         `start_criu` takes a function that the new process must call before it executes CRIU.
+        `capget`: CRIU has no capability, and is to start all the same.
         """
         self.close()
         if not (scan or lookup):
@@ -58,7 +71,7 @@ class CriuCalls:
 
         def install() -> None:
             try:
-                syscalls.send_fds(theirs, [call_trap.install(written_pages.SCAN if scan else 0, bool(lookup))])
+                syscalls.send_fds(theirs, [call_trap.install(written_pages.SCAN if scan else 0, bool(lookup), capget)])
             except OSError as error:
                 print(f"the calls of CRIU cannot be trapped: {error}", file=sys.stderr, flush=True)
 
@@ -82,7 +95,9 @@ class CriuCalls:
         if call is None:
             return
         try:
-            if handler := self._scan if call.name == "ioctl" else self._lookup:
+            if call.name == "capget":
+                _answer_capget(call)
+            elif handler := self._scan if call.name == "ioctl" else self._lookup:
                 handler(call)
         finally:
             call.finish()

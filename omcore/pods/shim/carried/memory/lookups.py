@@ -68,9 +68,7 @@ class Lookups:
         if not process.isdigit():
             return False
         if not self._tree:
-            tree = [self._root]
-            for one in tree:  # grows
-                tree += procfs.children(one)
+            tree = procfs.family(self._root)
             if int(process) not in tree:
                 return False
             self._files = nameless.find({one: procfs.maps(one) for one in tree if self._rootless})

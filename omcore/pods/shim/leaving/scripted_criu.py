@@ -26,17 +26,19 @@ read go </proc/$PPID/fd/{_TOLD}
 class ScriptedCriu:
     """One run of CRIU, whose trapped calls are served while we wait for it.  Call `end` whatever happens."""
 
-    def __init__(self, timeout_s: int) -> None:
-        self._timeout_s = timeout_s
+    def __init__(self, argv: list[str], timeout_s: int, in_pod: bool = True) -> None:
+        self._argv, self._timeout_s, self._in_pod = argv, timeout_s, in_pod
         self._calls = CriuCalls()
         self._pid = 0  # unless it has yet to be reaped
         self._status = 0
         self._waits = False  # for `go_on`
         self._said = self._told = -1
         self._script = f"/run/omview-part-{os.getpid()}"
+        if not in_pod:  # each directory that the user may write could be mounted with noexec
+            self._script = f"/proc/{os.getpid()}/fd/{os.memfd_create('action')}"
 
-    def start(self, argv: list[str], images: int, lookups: Callable[[Call], None] | None) -> None:
-        """Start CRIU; raises OSError."""
+    def start(self, options: list[str], images: int, lookups: Callable[[Call], None] | None) -> None:
+        """Start CRIU with these further options; raises OSError."""
         with open(os.open(self._script, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o700), "w", encoding="ascii") as file:
             file.write(_SCRIPT)
 
@@ -44,10 +46,11 @@ class ScriptedCriu:
             self._said, theirs_said = os.pipe2(os.O_CLOEXEC)
             theirs_told, self._told = os.pipe2(os.O_CLOEXEC)
             more = {_SAID: theirs_said, _TOLD: theirs_told}
-            self._pid = exec.start_criu([*argv, "--action-script", self._script], images, None, more=more, first=first)
+            argv = [*self._argv, *options, "--action-script", self._script]
+            self._pid = exec.start_criu(argv, images, None, more=more, first=first)
             return self._pid
 
-        self._calls.start(spawn, None, lookups)
+        self._calls.start(spawn, None, lookups, capget=not self._in_pod)
 
     def reaches_next_step(self) -> bool:
         """Wait until CRIU waits for `go_on`; False: it has ended, or took too long.
@@ -88,4 +91,5 @@ class ScriptedCriu:
         said, self._said = self._said, -1
         if said >= 0:
             os.close(said)
-            os.unlink(self._script)
+            if self._in_pod:
+                os.unlink(self._script)

@@ -1,0 +1,91 @@
+"""Saves and replaces a program of an ordinary user, with no capability and no cgroup.  Started by `ptrace_hold.py`.
+
+The program is held as a part is.  CRIU runs in the program's own namespaces, because the kernel lets nobody trace from
+a new user namespace into its parent.
+"""
+
+from __future__ import annotations
+
+import os
+import signal
+import sys
+import time
+
+from omcore.adoption import pod_image, shared_ports
+from omcore.adoption.yama import permission
+from omcore.host.linux import procfs, syscalls
+from omcore.host.linux.ptrace import SeizeError
+from omcore.pods.protocol import ReplaceProgramCall, SaveProgramCall
+from omcore.pods.shim.carried import stops
+from omcore.pods.shim.carried.kind import Changed
+from omcore.pods.shim.exec import CRIU_ENVIRONMENT
+from omcore.pods.shim.failures import Refused
+from omcore.pods.shim.leaving.held_tree import HeldTree, serve
+from omcore.pods.shim.leaving.scripted_criu import ScriptedCriu
+
+
+class Holder:
+    """One attempt to save and replace a program.  `ancestor`: the connection that lets us trace it, or -1."""
+
+    def __init__(self, root: int, start: int, ancestor: int) -> None:
+        self._root, self._start, self._ancestor = root, start, ancestor
+        self._frozen_at = 0.0
+        self.tree = HeldTree(root, True, self._around)
+
+    def _around(self) -> list[procfs.Stat]:
+        parents = [task.ppid for task in procfs.stats([self._root]) if task.start == self._start]
+        if not parents:
+            return []
+        return procfs.stats({*parents, *procfs.children(parents[0]), *procfs.family(self._root)})
+
+    def save(self, call: SaveProgramCall) -> dict[str, object]:
+        """Write the program's images, and hold it."""
+        if not self.tree.tasks():
+            raise Refused("it has just ended")
+        os.makedirs(call["probes"], exist_ok=True)
+        CRIU_ENVIRONMENT["XDG_RUNTIME_DIR"] = call["probes"]
+        images = os.open(call["images"], os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+        with self.tree.undo:
+            try:
+                criu = ScriptedCriu(call["argv"], call["timeout"], in_pod=False)
+                self._cover_new_children()
+                self.tree.dump(criu, images, call["parent"], call["patience"], self._before_stop)
+                size = self._finish(call, images)
+            except Changed as error:
+                raise Refused.for_now(str(error)) from error
+            except (ValueError, SeizeError) as error:
+                raise Refused(str(error)) from error
+        return {"bytes": size, "frozen": int((time.monotonic() - self._frozen_at) * 1e6)}
+
+    def _cover_new_children(self) -> None:
+        if self._ancestor >= 0:
+            permission.renew(self._ancestor)
+
+    def _before_stop(self) -> bool:
+        self._cover_new_children()
+        self._frozen_at = time.monotonic()
+        return True
+
+    def _finish(self, call: SaveProgramCall, images: int) -> int:
+        tree = self.tree
+        size = pod_image.convert(images, procfs.stats(tree.pids), tree.carried, call["tree"], rootless=True)
+        tree.signals = stops.saved_signals(images, self._root)
+        shared = shared_ports.share(tree.pids)
+        tree.undo.on_rollback("the options of its sockets", lambda: shared_ports.keep(shared))
+        return size
+
+    def replace(self, call: ReplaceProgramCall) -> dict[str, object]:
+        """Replace the program with its deputy.  On failure it is unchanged and still held."""
+        self.tree.disarm()
+        self.tree.replace(call["words"][0], call["words"], call["environment"])
+        return {}
+
+
+def main() -> None:
+    """Serve the engine on the socket at descriptor 0."""
+    syscalls.set_name(b"omview-holder")
+    syscalls.forbid_new_privileges()
+    signal.pthread_sigmask(signal.SIG_BLOCK, (signal.SIGTERM, signal.SIGHUP, signal.SIGINT))  # it must roll back first
+    holder = Holder(*map(int, sys.argv[-3:]))
+    serve(0, {"save": holder.save, "replace": holder.replace}, holder.tree.undo)
+    os._exit(0)  # the copy stays frozen until we have ended

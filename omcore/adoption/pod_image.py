@@ -1,0 +1,66 @@
+"""Converts CRIU's image of an adopted process into one that a pod can restore.
+
+Such an image needs the changes of `pods/shim/outsider.py`, and may have privileges that no user's job can have.
+Blocking, and for the standard library only.
+"""
+
+from __future__ import annotations
+
+import os
+from random import Random
+
+from omcore.host.linux import procfs
+from omcore.host.linux.process_numbers import LOWEST, choose_first, limit
+from omcore.pods.protocol import AdoptedTree
+from omcore.pods.shim import criu_images, outsider, processes
+from omcore.pods.shim.carried import clocks, settings
+from omcore.pods.shim.carried.descriptors import terminal_files
+from omcore.pods.shim.carried.state import CarriedState
+
+_FIFO_DATA = "fifo-data.img"
+_HEADER = 8  # two magic numbers
+_BOUNDING, _NO_NEW_PRIVS = 12, 18  # of creds_entry in images/creds.proto
+_NO_NEW_PRIVS_COLUMN = processes.PAPERS.index("NoNewPrivs")
+_FOREGROUND = 8  # the field of proc_pid_stat(5)
+
+
+def convert(images: int, found: list[procfs.Stat], carried: CarriedState, tree: AdoptedTree, rootless: bool) -> int:
+    """Complete the image of a frozen tree, whose root is first in `found`; return its size.
+
+    `rootless`: the pod has a user namespace, where no job can gain privileges.  Raises OSError or ValueError.
+    """
+    root, names = found[0], os.listdir(images)
+    terminal_files.correct(images, [task.pid for task in found], tree["key"], keys_come=0 in tree["tty"])
+    outsider.join_pod(images, root.pid, root.sid, root.pgid)
+    if _FIFO_DATA in names:  # what is in them is still there for the restored program
+        os.truncate(f"/proc/self/fd/{images}/{_FIFO_DATA}", _HEADER)
+    credentials = processes.credentials(found)
+    if rootless:
+        for name in (name for name in names if name.startswith("core-")):
+            criu_images.rewrite_credentials(images, name, _without_rights)
+        for row in credentials.values():
+            row[_NO_NEW_PRIVS_COLUMN:] = ["1"] if row else []
+    last = choose_first(procfs.pids(), (LOWEST, limit()), Random())  # the next ones here are for others
+    own = {"last": last, "papers": credentials, "relay": relay_state(found, tree), "processor": tree["history"]}
+    carried.fix_images(images, found, settings.usual())
+    return carried.save(images, found, clocks.Clock(clocks.offset(), root.pid), own)
+
+
+def relay_state(found: list[procfs.Stat], tree: AdoptedTree) -> dict[str, object]:
+    """Describe the streams and the terminal for the shim.  A tree in the background gets the foreground in its pod."""
+    tty, pty = tree["tty"], None
+    if tty:
+        root, front = found[0], front_group(found)
+        pty = outsider.terminal(root.pid, tty[0], tree["key"], root.pid if front in (0, root.pgid) else front)
+    return outsider.streams_at_rest(tty, tree["names"], pty)
+
+
+def front_group(found: list[procfs.Stat]) -> int:
+    """Return the process group of a tree that has its terminal's foreground; 0: none has."""
+    return next((task.pgid for task in found if task.pgid == found[0].field(_FOREGROUND)), 0)
+
+
+def _without_rights(credentials: criu_images.Fields) -> criu_images.Fields:
+    """Return credentials with an empty bounding set and no_new_privs, as in all pods of ordinary users."""
+    kept = [(field, 0 if field == _BOUNDING else value) for field, value in credentials if field != _NO_NEW_PRIVS]
+    return [*kept, (_NO_NEW_PRIVS, 1)]

@@ -1,0 +1,69 @@
+"""The user's programs on a node that are not jobs, and that a drain can take along by adopting them."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+from collections.abc import Iterable, Sequence
+
+from omcore.client import Client
+from omcore.common.text import USER_LIMIT, clean
+from omcore.errors import OmError
+from omcore.host.linux.proc import stat
+from omcore.host.linux.user_name import user_name
+from omcore.types import ProcView
+from omview import format as fmt
+from omview.model.system_processes import is_kernel, is_ours
+
+LEAST_CPU_S = 10.0
+"""A program without a terminal counts only if it or a descendant has computed this long."""
+MOST_CHECKS = 100
+
+
+async def find(client: Client, node: int) -> list[ProcView]:
+    """Return the topmost processes that can be adopted without a loss; fewer if the node does not answer."""
+    found: list[ProcView] = []
+    with contextlib.suppress(OmError):
+        listed = [proc async for delta in client.processes((node,), once=True) for proc in delta.changed]
+        listed = [proc for proc in listed if not _in_our_pipeline(proc)]
+        own = candidates(listed, clean(user_name(os.getuid()), USER_LIMIT))
+        waiting = [proc for proc in own.values() if proc.ppid not in own]
+        for _, proc in zip(range(MOST_CHECKS), waiting, strict=False):  # grows
+            checks = await client.adoptable(proc.key)
+            if any(one.fatal or one.code == "service" or (one.loss and one.code != "stdio_file") for one in checks):
+                waiting += [child for child in own.values() if child.ppid == proc.key.pid]
+            else:
+                found.append(proc)
+    return found
+
+
+def _in_our_pipeline(proc: ProcView) -> bool:
+    local = stat(proc.key.pid) if proc.tty else None
+    return local is not None and (local.start, local.group) == (proc.key.start, os.getpid())
+
+
+def candidates(listed: Iterable[ProcView], user: str) -> dict[int, ProcView]:
+    """Return, by PID, the user's processes that have a terminal or have computed, and their ancestors."""
+    own = {one.key.pid: one for one in listed if one.user == user and not (one.job or is_ours(one) or is_kernel(one))}
+    chosen: dict[int, ProcView] = {}
+    for pid in [pid for pid, one in own.items() if one.tty or one.cpu_time_s >= LEAST_CPU_S]:
+        while pid in own and pid not in chosen:
+            chosen[pid], pid = own[pid], own[pid].ppid
+    return chosen
+
+
+async def adopt_all(client: Client, programs: Iterable[ProcView]) -> list[tuple[ProcView, OmError]]:
+    """Make the programs jobs where they are; return those that stay as they were."""
+    failed = []
+    for proc in programs:
+        try:
+            await client.adopt_at(proc.key, "home")
+        except OmError as error:
+            failed.append((proc, error))
+    return failed
+
+
+def named(programs: Sequence[ProcView]) -> str:
+    """Return "2 programs of yours (awk 12, xz 17)"."""
+    names = fmt.some([f"{clean(one.name, 30)} {one.key.pid}" for one in programs])
+    return f"{fmt.count(len(programs), 'program')} of yours ({names})"
