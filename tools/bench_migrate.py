@@ -5,12 +5,12 @@ lab: with omview (encrypted, journalled, undoable) and with nothing but CRIU (`t
 restore).  Prints both, and ends with 1 if a promise is broken.
 
 bench_migrate.py [16] [256] [1024] [ahead] [idle] [speed] [lazy] [ten] [gigabit] [shim] [release] [comparison]
-                 [traced] [--rounds N]
+                 [traced] [adoption] [--rounds N]
 
 only plain moves of these sizes (MiB); copy ahead of a busy job, of an idle one, and its cost in speed over gigabit;
 a large one whose memory follows; ten jobs at once, over a network that costs nothing and over gigabit Ethernet;
 a shim's memory; the freeze beside that of the latest release, and beside the last commit without the comparison;
-the speed of a traced job
+the speed of a traced job; the freeze of an adoption (run that as an ordinary user)
 """
 
 from __future__ import annotations
@@ -237,6 +237,22 @@ def _per_s(work: list[list[float]], column: int) -> float:
     return (work[-1][column] - work[0][column]) / (work[-1][0] - work[0][0])
 
 
+def adoption(rounds: int) -> list[Number]:
+    """Both freezes of a program that is adopted and moved, beside the next move of that job."""
+    first, second = list[float](), list[float]()
+    ticker = f"{PYTHON} {HERE}/ticker.py {IDLE_MIB} 2>&1 | cat >/tmp/ticker"
+    with hosts(LAB, 2) as made:
+        for _ in range(rounds):
+            made.on("node1", "sh", "-c", ': >/tmp/ticker; setsid sh -c "$0" >/dev/null 2>&1 &', ticker)
+            wait_for(lambda: "READY" in made.on("node1", "cat", "/tmp/ticker"), 120)
+            pid = made.on("node1", "cat", "/tmp/ticker").split()[1]
+            for times, node in ((first, "node2"), (second, "home")):
+                time.sleep(2.0)  # the images of the last move are deleted meanwhile
+                times.append(json.loads(made.on("node1", OMVIEW, "migrate", "--json", pid, node))["freeze_s"])
+            made.on("node1", "kill", pid)
+    return [beside(f"adoption and move, {IDLE_MIB} MiB", first, second, 2.5, "a move")]
+
+
 def lazy(rounds: int) -> list[Number]:
     """Freeze of a large job whose memory follows, as it sees it itself, beside the same with CRIU's own page server."""
     with wide_pipes() as reason, hosts(LAB, 2) as made, tempfile.TemporaryDirectory(dir=Path.home()) as room:
@@ -323,7 +339,19 @@ def _is_shim(pid: int) -> bool:
 
 def main() -> int:
     """Measure what was asked for; each line is printed as soon as it is known."""
-    known = [*map(str, SIZES), "ahead", "idle", "speed", "lazy", "ten", "gigabit", "shim", "traced", *REFERENCES]
+    known = [
+        *map(str, SIZES),
+        "ahead",
+        "idle",
+        "speed",
+        "lazy",
+        "ten",
+        "gigabit",
+        "shim",
+        "traced",
+        "adoption",
+        *REFERENCES,
+    ]
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("what", nargs="*", metavar="WHAT", help=" ".join(known))
     parser.add_argument("--rounds", type=int, default=0, help="pairs of hops (at least 5 to mean anything)")
@@ -338,7 +366,7 @@ def main() -> int:
     for what in asked.what or known:
         if what == "shim":
             numbers = shim()
-        elif measure := {"ahead": ahead, "idle": idle, "speed": speed}.get(what):
+        elif measure := {"ahead": ahead, "idle": idle, "speed": speed, "adoption": adoption}.get(what):
             numbers = measure(asked.rounds or AHEAD_ROUNDS)
         elif what in REFERENCES:
             runs = (beside_engines(REFERENCES[what], size, asked.rounds or PAIRS[size]) for size in PAIRS)

@@ -20,7 +20,7 @@ from pathlib import Path
 import msgspec
 
 from omcore.types import Files
-from tests.kinds import distribution, page, results
+from tests.kinds import adopted, distribution, page, results
 from tests.kinds.judge import faults, promised, root_is_weak
 from tests.kinds.pair import Unable, Who, pair, user_words
 from tests.kinds.programs import PROGRAMS, Program
@@ -30,8 +30,8 @@ from tests.kinds.trial import CONDA, LIBRARIES, Trial
 
 ELSEWHERE = "distribution"
 """What to name for just the moves to another distribution."""
-SAVED = "saved"
-"""With this word, programs are only saved and resumed."""
+SAVED, ADOPTED = "saved", "adopted"
+"""With these words, programs are only saved and resumed, or only adopted."""
 TRAVELLERS = ("python", "bash-pipeline", "shell-starts", "perl", "sqlite", "node")
 WAYS: tuple[Files, ...] = ("check", "ship", "home")
 ACCOUNT = "5"
@@ -87,7 +87,7 @@ def _there(package: str) -> bool:
     return subprocess.run(words, capture_output=True, check=False).stdout == b"installed"
 
 
-def try_programs(who: Who, chosen: Sequence[Program], found: Results, saved: bool = False) -> None:
+def try_programs(who: Who, chosen: Sequence[Program], found: Results, way: str = "") -> None:
     """Try programs, as many at once as this machine bears, and save each result as it comes."""
     cache = Path("/var/cache/omview-kinds") if os.geteuid() == 0 else Path.home() / ".cache/omview-kinds"
     cache.mkdir(exist_ok=True)
@@ -102,17 +102,19 @@ def try_programs(who: Who, chosen: Sequence[Program], found: Results, saved: boo
         else:
             words, env = user_words(Path(home), ACCOUNT)
             env |= {"USER": "games", "SHELL": "/bin/bash"}
-        argv = [*words, "-m", "tests.kinds.trial", str(cache), *[SAVED] * saved]
+        argv = [*words, "-m", "tests.kinds.trial", str(cache), way]
+        if way == ADOPTED:
+            argv, env = _adopting(who, cache, words, env), dict(os.environ)
         count = max(1, (os.cpu_count() or 1) // CORES_EACH)
         lock, version = threading.Lock(), results.version()
 
         def note(program: Program, trial: Trial) -> None:
             with lock:
                 one = results.judge(program, trial, version)
-                if saved:
+                if way == SAVED:
                     found.saved[program.name] = one
                 else:
-                    found.programs.setdefault(program.name, {})[who] = one
+                    (found.adopted if way else found.programs).setdefault(program.name, {})[who] = one
                 results.save(found)
                 freeze = f"  frozen {trial.freeze_s:.2f} s" if trial.freeze_s else ""
                 print(f"{one.came:8} {who:4} {program.name:18} {one.says}{freeze}", flush=True)
@@ -126,6 +128,15 @@ def try_programs(who: Who, chosen: Sequence[Program], found: Results, saved: boo
         finally:
             while not tasks.empty():  # somebody pressed ^C
                 tasks.get()
+
+
+def _adopting(who: Who, cache: Path, python: list[str], env: dict[str, str]) -> list[str]:
+    """Return the command of root's tester, which has `who` adopt programs."""
+    tester = [sys.executable, "-P", "-m", "tests.kinds.adopted", str(cache)]
+    if who == "root":
+        return [*tester, "0", *python]
+    own = {**env, "XDG_RUNTIME_DIR": adopted.OWN, "XDG_STATE_HOME": f"{adopted.OWN}/state"}
+    return [*tester, ACCOUNT, "env", "-i", *(f"{name}={value}" for name, value in own.items()), *python]
 
 
 def _work(argv: list[str], env: dict[str, str], tasks: queue.SimpleQueue[Program], note: Note) -> None:
@@ -187,12 +198,12 @@ def travel(root: Path, kinds: Sequence[Kind], weak: bool, found: Results) -> lis
 
 def main(words: Sequence[str]) -> int:
     """Try the named programs and kinds, or all; returns the exit status."""
-    only_saved = SAVED in words
-    names = set(words) - {SAVED} or {*PROGRAMS, *(() if only_saved else (*KINDS, ELSEWHERE))}
+    only = {SAVED, ADOPTED}.intersection(words)
+    names = set(words) - only or {*PROGRAMS, *(() if only else (*KINDS, ELSEWHERE))}
     if unknown := sorted(names - {*PROGRAMS, *KINDS, ELSEWHERE}):
         print(f"there is no kind {unknown[0]}: {' '.join([*PROGRAMS, *KINDS, ELSEWHERE])}", file=sys.stderr)
         return 2
-    kinds = [kind for name, kind in KINDS.items() if name in names and not only_saved]
+    kinds = [kind for name, kind in KINDS.items() if name in names and not only]
     programs = [program for name, program in PROGRAMS.items() if name in names]
     travellers = [KINDS[name] for name in TRAVELLERS if ELSEWHERE in names]
     packages = [package for program in programs for package in program.packages.split()]
@@ -210,11 +221,13 @@ def main(words: Sequence[str]) -> int:
     for who in whos:
         try:
             wrong += try_kinds(who, kinds, weak, found) if kinds else []
-            if programs and not only_saved:
+            if programs and not only:
                 try_programs(who, programs, found)
             moved = {name for name, by in found.programs.items() if who in by and by[who].came == "exact"}
-            if programs and who == "user":
-                try_programs(who, [one for one in programs if one.name in moved], found, saved=True)
+            if programs and who == "user" and only != {ADOPTED}:
+                try_programs(who, [one for one in programs if one.name in moved], found, SAVED)
+            if programs and os.geteuid() == 0 and only != {SAVED}:
+                try_programs(who, [one for one in programs if not one.options and not one.only], found, ADOPTED)
         except Unable as error:
             print(f"not as {who}: {error}", file=sys.stderr)
     if travellers:
@@ -233,6 +246,7 @@ def main(words: Sequence[str]) -> int:
     came = [
         one for program in programs for one in (*found.programs[program.name].values(), found.saved.get(program.name))
     ]
+    came += [one for program in programs for one in found.adopted.get(program.name, {}).values()]
     bad = [one for one in came if one and one.came in ("wrong", "damaged")]
     return 1 if wrong or bad else 0
 

@@ -10,6 +10,7 @@ from typing import Literal
 
 import msgspec
 
+from tests.kinds.adopted import NOT_ADOPTED
 from tests.kinds.drive import Outcome
 from tests.kinds.judge import HOPS as SMALL_HOPS
 from tests.kinds.programs import Program
@@ -47,6 +48,7 @@ class Results(msgspec.Struct):
     kinds: dict[str, dict[str, Seen]] = {}
     far: dict[str, dict[str, Seen]] = {}
     saved: dict[str, Result] = {}  # programs that an ordinary user has saved and resumed
+    adopted: dict[str, dict[str, Result]] = {}
     there: str = ""  # the other distribution
 
 
@@ -62,8 +64,12 @@ def judge(program: Program, trial: Trial, version: str) -> Result:
     if trial.failed:
         return Result("wrong", f"move {trial.moves + 1} failed: {trial.failed}", version)
     if trial.refused:
-        return Result("refused" if trial.refused in (*program.truth.split(), NOT_SAVED) else "wrong", refusal, version)
-    if trial.moves < len(HOPS):
+        return Result(
+            "refused" if trial.refused in (*program.truth.split(), NOT_SAVED, NOT_ADOPTED) else "wrong",
+            refusal,
+            version,
+        )
+    if trial.moves < len(HOPS) and not trial.adopted:
         return Result("untried", f"it ended after {trial.moves} moves", version)
     return Result("exact", f"but: {'; '.join(trial.losses)}" if trial.losses else "", version)
 
@@ -94,7 +100,7 @@ def load() -> Results:
 def save(results: Results) -> None:
     """Write the results sorted and one to a line, so that git can merge two runs."""
     tables = []
-    for name in ("programs", "kinds", "far", "saved"):
+    for name in ("programs", "kinds", "far", "saved", "adopted"):
         table = getattr(results, name)
         lines = [f"  {_json(key)}: {_json(table[key])}" for key in sorted(table)]
         tables.append(f'"{name}": {{\n' + ",\n".join(lines) + "\n}")

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import functools
 import hashlib
 import os
 import pty
@@ -48,6 +49,7 @@ class Trial(msgspec.Struct):
 
     name: str
     moves: int = 0
+    adopted: bool = False
     refused: str = ""  # code of the check that forbade a move
     failed: str = ""  # a move that was promised, and did not come about
     harm: str = ""  # what is otherwise than without omview
@@ -372,8 +374,11 @@ class SavedAttempt(Attempt):
         return True
 
 
-async def try_out(where: Hosts, program: Program, place: Path, saved: bool = False) -> Trial:
-    """Compare a program's job, moved four times, with a plain run; that one is kept for the next time."""
+async def try_out(where: Hosts, program: Program, place: Path, run=None) -> Trial:
+    """Compare a program's job, moved four times, with a plain run; that one is kept for the next time.
+
+    `run` takes the place of `_with_moves`.
+    """
     found = Trial(program.name)
     kept = place / f"{program.name}-{_stamp(program)}"
     work = place / str(os.getuid()) / program.name
@@ -387,7 +392,7 @@ async def try_out(where: Hosts, program: Program, place: Path, saved: bool = Fal
         where.down()
         return found
     _furnish(kept / "given", work)
-    await _with_moves(where, program, work, plain, found, saved)
+    await (run or _with_moves)(where, program, work, plain, found)
     _clear(work)
     if found.harm or found.failed:
         where.down()  # who knows what is left in it
@@ -448,7 +453,9 @@ async def _plainly(where: Hosts, program: Program, kept: Path, work: Path) -> No
     new.rename(kept)
 
 
-async def _with_moves(where: Hosts, program: Program, work: Path, plain: End, found: Trial, saved: bool) -> None:
+async def _with_moves(
+    where: Hosts, program: Program, work: Path, plain: End, found: Trial, saved: bool = False
+) -> None:
     words = [*OMVIEW, "run", "--name", program.name, *program.options.split(), "--"]
     run = Run(where, program, work, ["sh", "-c", RESUMING, f"{work}.saved", *words] if saved else words)
     attempt = (SavedAttempt if saved else Attempt)(where, program, run, found)
@@ -466,7 +473,7 @@ async def _with_moves(where: Hosts, program: Program, work: Path, plain: End, fo
         await client.close()
 
 
-async def main(place: Path, saved: bool) -> None:
+async def main(place: Path, run) -> None:
     """Try each program named on standard input, and print its result."""
     where = Hosts(f"kinds-{os.getuid()}-{os.getpid()}")
     ours = asyncio.current_task()
@@ -474,7 +481,7 @@ async def main(place: Path, saved: bool) -> None:
     asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, ours.cancel)
     try:
         while name := (await asyncio.to_thread(sys.stdin.readline)).strip():
-            found = await try_out(where, PROGRAMS[name], place, saved)
+            found = await try_out(where, PROGRAMS[name], place, run)
             print(msgspec.json.encode(found).decode(), flush=True)
     finally:
         where.down()
@@ -482,4 +489,4 @@ async def main(place: Path, saved: bool) -> None:
 
 if __name__ == "__main__":
     with contextlib.suppress(asyncio.CancelledError, KeyboardInterrupt):
-        asyncio.run(main(Path(sys.argv[1]), "saved" in sys.argv[2:]))
+        asyncio.run(main(Path(sys.argv[1]), functools.partial(_with_moves, saved="saved" in sys.argv[2:])))
