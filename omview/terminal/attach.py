@@ -427,6 +427,8 @@ class Attachment:
         """Stop as the job was stopped, so that the shell notices; when we are continued, so is the job."""
         if not self._own or self._caller.screen is None:
             return
+        if writer := self._writers.get("tty"):
+            writer.flush()
         # The whole group, so that a shell sees a pipeline stop as one.
         self._pause(signal.SIGTSTP if signum == signal.SIGSTOP else signum, group=True)
         self._stream_signal(signal.SIGCONT)

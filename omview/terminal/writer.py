@@ -37,6 +37,12 @@ class Writer(threading.Thread):
         """Tell the writer thread that the job may have written the next output while no client was attached."""
         self._steps.put((partial(self.delivery.catch_up, shown), 0))
 
+    def flush(self, within_s: float = 1.0) -> None:
+        """Block until the queued output is written, unless its reader takes longer."""
+        written = threading.Event()
+        self._steps.put((written.set, 0))
+        written.wait(within_s)
+
     async def finish(self) -> None:
         """Wait until all is delivered, and end the thread."""
         self._steps.put((self.delivery.finish, 0))

@@ -105,6 +105,9 @@ class RunnerStreams:
 
     def report_stop(self, signum: int) -> None:
         """Tell home which signal has stopped the job; 0 means that it has resumed."""
+        if self._flushing is not None:  # its terminal shows nothing after the stop
+            self._flushing.cancel()
+            self._flush()
         self.stopped = signum
         self.say_runner()
 

@@ -23,6 +23,15 @@ def call_in(payload: bytes) -> Call:
     return call
 
 
+def _has_more_to_show(relay: Relay) -> bool:
+    """Return whether the job's terminal has unsent output.  An editor restores the screen just before it stops."""
+    if (stream := relay.streams.get("tty")) is None:
+        return False
+    if stream.fd >= 0 and not stream.full:
+        stream.read()
+    return stream.sent < stream.made
+
+
 class EngineConnection:
     """One connected engine.  At most one data frame and a few control frames wait for the socket."""
 
@@ -95,7 +104,8 @@ class EngineConnection:
             return False
         while True:
             if not self._waiting:
-                self._tell(relay, stopped)
+                early = stopped and not (self._told_stop or quiet) and relay and _has_more_to_show(relay)
+                self._tell(relay, 0 if early else stopped)
             if self._waiting:
                 if not self._flush():
                     return True
