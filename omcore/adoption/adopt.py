@@ -39,7 +39,7 @@ from omcore.common.text import clean
 from omcore.errors import NEEDS_CRIU, CheckpointFailed, NotMovable, OmError, PodError, Refused, UsageError
 from omcore.host.linux import freezer, procfs
 from omcore.host.linux.kernel import yama
-from omcore.host.linux.proc import TICKS_PER_S
+from omcore.host.linux.proc import TICKS_PER_S, stat
 from omcore.host.linux.user_name import user_name
 from omcore.host.users.accounts import account_of_process
 from omcore.host.users.run_as import DUMP_S
@@ -54,6 +54,7 @@ from omcore.moves.driver.node_checks import no_way_back
 from omcore.moves.driver.preflight import Preflight
 from omcore.moves.files import scratch
 from omcore.moves.preflight.obstacles import first_obstacle
+from omcore.moves.preflight.preflight import DEPUTY
 from omcore.moves.preflight.surroundings import Surroundings
 from omcore.moves.preflight.survey import group_path, machine_spaces
 from omcore.moves.state_machine.records import FIRST, first_record
@@ -64,6 +65,7 @@ UNASKED_MOVES = 3  # per hour, for a program that the balancer adopted
 UNLOCKED_S, LOCK_PAUSE_S = 5.0, 0.03
 """How long to wait for a moment in which a program holds no file lock, and how long it runs between checks."""
 _ELSEWHERE_ONLY = "stdio_file"  # a loss only on a node that has another file of that name
+_DEPUTY_PAUSE_S = 0.005
 _OF_THE_HOLD = ("stopped", "traced")
 
 
@@ -152,7 +154,7 @@ class Adoptions:
             looked = look.looked
         load = self._jobs.host.runnable(pid) / self._context.sample.cores
         needs = pack_wire(looked.needs)
-        examined = Examined(looked.movable, look.checks, needs, looked.rss_bytes, load, looked.tasks)
+        examined = Examined(looked.movable, look.checks, needs, looked.rss_bytes, load, looked.tasks, apart=())
         targets = await self._migrator.forecast_process(examined)
         number, name = self._context.info.number, looked.needs.name
         return MovePlan(JobId(""), number, looked.rss_bytes, targets, look.checks, name, look.standing.pid)
@@ -277,6 +279,7 @@ class Adoptions:
         await asyncio.to_thread(shutil.rmtree, images, True)
         home.launched()
         jobs.events.runs(job)
+        await _await_deputy(surroundings.pid)
         name = self._context.info.name
         self._context.cluster.event("adopted", home.meta.name, f"process {surroundings.pid} is its deputy now")
         by = {"by": "balancer", "user": meta.user} if unasked else {}
@@ -300,6 +303,7 @@ class Adoptions:
             started=time.time() - age_s,  # what it has made in /tmp since then goes along
             tty=surroundings.tty_fds,
             files=files,
+            deputy=surroundings.pid,
         )
 
     def _hold(self, job: JobId, look: Look, ancestor: int) -> Hold:
@@ -354,6 +358,14 @@ class Adoptions:
         # Trust what the kernel shows, whatever happened to the tracer.
         if not await asyncio.to_thread(_has_committed, hold.tracer, surroundings, job):
             raise CheckpointFailed(f"No deputy can be put in its place: {clean(problem, 200)}.")
+
+
+async def _await_deputy(pid: int) -> None:
+    """Wait until a deputy has closed the program's files and taken its name, or a move would find them shared."""
+    for _ in range(round(ASK_S / _DEPUTY_PAUSE_S)):
+        if (now := stat(pid)) is None or now.comm == DEPUTY or now.state in "ZT":
+            return
+        await asyncio.sleep(_DEPUTY_PAUSE_S)
 
 
 def _scope() -> int:

@@ -153,6 +153,7 @@ class JobView(msgspec.Struct, frozen=True):
     note_about: str | None = None
     ended_at: float = 0.0  # seconds since 1970; 0: not ended, or an older home
     staying: tuple[Staying, ...] = ()
+    adopted_pid: int = 0  # the PID that it had on its home when it was adopted
 
     def __post_init__(self) -> None:
         """Supply what an older node has not sent."""

@@ -221,7 +221,7 @@ class _DrainPrinter:
         elif self._what in ("drain", "shutdown"):
             them = "it" if left == 1 else "them"
             back = f" {_jobs(left)} left; omview undrain {name} brings {them} back." if left else ""
-            click.echo(f"{name} {'has no jobs' if self._programs else 'is empty and safe to reboot'}.{back}")
+            click.echo(f"{name} {'is drained' if self._programs else 'is empty and safe to reboot'}.{back}")
         else:
             click.echo(DONE[self._what].format(name=name, jobs=_jobs(left)))
             before = [word for node in self._view.nodes if node.name == name for word in node.info.settings.words]
@@ -235,7 +235,8 @@ class _DrainPrinter:
             terminals = (
                 "Their terminals and outputs wait for it" if now.away != 1 else "Its terminal and output wait for it"
             )
-            click.echo(f"{_jobs(now.away)} of {name} on other nodes keep running while it is off. {terminals}.")
+            keep = "keeps" if now.away == 1 else "keep"
+            click.echo(f"{_jobs(now.away)} of {name} on other nodes {keep} running while it is off. {terminals}.")
         if self._what in ("drain", "plan") and now.networks:
             click.echo(f"The connections of {_jobs(now.networks)} with --net home break when {name} goes off.")
 

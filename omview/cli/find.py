@@ -19,7 +19,7 @@ SHORT_ID = 8
 
 
 def find_job(view: ClusterView, word: str) -> JobView:
-    """Return the job whose id, name or unique id prefix is `word`.
+    """Return the job whose id, name or unique id prefix is `word`, or that was adopted here with that PID.
 
     Of several jobs with that name, it is the one that runs, or else the newest. Raises UsageError with a suggestion.
     """
@@ -27,6 +27,7 @@ def find_job(view: ClusterView, word: str) -> JobView:
     for fits in (
         [job for job in jobs if job.id == word],
         [job for job in jobs if job.name == word],
+        [job for job in jobs if job.adopted_pid and (str(job.adopted_pid), job.home) == (word, view.number)],
         [job for job in jobs if len(word) >= SHORTEST_PREFIX and job.id.startswith(word.lower())],
     ):
         live = [job for job in fits if not has_ended(job)] or (_newest(fits) if fits and fits[0].name == word else fits)

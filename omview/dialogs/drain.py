@@ -63,7 +63,9 @@ class DrainDialog(Confirm):
 
     def wanted(self) -> tuple[int, int]:
         jobs = min(MOST_JOBS, len(self.plan.rows)) if self.plan else 0
-        return self.WIDTH, 5 + len(self._words(self.WIDTH - 6)) + (jobs + 2 if jobs else 0) + self._below()
+        return self.WIDTH, 5 + len(self._words(min(self.WIDTH, self.size.width or self.WIDTH) - 7)) + (
+            jobs + 2 if jobs else 0
+        ) + self._below()
 
     def _words(self, width: int) -> Ink:
         """Return the drain's summary as wrapped (line, style) pairs, with the first sentence in bold."""

@@ -48,7 +48,7 @@ def second_line(sheet: Sheet, y: int, shown: ProcList, look: DrawContext) -> Non
         (str(shown.total), "text b"),
         (" processes   ", "muted"),
         (str(can), "text b"),
-        (" can move   ", "muted"),
+        (" job can move   " if can == 1 else " jobs can move   ", "muted"),
         (str(away), "text b"),
         (" away", "muted"),
     ]

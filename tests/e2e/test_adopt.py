@@ -146,6 +146,32 @@ def test_refusals_are_sentences(cluster: Cluster, shell: Screen) -> None:
         assert "Traceback" not in said.stderr
 
 
+def test_a_file_in_tmp_goes_along_as_foreseen(cluster, shell):
+    shell.wait(r"\$ ")
+    shell.type("sh -c 'echo $$ $((6 * 7)); read word' 3>/tmp/held\r")
+    pid = re.search(r"(\d+) 42", shell.wait(r"\d+ 42"))[1]
+    assert cluster.omview("node1", "can-move", pid).returncode == 0
+    assert "losses" not in cluster.migrate(pid, "node2")
+    shell.type("\r")
+    shell.wait(r"\$ ")
+
+
+@pytest.mark.parametrize("start", ["", "omview run --name stops -- "])
+def test_what_it_prints_before_it_stops_is_shown_first(cluster, shell, start):
+    shell.wait(r"\$ ")
+    shell.type(
+        start + "sh -c 'echo $$ $((6 * 7)); while read n; do echo $((n * n)).; kill -TSTP 0; echo $n$n$n; done'\r"
+    )
+    pid = re.search(r"(\d+) 42", shell.wait(r"\d+ 42"))[1]
+    cluster.migrate("stops" if start else pid, "node2")
+    for number in range(4, 9):
+        shell.type(f"{number}\r")
+        assert f"{number**2}." in shell.wait("Stopped")
+        shell.type("fg\r")
+        shell.wait(str(number) * 3)
+    cluster.end_jobs()
+
+
 def waiting_program(shell):
     shell.wait(r"\$ ")
     shell.type(
@@ -184,7 +210,7 @@ def test_a_suspended_program_outlives_its_login(cluster, shell):
     assert (done := cluster.omview("node1", "suspend", pid)).returncode == 0, done.stderr
     cluster.on("node1", "kill", "-HUP", pid)
     shell.wait("stays suspended")
-    (job,) = cluster.living()
+    job = pid
     assert (done := cluster.omview("node1", "resume", job, "--on", "node2")).returncode == 0, done.stderr
     cluster.omview("node1", "kill", "-s", "USR1", job)
     assert "NODE2" in cluster.omview("node1", "logs", "-f", job).stdout

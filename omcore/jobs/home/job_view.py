@@ -49,6 +49,7 @@ def job_view(home: HomeJobState, state: JobState, doubt: DoubtView | None) -> Jo
         end=kind_of_end(home.end) if home.end and not home.suspended else "",
         note_about=_note_about(home),
         ended_at=meta.ended,
+        adopted_pid=0 if meta.part_of else meta.deputy,
     )
 
 

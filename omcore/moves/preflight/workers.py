@@ -167,7 +167,9 @@ def listening_job(pid: int) -> Iterator[Check]:
     """Yield a loss for any part whose job, or which itself, has a socket that the other could mean to reach."""
     for who, place in islice(_sockets(job_of(pid), ports=True, datagrams=True), 1):
         text = f"{who} listens at {place}, where a process on another node could not reach it"
-        yield Check.warning("job_port", clean(text, 300), "If they talk by that, move all of the job.", loss=True)
+        yield Check.warning(
+            "job_port", clean(text, 300), "If its processes use that socket, move all of the job.", loss=True
+        )
 
 
 def _listeners(job: list[int], ports: bool) -> Iterator[Check]:
