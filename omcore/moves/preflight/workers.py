@@ -11,7 +11,7 @@ import os
 import socket
 import time
 from collections.abc import Iterable, Iterator
-from itertools import islice, pairwise
+from itertools import islice
 
 from omcore.common.text import clean
 from omcore.errors import IN_A_MOMENT
@@ -30,7 +30,7 @@ LOSSES = ("relayed_socket", "forwarded_file")
 _WHOLE = "Move all of the job."
 SHARE_OR_STAY = "Move all of the job, or start it with: omview run --share-memory"
 _OURS = (holdings.SERVER, "omview-part")
-_LOOKS, _MOST_LOOKS, _BETWEEN_S = 50, 500, 0.001
+_LOOKS, _LOOKS_IN_DOUBT, _MOST_LOOKS, _BETWEEN_S = 30, 120, 500, 0.001
 
 
 def shares_semaphores(tree: tuple[int, ...]) -> bool:
@@ -50,27 +50,25 @@ def _semaphores(pids: Iterable[int]) -> dict[Key, Shared]:
 
 
 def unrest(pid: int) -> float:
-    """Sample a process's semaphores, and return how often one had changed, as a fraction of `_LOOKS`.
+    """Sample a process's semaphores, and return the fraction of samples in which one had changed.
 
     A call that does not block leaves no other trace.  A pool's semaphores rarely appear to change, because each is
-    released within microseconds.  On a crowded node, sampling goes on until the job has run as long as on a free core.
+    released within microseconds.  A sample counts only if the job has run since the last, as the node may be crowded.
     """
     places = [one.start for one in _maps(pid) if holdings.is_semaphore(one)]
     if not places:
         return 0.0
-    seen, clocks = [], {one: cpu_ns(one) for one in (pid, *neighbours(pid, True))}
+    job, changes, before, used_ns = {pid, *neighbours(pid, True)}, list[bool](), list[bytes](), 0
     with contextlib.suppress(OSError), open(f"/proc/{pid}/mem", "rb", buffering=0) as memory:
-        for count in range(_MOST_LOOKS):
-            if count >= _LOOKS and not count % 10 and _used_s(clocks) >= _LOOKS * _BETWEEN_S:
+        for _ in range(_MOST_LOOKS):
+            now, now_ns = [os.pread(memory.fileno(), 4, place) for place in places], sum(map(cpu_ns, job))
+            if before and (now != before or now_ns != used_ns):
+                changes.append(now != before)
+            if len(changes) >= (_LOOKS_IN_DOUBT if any(changes) else _LOOKS):
                 break
-            seen.append([os.pread(memory.fileno(), 4, place) for place in places])
+            before, used_ns = now, now_ns
             time.sleep(_BETWEEN_S)
-    return sum(before != after for before, after in pairwise(seen)) / _LOOKS
-
-
-def _used_s(clocks: dict[int, int]) -> float:
-    """Return the CPU time that processes have used since their clocks had these readings."""
-    return sum(max(0, cpu_ns(pid) - before) for pid, before in clocks.items()) / 1e9
+    return sum(changes) / max(len(changes), _LOOKS)
 
 
 def obstacles(findings: Findings, away: bool) -> Iterator[Check]:
