@@ -25,7 +25,7 @@ def task(seconds):
     while time.process_time() < until:
         if sys.argv[2:]:
             with places:
-                sum(range(20))
+                sum(range(100))
     return os.getpid(), not os.path.exists(f"/proc/{main}")
 main = os.getpid()
 places = multiprocessing.Semaphore(9)
