@@ -29,6 +29,7 @@ class Tried(msgspec.Struct, frozen=True):
     root: str
     user: str
     saved: str
+    adopted: str
     note: str
 
     def is_about(self, name: str) -> bool:

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from omcore.adoption import adopt, shared_ports
+from omcore.adoption import shared_ports
 from omcore.client import connect
 from omcore.cluster.protocol import requests
 from omcore.engine.node.node import Node
@@ -119,7 +119,7 @@ async def root_adopts_for_its_owner() -> None:
         ana = await as_user(ash, ANA)
         pid = await shell.run("/usr/bin/python3 serving.py")
         with pytest.MonkeyPatch.context() as patch:
-            patch.setattr(adopt, "STANDALONE", Path(os.devnull))  # nobody puts a deputy there
+            patch.setattr("omcore.adoption.cgroup_hold.STANDALONE", Path(os.devnull))  # nobody puts a deputy there
             await refused(ash.client.adopt(pid, "home"), "No deputy can be put in its place")
         shell.type("zero\n")
         await shell.see(rf"got zero {pid}")

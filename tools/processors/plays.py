@@ -97,7 +97,7 @@ def is_saved(route: str, command: str) -> None:
 
 
 def is_adopted(route: str, command: str) -> None:
-    """It was started without omview.  Only an engine of root adopts, so this case has a cluster of its own."""
+    """It was started without omview.  This case has a cluster of its own, whose engines are root's."""
     # Root on x may have fewer capabilities.  And a process is not adopted while its shell has the same input.
     line = f"cd /srv/victims; setpriv --bounding-set=-all {command} <&0 & exec </dev/null; wait $!"
     with cluster.of_root(route), Process(route[0], line, "root") as process:
