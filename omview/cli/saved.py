@@ -43,7 +43,7 @@ libraries_option = click.option(
 
 
 @click.command()
-@click.argument("job", metavar="JOB|PID")
+@click.argument("job")
 @click.argument("file")
 @click.option("--keep-running", is_flag=True, help="Keep the job running (default: it ends with status 75).")
 @libraries_option
@@ -52,7 +52,7 @@ def save(job: str, file: str, keep_running: bool, no_libraries: bool, tcp: str |
     """Save JOB in FILE, and end it.  `omview resume FILE` resumes it later, here or on another machine.
 
     FILE holds the job's memory unencrypted, and only you can read it. If saving fails, the job keeps running and an
-    older FILE stays intact. A PID of this machine is adopted as a job first.
+    older FILE stays intact. JOB may be a PID of this machine, which is adopted first.
     """
     path = os.path.abspath(file)
 
@@ -70,12 +70,12 @@ def save(job: str, file: str, keep_running: bool, no_libraries: bool, tcp: str |
 
 
 @click.command()
-@click.argument("job", metavar="JOB|PID")
+@click.argument("job")
 @tcp_option
 def suspend(job: str, tcp: str | None) -> None:
     """Write JOB to the disk of its home, and free its memory.  It survives a reboot; `omview resume JOB` resumes it.
 
-    A PID of this machine is adopted as a job first.
+    JOB may be a PID of this machine, which is adopted first.
     """
 
     async def session(client: Client) -> str:
