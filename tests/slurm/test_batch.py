@@ -100,7 +100,7 @@ class Work:
 
 
 def leftovers(site):
-    look = "ps -o args= -u ana; find /dev/shm /var/tmp -user ana"
+    look = "ps -o args= -u ana; find /dev/shm /var/tmp -user ana || echo omview-batch-: being removed"
     return "".join(site.root(f"set +e; {look}", node) for node in NODES)
 
 
