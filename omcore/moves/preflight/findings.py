@@ -96,7 +96,7 @@ class _Examination:
         self._mappings = Mappings(self.found)
         self._descriptors = Descriptors(self.found, self._members, glance)
 
-    def run(self, rootless: bool) -> Findings:
+    def run(self, rootless: bool = False) -> Findings:
         found, root = self.found, self.found.root_pid
         pids, found.rootless = list(self._pids), rootless
         try:
