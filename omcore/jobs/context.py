@@ -205,9 +205,13 @@ class JobContext:
         return await asyncio.shield(self._machine)
 
     def room(self) -> int:
-        """Return the bytes of memory that are neither used nor promised on this node."""
+        """Return the bytes of memory that were neither used nor promised on this node at its last sample."""
         sample = self.context.sample
         return max(0, sample.mem_total_bytes - sample.mem_used_bytes - sum(size for _, size in self.reserved.values()))
+
+    def free_now(self) -> int:
+        """Measure the unused memory.  A sample may be older than the images that a move has just written."""
+        return max(0, self.context.sample.mem_total_bytes - self.host.memory_used())
 
     def store_of(self, account: Account | None) -> Path:
         """Return the directory of the files shipped with this account's jobs; None is the engine's account."""

@@ -17,6 +17,7 @@ from omcore.types import replace
 log = logging.getLogger(__name__)
 
 REHEARSAL_S = 120.0
+_POD_BYTES = 16 << 20  # for the shim and CRIU
 
 
 async def rehearse(
@@ -35,7 +36,8 @@ async def rehearse(
     `images` and `rss_bytes` are for a saved job, whose `move` only names the pod.
     """
     records, context, needed = jobs.records, jobs.context, copy.part is not None and copy.part.worker
-    if max(rss_bytes, jobs.usage.rss_bytes(copy.id)) > jobs.room():
+    of_part = copy.part.seen().rss_bytes if copy.part else 0
+    if max(rss_bytes, of_part, jobs.usage.rss_bytes(copy.id)) > min(jobs.room(), jobs.free_now() - _POD_BYTES):
         if needed:
             raise CheckpointFailed("there is too little memory here for a trial restore", "End something here.")
         log.info("no rehearsal job=%s reason=memory", copy.id[:8])
