@@ -10,6 +10,7 @@ from omcore.errors import IN_A_MOMENT, NEEDS_CRIU, TRANSIENT, Refused
 from omcore.host.users.rules import ROOT
 from omcore.jobs.registry import Jobs
 from omcore.language.node_settings import how_to_open
+from omcore.moves.preflight.room import to_arrive
 from omcore.moves.state_machine.messages import Prepare
 from omcore.types import JobId
 
@@ -70,7 +71,7 @@ def _check_share(context: Context, own: int, free: int, what: str) -> None:
         raise Refused(text, "Wait until one has ended; or ask root there to raise user_share in config.toml.")
 
 
-def reserve(jobs: Jobs, prepare: Prepare, user: str) -> None:
+def reserve(jobs: Jobs, prepare: Prepare, user: str, streamed_bytes: int = 0) -> None:
     """Reserve memory for an incoming guest; raises `Refused`."""
     name, reserved = jobs.context.info.name, jobs.reserved
     if jobs.criu is None:
@@ -82,8 +83,6 @@ def reserve(jobs: Jobs, prepare: Prepare, user: str) -> None:
         raise Refused(f"{name} is receiving {len(users)} jobs already.", IN_A_MOMENT, code=TRANSIENT)
     if prepare.job not in jobs.homes:
         refuse_guest(jobs, prepare.job, user)
-    if 2 * prepare.rss_bytes > jobs.room():
-        raise Refused(
-            f"{name} has no room: the move needs {2 * prepare.rss_bytes >> 20} MiB there.", "Choose another node."
-        )
-    reserved[prepare.job] = user, 2 * prepare.rss_bytes
+    if (size := to_arrive(prepare.rss_bytes, streamed_bytes)) > jobs.room():
+        raise Refused(f"{name} has no room: the move needs {size >> 20} MiB there.", "Choose another node.")
+    reserved[prepare.job] = user, size

@@ -73,6 +73,7 @@ class MoveTerms(msgspec.Struct, frozen=True):
     unasked: bool = False  # no person has asked for it, so it must lose nothing
     allow_unknown: bool | None = None  # None: an older home, which does not say
     ships: bool = False  # `--files ship`: what the job writes must be the same file on both nodes
+    streamed_bytes: int = 0  # of its memory that no image holds, in a streamed move: see `preflight/room.py`
 
 
 def parse_network_options(net: str, tcp: str, lazy: bool = False) -> NetworkOptions:

@@ -164,7 +164,7 @@ class Reservations:
 
     def admit_move(self, home: NodeId, prepare: Prepare, terms: MoveTerms) -> Account | None:
         """Admit a job that moves here, and return its account (None: the engine's).  Raises `Refused`."""
-        reserve(self._jobs, prepare, terms.user)
+        reserve(self._jobs, prepare, terms.user, terms.streamed_bytes)
         self._grant_move(prepare.job, home, terms, prepare.rss_bytes)
         return account_for(self._jobs, home, Actor(prepare.uid, terms.user), prepare.job)
 

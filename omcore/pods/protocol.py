@@ -80,6 +80,7 @@ class DumpCall(CriuCall, ImagesCall):
     lazy: bool
     scratch: Selection | None
     ahead: NotRequired[bool]
+    streamed: NotRequired[bool]
     verify: NotRequired[bool]
 
 
@@ -88,6 +89,7 @@ class Proof(TypedDict, total=False):
 
     verify: bool
     last_copy: bool
+    free_bytes: int
     rehearsal: bool
     destination: str
 

@@ -27,6 +27,8 @@ KNOWS_TRAPS = 6
 """The `NodeInfo.knows` level from which an engine runs workers whose calls are trapped."""
 KNOWS_ADOPTION = 7
 """The `NodeInfo.knows` level from which an engine adopts a program at another node's request."""
+KNOWS_STREAMING = 8
+"""The `NodeInfo.knows` level from which an engine takes a job whose memory no image holds."""
 
 VIEW_ONLY = "view only"
 """How `NodeView.why_not` begins for a machine without an engine, which is looked at by plain ssh."""

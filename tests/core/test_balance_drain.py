@@ -38,18 +38,24 @@ def test_a_job_goes_home_where_home_is_about_as_good() -> None:
 
 
 def test_what_fits_nowhere_goes_nowhere_and_takes_no_room_from_others() -> None:
-    big, small = leaver(1, 1, rss_bytes=3 * GIB), leaver(2, 1, rss_bytes=GIB)
+    big, small = leaver(1, 1, rss_bytes=4 * GIB), leaver(2, 1, rss_bytes=GIB)
     assert goals([big, small], node(1, free=4 * GIB, total=8 * GIB)) == [None, 1]
 
 
 def test_room_is_counted_down() -> None:
     two = [leaver(n, 1, rss_bytes=GIB) for n in (1, 2)]
-    assert goals(two, node(1, free=5 * GIB // 2, total=4 * GIB)) == [1, None]
+    assert goals(two, node(1, free=2 * GIB, total=4 * GIB)) == [1, None]
+
+
+def test_a_node_gives_up_its_reserve_only_if_no_other_has_room() -> None:
+    large, equal = leaver(1, 1, 2, rss_bytes=87 * GIB), node(1, free=98 * GIB, total=100 * GIB)
+    assert goals([large], equal) == [1]
+    assert goals([large], equal, replace(node(2, free=200 * GIB, total=200 * GIB), load=9.0)) == [2]
 
 
 def test_the_most_important_and_the_largest_choose_first() -> None:
     large, small, dear = leaver(1, 1, rss_bytes=2 * GIB), leaver(2, 1, rss_bytes=GIB), leaver(3, 1, rss_bytes=GIB)
-    one_fits = node(1, free=4 * GIB, total=8 * GIB)
+    one_fits = node(1, free=3 * GIB, total=8 * GIB)
     assert goals([small, large], one_fits) == [None, 1]
     assert goals([large, replace(dear, priority=1)], one_fits) == [None, 1]
 

@@ -31,6 +31,7 @@ from omcore.moves.state_machine.inputs import (
     HomeClaimed,
     JobExited,
     JournalSynced,
+    LocksReleased,
     MoveRequested,
     Opened,
     PodFailed,
@@ -53,6 +54,7 @@ from omcore.moves.state_machine.outputs import (
     DeleteImages,
     KillPod,
     PreparePod,
+    ReleaseLocks,
     Resume,
     Send,
     SendSeal,
@@ -81,7 +83,7 @@ TOKEN = b"t" * 16
 Pods = tuple[tuple[Epoch, str], ...]  # name, "empty" | "restoring" | "stopped" | "running"
 EFFECTS = (
     Send, WriteRecord, WriteJournal, PreparePod, KillPod, DeleteImages, SendSeal, StartRestore, Resume, UndoFreeze,
-    ClaimHome, BecomeHome,
+    ClaimHome, BecomeHome, ReleaseLocks,
 )  # fmt: skip
 
 
@@ -149,6 +151,8 @@ class Node(NamedTuple):
     draws: int = 0  # sessions drawn
     promises: frozenset[Epoch] = frozenset()  # on its disk, as the next
     notes: frozenset[Epoch] = frozenset()
+    unlocked: Epoch | None = None  # a stopped pod that has released its locks
+    unlocking: bool = False  # and the machine has yet to hear it
 
 
 class Office(NamedTuple):
@@ -430,6 +434,8 @@ class Explorer:
                 return self.change(world, i, pods=(*node.pods, (pod, "empty")), draws=node.draws + 1)
             case KillPod(_, pod):
                 return self._kill(world, i, pod)
+            case ReleaseLocks(_, pod, _):
+                return self.change(world, i, unlocked=pod, unlocking=True)
             case DeleteImages(_, epoch):
                 return self._delete(world, i, epoch)
             case SendSeal(_, _, session):
@@ -467,6 +473,7 @@ class Explorer:
         if record is None or record.state is not CopyState.RUNNING or record.pod != pod:
             raise Violation("resume before its record")
         world = self.change(world, i, pods=tuple((p, "running" if p == pod else s) for p, s in node.pods))
+        world = self.change(world, i, unlocked=None, unlocking=False)
         n, ghost = record.epoch, self.ghost(world)
         if (
             ghost.ran >= Epoch(n.generation, n.number - n.number % 2)
@@ -484,7 +491,7 @@ class Explorer:
         if state == "running" and not (record and record.state is CopyState.ENDED):
             raise Violation("a running pod is killed")
         sealed = record and record.state is CopyState.SEALED and pod == record.pod
-        if record and sealed and record.move and not (record.killed and record.move in node.images):
+        if record and sealed and record.move and not (record.killed and not record.part and record.move in node.images):
             self._check_destroy(world, record.move, "sealed copy")
         return self.change(world, i, pods=tuple(p for p in node.pods if p[0] != pod))
 
@@ -805,7 +812,13 @@ class Explorer:
         if r is None or r.move is None:
             return
         if r.state is CopyState.SEALED and r.killed and not self.value(node.machine, "copy_dead"):
-            yield "buried", CopyDied(r.pod), world
+            if not r.part:
+                yield "buried", CopyDied(r.pod), world
+            elif node.unlocking:
+                heard = self.change(world, i, unlocking=False)
+                yield "unlocked", LocksReleased(r.move), heard
+                if spent := self._spend(heard, "failures"):
+                    yield "not unlocked", LocksReleased(r.move, "no"), spent
         pods = dict(node.pods)
         failing = self._spend(world, "failures")
         if r.state is CopyState.FROZEN:
@@ -929,7 +942,7 @@ class Explorer:
         if len(running) > 1:
             raise Violation(f"I1: runs at {running}\n{self.way(world)}")
         if self.bounds.locks:
-            pods = [p for x in world.nodes for p in self.thing(x).pods if p[1] != "empty"]
+            pods = [p for x in map(self.thing, world.nodes) for p in x.pods if p[1] != "empty" and p[0] != x.unlocked]
             if len(pods) > 1:
                 raise Violation(f"I7: two pods want the same locks: {pods}\n{self.way(world)}")
 

@@ -63,7 +63,7 @@ from omcore.pods.control import crowd_group
 from omcore.pods.shim.forwarding import fuse, holdings
 from omcore.scheduling.driver.crowding import Crowding
 from omcore.types import (
-    KNOWS_ADOPTION,
+    KNOWS_STREAMING,
     Drop,
     LoadSample,
     NodeId,
@@ -486,7 +486,7 @@ def own_info(
         settings=settings,
         ports=open_ports(config, addresses),
         firewall=firewall_here(),
-        knows=KNOWS_ADOPTION,
+        knows=KNOWS_STREAMING,
         queue_gpus=len(cuda_devices(config.queue_gpus)),
         live_tmp=not system and platform.machine() == holdings.MACHINE and fuse.may_mount(),
         processor=str(this_kind() or ""),

@@ -363,6 +363,18 @@ def listen_at(path: str) -> int:
     return fd
 
 
+def connect_to(path: str) -> int:
+    """Return a blocking unix stream socket that is connected to `path`."""
+    fd = open_socket(_AF_UNIX, _SOCK_STREAM | os.O_CLOEXEC)
+    address = struct.pack("H", _AF_UNIX) + os.fsencode(path) + b"\0"
+    try:
+        checked(libc.connect(fd, address, len(address)), path)
+    except OSError:
+        os.close(fd)
+        raise
+    return fd
+
+
 def disconnect(fd: int) -> None:
     """Reset a TCP socket to the unconnected state."""
     checked(libc.connect(fd, bytes(16), 16), "connect")

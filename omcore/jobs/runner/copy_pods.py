@@ -11,6 +11,7 @@ from typing import Any, Protocol
 
 from omcore.cluster.protocol.messages import Progressed
 from omcore.errors import PodError
+from omcore.host.criu import PAGE_SERVER_VERSIONS
 from omcore.host.linux import freezer
 from omcore.jobs.addresses import GATEWAY
 from omcore.jobs.context import JobContext
@@ -241,6 +242,12 @@ class CopyPods(ABC):
         home = self.home()
         if home is not None:
             self._context.post(home, Progressed(self.id, epoch[0], epoch[1], step.value, done, total, frozen_s))
+
+    @property
+    def can_stream(self) -> bool:
+        """Whether the job's pod and this node's CRIU can send its memory without storing it."""
+        criu = self._jobs.criu
+        return bool(self.pod and self.pod.can_stream and criu and criu.version[:2] in PAGE_SERVER_VERSIONS)
 
     def shipped_bytes(self, done: int, total: int) -> None:
         """Tell home how much of the images has been sent."""

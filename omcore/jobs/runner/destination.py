@@ -18,6 +18,7 @@ from omcore.jobs.network_options import MoveTerms, terms_of
 from omcore.jobs.runner.copy_pods import CopyPods
 from omcore.jobs.runner.source import failure_of, holds_what_others_wait_for
 from omcore.jobs.store import PodFiles
+from omcore.moves.preflight.room import POD_BYTES
 from omcore.moves.state_machine import inputs, outputs
 from omcore.moves.state_machine.messages import Prepare
 from omcore.moves.state_machine.records import Epoch
@@ -89,13 +90,14 @@ class Destination:
             if not self._invited(action.session):
                 return
             limit = reserve_bytes(prepare.rss_bytes) + GHOST_BYTES
-            lazy = terms.lazy
+            lazy, streamed = terms.lazy, bool(terms.streamed_bytes)
             receiver = self._receiver = self._jobs.transfers.receiver(
                 action.source,
                 directory,
                 limit,
                 room_bytes=0 if lazy else prepare.rss_bytes,
-                ballast_bytes=0 if lazy else prepare.rss_bytes,
+                ballast_bytes=0 if lazy or streamed else prepare.rss_bytes,
+                free_bytes=self._free_bytes() if streamed else None,
                 account=account,
                 pages=self._jobs.records.directory(self._copy.id, action.pod) if lazy else None,
                 ahead=terms.ahead is not None,
@@ -130,7 +132,10 @@ class Destination:
         else:
             self._sealed_at = self._context.now()
             locks = holds_what_others_wait_for(self._jobs.records.images(self._copy.id, action.pod))
-            self._copy.feed(inputs.StreamSealed(action.session, locks, lazy))
+            self._copy.feed(inputs.StreamSealed(action.session, locks, lazy or streamed))
+
+    def _free_bytes(self) -> int:
+        return max(0, self._jobs.free_now() + self._jobs.host.active_cache() - POD_BYTES)
 
     def _admit(self, prepare: Prepare, terms: MoveTerms) -> Account | None:
         """Reserve room for the job, and return the account under which it will run; raises `Refused`."""
@@ -193,7 +198,8 @@ class Destination:
         images, record = self._jobs.records.images(self._copy.id, action.images), self._copy.record
         # A source that resumes from its own images, or a person who salvages them, has no original to return to.
         last_copy = record is not None and (record.rebuild or record.move != action.pod)
-        await pod.restore(images, RESTORE_S * self._context.patience(), self._verify and not last_copy, last_copy)
+        within_s, verify = RESTORE_S * self._context.patience(), self._verify and not last_copy
+        await pod.restore(images, within_s, verify, last_copy, self._free_bytes() if record and record.part else 0)
         self._require_wanted(action)
         return pod
 

@@ -259,6 +259,8 @@ class LocalCopy(CopyPods):
                 self.steps.then("ship", self.source.ship(action))
             case outputs.SendSeal():
                 self.steps.then("seal", self.source.seal())
+            case outputs.ReleaseLocks():
+                self.steps.then("unlock", self.source.release_locks(action))
             case outputs.StartRestore():
                 self.steps.then("restore", self.destination.restore(action))
             case outputs.Resume():
@@ -309,7 +311,7 @@ class LocalCopy(CopyPods):
         await pod.back()
         while pod.phase == stopped:
             try:
-                await (pod.undo() if stopped == "frozen" else pod.resume())
+                await (self.source.resume(pod) if stopped == "frozen" else pod.resume())
             except OmError as error:
                 if await pod.back():
                     continue  # the reply was lost; the pod's phase now shows the outcome

@@ -9,6 +9,7 @@ from omcore.errors import BUG, CheckpointFailed, CopyDiffers, OmError, WrongProc
 from omcore.host.criu import failed_at_network
 from omcore.jobs.context import JobContext
 from omcore.jobs.runner.copy_pods import CopyPods
+from omcore.moves.preflight.room import POD_BYTES
 from omcore.moves.state_machine.records import Epoch
 from omcore.pods.control.pod import Pod
 from omcore.pods.control.trial import save_and_restore
@@ -17,7 +18,6 @@ from omcore.types import replace
 log = logging.getLogger(__name__)
 
 REHEARSAL_S = 120.0
-_POD_BYTES = 16 << 20  # for the shim and CRIU
 
 
 async def rehearse(
@@ -37,7 +37,7 @@ async def rehearse(
     """
     records, context, needed = jobs.records, jobs.context, copy.part is not None and copy.part.worker
     of_part = copy.part.seen().rss_bytes if copy.part else 0
-    if max(rss_bytes, of_part, jobs.usage.rss_bytes(copy.id)) > min(jobs.room(), jobs.free_now() - _POD_BYTES):
+    if max(rss_bytes, of_part, jobs.usage.rss_bytes(copy.id)) > min(jobs.room(), jobs.free_now() - POD_BYTES):
         if needed:
             raise CheckpointFailed("there is too little memory here for a trial restore", "End something here.")
         log.info("no rehearsal job=%s reason=memory", copy.id[:8])

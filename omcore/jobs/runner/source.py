@@ -12,7 +12,7 @@ from pathlib import Path
 
 from omcore.cluster.protocol.messages import Progressed
 from omcore.common import faults
-from omcore.errors import CheckpointFailed, OmError
+from omcore.errors import IN_A_MOMENT, TRANSIENT, CheckpointFailed, OmError
 from omcore.host.linux import freezer
 from omcore.jobs.context import JobContext
 from omcore.jobs.network_options import MoveTerms, terms_of
@@ -25,7 +25,7 @@ from omcore.moves.preflight.preflight import fate_of_connections
 from omcore.moves.state_machine import inputs, outputs
 from omcore.moves.state_machine.records import CopyState, Epoch
 from omcore.moves.transfer.stream import ImageSender
-from omcore.pods.control.pod import DumpReport, Pod
+from omcore.pods.control.pod import DumpReport, Pod, Scratch
 from omcore.pods.shim.scratch.files import RUN
 from omcore.types import Step, replace
 
@@ -34,6 +34,8 @@ log = logging.getLogger(__name__)
 DUMP_S = 120.0
 CONNECT_S = 20.0
 TURN_S = 1.0
+LOCK_AGAIN_S = 0.25
+_REASON_S = 1.0
 
 
 class Source:
@@ -47,6 +49,7 @@ class Source:
         self._slots = self._jobs.freeze_slots[""]
         self._sender: ImageSender | None = None
         self._sender_ready: asyncio.Task[None] | None = None
+        self._serving: asyncio.Task[None] | None = None  # the pages of a streamed dump
         self._frozen_at = 0.0
         self._terms, self._tcp_fate = MoveTerms(), ""  # of the latest dump
         self._apart: tuple[str, ...] = ()  # the places whose files travel in the images
@@ -82,7 +85,8 @@ class Source:
             address,
             secret,
             expect_bytes=0 if pod else rss,
-            ballast_bytes=rss if pod is None and 3 * rss < self._jobs.room() else 0,
+            ballast_bytes=rss if not (pod or terms.streamed_bytes) and 3 * rss < self._jobs.room() else 0,
+            streamed=bool(terms.streamed_bytes),
             rate=min((rate for rate in (pace.rate, config.move_rate) if rate), default=0),
             compress=pace.compress or config.compress,
             account=self._jobs.records.owner(self._copy.id),
@@ -141,7 +145,7 @@ class Source:
             self._jobs.criu_logs.note(self._copy.id, self._copy.home(), error)
             self._copy.feed(inputs.DumpFailed(action.epoch, *failure_of(error)))
         else:
-            self._copy.feed(inputs.DumpDone(action.epoch, terms.lazy))
+            self._copy.feed(inputs.DumpDone(action.epoch, terms.lazy or bool(terms.streamed_bytes)))
         finally:
             if sender is not None and sender is not self._sender:
                 self._context.spawn(sender.close())  # dropped while it was being started: there was nothing to end yet
@@ -159,6 +163,8 @@ class Source:
         async with self._copy.address_lock:
             await self._copy.address(pod, self._jobs.addresses.silence)
             await self._copy.network.cut(pod, self._copy.machine.patience)
+        if terms.streamed_bytes:
+            return await self._stream(pod, images, within_s + self._copy.machine.max_freeze_s, scratch)
         if not terms.lazy:
             return await pod.dump(images, within_s, tcp, "", scratch, terms.ahead is not None, terms.pace.verify)
         await pod.before_freeze()
@@ -172,6 +178,26 @@ class Source:
         if holds_what_others_wait_for(images):
             text = "it holds file locks or has bytes in a named pipe, which stay until its memory has come"
             raise CheckpointFailed(text, "Move it without --lazy.")
+        return report
+
+    async def _stream(self, pod: Pod, images: Path, within_s: float, scratch: Scratch | None) -> DumpReport:
+        """Dump the job straight into the image stream."""
+        if self._sender is None or self._copy.machine.state is not CopyState.FROZEN:
+            raise CheckpointFailed("the move was rolled back")
+        ahead, verify = self._terms.ahead is not None, self._terms.pace.verify
+        serving = self._serving = asyncio.create_task(self._sender.served())
+        try:
+            report = await pod.dump(images, within_s, self._tcp_fate, "", scratch, ahead, verify, streamed=True)
+            await serving
+        except CheckpointFailed as error:
+            await asyncio.wait({serving}, timeout=_REASON_S if error.in_criu else 0)
+            if serving.done():
+                serving.result()  # CRIU knows only that its socket was closed
+            raise
+        finally:
+            serving.cancel()
+        if _has_entries(images / "fifo-data.img"):
+            raise CheckpointFailed("it has just put bytes into a named pipe", IN_A_MOMENT, code=TRANSIENT)
         return report
 
     async def _tcp(self, pod: Pod, wanted: str) -> str:
@@ -191,7 +217,8 @@ class Source:
             if not self._copy.freezes(action.epoch):
                 return
             self._copy.shipped_bytes(sent.size_bytes, sent.size_bytes)
-            if self._copy.part or holds_what_others_wait_for(directory):  # the original ends before the restore
+            is_killed = not self._terms.streamed_bytes and holds_what_others_wait_for(directory)
+            if self._copy.part or is_killed:  # the original ends before the restore
                 await rehearse(self._copy, self._jobs, action.epoch, self._apart)
                 if not self._copy.freezes(action.epoch):
                     return
@@ -237,12 +264,35 @@ class Source:
         except OmError as error:
             log.info("stream after seal job=%s error=%s", self._copy.id[:8], error.text)
 
+    async def release_locks(self, action: outputs.ReleaseLocks) -> None:
+        """Make the stopped copy release its file locks, and report the result to the state machine."""
+        pod, record = self._copy.pods.get(action.pod), self._copy.record
+        if pod is None or record is None or (record.state, record.move) != (CopyState.SEALED, action.epoch):
+            return
+        try:
+            await pod.release_locks()
+        except OmError as error:
+            self._copy.feed(inputs.LocksReleased(action.epoch, f"its locks could not be released: {error.text}"))
+        else:
+            self._copy.feed(inputs.LocksReleased(action.epoch))
+
+    async def resume(self, pod: Pod) -> None:
+        """Resume the frozen job as soon as it has the locks again that it has released; raises OmError."""
+        if awaited := await pod.undo():
+            log.warning("waits for a lock job=%s file=%s", self._copy.id[:8], awaited)
+            name = self._jobs.records.about(self._copy.id).name
+            self._context.cluster.event("refused", name, f"it stays frozen until it can lock {awaited} again")
+            while await pod.undo():  # noqa: ASYNC110  # a wait inside the job would block its shim
+                await asyncio.sleep(LOCK_AGAIN_S)
+
     async def undo(self, action: outputs.UndoFreeze) -> None:
         """Resume the local copy after a rollback."""
         self._slots.leave(self._copy.id)  # the dump that we await below may still be waiting for a slot
         self.ahead.stop()
         if self._copy.trial is not None:
             self._copy.trial.kill()  # it may hang, with a copy of the job's memory
+        if self._sender and self._serving and not self._serving.done():
+            await self._sender.stop_serving()
         if self.dumping is not None:
             # CRIU must release the tree first.  Whatever its result, only the pod's phase matters.
             await asyncio.wait({self.dumping})
@@ -259,17 +309,18 @@ class Source:
 
 
 def holds_what_others_wait_for(images: Path) -> bool:
-    """Return whether the dumped job held file locks or left bytes in a named pipe (an empty image has 8 bytes).
+    """Return whether the dumped job held file locks or left bytes in a named pipe.
 
     On a shared file system, the locks would block a restore, and the pipe's bytes would be duplicated.
     """
-    for name in ("filelocks.img", "fifo-data.img"):
-        try:
-            if (images / name).stat().st_size > 8:
-                return True
-        except OSError:
-            continue
-    return False
+    return _has_entries(images / "filelocks.img") or _has_entries(images / "fifo-data.img")
+
+
+def _has_entries(image: Path) -> bool:
+    try:
+        return image.stat().st_size > 8  # two magic numbers
+    except OSError:
+        return False
 
 
 def failure_of(error: BaseException) -> tuple[str, str, str]:

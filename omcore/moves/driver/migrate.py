@@ -266,8 +266,10 @@ class Migrator:
                     terms, parcel=parcel.digest, home=parcel.home_token, about=home.about(), scratch=taken.how
                 )
                 terms = replace(terms, ships=policy == "ship")
+                if examined.short_of_memory or answer.short_of_memory:
+                    terms = replace(terms, streamed_bytes=examined.streamed_bytes)
                 size = examined.rss_bytes + taken.size
-                await home.move(progress, size, times.seconds()[0], home.meta.uid, terms, most_s)
+                await home.move(progress, size, times.slow_freeze_s(), home.meta.uid, terms, most_s)
         except Exception as error:
             self._home_files.settle(home, dest, parcel.home_token, ok=False)
             if progress.running:

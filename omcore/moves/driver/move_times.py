@@ -12,6 +12,7 @@ from omcore.moves.driver.past_times import Learned, Parts
 
 PARKED_BYTES_S = 50e6
 """The lowest write rate assumed for home's disk when images are parked there."""
+_GIGABIT_BYTES_S = 100e6
 _LEAST_AHEAD_S = 20.0
 _PLAIN_MOVES = 10
 """Copying ahead may last this many plain moves: the first forecast ignores the network, and the job keeps running."""
@@ -53,6 +54,10 @@ class MoveTimes(msgspec.Struct, frozen=True):
             self.learned.freeze.of(freeze) + (0.0 if self.terms.lazy else slow),
             self.learned.total.of(total) + slow + ahead.copied_bytes * each_s,
         )
+
+    def slow_freeze_s(self) -> float:
+        """Return the freeze on which the time limits rest.  A move that always ends late would never correct them."""
+        return max(self.seconds()[0], 0.0 if self.terms.lazy else self.examined.rss_bytes / _GIGABIT_BYTES_S)
 
     def rounds(self, ahead: Outlook) -> AheadTerms | None:
         """Return the limits for copying ahead; None if it is impossible, unwanted or unnecessary."""

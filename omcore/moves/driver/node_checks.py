@@ -27,6 +27,7 @@ from omcore.moves.state_machine.records import MOST_RSS_BYTES
 from omcore.pods.control.pod import Scratch
 from omcore.pods.shim.scratch.files import PLACES
 from omcore.types import (
+    KNOWS_STREAMING,
     Check,
     Files,
     NodeId,
@@ -72,8 +73,11 @@ class NodeChecks:
         """Run preflight on both nodes, then ship any missing files while the job still runs."""
         name, unasked = self._context.cluster.name(dest), progress.by in BY_ITSELF
         before: Needs | None = None
+        info = self._context.cluster.infos.get(dest)
+        may_stream = not terms.park and info is not None and info.knows >= KNOWS_STREAMING
         for _ in range(LOOKS):
-            examined, before = without_transient_files(await self.examine(home, terms.tcp, terms.lazy), before)
+            examined = await self.examine(home, terms.tcp, terms.lazy, may_stream=may_stream)
+            examined, before = without_transient_files(examined, before)
             fatal = first_obstacle(examined.checks, request.allow_unknown, unasked)
             if fatal is not None:
                 raise NotMovable(f"{home.meta.name} cannot move: {fatal.text}.", fatal.hint, code=fatal.error_code)
@@ -97,11 +101,18 @@ class NodeChecks:
         return examined, answer, parcel, taken
 
     async def examine(
-        self, home: HomeJob, tcp: str = "", lazy: bool = False, since: int = 0, sample: bool = False
+        self,
+        home: HomeJob,
+        tcp: str = "",
+        lazy: bool = False,
+        since: int = 0,
+        sample: bool = False,
+        may_stream: bool = True,
     ) -> Examined:
         """Ask the node that runs a job whether it can move, and what it needs elsewhere."""
         name = self._context.cluster.name(home.runner)
-        examined = await self._context.ask(home.runner, Examine(home.id, tcp, lazy, since, sample), Examined, ASK_S)
+        question = Examine(home.id, tcp, lazy, since, sample, may_stream and not lazy)
+        examined = await self._context.ask(home.runner, question, Examined, ASK_S)
         if not (0 <= examined.rss_bytes <= MOST_RSS_BYTES and 0 <= examined.scratch_bytes <= MOST_RSS_BYTES):
             raise RemoteProtocolError(f"{name} reported an impossible size: {examined.rss_bytes} bytes.")
         return examined
@@ -112,7 +123,14 @@ class NodeChecks:
         """Ask a destination whether it can run the job.  Return its answer, and its checks together with home's."""
         network, files = terms.ties, route.files
         question = CheckNeeds(
-            examined.needs, network.address, files, terms.lazy, route.source, route.places, network.at_home
+            examined.needs,
+            network.address,
+            files,
+            terms.lazy,
+            route.source,
+            route.places,
+            network.at_home,
+            examined.streamed_bytes,
         )
         answer, closed = await asyncio.gather(
             self._context.ask(route.dest, question, NeedsChecked, within_s),

@@ -32,6 +32,7 @@ from omcore.moves.files.missing import Lacking, find_lacking
 from omcore.moves.preflight.file_numbers import changed_numbers
 from omcore.moves.preflight.needs import Needs
 from omcore.moves.preflight.obstacles import STAYS
+from omcore.moves.preflight.room import SPARE_BYTES, to_arrive
 from omcore.moves.preflight.steps import Compare, Look, Seen, compare, look
 from omcore.pods.control.pod import Scratch
 from omcore.pods.home_network.requirements import tun_checks
@@ -57,6 +58,7 @@ class PreflightResult(msgspec.Struct):
     needs: Needs
     rss_bytes: int
     tasks: int
+    streamed_bytes: int = 0
 
     @property
     def why_not(self) -> str:
@@ -135,7 +137,7 @@ class Preflight:
         """Keep no result that overlaps this departure: the process is traced, so its job only seems unable to move."""
         self._leavers[part.whole] = (*self._parting(part.whole), part)
 
-    async def _look(self, job: JobId, tcp: str = "", glance: bool = False) -> PreflightResult:
+    async def _look(self, job: JobId, tcp: str = "", glance: bool = False, may_stream: bool = True) -> PreflightResult:
         copy = self._jobs.copies.get(job)
         if copy is not None:
             await copy.checkpointed()  # meanwhile it looks traced
@@ -155,7 +157,8 @@ class Preflight:
                 before = None if glance else await asyncio.to_thread(outline, pid)
                 counts = await self._system_v(copy)
                 history = copy.pod.history if copy and copy.pod else ""
-                looked = await self.look(pid, counts, tcp_fate, owner, glance, history)
+                may_stream = may_stream and copy is not None and copy.can_stream
+                looked = await self.look(pid, counts, tcp_fate, owner, glance, history, may_stream)
                 if copy is not None and not glance:
                     copy.second_look.note(before, looked.checks)
             if job in self._jobs.copies:
@@ -177,9 +180,12 @@ class Preflight:
         account: Account | None = None,
         glance: bool = False,
         history: str = "",
+        may_stream: bool = False,
     ) -> PreflightResult:
         """Check, as this user, whether a local process tree can move and what it needs elsewhere."""
-        question = replace(await self.question(pid, system_v, tcp), glance=glance, history=history)
+        question = replace(
+            await self.question(pid, system_v, tcp), glance=glance, history=history, may_stream=may_stream
+        )
         return self.answered(await self._jobs.permissions.as_user(account).do(look, question))
 
     async def question(self, pid: int, system_v: tuple[int, int, int] = (0, 0, 0), tcp: str = "refuse") -> Look:
@@ -199,16 +205,16 @@ class Preflight:
             text = f"there is no CRIU on {here}"
             checks = (Check.refusal("criu", text, "Run there: omview doctor --fix"), *checks)
             movable = Movable.FIX if movable in (Movable.YES, Movable.LOSS) else movable
-        if seen.rss_bytes > (room := jobs.room() + jobs.host.swap_free()):
-            text = (
-                f"Its image needs {seen.rss_bytes >> 20} MiB of memory here while it leaves, {room >> 20} MiB are free"
-            )
+        if (image := seen.rss_bytes - seen.streamed_bytes) > (room := jobs.room() + jobs.host.swap_free()):
+            text = f"Its image needs {image >> 20} MiB of memory here while it leaves, {room >> 20} MiB are free"
             checks = (
                 Check.refusal("no_memory", text, "End something here, or move a smaller job first."),
                 *checks,
             )
             movable = Movable.FIX if movable in (Movable.YES, Movable.LOSS) else movable
-        return PreflightResult(self._context.now(), movable, checks, seen.needs, seen.rss_bytes, seen.tasks)
+        return PreflightResult(
+            self._context.now(), movable, checks, seen.needs, seen.rss_bytes, seen.tasks, seen.streamed_bytes
+        )
 
     async def _system_v(self, copy: LocalCopy | None) -> tuple[int, int, int]:
         """Have the pod count its System V objects.  A busy or exiting pod is asked again before the dump."""
@@ -242,7 +248,7 @@ class Preflight:
         copy = self._jobs.copies.get(job)
         if copy is None or copy.record is None or copy.record.authority != asker:
             raise NotMovable("The job does not run here.")
-        looked = await self._look(job, checked_tcp(tcp) if tcp else "", glance=bool(question.since))
+        looked = await self._look(job, checked_tcp(tcp) if tcp else "", bool(question.since), question.may_stream)
         load = self._jobs.host.runnable(copy.root_pid()) / self._context.sample.cores
         rate = self._context.config.move_rate
         needs = pack(looked.needs)
@@ -257,6 +263,7 @@ class Preflight:
             about, owner = scratch.Question(copy.root_pid(), apart, question.since), self._jobs.records.owner(job)
             found = await self._jobs.permissions.as_user(owner).do(scratch.measure, about)
             self._beside[job] = found.others
+        size, streamed = looked.rss_bytes, looked.streamed_bytes
         return Examined(
             looked.movable,
             checks,
@@ -268,9 +275,15 @@ class Preflight:
             self._jobs.usage.cpu_time_s(job),
             apart,
             found.size,
-            None if question.lazy else await copy.source.ahead.use(looked.rss_bytes, question.sample),
+            None if question.lazy else await copy.source.ahead.use(size, question.sample, bool(streamed)),
             found.files,
+            streamed_bytes=streamed,
+            short_of_memory=self._is_short(size),
         )
+
+    def _is_short(self, rss_bytes: int) -> bool:
+        """Return whether this node lacks room for a job's images beside its restored copy, or its trial copy."""
+        return not has_room(self._jobs, rss_bytes, copies=1) or self._jobs.room() < 2 * rss_bytes + SPARE_BYTES
 
     def leaving(self, job: JobId, terms: Scratch | None) -> Scratch | None:
         """Add to a move's `terms` the scratch files that must stay on this node because other programs use them."""
@@ -304,9 +317,8 @@ class Preflight:
         elif question.files == "home":
             needs = replace(needs, files=(), directories=(), left_out=0)
             lacking = Lacking((), mount_checks(self._jobs.criu))
-        compared = question.files == "check"
         checks, closed = await asyncio.gather(
-            asyncio.to_thread(self._check_needs, needs, machine, question.address, compared, question.lazy, account),
+            asyncio.to_thread(self._check_needs, needs, machine, question, account),
             self._reachability.why_no_stream(question.source or self._context.me),
         )
         checks = (*closed, *checks, *lacking.checks, *(tun_checks(account) if question.home_net else ()))
@@ -315,12 +327,25 @@ class Preflight:
                 needs.compared, PLACES if needs.worker else along, question.files == "home"
             )
             checks += await self._jobs.permissions.as_user(account).do(changed_numbers.check, arrival)
-        ahead = has_room(self._jobs, needs.rss_bytes, copies=1)
-        return NeedsChecked(checks, self._jobs.room(), lacking.paths, apart, home_net=True, ahead=ahead, workers=True)
+        size, room = needs.rss_bytes, self._jobs.room()
+        ahead = has_room(self._jobs, size, copies=1)
+        if question.streamed_bytes:  # up to half of the pages may come again in the freeze
+            ahead |= to_arrive(size, question.streamed_bytes) + size // 2 + SPARE_BYTES <= room
+        return NeedsChecked(
+            checks,
+            room,
+            lacking.paths,
+            apart,
+            home_net=True,
+            ahead=ahead,
+            workers=True,
+            short_of_memory=self._is_short(size),
+        )
 
     def _check_needs(
-        self, needs: Needs, machine: Machine, address: str, files: bool, lazy: bool, account: Account | None
+        self, needs: Needs, machine: Machine, asked: CheckNeeds, account: Account | None
     ) -> tuple[Check, ...]:
+        address, lazy, files = asked.address, asked.lazy, asked.files == "check"
         reason, hint = freezer.why_not_fetch() if lazy else ("", "")
         if reason:
             return (Check.refusal("lazy", f"A job cannot move lazily to {self._context.info.name}: {reason}", hint),)
@@ -332,7 +357,7 @@ class Preflight:
         criu = self._jobs.criu
         version = criu.version if criu else ()
         images = str(self._jobs.images)
-        question = Compare(needs, version, self._jobs.room(), images, machine, criu, files, lazy)
+        question = Compare(needs, version, self._jobs.room(), images, machine, criu, files, lazy, asked.streamed_bytes)
         return self._jobs.permissions.as_user(account).call(compare, question)
 
 

@@ -28,6 +28,7 @@ from omcore.moves.preflight.job_facts import Findings, Held, Task
 from omcore.moves.preflight.mappings import Mappings
 from omcore.moves.preflight.outsiders import Members
 from omcore.moves.preflight.process_state import ends
+from omcore.moves.preflight.room import bytes_in
 from omcore.moves.preflight.shared_memory import find_sharers
 from omcore.moves.preflight.table import Fate, row_of
 from omcore.pods.shim.forwarding.holdings import SERVER, is_worker
@@ -252,7 +253,7 @@ class _Examination:
             )
         )
         self._numbers.add(int((status.get("NSpid", "").split() or [str(pid)])[-1]))
-        found.rss_bytes += stat.rss_pages * PAGE_BYTES
+        found.rss_bytes += stat.rss_pages * PAGE_BYTES + bytes_in(status, "VmSwap")
         found.cpu_s = max(found.cpu_s, cpu_ns(pid) / 1e9)
         if stat.state in "ZX":
             found.hold("zombie", who)

@@ -35,6 +35,7 @@ from omcore.moves.preflight.job_facts import ComparedFile, Findings, OpenFile
 from omcore.moves.preflight.obstacles import ON_REQUEST
 from omcore.moves.preflight.priorities import Asked, NeededLimit
 from omcore.moves.preflight.processors import ProcessorUse
+from omcore.moves.preflight.room import SPARE_BYTES, to_arrive
 from omcore.moves.preflight.table import row_of
 from omcore.pods.shim.caches.network_mounts import refresh
 from omcore.pods.shim.forwarding import fuse
@@ -48,8 +49,6 @@ NO_FUSE = "As root there: modprobe fuse; chmod 666 /dev/fuse"
 
 _FILE_OVERHEAD_BYTES = 112  # build-id, size, mode, number and framing in any reasonable encoding
 _MOST_FILES = 4096
-_MEMORY_FACTOR = 2  # the image in tmpfs and the restored pages exist at the same time
-_SPARE_BYTES = 64 * 2**20
 _SHOWN = 6
 _ADDRESS_HINT = "It can move when that is closed; with omview run --net own, a job keeps its address."
 _PORT_HINT = "End what listens there, or choose another node; or start the job with --net none."
@@ -206,6 +205,7 @@ def check_needs(
     program: Criu | None = None,
     files: bool = True,
     lazy: bool = False,
+    streamed_bytes: int = 0,
 ) -> tuple[Check, ...]:
     """Return a check for each need that this machine does not meet.  Blocks about 10 us per file.
 
@@ -218,7 +218,7 @@ def check_needs(
     return (
         *_machine(needs, criu, machine, program, lazy),
         *_users(needs),
-        *_room(needs, mem_free_bytes, image_dir),
+        *_room(needs, mem_free_bytes, image_dir, streamed_bytes),
         *_directories(needs, root),
         *(check_files(needs, root) if files else ()),
         *_numbers(needs),
@@ -355,14 +355,14 @@ def _users(needs: Needs) -> Iterator[Check]:
             yield Check.refusal("group_missing", text, "Create the group with the same gid.")
 
 
-def _room(needs: Needs, mem_free_bytes: int | None, image_dir: str) -> Iterator[Check]:
+def _room(needs: Needs, mem_free_bytes: int | None, image_dir: str, streamed_bytes: int) -> Iterator[Check]:
     free = _available_memory() if mem_free_bytes is None else mem_free_bytes
-    want = _MEMORY_FACTOR * needs.rss_bytes + _SPARE_BYTES
+    want = to_arrive(needs.rss_bytes, streamed_bytes) + SPARE_BYTES
     if free < want:
         text = f"Too little memory: {_gib(free)} free, about {_gib(want)} needed while it arrives"
         yield Check.refusal("no_memory", text, "Choose another node, or end something there.")
     if image_dir:
-        yield from image_room(needs.rss_bytes, image_dir)
+        yield from image_room(needs.rss_bytes - streamed_bytes, image_dir)
 
 
 def image_room(rss_bytes: int, image_dir: str) -> Iterator[Check]:

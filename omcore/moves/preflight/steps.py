@@ -16,6 +16,7 @@ from omcore.moves.preflight.job_facts import Findings
 from omcore.moves.preflight.needs import Needs, check_needs, image_room, needs_of
 from omcore.moves.preflight.preflight import judge
 from omcore.moves.preflight.processors import use_of
+from omcore.moves.preflight.room import needs_images, streamed_bytes
 from omcore.types import Check, Machine, Movable, replace
 
 
@@ -41,6 +42,7 @@ class Look(msgspec.Struct, frozen=True):
     samples: bool = False  # measure how busy a worker's semaphores are, which takes 50 to 500 ms
     rootless: bool = False  # CRIU would save it without any capability
     from_outside: bool = False  # check only its surroundings: Yama would deny the rest, and log that
+    may_stream: bool = False
 
 
 class Seen(msgspec.Struct, frozen=True):
@@ -51,6 +53,7 @@ class Seen(msgspec.Struct, frozen=True):
     needs: Needs
     rss_bytes: int
     tasks: int
+    streamed_bytes: int = 0
 
 
 class Compare(msgspec.Struct, frozen=True):
@@ -64,6 +67,7 @@ class Compare(msgspec.Struct, frozen=True):
     program: Criu | None
     files: bool
     lazy: bool = False
+    streamed_bytes: int = 0
 
 
 def look(question: Look) -> Seen:
@@ -82,10 +86,13 @@ def judged(findings: Findings, question: Look) -> Seen:
         movable, checks = Movable.LOSS if movable is Movable.YES else movable, (*lost, *checks)
     use = use_of(question.history, findings.tasks if question.mixed and not question.glance else [])
     needs = replace(needs_of(findings, question.criu, question.machine), processor=use)
-    room = tuple(image_room(findings.rss_bytes, question.images))
+    streamed = 0
+    if question.may_stream and not needs_images(findings):
+        streamed = streamed_bytes((task.pid for task in findings.tasks), findings.rss_bytes)
+    room = tuple(image_room(findings.rss_bytes - streamed, question.images))
     if room:
         movable = Movable.FIX if movable in (Movable.YES, Movable.LOSS) else movable
-    return Seen(movable, (*room, *checks), needs, findings.rss_bytes, len(findings.tasks))
+    return Seen(movable, (*room, *checks), needs, findings.rss_bytes, len(findings.tasks), streamed)
 
 
 def compare(question: Compare) -> tuple[Check, ...]:
@@ -99,4 +106,5 @@ def compare(question: Compare) -> tuple[Check, ...]:
         program=question.program,
         files=question.files,
         lazy=question.lazy,
+        streamed_bytes=question.streamed_bytes,
     )

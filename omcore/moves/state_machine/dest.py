@@ -245,7 +245,7 @@ def restore_failed(p: ParticipantCore, event: RestoreFailed) -> None:
 def void(p: ParticipantCore, reason: str, hint: str = "", code: str = "") -> None:
     """RESTORING or READY: never run the job under this epoch, but keep the images in case the source is dead.
 
-    The images of a lazy move are deleted, because they cannot be restored alone.
+    The images of a lazy or streamed move are deleted, because they cannot be restored alone.
     """
     r = p.held
     if r.part:
@@ -395,7 +395,7 @@ def restart_invited(p: ParticipantCore, facts: Facts) -> None:
 
 
 def restart_restoring(p: ParticipantCore, facts: Facts) -> None:
-    """RESTORING, or READY with a dead copy: restore again after an engine restart, or give up a lazy move."""
+    """RESTORING, or READY with a dead copy: restore again after an engine restart, if the images are whole."""
     r = p.held
     if r.state is CopyState.READY and facts.pod == r.pod:
         return

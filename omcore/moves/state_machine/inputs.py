@@ -171,8 +171,8 @@ class StreamStarted(msgspec.Struct, frozen=True):
 class StreamSealed(msgspec.Struct, frozen=True):
     """The destination has received and verified all images and the stream's last frame; the files are on tmpfs.
 
-    `locks`: the job holds file locks, so the source's copy must be killed before the restore.  `part`: the move is
-    lazy, so the images are useless without the memory of the source's copy.
+    `locks`: the job holds file locks, so the source's copy must give them up before the restore.  `part`: the move
+    is lazy or streamed, so the images are useless without the memory of the source's copy.
     """
 
     session: bytes
@@ -214,7 +214,7 @@ class RoundsDone(msgspec.Struct, frozen=True):
 class DumpDone(msgspec.Struct, frozen=True):
     """The tree is dumped and stopped, stdio drained and pulled back into the relay state.
 
-    `part`: most of the memory stays in the stopped copy (a lazy move), so without it the images are of no use.
+    `part`: most of the memory is only in the stopped copy (a lazy or streamed move), so the images alone are useless.
     """
 
     epoch: Epoch
@@ -243,6 +243,13 @@ class ShipFailed(msgspec.Struct, frozen=True):
     reason: str
     hint: str = ""
     code: str = ""  # as in `MigrationError`
+
+
+class LocksReleased(msgspec.Struct, frozen=True):
+    """The source's stopped copy has released its file locks, or `problem` says why it could not."""
+
+    epoch: Epoch
+    problem: str = ""
 
 
 class NotParked(msgspec.Struct, frozen=True):
@@ -308,6 +315,7 @@ Input = (
     | DumpFailed
     | ShipDone
     | ShipFailed
+    | LocksReleased
     | NotParked
     | KillRequested
     | ResumeDone

@@ -196,11 +196,11 @@ class Dropped(Envelope, frozen=True, kw_only=True):
 
 
 class Held(Envelope, frozen=True, kw_only=True):
-    """dest -> source, for a job with file locks: all images have arrived; kill your copy to release the locks."""
+    """dest -> source, for a job with file locks: all images have arrived; release the locks."""
 
 
 class Killed(Envelope, frozen=True, kw_only=True):
-    """source -> dest, for a job with file locks: my copy is dead and its locks are free; I keep the images."""
+    """source -> dest, for a job with file locks: the locks are free; I keep the images or the stopped copy."""
 
 
 Message = (

@@ -56,6 +56,14 @@ class KillPod(msgspec.Struct, frozen=True):
     pod: Epoch
 
 
+class ReleaseLocks(msgspec.Struct, frozen=True):
+    """Make the stopped copy release its file locks; answered by LocksReleased.  UndoFreeze takes them again."""
+
+    job: JobId
+    pod: Epoch
+    epoch: Epoch
+
+
 class DeleteImages(msgspec.Struct, frozen=True):
     """Delete this move's images and stream receiver, if they exist."""
 
@@ -241,6 +249,7 @@ Output = (
     | WriteJournal
     | PreparePod
     | KillPod
+    | ReleaseLocks
     | DeleteImages
     | StartDump
     | StartShip

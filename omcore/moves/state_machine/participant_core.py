@@ -75,7 +75,7 @@ class ParticipantCore(Machine):
 
     @property
     def hopeless(self) -> bool:
-        """Whether a sealed source's pod died in a lazy move, whose images cannot be restored without it."""
+        """Whether a sealed source's pod died in a lazy or streamed move, whose images are useless without it."""
         return self.copy_dead and self.record is not None and self.record.part
 
     def roles_of(self, sender: NodeId, epoch: Epoch) -> frozenset[str]:

@@ -12,6 +12,7 @@ from omcore.moves.state_machine.inputs import (
     DumpFailed,
     JobExited,
     KillRequested,
+    LocksReleased,
     NotParked,
     RestoreDone,
     RestoreFailed,
@@ -46,6 +47,7 @@ from omcore.moves.state_machine.outputs import (
     KillPod,
     NoteGrant,
     Progress,
+    ReleaseLocks,
     Resume,
     SendSeal,
     StartDump,
@@ -152,9 +154,9 @@ def undo(p: ParticipantCore, reason: str, hint: str = "", code: str = "") -> Non
     r = p.held
     if r.move is None:
         return
-    rebuild = p.copy_dead or r.killed
+    rebuild = p.copy_dead or (r.killed and not r.part)
     if rebuild and r.part:
-        _ended_frozen(p, r, End(How.KILLED, -9, text="it was killed in a lazy move, and its memory with it"))
+        _ended_frozen(p, r, End(How.KILLED, -9, text="it was killed in a move, and its memory with it"))
         return
     p.dumped = p.dumped or (r.state is CopyState.SEALED and not r.part)
     p.write(
@@ -210,15 +212,27 @@ def undo_frozen(p: ParticipantCore, sender: NodeId, message: Abort | Voided) -> 
 
 
 def held_there(p: ParticipantCore, sender: NodeId, message: Held) -> None:
-    """SEALED: kill the stopped copy on HELD.  Both nodes have complete images, so either can restore the job."""
+    """SEALED: free the locks on HELD.  The stopped copy is killed only if both nodes have complete images."""
     r = p.held
     if message.epoch != r.move or message.session != r.session:
         answer(p, sender, message)
+    elif r.part:
+        p.write(replace(r, killed=True))
+        p.emit(ReleaseLocks(p.job, r.pod, message.epoch))
     elif not r.killed:
         p.write(replace(r, killed=True))
         p.emit(KillPod(p.job, r.pod))
     if p.held.killed and p.copy_dead:
         p.send(sender, Killed(job=p.job, epoch=message.epoch, session=message.session))
+
+
+def locks_released(p: ParticipantCore, event: LocksReleased) -> None:
+    """SEALED: tell the destination that it can restore, or ask it to give up."""
+    r = p.held
+    if event.epoch == r.move and event.problem:
+        p.reclaiming, p.why_back = True, bounded(event.problem)
+    elif event.epoch == r.move and r.killed:
+        p.send(r.peer, Killed(job=p.job, epoch=event.epoch, session=r.session))
 
 
 def not_parked(p: ParticipantCore, event: NotParked) -> None:
@@ -396,7 +410,7 @@ def carried(p: ParticipantCore, event: Carried) -> None:
 
 def drop_parked(p: ParticipantCore, event: Carried) -> None:
     """RUNNING, not yet resumed: discard images that cannot be restored, at the user's request."""
-    if event.word is Carry.DROP:
+    if event.word is Carry.DROP and p.held.rebuild:
         _end_unrestored(p, End(How.DROPPED, text="a person gave it up"))
 
 
@@ -407,10 +421,10 @@ def kill_unrestored(p: ParticipantCore, event: KillRequested) -> None:
 
 
 def _end_unrestored(p: ParticipantCore, end: End) -> None:
-    """End a job that exists only in its source's images after a rollback.  Any other job is left alone."""
+    """End a job whose rollback waits for a restore or for its locks.  Any other job is left alone."""
     r = p.held
-    if r.rebuild and not r.resumed and r.epoch != r.move:
-        p.emit(KillPod(p.job, rebuilt_as(r)))
+    if (r.rebuild or r.part) and not r.resumed and r.epoch != r.move:
+        p.emit(KillPod(p.job, rebuilt_as(r) if r.rebuild else r.pod))
         ended(p, r, end)
 
 

@@ -51,7 +51,7 @@ def restart_sealed(p: ParticipantCore, facts: Facts) -> None:
     """SEALED: after a restart, wait for a message, whether or not the seal was sent."""
     r = p.held
     p.copy_dead = facts.pod != r.pod
-    if r.killed and not p.copy_dead:
+    if r.killed and not (p.copy_dead or r.part):
         p.emit(KillPod(p.job, r.pod))
     p._await(Timer.SILENT, p.timing.silent_s)
 

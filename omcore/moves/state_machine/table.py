@@ -70,6 +70,9 @@ says HELD; the source writes down that only its images count, kills its copy, sa
 undo then needs the dest's VOIDED (or its NOCOPY) even after ABORT, and restores the source's own images.  Where the
 images are to be parked on home's disk first, the driver keeps HELD from the source until they are there: as if it were
 late; where home's disk refuses, NotParked makes the source reclaim.
+
+A streamed move leaves no whole images on either node, like a lazy one.  Its source is never killed before the commit:
+on HELD it releases its locks and says KILLED, and an undo takes them again.
 """
 
 from __future__ import annotations
@@ -96,6 +99,7 @@ from omcore.moves.state_machine.inputs import (
     HomeClaimed,
     JobExited,
     KillRequested,
+    LocksReleased,
     MoveRequested,
     NotParked,
     PodFailed,
@@ -214,6 +218,7 @@ PARTICIPANT: dict[tuple[C, type], OnInput] = {
     (C.FROZEN, CopyDied): source.exited_frozen,
     (C.SEALED, JobExited): source.copy_died,
     (C.SEALED, CopyDied): source.copy_died,
+    (C.SEALED, LocksReleased): source.locks_released,
     (C.SEALED, NotParked): source.not_parked,
     (C.RUNNING, RestoreDone): source.rebuilt,
     (C.RUNNING, RestoreFailed): source.rebuild_failed,

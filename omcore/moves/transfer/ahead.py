@@ -1,6 +1,6 @@
 """Copies a running job's memory in rounds, inside the source's transfer worker.
 
-`omcore/pods/shim/ahead/` selects the pages.  Both nodes store each page, so both have full images after the dump.
+`omcore/pods/shim/ahead/` selects the pages.  Unless the move is streamed, both nodes store each page.
 """
 
 from __future__ import annotations
@@ -47,24 +47,29 @@ class Ahead:
         self._buffer = memoryview(bytearray(CHUNK))
         self._round = self._sent = self._planned = 0
         self._began = self._report_at = time.monotonic()
+        self._top = 0  # of the store
         self.left = self.spared = 0
 
-    def run(self, directory: int, within_s: float, left_s: float, most_bytes: int) -> int:
+    def run(self, directory: int | None, within_s: float, left_s: float, most_bytes: int) -> int:
         """Copy the running job's memory in rounds, until the rest would take `left_s` to send or `within_s` is up.
 
-        Return the size of the file of copied pages, or 0 if copying ahead was abandoned.  Raises TransferError.
+        Return the size of the file of copied pages, or 0 if copying ahead was abandoned.  Without a `directory`, only
+        the destination has that file.  Raises TransferError.
         """
         flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW | os.O_CLOEXEC
-        store, why = os.open(protocol.STORE, flags, 0o600, dir_fd=directory), ""
+        store = -1 if directory is None else os.open(protocol.STORE, flags, 0o600, dir_fd=directory)
+        why = ""
         try:
             self._rounds(store, self._began + within_s, max(left_s, rounds.LEAST_LEFT_S), most_bytes)
-            size = os.fstat(store).st_size
+            size = self._top if store < 0 else os.fstat(store).st_size
         except _GiveUp as reason:
             size, self.spared, why = 0, 0, str(reason)
             self._pod.close()
-            os.unlink(protocol.STORE, dir_fd=directory)
+            if store >= 0:
+                os.unlink(protocol.STORE, dir_fd=directory)
         finally:
-            os.close(store)
+            if store >= 0:
+                os.close(store)
         if self._sent:
             self._link.send(STORED, size.to_bytes(8, "big"))
         faults.point("source.ahead.done")
@@ -134,8 +139,10 @@ class Ahead:
         for pid, address, length, offset in batch:
             piece, whole = self._buffer[filled : filled + length], False
             with contextlib.suppress(OSError):  # unmapped, or no room in the store: CRIU has to save it
-                whole = os.preadv(memories[pid], [piece], address) == length == os.pwrite(store, piece, offset)
+                read = os.preadv(memories[pid], [piece], address) == length
+                whole = read and (store < 0 or os.pwrite(store, piece, offset) == length)
             if whole:
+                self._top = max(self._top, offset + length)
                 places.append(PLACE.pack(offset, length))
                 filled += length
             else:

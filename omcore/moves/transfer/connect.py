@@ -18,6 +18,7 @@ from typing import Any
 from omcore.common.listen import listen_first
 from omcore.moves.transfer.frames import HEADER, HELLO, STREAM, TAG, TO_DEST, Frames, TransferError, Unanswered
 from omcore.moves.transfer.reports import Say
+from omcore.pods.shim.ahead.protocol import MEMORY_SOCKET
 
 Lines = queue.Queue[dict[str, Any]]
 """Not `SimpleQueue`: in Python 3.11 its `get` can wait for ever if the timeout passes before it begins to sleep."""
@@ -34,6 +35,14 @@ def listen(task: dict[str, Any], say: Say) -> socket.socket:
     """Listen on the task's address, and report the port to the engine."""
     listener = listen_first(task["listen"][0], task.get("ports", ()), _CALLERS)
     say("port", port=listener.getsockname()[1])
+    return listener
+
+
+def listen_for_pod(directory: int) -> socket.socket:
+    """Listen among the images for the pod that gives or takes the memory of a streamed move."""
+    listener = socket.socket(socket.AF_UNIX)
+    listener.bind(f"/proc/self/fd/{directory}/{MEMORY_SOCKET}")
+    listener.listen(1)
     return listener
 
 

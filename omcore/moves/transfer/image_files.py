@@ -9,6 +9,7 @@ import re
 
 from omcore.moves.transfer.frames import TransferError
 from omcore.moves.transfer.memory import Room
+from omcore.moves.transfer.memory_file import MemoryFile
 
 MAX_FILES = 4096
 _NAME = re.compile(r"[a-z0-9][a-z0-9-]{0,60}\.img")
@@ -56,9 +57,10 @@ def open_directory(path: str) -> int:
 
 
 class Writer:
-    """Writes the files of a stream in order."""
+    """Writes the files of a stream in order.  With `memory`, those that precede the manifest go there."""
 
-    def __init__(self, directory: int, max_bytes: int, room: Room) -> None:
+    def __init__(self, directory: int, max_bytes: int, room: Room, memory: MemoryFile | None = None) -> None:
+        self._memory = memory
         self._directory = directory
         self._max_bytes = max_bytes
         self._room = room
@@ -74,7 +76,7 @@ class Writer:
 
     def grow(self, name: object) -> None:
         """Start receiving a file that CRIU is still writing; `grown` ends it.  Raises TransferError."""
-        self._open(check_name(name), large=True)
+        self._open(check_name(name), large=True, memory=self._memory)
         self._left, self.growing = self._max_bytes - self.total, True
 
     def grown(self, size: int) -> None:
@@ -85,7 +87,7 @@ class Writer:
 
     def open_scattered(self, name: str) -> int:
         """Create a file for random-access writes; the caller must limit its size.  Raises TransferError."""
-        self._open(name, large=True)
+        self._open(name, large=True, memory=self._memory)
         return self._fd
 
     def close_scattered(self, size: int) -> None:
@@ -94,7 +96,8 @@ class Writer:
         os.ftruncate(self._fd, size)
         self._finish()
         if not size:
-            os.unlink(self._name, dir_fd=self._directory)
+            if not self._memory:
+                os.unlink(self._name, dir_fd=self._directory)
             del self.sizes[self._name]
 
     def expect(self, files: list[tuple[str, int]]) -> None:
@@ -108,6 +111,8 @@ class Writer:
 
     def write(self, data: memoryview) -> None:
         """Append to the files.  Raises TransferError if more comes than was announced or agreed."""
+        if self._memory:
+            self._memory.check_room()
         while data:
             if not self._left:
                 raise TransferError("more bytes came than were announced")
@@ -129,14 +134,16 @@ class Writer:
                 self._open(name, large=size >= _LARGE)
                 self._left = size
 
-    def _open(self, name: str, large: bool) -> None:
+    def _open(self, name: str, large: bool, memory: MemoryFile | None = None) -> None:
         if len(self.sizes) >= MAX_FILES or name in self.sizes:
             raise TransferError("received a file twice, or too many files")
         self._roomy = large and not self._room.used
         self.sizes[name] = 0  # recorded first, so that `remove` finds the file if a signal interrupts us
         self._name, self._size = name, 0
         try:
-            if self._roomy:
+            if memory:
+                self._fd = memory.append(name)
+            elif self._roomy:
                 self._fd = self._room.become(self._directory, name)
             else:
                 flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW | os.O_CLOEXEC

@@ -12,7 +12,7 @@ from typing import Any
 
 from omcore.moves.transfer import compression
 from omcore.moves.transfer.ahead_store import receive_store
-from omcore.moves.transfer.connect import Lines, listen, wait_for_caller
+from omcore.moves.transfer.connect import Lines, listen, listen_for_pod, wait_for_caller
 from omcore.moves.transfer.frames import (
     DATA,
     DONE,
@@ -31,6 +31,7 @@ from omcore.moves.transfer.frames import (
 from omcore.moves.transfer.image_files import Writer, check_manifest, open_directory
 from omcore.moves.transfer.lazy_pages import call_pod, carry_pages
 from omcore.moves.transfer.memory import TAKE_S, Ballast, Room
+from omcore.moves.transfer.memory_file import MemoryFile
 from omcore.moves.transfer.reports import Progress, Say
 
 
@@ -39,8 +40,9 @@ def receive(task: dict[str, Any], lines: Lines, say: Say) -> None:
     transfer, secret = bytes.fromhex(task["transfer"]), bytes.fromhex(task["key"])
     directory = open_directory(task["directory"])
     with listen(task, say) as listener:
-        room = Room(directory, min(task["room_bytes"], task["max_bytes"]))
-        writer = Writer(directory, task["max_bytes"], room)
+        memory = None if task["free_bytes"] is None else MemoryFile(task["free_bytes"])
+        room = Room(directory, 0 if memory else min(task["room_bytes"], task["max_bytes"]))
+        writer = Writer(directory, task["max_bytes"], room, memory)
         caller, back = wait_for_caller(listener, transfer, secret, task["wait_s"], lines)
         listener.close()
         with caller:
@@ -59,12 +61,16 @@ def receive(task: dict[str, Any], lines: Lines, say: Say) -> None:
             except BaseException:  # also when cancelled by signal: no image is ever left behind
                 writer.remove()
                 raise
+            for_pod = listen_for_pod(directory) if memory else None
             os.close(directory)
             pages = call_pod(task["pages"])
             files = list(writer.sizes.items())
             say("sealed", bytes=total, files=files, digest=digest.hex(), extra=base64.b64encode(extra).decode())
             link.send(DONE)
             ballast.drop()  # now the restore takes it
+            if memory and for_pod:
+                signal.signal(signal.SIGTERM, signal.SIG_DFL)  # after a rollback no shim comes
+                memory.hand_over(for_pod, writer.sizes)
             carry_pages(link, pages, task["pages"])
 
 

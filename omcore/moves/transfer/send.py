@@ -26,7 +26,6 @@ from omcore.moves.transfer.frames import (
     HELLO,
     MANIFEST,
     MAX_EXTRA,
-    PACKED,
     READY,
     STREAM,
     TO_DEST,
@@ -38,13 +37,14 @@ from omcore.moves.transfer.frames import (
 from omcore.moves.transfer.image_files import open_directory
 from omcore.moves.transfer.lazy_pages import call_pod, carry_pages
 from omcore.moves.transfer.memory import TAKE_S, Ballast
+from omcore.moves.transfer.outgoing import ALIVE_S, Outgoing
+from omcore.moves.transfer.page_server import serve_dump
 from omcore.moves.transfer.rate import Rate
 from omcore.moves.transfer.reports import Progress, Say
 from omcore.pods.shim.ahead.protocol import ROUNDS_SOCKET, STORE
 
 _LOOK_S, _LOOK_MOST_S = 0.001, 0.004
 """Polling intervals for a growing image file, chosen to leave the CPU to CRIU."""
-_ALIVE_S = 1.0
 _OPEN = os.O_RDONLY | os.O_NOFOLLOW | os.O_CLOEXEC
 
 
@@ -72,12 +72,16 @@ def send(task: dict[str, Any], lines: Lines, say: Say) -> None:
             if line.get("ahead") and (pod := call_pod(task["directory"], ROUNDS_SOCKET)):
                 os.unlink(ROUNDS_SOCKET, dir_fd=directory)
                 ahead = Ahead(kept.enter_context(pod), link, outgoing.send, ballast, say)
-                if size := ahead.run(directory, line["within_s"], line["left_s"], line["most_bytes"]):
+                place = None if task["streamed"] else directory
+                if size := ahead.run(place, line["within_s"], line["left_s"], line["most_bytes"]):
                     early[STORE] = size
                 outgoing.progress = Progress("source.ship", max(0, task["expect_bytes"] - ahead.spared), say)
                 line = _next_line(link, lines)
             ballast.drop()  # now the dump takes it
-            if line.get("watch"):
+            if task["streamed"]:
+                serve_dump(outgoing, directory, lines, say)
+                early, line = {}, _next_line(link, lines)
+            elif line.get("watch"):
                 grown, line = send_growing(outgoing, directory, lines)
                 early |= grown
             send_files(outgoing, [(name, open_below(directory, name)) for name in line["files"]], early)
@@ -102,56 +106,10 @@ def _next_line(link: TransferConnection, lines: Lines) -> dict[str, Any]:
     """Wait for the engine's next message, sending keepalives meanwhile."""
     while True:
         try:
-            return lines.get(timeout=_ALIVE_S)
+            if "stop" not in (line := lines.get(timeout=ALIVE_S)):
+                return line
         except queue.Empty:
             link.send(DATA)
-
-
-class Outgoing:
-    """Reads files in chunks and sends them, within the speed limit, compressed if that helps."""
-
-    def __init__(self, link: TransferConnection, packer: Packer, rate: Rate, progress: Progress) -> None:
-        self.link = link
-        self.progress = progress
-        self.total = 0
-        self._packer = packer
-        self._rate = rate
-        self._buffer = memoryview(bytearray(CHUNK))
-        self._filled = 0
-
-    def take(self, fd: int, most: int) -> int:
-        """Read up to `most` bytes, and send a full chunk.  Returns the number of bytes; 0 at the end."""
-        count = os.readv(fd, [self._buffer[self._filled : self._filled + most]])
-        self._filled += count
-        if self._filled == CHUNK:
-            self.flush()
-        return count
-
-    def flush(self) -> None:
-        """Send the unfinished chunk."""
-        if not self._filled:
-            return
-        self.send(self._buffer[: self._filled])
-        self.total, self._filled = self.total + self._filled, 0
-        self.progress.tell(self.total)
-
-    def send(self, chunk: memoryview) -> None:
-        """Send one chunk within the rate limit, without adding it to the transfer's byte count."""
-        packed = self._packer.pack(chunk, time.monotonic)
-        kind, body = (DATA, chunk) if packed is None else (PACKED, packed)
-        if (wait := self._rate.take(len(body), time.monotonic())) > 0:
-            self.pause(wait)
-        began = time.monotonic()
-        self.link.send(kind, body)
-        self._packer.sent(len(body), time.monotonic() - began)
-
-    def pause(self, seconds: float) -> None:
-        """Sleep, sending keepalives meanwhile."""
-        while seconds > _ALIVE_S:
-            time.sleep(_ALIVE_S)
-            seconds -= _ALIVE_S
-            self.link.send(DATA)
-        time.sleep(seconds)
 
 
 def send_growing(outgoing: Outgoing, directory: int, lines: Lines) -> tuple[dict[str, int], dict[str, Any]]:
@@ -188,7 +146,7 @@ def send_growing(outgoing: Outgoing, directory: int, lines: Lines) -> tuple[dict
             alive = time.monotonic()
             pause = _LOOK_S
             continue
-        if time.monotonic() - alive > _ALIVE_S:
+        if time.monotonic() - alive > ALIVE_S:
             outgoing.link.send(DATA)
             alive = time.monotonic()
         try:

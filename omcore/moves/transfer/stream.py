@@ -81,6 +81,7 @@ class ImageReceiver:
         on_progress: OnProgress | None = None,
         pages: Path | None = None,
         ahead: bool = False,
+        free_bytes: int | None = None,
         patience: float = 1.0,
         wait_s: float = 10.0,
         idle_s: float = 120.0,
@@ -92,6 +93,7 @@ class ImageReceiver:
         allocated before the source may begin (see `memory.py`).  `pages` is the directory of the pod that awaits pages
         after the images.  With `ahead`, up to `max_bytes` of memory may precede the images.  Timeouts are multiplied by
         `patience`: `wait_s` for the connection, `idle_s` from then to the first image, and `stall_s` between bytes.
+        With `free_bytes` the move is streamed: its pages may take that much, and are handed to the pod only once.
         """
         self._worker = Worker(fork_server, account, on_progress)
         self.secret = ticket.transfer + ticket.key  # the ticket as the sender gets it
@@ -104,6 +106,7 @@ class ImageReceiver:
             "key": ticket.key.hex(),
             "max_bytes": max_bytes,
             "ahead": ahead,
+            "free_bytes": free_bytes,
             "room_bytes": room_bytes,
             "ballast_bytes": ballast_bytes,
             "listen": (host, 0),
@@ -158,6 +161,7 @@ class ImageSender:
         account: Account | None = None,
         on_progress: OnProgress | None = None,
         pages: Path | None = None,
+        streamed: bool = False,
         way: Way | None = None,
         patience: float = 1.0,
         stall_s: float = 15.0,
@@ -167,7 +171,7 @@ class ImageSender:
         `stall_s` times `patience` is the timeout between bytes.  `expect_bytes` is an estimate for progress reports,
         and `ballast_bytes` the memory that the dump will need.  `pages` is the directory of the pod that sends pages
         after the images; it must be listening.  `rate` limits the bytes per second (0: no limit).  `compress` is "off",
-        "zstd" or "auto" (while it speeds up the stream), and needs zstd at both ends.
+        "zstd" or "auto" (while it speeds up the stream), and needs zstd at both ends.  `streamed`: keep no page here.
         """
         self._worker = Worker(fork_server, account, on_progress)
         self._cancelled = False
@@ -183,6 +187,7 @@ class ImageSender:
             "ballast_bytes": ballast_bytes,
             "rate": rate,
             "compress": compress,
+            "streamed": streamed,
             "stall_s": stall_s * patience,
             "pages": str(pages) if pages else "",
         }
@@ -235,6 +240,16 @@ class ImageSender:
     async def watch(self) -> None:
         """Start sending pages while CRIU is still writing them; call `go` when the dump is done."""
         await self._worker.tell({"watch": True})
+        if self._task["streamed"]:
+            await self._worker.expect("serving")
+
+    async def served(self) -> None:
+        """Wait until CRIU has handed over the last page of a streamed move, or has failed."""
+        await self._worker.expect("served")
+
+    async def stop_serving(self) -> None:
+        """Make the dump of a streamed move fail soon, without ending the stream."""
+        await self._worker.tell({"stop": True})
 
     async def go(self, files: Sequence[str | tuple[str, str]], extra: bytes = b"") -> Sent:
         """Send files, each a name in the directory or (name, path below the root), but not the last frame (seal).

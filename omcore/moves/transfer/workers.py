@@ -39,6 +39,7 @@ class WorkerConnection:
         self.writer = writer
         self.pid = 0
         self.pidfd = -1
+        self.oom_kills = 0  # of this machine, when the task began
         self.account: object = None  # the [uid, gid, groups] that the worker switched to, or None
 
     async def tell(self, line: dict[str, Any]) -> None:
@@ -54,6 +55,8 @@ class WorkerConnection:
         except ConnectionError:
             line = b""
         if not line.endswith(b"\n"):
+            if _oom_kills() > self.oom_kills:  # a worker is the kernel's first choice
+                raise TransportError("a node ran out of memory during the transfer", "End something on the fuller one.")
             raise TransportError("the transfer worker died")
         report: dict[str, Any] = json.loads(line)
         return report
@@ -167,9 +170,16 @@ class ForkServer:
             await asyncio.to_thread(self._client.process.wait)
 
 
+def _oom_kills() -> int:
+    with contextlib.suppress(OSError), open("/proc/vmstat", "rb") as file:
+        return int(file.read().partition(b"\noom_kill ")[2].partition(b"\n")[0] or 0)
+    return 0
+
+
 async def _start_task(line: WorkerConnection, task: dict[str, Any]) -> WorkerConnection:
     """Send the task and wait until the worker has started it.  Raises TransportError."""
     try:
+        line.oom_kills = _oom_kills()
         await line.tell(task)
         report = await line.hear()
         if report["event"] != "began":

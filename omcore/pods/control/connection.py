@@ -70,6 +70,7 @@ class PodConnection:
         self.stopped = 0  # signal that stopped the root; 0: it runs
         self.status: int | None = None
         self.fetching = False  # it was restored lazily, and its memory is not all here
+        self.can_stream = False
         self.copies_ahead = False  # False for the shim of an older omview
         self.has_deputies = False  # a process has left its job
         self.paused = False  # frozen so that the machine's owner can work
@@ -230,6 +231,7 @@ class PodConnection:
         # ended only with the event Ended, which comes after all output
         self.phase = state["phase"] if state["phase"] != "ended" or self.phase == "ended" else "running"
         self.stopped = state["stopped"]
+        self.can_stream = state.get("streamed", False)
         self.copies_ahead = state.get("ahead", False)
         self.paused = state.get("paused") is True
         self.has_deputies = state.get("deputies", False)

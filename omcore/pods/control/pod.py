@@ -44,6 +44,7 @@ from omcore.errors import (
 )
 from omcore.host.criu import (
     TCP,
+    TO_PAGE_SERVER,
     Criu,
     Stdio,
     dump_argv,
@@ -230,6 +231,7 @@ class Pod(PodConnection):
         scratch: Scratch | None = None,
         ahead: bool = False,
         verify: bool = False,
+        streamed: bool = False,
     ) -> DumpReport:
         """Dump the running job into the existing, absolute directory `images` and leave it stopped (phase frozen).
 
@@ -238,6 +240,7 @@ class Pod(PodConnection):
         `freezer`, the cgroup in which the caller has frozen the job, the dump is lazy: most pages stay here, and go
         over the page stream that must have come to the pod already; until then the pod must live.
         `ahead`: `images` already holds pages that were copied ahead, which need not be saved again.
+        `streamed`: the pages go to the transfer worker that listens in `images`.
         `verify`: record enough to compare all of the job's memory after the restore.
         `scratch`: which temporary files move with the job; None if the destination accepts none.  Raises
         CheckpointFailed, in which case the job keeps running unchanged or has ended.
@@ -246,11 +249,12 @@ class Pod(PodConnection):
         call = DumpCall(
             op="dump",
             images=str(images or ""),
-            argv=argv,
+            argv=[*argv, *(TO_PAGE_SERVER if streamed else ())],
             timeout=_seconds(timeout),
             tcp=tcp,
             lazy=bool(freezer),
             ahead=ahead,
+            streamed=streamed,
             verify=verify,
             scratch=scratch.selection() if scratch else None,
         )
@@ -310,18 +314,25 @@ class Pod(PodConnection):
         """True if the job is an ordinary user's, in a user namespace."""
         return self._userns
 
-    async def undo(self) -> None:
-        """Resume the frozen job on this node.  Raises CheckpointFailed if it is not frozen."""
-        await self._checked_call(Call(op="undo"))
+    async def release_locks(self) -> None:
+        """Make the frozen job release its file locks.  Raises CheckpointFailed."""
+        await self._checked_call(Call(op="release_locks"))
 
-    async def restore(self, images: Path, timeout: float, verify: bool = False, last_copy: bool = False) -> float:
+    async def undo(self) -> str:
+        """Resume the frozen job, or return a file whose lock it must first get back.  Raises CheckpointFailed."""
+        return clean(str((await self._checked_call(Call(op="undo"))).get("awaited", "")), 200)
+
+    async def restore(
+        self, images: Path, timeout: float, verify: bool = False, last_copy: bool = False, free_bytes: int = 0
+    ) -> float:
         """Restore a dumped job into this empty pod, stopped (phase restored); returns criu's own seconds.
 
         If the dump was lazy `fetching` is true afterwards, until the event Whole.  A copy that differs from the
         original is refused; with `last_copy` it is kept, and `told` says what differs.  `verify`: all of its memory
-        must have been compared.  Raises CheckpointFailed; the pod is then empty again, but better retired.
+        must have been compared.  `free_bytes`: what a streamed job may take beside the memory that has arrived.
+        Raises CheckpointFailed; the pod is then empty again, but better retired.
         """
-        return await self._restore(images, timeout, Proof(verify=verify, last_copy=last_copy))
+        return await self._restore(images, timeout, Proof(verify=verify, last_copy=last_copy, free_bytes=free_bytes))
 
     async def rehearse(self, images: Path, timeout: float, destination: str = "") -> None:
         """Restore a job, compare it with the original, and empty the pod again.  Raises CheckpointFailed.

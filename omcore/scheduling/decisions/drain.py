@@ -14,7 +14,7 @@ from omcore.types import JobId, replace
 WORTH = 0.25  # a job's home is preferred even if its load is higher by this much
 AT_ONCE = 8  # moves from one node at the same time
 TO_ONE = 4  # concurrent moves to one node, which refuses more
-ROOM = 2  # a move needs this multiple of the job's size at the destination: images plus restored copy
+LEAST_FREE = 0.05  # share of its memory that a node keeps, if the job fits nowhere else
 
 
 class Leaver(msgspec.Struct, frozen=True):
@@ -38,7 +38,7 @@ def spread(leavers: Iterable[Leaver], nodes: Sequence[Seen], config: BalanceConf
     room = {node.number: node for node in nodes}
     found: dict[JobId, int] = {}
     for one in sorted(leavers, key=lambda one: (-one.priority, -one.rss_bytes, one.job)):
-        able = [room[number] for number in sorted(one.goals) if number in room and _fits(room[number], one, config)]
+        able = _fitting([room[number] for number in sorted(one.goals) if number in room], one, config)
         if not able:
             continue
         best = min(
@@ -64,7 +64,7 @@ def _load_with(node: Seen, one: Leaver) -> float:
     return node.load + one.load / node.capacity
 
 
-def _fits(node: Seen, one: Leaver, config: BalanceConfig) -> bool:
-    if node.mem_total_bytes > 0 and node.mem_free_bytes < ROOM * one.rss_bytes:
-        return False
-    return has_room(node, one.rss_bytes, config)
+def _fitting(nodes: list[Seen], one: Leaver, config: BalanceConfig) -> list[Seen]:
+    """Return the nodes that keep their reserve with the job, or else those in which it fits with little to spare."""
+    roomy = [node for node in nodes if has_room(node, one.rss_bytes, config)]
+    return roomy or [node for node in nodes if node.mem_free_bytes - one.rss_bytes >= LEAST_FREE * node.mem_total_bytes]

@@ -69,6 +69,7 @@ class Candidate(msgspec.Struct, frozen=True):
     scattered: bool = False  # busy processes leave individually; only memory pressure moves the whole job
     near_files: bool = False  # marked I/O-bound by its owner; only memory pressure moves it
     spared_bytes: int = 0  # the part of `rss_bytes` that could be copied before the freeze
+    streamed_bytes: int = 0  # the part that needs no room in an image
 
     def may_go(self, number: int) -> bool:
         """Return True if the job's settings and the node's processor allow that node."""

@@ -139,7 +139,7 @@ def has_image_room(here: Here, job: Candidate, leaving_bytes: int) -> bool:
 
     Otherwise the kernel would kill processes.
     """
-    return here.image_room_bytes is None or job.rss_bytes <= here.image_room_bytes - leaving_bytes
+    return here.image_room_bytes is None or job.rss_bytes - job.streamed_bytes <= here.image_room_bytes - leaving_bytes
 
 
 def has_room(node: Seen | Here, rss_bytes: int, config: BalanceConfig) -> bool:

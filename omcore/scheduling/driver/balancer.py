@@ -25,6 +25,7 @@ from omcore.engine.runtime.context import Context
 from omcore.engine.runtime.handlers import Handlers
 from omcore.engine.runtime.receipts import new_receipt
 from omcore.errors import OmError, Refused
+from omcore.host.linux.proc import tree
 from omcore.jobs import processors
 from omcore.jobs.guests import guests_most
 from omcore.jobs.ownership import account_for
@@ -34,6 +35,7 @@ from omcore.moves.driver.migrate import Migrator
 from omcore.moves.parts.home import Parts
 from omcore.moves.parts.runner import PartRunner
 from omcore.moves.preflight.obstacles import STAYS
+from omcore.moves.preflight.room import streamed_bytes
 from omcore.moves.state_machine.records import CopyState
 from omcore.scheduling.decisions.balancer import Balancer
 from omcore.scheduling.decisions.config import BalanceConfig
@@ -227,12 +229,14 @@ class Balancing:
             since = self._since.setdefault(job, now)
             pinned = figures.why_not or "it cannot move" if figures.movable in STAYS else self._workers.why_stays(job)
             load, known = self._jobs.host.runnable(figures.pid), jobs.settings.of(job)
+            size = figures.rss_bytes or 0
+            is_streamed = size > self._free_bytes // 2 and copy.can_stream
             found.append(
                 Candidate(
                     id=job,
                     load=max(1.0, load) if known.hint == "cpu" else self._workers.load(job, load, now),
                     cpu_s=jobs.usage.cpu_time_s(job),
-                    rss_bytes=figures.rss_bytes or 0,
+                    rss_bytes=size,
                     guest=record.authority != self._context.me,
                     pinned=pinned or self._recalled.why_stays(job),
                     moved_s=None if record.epoch.number < 2 else now - since,
@@ -242,7 +246,8 @@ class Balancing:
                     moves_left=known.moves_left,
                     priority=known.priority,
                     near_files=known.hint == "io",
-                    spared_bytes=copy.source.ahead.spared(figures.rss_bytes or 0, speed) if weighs else 0,
+                    spared_bytes=copy.source.ahead.spared(size, speed) if weighs else 0,
+                    streamed_bytes=streamed_bytes(tree(figures.pid), size) if is_streamed else 0,
                 )
             )
         for candidate in found:

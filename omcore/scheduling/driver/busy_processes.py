@@ -103,7 +103,7 @@ class BusyProcesses:
             if now >= one.look_at and not one.leaving:
                 one.look_at = math.inf
                 self._context.spawn(self._look(one))
-            found = replace(job or Candidate(one.id), id=one.id, pinned=one.why_stays, moved_s=None)
+            found = replace(job or Candidate(one.id), id=one.id, pinned=one.why_stays, moved_s=None, streamed_bytes=0)
             unfit = found.unfit | self._without_live_tmp() if one.child.live else found.unfit
             return replace(found, unfit=unfit, load=unit.load, cpu_s=unit.cpu_s, rss_bytes=unit.rss_bytes)
 

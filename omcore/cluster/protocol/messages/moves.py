@@ -35,6 +35,7 @@ class Examine(msgspec.Struct, frozen=True):
     lazy: bool = False
     since: int = 0  # when it began, by home's clock: then also tell how much its scratch files are
     sample: bool = False  # take a moment to see how busy it is with its memory
+    may_stream: bool = False  # see `preflight/room.py`
 
 
 class MemoryUse(msgspec.Struct, frozen=True):
@@ -61,6 +62,8 @@ class Examined(msgspec.Struct, frozen=True):
     scratch_bytes: int = 0  # of its files in such places
     memory: MemoryUse | None = None  # None: a small job, or an engine that copies nothing ahead
     scratch_files: int = 0
+    streamed_bytes: int = 0  # 0: the move cannot be streamed
+    short_of_memory: bool = False  # for whole images
 
 
 class CheckNeeds(msgspec.Struct, frozen=True):
@@ -76,6 +79,7 @@ class CheckNeeds(msgspec.Struct, frozen=True):
     source: NodeId | None = None
     places: dict[str, str] = {}  # for scratch files, at home: see `omcore.moves.files.scratch`
     home_net: bool = False  # its network lives at its home
+    streamed_bytes: int = 0  # as in `Examined`
 
 
 class NeedsChecked(msgspec.Struct, frozen=True):
@@ -89,6 +93,7 @@ class NeedsChecked(msgspec.Struct, frozen=True):
     home_net: bool = False  # this engine supports `--net home`
     ahead: bool | None = None  # it has room for memory that is copied ahead; None: an engine that takes none
     workers: bool = False  # this engine supports workers
+    short_of_memory: bool = False  # for whole images
 
 
 class SumFiles(msgspec.Struct, frozen=True):

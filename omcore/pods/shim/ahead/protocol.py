@@ -26,6 +26,8 @@ if TYPE_CHECKING:
 STORE = "ahead.img"
 ROUNDS_SOCKET = "ahead.sock"
 """Where the shim listens: among the images, because a user's worker may not enter the pod's directory."""
+MEMORY_SOCKET = "memory.sock"
+"""Where the workers of a streamed move listen: one for the pages of CRIU's dump, the other to hand them to a shim."""
 MOST_PROCESSES = 64
 _RUN = struct.Struct("<4Q")
 

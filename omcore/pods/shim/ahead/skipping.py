@@ -11,16 +11,14 @@ import struct
 import sys
 
 from omcore.host.linux import written_pages
-from omcore.pods.shim import criu_images
 from omcore.pods.shim.ahead import protocol
-from omcore.pods.shim.carried.memory import spans
+from omcore.pods.shim.carried.memory import page_images, spans
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from omcore.host.linux.call_trap import Call
     from omcore.pods.shim.ahead.watch import Watch
 
-_ADDRESS, _PAGES_BEFORE_4_2, _PAGES = 1, 2, 5  # fields of pagemap_entry in CRIU's images/pagemap.proto
 _MASKS = struct.Struct("3Q")
 
 
@@ -63,8 +61,5 @@ class Skipping:
 
 def _saved(images: int, pid: int) -> spans.Spans:
     """Return the pages of a process that CRIU has saved."""
-    found = []
-    for entry in map(dict, criu_images.messages(images, f"pagemap-{pid}.img")[1:]):
-        start, pages = int(entry[_ADDRESS]), int(entry.get(_PAGES) or entry[_PAGES_BEFORE_4_2])
-        found.append((start, start + pages * written_pages.PAGE))
-    return spans.joined(found)
+    _, runs = page_images.read_map(images, f"pagemap-{pid}.img")
+    return spans.joined([(start, start + size) for start, size in runs])

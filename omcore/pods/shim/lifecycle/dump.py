@@ -6,10 +6,12 @@ import os
 import termios
 import time
 
+from omcore.cluster.protocol.frames import PAGES_FD
 from omcore.common import faults
 from omcore.host.linux import procfs, syscalls
-from omcore.pods.shim import exec, part, processes
+from omcore.pods.shim import exec, failures, part, processes
 from omcore.pods.shim.ahead import memory
+from omcore.pods.shim.ahead.protocol import MEMORY_SOCKET
 from omcore.pods.shim.ahead.rounds import Rounds
 from omcore.pods.shim.ahead.skipping import Skipping
 from omcore.pods.shim.caches.watch import FINISH_S
@@ -26,6 +28,7 @@ from omcore.pods.shim.lifecycle.files import Files
 from omcore.pods.shim.lifecycle.freezer import Freezer
 from omcore.pods.shim.lifecycle.job import Job
 from omcore.pods.shim.lifecycle.parts import Parts
+from omcore.pods.shim.lifecycle.released_locks import ReleasedLocks
 from omcore.pods.shim.namespaces import Hardening
 from omcore.pods.shim.scratch.files import leased_by
 from omcore.pods.shim.stdio import Relay
@@ -52,6 +55,7 @@ class _Dump:
         self.own_ipc = own_ipc
         self.criu = 0  # its PID, once it was started
         self.status: int | None = None  # of CRIU, once it has ended
+        self.locks: ReleasedLocks | None = None
 
 
 class Dumper:
@@ -234,6 +238,8 @@ class Dumper:
 
         def spawn(first: Callable[[], None] | None) -> int:
             pages = job.pages.ends() if call["lazy"] else {}
+            if call.get("streamed"):
+                pages = {PAGES_FD: syscalls.connect_to(f"/proc/self/fd/{images}/{MEMORY_SOCKET}")}
             self._dump.criu = exec.start_criu(argv, images, None, self._dump.own_ipc, pages, first)
             return self._dump.criu
 
@@ -322,6 +328,7 @@ class Dumper:
             "version": max(version for version, needed in versions.items() if needed),
             "processor": job.history(),
             "ahead": ahead,
+            "streamed": call.get("streamed", False),
             "last": processes.last_number(),
             "outsider": False,
             "stopped": job.stopped,
@@ -338,10 +345,34 @@ class Dumper:
         faults.point("source.drain.after")
         return size
 
-    def undo(self, call: Call) -> None:
-        """Resume the dumped job."""
-        self._pending.roll_back()
+    def release_locks(self, call: Call) -> None:
+        """Make the dumped job release its file locks."""
+        locks = self._dump.locks or ReleasedLocks([task.pid for task in self._job.tasks() if not task.ended])
+        self._dump.locks = locks
+        try:
+            self._freezer.leave_stopped()
+            locks.release()
+        finally:
+            self.hold()
         self._engine.succeed(call)
+
+    def undo(self, call: Call) -> None:
+        """Resume the dumped job, unless it lacks a lock: then it stays frozen, and the engine calls again."""
+        if awaited := self._take_locks_again():
+            self.hold()
+        else:
+            self._pending.roll_back()
+        self._engine.succeed(call, awaited=awaited)
+
+    def _take_locks_again(self) -> str:
+        if self._dump.locks is None:
+            return ""
+        try:
+            self._freezer.leave_stopped()
+            return self._dump.locks.take_again()
+        except Exception as error:  # it must neither run without them, nor be given up
+            failures.report(error)
+            return "its files"
 
 
 def _is_move(call: DumpCall) -> bool:

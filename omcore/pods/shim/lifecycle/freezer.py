@@ -173,6 +173,10 @@ class Freezer:
         """Hold the stopped copy by ptrace, so that no signal resumes it."""
         self._hold.take(self._job.tasks())
 
+    def leave_stopped(self) -> None:
+        """End the hold, so that the stopped copy can be made to run system calls."""
+        self._hold.leave()
+
     @property
     def holds(self) -> bool:
         """Whether a stopped copy is held by ptrace."""

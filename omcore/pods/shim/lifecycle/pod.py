@@ -83,6 +83,7 @@ class Pod:
             "borrow": ("running", worker.borrow),
             "give_back": ("running", worker.give_back),
             "merge": ("running", files.merge),
+            "release_locks": ("frozen", self.dumper.release_locks),
             "undo": ("frozen", self.dumper.undo),
             "resume": ("restored", self.restorer.resume),
             "next": ("ended", self._next),
@@ -107,7 +108,7 @@ class Pod:
 
     def state(self) -> dict[str, Any]:
         """Return the state that an engine needs to take control of this pod."""
-        knows = {"ahead": True, "workers": True, "paging": True, "traps": True}
+        knows = {"ahead": True, "workers": True, "paging": True, "traps": True, "streamed": True}
         return {
             **self.job.state(),
             "userns": self._hardening.userns,

@@ -12,6 +12,7 @@ from omcore.host.linux import ptrace
 from omcore.host.processor.kind import Kind, kind_of
 from omcore.host.processor.rules import TRACED_WORKER, Unfit
 from omcore.pods.shim import criu_images, exec, failures, network, processes
+from omcore.pods.shim.ahead import streamed
 from omcore.pods.shim.ahead.fill import Store
 from omcore.pods.shim.carried import listings, socket_names, tcp
 from omcore.pods.shim.carried.descriptors import proc_files
@@ -112,6 +113,9 @@ class Restorer:
         saved = criu_images.read_relay(images)
         if arrival := self._arrival(saved):
             arrival.check_images(images)
+        if saved.get("streamed"):
+            self.store.streamed, sizes = streamed.take(images)
+            saved["ahead"] = streamed.divide(images, self.store.streamed, sizes, saved["ahead"], call["free_bytes"])
         carried = self._freezer.begin_restore(saved["root"], WholeJob(tap=hardening.tap >= 0))
         carried.on_discard(restore)
         restore.on_rollback("its server", job.forwarder.end)

@@ -1,4 +1,4 @@
-"""CRIU's images of one file in memory: pagemap-shmem-N.img lists the runs of pages that lie in a pages-M.img."""
+"""CRIU's images of memory: a pagemap-PID.img or pagemap-shmem-N.img lists the runs of pages in a pages-M.img."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from omcore.pods.shim import criu_images
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Iterable, Sequence
 
 _PAGE = os.sysconf("SC_PAGE_SIZE")
 _MAGIC = struct.pack("<II", 0x54564319, 0x56084025)
@@ -21,7 +21,7 @@ _LONGEST_RUN = 1 << 30
 
 def last_number(images: int) -> int:
     """Return the highest M of pages-M.img.  New files must follow it and be append-only: they are sent as they grow."""
-    return sum(name.startswith("pages-") for name in os.listdir(images))
+    return sum(name.startswith("pagemap-") for name in os.listdir(images))
 
 
 class Writer:
@@ -47,16 +47,21 @@ class Writer:
 
     def __exit__(self, *_: object) -> None:
         self._pages.close()
-        entries: list[criu_images.Fields] = [[(_PAGES_ID, self._id)]]
-        for offset, size in self._runs:
-            pages = size // _PAGE
-            entries.append([(_OFFSET, offset), (_PAGES_BEFORE_4_2, pages), (_FLAGS, _PRESENT), (_PAGES, pages)])
-        encoded = b"".join(struct.pack("<I", len(data)) + data for data in map(criu_images.message, entries))
-        criu_images.write(self._images, f"pagemap-shmem-{self._shmid}.img", _MAGIC + encoded)
+        write_map(self._images, f"pagemap-shmem-{self._shmid}.img", self._id, self._runs)
 
 
-def runs(images: int, shmid: int) -> tuple[str, Iterator[tuple[int, int]]]:
-    """Return the name of a memory file's pages image and its (offset, size) runs; raises OSError or ValueError."""
-    head, *entries = map(dict, criu_images.messages(images, f"pagemap-shmem-{shmid}.img"))
-    found = ((int(entry[_OFFSET]), int(entry.get(_PAGES) or entry[_PAGES_BEFORE_4_2]) * _PAGE) for entry in entries)
-    return f"pages-{int(head[_PAGES_ID])}.img", found
+def write_map(images: int, name: str, number: int, runs: Iterable[Sequence[int]]) -> None:
+    """Write the list of the (address or offset, size) runs that lie in pages-`number`.img; raises OSError."""
+    entries: list[criu_images.Fields] = [[(_PAGES_ID, number)]]
+    for start, size in runs:
+        pages = size // _PAGE
+        entries.append([(_OFFSET, start), (_PAGES_BEFORE_4_2, pages), (_FLAGS, _PRESENT), (_PAGES, pages)])
+    encoded = b"".join(struct.pack("<I", len(data)) + data for data in map(criu_images.message, entries))
+    criu_images.write(images, name, _MAGIC + encoded)
+
+
+def read_map(images: int, name: str) -> tuple[int, list[tuple[int, int]]]:
+    """Return the number of a pages image and its (address or offset, size) runs; raises OSError or ValueError."""
+    head, *entries = map(dict, criu_images.messages(images, name))
+    runs = [(int(entry[_OFFSET]), int(entry.get(_PAGES) or entry[_PAGES_BEFORE_4_2]) * _PAGE) for entry in entries]
+    return int(head[_PAGES_ID]), runs

@@ -140,7 +140,8 @@ def _shmid(images: int, pid: int, start: int) -> int:
 
 
 def _fill(number: int, images: int, shmid: int) -> None:
-    name, runs = page_images.runs(images, shmid)
+    image, runs = page_images.read_map(images, f"pagemap-shmem-{shmid}.img")
+    name = f"pages-{image}.img"
     with (
         Attached(number) as segment,
         open(os.open(name, os.O_RDONLY | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=images), "rb") as pages,
