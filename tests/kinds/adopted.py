@@ -48,6 +48,7 @@ async def with_adoption(uid, python, where, program, work, plain, found):
         omview("serve", "--daemon")
     await asyncio.to_thread(subprocess.run, ["chown", "-R", f"{uid}:{uid}", work.parent], check=True)
     become, number = python[: python.index("-P") - 1], work.with_name(f"{work.name}.pid")
+    number.unlink(missing_ok=True)
     session = ["setsid", "--wait", *(["--ctty"] if program.terminal else ["sh", "-c", REOPEN, str(work)])]
     run = trial.Run(where, program, work, [*session, *become, "bash", "-c", SHELL, str(number)])
     for stream in ("out", "err"):
@@ -55,6 +56,9 @@ async def with_adoption(uid, python, where, program, work, plain, found):
     attempt = trial.Attempt(where, program, run, found)
     try:
         with contextlib.suppress(trial.Ended):
+            async with asyncio.timeout(program.seconds):
+                while not (number.exists() and number.read_text()):  # noqa: ASYNC110
+                    await asyncio.sleep(0.05)
             await attempt.begun(job=False)
             run.type(program.typed[0])
             await attempt.at_work()
