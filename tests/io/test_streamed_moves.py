@@ -118,7 +118,7 @@ async def test_every_kind_of_memory_arrives_and_no_node_keeps_a_copy(start, ash,
     await job.do("check")
     ((in_images, blocks, areas),) = seen
     assert in_images < 16 * MIB
-    assert blocks == [0]
+    assert blocks == ([] if os.geteuid() else [0])  # only root may look into a shim
     assert len(areas) == (2 if rseq.can_be_saved() else 0)
 
 
