@@ -627,3 +627,20 @@ async def test_an_engine_adopts_in_its_own_container(ash, birch, shell, monkeypa
     pid = await shell.run("sh -c 'echo ready $$; exec sleep 600'")
     await adopted(ash, pid, "birch")
     assert is_deputy(pid)
+
+
+async def test_standard_streams_that_close_on_exec_stay_open(root, ash, shell, monkeypatch):
+    (root / "like_node.py").write_text(
+        "import os\n"
+        "for fd in 0, 1, 2: os.set_inheritable(fd, False)\n"
+        "print('rea' + 'dy', os.getpid(), flush=True)\n"
+        "print(input().upper(), *map(os.get_inheritable, (0, 1, 2)))\n"
+    )
+    pid = await shell.run(f"{sys.executable} like_node.py")
+    with monkeypatch.context() as patch:
+        patch.setattr(adopt, "OURS", Program("/no/such/python", "deputystart.py"))
+        with pytest.raises(CheckpointFailed, match="No such file"):
+            await ash.client.adopt(pid, "home")
+    await adopted(ash, pid, "home")
+    shell.type("word\r")
+    await shell.see("WORD False False False")

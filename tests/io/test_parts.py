@@ -474,3 +474,12 @@ async def test_the_other_end_sees_a_pipe_closed_before_the_part_ends(root, ash, 
         await ash.client.adopt(made.find(f"{root}/closes.sh"), "birch")
         (root / "go").touch()
     assert made.said.split() == said
+
+
+async def test_output_that_closes_on_exec_reaches_the_job(root, ash, birch):
+    await pair(ash, birch)
+    like_node = "import os, runpy; [os.set_inheritable(fd, False) for fd in (0, 1, 2)]; runpy.run_path('works.py')"
+    async with job(ash, root, f'cd $1; {sys.executable} -c "{like_node}" bb; echo status $?') as made:
+        await ash.client.adopt(await made.works("bb"), "birch")
+        await made.goes_on("bb")
+    assert made.complete("bb") == ["status 2"]

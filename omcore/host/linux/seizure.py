@@ -6,6 +6,7 @@ program resumes with its original registers and memory.
 
 from __future__ import annotations
 
+import fcntl
 import os
 import struct
 import time
@@ -132,25 +133,36 @@ class Seizure:
             at = maps.room(machine.get(before, "sp"), size)
             kept = maps.read(at, size)
             data, *addresses = block(at, path, argv, env)
+            closing = [fd for fd in (0, 1, 2) if _closes_on_exec(root, fd, self.uid)]  # all three in Node.js
             ptrace(_SETOPTIONS, root, 0, _SYSGOOD | _TRACEEXEC)
+
+            def run(name: str, *arguments: int) -> None:
+                set_registers(root, machine.calling(before, call, name, *arguments))
+                if "asked" not in machine.places:
+                    no_restart(root)
+                self._run(machine, name)
+
             try:
                 mask(root, ALL_SIGNALS)  # signals stay pending for the new program
                 maps.write(at, data)
-                set_registers(root, machine.calling(before, call, "execve", *addresses))
-                if "asked" not in machine.places:
-                    no_restart(root)
-                self._run(machine)
+                for fd in closing:
+                    run("fcntl", fd, fcntl.F_SETFD, 0)
+                run("execve", *addresses)
             except SeizeError:
-                if root in self.hold.threads:
-                    maps.write(at, kept)
-                    set_registers(root, before)
-                    mask(root, blocked)
+                try:
+                    for fd in closing if root in self.hold.threads else ():
+                        run("fcntl", fd, fcntl.F_SETFD, fcntl.FD_CLOEXEC)
+                finally:
+                    if root in self.hold.threads:
+                        maps.write(at, kept)
+                        set_registers(root, before)
+                        mask(root, blocked)
                 raise
         finally:
             maps.close()
 
-    def _run(self, machine: Machine) -> None:
-        """Run the root process until its execve() has succeeded or failed."""
+    def _run(self, machine: Machine, name: str) -> None:
+        """Run the root process until its system call has succeeded or failed."""
         root, inside = self.root, False
         ptrace(_CONT_SYSCALL, root)
         until = time.monotonic() + _WAIT_S
@@ -158,7 +170,7 @@ class Seizure:
             pid, status = os.waitpid(-1, WALL | os.WNOHANG)
             if pid == 0:
                 if time.monotonic() > until:
-                    raise SeizeError("its execve() does not return")
+                    raise SeizeError(f"its {name}() does not return")
                 time.sleep(0.0002)
             elif not os.WIFSTOPPED(status):
                 self.hold.threads.pop(pid, None)  # the other threads end with the old program
@@ -169,8 +181,9 @@ class Seizure:
                 if what == _EVENT_EXEC:
                     return
                 if what == _SYSCALL_STOP and inside:
-                    code = machine.get(registers(root, machine), "result")
-                    raise SeizeError(f"its execve() failed: {os.strerror(2**64 - code)}")
+                    if code := machine.get(registers(root, machine), "result"):
+                        raise SeizeError(f"its {name}() failed: {os.strerror(2**64 - code)}")
+                    return
                 inside = inside or what == _SYSCALL_STOP
                 if what != _SYSCALL_STOP and 0 < what < 65 and what != _SIGTRAP:
                     self.late.append(what)
@@ -220,6 +233,14 @@ def open_as(uid: int, path: str, flags: int) -> int:
     """Open a file as `uid` while keeping the ptrace capability: a restricted service may deny root access."""
     with FileUser(uid):
         return os.open(path, flags | os.O_CLOEXEC)
+
+
+def _closes_on_exec(pid: int, fd: int, uid: int) -> bool:
+    try:
+        with open(open_as(uid, f"/proc/{pid}/fdinfo/{fd}", os.O_RDONLY), "rb") as file:
+            return bool(procfs.parse_flags(file.read()) & os.O_CLOEXEC)
+    except FileNotFoundError:
+        return False  # it is closed
 
 
 def _has_ended(pid: int) -> bool:
