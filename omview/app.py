@@ -47,11 +47,12 @@ from omview.model.cluster import (
     redraw_state,
     running_moves,
 )
-from omview.paint import SIXTEEN_THEME, Paint, needs_ascii, pick_theme
+from omview.paint import Paint, colour_depth, needs_ascii, pick_theme
+from omview.palettes import SIXTEEN_THEME, THEME_NAMES
 from omview.saved_layouts import Memory, View
 from omview.screens.base import OmScreen
 from omview.screens.cluster import ClusterScreen
-from omview.theme import THEMES, Styles, tokens_of
+from omview.theme import Styles, themes, tokens_of
 from omview.time_travel import Travel
 from omview.widgets.canvas import Canvas, tightened
 from omview.widgets.draw_context import DrawContext, Toast
@@ -114,7 +115,8 @@ class OmView(App[int]):
         super().__init__(driver_class=taking_over(first) if first else None)
         self._first = first  # the frame drawn at startup, until the app has drawn its own
         self.stylesheet = Styles(variables=self.get_css_variables())
-        for each in THEMES:
+        self._depth = colour_depth(os.environ)
+        for each in themes(self._depth):
             self.register_theme(each)
         if self.no_color:
             self._filters[:] = [NoColor()]  # Textual's own choice would be grey
@@ -155,7 +157,7 @@ class OmView(App[int]):
         self.moving_by_hand: set[JobId] = set()  # moves requested here, whose progress is shown
         self._alerts: set[tuple[object, ...]] = set()  # alerts already shown
         self.theme = chosen
-        self.paint = Paint(tokens_of(self.current_theme), no_color=self.no_color, ascii_only=signs)
+        self.paint = self._new_paint()
 
     # ---- lifecycle
 
@@ -193,8 +195,12 @@ class OmView(App[int]):
         if stack and isinstance(stack[-1], OmScreen) and not self.lent:
             stack[-1].redraw()
 
+    def _new_paint(self) -> Paint:
+        tokens = tokens_of(self.current_theme, self._depth)
+        return Paint(tokens, self._depth, no_color=self.no_color, ascii_only=self._signs)
+
     def _repaint(self) -> None:
-        self.paint = Paint(tokens_of(self.current_theme), no_color=self.no_color, ascii_only=self._signs)
+        self.paint = self._new_paint()
         for screen in self.screen_stack:
             for canvas in screen.query(Canvas):
                 canvas.show(canvas.sheet, self.paint)
@@ -347,7 +353,7 @@ class OmView(App[int]):
 
     def next_theme(self) -> None:
         """Change to the next of our colour themes."""
-        names = [theme.name for theme in THEMES]
+        names = THEME_NAMES
         self.theme = names[(names.index(self.theme) + 1) % len(names)] if self.theme in names else names[0]
         self.memory.theme = self.theme
 

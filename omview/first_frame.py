@@ -17,7 +17,8 @@ from omcore.client import Client
 from omcore.errors import OmError
 from omview.commands import Situation
 from omview.model.cluster import MetricHistory, Moments
-from omview.paint import TOKENS, Paint, needs_ascii, pick_theme
+from omview.paint import Paint, colour_depth, needs_ascii, pick_theme
+from omview.palettes import palette
 from omview.saved_layouts import Memory, State
 from omview.screens.cluster_picture import ClusterPicture
 from omview.widgets import frame
@@ -64,9 +65,9 @@ async def show_first(client: Client, memory: Memory, node: int, plain: bool) -> 
     except (OmError, TimeoutError, StopAsyncIteration):
         return None
     env = os.environ
-    tokens = TOKENS.get(pick_theme(env, memory.theme), {})
-    paint = Paint(tokens, no_color="NO_COLOR" in env, ascii_only=plain or needs_ascii(env))
-    colours = "truecolor" if env.get("COLORTERM") in ("truecolor", "24bit") else "256"
+    colours = colour_depth(env)
+    tokens = palette(pick_theme(env, memory.theme), colours)
+    paint = Paint(tokens, colours, no_color="NO_COLOR" in env, ascii_only=plain or needs_ascii(env))
     rows = ((y, 0, width) for y in range(height))
     return FirstFrame(look, written(first_sheet(look, state, width, height), paint, rows, colours))
 

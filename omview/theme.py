@@ -1,4 +1,4 @@
-"""The themes of `paint.py` as Textual wants them, and the colours of Textual's own themes as tokens."""
+"""The themes of `palettes.py` as Textual wants them, and the colours of Textual's own themes as tokens."""
 
 from __future__ import annotations
 
@@ -8,13 +8,20 @@ from textual.color import Color
 from textual.css.stylesheet import Stylesheet
 from textual.theme import Theme
 
-from omview.paint import DEFAULT_THEME, SIXTEEN_THEME, TOKENS
+from omview.palettes import SIXTEEN_THEME, THEME_NAMES, palette
 
 _HEAT_SHARES: Final = (0.06, 0.14, 0.25, 0.38, 0.55)  # of a foreign theme's first colour, up to a load of 1.0
 
 
-def _theme(name: str, dark: bool = True) -> Theme:
-    token = TOKENS[name]
+def themes(depth: str) -> list[Theme]:
+    """Return our themes for a terminal of this colour depth."""
+    return [_theme(name, depth, dark=name != "om-day") for name in THEME_NAMES]
+
+
+def _theme(name: str, depth: str, dark: bool) -> Theme:
+    if name == SIXTEEN_THEME or depth == "standard":
+        return _ansi_theme(name, dark)
+    token = palette(name, depth)
     return Theme(
         name=name,
         primary=token["accent"],
@@ -28,45 +35,41 @@ def _theme(name: str, dark: bool = True) -> Theme:
         surface=token["surface"],
         panel=token["panel"],
         dark=dark,
-        variables={f"om-{key}": value for key, value in token.items()},
     )
 
 
-THEMES: Final = (
-    _theme("om-night"),
-    _theme("om-day", dark=False),
-    _theme("om-contrast"),
-    Theme(
-        name=SIXTEEN_THEME,
+def _ansi_theme(name: str, dark: bool) -> Theme:
+    ink, ground = ("ansi_white", "ansi_black") if dark else ("ansi_black", "ansi_bright_white")
+    return Theme(
+        name=name,
+        dark=dark,
         primary="ansi_bright_cyan",
         secondary="ansi_bright_blue",
         accent="ansi_bright_yellow",
         warning="ansi_bright_yellow",
         error="ansi_bright_red",
         success="ansi_bright_cyan",
-        foreground="ansi_white",
-        background="ansi_black",
-        surface="ansi_black",
-        panel="ansi_black",
-        boost="ansi_black",
+        foreground=ink,
+        background=ground,
+        surface=ground,
+        panel=ground,
+        boost=ground,
         ansi=True,
         variables={
-            "ansi-background": "ansi_black",
-            "ansi-foreground": "ansi_white",
-            "border-blurred": "ansi_black",
-            "block-cursor-foreground": "ansi_black",
-            "block-cursor-background": "ansi_white",
-            "input-cursor-background": "ansi_white",
-            "input-cursor-foreground": "ansi_black",
+            "ansi-background": ground,
+            "ansi-foreground": ink,
+            "border-blurred": ground,
+            "block-cursor-foreground": ground,
+            "block-cursor-background": ink,
+            "input-cursor-background": ink,
+            "input-cursor-foreground": ground,
             "input-cursor-text-style": "reverse",
             "input-selection-background": "ansi_blue",
-            "input-selection-foreground": "ansi_white",
+            "input-selection-foreground": "ansi_bright_white",
             "screen-selection-background": "ansi_blue",
-            "screen-selection-foreground": "ansi_white",
+            "screen-selection-foreground": "ansi_bright_white",
         },
-    ),
-    _theme("mono"),
-)
+    )
 
 
 class Styles(Stylesheet):
@@ -82,12 +85,12 @@ class Styles(Stylesheet):
         self.parse()
 
 
-def tokens_of(theme: Theme) -> dict[str, str]:
-    """Return the token colours of any Textual theme: its `om-…` variables, or a mapping of its own colours."""
+def tokens_of(theme: Theme, depth: str = "truecolor") -> dict[str, str]:
+    """Return the token colours of any Textual theme: our palette for it, or a mapping of its own colours."""
+    if theme.name in THEME_NAMES:
+        return palette(theme.name, depth)
     if theme.ansi:
-        return {}
-    if "om-bg" in theme.variables:
-        return {name: theme.variables[f"om-{name}"] for name in TOKENS[DEFAULT_THEME]}
+        return palette(SIXTEEN_THEME, depth)
     base = theme.to_color_system().generate()
     ground, text = Color.parse(base["background"]), Color.parse(base["foreground"])
 
@@ -108,4 +111,5 @@ def tokens_of(theme: Theme) -> dict[str, str]:
         "fill-hot": fill("error"), "fill-guest": fill("accent"), "fill-mem": fill("success"),
         **{f"h{step}": ground.blend(Color.parse(primary), share).hex6 for step, share in enumerate(_HEAT_SHARES)},
         "h5": warning, "h6": Color.parse(warning).blend(Color.parse(error), 0.5).hex6, "h7": error,
+        "onsel": mixed(0.68), "onheat": ground.hex6,
     }  # fmt: skip

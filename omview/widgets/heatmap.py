@@ -96,7 +96,7 @@ def _cell(sheet: Sheet, x: int, y: int, size: int, node: NodeView, look: DrawCon
             sheet.put(x, y, text, "muted i")
         else:
             sheet.fill(x, y, size, 1, f"h{warm}")
-            sheet.put(x, y, text, "bg" if warm >= 5 else "text")
+            sheet.put(x, y, text, "onheat" if warm >= 5 else "text")
     if node.number == look.node:
         sheet.fill(x, y, size, 1, "accent")
         text = "".join(sheet.chars[y][x : x + size])

@@ -5,8 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from functools import lru_cache
 from itertools import groupby
+from math import dist
 
-from rich.color import ColorSystem
+from rich.color import Color, ColorSystem
 from rich.style import Style
 
 from omview.paint import Paint
@@ -52,8 +53,18 @@ def change(before: Style | None, after: Style, system: ColorSystem) -> str:
         if new is None:
             codes.append("39" if foreground else "49")
         else:
-            codes.extend(new.downgrade(system).get_ansi_codes(foreground))
+            codes.extend(reduced(new, system).get_ansi_codes(foreground))
     return f"\x1b[{';'.join(codes)}m" if codes else ""
+
+
+def reduced(colour: Color, system: ColorSystem) -> Color:
+    """Return the nearest colour that a terminal has.  Of 256, Rich would miss light greys and tint dark ones."""
+    if system is not ColorSystem.EIGHT_BIT or (wanted := colour.triplet) is None:
+        return colour.downgrade(system)
+    red, green, blue = (round(part / 95 if part < 95 else 1 + (part - 95) / 40) for part in wanted)
+    grey = max(0, min(23, round((sum(wanted) / 3 - 8) / 10)))
+    near = Color.from_ansi(16 + 36 * red + 6 * green + blue), Color.from_ansi(232 + grey)
+    return min(near, key=lambda one: dist(one.get_truecolor(), wanted))
 
 
 _FLAGS = (

@@ -23,7 +23,7 @@ from yarl import URL
 from omcore.common.paths import SHARED_MEMORY
 from omcore.errors import Refused
 from omcore.types import Account
-from omview.theme import THEMES
+from omview.theme import themes
 from omview.web import ADDRESS, RequestGuard, WebView, _free_port, command, make
 from tests.io.systemkit import as_child
 from tools.browser import Page, chromium, find_chromium
@@ -153,7 +153,7 @@ async def test_an_app_that_still_draws_ends_with_its_page(tmp_path: Path) -> Non
 
 async def until_tab(page: Page, after: int) -> int:
     """Wait until the active tab, a block of the accent colour, begins right of this column of pixels; where."""
-    accent = int(next(theme.primary for theme in THEMES if theme.name == "om-night")[1:], 16)
+    accent = int(next(theme.primary for theme in themes("truecolor") if theme.name == "om-night")[1:], 16)
     rgb = (accent >> 16, accent >> 8 & 255, accent & 255)
     while (found := await page.span_of(rgb, rows=2)) is None or found[0] <= after:  # no letter reaches so high
         pass

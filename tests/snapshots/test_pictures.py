@@ -41,6 +41,8 @@ CASES: dict[str, tuple[Callable[[], ClusterView], tuple[str, ...], tuple[int, in
     "cluster_cards": (demo.view, (), LARGE, {}),
     "cluster_rows": (demo.view, (), SMALL, {}),
     "cluster_day": (demo.view, (), LARGE, {"theme": "om-day"}),
+    "cluster_256": (demo.view, (), (120, 36), {}),
+    "migrate_256": (still, ("3", "m"), (120, 36), {}),
     "cluster_sixteen": (demo.view, (), SMALL, {"theme": "om-16"}),
     "cluster_ascii": (demo.view, (), SMALL, {"ascii": True}),
     "cluster_lost": (lost, (), LARGE, {}),
@@ -71,7 +73,9 @@ CASES: dict[str, tuple[Callable[[], ClusterView], tuple[str, ...], tuple[int, in
 
 
 @pytest.mark.parametrize("case", CASES)
-def test_picture(case: str, snap_compare: Callable[..., bool]) -> None:
+def test_picture(case: str, snap_compare: Callable[..., bool], monkeypatch: pytest.MonkeyPatch) -> None:
+    if not case.endswith("_256"):
+        monkeypatch.setenv("COLORTERM", "truecolor")
     view, keys, size, more = CASES[case]
     app = OmView(demo.DemoClient(view()), clock=demo.clock, **more)  # type: ignore[arg-type]
 
@@ -122,4 +126,4 @@ def test_picture(case: str, snap_compare: Callable[..., bool]) -> None:
 
 
 def test_there_are_not_too_many_pictures() -> None:
-    assert len(CASES) <= 29
+    assert len(CASES) <= 32

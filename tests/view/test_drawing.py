@@ -9,7 +9,7 @@ from rich.style import Style
 from textual.theme import BUILTIN_THEMES
 
 from omview.paint import Paint, needs_ascii, pick_theme
-from omview.theme import THEMES, tokens_of
+from omview.theme import themes, tokens_of
 from omview.widgets import bars
 from omview.widgets.canvas import spans
 from omview.widgets.pen import change
@@ -197,7 +197,7 @@ def test_the_pen_says_only_what_changes() -> None:
     assert change(red, Style.null(), ColorSystem.TRUECOLOR) == "\x1b[22;39;49m"
 
 
-@pytest.mark.parametrize("theme", [*THEMES, *BUILTIN_THEMES.values()], ids=lambda theme: theme.name)
+@pytest.mark.parametrize("theme", [*themes("truecolor"), *BUILTIN_THEMES.values()], ids=lambda theme: theme.name)
 def test_every_theme_has_every_colour(theme) -> None:  # type: ignore[no-untyped-def]
     paint = Paint(tokens_of(theme))
     for spec in ("text", "busy b", "calm:1/3", "muted i", "accent u", "fill-calm"):
@@ -209,7 +209,7 @@ def test_every_theme_has_every_colour(theme) -> None:  # type: ignore[no-untyped
 
 
 def test_without_colour_only_attributes_remain() -> None:
-    sixteen = next(theme for theme in THEMES if theme.ansi)
+    sixteen = next(theme for theme in themes("256") if theme.ansi)
     paint = Paint(tokens_of(sixteen), no_color=True)
     for spec, ground in (("busy", "bg"), ("faint", "bg"), ("text", "selrow"), ("own", "accent")):
         style = paint(spec, ground)
@@ -222,7 +222,7 @@ def test_without_colour_only_attributes_remain() -> None:
 
 
 def test_on_the_cursor_row_of_sixteen_colours_nothing_is_red_on_blue() -> None:
-    sixteen = next(theme for theme in THEMES if theme.ansi)
+    sixteen = next(theme for theme in themes("256") if theme.ansi)
     hot = Paint(tokens_of(sixteen))("hot b", "selrow")
     assert hot.color is not None
     assert hot.color.number == 15
