@@ -12,8 +12,9 @@ from omcore.types import HardwareView, replace
 from omview import format as fmt
 from omview.dialogs.base import Dialog
 from omview.model.cluster import WINDOW_S, Metric
+from omview.widgets.charts.lines import ChartSeries, Mark, marks_of, token_of
+from omview.widgets.charts.plot import Scale, draw
 from omview.widgets.draw_context import DrawContext
-from omview.widgets.plot import ChartSeries, Scale, draw, token_of
 from omview.widgets.sheet import Sheet
 
 MOST = 8  # more lines than this cannot be told apart: the busiest are drawn
@@ -86,10 +87,14 @@ class ZoomDialog(Dialog[None]):
         if look is None:
             return
         scale, width, cores = SCALES[self.metric], sheet.width - 6, self.metric == "cores"
-        lines, chosen, span_s = self._of_cores(look) if cores else self._of_nodes(look, min(300, width))
+        look = replace(look, window_s=self.window_s)
+        window_s = WINDOW_S if cores else look.axis_s
+        lines, chosen, span_s, marks = (
+            (*self._of_cores(look), ()) if cores else self._of_nodes(look, max(1, min(300, width)))
+        )
         if scale.unit == "B/s":
             scale, lines = _in_best_unit(scale, lines)
-        minutes = fmt.count(round((WINDOW_S if cores else self.window_s) / 60), "minute")
+        minutes = fmt.count(round(window_s / 60), "minute").removeprefix("1 ")
         name = lines[chosen].name if lines else ""
         title = scale.title
         if cores:
@@ -101,7 +106,7 @@ class ZoomDialog(Dialog[None]):
         sheet.right(sheet.width - 3, 1, [(scale.unit, "faint")])
         if any(value is not None for line in lines for value in line.values):
             area = Region(3, 3, width, sheet.height - 6)
-            draw(sheet, area, lines, chosen, span_s, self.om.paint, scale, WINDOW_S if cores else self.window_s)
+            draw(sheet, area, lines, chosen, span_s, self.om.paint, scale, window_s, marks)
         else:
             sheet.put(3, 4, "Nothing recorded yet.", "muted")
         keys = [("↑ ↓", " another core   ")] if cores else []
@@ -109,12 +114,10 @@ class ZoomDialog(Dialog[None]):
         sheet.ink(3, sheet.height - 2, [part for key, text in keys for part in ((key, "accent b"), (text, "muted"))])
         sheet.right(sheet.width - 3, sheet.height - 2, [("minutes", "faint")])
 
-    def _of_nodes(self, look: DrawContext, count: int) -> tuple[list[ChartSeries], int, float]:
-        """Return the nodes' chart lines, the index of the highlighted one, and the seconds per value."""
+    def _of_nodes(self, look: DrawContext, count: int) -> tuple[list[ChartSeries], int, float, tuple[Mark, ...]]:
+        """Return the nodes' chart lines, the index of the highlighted one, the seconds per value, and the moves."""
         nodes = sorted(look.view.nodes, key=lambda node: (node.number != look.node, -node.sample.load))[:MOST]
-        columns = {
-            node.number: look.book.columns(node.number, self.metric, count, look.now, self.window_s) for node in nodes
-        }
+        columns = {node.number: look.columns(node, self.metric, count) for node in nodes}
         drawn = [node for node in nodes if node.number == look.node or any(columns[node.number].values)]
         drawn.sort(key=lambda node: node.number)
         factor = SCALES[self.metric].factor
@@ -127,7 +130,8 @@ class ZoomDialog(Dialog[None]):
             for index, node in enumerate(drawn)
         ]
         chosen = next((index for index, node in enumerate(drawn) if node.number == look.node), 0)
-        return lines, chosen, columns[drawn[0].number].span_s if drawn else 1.0
+        tokens = {node.number: line.token for node, line in zip(drawn, lines, strict=True)}
+        return lines, chosen, look.axis_s / count, marks_of(look, look.now, look.axis_s, tokens)
 
     def _of_cores(self, look: DrawContext) -> tuple[list[ChartSeries], int, float]:
         """Return lines for a node's busiest cores, the index of the highlighted one, and the seconds per value."""

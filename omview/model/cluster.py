@@ -35,6 +35,7 @@ from omview.model.seconds import Seconds
 
 Metric = Literal["load", "cpu", "mem", "in", "out", "read", "written", "wait", "swap", "temp", "cores"]
 WINDOW_S = 600.0
+MOST_STEPS = 120  # in which a value crosses a chart; each step sends most of the chart to the terminal
 KEEP_S = 1000
 IDLE = 0.25  # below this load there is nothing to balance, and the percentage would be erratic
 MANY = 1000  # with more nodes than this, only loads are recorded: 8 MB per thousand nodes
@@ -50,9 +51,9 @@ class Columns(msgspec.Struct, frozen=True):
     values: tuple[float | None, ...]
 
 
-def span_for(columns: int, window_s: float = WINDOW_S) -> float:
+def span_for(columns: int) -> float:
     """Return the smallest whole number of seconds per column with which `columns` columns cover the window."""
-    return float(max(1, -(-int(window_s) // max(1, columns))))
+    return float(max(1, -(-int(WINDOW_S) // max(1, columns))))
 
 
 def since(then: float, now: float) -> float:
@@ -64,10 +65,11 @@ class MetricHistory:
     """The recent metrics of every node, from the app's own samples and the engine's history."""
 
     def __init__(self, step_s: float = 0.0) -> None:
-        """Start with no data. Charts advance every `step_s` seconds, or with each complete column if it is 0."""
+        """Start with no data. Charts advance every `step_s` seconds, or as their span suggests if it is 0."""
         self._step_s = step_s
+        self._began = math.inf  # the time of the oldest load
         self._figures: dict[tuple[int, Metric], Seconds] = {}
-        self._cache: dict[tuple[int, Metric, int, float], tuple[float, Columns]] = {}
+        self._cache: dict[tuple[int, Metric, int], tuple[float, Columns]] = {}
         self._history_loaded: set[int] = set()  # nodes whose history has been loaded
         self.hardware: dict[int, HardwareView] = {}  # the latest report of each viewed node, including its cores
 
@@ -79,12 +81,14 @@ class MetricHistory:
             start = now - len(series.values) * series.step_s
             for index, value in enumerate(series.values):
                 if value is not None:  # one value a second, or narrow columns would have holes
+                    self._began = min(self._began, start + index * series.step_s)
                     for offset in range(max(1, int(series.step_s))):
                         fresh.put(int(start + index * series.step_s + offset), value, highest=True)
         self._cache.clear()
 
     def record(self, view: ClusterView, now: float) -> None:
         """Add the current metrics; a node that is not up leaves a gap."""
+        self._began = min(self._began, now)
         for node in view.nodes:
             if node.state is NodeState.UP:
                 sample = node.sample
@@ -143,6 +147,8 @@ class MetricHistory:
             for second in range(start + index * step, start + (index + 1) * step):
                 if value is not None and not figures.between(second, second + 1):
                     figures.put(second, value)
+                    if metric == "load":
+                        self._began = min(self._began, second)
         self._cache.clear()
 
     def _add(self, node: int, metric: Metric, now: float, value: float) -> None:
@@ -151,23 +157,25 @@ class MetricHistory:
             figures = self._figures[node, metric] = Seconds(KEEP_S)
         figures.put(int(now), value, highest=metric == "load")
 
+    def known_s(self, now: float) -> float:
+        """Return the length of a time axis that holds all loads: whole minutes, from one to ten."""
+        return min(WINDOW_S, 60.0 * math.ceil(max(1.0, now - self._began) / 60))
+
+    def end(self, now: float, span_s: float, window_s: float) -> float:
+        """Return the time at which the last complete column of a chart ends."""
+        step_s = self._step_s or max(1.0, window_s // MOST_STEPS)
+        return (now - now % step_s) // span_s * span_s
+
     def columns(self, node: int, metric: Metric, count: int, now: float, window_s: float = WINDOW_S) -> Columns:
         """Return the last `count` complete chart columns: the maximum of each span for load, otherwise the mean."""
-        span = span_for(count, window_s)
-        end = (now - now % self._step_s if self._step_s else now) // span
-        cached = self._cache.get((node, metric, count, window_s))
-        if cached is not None and cached[0] == end:
+        span = window_s / max(1, count)
+        end = self.end(now, span, window_s)
+        cached = self._cache.get((node, metric, count))
+        if cached is not None and (cached[0], cached[1].span_s) == (end, span):
             return cached[1]
         figures = self._figures.get((node, metric))
-        first = int((end - count) * span)
-        starts = range(first, first + count * int(span), int(span))
-        buckets = [figures.between(start, start + int(span)) if figures else [] for start in starts]
-        if metric == "load":
-            values = tuple(max(bucket) if bucket else None for bucket in buckets)
-        else:
-            values = tuple(sum(bucket) / len(bucket) if bucket else None for bucket in buckets)
-        made = Columns(span, values)
-        self._cache[node, metric, count, window_s] = (end, made)
+        made = Columns(span, figures.columns(end, count, span, metric == "load") if figures else (None,) * count)
+        self._cache[node, metric, count] = (end, made)
         return made
 
     def around(self, node: int, at: float, count: int, now: float) -> Columns:

@@ -23,7 +23,7 @@ from omcore.types import (
     replace,
 )
 from omview.model import history as logic
-from omview.model.cluster import ENDS, WINDOW_S, Columns, Metric, MetricHistory, span_for
+from omview.model.cluster import ENDS, WINDOW_S, Columns, Metric, MetricHistory
 
 
 def view_then(now: ClusterView, past: PastView, at: float, moves: tuple[tuple[MoveView, float], ...]) -> ClusterView:
@@ -93,9 +93,13 @@ class PastBook(MetricHistory):
         self._past = past
         self._series = {series.node: series for series in past.nodes}
 
+    def known_s(self, now: float) -> float:
+        """Return the longest axis, because a minute is only one value here."""
+        return WINDOW_S
+
     def columns(self, node: int, metric: Metric, count: int, now: float, window_s: float = WINDOW_S) -> Columns:
         """Return columns like `MetricHistory.columns`; nothing for metrics that the history lacks."""
-        span, series = span_for(count, window_s), self._series.get(node)
+        span, series = window_s / max(1, count), self._series.get(node)
         kept = {} if series is None else {"load": series.loads, "cpu": series.cpu_percent, "mem": series.mem_percent}
         values = kept.get(metric, ())
         last = now // 60 * 60

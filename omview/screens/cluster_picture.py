@@ -8,13 +8,15 @@ from omcore.language.fields import NODES
 from omcore.types import ClusterView, NodeState, NodeView
 from omview import format as fmt
 from omview.commands import key_for
+from omview.model.card_grid import card_grid, leaving_room
 from omview.model.cluster import jobs_on
 from omview.model.node_bars import DISPLAYS
 from omview.model.processes import Filter
 from omview.saved_layouts import State
 from omview.widgets import heatmap, node_rows, skyline
-from omview.widgets.bars import LOAD_TOP, nice_top
-from omview.widgets.cards import LEAST, card
+from omview.widgets.bars import nice_top
+from omview.widgets.cards import ROOMY, card
+from omview.widgets.charts.cluster import LEAST, cluster_chart
 from omview.widgets.draw_context import DrawContext
 from omview.widgets.first_steps import draw_first_steps
 from omview.widgets.moves import now_line, now_section
@@ -24,8 +26,7 @@ from omview.widgets.sums import best_strip, sums_line
 
 ORDER_S, HOLD_S = 2.0, 3.0
 LAYOUTS = ("auto", "cards", "rows", "bars", "map")
-HIGHEST = 36  # maximum card height; a taller chart adds nothing
-WITH_PROGRAMS = 16  # minimum height at which a card lists the busiest programs
+MOST_CARDS = 16  # more nodes are easier to compare as rows
 EXAMPLES = ("gpu", "load>1", "free>8G", "name=atlas[1-4]", "!lost", "stay")
 MAP_LEAST = 10  # rows; below that a list tells more
 
@@ -131,33 +132,28 @@ class ClusterPicture:
             self._rows(sheet, top, bottom, nodes, look)
 
     def _cards(self, sheet: Sheet, top: int, bottom: int, nodes: list[NodeView], look: DrawContext) -> bool:
-        self.fit, self.shown = False, "rows"
-        columns = max(1, min(len(nodes), (sheet.width - 2) // (LEAST[0] + 2)))
-        while columns > 1 and (bottom - top + 1) // -(-len(nodes) // columns) - 1 > HIGHEST:
-            columns -= 1  # another row of cards, where this one would leave rows empty
-        while columns > 1 and -(-len(nodes) // columns) == -(-len(nodes) // (columns - 1)):
-            columns -= 1  # as few columns as rows allow: wider cards
-        lines = -(-len(nodes) // columns)
-        height = (bottom - top + 1) // lines - 1
-        if height < LEAST[1] or sheet.width < LEAST[0] + 4:
+        """Draw cards, and below them the chart of all nodes if there is room.  Return False if nothing was drawn."""
+        count, room = len(nodes), bottom - top
+        above_chart = leaving_room(count, sheet.width, room, LEAST) if 1 < count <= MOST_CARDS else None
+        grid = above_chart or card_grid(count, sheet.width, room)
+        self.fit, self.shown = grid is not None, "rows"
+        if grid is None:
             return False
-        self.fit = True
-        if self.layout != "cards" and (self.layout != "auto" or height < WITH_PROGRAMS):
+        # Of a single node, the details below its row tell more than a small card.
+        suits = 1 < count <= MOST_CARDS or grid.height >= ROOMY[1]
+        if self.layout != "cards" and not (self.layout == "auto" and suits):
             return False
         self.shown = "cards"
-        height = min(height, HIGHEST)
-        width = (sheet.width - 2 - 2 * columns) // columns
         numbers = [node.number for node in nodes]
-        self.grid = [numbers[at : at + columns] for at in range(0, len(numbers), columns)]
-        loads = [
-            value for node in nodes for value in look.book.columns(node.number, "load", width - 32, look.now).values
-        ]
-        scale = nice_top(loads, LOAD_TOP)
+        self.grid = [numbers[at : at + grid.columns] for at in range(0, count, grid.columns)]
         most = max(4, *(len(jobs_on(look.view, node.number)) for node in nodes))
         for index, node in enumerate(nodes):
-            row, column = divmod(index, columns)
-            width = (sheet.width - 2) // len(self.grid[row]) - 2  # a last row of fewer cards is filled, too
-            card(sheet, 2 + column * (width + 2), top + row * (height + 1), width, height, node, look, scale, most)
+            row, column = divmod(index, grid.columns)
+            # A last row of fewer cards is filled, too.
+            left, right = ((sheet.width - 2) * edge // len(self.grid[row]) for edge in (column, column + 1))
+            card(sheet, 2 + left, top + row * (grid.height + 1), right - left - 2, grid.height, node, look, most)
+        if above_chart:
+            cluster_chart(sheet, top + grid.rows, room - grid.rows, nodes, look)
         return True
 
     def _rows(self, sheet: Sheet, top: int, bottom: int, nodes: list[NodeView], look: DrawContext) -> None:
@@ -180,11 +176,9 @@ class ClusterPicture:
             self._detail(sheet, top + listed + 2, detail, nodes, look)
 
     def _detail(self, sheet: Sheet, y: int, height: int, nodes: list[NodeView], look: DrawContext) -> None:
-        """Draw details of the node under the cursor; its chart has the scale of all charts."""
+        """Draw details of the node under the cursor."""
         chosen = next((node for node in nodes if node.number == look.node), nodes[0])
-        some = nodes if len(nodes) <= 16 else [chosen]
-        loads = [value for node in some for value in look.book.columns(node.number, "load", 40, look.now).values]
-        node_rows.detail(sheet, y, height, chosen, look, nice_top(loads, LOAD_TOP))
+        node_rows.detail(sheet, y, height, chosen, look)
 
     def _split(self, room: int) -> int:
         """Return how many rows the details below the nodes get."""

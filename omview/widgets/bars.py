@@ -6,6 +6,7 @@ import re
 from collections.abc import Sequence
 from functools import lru_cache
 
+from omview.widgets.charts import dots
 from omview.widgets.sheet import Sheet
 
 _EIGHTHS = " ▁▂▃▄▅▆▇█"
@@ -91,7 +92,7 @@ def trend(values: Sequence[float | None], top: float) -> str:
 
 
 LOAD_TOP = 2.0
-"""The minimum upper end of a load chart. It puts 1.0, where tasks start to wait, in the middle."""
+"""The minimum upper end of a load chart. It puts 1.0, where threads start to wait, in the middle."""
 
 
 def nice_top(values: Sequence[float | None], least: float) -> float:
@@ -117,6 +118,8 @@ def _row_spec(row: int, height: int, top: float, colour: str) -> str:
     """Return the colour of one row of an area chart. Row 0 is at the bottom."""
     if colour != "load":
         return f"{colour}:{row + 1}/{height}"
+    if top > 2 * height:  # the lowest row alone reaches beyond 2.0
+        return "hotbar" if row else "calm"
     rows = max(1, round(height / top))
     band = min(2, row // rows)
     name = ("calm", "busybar", "hotbar")[band]
@@ -125,27 +128,37 @@ def _row_spec(row: int, height: int, top: float, colour: str) -> str:
 
 
 def area(
-    sheet: Sheet, x: int, y: int, height: int, values: Sequence[float | None], top: float, colour: str = "load"
+    sheet: Sheet,
+    x: int,
+    y: int,
+    height: int,
+    values: Sequence[float | None],
+    top: float,
+    colour: str = "load",
+    *,
+    fine: bool = False,
 ) -> None:
     """Draw an area chart; `colour` "load" has bands and a dotted line at 1.0, any other is one token.
 
-    None is a gap and stays empty; a long gap at the right end says `lost`.
+    None is a gap and stays empty; a long gap at the right end says `lost`.  With `fine` it is made of dots, and
+    a cell shows two values.
     """
-    for row, (text, spec) in enumerate(_area_rows(tuple(values), height, top, colour)):
+    for row, (text, spec) in enumerate(_area_rows(tuple(values), height, top, colour, fine)):
         line = y + height - 1 - row
-        sheet.put(x, line, text, spec)
-        if colour == "load" and row == max(1, round(height / top)):
+        sheet.signs(x, line, text, spec)
+        if colour == "load" and top <= 2 * height and row == max(1, round(height / top)):
             for gap in re.finditer(" +", text):
-                sheet.put(x + gap.start(), line, "┈" * len(gap[0]), "faint")
-    _say_lost(sheet, x, y + height - 1, values)
+                sheet.put(x + gap.start(), line, "┈" * len(gap[0]), "line" if fine else "faint")
+    _say_lost(sheet, x, y + height - 1, values[:: dots.ACROSS] if fine else values)
 
 
 @lru_cache(maxsize=64)  # a chart steps once in several seconds
-def _area_rows(values: tuple[float | None, ...], height: int, top: float, colour: str) -> list[tuple[str, str]]:
-    return [
-        ("".join(_cell(value, row, height, top) for value in values), _row_spec(row, height, top, colour))
-        for row in range(height)
-    ]
+def _area_rows(
+    values: tuple[float | None, ...], height: int, top: float, colour: str, fine: bool
+) -> list[tuple[str, str]]:
+    blocks = ("".join(_cell(value, row, height, top) for value in values) for row in range(height))
+    rows = dots.filled(values, height, top) if fine else blocks
+    return [(text, _row_spec(row, height, top, colour)) for row, text in enumerate(rows)]
 
 
 def _cell(value: float | None, row: int, height: int, top: float) -> str:

@@ -6,65 +6,94 @@ from omcore.types import NodeState, NodeView
 from omview import format as fmt
 from omview.model.cluster import node_sign
 from omview.model.node_words import state_words
-from omview.widgets.bars import LOAD_TOP, area, fit_top, level, share_bar
+from omview.widgets.bars import LOAD_TOP, area, fit_top, level, nice_top, share_bar
+from omview.widgets.charts.dots import ACROSS
 from omview.widgets.draw_context import DrawContext
 from omview.widgets.gauges import is_tight
-from omview.widgets.node_facts import job_counts, machine, memory
+from omview.widgets.node_facts import job_counts, machine, memory, news
 from omview.widgets.programs import program_line, programs_on
-from omview.widgets.sheet import Sheet
+from omview.widgets.sheet import Ink, Sheet
 
-LEAST = (60, 13)
+ROOMY = (60, 16)  # from this size on, figures are beside the graph
 _FIGURES = 22  # columns for the figures beside the chart
 
 
-def card(
-    sheet: Sheet, x: int, y: int, width: int, height: int, node: NodeView, look: DrawContext, top: float, most: int
-) -> None:
-    """Draw a node's card, with a load chart that reaches up to `top`, and room for up to `most` jobs."""
+def card(sheet: Sheet, x: int, y: int, width: int, height: int, node: NodeView, look: DrawContext, most: int) -> None:
+    """Draw a node's card, with room for up to `most` jobs."""
     chosen = node.number == look.node
     sheet.clear(x, y, width, height, "surface")
     sheet.hit(x, y, width, height, "node", node.number)
-    _title(sheet, x, y, width, node, look, chosen)
+    roomy = width >= ROOMY[0] and height >= ROOMY[1]
+    _title(sheet, x, y, width, node, look, roomy)
     if chosen:
         for row in range(height):
             sheet.put(x, y + row, "▌", "accent")
-    here = programs_on(look.view, [node])
-    spare = height - 3  # rows under the title and its blank line, jobs line included
-    jobs = max(0, min(max(3, spare // 4), most, spare - 12 + 1)) if spare > 12 else 0
-    tail = 3 + jobs if spare >= 11 else 1
-    chart = height - 2 - tail - (1 if spare >= 11 else 0)
-    chart = max(3, chart)
-    if chart > 5:
-        chart -= chart % (2 if top <= LOAD_TOP else 3)  # 1.0 and 2.0 then fall on the edges of rows
-    _chart(sheet, x + 6, y + 2, width - 6 - _FIGURES - 4, chart, node, look, top, axis=spare >= 11)
-    _figures(sheet, x + width - _FIGURES - 1, y + 2, chart, node, look)
-    line = y + 2 + chart + (1 if spare >= 11 else 0)
-    if spare >= 11:
-        _shares(sheet, x + 2, line, width - 4, node, look)
-        line += 2
-    _jobs_line(sheet, x + 2, min(line, y + height - 1), width - 4, node, look)
-    for one in here[: max(0, y + height - line - 1)]:
+    if roomy:
+        rows = height - 6 - min(max(3, (height - 3) // 4), most, height - 14)
+        rows -= rows % 2  # 1.0 then falls on the edge of a row
+        load_graph(sheet, x + 6, y + 2, width - 6 - _FIGURES - 4, rows, node, look, axis=True)
+        _figures(sheet, x + width - _FIGURES - 1, y + 2, rows, node, look)
+        _shares(sheet, x + 2, y + rows + 3, width - 4, node, look)
+        line = y + rows + 5
+        _jobs_line(sheet, x + 2, line, width - 4, node, look)
+    else:
+        rows = height - 2 - min(most, (height - 5) // 2)
+        load_graph(sheet, x + 6, y + 1, width - 7, rows, node, look)
+        line = y + rows + 1
+        sheet.fitting(x + 2, line, x + width - 1, _summary(node, look), gap=2)
+    for one in programs_on(look.view, [node])[: y + height - line - 1]:
         line += 1
         program_line(sheet, x + 2, line, min(width - 4, 100), one, look.view, node.number)
 
 
-def _title(sheet: Sheet, x: int, y: int, width: int, node: NodeView, look: DrawContext, chosen: bool) -> None:
-    sheet.fill(x, y, width, 1, "selrow" if chosen else "panel")
+def _title(sheet: Sheet, x: int, y: int, width: int, node: NodeView, look: DrawContext, roomy: bool) -> None:
+    sheet.fill(x, y, width, 1, "selrow" if node.number == look.node else "panel")
     sign, spec = node_sign(node, look.view)
     if node.number in look.tagged:
         sheet.put(x + 1, y, "+", "move b")
     end = sheet.ink(
-        x + 2, y, [(sign + " ", spec), (f"{node.number} ", "muted"), (fmt.cut_middle(node.name, 24), "text b")]
+        x + 2,
+        y,
+        [(sign + " ", spec), (f"{node.number} ", "muted"), (fmt.cut_middle(node.name, min(24, width - 16)), "text b")],
     )
-    for word in set_words(node):
+    for word in set_words(node) if roomy else ():
         if end + 2 + len(word) <= x + width - 12:  # the age at the right stays
             end = sheet.put(end + 2, y, word, "busy")
     right = x + width - 2
-    for part in machine(node, look):
+    for part in machine(node, look) if roomy else _headline(node, look):
         size = sum(len(text) for text, _ in part)
         if right - size < end + 2:
             return
         right = sheet.right(right, y, part) - 3
+
+
+def _headline(node: NodeView, look: DrawContext) -> list[Ink]:
+    """Return the facts for the title of a small card, the most useful first."""
+    name, value, arrow = figures(node, look)[0]
+    if name == "lost":
+        return [[("lost", "bad b")]]
+    if node.age_s is None:
+        return [[value]]
+    return [[value, (arrow, "muted")], [(f"last {fmt.age(look.axis_s)}", "faint")]]
+
+
+def _summary(node: NodeView, look: DrawContext) -> list[Ink]:
+    """Return the figures below the graph of a small card, warnings first."""
+    if node.age_s is None:
+        return [[news(node, look)]]
+    if node.state is NodeState.LOST:
+        return [[(f"lost, silent for {fmt.age(look.age(node))}", "bad")]]
+    sample, disk = node.sample, node.gauges.fullest if node.gauges else None
+    parts: list[Ink] = [[news(node, look)]] if node.state is NodeState.STALE else []
+    parts += [[(word, "busy")] for word in set_words(node)]
+    if disk and is_tight(disk):
+        parts.append([(f"! disk {fmt.mem(disk.free_bytes)}", "busy")])
+    percents = {"cpu": sample.cpu_percent, "mem": 100 * sample.mem_used_bytes / (sample.mem_total_bytes or 1)}
+    if node.gpu and node.gpu.busy_percent is not None:
+        percents["gpu"] = node.gpu.busy_percent
+    parts += [[(f"{name} ", "muted"), (fmt.percent(one), "text"), ("%", "faint")] for name, one in percents.items()]
+    signs = zip((("●", "own"), ("◆", "guest"), ("◇", "own"), ("■", "busy")), job_counts(node, look), strict=True)
+    return parts + [[sign, (str(count), "text")] for sign, count in signs if count]
 
 
 def set_words(node: NodeView) -> tuple[str, ...]:
@@ -72,15 +101,17 @@ def set_words(node: NodeView) -> tuple[str, ...]:
     return *state_words(node), *(word for word in node.info.settings.words if " " in word or word == "together")
 
 
-def _chart(
-    sheet: Sheet, x: int, y: int, width: int, height: int, node: NodeView, look: DrawContext, top: float, *, axis: bool
+def load_graph(
+    sheet: Sheet, x: int, y: int, width: int, height: int, node: NodeView, look: DrawContext, *, axis: bool = False
 ) -> None:
-    scale = fit_top(top, height)
-    columns = look.book.columns(node.number, "load", width, look.now)
-    area(sheet, x, y, height, columns.values, scale)
+    """Draw a node's load on a scale of its own, so that a peak elsewhere does not flatten it."""
+    values = look.columns(node, "load", ACROSS * width).values
+    highest = max(LOAD_TOP, max(filter(None, values), default=0.0))
+    scale = fit_top(highest, height) if highest <= height else nice_top(values, LOAD_TOP)
+    area(sheet, x, y, height, values, scale, fine=True)
     labels(sheet, x - 1, y, height, scale)
     if axis:
-        sheet.put(x, y + height, fmt.age(columns.span_s * width) + " ago", "faint")
+        sheet.put(x, y + height, fmt.age(look.axis_s) + " ago", "faint")
         sheet.right(x + width, y + height, [(look.when, "faint")])
 
 
@@ -88,7 +119,7 @@ def labels(sheet: Sheet, end: int, y: int, height: int, scale: float) -> None:
     """Draw the y-axis labels of a chart: the maximum and, if there is room, 1.0 and 0.0."""
     one = y + height - 1 - max(1, round(height / scale))
     sheet.right(end, y, [(f"{scale:.1f}" if scale < 9.95 else f"{scale:.0f}", "faint")])
-    if height > 3 and one > y:
+    if height > 3 and one > y and scale <= 2 * height:
         sheet.right(end, one, [("1.0", "faint")])
     if height > 4:
         sheet.right(end, y + height - 1, [("0.0", "faint")])

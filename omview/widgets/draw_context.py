@@ -56,9 +56,14 @@ class DrawContext(msgspec.Struct, frozen=True):
         """The label for the right end of a time axis: "now", or "then" while a past moment is shown."""
         return "then" if self.past else "now"
 
+    @property
+    def axis_s(self) -> float:
+        """How far charts go back.  Unless the user has chosen another span, that grows with the data."""
+        return self.book.known_s(self.now) if self.window_s == WINDOW_S else self.window_s
+
     def columns(self, node: NodeView, metric: Metric, count: int) -> Columns:
         """Return the values of a node for a chart of this many columns."""
-        return self.book.columns(node.number, metric, count, self.now, self.window_s)
+        return self.book.columns(node.number, metric, count, self.now, self.axis_s)
 
     def node_view(self, number: int) -> NodeView | None:
         """Return the node with this number."""

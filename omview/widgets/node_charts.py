@@ -8,8 +8,9 @@ from omcore.types import HardwareView, NodeState, NodeView
 from omview import format as fmt
 from omview.model.cluster import Metric
 from omview.widgets import hardware as hard
-from omview.widgets.bars import LOAD_TOP, area, fit_top, level, nice_top
-from omview.widgets.cards import labels
+from omview.widgets.bars import area, level, nice_top
+from omview.widgets.cards import load_graph
+from omview.widgets.charts.dots import ACROSS
 from omview.widgets.draw_context import DrawContext
 from omview.widgets.node_facts import memory, rate_ink
 from omview.widgets.sheet import Ink, Sheet
@@ -41,12 +42,9 @@ def load_chart(sheet: Sheet, x: int, y: int, width: int, height: int, node: Node
                 *memory(node.sample.mem_used_bytes, node.sample.mem_total_bytes, look),
             ]
     pane(sheet, x, y, width, height, "Load per core", head, "load", look)
-    columns = look.columns(node, "load", width - 5)
     rows = height - 2
-    scale = fit_top(nice_top(columns.values, LOAD_TOP), rows)
-    area(sheet, x + 5, y + 1, rows, columns.values, scale)
-    labels(sheet, x + 4, y + 1, rows, scale)
-    start = look.now - columns.span_s * len(columns.values)
+    load_graph(sheet, x + 5, y + 1, width - 5, rows, node, look)
+    start = look.now - look.axis_s
     sheet.put(x + 5, y + 1 + rows, fmt.clock(start, False), "faint")
     sheet.right(x + width, y + 1 + rows, [(f"{look.when} {fmt.clock(look.now, False)}", "faint")])
 
@@ -54,18 +52,15 @@ def load_chart(sheet: Sheet, x: int, y: int, width: int, height: int, node: Node
 def spare_loads(
     sheet: Sheet, x: int, y: int, width: int, bottom: int, nodes: Sequence[NodeView], look: DrawContext
 ) -> None:
-    """Fill the spare rows of a very wide window with the load of as many nodes as fit, on one scale."""
+    """Fill the spare rows of a very wide window with the load of as many nodes as fit."""
     nodes = nodes[: max(0, bottom - y) // (_LEAST + 1)]
     if sheet.width < 180 or not nodes:
         return
     rows = (bottom - y) // len(nodes) - 2
-    loads = [look.columns(node, "load", width - 5).values for node in nodes]
-    top = fit_top(nice_top([value for values in loads for value in values], LOAD_TOP), rows)
-    for node, values in zip(nodes, loads, strict=True):
+    for node in nodes:
         load = fmt.load(None if node.state is NodeState.LOST else node.sample.load)
         sheet.title(x, y, width, fmt.cut_middle(node.name, 30), [("load per core ", "muted"), (load, "text b")])
-        area(sheet, x + 5, y + 1, rows, values, top)
-        labels(sheet, x + 4, y + 1, rows, top)
+        load_graph(sheet, x + 5, y + 1, width - 5, rows, node, look)
         y += rows + 2
 
 
@@ -140,7 +135,7 @@ def _rates(
 ) -> None:
     """Draw two charts of bytes per second on one scale."""
     for index, (name, metric, value) in enumerate(pair):
-        both = [v for _, m, _ in pair for v in look.columns(node, m, half - 5).values]
+        both = [v for _, m, _ in pair for v in look.columns(node, m, ACROSS * (half - 5)).values]
         most = nice_top(both, _LEAST_BPS)
         head = rate_ink(None if look.past else value, "text b")
         at = x + index * (half + 3)
@@ -168,8 +163,8 @@ def _small(
 ) -> None:
     title, head, metric, top, label, colour = what
     pane(sheet, x, y, width, height, title, head, metric, look)
-    columns = look.columns(node, metric, width - 5)
-    area(sheet, x + 5, y + 1, height - 1, columns.values, top, colour)
+    columns = look.columns(node, metric, ACROSS * (width - 5))
+    area(sheet, x + 5, y + 1, height - 1, columns.values, top, colour, fine=True)
     if all(value is None for value in columns.values):
         sheet.put(x + 5, y + height - 1, "no data" if look.past else "nothing recorded yet", "faint")
     sheet.right(x + 4, y + 1, [(label, "faint")])

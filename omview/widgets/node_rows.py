@@ -12,8 +12,8 @@ from omview.commands import key_for
 from omview.model.cluster import jobs_on, node_sign
 from omview.model.node_bars import Display
 from omview.model.node_words import state_words
-from omview.widgets.bars import area, fit_top, level, load_bar, plain_bar, share_bar, trend
-from omview.widgets.cards import figures, labels
+from omview.widgets.bars import level, load_bar, plain_bar, share_bar, trend
+from omview.widgets.cards import figures, load_graph
 from omview.widgets.draw_context import DrawContext
 from omview.widgets.gauges import is_tight
 from omview.widgets.node_facts import age_spec, job_counts, machine, news
@@ -107,17 +107,17 @@ def rows(
 ) -> None:
     """Draw the head and as many nodes as fit, from index `first`; `display` chooses the metric of the bars."""
     plan = _plan(sheet.width, nodes)
-    _heads(sheet, y, plan, display)
+    _heads(sheet, y, plan, display, look)
     for index, node in enumerate(nodes[first : first + height - 1]):
         _row(sheet, y + 1 + index, node, look, plan, scale, display)
 
 
-def _heads(sheet: Sheet, y: int, plan: _Plan, display: Display) -> None:
+def _heads(sheet: Sheet, y: int, plan: _Plan, display: Display, look: DrawContext) -> None:
     sheet.right(5, y, [("#", "faint")])
     sheet.put(plan.name, y, "node", "faint")
     sheet.put(plan.bar, y, fmt.cut(display.title.lower(), plan.load - plan.bar), "faint")
     if plan.trend_width:
-        sheet.put(plan.trend, y, "10 min", "faint")
+        sheet.put(plan.trend, y, fmt.age(look.axis_s), "faint")
     sheet.right(plan.cpu - 1, y, [("cpu", "faint")])
     sheet.put(plan.mem, y, "mem", "faint")
     sheet.put(plan.jobs, y, "jobs", "faint")
@@ -169,7 +169,7 @@ def _row(sheet: Sheet, y: int, node: NodeView, look: DrawContext, plan: _Plan, s
         sheet.right(plan.load, y, [(mark + fmt.load(sample.load), f"{level(sample.load)} b{italic}")])
         sheet.put(plan.load, y, arrow, "muted")
     if plan.trend_width:
-        values = look.book.columns(node.number, "load", plan.trend_width, look.now).values
+        values = look.columns(node, "load", plan.trend_width).values
         sheet.put(plan.trend, y, trend(values, max(scale, 2.5) if display.colour == "load" else 2.5), "calm")
     sheet.right(plan.cpu, y, [(mark + fmt.percent(sample.cpu_percent), "text" + italic), ("%", "faint")])
     share = sample.mem_used_bytes / sample.mem_total_bytes if sample.mem_total_bytes else 0.0
@@ -192,7 +192,7 @@ def _counts(sheet: Sheet, x: int, y: int, node: NodeView, look: DrawContext) -> 
             x = sheet.ink(x, y, [(sign, spec), (str(count), "text")]) + 1
 
 
-def detail(sheet: Sheet, y: int, height: int, node: NodeView, look: DrawContext, top: float) -> None:
+def detail(sheet: Sheet, y: int, height: int, node: NodeView, look: DrawContext) -> None:
     """Draw the chosen node below the rows: a chart, its metrics, and the busiest programs of all nodes."""
     width = sheet.width
     split = width // 2 if width < 120 else width - max(62, width * 2 // 5)
@@ -202,13 +202,7 @@ def detail(sheet: Sheet, y: int, height: int, node: NodeView, look: DrawContext,
     for part in reversed(machine(node, look)[1:]):
         if at + sum(len(text) for text, _ in part) <= width - 1:
             at = sheet.ink(at, y, part) + 2
-    chart = height - 2
-    scale = fit_top(top, chart)
-    columns = look.book.columns(node.number, "load", split - 6, look.now)
-    area(sheet, 5, y + 1, chart, columns.values, scale)
-    labels(sheet, 4, y + 1, chart, scale)
-    sheet.put(5, y + 1 + chart, fmt.age(columns.span_s * (split - 6)) + " ago", "faint")
-    sheet.right(split - 1, y + 1 + chart, [(look.when, "faint")])
+    load_graph(sheet, 5, y + 1, split - 6, height - 2, node, look, axis=True)
     line = y + 1
     if node.state is NodeState.LOST and not look.past:
         line = sheet.paragraph(side, line, lost_words(node, look), width - side - 2, 5, "bad") + 1

@@ -49,11 +49,11 @@ def cpu_ink(percent: float | None) -> Ink:
 def program_line(sheet: Sheet, x: int, y: int, width: int, one: Program, view: ClusterView, here: int | None) -> None:
     """Draw a program's symbol, name, user, CPU, memory and any unusual state; also its node if `here` is None."""
     sheet.put(x, y, *job_sign(one.job, here))
-    end = x + width - (10 if width >= 50 else 7)
+    end = x + width - (10 if width >= 50 else 7 if width >= 30 else 0)
     word, token = movable(one.job) if one.job else ("", "")
     if here not in (None, one.node):
         word, token = f"→ {fmt.cut_middle(node_name(view, one.node), 7)}", "guest"
-    if word not in ("yes", "?"):
+    if word not in ("yes", "?") and width >= 30:
         sheet.put(end + 1, y, word, token)
     if width >= 50:
         sheet.right(end - 1, y, [(fmt.mem(one.rss_bytes), "text")])

@@ -10,6 +10,7 @@ from functools import lru_cache
 import msgspec
 
 from omview.format import cells, crop, cut, wrap
+from omview.widgets.charts.dots import AS_ASCII
 
 Hit = tuple[str, object]
 """What a click on an area means: a kind such as "node" or "key", and its value."""
@@ -21,7 +22,7 @@ _TWINS = (
     "•. ●* ◆@ ◇a ■# »> ·- ✓y …~ →> ↑^ ↓v ⌂H ▌> ▾v ▴^ ░: ━= ╍+ ─- │| ┃| ╸= ┈. ×x "
     '▁_ ▂. ▃. ▄- ▅= ▆= ▇# █# ├| ›> ┊: ┌. ┐. └` ┘. ┏+ ┓+ ┗+ ┛+ ►> ◄< ▀^ “" ”" –- °o'
 )
-ASCII = str.maketrans({pair[0]: pair[1] for pair in _TWINS.split()})
+ASCII = str.maketrans({pair[0]: pair[1] for pair in _TWINS.split()}) | AS_ASCII
 
 
 def ink_width(ink: Ink) -> int:
@@ -96,6 +97,14 @@ class Sheet:
         self.chars[y][x : x + count] = text if count == len(text) else _in_cells(text)[:count]
         self.specs[y][x : x + count] = [spec] * count
         return end
+
+    def signs(self, x: int, y: int, text: str, spec: str) -> None:
+        """Write a row of a chart.  Its characters are our own, so the slow check and the cache of `put` are skipped."""
+        if 0 <= x <= self.width - len(text) and 0 <= y < self.height:
+            self.chars[y][x : x + len(text)] = text
+            self.specs[y][x : x + len(text)] = [spec] * len(text)
+        else:
+            self.put(x, y, text, spec)
 
     def ink(self, x: int, y: int, ink: Ink) -> int:
         """Write several texts one after another; return the column after them."""

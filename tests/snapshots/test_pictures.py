@@ -39,7 +39,7 @@ def alone() -> ClusterView:
 
 CASES: dict[str, tuple[Callable[[], ClusterView], tuple[str, ...], tuple[int, int], dict[str, object]]] = {
     "cluster_cards": (demo.view, (), LARGE, {}),
-    "cluster_rows": (demo.view, (), SMALL, {}),
+    "cluster_rows": (demo.view, ("w",), SMALL, {}),
     "cluster_day": (demo.view, (), LARGE, {"theme": "om-day"}),
     "cluster_256": (demo.view, (), (120, 36), {}),
     "migrate_256": (still, ("3", "m"), (120, 36), {}),

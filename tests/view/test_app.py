@@ -671,7 +671,7 @@ def _lost(number: int) -> ClusterView:
 
 
 async def test_a_lost_node_says_what_follows() -> None:
-    async with running(demo.DemoClient(_lost(3)), "down", "down", size=(100, 30)) as (app, pilot):
+    async with running(demo.DemoClient(_lost(3)), "right", "right", size=(100, 30)) as (app, pilot):
         await shows(app, pilot, "lost, silent for 20 s")
         assert "1 node lost" in text(app)
         await pilot.press("enter")

@@ -40,7 +40,7 @@ def test_keys_that_are_typed_meanwhile_count_and_the_terminal_is_left_as_it_was(
     terminal = Terminal(PROGRAM)
     terminal.until("? help")
     terminal.press("jn")
-    terminal.until("Settings of birch.")
+    terminal.until("Settings of cedar.")
     terminal.press("n")
     terminal.until("? help")
     terminal.press("q")

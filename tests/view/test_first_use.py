@@ -56,7 +56,7 @@ async def test_the_node_screen_has_load_averages_swap_and_core_meters(size):
 async def test_three_cards_fill_a_large_window():
     view = demo.view(nodes=tuple(map(demo.node, (1, 2, 3))))
     async with running(demo.DemoClient(view), size=(200, 55)) as (app, _):
-        assert app.screen.query_one(Canvas).sheet.at(190, 35) == ("node", 3)
+        assert app.screen.query_one(Canvas).sheet.at(190, 20) == ("node", 3)
 
 
 def test_only_a_detached_job_is_said_to_outlive_the_terminal():

@@ -54,7 +54,7 @@ def test_the_map_takes_the_largest_cells_with_which_all_nodes_fit(count: int, ro
 
 @pytest.mark.parametrize(
     ("count", "size", "shown"),
-    [(4, (160, 50), "cards"), (12, (160, 50), "rows"), (48, (160, 50), "bars"), (300, (160, 50), "map")],
+    [(12, (160, 50), "cards"), (20, (160, 50), "rows"), (48, (160, 50), "bars"), (300, (160, 50), "map")],
 )
 async def test_the_layout_is_the_first_in_which_all_fit(count: int, size: tuple[int, int], shown: str) -> None:
     async with running(demo.DemoClient(many(count)), size=size) as (app, _):
@@ -67,7 +67,7 @@ async def test_letters_choose_the_layout_and_what_bars_show() -> None:
         for key, words in (
             ("s", "Speed of a core"), ("M", "Memory in use, %"), ("r", "Memory in use, GiB"), ("i", "waited for"),
             ("u", "CPU utilization"), ("L", "logarithmic"), ("l", "Load per core"), ("V", "How load is spread"),
-            ("w", "10 min"), ("t", "Tasks "), ("Y", "is the standard core"),
+            ("w", "10 min"), ("t", "Threads "), ("Y", "is the standard core"),
         ):  # fmt: skip
             await pilot.press(key)
             await shows(app, pilot, words)
@@ -110,5 +110,5 @@ async def test_cards_fill_a_large_window() -> None:
     async with running(demo.DemoClient(), size=(300, 80)) as (app, _):
         assert app.screen.situation().layout == "cards"  # type: ignore[attr-defined]  # an OmScreen
         lines = text(app).splitlines()
-        first, last = (next(y for y, line in enumerate(lines) if name in line) for name in ("1 atlas", "4 delta"))
+        first, last = (next(y for y, line in enumerate(lines) if name in line) for name in ("1 atlas", "Load of all"))
         assert last - first > 25

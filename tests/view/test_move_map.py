@@ -158,7 +158,7 @@ async def test_a_job_dropped_on_a_node_asks_and_moves_nothing() -> None:
     client = demo.DemoClient(STILL)
     async with running(client, size=LARGE) as (app, pilot):
         lines = text(app).splitlines()
-        job = next((line.index("ffmpeg -i"), y) for y, line in enumerate(lines) if "ffmpeg -i" in line)
+        job = next((line.index("● ffmpeg"), y) for y, line in enumerate(lines) if "● ffmpeg" in line)
         delta = next((line.index("4 delta"), y) for y, line in enumerate(lines) if "4 delta" in line)
         await drag(app, job, delta)
         await until(pilot, lambda: isinstance(app.screen, MigrateDialog))

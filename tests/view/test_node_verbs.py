@@ -147,7 +147,8 @@ async def test_on_a_drained_node_the_same_key_asks_and_takes_it_back() -> None:
 @pytest.mark.parametrize(
     ("keys", "size", "expected"),
     [
-        ((), (160, 50), "atlas  no guests  jobs stay"),
+        ((), (300, 80), "atlas  no guests  jobs stay"),
+        ((), (80, 24), "no guests  jobs stay"),
         (("w",), (160, 50), "atlas no guests, jobs stay"),
         (("2",), (160, 50), "jobs leave only manually"),
         (("2",), (120, 30), "No guests come"),

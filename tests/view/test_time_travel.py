@@ -88,7 +88,7 @@ async def test_comma_goes_back_on_every_screen_and_0_to_now() -> None:
     client = demo.DemoClient(STILL)
     async with running(client, "less_than_sign", size=(160, 50)) as (app, pilot):
         await shows(app, pilot, "PAST 09:31:07   10 min ago")
-        await shows(app, pilot, "no data")
+        await shows(app, pilot, "─ then")
         assert "ffmpeg" not in text(app)
         await pilot.press("comma")
         await shows(app, pilot, "PAST 09:30:07")
@@ -127,7 +127,7 @@ async def test_the_cursor_of_history_sets_the_time_for_all_screens() -> None:
         await shows(app, pilot, "PAST ")
         at = app.travel.at
         await pilot.press("1")
-        await shows(app, pilot, "no data")
+        await shows(app, pilot, "─ then")
         assert app.travel.at == at
         await pilot.press("7", "end")
         await until(pilot, lambda: app.travel.at is None)

@@ -15,9 +15,8 @@ from textual.geometry import Region
 from omview import format as fmt
 from omview.paint import Paint
 from omview.widgets.bars import nice_top
+from omview.widgets.charts.lines import ChartSeries, Mark, draw_marks, draw_names
 from omview.widgets.sheet import Sheet
-
-_TOKENS = ("own", "guest", "mem", "move", "busy", "muted", "hot", "accent")
 
 
 class Scale(msgspec.Struct, frozen=True):
@@ -30,19 +29,6 @@ class Scale(msgspec.Struct, frozen=True):
     mark: float | None = None  # value at which a horizontal line is drawn
 
 
-class ChartSeries(msgspec.Struct, frozen=True):
-    """A chart series: the values of one node or core, with a name and a colour token."""
-
-    name: str
-    values: tuple[float | None, ...]
-    token: str
-
-
-def token_of(index: int) -> str:
-    """Return the colour of the n-th line.  Colours may repeat, as each line has its name at its end."""
-    return _TOKENS[index % len(_TOKENS)]
-
-
 def draw(
     sheet: Sheet,
     area: Region,
@@ -52,6 +38,7 @@ def draw(
     paint: Paint,
     scale: Scale,
     window_s: float,
+    marks: Sequence[Mark] = (),
 ) -> None:
     """Draw the lines with axes and names; the chosen one last, so that it lies on top."""
     names = max((fmt.cells(line.name) for line in lines), default=0) + 6
@@ -73,18 +60,21 @@ def draw(
         points = [(index, value) for index, value in enumerate(line.values) if value is not None]
         if points:
             xs = [(index + 1 - len(line.values)) * span_s / 60 for index, _ in points]
-            marker = "*" if paint.ascii_only else "hd"
+            marker = "*" if paint.ascii_only else "braille"
             figure.draw(figure.signal(xs, [value for _, value in points], marker=marker).lines())
     figure.ruler("y", "left").lim(0, top)
     parts = next((parts for parts in (5, 4, 3) if f"{top / parts:.2e}"[:4] in {"1.00", "2.00", "5.00"}), 5)
     steps = [top * part / parts for part in range(parts + 1)]
-    figure.ruler("y", "left").ticks(steps, [f"{step:.1f}" if top < 20 else f"{step:.0f}" for step in steps])
+    labels = [f"{step:.1f}" if top < 20 else f"{step:.0f}" for step in steps]
+    figure.ruler("y", "left").ticks(steps, labels)
     minutes = round(window_s / 60)
-    ticks = [-minutes * part / 5 for part in range(5, -1, -1)]
+    ticks = [-0.5 * part for part in range(2 * minutes, -1, -1)] if minutes < 4 else list(range(-minutes, 1))
     figure.ruler("x", "lower").lim(-minutes, 0)
     figure.ruler("x", "lower").ticks(ticks, [*(f"{tick:g}" for tick in ticks[:-1]), "now"])
     _copy(sheet, area.x, area.y, str(figure.build()), ordered, paint)
-    _names(sheet, area.x + width + 1, area.y, area.height - 2, lines, chosen, top)
+    left = max(map(len, labels)) + 1
+    draw_marks(sheet, area.x + left, area.y, width - left, area.height - 2, marks)
+    draw_names(sheet, area.x + width + 1, area.y, area.height - 2, lines, chosen, top)
 
 
 def _copy(sheet: Sheet, x: int, y: int, ansi: str, lines: Sequence[ChartSeries], paint: Paint) -> None:
@@ -100,23 +90,3 @@ def _copy(sheet: Sheet, x: int, y: int, ansi: str, lines: Sequence[ChartSeries],
         for column, (sign, spec) in enumerate(zip(text.plain, specs, strict=True)):
             if sign != " ":
                 sheet.put(x + column, y + row, sign, spec)
-
-
-def _names(sheet: Sheet, x: int, y: int, height: int, lines: Sequence[ChartSeries], chosen: int, top: float) -> None:
-    """Draw each line's name at its end, moved apart if they would meet."""
-    wanted = []
-    for index, line in enumerate(lines):
-        last = next((value for value in reversed(line.values) if value is not None), None)
-        wanted.append((round((1 - (last or 0.0) / top) * (height - 1)), index, line, last))
-    wanted.sort(key=lambda each: each[0])
-    rows = [place for place, *_ in wanted]
-    for index in range(1, len(rows)):
-        rows[index] = max(rows[index], rows[index - 1] + 1)
-    if rows and rows[-1] >= height:  # pushed out at the bottom: move the last ones up
-        rows[-1] = height - 1
-        for index in range(len(rows) - 2, -1, -1):
-            rows[index] = min(rows[index], rows[index + 1] - 1)
-    for row, (_, index, line, last) in zip(rows, wanted, strict=True):
-        if row >= 0:
-            end = sheet.put(x, y + row, line.name, line.token + (" b" if index == chosen else ""))
-            sheet.put(end + 1, y + row, fmt.load(last), "text b" if index == chosen else "muted")

@@ -1,0 +1,1 @@
+"""Charts that are finer than a cell."""
