@@ -124,7 +124,7 @@ COMMANDS: tuple[Command, ...] = (
     Command("bars.memory", ("M",), "display('M')", "", "bars: memory, share", "shown", ("cluster",), when.always, 0, "Bars show the share of memory in use"),
     Command("bars.raw", ("r",), "display('r')", "", "bars: memory in GiB", "shown", ("cluster",), when.always, 0, "Bars show the memory in use in GiB"),
     Command("bars.useful", ("u",), "display('u')", "", "bars: CPU utilization", "shown", ("cluster",), when.always, 0, "Bars show CPU utilization"),
-    Command("bars.wait", ("i",), "display('i')", "", "bars: time tasks waited", "shown", ("cluster",), when.always, 0, "Bars show how long tasks waited"),
+    Command("bars.wait", ("i",), "display('i')", "", "bars: time threads waited", "shown", ("cluster",), when.always, 0, "Bars show how long threads waited"),
     Command("show.larger", ("plus", "equals_sign"), "size(1)", "", "larger cells of the map", "shown", ("cluster",), when.on_map, 0),
     Command("show.smaller", ("minus",), "size(-1)", "", "smaller cells of the map", "shown", ("cluster",), when.on_map, 0),
     Command("show.by_load", ("o",), "by_load", "by load", "by load, by number", "shown", ("cluster",), when.many, 9, "Sort nodes by load, or by number"),

@@ -17,7 +17,7 @@ WIDE_FROM = "\u0300"  # all printable characters before it take one cell
 
 
 def load(value: float | None) -> str:
-    """Format runnable tasks per core in at most four cells: `2.31`, `12.3`, `123`."""
+    """Format runnable threads per core in at most four cells: `2.31`, `12.3`, `123`."""
     if value is None:
         return UNKNOWN
     if value < 9.995:

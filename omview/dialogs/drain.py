@@ -144,13 +144,14 @@ class DrainDialog(Confirm):
             return y
         sheet.title(3, y, width, "Load before and after", [("per core, forecast", "faint")])
         scale = nice_top([load for node, after in loads for load in (node.sample.load, after)], 2.5)
+        bars = max(1, min(BARS, (width - NAME - 17) // 2))
         for node, after in loads:
             y += 1
             sheet.put(3, y, fmt.cut_middle(node.name, NAME), "text b")
-            for x, load in ((5 + NAME, node.sample.load), (15 + NAME + BARS, after)):
-                plain_bar(sheet, x, y, BARS, load, scale)
-                sheet.right(x + BARS + 5, y, [(fmt.load(load), f"{level(load)} b")])
-            sheet.put(12 + NAME + BARS, y, "→", "muted")
+            for x, load in ((5 + NAME, node.sample.load), (15 + NAME + bars, after)):
+                plain_bar(sheet, x, y, bars, load, scale)
+                sheet.right(x + bars + 5, y, [(fmt.load(load), f"{level(load)} b")])
+            sheet.put(12 + NAME + bars, y, "→", "muted")
         return y + 2
 
     def _logged_in(self, sheet: Sheet, y: int, width: int) -> None:
@@ -195,15 +196,17 @@ def summary(name: str, plan: DrainView | None, safe: bool = True) -> str:
     if plan is None:
         return f"Asking where the jobs of {name} could go …"
     stay, go = len(plan.staying), sum(row.state is not Leaving.STAYS for row in plan.rows)
+    # The engine corrects its forecasts of freezes and of whole moves separately, so they can disagree.
+    total_s = max([plan.expected_s, *(row.freeze_s for row in plan.rows if row.state is not Leaving.STAYS)])
     if not plan.rows:
         text = f"No job runs on {name}. None will come or start there until it is undrained."
     elif not stay:
-        text = f"{fmt.count(go, 'job')} leave {name}, about {fmt.about(plan.expected_s)}."
+        text = f"{fmt.count(go, 'job')} leave {name}, about {fmt.about(total_s)}."
         text += " Then it is safe to reboot." * safe
         text = text.replace("1 job leave ", "1 job leaves ")
     else:
         names = fmt.some([row.name for row in plan.staying])
-        text = f"{go} of {fmt.count(len(plan.rows), 'job')} can leave {name}, about {fmt.about(plan.expected_s)}."
+        text = f"{go} of {fmt.count(len(plan.rows), 'job')} can leave {name}, about {fmt.about(total_s)}."
         text += f" {name} is not empty until the others are dealt with: {names}."
     if plan.away:
         text += f" {fmt.count(plan.away, 'job')} of {name} on other nodes keep running."

@@ -18,6 +18,7 @@ _GROUPS = {
     "shown": "What is shown",
     "everywhere": "Everywhere",
 }
+_FIRST = ("node.open", "job.details", "node.move", "job.migrate", "app.run", "app.palette", "app.escape", "app.quit")
 SIGNS: tuple[tuple[str, str, str], ...] = (
     ("●", "own", "job at home"),
     ("◆", "guest", "guest: home is elsewhere"),
@@ -29,7 +30,7 @@ SIGNS: tuple[tuple[str, str, str], ...] = (
     ("×", "bad", "lost, failed"),
     ("+", "move b", "tagged for a bulk action"),
     ("?", "muted", "not known"),
-    ("┃", "text b", "1.0: one task per core"),
+    ("┃", "text b", "1.0: one thread per core"),
 )
 _EXAMPLES = (
     "cpu>50 user=ana,ben",
@@ -108,7 +109,7 @@ class HelpDialog(ScrolledDialog):
             )
 
     def _columns(self) -> list[list[Ink]]:
-        first = [line for group in ("job", "node", "session") for line in self._group(group)]
+        first = self._first_keys() + [line for group in ("job", "node", "session") for line in self._group(group)]
         middle = self._group("shown")
         if self.of == "processes":
             middle += self._block("Filter, by example", [[(text, "own")] for text in _EXAMPLES])
@@ -118,15 +119,19 @@ class HelpDialog(ScrolledDialog):
         shortest += self._block("Symbols", signs)
         return [first, middle, last]
 
-    def _group(self, group: str) -> list[Ink]:
-        commands = [command for command in of_screen(self.of) if command.group == group]
-        screens = [command for command in commands if command.id.startswith("go.")]
+    def _first_keys(self) -> list[Ink]:
+        """Return what a newcomer needs: the screens, the main commands, and the way out."""
+        commands = {command.id: command for command in of_screen(self.of)}
+        screens = [command for command in commands.values() if command.id.startswith("go.")]
         digits = [command.keys for command in screens] == [(str(number),) for number in range(1, len(screens) + 1)]
-        if not digits or self.text or self.ids:
-            screens = []
         lines: list[Ink] = [[(f"{'1 … ' + str(len(screens)):<9} ", "accent b"), ("the screens", "muted")]]
-        lines = (lines if screens else []) + [self._line(each) for each in commands if each not in screens]
-        return self._block(_GROUPS[group], lines)
+        if not digits or self.text or self.ids:
+            lines = [self._line(command) for command in screens]
+        return self._block("To begin", lines + [self._line(commands[name]) for name in _FIRST if name in commands])
+
+    def _group(self, group: str) -> list[Ink]:
+        rest = (one for one in of_screen(self.of) if one.id not in _FIRST and not one.id.startswith("go."))
+        return self._block(_GROUPS[group], [self._line(one) for one in rest if one.group == group])
 
     def _block(self, title: str, lines: list[Ink]) -> list[Ink]:
         needle = self.text.lower()

@@ -238,7 +238,7 @@ class MigrateDialog(Question[tuple[int, MoveChoice]]):
         rss_bytes = self.plan.rss_bytes if self.plan is not None else job.rss_bytes
         facts = [f"{fmt.size(rss_bytes)} of memory"]
         if job.tasks:
-            facts.append(fmt.count(job.tasks, "task"))
+            facts.append(fmt.count(job.tasks, "thread"))
         text = ", ".join(facts) + "."
         if self.adopts:
             text += " Not a job yet: a deputy replaces it in its shell."

@@ -61,6 +61,7 @@ class Entry(msgspec.Struct, frozen=True):
     event: EventView | None = None
     user: str = ""  # the job's owner, or the user who logged in or out
     nodes: tuple[str, ...] = ()  # names of the source and of the actual or intended destination
+    times: int = 1  # how many decisions this line stands for
 
     @property
     def word(self) -> str:
@@ -68,6 +69,27 @@ class Entry(msgspec.Struct, frozen=True):
         if self.decision is None or self.decision.dest is not None:
             return self.what
         return "left alone" if self.decision.job else "no move"
+
+    @property
+    def reason(self) -> str:
+        """The text at the end of the entry's line."""
+        return f"({self.times} alike) " * (self.times > 1) + without_kind(self.what, self.why)
+
+
+def folded(every: Iterable[Entry], keep: str = "") -> tuple[Entry, ...]:
+    """Fold decisions not to move into the newest with the same reason.  The entry with the key `keep` stays a line."""
+    found: list[Entry] = []
+    places: dict[str, int] = {}
+    for entry in every:
+        if entry.decision is None or entry.decision.dest is not None:
+            found.append(entry)
+        elif entry.why in places and entry.key != keep:
+            newest = found[places[entry.why]]
+            found[places[entry.why]] = replace(newest, times=newest.times + 1)
+        else:
+            places[entry.why] = len(found)
+            found.append(entry)
+    return tuple(found)
 
 
 def last_about(job: JobView, entries: Iterable[Entry]) -> Entry | None:

@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from omcore.types import BY_PROCESSOR, BY_SHARING, ClusterView, MoveView
 from omview import format as fmt
 from omview.model.cluster import node_name
-from omview.model.decisions import RESULTS, Entry, move_of
+from omview.model.decisions import RESULTS, Entry, folded, move_of
 
 BETWEEN = 3  # other lines between two moves: a balancer leaves jobs alone far more often than it moves one
 _OF_NODES = frozenset(("set", "lost", "back", "joined", "left", "doubt"))
@@ -29,7 +29,7 @@ MoveLogLine = MoveView | Entry | int
 
 def lines(moves: Sequence[tuple[MoveView, float]], entries: Sequence[Entry]) -> list[MoveLogLine]:
     """Merge (move, start time) pairs and log entries into one list. Inputs and result are newest first."""
-    others = [entry for entry in entries if entry.what in _OF_NODES]
+    others = [entry for entry in folded(entries) if entry.what in _OF_NODES]
     found: list[MoveLogLine] = []
     for move, began in moves:
         newer = [entry for entry in others if entry.at > began]

@@ -54,7 +54,7 @@ DISPLAYS = {
         Display("r", "Memory in use, GiB", lambda sample: sample.mem_used_bytes / 1024**3, _gib, 1.0, "mem"),
         Display("u", "CPU utilization, %", lambda sample: sample.cpu_percent, fmt.percent, 100.0, "calm"),
         Display(
-            "i", "Time tasks waited for a core, %", lambda sample: sample.wait_percent, fmt.percent, 100.0, "busybar"
+            "i", "Time threads waited for a core, %", lambda sample: sample.wait_percent, fmt.percent, 100.0, "busybar"
         ),
     )
 }
@@ -90,5 +90,5 @@ HEAT = (0.1, 0.3, 0.55, 0.8, 1.05, 1.5, 2.2)
 
 
 def heat(load: float) -> int:
-    """Return the heat map's colour level for a load, from 0 (idle) to 7. From level 5 on, tasks wait for a CPU."""
+    """Return the heat map's colour level for a load, from 0 (idle) to 7. From level 5 on, threads wait for a CPU."""
     return sum(load >= step for step in HEAT)

@@ -161,7 +161,7 @@ class ClusterScreen(FilteredScreen):
         self.redraw()
 
     def action_totals(self) -> None:
-        """Show or hide the cluster's total runnable tasks and cores in the summary line."""
+        """Show or hide the cluster's total runnable threads and cores in the summary line."""
         self.picture.totals = not self.picture.totals
         self.redraw()
 
@@ -169,7 +169,7 @@ class ClusterScreen(FilteredScreen):
         """Explain what a speed and a load of 1.00 mean."""
         view = self.om.view
         speeds = [node.sample.speed for node in view.nodes if node.age_s is not None] if view else []
-        text = "Speed 1.00 is the standard core. A load of 1.00 is one task that runs or waits for each core."
+        text = "Speed 1.00 is the standard core. A load of 1.00 is one thread that runs or waits for each core."
         if speeds:
             least, most = f"{min(speeds):.2f}", f"{max(speeds):.2f}"
             text += f" Core speed here: {least}." if least == most else f" Core speed here: {least} to {most}."

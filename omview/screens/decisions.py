@@ -41,6 +41,7 @@ class DecisionScreen(FilteredScreen, LogScreen):
         self.top = 0
         self._at = 0
         self._entries: tuple[Entry, ...] = ()
+        self._unfolded: tuple[Entry, ...] = ()
         self._total = 0  # of this view, before the filter
         self.filter: Filter[Entry] = Filter(ENTRIES, EXAMPLES)
 
@@ -61,6 +62,9 @@ class DecisionScreen(FilteredScreen, LogScreen):
         if self.om.asked_why is not None and self.told is not None:
             self._show_why(self.om.asked_why)
             self.om.asked_why = None
+        self._unfolded = self._entries
+        if self.shown == "all" and not self.text:
+            self._entries = logic.folded(self._entries, self.key)
         self._at = self.row()
         self.key = self._entries[self._at].key if self._entries else ""
 
@@ -174,7 +178,7 @@ class DecisionScreen(FilteredScreen, LogScreen):
             return
         moves = self.with_kept_moves(look).moves()
         name = time.strftime("omview-decisions-%Y-%m-%d-%H%M%S.jsonl", time.localtime(self.om.clock()))
-        lines = [json_text(logic.entry_fields(one, look.view, logic.move_of(one, moves))) for one in self._entries]
+        lines = [json_text(logic.entry_fields(one, look.view, logic.move_of(one, moves))) for one in self._unfolded]
         try:
             with open(name, "x", encoding="ascii") as file:
                 file.writelines(lines)

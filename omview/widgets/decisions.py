@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from omview import format as fmt
-from omview.model.decisions import Counts, Entry, without_kind
+from omview.model.decisions import Counts, Entry
 from omview.widgets.sheet import Ink, Sheet, ink_width
 
 
@@ -38,4 +38,4 @@ def entry_line(sheet: Sheet, y: int, width: int, entry: Entry, now: float, *, ch
         room = 17 if width < 90 else 24
         sheet.put(x, y, fmt.cut_middle(entry.where, room), loud)
         x += room + 1
-    sheet.put(x, y, fmt.cut(without_kind(entry.what, entry.why), width - x - 1), "muted" if entry.loud else "faint")
+    sheet.put(x, y, fmt.cut(entry.reason, width - x - 1), "muted" if entry.loud else "faint")

@@ -13,15 +13,16 @@ from omview.widgets.draw_context import Carrying, DrawContext, Hint, Toast
 from omview.widgets.sheet import Ink, Sheet, ink_width
 
 TABS = (
-    ("cluster", "Cluster", "Cluster"),
-    ("node", "Node", "Node"),
-    ("processes", "Processes", "Procs"),
-    ("migrations", "Moves", "Moves"),
-    ("sessions", "Sessions", "Sess"),
-    ("decisions", "Decisions", "Decis"),
-    ("history", "History", "Hist"),
-    ("jobs", "Jobs", "Jobs"),
+    ("cluster", "Cluster"),
+    ("node", "Node"),
+    ("processes", "Processes"),
+    ("migrations", "Moves"),
+    ("sessions", "Sessions"),
+    ("decisions", "Decisions"),
+    ("history", "History"),
+    ("jobs", "Jobs"),
 )
+LIVE: Ink = [("• ", "accent"), ("live", "muted")]
 TINY = (60, 16)
 NAME_ONLY = (20, 3)
 TOAST_WIDTH = 54
@@ -39,7 +40,8 @@ def header(sheet: Sheet, screen: str, look: DrawContext | None, state: Ink, now:
     x = 1
     if width >= 100:
         x = sheet.put(x, 0, "omview", "accent b") + 2
-    tabs, shared = _tabs(screen, width - x - needed - 2, width)
+    room = width - x - needed - 2
+    tabs, shared = _tabs(screen, room, width - x - 1 if state == LIVE and not past else room)
     for name, text in tabs:
         active, pressed = name == screen, f" {key_for(f'go.{name}')} "
         block = f"{pressed}{text} " if text else pressed
@@ -60,22 +62,29 @@ def header(sheet: Sheet, screen: str, look: DrawContext | None, state: Ink, now:
             ("   ", "text"),
             *right,
         ]
-    while ink_width(right) > width - x - 2 and len(right) > 1:
+    while ink_width(right) > width - x - 2 and len(right) > bool(past):
         right = right[1:]
     x = sheet.right(width - 1, 0, right)
     if past:
         sheet.fill(x, 0, width - 1 - x, 1, "move")
 
 
-def _tabs(screen: str, room: int, width: int) -> tuple[list[tuple[str, str]], int]:
-    """Return the tabs (screen, text) with the longest texts that fit, and how many blanks two neighbours share."""
-    shorts = [(name, short) for name, _, short in TABS]
-    longs = [(name, long) for name, long, _ in TABS]
-    keys = sum(len(key_for(f"go.{name}")) for name, _, _ in TABS)
-    for tabs, least, shared in ((longs, 100, 0), (shorts, 80, 0), (shorts, 80, 1)):
-        if width >= least and sum(len(text) + 3 - shared for _, text in tabs) + keys <= room:
-            return tabs, shared
-    return [(name, short if name == screen else "") for name, short in shorts], 0
+def _tabs(screen: str, room: int, most: int) -> tuple[list[tuple[str, str]], int]:
+    """Return the tabs (screen, text), and how many blanks two neighbours share.
+
+    They take up to `most` cells if `room` is too little.  Beyond that, the last ones show only their key.
+    """
+    tabs = dict(TABS)
+
+    def cells() -> int:
+        return sum(len(f" {key_for(f'go.{name}')} {text}".rstrip()) for name, text in tabs.items())
+
+    if cells() + len(tabs) <= room:
+        return list(TABS), 0
+    for name in reversed(tabs):
+        if cells() > most and name != screen:
+            tabs[name] = ""
+    return list(tabs.items()), 1
 
 
 def draw_footer(sheet: Sheet, now: Situation) -> None:
@@ -230,4 +239,4 @@ def cluster_state(view: ClusterView | None) -> Ink:
         return [("~ ", "busy b"), (fmt.count(stale, "node") + " stale", "busy")]
     if view is not None and view.alerts:
         return [("! ", "busy b"), (fmt.count(len(view.alerts), "alert"), "busy")]
-    return [("• ", "accent"), ("live", "muted")]
+    return LIVE

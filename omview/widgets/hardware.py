@@ -125,7 +125,7 @@ class Figure(msgspec.Struct, frozen=True):
 
 
 def more(node: NodeView, view: HardwareView) -> list[Figure]:
-    """Return the metrics without a chart of their own: waiting tasks, swap, temperature."""
+    """Return the metrics without a chart of their own: waiting threads, swap, temperature."""
     found, wait = [], node.sample.wait_percent
     if wait is not None:
         value: Ink = [(fmt.percent(wait), "busy b" if wait >= WAITING else "text"), (" %", "faint")]

@@ -6,7 +6,7 @@ from omcore.types import COPY_AHEAD, EventView, JobView, MoveView, Step
 from omview import format as fmt
 from omview.commands import by_id, key_for
 from omview.model.cluster import STEPS, doubtful_jobs, ended_moves, move_share, node_name, running_moves
-from omview.model.decisions import Entry, event_text, without_kind
+from omview.model.decisions import Entry, event_text
 from omview.model.move_log import asker, is_about_job, outcomes
 from omview.widgets.bars import share_bar
 from omview.widgets.draw_context import DrawContext
@@ -236,7 +236,7 @@ def between_line(sheet: Sheet, y: int, entry: Entry | int, look: DrawContext) ->
         sheet.put(plan["job"], y, fmt.cut_middle(entry.subject, x - plan["job"] - 1), "muted")
     else:
         what = entry.subject if entry.what == "set" else f"{entry.subject} {what}"
-    text = f"{what}: {without_kind(entry.what, entry.why)}"
+    text = f"{what}: {entry.reason}"
     sheet.put(x, y, fmt.cut(text, sheet.width - x - 2), entry.spec if entry.loud else "faint")
 
 

@@ -39,7 +39,7 @@ def sums_line(sheet: Sheet, y: int, look: DrawContext, *, totals: bool) -> None:
         cores = sum(node.sample.cores for node in known)
         parts.append(
             [
-                ("Tasks ", "muted"),
+                ("Threads ", "muted"),
                 (fmt.load(total.load * cores), "text b"),
                 (" for ", "muted"),
                 (fmt.cores(cores), "text b"),

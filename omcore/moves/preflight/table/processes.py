@@ -53,7 +53,7 @@ ROWS = (
         "They count from 0 again, because Linux has no call that sets them.",
         io("preflight", "a_busy_program_is_told_that_its_cpu_clock_begins_anew"),
         "its CPU time, as clock() and getrusage() tell it, counts from 0 again",
-        "Only if it decides by that: omview lock",
+        "If it relies on its CPU time, keep it here: omview lock",
     ),
     refused(
         "hidden",
