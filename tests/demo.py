@@ -574,10 +574,14 @@ class DemoClient(Client):
     async def tasks(self, job: JobId, state: TaskState | None = None, after: int = 0) -> AsyncIterator[TaskView]:
         if self.refuse is not None:
             raise self.refuse
-        for number in range(7, 7 * self._job(job).queue.failed + 1, 7):
-            self.calls.append(("task", state, number))
-            status = 2 if number % 2 else -9
-            yield TaskView(number, f"./fit --seed {number}", "failed", 1, status=status, node="birch", took_s=41.0)
+        queue = self._job(job).queue
+        for number in range(after + 1, queue.total + 1):
+            now = "done" if number <= queue.ended else "running" if number <= queue.total - queue.waiting else "waiting"
+            now = "failed" if number % 7 == 0 and number <= 7 * queue.failed else now
+            if state in (None, now):
+                self.calls.append(("task", state, number))
+                status, node = 2 if number % 2 else -9, "birch" if number % 3 else "cedar"
+                yield TaskView(number, f"./fit --seed {number}", now, 1, status=status, node=node, took_s=41.0)
 
     async def retry(self, job: JobId) -> str:
         self.calls.append(("retry", job))

@@ -11,7 +11,7 @@ from textual.binding import Binding, BindingType
 
 from omcore.errors import OmError, UsageError
 from omcore.language.ports import parse_ports
-from omcore.types import JobId, JobPort, NodeState, NodeView, RunSpec, replace
+from omcore.types import KNOWS_QUEUE, JobId, JobPort, NodeState, NodeView, Resources, RunSpec, replace
 from omview import format as fmt
 from omview import net_consent
 from omview.commands import key_for
@@ -54,6 +54,7 @@ class RunDialog(ChosenDialog[None]):
     LONGEST = 4000
     BINDINGS: ClassVar[list[BindingType]] = [
         Binding("enter", "start", show=False),
+        Binding("tab", "queue", show=False),
         Binding("ctrl+k", "network", show=False),
         Binding("ctrl+o", "ports", show=False),
     ]
@@ -62,11 +63,13 @@ class RunDialog(ChosenDialog[None]):
         """Create the dialog. `nodes` is a snapshot, so rows do not shift; `here` is the connected node's number."""
         super().__init__()
         self.best, self.error, self.asked = "", "", False
-        self.net = ""
+        self.net, self.queued = "", False
         self.ports: tuple[JobPort, ...] = ()
         own = [node for node in nodes if node.number == here]
         others = [node for node in nodes if node.number != here]
         others.sort(key=lambda node: (bool(_why_not(node)), node.sample.load / (node.sample.speed or 1.0)))
+        self._has_queue = all(node.info.knows >= KNOWS_QUEUE for node in own)  # an older engine would start it at once
+        self._here = here
         self.home = own[0].name if own else "this node"
         self.places: list[Place] = [("best", "best", "", "")]
         self.places += [("", node.name, "this node, " + _figures(node), "") for node in own]
@@ -94,6 +97,14 @@ class RunDialog(ChosenDialog[None]):
         if hit[0] == "place" and isinstance(hit[1], int):
             self.at = hit[1]
             self.redraw()
+
+    def action_queue(self) -> None:
+        """Choose whether the job starts at once or waits for a free core."""
+        if self._has_queue:
+            self.queued = not self.queued
+        else:
+            self.error = "The engine that runs here has no queue. To update it: omview serve --restart"
+        self.redraw()
 
     def action_network(self) -> None:
         """Choose the next kind of network."""
@@ -136,6 +147,8 @@ class RunDialog(ChosenDialog[None]):
     async def _start(self, words: tuple[str, ...], name: str, on: str) -> None:
         try:
             spec = _spec(words, name, on)
+            if self.queued:  # to the queue, no node means any node
+                spec = replace(spec, queue=Resources(cores=1), on=on or str(self._here))
             if self.net:
                 spec = replace(spec, net=self.net, net_chosen=True, ports=tuple(port.word for port in self.ports))
             begun = await self.om.feed.client.start(spec)
@@ -148,6 +161,9 @@ class RunDialog(ChosenDialog[None]):
         if self.is_current:
             self.dismiss(None)
         name, seen = begun.name or words[0], ""
+        if spec.queue:
+            self.om.sentence(f"run {begun.job}", f"{name} is queued. {key_for('go.jobs')} shows it.")
+            return
         if self.om.current_mode != "processes":  # on that screen, the cursor must stay on its row
             self.om.chosen_job, seen = begun.job, f" {key_for('go.processes')} shows it."
         self.om.just_run = begun.job, name
@@ -166,8 +182,11 @@ class RunDialog(ChosenDialog[None]):
         net = f"home, ports {' '.join(port.word for port in self.ports)}" if self.ports else NETS[self.net]
         sheet.ink(3, 7, [("network  ", "muted"), (fmt.cut(net, width - 9), "text b" if self.net else "faint")])
         sheet.hit(3, 7, width, 1, "key", "ctrl+k")
-        sheet.title(3, 8, width, "Where")
-        for row, index in enumerate(self.seen(sheet.height - 12), 9):
+        start = ("queued: when a core is free", "text b") if self.queued else ("at once", "faint")
+        sheet.ink(3, 8, [("start    ", "muted"), start])
+        sheet.hit(3, 8, width, 1, "key", "tab")
+        sheet.title(3, 9, width, "Where", [("↑ ↓", "accent b")])
+        for row, index in enumerate(self.seen(sheet.height - 13), 10):
             _, name, figures, why_not = self.places[index]
             if index == self.at:
                 sheet.fill(2, row, sheet.width - 4, 1, "sel")
@@ -179,7 +198,7 @@ class RunDialog(ChosenDialog[None]):
             sheet.put(28, row, fmt.cut(why_not or figures, sheet.width - 31), "busy" if why_not else "muted")
         draw_keys(
             sheet,
-            (("enter", "start"), ("↑ ↓", "where"), ("ctrl+k", "network"), ("ctrl+o", "ports"), ("esc", "clear, close")),
+            (("enter", "start"), ("tab", "queue"), ("ctrl+k", "network"), ("ctrl+o", "ports"), ("esc", "clear, close")),
         )
 
     def _said(self) -> tuple[str, str]:

@@ -2,12 +2,17 @@
 
 from __future__ import annotations
 
+import math
 from collections import Counter
+from signal import SIGHUP, SIGINT, SIGKILL, SIGQUIT, SIGTERM
+
+import msgspec
 
 from omcore.language.fields import PROCESSES, Seen, root_of
 from omcore.language.query import Number, Vocabulary
 from omcore.language.signals import ending
-from omcore.types import ClusterView, JobId, JobState, JobView, QueueView
+from omcore.language.task_lines import as_typed
+from omcore.types import ClusterView, JobId, JobState, JobView, NodeState, QueueView, TaskView
 from omview import format as fmt
 
 STATES = {
@@ -21,11 +26,48 @@ STATES = {
     "waiting": "muted",
     "lost": "bad",
     "failed": "bad",
+    "killed": "muted",
     "cancelled": "muted",
     "saved": "muted",
     "ended": "muted",
 }
 """The text style of each job state, in the order of the counts above the table."""
+_SENT = (SIGHUP, SIGINT, SIGQUIT, SIGKILL, SIGTERM)  # unlike SIGSEGV, these come from outside the program
+
+
+class KnownTasks(msgspec.Struct, frozen=True):
+    """Consecutive tasks of a list and its first failed ones, or why they cannot be read."""
+
+    tasks: tuple[TaskView, ...] = ()
+    failed: tuple[TaskView, ...] = ()
+    trouble: str = ""
+
+
+class Reservation(msgspec.Struct, frozen=True):
+    """How many of a node's cores the queue has reserved."""
+
+    node: str
+    cores: int
+    of: int
+
+
+def reserved_cores(view: ClusterView) -> list[Reservation]:
+    """Return the reservations of the nodes that report them."""
+    return [
+        Reservation(node.name, node.gauges.reserved.cores, max(1, math.floor(node.sample.cores)))
+        for node in view.nodes
+        if node.gauges and node.gauges.reserved is not None and node.state is not NodeState.LOST
+    ]
+
+
+def first_shown(ended: int, total: int, room: int, step: int) -> int:
+    """Return how many tasks to skip, in whole steps, so that `room` of them include those after the ended ones."""
+    return max(0, min(ended // step - room // step // 2, math.ceil((total - room) / step))) * step
+
+
+def command_line(job: JobView) -> str:
+    """Return a job's command; for a task, the line of its list without the shell."""
+    return as_typed(job.command)[-1] if job.task_of and job.command[-2:-1] == ("-c",) else " ".join(job.command)
 
 
 def state_of(job: JobView) -> str:
@@ -36,6 +78,8 @@ def state_of(job: JobView) -> str:
         return "saved"
     if job.end == "dropped":
         return "cancelled"
+    if job.queue is None and -job.status in _SENT:
+        return "killed"
     return "cancelled" if job.queue is not None and not job.queue.failed else "failed"
 
 

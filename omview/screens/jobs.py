@@ -2,32 +2,27 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from functools import partial
-
-from textual.worker import Worker
-
-from omcore.errors import OmError
 from omcore.language.fields import Seen
-from omcore.types import ClusterView, JobId, JobView, QueueView, TaskView
+from omcore.types import ClusterView, JobView, QueueView
 from omview import format as fmt
 from omview.commands import key_for
 from omview.context import confirm
 from omview.dialogs.base import Confirm, buttons
 from omview.model import jobs as logic
-from omview.model.cluster import job_label, since
+from omview.model.cluster import job_label
 from omview.model.processes import Filter
+from omview.screens import job_details
 from omview.screens import jobs_picture as drawing
 from omview.screens.base import bindings
 from omview.screens.filtered import FilteredScreen
+from omview.screens.output_tail import OutputTail
+from omview.screens.task_reader import TaskReader
 from omview.widgets.draw_context import DrawContext
 from omview.widgets.process_table import scroll_bar
 from omview.widgets.sheet import Hit, Sheet
 
 EXAMPLES = ("sweep", "state=waiting", "user=ana", "list", "!task", "!ended")
-SIDE_FROM, SIDE_WIDTH = 160, 64
-FAILED_SHOWN = 20
-FAILED_S = 5.0  # between two requests: the engine may have to search a million tasks
+TWO_PANES_FROM = 110  # columns
 
 
 class RetryDialog(Confirm):
@@ -63,8 +58,8 @@ class JobScreen(FilteredScreen):
         self._seen: list[Seen] | None = None  # the same rows, made only when a filter needs them
         self._counts: list[tuple[str, int]] = []
         self._at, self._top, self._room = 0, 0, 1
-        self._failed: tuple[JobId, float, Sequence[TaskView] | str] = JobId(""), 0.0, ()
-        self._asking: Worker[None] | None = None
+        self._most_rows = 12
+        self._tasks, self._tail = TaskReader(self), OutputTail(self)
 
     # ---- data
 
@@ -82,29 +77,12 @@ class JobScreen(FilteredScreen):
         found = (index for index, job in enumerate(self._jobs) if chosen and job.id == chosen.id)
         self._at = next(found, max(0, min(place, len(self._jobs) - 1)))
 
-    def _failed_tasks(self, job: JobView, look: DrawContext) -> Sequence[TaskView] | str:
-        """Return the cached failed tasks of a list, and refresh them if they are outdated."""
-        if (queue := logic.list_of(job)) is None or not queue.failed:
-            return ()
-        known, asked_at, tasks = self._failed
-        idle = self._asking is None or self._asking.is_finished
-        if look.live and (known != job.id or (idle and since(asked_at, look.now) >= FAILED_S)):
-            self._failed = job.id, look.now, tasks if known == job.id else ()
-            ask = partial(self._ask_failed, job.id, min(queue.failed, FAILED_SHOWN))
-            self._asking = self.run_worker(ask, group="tasks", exclusive=True)
-        return tasks if known == job.id else ()
+    def on_screen_suspend(self) -> None:
+        """Stop following output that nobody sees."""
+        self._tail.lines(None)
 
-    async def _ask_failed(self, job: JobId, most: int) -> None:
-        found, trouble = [], ""
-        try:
-            async for task in self.om.feed.client.tasks(job, "failed"):
-                found.append(task)
-                if len(found) == most:
-                    break
-        except OmError as error:
-            trouble = error.text
-        self._failed = job, self.om.clock(), trouble or found
-        self.redraw()
+    def engine_back(self) -> None:
+        self._tail.lines(None)  # the next picture asks the new connection
 
     def listed(self) -> list[Seen]:
         if self._seen is None:
@@ -129,24 +107,31 @@ class JobScreen(FilteredScreen):
     def draw(self, sheet: Sheet, look: DrawContext) -> None:
         self._collect(look.view)
         gap = 2 if sheet.height >= 30 else 1
-        drawing.draw_counts(sheet, gap, self._counts)
+        drawing.draw_counts(sheet, gap, self._counts, logic.reserved_cores(look.view))
         y, bottom = self.draw_filter(sheet, 2 * gap, len(look.view.jobs)), sheet.height - 1
         if (job := self.job_at_cursor()) is None:
             self.cursor_y = None
+            self._tail.lines(None)
             none = f"There are no jobs. {key_for('app.run')} starts one."
             sheet.put(2, y, self.no_match() if look.view.jobs else none, "muted")
             return
-        if sheet.width >= SIDE_FROM:
-            pane, x = Sheet(SIDE_WIDTH, bottom - y), sheet.width - SIDE_WIDTH - 2
-            self._table(sheet, y, bottom, x - 2, look.view)
-            self.notes_corner = x - 1, bottom
-        else:
-            pane, x = Sheet(sheet.width - 4, min(10, sheet.height // 3 - 1)), 2
-            self._table(sheet, y, bottom - pane.height, sheet.width - 1, look.view)
-            if sheet.height >= 24:
-                self.notes_corner = sheet.width, bottom - pane.height
-        drawing.draw_details(pane, job, look.view, self._failed_tasks(job, look))
-        sheet.paste(pane, x, bottom - pane.height)
+        self._most_rows = max(self._most_rows, len(self._jobs))  # the details must not jump as tasks come and go
+        pane = Sheet(sheet.width - 4, max((bottom - y) // 2 - (sheet.height < 30), bottom - y - self._most_rows - 2))
+        self._table(sheet, y, bottom - pane.height - gap + 1, sheet.width - 1, look.view)
+        if sheet.height >= 24:
+            self.notes_corner = sheet.width, bottom - pane.height
+        self._details(pane, job, look, beside=sheet.width >= TWO_PANES_FROM)
+        sheet.paste(pane, 2, bottom - pane.height)
+
+    def _details(self, pane: Sheet, job: JobView, look: DrawContext, *, beside: bool) -> None:
+        width = pane.width * 3 // 5 if beside else pane.width
+        x, y = 0, job_details.draw_details(pane, width, job, look.view, self._tasks.known(job, look))
+        if beside:
+            x, y = width + 3, job_details.draw_reserved(pane, width + 3, look.view)
+        printing = next((one for one in self._jobs if one.task_of == job.id), None) if job.queue else job
+        lines = self._tail.lines(printing if y + 1 < pane.height else None, look.live and self.is_active)
+        if printing and lines:
+            job_details.draw_output(pane, x, y, printing, lines)
 
     def _table(self, sheet: Sheet, y: int, bottom: int, width: int, view: ClusterView) -> None:
         plan, room = drawing.columns(width), bottom - y - 1
@@ -175,7 +160,7 @@ class JobScreen(FilteredScreen):
         self.go_to_row(next((index for index, job in enumerate(self._jobs) if hit == ("row", job.id)), self._at))
 
     def uncut(self, hit: Hit) -> str:
-        return next((" ".join(job.command) for job in self._jobs if hit == ("row", job.id)), "")
+        return next((logic.command_line(job) for job in self._jobs if hit == ("row", job.id)), "")
 
     def action_retry(self) -> None:
         """Queue the failed and cancelled tasks of the list again, after confirmation."""

@@ -1,15 +1,15 @@
-"""The table and the details of the Jobs screen."""
+"""The table of the Jobs screen."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 
-from omcore.types import ClusterView, JobState, JobView, QueueView, TaskView
+from omcore.types import ClusterView, JobState, JobView, QueueView
 from omview import format as fmt
 from omview.model.cluster import job_label, job_sign, node_name
-from omview.model.jobs import STATES, explanation, list_of, state_of, status_words, time_left
+from omview.model.jobs import STATES, Reservation, command_line, list_of, state_of, time_left
 from omview.widgets.bars import share_bar
-from omview.widgets.sheet import Ink, Sheet, ink_width
+from omview.widgets.sheet import Sheet, ink_width
 
 Columns = dict[str, tuple[int, int]]
 """The first cell and the width of each column, by its title."""
@@ -34,12 +34,16 @@ def _cell(sheet: Sheet, y: int, plan: Columns, title: str, text: str, spec: str)
         sheet.put(x, y, text.rjust(width) if title in FIGURES else fmt.cut_middle(text, width), spec)
 
 
-def draw_counts(sheet: Sheet, y: int, counts: Sequence[tuple[str, int]]) -> None:
-    """Draw how many jobs are in each state, as far as that fits."""
+def draw_counts(sheet: Sheet, y: int, counts: Sequence[tuple[str, int]], reserved: Sequence[Reservation]) -> None:
+    """Draw how many jobs are in each state and how many cores are reserved, as far as that fits."""
     x = 2
     for state, count in counts:
         if x + len(f"{count} {state}") < sheet.width:
             x = sheet.ink(x, y, [(str(count), "text b"), (f" {state}", "muted")]) + 2
+    cores = sum(one.cores for one in reserved)
+    ink = [(str(cores), "text b"), (f" of {sum(one.of for one in reserved)} cores reserved", "muted")]
+    if cores and x + ink_width(ink) <= sheet.width - 2:
+        sheet.right(sheet.width - 2, y, ink)
 
 
 def draw_head(sheet: Sheet, y: int, plan: Columns) -> None:
@@ -58,7 +62,10 @@ def draw_row(sheet: Sheet, y: int, plan: Columns, job: JobView, view: ClusterVie
     _cell(sheet, y, plan, "user", job.user, "muted")
     _cell(sheet, y, plan, "state", state, STATES[state])
     if queue is not None:
-        _progress(sheet, plan["node"], y, sum(plan["command"]), queue)
+        x, cells = plan["node"]
+        _progress(
+            sheet, (x, plan["command"][0] - x - 1 if sheet.width >= 120 else cells), y, sum(plan["command"]), queue
+        )
         return
     if job.queue is None:
         away = job.node != job.home and not ended
@@ -67,7 +74,7 @@ def draw_row(sheet: Sheet, y: int, plan: Columns, job: JobView, view: ClusterVie
             _cell(sheet, y, plan, "cpu", fmt.cpu(job.cpu_percent), "text")
             _cell(sheet, y, plan, "mem", fmt.mem(job.rss_bytes), "text")
     _cell(sheet, y, plan, "age", fmt.age(job.age_s), "muted")
-    _cell(sheet, y, plan, "command", " ".join(job.command), "muted")
+    _cell(sheet, y, plan, "command", command_line(job), "muted")
 
 
 def _progress(sheet: Sheet, bar: tuple[int, int], y: int, end: int, queue: QueueView) -> None:
@@ -77,35 +84,3 @@ def _progress(sheet: Sheet, bar: tuple[int, int], y: int, end: int, queue: Queue
     while len(parts) > 1 and len(", ".join(parts + left)) > end - x:
         parts.pop()
     sheet.put(x, y, fmt.cut(", ".join(parts + left), end - x), "text" if queue.ended < queue.total else "muted")
-
-
-def draw_details(sheet: Sheet, job: JobView, view: ClusterView, failed: Sequence[TaskView] | str) -> None:
-    """Fill a sheet with the details of a job.  `failed` is a list's first failed tasks, or why they are not known."""
-    width, roomy, queue = sheet.width, sheet.height > 12, list_of(job)
-    sheet.title(0, 0, width, job_label(job), [(f"{job.user}, home {node_name(view, job.home)}", "muted")])
-    request = [f"{job.request}{' for each task' if queue else ''}"] if job.request else []
-    lines: list[Ink] = [[(line, "text")] for line in fmt.wrap(explanation(job), width, 6 if roomy else 2)]
-    for label, text in (
-        ("tasks", queue.words + f", {queue.waiting} waiting" * bool(queue.waiting) if queue else ""),
-        ("request" if request else "rules", "; ".join((*request, *job.wishes.words))),
-        ("command", " ".join(job.command) if roomy or not failed else ""),
-    ):
-        for index, line in enumerate(fmt.wrap(text, width - 9, 4 if roomy else 1 if failed else 2)):
-            lines.append([(f"{'' if index else label:<9}", "muted"), (line, "text")])
-    if failed and roomy:
-        lines += [[], [("First failed tasks", "text b")]]
-    if isinstance(failed, str):
-        lines += [[(line, "busy")] for line in fmt.wrap(failed, width, 2)]
-    else:
-        lines += [_task_line(task, len(str(failed[-1].number)), width) for task in failed]
-    for y, ink in enumerate(lines, 1):
-        sheet.ink(0, y, ink)
-
-
-def _task_line(task: TaskView, digits: int, width: int) -> Ink:
-    ink = [
-        (f"task {task.number:<{digits}}  ", "text"),
-        (f"{status_words(task.status):<10} ", "bad"),
-        (f"{fmt.pad(fmt.cut_middle(task.node, 8), 8)} {fmt.age(task.took_s):>8}  ", "muted"),
-    ]
-    return [*ink, (fmt.cut_middle(task.note or task.command, width - ink_width(ink)), "muted")]

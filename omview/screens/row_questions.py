@@ -9,16 +9,15 @@ from functools import partial
 from textual.worker import Worker
 
 from omcore.errors import OmError
-from omcore.types import JobId, JobView, ProcKey
+from omcore.types import JobView, ProcKey
 from omview.model.cluster import since
-from omview.model.output import Printed
 from omview.model.process_list import ProcList
 from omview.screens.base import OmScreen
 from omview.screens.forecasts import REST_S
+from omview.screens.output_tail import OutputTail
 from omview.widgets.draw_context import DrawContext
 
 CREDIT_S, SHARE = 2.0, 0.01  # engine time for unselected rows: the initial budget, and the share of each second
-TAIL_BYTES, TAIL_S = 4096, 1.0
 
 
 class RowQuestions:
@@ -27,9 +26,8 @@ class RowQuestions:
     def __init__(self, screen: OmScreen, shown: ProcList) -> None:
         self._screen, self._list = screen, shown
         self._checking: Worker[None] | None = None
-        self._following: Worker[None] | None = None
         self._spent_until = float("-inf")  # monotonic: until then the share is used up
-        self._tail: tuple[JobId, Printed] | None = None
+        self._tail = OutputTail(screen)
 
     def check_rows(self, look: DrawContext, *, column: bool) -> None:
         """Check whether the selected row can be adopted; with `column`, also visible busy or terminal processes.
@@ -68,22 +66,4 @@ class RowQuestions:
 
     def tail(self, job: JobView | None, now: float) -> list[str]:
         """Return the last lines of a job's output, and keep fetching more.  Pass None to stop fetching."""
-        if self._tail and self._following and (job is None or job.id != self._tail[0]):
-            self._following.cancel()
-            self._tail = None
-        if self._tail is None and job is not None and since(self._list.moved_at, now) >= REST_S:
-            self._tail = job.id, Printed()
-            self._following = self._screen.run_worker(partial(self._follow, *self._tail), group="tail")
-        return self._tail[1].lines() if self._tail else []
-
-    async def _follow(self, job: JobId, printed: Printed) -> None:
-        first = True
-
-        def changed() -> None:
-            nonlocal first
-            if first:  # later lines wait for the next second
-                first = False
-                self._screen.redraw()
-
-        with suppress(OmError):  # then none is shown, and `L` says why
-            await self._screen.om.feed.output(job, printed, TAIL_BYTES, TAIL_S, changed)
+        return self._tail.lines(job, since(self._list.moved_at, now) >= REST_S)

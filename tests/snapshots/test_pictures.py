@@ -65,6 +65,7 @@ CASES: dict[str, tuple[Callable[[], ClusterView], tuple[str, ...], tuple[int, in
     "history": (demo.view, ("7", "left", "left", "left"), (160, 50), {}),
     "history_small": (demo.view, ("7",), SMALL, {}),
     "jobs_small": (demo.with_queue, ("8",), SMALL, {}),
+    "jobs_256": (demo.with_queue, ("8",), (120, 36), {}),
     "disconnect": (demo.view, ("5", "X"), SMALL, {}),
     "help": (demo.view, ("3", "question_mark"), LARGE, {}),
     "palette": (demo.view, ("3", "ctrl+p", *"mo"), LARGE, {}),
@@ -109,9 +110,11 @@ def test_picture(case: str, snap_compare: Callable[..., bool], monkeypatch: pyte
             "2": "swap",
             "4": "median freeze",
             "5": "ffmpeg",
-            "8": "task 21",
+            "8": "task 14",
             "X": "lose",
         }.get(keys[-1] if keys else "")
+        while case == "jobs_256" and "frame 200" not in drawn():
+            await pilot.pause()
         while wanted and wanted not in drawn():
             await pilot.pause()
         while any(

@@ -9,7 +9,7 @@ from omcore.jobs.home.exit_messages import farewell, kind_of_end
 from omcore.language.query import parse
 from omcore.moves.state_machine.home_end import GIVEN_UP
 from omcore.moves.state_machine.records import End, How
-from omcore.types import SAVED_STATUS, Gauges, JobState, NodeSettings, QueueView, Resources, replace
+from omcore.types import KNOWS_QUEUE, SAVED_STATUS, Gauges, JobState, NodeSettings, QueueView, Resources, replace
 from omview import commands
 from omview.commands import Situation
 from omview.keymap import in_force
@@ -50,7 +50,8 @@ def test_a_cancelled_job_has_not_failed():
         (End(How.EXITED, 0), "ended", "It ended with status 0."),
         (End(How.EXITED, SAVED_STATUS), "failed", "It ended with status 75."),
         (End(How.EXITED, SAVED_STATUS, text="saved in /a.om"), "saved", "It was saved in /a.om."),
-        (End(How.KILLED, -9), "failed", "It ended with SIGKILL."),
+        (End(How.KILLED, -9), "killed", "It ended with SIGKILL."),
+        (End(How.KILLED, -11), "failed", "It ended with SIGSEGV."),
         (End(How.DROPPED, text=GIVEN_UP), "cancelled", f"{GIVEN_UP}."),
         (End(How.SUPERSEDED), "ended", "birch has taken it over"),
     ],
@@ -120,7 +121,49 @@ async def test_only_the_first_failed_tasks_are_read_and_not_for_each_picture():
     async with running(client, "8") as (app, pilot):
         await shows(app, pilot, "task 14")
         await pilot.press("down", "up")
-        assert sum(call[:2] == ("task", "failed") for call in client.calls) == 20
+        assert sum(call[:2] == ("task", "failed") for call in client.calls) == 250
+        assert sum(call[:2] == ("task", None) for call in client.calls) <= 1000
+        assert "First 250 failures" in text(app)
+
+
+async def test_each_task_has_a_cell_that_follows_its_state():
+    client = demo.DemoClient(demo.view(jobs=(replace(SWEEP, queue=QueueView(True, 2, 1, 19, 3)),)))
+    async with running(client, "8") as (app, pilot):
+        await shows(app, pilot, " ".join("■■■■■■×" * 3 + "■►··"))
+        assert "Failures  2 on birch  1 on cedar" in text(app)
+        app.clock = lambda: demo.NOW + 1
+        client.push(demo.view(jobs=(replace(SWEEP, queue=QueueView(True, 0, 2, 20, 3)),)))
+        await shows(app, pilot, " ".join("×■■►►"))
+
+
+@pytest.mark.parametrize("ended", [0, 69, 70, 215, 499])
+@pytest.mark.parametrize("rows", [1, 2, 5])
+def test_a_part_of_a_list_includes_the_next_task(ended, rows):
+    assert 0 <= ended - jobs.first_shown(ended, 500, 70 * rows, 70) < 70 * rows
+
+
+async def test_reserved_cores_and_live_output_are_beside_the_details():
+    node = replace(demo.node(1), gauges=Gauges(reserved=Resources(6)))
+    client = demo.DemoClient(replace(VIEW, nodes=(node,)))
+    async with running(client, "8") as (app, pilot):
+        await shows(app, pilot, "Output of sweep.99")
+        assert "─     6 of 8" in text(app)
+        client.printed += b"\x1b[31m[bold]later\n"
+        await shows(app, pilot, " [bold]later")
+
+
+async def test_a_new_job_can_be_queued():
+    node = demo.node(1, info=replace(demo.node(1).info, knows=KNOWS_QUEUE))
+    client = demo.DemoClient(demo.view(nodes=(node,)))
+    async with running(client, "R", "w", "tab", "down", "enter") as (app, pilot):
+        await shows(app, pilot, "w is queued.")
+        assert (client.specs[0].queue, client.specs[0].on) == (Resources(cores=1), "1")
+
+
+async def test_an_engine_without_a_queue_is_not_asked_to_queue():
+    async with running(demo.DemoClient(VIEW), "R", "tab") as (app, pilot):
+        await shows(app, pilot, "has no queue")
+        assert "start    at once" in text(app)
 
 
 async def test_the_details_say_why_tasks_cannot_be_read():

@@ -1,0 +1,105 @@
+"""The lower part of the Jobs screen: the selected job, its tasks and output, and the cores that are reserved."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Sequence
+
+from omcore.types import ClusterView, JobState, JobView, QueueView, TaskView
+from omview import format as fmt
+from omview.model.cluster import job_label, node_name
+from omview.model.jobs import KnownTasks, command_line, explanation, first_shown, list_of, reserved_cores, status_words
+from omview.widgets.bars import share_bar
+from omview.widgets.sheet import Ink, Sheet, ink_width
+
+CELLS = {
+    "done": ("■", "mem"),
+    "failed": ("×", "bad b"),
+    "cancelled": ("~", "busy"),
+    "running": ("►", "move b"),
+    "waiting": ("·", "faint"),
+}
+
+
+def draw_details(sheet: Sheet, width: int, job: JobView, view: ClusterView, known: KnownTasks) -> int:
+    """Draw the details of a job at the left of a sheet; return the row below them."""
+    roomy, queue = sheet.height > 12, list_of(job)
+    sheet.title(0, 0, width, job_label(job), [(f"{job.user}, home {node_name(view, job.home)}", "muted")])
+    y = sheet.paragraph(0, 1, explanation(job), width, 4 if roomy else 2)
+    request = [f"{job.request}{' for each task' if queue else ''}"] if job.request else []
+    ended = f"at {fmt.clock(job.ended_at)}, " * bool(job.ended_at) + f"after {fmt.age(job.age_s)}"
+    for label, text in (
+        ("request" if request else "rules", "; ".join((*request, *job.wishes.words))),
+        ("command", command_line(job) if roomy or not queue else ""),
+        ("ended", ended if job.state is JobState.ENDED else ""),
+    ):
+        if text:
+            sheet.put(0, y, label, "muted")
+            y = sheet.paragraph(9, y, text, width - 9, 4 if roomy else 2)
+    if queue is None:
+        return y
+    y += roomy
+    counts = {state: getattr(queue, state) for state in CELLS}
+    legend = [[CELLS[state], (f" {count} {state}", "text")] for state, count in counts.items() if count]
+    sheet.fitting(0, y, width, legend, gap=2)
+    y = sheet.paragraph(0, y + 1, known.trouble, width, 2, "busy")
+    if known.tasks:
+        below = roomy + 1 + min(2, len(known.failed)) if known.failed else 0
+        y = _grid(sheet, y, width, max(1, sheet.height - y - below), known.tasks, queue)
+    return _failures(sheet, y + roomy, width, known.failed, queue) if known.failed else y
+
+
+def _grid(sheet: Sheet, y: int, width: int, rows: int, tasks: Sequence[TaskView], queue: QueueView) -> int:
+    """Draw a cell for each task; if not all fit, for those around the running ones.  Return the row below."""
+    left = len(str(queue.total)) + 2
+    step = 2 if (width - left) // 20 * 10 * rows >= len(tasks) else 1
+    across = (width - left) // (10 * step) * 10
+    first = first_shown(queue.ended - tasks[0].number + 1, len(tasks), across * rows, across)
+    for start in range(first, len(tasks), across)[:rows]:
+        sheet.right(left - 2, y, [(str(tasks[start].number), "faint")])
+        for column, task in enumerate(tasks[start : start + across]):
+            sheet.put(left + column * step, y, *CELLS[task.state])
+        y += 1
+    return y
+
+
+def _failures(sheet: Sheet, y: int, width: int, failed: Sequence[TaskView], queue: QueueView) -> int:
+    nodes = Counter(task.node or "no node" for task in failed).most_common()
+    x = sheet.put(0, y, f"First {len(failed)} failures" if len(failed) < queue.failed else "Failures", "text b") + 2
+    sheet.fitting(x, y, width, [[(str(count), "bad b"), (f" on {node}", "text")] for node, count in nodes], gap=2)
+    for task in failed[: max(0, sheet.height - y - 1)]:
+        y += 1
+        sheet.ink(0, y, _task_line(task, len(str(failed[-1].number)), width))
+    return y + 1
+
+
+def draw_reserved(sheet: Sheet, x: int, view: ClusterView) -> int:
+    """Draw how many cores are reserved on each node, or on the fullest; return the row for the next section."""
+    nodes, most, width = reserved_cores(view), sheet.height // 3, sheet.width - x
+    if not nodes:
+        return 0
+    some = f"the fullest {most} of {len(nodes)} nodes"
+    sheet.title(x, 0, width, "Reserved cores", [(some, "muted")] if len(nodes) > most else [])
+    if len(nodes) > most:
+        nodes = sorted(nodes, key=lambda one: -one.cores / one.of)[:most]
+    for y, one in enumerate(nodes, 1):
+        sheet.put(x, y, fmt.cut_middle(one.node, 12), "text")
+        share_bar(sheet, x + 13, y, width - 24, one.cores / one.of, "busy" if one.cores > one.of else "own")
+        sheet.right(sheet.width, y, [(str(one.cores), "text b"), (f" of {one.of}", "muted")])
+    return len(nodes) + 2
+
+
+def draw_output(sheet: Sheet, x: int, y: int, job: JobView, lines: Sequence[str]) -> None:
+    """Fill the rest of a sheet with the last lines that a job has printed."""
+    sheet.title(x, y, sheet.width - x, f"Output of {job_label(job)}")
+    for row, line in enumerate(lines[-(sheet.height - y - 1) :], y + 1):
+        sheet.put(x, row, fmt.cut(line, sheet.width - x), "muted")
+
+
+def _task_line(task: TaskView, digits: int, width: int) -> Ink:
+    ink = [
+        (f"task {task.number:<{digits}}  ", "text"),
+        (f"{status_words(task.status):<10} ", "bad"),
+        (f"{fmt.pad(fmt.cut_middle(task.node, 8), 8)} {fmt.age(task.took_s):>8}  ", "muted"),
+    ]
+    return [*ink, (fmt.cut_middle(task.note or task.command, width - ink_width(ink)), "muted")]
