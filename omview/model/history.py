@@ -11,6 +11,7 @@ from omview import format as fmt
 
 HOUR_S = 3600.0
 SPANS: tuple[tuple[str, float], ...] = (
+    ("10m", 600.0),
     ("1h", HOUR_S),
     ("12h", 12 * HOUR_S),
     ("1d", 24 * HOUR_S),

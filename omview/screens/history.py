@@ -69,7 +69,7 @@ class HistoryScreen(FilteredScreen):
         super().__init__()
         self.past: PastView | None = None
         self.error = ""
-        self.span = 1
+        self.span = 2
         self._fitted = False  # whether the initial span was fitted to the available history
         self.marker: float | None = None  # the moment that the cursor is compared with; None: now
         self.changes = False  # show what changed instead of the values there

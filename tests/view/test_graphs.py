@@ -11,6 +11,7 @@ from omview.widgets.charts import dots
 from omview.widgets.draw_context import DrawContext
 from omview.widgets.sheet import to_ascii
 from tests import demo
+from tests.view.test_app import running, until
 
 
 def screen(loads, size=(120, 36), seconds=60, moves=()):
@@ -71,3 +72,10 @@ def test_labels_of_simultaneous_moves_do_not_hide_each_other():
 def test_dots_tell_zero_from_a_gap():
     assert dots.filled((None, None, 0.0, 1.0, 1.5, 9.0), 2, 2.0) == [" ⣸⣿", "  ⣼"]
     assert to_ascii("⣀⣸⣿") == ".:#"
+
+
+async def test_the_history_of_a_young_cluster_begins_with_ten_minutes():
+    client = demo.DemoClient()
+    client.recorded = lambda span_s, columns: replace(demo.recorded(span_s, columns), oldest=demo.NOW - 300)
+    async with running(client, "7") as (_, pilot):
+        await until(pilot, lambda: ("past", 600.0, 0.0, False) in client.calls)
