@@ -6,7 +6,7 @@ import re
 from collections.abc import Sequence
 from functools import lru_cache
 
-from omview.widgets.charts import dots
+from omview.widgets import dots
 from omview.widgets.sheet import Sheet
 
 _EIGHTHS = " ▁▂▃▄▅▆▇█"

@@ -7,7 +7,7 @@ from omview import format as fmt
 from omview.model.cluster import node_sign
 from omview.model.node_words import state_words
 from omview.widgets.bars import LOAD_TOP, area, fit_top, level, nice_top, share_bar
-from omview.widgets.charts.dots import ACROSS
+from omview.widgets.dots import ACROSS
 from omview.widgets.draw_context import DrawContext
 from omview.widgets.gauges import is_tight
 from omview.widgets.node_facts import job_counts, machine, memory, news

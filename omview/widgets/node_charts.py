@@ -10,7 +10,7 @@ from omview.model.cluster import Metric
 from omview.widgets import hardware as hard
 from omview.widgets.bars import area, level, nice_top
 from omview.widgets.cards import load_graph
-from omview.widgets.charts.dots import ACROSS
+from omview.widgets.dots import ACROSS
 from omview.widgets.draw_context import DrawContext
 from omview.widgets.node_facts import memory, rate_ink
 from omview.widgets.sheet import Ink, Sheet

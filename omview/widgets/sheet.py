@@ -10,7 +10,7 @@ from functools import lru_cache
 import msgspec
 
 from omview.format import cells, crop, cut, wrap
-from omview.widgets.charts.dots import AS_ASCII
+from omview.widgets.dots import AS_ASCII
 
 Hit = tuple[str, object]
 """What a click on an area means: a kind such as "node" or "key", and its value."""

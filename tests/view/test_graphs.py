@@ -7,7 +7,7 @@ import pytest
 from omcore.types import Series, Step, replace
 from omview.first_frame import first_sheet
 from omview.model.cluster import MetricHistory, Moments
-from omview.widgets.charts import dots
+from omview.widgets import dots
 from omview.widgets.draw_context import DrawContext
 from omview.widgets.sheet import to_ascii
 from tests import demo

@@ -1,1 +1,1 @@
-"""Charts that are finer than a cell."""
+"""Charts with a line for each node."""

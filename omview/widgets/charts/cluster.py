@@ -11,8 +11,8 @@ from functools import lru_cache
 from omcore.types import NodeView
 from omview import format as fmt
 from omview.commands import key_for
+from omview.widgets import dots
 from omview.widgets.bars import nice_top
-from omview.widgets.charts import dots
 from omview.widgets.charts.lines import ChartSeries, Mark, draw_marks, draw_names, marks_of, token_of
 from omview.widgets.draw_context import DrawContext
 from omview.widgets.sheet import Sheet
