@@ -56,7 +56,7 @@ def test_columns_below_a_second_rise_evenly_and_bridge_a_missed_second():
 
 
 def test_a_move_is_marked_at_its_time_with_the_name_of_its_job():
-    done = replace(demo.MOVES[1], name="pool/4711", started_age_s=30.0)
+    done = replace(demo.MOVES[1], name="pool/4711", started_age_s=38.0, total_s=8.0)
     others = replace(done, id="a", name="undone", step=Step.BACK), replace(done, id="b", name="old", started_age_s=70.0)
     text = screen([1.0, 0.2], moves=(done, *others)).text()
     assert re.findall(r"┌(\w+ → \w+)", text) == ["pool → n2"]

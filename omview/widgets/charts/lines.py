@@ -61,15 +61,16 @@ class Mark(msgspec.Struct, frozen=True):
 
 def marks_of(look: DrawContext, end: float, window_s: float, tokens: Mapping[int, str]) -> tuple[Mark, ...]:
     """Return the successful moves from or to the nodes in `tokens`, newest first, for an axis that ends at `end`."""
+    ends = ((move, began + (move.total_s or 0.0)) for move, began in look.moves() if move.step is Step.DONE)
     return tuple(
         Mark(
-            min(1.0, 1 - (end - began) / window_s),
+            min(1.0, 1 - (end - at) / window_s),
             fmt.cut_middle(move.name.partition("/")[0], 14),  # a part is called JOB/PID
             fmt.cut_middle(node_name(look.view, move.dest), 12),
             tokens.get(move.dest, "muted"),
         )
-        for move, began in look.moves()
-        if move.step is Step.DONE and end - window_s < began <= look.now and tokens.keys() & {move.source, move.dest}
+        for move, at in ends
+        if at > end - window_s and tokens.keys() & {move.source, move.dest}
     )
 
 
