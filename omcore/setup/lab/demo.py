@@ -15,7 +15,7 @@ from omcore.setup.lab.record import LabStatus, demo_directory
 _PRIMES = '''\
 """Search primes by trial division: burns one CPU, politely."""
 import os
-os.nice(5)
+os.nice(15)
 found, n = [], 2
 while True:
     if all(n % p for p in found if p * p <= n):
@@ -28,7 +28,7 @@ while True:
 _PI = '''\
 """The digits of pi, one after the other (Gibbons' spigot, restarted every 5000): burns one CPU, politely."""
 import os
-os.nice(5)
+os.nice(15)
 while True:
     q, r, t, k, n, l, digits = 1, 0, 1, 1, 3, 3, 0
     while digits < 5000:
@@ -60,7 +60,7 @@ seq 1 1000000000 | while read -r n; do echo "$n squared is $((n * n))"; sleep 0.
 
 _FOUR = """\
 # Four busy children.  After `omview node all balance on` they spread over the hosts; `m` and `p` send one by hand.
-for child in 1 2 3 4; do nice -n 5 awk 'BEGIN { while (1) n++ }' & done
+for child in 1 2 3 4; do nice -n 15 awk 'BEGIN { while (1) n++ }' & done
 wait
 """
 
@@ -69,10 +69,10 @@ _POOL = """\
 import itertools, multiprocessing, os
 def work(n):
     return n, sum(i * i % (n + 7) for i in range(3_000_000)), os.uname().nodename
-with multiprocessing.get_context("fork").Pool(3, os.nice, [5]) as pool:
+with multiprocessing.get_context("fork").Pool(3, os.nice, [15]) as pool:
     for start in itertools.count(0, 30):
         for result in pool.imap(work, range(start, start + 30)):
-            print("task %d gave %d on %s" % result, flush=True)
+            print("call %d gave %d on %s" % result, flush=True)
 """
 
 _LIFE = '''\
