@@ -135,7 +135,13 @@ class MetricHistory:
         places = [column_of(past, minute) for minute in range(start, int(now) // 60 * 60, 60)]
         used = [at(series.mem_percent, place) for place in places]
         total = node.sample.mem_total_bytes
-        self._fill(node.number, "load", start, 60, [at(series.loads, place) for place in places])
+        loads = [at(series.loads, place) for place in places]
+        first = next((index for index, load in enumerate(loads) if load is not None), None)
+        if (
+            first is not None and first == (self._began - start) // 60
+        ):  # its peak would be drawn before the engine had started
+            loads[first] = None
+        self._fill(node.number, "load", start, 60, loads)
         self._fill(node.number, "cpu", start, 60, [at(series.cpu_percent, place) for place in places])
         if total:
             self._fill(node.number, "mem", start, 60, [None if one is None else one / 100 * total for one in used])

@@ -79,3 +79,10 @@ async def test_the_history_of_a_young_cluster_begins_with_ten_minutes():
     client.recorded = lambda span_s, columns: replace(demo.recorded(span_s, columns), oldest=demo.NOW - 300)
     async with running(client, "7") as (_, pilot):
         await until(pilot, lambda: ("past", 600.0, 0.0, False) in client.calls)
+
+
+def test_the_peak_of_the_first_minute_is_not_drawn_before_the_start():
+    book, past = MetricHistory(), demo.recorded(60.0, 1)
+    book.seed([Series(1, 1.0, (1.0,) * 20)], 6010.0)
+    book.recall(demo.node(1), replace(past, start=5940.0, nodes=(replace(past.nodes[0], loads=(4.0,)),)), 6010.0)
+    assert set(book.columns(1, "load", 60, 6010.0).values) == {None, 1.0}
