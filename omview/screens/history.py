@@ -95,6 +95,10 @@ class HistoryScreen(FilteredScreen):
         """Return the number of chart columns. Each covers at least a minute, so it may be several cells wide."""
         return min(self._cells(), int(SPANS[self.span][1]) // 60)
 
+    def _pending(self) -> int:
+        """Return the cells of the last column, which the engine records only when its minute is over."""
+        return -(-self._cells() // self._columns())
+
     def _x(self, column: int, columns: int) -> int:
         """Return the screen x coordinate of the middle of a chart column."""
         return LEFT + (2 * column + 1) * self._cells() // (2 * columns)
@@ -257,7 +261,9 @@ class HistoryScreen(FilteredScreen):
             name = fmt.cut_middle(node_name(look.view, one.node), LEFT - at - 1)
             sheet.put(at, line, name, "text b" if node else "muted")
             loads = logic.stretched(one.loads[:columns], self._cells())
-            area(sheet, LEFT, y + gap, height - gap, loads, fit_top(max(top, 1.5), height - gap))
+            area(
+                sheet, LEFT, y + gap, height - gap, loads, fit_top(max(top, 1.5), height - gap), pending=self._pending()
+            )
             heard = node is not None and node.age_s is not None and node.state is not NodeState.LOST
             now = node.sample.load if node is not None and heard else None
             self._values(sheet, line, one.loads, cursor, now, fmt.load)
@@ -299,7 +305,8 @@ class HistoryScreen(FilteredScreen):
         for name, values, least, spec, form, now in rows[: height // each]:
             line = y + each - 1
             sheet.put(2, line, name, "muted")
-            area(sheet, LEFT, y, each, logic.stretched(values[:columns], self._cells()), nice_top(values, least), spec)
+            cells = logic.stretched(values[:columns], self._cells())
+            area(sheet, LEFT, y, each, cells, nice_top(values, least), spec, pending=self._pending())
             self._values(sheet, line, values, cursor, now, form)
             y += each
         return y

@@ -137,11 +137,12 @@ def area(
     colour: str = "load",
     *,
     fine: bool = False,
+    pending: int = 0,
 ) -> None:
     """Draw an area chart; `colour` "load" has bands and a dotted line at 1.0, any other is one token.
 
     None is a gap and stays empty; a long gap at the right end says `lost`.  With `fine` it is made of dots, and
-    a cell shows two values.
+    a cell shows two values.  The last `pending` cells may be empty because they are not recorded yet.
     """
     for row, (text, spec) in enumerate(_area_rows(tuple(values), height, top, colour, fine)):
         line = y + height - 1 - row
@@ -149,7 +150,7 @@ def area(
         if colour == "load" and top <= 2 * height and row == max(1, round(height / top)):
             for gap in re.finditer(" +", text):
                 sheet.put(x + gap.start(), line, "┈" * len(gap[0]), "line" if fine else "faint")
-    _say_lost(sheet, x, y + height - 1, values[:: dots.ACROSS] if fine else values)
+    _say_lost(sheet, x, y + height - 1, values[:: dots.ACROSS] if fine else values, pending)
 
 
 @lru_cache(maxsize=64)  # a chart steps once in several seconds
@@ -170,11 +171,11 @@ def _cell(value: float | None, row: int, height: int, top: float) -> str:
     return _EIGHTHS[max(0, min(8, eighths - row * 8))]
 
 
-def _say_lost(sheet: Sheet, x: int, y: int, values: Sequence[float | None]) -> None:
+def _say_lost(sheet: Sheet, x: int, y: int, values: Sequence[float | None], pending: int) -> None:
     gap = 0
     for value in reversed(values):
         if value is not None:
             break
         gap += 1
-    if 6 <= gap < len(values):
+    if max(5, pending) < gap < len(values):
         sheet.put(x + len(values) - gap + 1, y, "lost", "bad")

@@ -140,6 +140,8 @@ def test_a_long_gap_at_the_end_says_lost() -> None:
     sheet = Sheet(12, 2)
     bars.area(sheet, 0, 0, 2, (1.0, 1.0, *(None,) * 10), 2.0, "mem")
     assert "lost" in sheet.text()
+    bars.area(sheet, 0, 0, 2, (1.0, 1.0, *(None,) * 10), 2.0, "mem", pending=10)
+    assert "lost" not in sheet.text()
 
 
 def test_the_plain_bar_of_the_tiny_view_is_one_colour() -> None:
