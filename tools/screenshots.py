@@ -2,6 +2,7 @@
 
 python -m tools.screenshots DIR [NAME...]    writes DIR/NAME.svg for every shot below, or those named, and DIR/web.png
 
+Run it as an ordinary user on a quiet machine.  `demo` is an animation of `make demo`, in real time.
 A lab of one host shows the first start, and one of three the queue. One of four, with balancing and logins over ssh,
 shows all else. This file runs once more in each lab, on node1, with `--inside`.
 """
@@ -25,12 +26,17 @@ from omcore.client import Client, connect
 from omcore.setup.lab.demo import start_jobs
 from omcore.setup.lab.record import demo_directory
 from omview.app import OmView
-from omview.model.cluster import WINDOW_S, MetricHistory
+from omview.model.cluster import MetricHistory
+from omview.palettes import palette
 from omview.widgets.canvas import Canvas
-from tools.benchlab import OMVIEW, PYTHON, Hosts, hosts
+from tools import demo_story, svg
+from tools.benchlab import HERE, OMVIEW, PYTHON, Hosts, hosts
 from tools.browser import chromium, find_chromium
 
-SETTLE_S = WINDOW_S + 30.0  # so that the charts are full
+SETTLE_S = 100.0  # the time axis is then nearly full, and still holds the first moves
+FRAME_S, MOST_BYTES = 0.25, 2_000_000
+BEFORE_S = 34  # of data when the recording begins, so that it ends with nearly a minute in the graphs
+SCENES = (("1", 21.0), ("8", 3.0))  # of the animation: a key, and the seconds after it
 SHOWN_S = 60.0
 WEB_S = 20.0  # until the page has the app, and that its figures
 WAVES = """\
@@ -43,7 +49,7 @@ while True:
     time.sleep(random.uniform(5, 20))
 """
 MOVED = "model"  # large enough for its move to take seconds
-WORK = ((MOVED, "node1", 500), ("render", "node2", 60), ("solve", "node3", 90), ("encode", "node4", 40))  # MiB
+WORK = ((MOVED, "node1", 200), ("render", "node2", 60), ("solve", "node3", 90), ("encode", "node4", 40))  # MiB
 
 
 class Shot(msgspec.Struct, frozen=True):
@@ -58,7 +64,8 @@ class Shot(msgspec.Struct, frozen=True):
 
 
 FIRST = Shot("first-start", shows="Three steps to a cluster")
-JOBS = Shot("jobs", ("8",), " left", (120, 24))
+DEMO = Shot("demo", shows="node3")
+JOBS = Shot("jobs", ("8",), "Output of sweep")
 SHOTS = (
     Shot("cluster", size=(140, 48), moving=True),
     Shot("cluster-day", size=(140, 48), theme="om-day"),
@@ -70,12 +77,12 @@ SHOTS = (
     Shot("migrate", ("3", *"/job primes", "enter", "m"), "Yes, move it"),
     Shot("output", ("3", *"/job primes", "enter", "L"), "Output of primes", (100, 24)),
     Shot("migrations", ("4",), "frozen", (140, 40)),
-    Shot("sessions", ("5",), "in front", (140, 36)),
     Shot("decisions", ("6", "v"), "Outcome", (150, 46)),
-    Shot("history", ("7", "plus"), "Load per core", (140, 40)),
     Shot("help", ("question_mark",), "keys and symbols", (128, 40)),
     Shot("palette", ("3", *"/job", "enter", "ctrl+p", *"mo"), "Move ", (128, 36)),
     Shot("tiny", size=(38, 9)),
+    Shot("history", ("7",), "Load per core", (140, 40)),
+    Shot("sessions", ("5",), "in front", (140, 36)),
     JOBS,
 )
 
@@ -98,20 +105,47 @@ async def take(shot: Shot, folder: Path, book: MetricHistory) -> None:
                 await pilot.pause(0.05 if len(key) == 1 and not key.isdigit() else 2.5)
             await seen(app, shot.shows, shot)
             await pilot.pause(2.5)
-            title = f"omview · {shot.name}"
-            picture = await during_move(app, client, title) if shot.moving else app.export_screenshot(title=title)
-            (folder / f"{shot.name}.svg").write_text(picture)
+            frame = await during_move(app, client) if shot.moving else svg.frame_of(app)
+    write(shot, folder, [frame])
+
+
+def write(shot: Shot, folder: Path, frames: list[svg.Frame]) -> None:
+    """Write a picture, unless it is too large for a README."""
+    data = svg.picture(frames, shot.size[0], palette(shot.theme, "truecolor")["bg"], FRAME_S).encode()
+    if len(data) > MOST_BYTES:
+        raise SystemExit(f"{shot.name}.svg would have {len(data):,} bytes")
+    (folder / f"{shot.name}.svg").write_bytes(data)
     print(f"{shot.name}.svg", flush=True)
 
 
-async def during_move(app: OmView, client: Client, title: str) -> str:
+async def record(folder: Path) -> None:
+    """Record the app during the demo's story."""
+    frames: list[svg.Frame] = []
+    async with await connect() as client:
+        app = OmView(client, connect=connect, theme=DEMO.theme)
+        async with app.run_test(size=DEMO.size) as pilot:
+            await seen(app, DEMO.shows, DEMO)
+            await asyncio.sleep(BEFORE_S - max(len(one.values) * one.step_s for one in await client.history()))
+            story = asyncio.create_task(demo_story.tell(client))
+            for key, seconds in SCENES:
+                await pilot.press(key)
+                began = time.monotonic()
+                for index in range(1, round(seconds / FRAME_S) + 1):
+                    await asyncio.sleep(began + index * FRAME_S - time.monotonic())
+                    frames.append(svg.frame_of(app))
+            if not story.cancel():
+                story.result()  # raises its error
+    write(DEMO, folder, frames)
+
+
+async def during_move(app: OmView, client: Client) -> svg.Frame:
     """Move the large job, and return the middle one of the pictures that show the move."""
     assert app.view is not None
     job = next(job for job in app.view.jobs if job.name == MOVED)
     move, pictures = asyncio.create_task(client.migrate(job.id, "node4")), []
     while not move.done():
         if f"» {MOVED}  node1 → node4" in text(app):
-            pictures.append(app.export_screenshot(title=title))
+            pictures.append(svg.frame_of(app))
         await asyncio.sleep(0.2)
     if not pictures:
         raise SystemExit(f"The move was never on the screen: {move.result()}")
@@ -158,25 +192,30 @@ def fill_queue() -> None:
     """Queue a list of which some tasks fail, and later a job that has to wait."""
     run = (sys.executable, "-P", "-m", "omview", "run", "-d", "--name")
     with tempfile.NamedTemporaryFile("w", prefix="sweep-", suffix=".txt") as file:
-        file.writelines(f"sleep {2 if seed < 20 else 90}; test {seed % 7} != 3\n" for seed in range(60))
+        steps = "for step in $(seq 8); do echo step $step of 8 on $(uname -n); sleep 0.{}; done; test {} != 3\n"
+        file.writelines(steps.format(4 + seed % 4, seed % 11) for seed in range(90))
         file.flush()
         subprocess.run([*run, "sweep", "--each", file.name], check=True)
-    time.sleep(30.0)  # until the short tasks have ended
-    subprocess.run([*run, "report", "-q", "--cores", "1", "--", "sleep", "60"], check=True)
+    time.sleep(25.0)  # until a third of the tasks have ended
+    subprocess.run([*run, "report", "-q", "--priority", "-1", "--", "sleep", "60"], check=True)
 
 
 async def inside(folder: Path, names: list[str], settle_s: float) -> None:
     """On a host: wait, then take the pictures with these names."""
+    os.environ.update(COLORTERM="truecolor")
+    if DEMO.name in names:
+        await record(folder)
+        return
     book = MetricHistory()
     keeping = asyncio.create_task(keep(book))
     await asyncio.sleep(settle_s)
-    if "web" in names and find_chromium():
-        await take_web(folder)
     for shot in (FIRST, *SHOTS):
         if shot.name in names:
             if shot is JOBS:
                 await asyncio.to_thread(fill_queue)
             await take(shot, folder, book)
+    if "web" in names and find_chromium():
+        await take_web(folder)
     keeping.cancel()
 
 
@@ -222,24 +261,32 @@ def start_work(made: Hosts) -> None:
 
 def main(folder: Path, wanted: list[str]) -> None:
     """Make the labs and have the pictures taken there."""
-    names = wanted or [*(shot.name for shot in (FIRST, *SHOTS)), "web"]
+    names = wanted or [*(shot.name for shot in (DEMO, FIRST, *SHOTS)), "web"]
     folder.mkdir(exist_ok=True)
+    if os.geteuid() == 0:
+        print("All jobs in these pictures will belong to root. For the manual, use an ordinary account.", flush=True)
+    elif "sessions" in names:
+        names.remove("sessions")
+        print("sessions.svg is left as it is: its logins need a lab of root's.", flush=True)
+    again = PYTHON, "-P", "-m", "tools.screenshots", "--inside"
 
     def there(made: Hosts, *which: str, settle_s: float) -> None:
-        words = made.words(
-            "node1", PYTHON, "-P", "-m", "tools.screenshots", "--inside", str(settle_s), str(folder), *which
-        )
-        subprocess.run(words, check=True, cwd=Path(__file__).resolve().parent.parent)
+        subprocess.run(made.words("node1", *again, str(settle_s), str(folder), *which), check=True, cwd=HERE.parent)
 
+    if DEMO.name in names:
+        subprocess.run(["bash", HERE / "demo.sh", *again, "0", folder, DEMO.name], check=True, cwd=HERE.parent)
     if FIRST.name in names:
         with hosts("first", 1) as made:
             there(made, FIRST.name, settle_s=20.0)
     if JOBS.name in names:
         with hosts("queue", 3) as made:  # the busy lab has no free core for a task
             there(made, JOBS.name, settle_s=1.0)
-    rest = [name for name in names if name not in (FIRST.name, JOBS.name)]
+    rest = [name for name in names if name not in (DEMO.name, FIRST.name, JOBS.name)]
     if rest:
-        with hosts("pictures", 4, settings=("balance = true",)) as made, people(made):
+        with (
+            hosts("pictures", 4, settings=("balance = true",)) as made,
+            people(made) if "sessions" in rest else contextlib.nullcontext(),
+        ):
             start_jobs(made.status)
             start_work(made)
             there(made, *rest, settle_s=SETTLE_S)
