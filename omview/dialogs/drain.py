@@ -196,7 +196,7 @@ def summary(name: str, plan: DrainView | None, safe: bool = True) -> str:
     if plan is None:
         return f"Asking where the jobs of {name} could go …"
     stay, go = len(plan.staying), sum(row.state is not Leaving.STAYS for row in plan.rows)
-    # The engine corrects its forecasts of freezes and of whole moves separately, so they can disagree.
+    # An older engine can forecast a move that is shorter than its freeze.
     total_s = max([plan.expected_s, *(row.freeze_s for row in plan.rows if row.state is not Leaving.STAYS)])
     if not plan.rows:
         text = f"No job runs on {name}. None will come or start there until it is undrained."

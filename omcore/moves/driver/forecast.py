@@ -125,7 +125,7 @@ def forecast(
         verdict=verdict,
         reason=reason,
         hint=hint,
-        total_s=0.0 if here else learned.total.of(total),
+        total_s=0.0 if here else max(learned.total.of(total), learned.freeze.of(frozen)),
         checks=checks,
         files_bytes=files_bytes,
         ahead_bytes=ahead.spared_bytes,
