@@ -363,7 +363,7 @@ PACKERS = (
 git -c user.name=a -c user.email=a commit -qm a --date=@1; cd ..""",
         command="{ printf 'blob\\ndata 8\\n1234567\\n\\n'; read go; printf 'blob\\ndata 3\\n12\\n\\n'; } |"
         " git -C a fast-import --quiet && git -C a fsck --no-progress | sort && git -C a rev-parse HEAD^{tree}",
-        compare="git -C a fsck --no-progress | sort; git -C a rev-parse 'HEAD^{tree}'",
+        compare="export GIT_DIR=a/.git; git fsck --no-progress | sort; git rev-parse 'HEAD^{tree}'",  # of any owner
     ),
     Program(
         name="openssl",
