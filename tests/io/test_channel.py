@@ -17,7 +17,7 @@ import pytest
 
 from omcore.moves.files import home_channel
 from omcore.moves.files.home_channel import Session
-from omcore.moves.files.home_mount import HIDDEN, WORKER
+from omcore.moves.files.home_mount import WORKER
 
 ECHO = """
 import os
@@ -79,7 +79,7 @@ class Home:
         self.door, self.key = secrets.token_hex(16), secrets.token_hex(32)
         task = {
             "role": "serve", "listen": ["127.0.0.1", 0], "door": self.door, "key": self.key, "lease": str(self.lease),
-            "hide": [], "wrapper": str(HIDDEN), "sftp": [sys.executable, "-I", "-S", "-c", ECHO],
+            "hide": [], "sftp": [sys.executable, "-I", "-S", "-c", ECHO],
             "hatch": f"\0{self.door}",
         }  # fmt: skip
         self.process = subprocess.Popen(WORKER, stdin=subprocess.PIPE, stdout=subprocess.PIPE)

@@ -27,7 +27,6 @@ from omcore.host.forking.client import STANDALONE
 from omcore.types import Check, HomeDoor
 
 WORKER = (sys.executable, "-I", str(STANDALONE), "files.home_worker")
-HIDDEN = Path(__file__).with_name("sftp_jail.py")
 LEASE = "door-"
 """The name prefix of lease files, which are stored beside the journal."""
 CALLS = "calls.sock"
@@ -74,7 +73,7 @@ async def start_file_server(lease: Path, host: str, ports: Sequence[int], hide: 
     await asyncio.to_thread(lease.touch, 0o600)
     task = {
         "role": "serve", "listen": [host, 0], "ports": list(ports), "door": server_id.hex(), "key": key.hex(),
-        "lease": str(lease), "hide": hide, "wrapper": str(HIDDEN), "sftp": [sftp, "-e"],
+        "lease": str(lease), "hide": hide, "sftp": [sftp, "-e"],
         "hatch": _handover_address(server_id),
     }  # fmt: skip
     process = await asyncio.create_subprocess_exec(

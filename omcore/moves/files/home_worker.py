@@ -6,7 +6,7 @@ home cannot be dialled, both ends get their connections from their engines (`mov
 
 It is started by `standalone.py`, with one JSON line on stdin:
 
-    serve: {"role", "listen", "ports", "door", "key", "lease", "hide", "wrapper", "sftp", "hatch"}
+    serve: {"role", "listen", "ports", "door", "key", "lease", "hide", "sftp", "hatch"}
            -> {"port"} or {"failed"} on stdout
     mount: {"role", "address", "door", "key", "fd", "engine", "closed"}
 """
@@ -148,7 +148,7 @@ class Server:
         ours, theirs = socket.socketpair()
         task = self._task
         child = subprocess.Popen(
-            [sys.executable, "-I", "-S", task["wrapper"]],
+            [sys.executable, "-I", "-S", os.path.join(os.path.dirname(__file__), "sftp_jail.py")],
             stdin=theirs.fileno(),
             stdout=theirs.fileno(),
             stderr=subprocess.DEVNULL,

@@ -164,11 +164,6 @@ def enter(config: dict[str, Any]) -> tuple[Host, Hardening]:
     return host, hardening
 
 
-def allow_mount_copies(allowed: bool) -> None:
-    """Allow or forbid detached mounts, which count as mount namespaces.  The job has no capability to make one."""
-    _write("/proc/sys/user/max_mnt_namespaces", "64" if allowed else "0")
-
-
 def _await_maps(said: int, heard: int) -> None:
     """Have the privileged helper write this user namespace's ID maps; only it may map all of the owner's groups."""
     os.write(said, b"m")

@@ -14,7 +14,6 @@ from omcore.host.linux.ptrace import SeizeError
 from omcore.pods.shim.carried.memory.calls import Inside
 from omcore.pods.shim.forwarding import holdings
 from omcore.pods.shim.forwarding.memory import worker_memory
-from omcore.pods.shim.namespaces import allow_mount_copies
 from omcore.pods.shim.scratch.files import LIVE
 
 MOST_DESCRIPTORS = 1 + len(LIVE)
@@ -52,7 +51,7 @@ class Loans:
 
     def _allow_copies(self, allowed: bool) -> None:
         if self._userns:
-            allow_mount_copies(allowed)
+            _allow_mount_copies(allowed)
 
     def outstanding(self) -> bool:
         """Return whether a worker still has the job's temporary directories mounted."""
@@ -137,3 +136,9 @@ def _change_directory(pid: int, path: str) -> None:
             agent.call("chdir", agent.argument(os.fsencode(path) + b"\0"))
     except SeizeError as error:
         raise ValueError(f"its working directory cannot be changed: {error}") from error
+
+
+def _allow_mount_copies(allowed: bool) -> None:
+    """Allow or forbid detached mounts, which count as mount namespaces.  The job has no capability to make one."""
+    with open("/proc/sys/user/max_mnt_namespaces", "wb", buffering=0) as limit:
+        limit.write(b"64" if allowed else b"0")
