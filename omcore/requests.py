@@ -1,3 +1,3 @@
 """Re-exports the control socket's requests and replies for programs that import them from here."""
 
-from omcore.cluster.protocol.requests import *  # noqa: F403
+from omcore.protocol.requests import *  # noqa: F403

@@ -16,7 +16,7 @@ from omview.model.output import Printed
 
 if TYPE_CHECKING:
     from omcore.client import Client
-    from omcore.cluster.protocol.requests import SessionsSeen
+    from omcore.protocol.requests import SessionsSeen
 
 Connect = Callable[[], Awaitable["Client"]]
 T = TypeVar("T")

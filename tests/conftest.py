@@ -16,9 +16,9 @@ from pathlib import Path
 import hypothesis
 import pytest
 
+from omcore.capture.temp_files.files import PLACES
 from omcore.checkpoints.saved import tmp_files
 from omcore.common.paths import SHARED_MEMORY
-from omcore.pods.shim.scratch.files import PLACES
 from tests.e2e.kit import Cluster
 from tests.io.enginekit import VIEW_S, Engine
 from tests.pipes import wide_pipes

@@ -8,8 +8,8 @@ from collections.abc import AsyncIterator
 from random import Random
 
 from omcore.client import Client
-from omcore.cluster.protocol.requests import Attached, Decisions, SessionsSeen, ThenSeen
 from omcore.errors import EngineUnreachable, Refused, UsageError
+from omcore.protocol.requests import Attached, Decisions, SessionsSeen, ThenSeen
 from omcore.types import (
     KNOWS_NEWS,
     NO_CHOICE,

@@ -8,10 +8,10 @@ import time
 from collections import deque
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 
-from omcore.cluster.keys.keys import NodeKey
 from omcore.cluster.transport.base import MAX_PACKET_BYTES, NO_KEYS, Bounds, Failure, Packet, TransportStats
 from omcore.cluster.transport.counters import Tally
 from omcore.errors import TransportError
+from omcore.keys.keys import NodeKey
 from omcore.types import Drop, Link, LinkState, NodeId, replace
 
 _QUEUE = 64

@@ -18,14 +18,14 @@ def test_running_threads_are_held_by_thread_hold() -> None:
     assert_only_in(
         r"ptrace\.hold\(|ptrace import .*\bhold\b",
         "omcore/host/linux/thread_hold.py",
-        "omcore/pods/shim/carried/",  # attaches to threads of processes that are already stopped
-        "omcore/pods/shim/forwarding/restarts.py",  # attaches to one thread that waits in a forwarded call
+        "omcore/capture/",  # attaches to threads of processes that are already stopped
+        "omcore/forwarding/restarts.py",  # attaches to one thread that waits in a forwarded call
     )
     assert_only_in(
         r"\bSEIZE\b|0x4206|libc\.ptrace\(",
         "omcore/host/linux/ptrace.py",
-        "omcore/pods/shim/carried/stop_reports.py",  # reads a wait status and stops nothing
-        "omcore/pods/shim/trapped/debugged.py",  # recognises the request of a debugger
+        "omcore/capture/kinds/signals/stop_reports.py",  # reads a wait status and stops nothing
+        "omcore/shim/trapped/debugged.py",  # recognises the request of a debugger
         "omview/batch/script_hold.py",  # intercepts the signals of a shell that keeps running
     )
 
@@ -34,12 +34,12 @@ def test_files_are_replaced_by_replace_file() -> None:
     assert_only_in(
         r"\bos\.replace\(|\.replace\([\w./ ]+\)",  # str.replace takes two arguments
         "omcore/common/stored.py",
-        "omcore/cluster/keys/",  # secrets have stricter rules, and the vault streams large images
+        "omcore/keys/",  # secrets have stricter rules, and the vault streams large images
         "omcore/checkpoints/saved/",  # renames finished files
         "omview/batch/directory.py",  # renames a finished file
         "omview/batch/transcript.py",  # keeps writing to the new file
         "omcore/common/audit.py",  # rotates logs
-        "omcore/pods/shim/",  # cannot import msgspec, which stored.py needs
+        "omcore/shim/",  # cannot import msgspec, which stored.py needs
         "omcore/setup/local/systemd.py",  # hosts that share a home directory need different temporary names
         "omcore/setup/remote/installer.py",  # switches a symbolic link
     )
@@ -49,7 +49,7 @@ def test_the_c_library_is_loaded_once() -> None:
     assert_only_in(
         r"\b(CDLL|PyDLL|cdll)\b",
         "omcore/common/libc.py",
-        "omcore/moves/files/sftp_jail.py",  # runs as a single file, without the package
+        "omcore/files/sftp_jail.py",  # runs as a single file, without the package
     )
 
 
@@ -69,8 +69,8 @@ def test_the_count_of_a_write_at_an_offset_is_not_ignored() -> None:
     """A full disk cuts a write short without an error; `omcore.common.writing.write_all` handles that."""
     assert_only_in(
         r"\n +os\.(pwritev?|sendfile|copy_file_range)\(",
-        "omcore/pods/shim/namespaces.py",  # a single byte
-        "omcore/pods/shim/processes.py",  # a process's memory
-        "omcore/pods/shim/ahead/skipping.py",  # a process's memory
+        "omcore/shim/namespaces.py",  # a single byte
+        "omcore/capture/processes.py",  # a process's memory
+        "omcore/shim/ahead/skipping.py",  # a process's memory
         "omview/cli/classic/testload.py",  # only generates load
     )

@@ -11,8 +11,8 @@ import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
 
-from omcore.moves.transfer.frames import CHUNK, DATA, Frames, TransferConnection
 from omcore.pods.home_network.requirements import BUFFER_BYTES
+from omcore.transfer.frames import CHUNK, DATA, Frames, TransferConnection
 
 PORT, CHUNKS, STALL_S = 7003, 10**9 // CHUNK, 60.0
 BLOCK = b"x" * CHUNK

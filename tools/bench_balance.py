@@ -14,10 +14,10 @@ from functools import partial
 from random import Random
 from statistics import fmean
 
-from omcore.scheduling.decisions.config import BalanceConfig
-from omcore.scheduling.sim.balancing_cluster import BalanceSim, Machine, Outcome, Policy
-from omcore.scheduling.sim.workload import Job as Work
-from omcore.scheduling.sim.workload import arriving, lengths, together
+from omcore.decisions.config import BalanceConfig
+from omcore.simulator.balancing_cluster import BalanceSim, Machine, Outcome, Policy
+from omcore.simulator.workload import Job as Work
+from omcore.simulator.workload import arriving, lengths, together
 from tools.rows import Job, Row, main, most, near
 
 CONFIG = BalanceConfig()

@@ -12,7 +12,7 @@ import tempfile
 import time
 from pathlib import Path
 
-from omcore.pods.shim.caches.watch import SKEW_S
+from omcore.capture.nfs.watch import SKEW_S
 from omcore.setup.lab.cached_view import TRUST_S
 from tools.benchlab import OMVIEW, PYTHON, Hosts, Number, compile_all, hosts
 

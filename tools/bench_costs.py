@@ -9,12 +9,12 @@ import subprocess
 import time
 from collections.abc import Callable
 
-from omcore.cluster.keys.keys import generate_node_key
-from omcore.cluster.keys.tokens import split_address
 from omcore.cluster.transport.zmq_transport import ZmqTransport
 from omcore.host.sensors import speed
 from omcore.host.sensors.host import HostSensor
-from omcore.moves.preflight.findings import examine
+from omcore.keys.keys import generate_node_key
+from omcore.keys.tokens import split_address
+from omcore.preflight.findings import examine
 from tests.io.podkit import count_output, home
 from tools.benchlab import Number
 

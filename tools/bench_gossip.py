@@ -18,17 +18,17 @@ from random import Random
 from statistics import fmean
 from time import process_time
 
-from omcore.cluster.gossip import codec, formulas
-from omcore.cluster.gossip.board import Board
-from omcore.cluster.gossip.config import GossipConfig
-from omcore.cluster.gossip.gossip import Gossip
-from omcore.cluster.gossip.messages import Kind, Message, Record, Status, pack
-from omcore.cluster.gossip.outputs import Send
-from omcore.cluster.gossip.suspicion import least_s
-from omcore.scheduling.sim.ages import Ages, measure
-from omcore.scheduling.sim.clusters import boards, gossips, members
-from omcore.scheduling.sim.gossip import Plan, simulate
-from omcore.scheduling.sim.net import SAMPLE, SimNet
+from omcore.gossip import codec, formulas
+from omcore.gossip.board import Board
+from omcore.gossip.config import GossipConfig
+from omcore.gossip.gossip import Gossip
+from omcore.gossip.messages import Kind, Message, Record, Status, pack
+from omcore.gossip.outputs import Send
+from omcore.gossip.suspicion import least_s
+from omcore.simulator.ages import Ages, measure
+from omcore.simulator.clusters import boards, gossips, members
+from omcore.simulator.gossip import Plan, simulate
+from omcore.simulator.net import SAMPLE, SimNet
 from tests.sim.gossip_trials import crash, first_probes, members_of, spread
 from tools.rows import Job, Row, main, most, near
 

@@ -114,7 +114,7 @@ def _unpack_reference(name: str, room: Path) -> tuple[str, ...]:
     if (command := unpack("HEAD" if name == UNCOMPARED else name, room)) is None:
         raise SystemExit("the reference is taken from the history of git, which is not here")
     if name == UNCOMPARED:
-        (check,) = room.glob("lib/*/site-packages/omcore/pods/shim/proof/check.py")
+        (check,) = room.glob("lib/*/site-packages/omcore/capture/compare/check.py")
         with check.open("a") as file:
             file.write("del Original.look\nOriginal.look = lambda *_: None\nOriginal.seen = True\n")
     subprocess.run([PYTHON, "-m", "compileall", "-q", room], check=True)

@@ -35,7 +35,7 @@ SERVE = ("-c", "from omview.__main__ import main; main()")
 PROVISION = """
 import sys, time
 from pathlib import Path
-from omcore.cluster.keys.provision import provision
+from omcore.keys.provision import provision
 provision([Path(word) for word in sys.argv[1:]], time.time())
 """
 PORT = 4632

@@ -13,9 +13,9 @@ from pathlib import Path
 import click
 import msgspec
 
+from omcore.capture.compare import expected
 from omcore.config import ALLOWED, Config
-from omcore.moves.preflight.table import GROUPS, Fate, Row
-from omcore.pods.shim.proof import expected
+from omcore.preflight.table import GROUPS, Fate, Row
 from omview import commands
 from omview.cli.help import full_help
 from omview.cli.root import root

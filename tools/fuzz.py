@@ -16,11 +16,11 @@ from random import Random
 from typing import Any
 
 TARGETS = (
-    "omcore.cluster.protocol.codec",
-    "omcore.cluster.gossip",
-    "omcore.cluster.keys.passes",
-    "omcore.cluster.keys.tokens",
-    "omcore.moves.state_machine.journal",
+    "omcore.protocol.codec",
+    "omcore.gossip",
+    "omcore.keys.passes",
+    "omcore.keys.tokens",
+    "omcore.handoff.journal",
 )
 
 
@@ -41,13 +41,13 @@ def fuzz(seconds: int) -> None:
     import atheris
 
     with atheris.instrument_imports(include=list(TARGETS)):
-        from omcore.cluster.gossip.config import GossipConfig
-        from omcore.cluster.gossip.gossip import Gossip
-        from omcore.cluster.keys import passes, tokens
-        from omcore.cluster.protocol.messages import PEER
-        from omcore.cluster.protocol.requests import CONTROL
         from omcore.errors import OmError, RemoteProtocolError
-        from omcore.moves.state_machine.journal import decode_file
+        from omcore.gossip.config import GossipConfig
+        from omcore.gossip.gossip import Gossip
+        from omcore.handoff.journal import decode_file
+        from omcore.keys import passes, tokens
+        from omcore.protocol.messages import PEER
+        from omcore.protocol.requests import CONTROL
         from omcore.types import LoadSample
 
     machine = Gossip(1, GossipConfig(), Random(1))

@@ -1,1 +1,1 @@
-"""Turns a running process into a job, and leaves a deputy in its place."""
+"""Saves a process tree that has a living parent, and leaves a deputy in its place.  Parts use this too."""

@@ -11,8 +11,8 @@ from collections.abc import Iterable
 from omcore.adoption.part_rules import shares_input
 from omcore.adoption.rules import manager_of
 from omcore.config import Config
-from omcore.moves.preflight.obstacles import first_obstacle
-from omcore.moves.preflight.surroundings import Surroundings
+from omcore.preflight.obstacles import first_obstacle
+from omcore.preflight.surroundings import Surroundings
 from omcore.types import Check
 
 MOST_BYTES_A_SECOND = 4 << 20
@@ -45,7 +45,7 @@ def why_stays(surroundings: Surroundings, checks: Iterable[Check], cpu_s: float)
 def why_worker_stays(transfers: int, size: int, cpu_s: float, unrest: float, locks: bool = True) -> str:
     """Return why a worker must stay, comparing its reads and writes (count, bytes) with its CPU time; "" if it may go.
 
-    `unrest`: the activity of its semaphores, as measured by `moves/preflight/workers.py`.  `locks`: it has any.
+    `unrest`: the activity of its semaphores, as measured by `preflight/workers.py`.  `locks`: it has any.
     """
     pieces = size // PIECE_BYTES
     tasks_s = (CALLS_FOR_EACH_TRANSFER if locks else 1) * max(0, transfers - pieces) * CALL_S

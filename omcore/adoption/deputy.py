@@ -17,9 +17,9 @@ import time
 
 from omcore.adoption import deputy_frames as wire
 from omcore.adoption.deputy_output import CHUNK, Screen, Sink
-from omcore.cluster.protocol import frames
-from omcore.cluster.protocol.input_window import InputWindow
 from omcore.common.exit_status import end_like
+from omcore.protocol import frames
+from omcore.protocol.input_window import InputWindow
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

@@ -1,4 +1,4 @@
-"""The protocol between an engine and a deputy: frames of `cluster/protocol/frames.py` on a unix stream socket.
+"""The protocol between an engine and a deputy: frames of `protocol/frames.py` on a unix stream socket.
 
 The deputy greets with `HELLO`; the engine answers `ATTACHED` once it knows the job, and then frames flow both
 ways.  Offsets are absolute from the job's start, as everywhere.  Imported by the deputy as well: only `struct` may be

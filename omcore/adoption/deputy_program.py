@@ -16,7 +16,7 @@ import msgspec
 from omcore.adoption.steps import runs
 from omcore.common.stored import replace_file
 from omcore.errors import PodError
-from omcore.host.users.run_as import UserRunner
+from omcore.users.run_as import UserRunner
 
 DEPUTY = Path(__file__).with_name("deputystart.py")
 _FILES = (
@@ -24,8 +24,8 @@ _FILES = (
     "adoption/deputy_frames.py",
     "adoption/deputy_output.py",
     "host/linux/raw_terminal.py",
-    "cluster/protocol/frames.py",
-    "cluster/protocol/input_window.py",
+    "protocol/frames.py",
+    "protocol/input_window.py",
     "common/exit_status.py",
     "adoption/deputy.py",  # after what it imports: a running deputy may restart during an update
 )

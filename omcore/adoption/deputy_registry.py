@@ -17,18 +17,18 @@ from pathlib import Path
 import msgspec
 
 from omcore.adoption.deputy_program import DEPUTY
-from omcore.cluster.protocol.codec import from_json, to_json
 from omcore.common.file_server import bounded, deferred
 from omcore.common.stored import replace_file
 from omcore.errors import PodError, RemoteProtocolError
+from omcore.handoff.records import FIRST
 from omcore.host.linux import freezer, procfs, systemd
 from omcore.host.linux.proc import read_bytes, stat
 from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.registry import Jobs
 from omcore.jobs.store import valid_job_id
-from omcore.moves.preflight.preflight import DEPUTY as PART_DEPUTY
-from omcore.moves.state_machine.records import FIRST
 from omcore.pods.control.pod import Pod
+from omcore.preflight.preflight import DEPUTY as PART_DEPUTY
+from omcore.protocol.codec import from_json, to_json
 from omcore.types import JobId, replace
 
 log = logging.getLogger(__name__)

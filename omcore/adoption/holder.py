@@ -13,15 +13,15 @@ import time
 
 from omcore.adoption import pod_image, shared_ports
 from omcore.adoption.yama import permission
+from omcore.capture.failures import Refused
+from omcore.capture.kind import Changed
+from omcore.capture.tracing import stops
 from omcore.host.linux import procfs, syscalls
 from omcore.host.linux.ptrace import SeizeError
-from omcore.pods.protocol import ReplaceProgramCall, SaveProgramCall
-from omcore.pods.shim.carried import stops
-from omcore.pods.shim.carried.kind import Changed
-from omcore.pods.shim.exec import CRIU_ENVIRONMENT
-from omcore.pods.shim.failures import Refused
-from omcore.pods.shim.leaving.held_tree import HeldTree, serve
-from omcore.pods.shim.leaving.scripted_criu import ScriptedCriu
+from omcore.shim.exec import CRIU_ENVIRONMENT
+from omcore.shim.leaving.held_tree import HeldTree, serve
+from omcore.shim.leaving.scripted_criu import ScriptedCriu
+from omcore.shim.protocol import ReplaceProgramCall, SaveProgramCall
 
 
 class Holder:

@@ -6,13 +6,14 @@ import os
 from pathlib import Path
 
 from omcore.adoption import pod_image
+from omcore.capture import clocks
+from omcore.capture.state import CarriedState, criu_words
+from omcore.capture.tracing import interrupted_calls, stops
+from omcore.capture.transaction import Transaction
 from omcore.host.criu import COMMON, Criu
 from omcore.host.linux import procfs
-from omcore.moves.preflight.surroundings import End, Surroundings
-from omcore.pods.protocol import AdoptedTree
-from omcore.pods.shim.carried import clocks, interrupted_calls, stops
-from omcore.pods.shim.carried.state import CarriedState, criu_words
-from omcore.pods.shim.transaction import Transaction
+from omcore.preflight.surroundings import End, Surroundings
+from omcore.shim.protocol import AdoptedTree
 
 _STOPPED = "--leave-stopped"
 

@@ -14,9 +14,9 @@ from collections.abc import Iterator
 
 from omcore.common.text import clean
 from omcore.host.linux import procfs
-from omcore.moves.preflight.connections import neighbours
-from omcore.moves.preflight.file_positions import Position, is_shared, positions
-from omcore.moves.preflight.surroundings import Surroundings
+from omcore.preflight.connections import neighbours
+from omcore.preflight.file_positions import Position, is_shared, positions
+from omcore.preflight.surroundings import Surroundings
 from omcore.types import Check
 
 _SHELL = re.compile(r"(a|da|ba|z|m?k|t?c|fi)?sh[\d.]*|busybox")

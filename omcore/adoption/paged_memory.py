@@ -1,4 +1,4 @@
-"""Checks if a process may leave a job with which it shares memory: see `pods/shim/forwarding/memory`.  Blocking."""
+"""Checks if a process may leave a job with which it shares memory: see `forwarding/memory`.  Blocking."""
 
 from __future__ import annotations
 
@@ -6,11 +6,11 @@ import contextlib
 from collections.abc import Iterator
 
 from omcore.common.text import clean
+from omcore.forwarding.memory import regions
 from omcore.host.linux import procfs
-from omcore.moves.preflight import workers
-from omcore.moves.preflight.shared_memory import Shared
-from omcore.moves.preflight.surroundings import Surroundings
-from omcore.pods.shim.forwarding.memory import regions
+from omcore.preflight import workers
+from omcore.preflight.shared_memory import Shared
+from omcore.preflight.surroundings import Surroundings
 from omcore.types import SHARE_MEMORY, Check
 
 _WHOLE = "Move all of the job."

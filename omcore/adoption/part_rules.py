@@ -9,12 +9,12 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from omcore.common.text import clean
+from omcore.forwarding.holdings import is_forwarded
 from omcore.host.linux.ptrace import MACHINES
-from omcore.moves.preflight.job_facts import Findings
-from omcore.moves.preflight.preflight import DEPUTY
-from omcore.moves.preflight.surroundings import Surroundings
-from omcore.moves.preflight.workers import SHARE_OR_STAY
-from omcore.pods.shim.forwarding.holdings import is_forwarded
+from omcore.preflight.job_facts import Findings
+from omcore.preflight.preflight import DEPUTY
+from omcore.preflight.surroundings import Surroundings
+from omcore.preflight.workers import SHARE_OR_STAY
 from omcore.types import Check
 
 STOPPED = "stopped"

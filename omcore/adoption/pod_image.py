@@ -1,6 +1,6 @@
 """Converts CRIU's image of an adopted process into one that a pod can restore.
 
-Such an image needs the changes of `pods/shim/outsider.py`, and may have privileges that no user's job can have.
+Such an image needs the changes of `capture/outsider.py`, and may have privileges that no user's job can have.
 Blocking, and for the standard library only.
 """
 
@@ -9,13 +9,13 @@ from __future__ import annotations
 import os
 from random import Random
 
+from omcore.capture import clocks, criu_images, outsider, processes
+from omcore.capture.kinds.descriptors import terminal_files
+from omcore.capture.kinds.process import settings
+from omcore.capture.state import CarriedState
 from omcore.host.linux import procfs
 from omcore.host.linux.process_numbers import LOWEST, choose_first, limit
-from omcore.pods.protocol import AdoptedTree
-from omcore.pods.shim import criu_images, outsider, processes
-from omcore.pods.shim.carried import clocks, settings
-from omcore.pods.shim.carried.descriptors import terminal_files
-from omcore.pods.shim.carried.state import CarriedState
+from omcore.shim.protocol import AdoptedTree
 
 _FIFO_DATA = "fifo-data.img"
 _HEADER = 8  # two magic numbers

@@ -10,11 +10,11 @@ from __future__ import annotations
 
 import os
 
-from omcore.cluster.protocol.frames import pack, unpack
+from omcore.capture.kinds.memory.exits import Exits
 from omcore.host.linux import procfs
 from omcore.host.linux.ptrace import MACHINES, SeizeError
 from omcore.host.linux.seizure import Seizure, open_as
-from omcore.pods.shim.carried.memory.exits import Exits
+from omcore.protocol.frames import pack, unpack
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

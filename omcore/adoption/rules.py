@@ -15,8 +15,8 @@ import msgspec
 from omcore.common.text import clean
 from omcore.host.linux.kernel.yama import ANCESTOR, SETTING
 from omcore.host.linux.ptrace import MACHINES
-from omcore.moves.preflight.job_facts import Findings
-from omcore.moves.preflight.surroundings import Surroundings
+from omcore.preflight.job_facts import Findings
+from omcore.preflight.surroundings import Surroundings
 from omcore.types import Check
 from omcore.types.moves import AS_USERS_JOB
 

@@ -15,25 +15,25 @@ import msgspec
 from omcore.adoption import image, own_positions, paged_memory, shared_ports, trapping
 from omcore.adoption.part_rules import may_leave, needs_forwarding
 from omcore.adoption.rules import replaceable
+from omcore.capture import failures
+from omcore.capture.criu_images import log_of
+from omcore.capture.tracing import interrupted_calls
 from omcore.errors import BUG, CheckpointFailed
 from omcore.host.criu import Criu, explain, last_errors
 from omcore.host.linux import freezer
-from omcore.host.users.run_as import DUMP_S
-from omcore.moves.preflight import live_tmp, relayed_sockets, workers
-from omcore.moves.preflight.connections import neighbours, stdin_at_eof
-from omcore.moves.preflight.descriptors import READS_KEYS
-from omcore.moves.preflight.findings import examine
-from omcore.moves.preflight.job_facts import Findings
-from omcore.moves.preflight.needs import needs_of
-from omcore.moves.preflight.shared_objects import WITH_STATE, add_shared_objects
-from omcore.moves.preflight.steps import Look, Seen, judged
-from omcore.moves.preflight.surroundings import End, Surroundings
-from omcore.moves.preflight.survey import look_at
-from omcore.pods.shim import failures
-from omcore.pods.shim.carried import interrupted_calls
-from omcore.pods.shim.criu_images import log_of
-from omcore.pods.shim.exec import CRIU_ENVIRONMENT
+from omcore.preflight import live_tmp, relayed_sockets, workers
+from omcore.preflight.connections import neighbours, stdin_at_eof
+from omcore.preflight.descriptors import READS_KEYS
+from omcore.preflight.findings import examine
+from omcore.preflight.job_facts import Findings
+from omcore.preflight.needs import needs_of
+from omcore.preflight.shared_objects import WITH_STATE, add_shared_objects
+from omcore.preflight.steps import Look, Seen, judged
+from omcore.preflight.surroundings import End, Surroundings
+from omcore.preflight.survey import look_at
+from omcore.shim.exec import CRIU_ENVIRONMENT
 from omcore.types import Check, Movable, replace
+from omcore.users.run_as import DUMP_S
 
 
 class Inspection(msgspec.Struct, frozen=True):

@@ -6,14 +6,14 @@ import contextlib
 import os
 
 from omcore.common.text import clean
+from omcore.forwarding import kept_files
 from omcore.host.linux import procfs
-from omcore.moves.preflight.file_positions import positions
-from omcore.moves.preflight.job_facts import Findings
-from omcore.moves.preflight.obstacles import UNTRAPPED
-from omcore.moves.preflight.surroundings import Surroundings
-from omcore.pods.shim.forwarding import kept_files
-from omcore.pods.shim.processor.debuggers import why_untraceable
-from omcore.pods.shim.trapped import call_filter
+from omcore.preflight.file_positions import positions
+from omcore.preflight.job_facts import Findings
+from omcore.preflight.obstacles import UNTRAPPED
+from omcore.preflight.surroundings import Surroundings
+from omcore.shim.processor.debuggers import why_untraceable
+from omcore.shim.trapped import call_filter
 from omcore.types import Check
 
 _UPDATE = "Update omview on all nodes, and start the job again."

@@ -6,8 +6,8 @@ from collections.abc import AsyncIterator
 from typing import TypeVar
 
 from omcore.client.waiting import watch
-from omcore.cluster.protocol import requests
 from omcore.errors import ProtocolError
+from omcore.protocol import requests
 from omcore.types import (
     KNOWS_STEERING,
     NO_CHOICE,

@@ -11,12 +11,12 @@ from pathlib import Path
 
 from omcore import __version__
 from omcore.client.socket import SocketClient, error_of
-from omcore.cluster.protocol import requests
-from omcore.cluster.protocol.codec import MAX_CONTROL_BYTES
 from omcore.common import paths
 from omcore.common.text import clean
-from omcore.engine.runtime.control_socket import frame, peer_uid, read_frame
 from omcore.errors import EngineUnreachable, NotTrusted, OmError, RemoteProtocolError
+from omcore.protocol import requests
+from omcore.protocol.codec import MAX_CONTROL_BYTES
+from omcore.runtime.control_socket import frame, peer_uid, read_frame
 from omcore.types import replace
 
 RESTART = "To replace it while its jobs keep running: omview serve --restart"

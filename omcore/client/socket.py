@@ -10,9 +10,9 @@ from typing import TYPE_CHECKING, Any, Self, TypeVar
 
 from omcore import errors, older_wording
 from omcore.client.api import Client
-from omcore.cluster.protocol import requests
-from omcore.engine.runtime.control_socket import frame, peer_pid, read_frame
 from omcore.errors import EngineUnreachable, OmError, ProtocolError, Refused, UsageError
+from omcore.protocol import requests
+from omcore.runtime.control_socket import frame, peer_pid, read_frame
 from omcore.types import ClusterView, JobId, RunSpec, replace
 from omcore.types.queue import LONGEST_COMMAND
 

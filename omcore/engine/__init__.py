@@ -2,5 +2,5 @@
 
 It runs inside the app, for one user, or for all users (`Node.kind`).  The last kind checks each request against the
 caller (`node/control_requests.py`), limits what each user takes (`runtime/user_shares.py`), filters what it shows by
-`caller.sight`, and touches programs and files only with their owner's rights (`omcore.host.users`).
+`caller.sight`, and touches programs and files only with their owner's rights (`omcore.users`).
 """

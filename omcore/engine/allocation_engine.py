@@ -14,6 +14,7 @@ import tempfile
 from collections.abc import AsyncIterator
 from pathlib import Path
 
+from omcore.capture.nfs.network_mounts import NetworkMounts
 from omcore.common import paths
 from omcore.config import Config, load_config
 from omcore.engine.launch import engine_inside
@@ -22,7 +23,6 @@ from omcore.host.criu import find_criu
 from omcore.host.get_criu import MINIMUM
 from omcore.host.linux import procfs, syscalls
 from omcore.pods.control.pod import Pod
-from omcore.pods.shim.caches.network_mounts import NetworkMounts
 
 _PREFIX = "omview-batch-"
 _ON_DISK = Path("/var/tmp")

@@ -14,8 +14,8 @@ from omcore.client import connect
 from omcore.common import paths
 from omcore.config import load_config
 from omcore.engine import launch
-from omcore.engine.runtime.control_socket import peer_pid, peer_uid
 from omcore.errors import EngineUnreachable, OmError, ProtocolError, Refused
+from omcore.runtime.control_socket import peer_pid, peer_uid
 from omcore.setup.local.systemd import Service
 from omcore.setup.local.systemd_unit import NAME
 

@@ -13,11 +13,11 @@ from pathlib import Path
 
 import msgspec
 
-from omcore.cluster.protocol.frames import IMAGES_FD, JOB_FDS, PAGES_FD, STATUS_FD, TTY_FD
 from omcore.common.paths import find_paths
 from omcore.common.text import clean
 from omcore.errors import IN_A_MOMENT, OTHER_FILES
 from omcore.host.get_criu import MINIMUM, dotted, prefix_command, version
+from omcore.protocol.frames import IMAGES_FD, JOB_FDS, PAGES_FD, STATUS_FD, TTY_FD
 
 SAME_VERSION = "Install the same version on both nodes."
 SAME_FILES = "Have the same files on both nodes: same system, shared home."

@@ -29,8 +29,9 @@ import msgspec
 from omcore.common import remedies
 from omcore.config import address_range
 from omcore.errors import PodError, Refused
-from omcore.host.linux import arp, procfs
-from omcore.pods.shim.network import LINK
+from omcore.host.linux import procfs
+from omcore.host.linux.net import arp
+from omcore.host.linux.net.network import LINK
 
 GATEWAY = "169.254.1.1"
 """The node's address as seen from every pod.  It is link-local, so it conflicts with no other address."""

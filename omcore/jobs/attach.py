@@ -7,15 +7,15 @@ import signal
 from collections.abc import Awaitable, Callable
 from typing import Any, Protocol
 
-from omcore.cluster.protocol import messages, requests
-from omcore.cluster.protocol.codec import CHUNK, UPDATE
-from omcore.engine.runtime.handlers import Caller, Handlers
 from omcore.errors import RemoteProtocolError, UsageError
 from omcore.host.linux import systemd
 from omcore.jobs.checkpoint_options import start_notice
 from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.ownership import check_owner
 from omcore.jobs.registry import Jobs
+from omcore.protocol import messages, requests
+from omcore.protocol.codec import CHUNK, UPDATE
+from omcore.runtime.handlers import Caller, Handlers
 from omcore.types import Actor, JobId, RunSpec
 
 LOG_S = 3.0

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from omcore.common.text import clean
 from omcore.errors import NEEDS_CRIU, Refused, UsageError
+from omcore.files.volumes import is_shared
 from omcore.jobs.context import JobContext
 from omcore.jobs.network_options import NetworkOptions
-from omcore.moves.files.volumes import is_shared
 from omcore.types import CheckpointPolicy
 from omcore.types.checkpoints import MOST_KEPT
 

@@ -13,11 +13,12 @@ from pathlib import Path
 from typing import Protocol
 
 from omcore.common.paths import claim_images, is_taken, make_images
-from omcore.engine.runtime.context import Context
 from omcore.errors import OmError
+from omcore.handoff.messages import Message, Prepare
+from omcore.handoff.outputs import ClaimFailed
+from omcore.handoff.records import Epoch, Journal, Record
 from omcore.host.criu import Criu
 from omcore.host.sensors.host import HostSensor
-from omcore.host.users.permissions import Permissions
 from omcore.jobs.addresses import Addresses
 from omcore.jobs.criu_logs import CriuLogs
 from omcore.jobs.freeze_slots import FreezeSlots
@@ -27,17 +28,16 @@ from omcore.jobs.known_settings import KnownSettings
 from omcore.jobs.network_options import MoveTerms
 from omcore.jobs.store import HomeStore, PodFiles, RecordStore, incarnation, volatile_directory
 from omcore.jobs.usage import UsageMeter
-from omcore.moves.preflight.compatibility import this_machine
-from omcore.moves.state_machine.messages import Message, Prepare
-from omcore.moves.state_machine.outputs import ClaimFailed
-from omcore.moves.state_machine.records import Epoch, Journal, Record
-from omcore.moves.transfer.dial_direction import Ways
-from omcore.moves.transfer.transfers import Transfers
-from omcore.moves.transfer.workers import ForkServer
 from omcore.pods.control.pod import Scratch
 from omcore.pods.control.spawn import PodForkServer
 from omcore.pods.home_network.relays import Relays
+from omcore.preflight.compatibility import this_machine
+from omcore.runtime.context import Context
+from omcore.transfer.dial_direction import Ways
+from omcore.transfer.transfers import Transfers
+from omcore.transfer.workers import ForkServer
 from omcore.types import Account, HomeDoor, JobId, Machine, NodeId
+from omcore.users.permissions import Permissions
 
 
 class JobEvents(Protocol):

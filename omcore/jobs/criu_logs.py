@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import time
 
-from omcore.cluster.protocol.messages import CriuLog
 from omcore.errors import CheckpointFailed
+from omcore.protocol.messages import CriuLog
 from omcore.types import JobId, NodeId
 
 MOST_JOBS = 32

@@ -10,10 +10,10 @@ import contextlib
 import logging
 from signal import SIGCONT, SIGTERM
 
+from omcore.handoff.records import CopyState
 from omcore.jobs.registry import Jobs
 from omcore.jobs.runner.local_copy import LocalCopy
 from omcore.jobs.waiting import until
-from omcore.moves.state_machine.records import CopyState
 from omcore.types import JobId
 
 log = logging.getLogger(__name__)

@@ -13,10 +13,10 @@ import time
 from pathlib import Path
 from typing import NamedTuple
 
-from omcore.cluster.keys.private_files import sync_path
 from omcore.common.file_server import bounded
 from omcore.common.stored import replace_file
-from omcore.moves.state_machine.records import Epoch
+from omcore.handoff.records import Epoch
+from omcore.keys.private_files import sync_path
 from omcore.types import JobId
 
 KEPT = 16

@@ -4,15 +4,15 @@ from __future__ import annotations
 
 import resource
 
-from omcore.engine.runtime.context import Context
-from omcore.engine.runtime.user_shares import room_for
 from omcore.errors import IN_A_MOMENT, NEEDS_CRIU, TRANSIENT, Refused
-from omcore.host.users.rules import ROOT
+from omcore.handoff.messages import Prepare
 from omcore.jobs.registry import Jobs
 from omcore.language.node_settings import how_to_open
-from omcore.moves.preflight.room import to_arrive
-from omcore.moves.state_machine.messages import Prepare
+from omcore.preflight.room import to_arrive
+from omcore.runtime.context import Context
+from omcore.runtime.user_shares import room_for
 from omcore.types import JobId
+from omcore.users.rules import ROOT
 
 MOVES_IN = 6
 """The maximum number of one user's guests that may be moving to a node at once.

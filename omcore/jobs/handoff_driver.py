@@ -7,9 +7,9 @@ import random
 from collections import deque
 from collections.abc import Callable
 
-from omcore.moves.state_machine.inputs import Input
-from omcore.moves.state_machine.machine import Machine
-from omcore.moves.state_machine.outputs import Output
+from omcore.handoff.inputs import Input
+from omcore.handoff.machine import Machine
+from omcore.handoff.outputs import Output
 
 RETRY_S = 0.5
 """Pause before an output that could not be carried out is tried again."""

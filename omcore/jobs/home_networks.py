@@ -8,9 +8,7 @@ import logging
 from collections import defaultdict
 from collections.abc import Sequence
 
-from omcore.cluster.protocol.messages import AskNetwork, Network
 from omcore.config import move_ports
-from omcore.engine.runtime.handlers import Handlers
 from omcore.errors import OmError, Refused, UsageError
 from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.ownership import account_for
@@ -18,6 +16,8 @@ from omcore.jobs.registry import Jobs
 from omcore.language.ports import changed_ports
 from omcore.pods.home_network import names, orders
 from omcore.pods.home_network.requirements import OLDEST, find_passt, small_buffers
+from omcore.protocol.messages import AskNetwork, Network
+from omcore.runtime.handlers import Handlers
 from omcore.types import Actor, JobId, JobPort, NodeId, replace
 
 log = logging.getLogger(__name__)

@@ -7,7 +7,7 @@ from typing import Annotated, get_args
 import msgspec
 
 from omcore.common.text import clean
-from omcore.engine.runtime.peer_text import plain_name
+from omcore.runtime.peer_text import plain_name
 from omcore.types import CheckpointPolicy, Files, Resources, replace
 from omcore.types.input_mark import InputMark
 

@@ -9,11 +9,11 @@ import time
 from collections import Counter
 from collections.abc import Container, Sequence
 
-from omcore.cluster.protocol.messages import Wished
 from omcore.errors import PodError, Refused, UsageError
 from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.registry import Jobs
 from omcore.language.job_settings import changed, may_go, numbers
+from omcore.protocol.messages import Wished
 from omcore.types import JobId, JobWishes, NodeId, replace
 
 HOUR_S = 3600.0

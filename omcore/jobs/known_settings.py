@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import msgspec
 
-from omcore.cluster.protocol.messages import Wished
 from omcore.errors import RemoteProtocolError
 from omcore.language.job_settings import HINTS, PRIORITY_MOST
+from omcore.protocol.messages import Wished
 from omcore.types import JobId
 
 MOST_NODES = 20_000

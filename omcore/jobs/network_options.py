@@ -7,13 +7,13 @@ from typing import Annotated
 
 import msgspec
 
-from omcore.cluster.protocol.codec import unpack
+from omcore.capture.temp_files.files import PLACES
 from omcore.config import COMPRESS
 from omcore.errors import UsageError
 from omcore.jobs.info import About, checked_about
 from omcore.language.ports import checked_home_ports, parse_ports
 from omcore.pods.control.pod import Scratch
-from omcore.pods.shim.scratch.files import PLACES
+from omcore.protocol.codec import unpack
 from omcore.types import PACE, JobPort, Pace, RunSpec, replace
 
 NET_FORMS = "host, home, none, own or own=ADDRESS"

@@ -4,18 +4,18 @@ from __future__ import annotations
 
 from ipaddress import IPv4Address
 
-from omcore.cluster.protocol.codec import pack, unpack
 from omcore.common.stored import replace_file
 from omcore.common.text import clean
 from omcore.config import address_range
 from omcore.errors import Refused, RemoteProtocolError
-from omcore.host.users.rules import ROOT, owns
 from omcore.jobs.context import JobContext
 from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.network_options import NetworkOptions
 from omcore.jobs.registry import Jobs
 from omcore.jobs.store import Meta, valid_job_id
+from omcore.protocol.codec import pack, unpack
 from omcore.types import Account, Actor, Files, JobId, NodeId, RunSpec, replace
+from omcore.users.rules import ROOT, owns
 
 CGROUPS = "cgroups"
 NO_LAZY = (

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from functools import lru_cache
 
-from omcore.engine.runtime.context import Context
 from omcore.errors import Refused, UsageError
 from omcore.host.processor import cpuid, environment, rules
 from omcore.host.processor.history import MODES, history_of
 from omcore.host.processor.kind import kind_of
+from omcore.runtime.context import Context
 from omcore.types import NodeId, RunSpec, replace
 
 

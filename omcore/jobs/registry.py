@@ -10,24 +10,24 @@ from pathlib import Path
 from random import Random
 from typing import Protocol
 
-from omcore.cluster.protocol.codec import MAX_PEER_BYTES, pack
 from omcore.common.file_server import bounded
-from omcore.engine.runtime.context import Context
 from omcore.errors import OmError, UsageError
+from omcore.handoff.records import AS_DEST, CopyState, first_journal
 from omcore.host.criu import Criu
 from omcore.host.linux import procfs
 from omcore.host.linux.process_numbers import choose_first, limit, share
 from omcore.host.sensors.host import HostSensor
-from omcore.host.users.permissions import Permissions
 from omcore.jobs.context import JobContext, JobEvents
 from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.home.unreadable import unreadable_jobs
 from omcore.jobs.names import name_of
 from omcore.jobs.runner.local_copy import LocalCopy
 from omcore.jobs.store import Meta
-from omcore.moves.state_machine.records import AS_DEST, CopyState, first_journal
 from omcore.pods.control.pod import Pod
+from omcore.protocol.codec import MAX_PEER_BYTES, pack
+from omcore.runtime.context import Context
 from omcore.types import JobId, JobView, NodeId, replace
+from omcore.users.permissions import Permissions
 
 MAX_VIEWS_BYTES = MAX_PEER_BYTES * 3 // 4
 

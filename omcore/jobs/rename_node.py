@@ -5,10 +5,10 @@ This works only for jobs that run at home, because the records on other nodes ca
 
 from __future__ import annotations
 
-from omcore.cluster.protocol.codec import pack, unpack
 from omcore.common.paths import Paths
+from omcore.handoff.records import Journal, Record
 from omcore.jobs.store import JOURNAL, HomeStore, JournalFile, RecordStore, volatile_directory
-from omcore.moves.state_machine.records import Journal, Record
+from omcore.protocol.codec import pack, unpack
 from omcore.types import NodeId
 
 

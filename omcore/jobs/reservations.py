@@ -8,10 +8,10 @@ from __future__ import annotations
 import asyncio
 import math
 
-from omcore.cluster.protocol.messages import Reserve, Reserved, RoomFree, Unreserve
 from omcore.common.text import USER_LIMIT, clean
-from omcore.engine.runtime.handlers import Handlers
+from omcore.decisions.admission import Admission, Claim, Grant, Usage, Want, capacity_of
 from omcore.errors import Refused, RemoteProtocolError
+from omcore.handoff.messages import Prepare
 from omcore.host.sensors.gpus import cuda_devices
 from omcore.host.sensors.reserved_memory import UnreservedMemory
 from omcore.jobs.guests import refuse_guest, reserve
@@ -19,8 +19,8 @@ from omcore.jobs.network_options import MoveTerms
 from omcore.jobs.ownership import account_for
 from omcore.jobs.registry import Jobs
 from omcore.jobs.store import valid_job_id
-from omcore.moves.state_machine.messages import Prepare
-from omcore.scheduling.decisions.admission import Admission, Claim, Grant, Usage, Want, capacity_of
+from omcore.protocol.messages import Reserve, Reserved, RoomFree, Unreserve
+from omcore.runtime.handlers import Handlers
 from omcore.types import Account, Actor, JobId, NodeId, Resources, RunSpec, replace
 
 GRANT_S, CALL_S, MEASURE_S = 30.0, 4.0, 0.5

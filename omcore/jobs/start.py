@@ -10,11 +10,8 @@ import time
 from collections.abc import AsyncIterator, Callable, Iterator
 from typing import NamedTuple
 
-from omcore.cluster.keys.private_files import sync_path
-from omcore.cluster.protocol.codec import MAX_PEER_BYTES, pack, unpack
-from omcore.cluster.protocol.messages import Launch, Launched, Reserve, Reserved, Unreserve
+from omcore.capture.nfs.network_mounts import refresh
 from omcore.common.text import clean
-from omcore.engine.runtime.handlers import Handlers
 from omcore.errors import (
     MAY_HAVE_STARTED,
     NotTrusted,
@@ -25,8 +22,8 @@ from omcore.errors import (
     RemoteProtocolError,
     UsageError,
 )
+from omcore.files import scratch
 from omcore.host.linux.user_name import user_name
-from omcore.host.users.confinement import FREE, Confinement, within
 from omcore.jobs.addresses import candidates
 from omcore.jobs.checkpoint_options import check_checkpoints
 from omcore.jobs.guests import refuse_guest, refuse_job
@@ -43,9 +40,11 @@ from omcore.jobs.reservations import Reservations
 from omcore.jobs.runner.local_copy import LocalCopy
 from omcore.jobs.store import Meta, PodFiles, new_job_id, valid_job_id
 from omcore.jobs.waiting import until
+from omcore.keys.private_files import sync_path
 from omcore.language.task_lines import as_typed
-from omcore.moves.files import scratch
-from omcore.pods.shim.caches.network_mounts import refresh
+from omcore.protocol.codec import MAX_PEER_BYTES, pack, unpack
+from omcore.protocol.messages import Launch, Launched, Reserve, Reserved, Unreserve
+from omcore.runtime.handlers import Handlers
 from omcore.types import (
     KNOWS_QUEUE,
     Account,
@@ -58,6 +57,7 @@ from omcore.types import (
     replace,
 )
 from omcore.types.input_mark import InputMark
+from omcore.users.confinement import FREE, Confinement, within
 
 LAUNCH_S, RESERVE_S, REPORT_S = 20.0, 5.0, 3.0
 LIFE_COST = 10.0

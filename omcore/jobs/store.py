@@ -18,22 +18,22 @@ from typing import TypeVar
 
 import msgspec
 
-from omcore.cluster.keys.private_files import sync_path
-from omcore.cluster.protocol.codec import pack, unpack
+from omcore.capture.criu_images import RELAY
 from omcore.common import stored
 from omcore.common.file_server import bounded, deferred
 from omcore.common.paths import Paths, is_tmpfs
 from omcore.common.stored import replace_file
 from omcore.common.writing import write_all
 from omcore.errors import RemoteProtocolError
+from omcore.files.placement import Places
+from omcore.handoff.journal import FILE_BYTES, Slots, decode_file, encode_slot
+from omcore.handoff.records import NEVER, Epoch, Journal, Record
 from omcore.jobs.held_file import HeldFile
 from omcore.jobs.info import About
 from omcore.jobs.network_options import NetworkOptions
-from omcore.moves.files.placement import Places
-from omcore.moves.state_machine.journal import FILE_BYTES, Slots, decode_file, encode_slot
-from omcore.moves.state_machine.records import NEVER, Epoch, Journal, Record
+from omcore.keys.private_files import sync_path
 from omcore.pods.control.spawn import is_alive
-from omcore.pods.shim.criu_images import RELAY
+from omcore.protocol.codec import pack, unpack
 from omcore.types import Account, CheckpointPolicy, Files, HomeDoor, JobId, JobWishes, Resources
 from omcore.types.input_mark import InputMark
 

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from omcore.cluster.protocol.messages import Figures
 from omcore.host.sensors.host import HostSensor
 from omcore.host.sensors.job_usage import JobMeter
 from omcore.jobs.known_settings import KnownSettings
+from omcore.protocol.messages import Figures
 from omcore.types import JobId, Movable, replace
 from omcore.types.jobs import Staying
 

@@ -6,7 +6,7 @@ import asyncio
 import contextlib
 from collections.abc import Callable
 
-from omcore.engine.runtime.context import Context
+from omcore.runtime.context import Context
 
 LOOK_S = 0.05
 

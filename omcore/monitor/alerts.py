@@ -12,18 +12,17 @@ import time
 from collections import deque
 from collections.abc import AsyncIterator, Callable, Container, Iterable, Sequence
 
-from omcore.cluster.protocol import requests
 from omcore.config import Config
-from omcore.engine.runtime.context import Context
-from omcore.engine.runtime.handlers import Caller, Handlers
 from omcore.errors import ConfigError, OmError, UsageError
-from omcore.host.users.visibility import Sight, alerts_seen, seen
 from omcore.jobs.registry import Jobs
 from omcore.language.alert_rules import About, AlertSubject, Rule, Watch, parse_rule, past_alerts
 from omcore.language.fields import Seen, root_of
 from omcore.monitor.history import Figures, HistoryFile
 from omcore.monitor.overview import Overview
 from omcore.moves.driver.migrate import Migrator
+from omcore.protocol import requests
+from omcore.runtime.context import Context
+from omcore.runtime.handlers import Caller, Handlers
 from omcore.types import (
     AlertView,
     JobId,
@@ -38,6 +37,7 @@ from omcore.types import (
     RuleView,
     replace,
 )
+from omcore.users.visibility import Sight, alerts_seen, seen
 
 LOOK_S: dict[About, float] = {"nodes": 2.0, "jobs": 5.0, "processes": 5.0}
 MOVES_HOUR = 20

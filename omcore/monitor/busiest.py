@@ -7,18 +7,18 @@ import contextlib
 import time
 from collections.abc import Sequence
 
-from omcore.cluster.protocol import messages, requests
 from omcore.common.text import PROGRAM_LIMIT, USER_LIMIT, clean
-from omcore.engine.runtime.context import Context
-from omcore.engine.runtime.handlers import Caller, Handlers
 from omcore.errors import RemoteProtocolError
 from omcore.host.sensors.busiest import BusySensor
-from omcore.host.users.permissions import Permissions
-from omcore.host.users.visibility import Eye, programs_seen
 from omcore.jobs.registry import Jobs
 from omcore.monitor.history import KEEP_S, MOST_PROGRAMS, Figures, HistoryFile, Recorder
 from omcore.monitor.journal import Journal
+from omcore.protocol import messages, requests
+from omcore.runtime.context import Context
+from omcore.runtime.handlers import Caller, Handlers
 from omcore.types import NodeId, NodeThen, PastEvent, PastProgram, PastView, replace
+from omcore.users.permissions import Permissions
+from omcore.users.visibility import Eye, programs_seen
 
 ANSWER_S = 3.0
 MOST_NODES = 16

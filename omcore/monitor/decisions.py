@@ -5,13 +5,13 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Iterable
 
-from omcore.cluster.protocol import messages, requests
 from omcore.common.text import NODE_LIMIT, clean
-from omcore.engine.runtime.context import Context
-from omcore.engine.runtime.handlers import Caller, Handlers
 from omcore.monitor.diagnostics import ANSWER_S
 from omcore.monitor.events import is_about
 from omcore.monitor.journal import SAME_S, Journal
+from omcore.protocol import messages, requests
+from omcore.runtime.context import Context
+from omcore.runtime.handlers import Caller, Handlers
 from omcore.types import DecisionView, JobId, Thought, replace
 
 MOST = 1000

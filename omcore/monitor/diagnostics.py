@@ -6,15 +6,15 @@ import time
 from collections.abc import AsyncIterator
 
 from omcore.cluster.discovery.finder import Finder
-from omcore.cluster.gossip import formulas
-from omcore.cluster.keys.guard import Guard
-from omcore.cluster.protocol import messages, requests
 from omcore.cluster.transport.base import Transport
 from omcore.cluster.transport.listen_addresses import Listening
-from omcore.engine.runtime.context import Context
-from omcore.engine.runtime.handlers import Caller, Handlers
 from omcore.errors import OmError, RemoteProtocolError
+from omcore.gossip import formulas
+from omcore.keys.guard import Guard
 from omcore.moves.driver.reachability import Reachability
+from omcore.protocol import messages, requests
+from omcore.runtime.context import Context
+from omcore.runtime.handlers import Caller, Handlers
 from omcore.types import (
     BoardRow,
     BoardView,

@@ -14,10 +14,10 @@ from pathlib import Path
 
 import msgspec
 
-from omcore.cluster.protocol.codec import pack, unpack
 from omcore.errors import RemoteProtocolError
 from omcore.monitor.database import Database
 from omcore.monitor.history import KEEP_S, TOLD_EVENTS
+from omcore.protocol.codec import pack, unpack
 from omcore.types import DecisionView, EventView, MoveView, PastEvent
 
 FILE = "events.sqlite"

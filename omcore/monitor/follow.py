@@ -5,15 +5,15 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Callable, Sequence
 
-from omcore.cluster.protocol import requests
-from omcore.engine.runtime.context import Context
-from omcore.engine.runtime.handlers import Caller, Handlers
-from omcore.host.users.visibility import Sight, alerts_seen, gauges_seen
 from omcore.monitor.alerts import Alerting
 from omcore.monitor.journal import Journal
 from omcore.monitor.news import News
 from omcore.monitor.overview import Overview
+from omcore.protocol import requests
+from omcore.runtime.context import Context
+from omcore.runtime.handlers import Caller, Handlers
 from omcore.types import ClusterView, JobView, NodeView, ProposedMove, replace
+from omcore.users.visibility import Sight, alerts_seen, gauges_seen
 
 VIEW_S = 1.0
 STEP_S = 0.1

@@ -6,11 +6,11 @@ import asyncio
 from collections.abc import Callable, Mapping
 
 from omcore.common.text import PROGRAM_LIMIT, clean
-from omcore.engine.runtime.context import Context
 from omcore.errors import RemoteProtocolError
 from omcore.host.sensors import disks, gpus
 from omcore.host.sensors.busiest import BusySensor
 from omcore.monitor import busiest
+from omcore.runtime.context import Context
 from omcore.types import Gauges, JobId, NodeThen, replace
 
 WATCHED_S, IDLE_S = 4.0, 15.0  # between two readings

@@ -5,13 +5,13 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 
-from omcore.cluster.protocol import messages, requests
-from omcore.engine.runtime.context import Context
-from omcore.engine.runtime.handlers import Handlers
-from omcore.engine.runtime.user_shares import for_all
 from omcore.errors import RemoteProtocolError, UsageError
 from omcore.host.sensors.hardware import CoreSensor, DiskSensor, HardwareSensor
 from omcore.host.sensors.host import HostSensor
+from omcore.protocol import messages, requests
+from omcore.runtime.context import Context
+from omcore.runtime.handlers import Handlers
+from omcore.runtime.user_shares import for_all
 from omcore.types import HardwareView, LoadSample, NodeId, PastFigures, replace
 
 ANSWER_S = 3.0

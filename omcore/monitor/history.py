@@ -16,9 +16,9 @@ from pathlib import Path
 
 import msgspec
 
-from omcore.cluster.protocol.codec import pack, unpack
 from omcore.errors import RemoteProtocolError
 from omcore.monitor.database import Database
+from omcore.protocol.codec import pack, unpack
 from omcore.types import JobId, PastEvent, PastProgram, PastSeries, PastView, replace
 
 FILE = "history.sqlite"

@@ -6,11 +6,11 @@ import asyncio
 import time
 from collections.abc import Callable, Sequence
 
-from omcore.engine.runtime.cluster import MAX_EVENTS
-from omcore.engine.runtime.context import Context
-from omcore.engine.runtime.user_shares import for_all
 from omcore.monitor.events import OWN, EventFile, Kind, LogLine, Noted
 from omcore.monitor.history import HistoryFile, Recorder
+from omcore.runtime.cluster import MAX_EVENTS
+from omcore.runtime.context import Context
+from omcore.runtime.user_shares import for_all
 from omcore.types import DecisionView, EventView, MoveView, PastEvent, Step, replace
 
 MOVES_SHOWN = 50

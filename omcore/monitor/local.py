@@ -7,13 +7,13 @@ import contextlib
 from collections.abc import Callable, Mapping
 
 from omcore.adoption.deputy_registry import part_behind
-from omcore.cluster.protocol import requests
-from omcore.engine.runtime.handlers import Caller, Handlers
+from omcore.decisions.config import BalanceConfig
 from omcore.host.linux.proc import tree
 from omcore.jobs.registry import Jobs
 from omcore.monitor.follow import FIRST_S
 from omcore.monitor.overview import Overview
-from omcore.scheduling.decisions.config import BalanceConfig
+from omcore.protocol import requests
+from omcore.runtime.handlers import Caller, Handlers
 from omcore.types import ClusterView, JobId, replace
 from omcore.types.balance import Price
 

@@ -12,10 +12,10 @@ import os
 import re
 import socket
 
-from omcore.cluster.keys.tokens import split_address
-from omcore.engine.runtime.context import Context
-from omcore.engine.runtime.node_views import node_views
+from omcore.keys.tokens import split_address
 from omcore.monitor.news import News
+from omcore.runtime.context import Context
+from omcore.runtime.node_views import node_views
 
 log = logging.getLogger(__name__)
 

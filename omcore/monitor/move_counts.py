@@ -8,16 +8,16 @@ from collections.abc import Iterable
 
 import msgspec
 
-from omcore.cluster.protocol import messages, requests
 from omcore.common import stored
 from omcore.common.file_server import deferred
 from omcore.common.stored import replace_file
 from omcore.common.text import clean
-from omcore.engine.runtime.handlers import Caller, Handlers
-from omcore.host.users.visibility import Sight
 from omcore.jobs.registry import Jobs
 from omcore.moves.driver.migrate import Migrator
+from omcore.protocol import messages, requests
+from omcore.runtime.handlers import Caller, Handlers
 from omcore.types import KNOWS_NEWS, MoveView, Step, replace
+from omcore.users.visibility import Sight
 
 log = logging.getLogger(__name__)
 

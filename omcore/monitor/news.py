@@ -11,22 +11,22 @@ import time
 from collections.abc import Callable
 from itertools import accumulate
 
-from omcore.cluster.keys.passes import Role
-from omcore.cluster.protocol import messages
-from omcore.cluster.protocol.codec import MAX_PEER_BYTES, pack
 from omcore.common.text import NODE_LIMIT, USER_LIMIT, clean
-from omcore.engine.runtime.context import Context
-from omcore.engine.runtime.handlers import Handlers
-from omcore.engine.runtime.peer_text import plain_name
 from omcore.errors import OmError, RemoteProtocolError
-from omcore.host.users.permissions import Permissions
-from omcore.host.users.visibility import gauges_seen
+from omcore.keys.passes import Role
 from omcore.monitor import gauges
 from omcore.monitor.decisions import plain_decision
 from omcore.monitor.events import OWN, LogLine
 from omcore.monitor.history import KEEP_S
 from omcore.monitor.journal import Journal
+from omcore.protocol import messages
+from omcore.protocol.codec import MAX_PEER_BYTES, pack
+from omcore.runtime.context import Context
+from omcore.runtime.handlers import Handlers
+from omcore.runtime.peer_text import plain_name
 from omcore.types import KNOWS_NEWS, DecisionView, EventView, Gauges, JobId, MoveView, NodeId, Resources, Step, replace
+from omcore.users.permissions import Permissions
+from omcore.users.visibility import gauges_seen
 
 log = logging.getLogger(__name__)
 

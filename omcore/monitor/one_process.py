@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from omcore.cluster.protocol import messages, requests
-from omcore.engine.runtime.context import Context
-from omcore.engine.runtime.handlers import Caller, Handlers
-from omcore.engine.runtime.receipts import new_receipt
 from omcore.errors import UsageError
-from omcore.host.users.permissions import Permissions
+from omcore.protocol import messages, requests
+from omcore.runtime.context import Context
+from omcore.runtime.handlers import Caller, Handlers
+from omcore.runtime.receipts import new_receipt
 from omcore.types import KNOWS_NEWS, NodeId, ProcKey
+from omcore.users.permissions import Permissions
 
 ANSWER_S = 5.0
 

@@ -2,15 +2,15 @@
 
 from __future__ import annotations
 
-from omcore.cluster.protocol import messages, requests
-from omcore.cluster.protocol.codec import CHUNK
-from omcore.cluster.protocol.frames import STREAMS
-from omcore.engine.runtime.handlers import Caller, Handlers
 from omcore.errors import Refused, RemoteProtocolError, UsageError
 from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.ownership import check_owner
 from omcore.jobs.registry import Jobs
 from omcore.monitor.overview import Overview
+from omcore.protocol import messages, requests
+from omcore.protocol.codec import CHUNK
+from omcore.protocol.frames import STREAMS
+from omcore.runtime.handlers import Caller, Handlers
 from omcore.types import KNOWS_NEWS, Actor, JobOutput, NodeId
 
 ANSWER_S = 5.0

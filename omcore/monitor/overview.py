@@ -7,21 +7,20 @@ import logging
 from collections import defaultdict
 from collections.abc import Iterable
 
-from omcore.cluster.keys.passes import Role
-from omcore.cluster.protocol import messages
 from omcore.common import stored
 from omcore.common.file_server import Stalled, bounded
-from omcore.engine.runtime.context import Context
-from omcore.engine.runtime.handlers import Handlers
-from omcore.engine.runtime.node_views import node_views
-from omcore.engine.runtime.user_shares import working_for
 from omcore.errors import OmError
-from omcore.host.users.visibility import FIGURES, Sight, withheld
 from omcore.jobs.home.doubts import homeless_view
 from omcore.jobs.registry import Jobs
+from omcore.keys.passes import Role
 from omcore.moves.driver.migrate import Migrator
 from omcore.moves.driver.preflight import Preflight
 from omcore.moves.driver.takeover import Takeovers
+from omcore.protocol import messages
+from omcore.runtime.context import Context
+from omcore.runtime.handlers import Handlers
+from omcore.runtime.node_views import node_views
+from omcore.runtime.user_shares import working_for
 from omcore.types import (
     ClusterView,
     JobId,
@@ -32,6 +31,7 @@ from omcore.types import (
     NodeView,
     replace,
 )
+from omcore.users.visibility import FIGURES, Sight, withheld
 
 log = logging.getLogger(__name__)
 

@@ -11,12 +11,12 @@ import itertools
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping
 from typing import Protocol
 
-from omcore.cluster.protocol import requests
-from omcore.cluster.protocol.messages import Processes, WatchProcesses
-from omcore.engine.runtime.handlers import Handlers
-from omcore.engine.runtime.user_shares import for_all
-from omcore.host.users.visibility import Eye, seen
+from omcore.protocol import requests
+from omcore.protocol.messages import Processes, WatchProcesses
+from omcore.runtime.handlers import Handlers
+from omcore.runtime.user_shares import for_all
 from omcore.types import NodeId, ProcDelta, ProcKey, ProcView
+from omcore.users.visibility import Eye, seen
 
 RENEW_S = 2.0
 EXPIRE_S = 5.0

@@ -10,22 +10,22 @@ import socket
 import time
 from collections import deque
 
-from omcore.adoption.adopt import Adoptions
 from omcore.adoption.deputy_registry import DeputyRegistry
-from omcore.cluster.protocol import messages, requests
 from omcore.common.text import USER_LIMIT, clean
-from omcore.engine.runtime.context import Context
-from omcore.engine.runtime.handlers import Caller, Handlers
-from omcore.engine.runtime.receipts import new_receipt
 from omcore.errors import OmError, Refused, UsageError
 from omcore.host.linux.user_name import user_name
 from omcore.host.sensors.session_changes import SessionChange, SessionTracker
 from omcore.host.sensors.sessions import COMMAND_CHARS, SessionSensor, terminals
-from omcore.host.users.permissions import Permissions
-from omcore.host.users.rules import ProcessAction
-from omcore.host.users.visibility import sessions_seen
 from omcore.monitor.overview import Overview
+from omcore.moves.adopting.adopt import Adoptions
+from omcore.protocol import messages, requests
+from omcore.runtime.context import Context
+from omcore.runtime.handlers import Caller, Handlers
+from omcore.runtime.receipts import new_receipt
 from omcore.types import Actor, JobId, JobView, Movable, NodeId, ProcKey, SessionView, replace
+from omcore.users.permissions import Permissions
+from omcore.users.rules import ProcessAction
+from omcore.users.visibility import sessions_seen
 
 log = logging.getLogger(__name__)
 

@@ -244,7 +244,7 @@ class ShippedFile(msgspec.Struct, frozen=True):
     path: str
     size: int
     mode: int  # permission bits
-    digest: str  # of its content, see `omcore.moves.files.parcel`
+    digest: str  # of its content, see `omcore.files.parcel`
 
     @property
     def name(self) -> str:

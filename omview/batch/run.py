@@ -13,10 +13,10 @@ from functools import partial
 from typing import NamedTuple
 
 from omcore.client import Client, connect
-from omcore.cluster.protocol.requests import ResumeFile, Save
 from omcore.common.text import clean, mib
 from omcore.engine.allocation_engine import AllocationEngine, allocation_engine
 from omcore.errors import OmError, Refused
+from omcore.protocol.requests import ResumeFile, Save
 from omcore.requests import JobEnded
 from omcore.types import SAVED_STATUS, JobState, JobView, SavedView
 from omview.batch import nodes

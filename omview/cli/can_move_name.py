@@ -8,10 +8,10 @@ import re
 import click
 import msgspec
 
-from omcore.cluster.protocol.requests import MovesCounted
 from omcore.common.paths import manual
 from omcore.common.text import clean
 from omcore.errors import EngineUnreachable
+from omcore.protocol.requests import MovesCounted
 from omview.cli.connect import with_client
 from omview.cli.output import print_json
 

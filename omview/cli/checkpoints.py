@@ -10,9 +10,9 @@ from collections.abc import Sequence
 import click
 
 from omcore.client import Client
-from omcore.cluster.protocol.requests import Restore
 from omcore.common.text import clean
 from omcore.errors import UsageError
+from omcore.protocol.requests import Restore
 from omcore.types import CheckpointView, ClusterView, JobState, JobView, replace
 from omview.cli.connect import view_with, with_client
 from omview.cli.doubts import cut_time

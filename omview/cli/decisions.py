@@ -8,9 +8,9 @@ import time
 import click
 
 from omcore.client import Client
-from omcore.cluster.protocol.requests import Decisions
 from omcore.common.text import clean
 from omcore.errors import UsageError
+from omcore.protocol.requests import Decisions
 from omcore.types import (
     BY_PROCESSOR,
     ClusterView,

@@ -5,9 +5,9 @@ from __future__ import annotations
 import click
 
 from omcore.client import Client
-from omcore.cluster.protocol.requests import Resume, Suspend
 from omcore.common.text import clean
 from omcore.errors import OmError
+from omcore.protocol.requests import Resume, Suspend
 from omcore.types import DrainView, JobId, SuspendReason, replace
 
 REASON: SuspendReason = "for a drain"

@@ -12,9 +12,9 @@ from collections.abc import AsyncIterator
 import click
 
 from omcore.client import Client, SocketClient, connect
-from omcore.cluster.protocol import requests
 from omcore.common.text import clean, lines_of
 from omcore.errors import Refused, UsageError
+from omcore.protocol import requests
 from omcore.types import JobId, JobState, JobView
 from omcore.types.queue import MOST_TASKS
 from omview.cli.connect import view_with

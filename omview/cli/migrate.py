@@ -10,10 +10,10 @@ from collections.abc import Callable
 import click
 
 from omcore.client import Client
-from omcore.cluster.protocol import requests
 from omcore.common.text import clean
 from omcore.errors import OmError, UsageError
 from omcore.language import units
+from omcore.protocol import requests
 from omcore.types import COPY_AHEAD, FILES, ClusterView, Files, JobId, MoveChoice, MoveResult, MoveView, Pace, Step
 from omview import format as fmt
 from omview.cli.connect import close_stream, view_with, with_client

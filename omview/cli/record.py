@@ -11,10 +11,10 @@ from pathlib import Path
 import click
 
 from omcore.client import Client
-from omcore.cluster.protocol.codec import to_json
 from omcore.common.stored import replace_file
 from omcore.errors import UsageError
-from omcore.scheduling.sim.recording import Recorder, Recording
+from omcore.protocol.codec import to_json
+from omcore.simulator.recording import Recorder, Recording
 from omview import format as fmt
 from omview.cli.connect import close_stream, with_client
 from omview.cli.sizes import seconds

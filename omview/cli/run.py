@@ -12,12 +12,12 @@ import sys
 import click
 
 from omcore.client import SocketClient, connect
-from omcore.cluster.protocol import requests
 from omcore.common.exit_status import end_like
 from omcore.common.text import clean
 from omcore.engine.launch import connect_or_start
 from omcore.errors import CommandNotFound, EngineUnreachable, ProtocolError, UsageError
 from omcore.language.ports import parse_ports
+from omcore.protocol import requests
 from omcore.types import FILES, SHARE_MEMORY, CheckpointPolicy, ClusterView, Files, Restart, RunSpec, replace
 from omcore.types.checkpoints import MOST_KEPT
 from omcore.types.queue import MOST_CORES, MOST_RETRIES, MOST_TASKS, Resources

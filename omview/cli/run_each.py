@@ -21,13 +21,13 @@ import click
 import msgspec
 
 from omcore.client import SocketClient, Stream
-from omcore.cluster.protocol import requests
 from omcore.common.text import clean
 from omcore.errors import EngineUnreachable, OmError, Refused
-from omcore.host.users.own_files import write_file
 from omcore.language import task_lines
 from omcore.language.signals import ending
+from omcore.protocol import requests
 from omcore.types import ClusterView, NodeState, RunSpec
+from omcore.users.own_files import write_file
 from omview import format as fmt
 from omview.cli import progress
 from omview.cli.connect import first_view

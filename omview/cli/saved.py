@@ -11,11 +11,11 @@ import time
 import click
 
 from omcore.client import Client, SocketClient, connect
-from omcore.cluster.protocol.requests import Resume, ResumeFile, Save, Suspend
 from omcore.common.exit_status import end_like
 from omcore.common.text import clean, mib
 from omcore.engine.launch import connect_or_start
 from omcore.errors import Refused, UsageError
+from omcore.protocol.requests import Resume, ResumeFile, Save, Suspend
 from omcore.types import ClusterView, JobView, SavedView, replace
 from omview.cli.connect import view_with, with_client
 from omview.cli.find import SHORT_ID, SHORTEST_PREFIX, find_job, node_name

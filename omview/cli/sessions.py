@@ -9,9 +9,9 @@ import sys
 import click
 
 from omcore.client import Client
-from omcore.cluster.protocol.requests import SessionsSeen
 from omcore.common.text import clean
 from omcore.errors import OmError, PeerUnreachable, Refused, UsageError
+from omcore.protocol.requests import SessionsSeen
 from omcore.types import ClusterView, Connection, SessionView
 from omview import format as fmt
 from omview.cli.connect import first_view, with_client

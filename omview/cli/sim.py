@@ -6,14 +6,14 @@ from math import inf
 
 import click
 
-from omcore.cluster.protocol.codec import from_json
 from omcore.common.text import NotText, decode
 from omcore.errors import OmError, RemoteProtocolError, UsageError
-from omcore.scheduling.sim.ages import Ages
-from omcore.scheduling.sim.balance import BalancePlan, BalanceReport, simulate_balance
-from omcore.scheduling.sim.balancing_cluster import Outcome, Policy
-from omcore.scheduling.sim.gossip import Detection, Expected, Plan, Report, Split, simulate
-from omcore.scheduling.sim.recording import Recording, ReplayReport, replay
+from omcore.protocol.codec import from_json
+from omcore.simulator.ages import Ages
+from omcore.simulator.balance import BalancePlan, BalanceReport, simulate_balance
+from omcore.simulator.balancing_cluster import Outcome, Policy
+from omcore.simulator.gossip import Detection, Expected, Plan, Report, Split, simulate
+from omcore.simulator.recording import Recording, ReplayReport, replay
 from omview.cli import progress
 from omview.cli.input_files import read_at_most
 from omview.cli.output import Column, as_json, print_json, print_table

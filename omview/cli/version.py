@@ -7,7 +7,7 @@ import sys
 
 import click
 
-from omcore.cluster.protocol.codec import PROTO
+from omcore.protocol.codec import PROTO
 from omview.cli.output import as_json, print_json
 
 DEPENDENCIES = ("textual", "plotext", "pyzmq", "psutil", "msgspec", "cryptography", "zeroconf")

@@ -8,7 +8,7 @@ from typing import Literal
 
 import msgspec
 
-from omcore.cluster.protocol.requests import SessionsSeen
+from omcore.protocol.requests import SessionsSeen
 from omcore.types import ClusterView, Connection, ProcKey, SessionView
 from omview.model.cluster import node_name
 

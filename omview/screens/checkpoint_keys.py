@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from omcore.cluster.protocol.requests import Restore, Resume, Suspend
 from omcore.common.text import clean
+from omcore.protocol.requests import Restore, Resume, Suspend
 from omcore.types import CheckpointView, JobView, RestorePlan
 from omview import format as fmt
 from omview.commands import key_for

@@ -12,9 +12,9 @@ from textual.screen import ModalScreen
 from textual.timer import Timer
 from textual.worker import Worker
 
-from omcore.cluster.protocol.requests import ThenSeen
 from omcore.errors import OmError
 from omcore.language.fields import NODES
+from omcore.protocol.requests import ThenSeen
 from omcore.types import NodeState, NodeView, PastEvent, PastSeries, PastView
 from omview import format as fmt
 from omview.model import history as logic

@@ -31,7 +31,7 @@ from omview.widgets.node_rows import lost_words
 from omview.widgets.sheet import Hit, Sheet, ink_width
 
 if TYPE_CHECKING:
-    from omcore.cluster.protocol.requests import SessionsSeen
+    from omcore.protocol.requests import SessionsSeen
 
 _SIDE = 52
 SPANS_S = (120.0, 300.0, WINDOW_S, 900.0)

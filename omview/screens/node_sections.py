@@ -23,7 +23,7 @@ from omview.widgets.sessions import draw_short
 from omview.widgets.sheet import Sheet
 
 if TYPE_CHECKING:
-    from omcore.cluster.protocol.requests import SessionsSeen
+    from omcore.protocol.requests import SessionsSeen
 
 PROGRAM_ROWS = 8  # reserved in tall windows, so that lower sections do not jump as programs come and go
 

@@ -13,7 +13,7 @@ from omview.screens.base import OmScreen
 from omview.widgets.draw_context import DrawContext
 
 if TYPE_CHECKING:
-    from omcore.cluster.protocol.requests import Decisions
+    from omcore.protocol.requests import Decisions
 
 AHEAD_S = 300.0  # prefetch this far beyond a past moment, for stepping forward
 

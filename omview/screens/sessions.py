@@ -21,7 +21,7 @@ from omview.widgets.process_table import scroll_bar
 from omview.widgets.sheet import Hit, Sheet
 
 if TYPE_CHECKING:
-    from omcore.cluster.protocol.requests import SessionsSeen
+    from omcore.protocol.requests import SessionsSeen
 
 TREE_ROWS = 7
 EXAMPLES = ("ana", "node=atlas", "from=laptop", "idle>1h", "!chain", "command=*vim*")

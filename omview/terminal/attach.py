@@ -15,10 +15,10 @@ import stat
 from collections.abc import Callable, Iterable
 
 from omcore.client import SocketClient, Stream
-from omcore.cluster.protocol import requests
-from omcore.cluster.protocol.input_window import CHUNK
 from omcore.errors import EngineUnreachable, OmError
 from omcore.host.linux.raw_terminal import RawTerminal, foreground
+from omcore.protocol import requests
+from omcore.protocol.input_window import CHUNK
 from omcore.types import JobId, RunSpec
 from omcore.types.input_mark import InputMark
 from omview.terminal.caller import Caller, window_size

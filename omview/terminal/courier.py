@@ -1,4 +1,4 @@
-"""Serves the pipes that replace the caller's descriptors above 2 in a job (see `omcore.cluster.protocol.pieces`).
+"""Serves the pipes that replace the caller's descriptors above 2 in a job (see `omcore.protocol.pieces`).
 
 Input is only peeked at (pread, tee), and taken out of the caller's file or pipe once the job has read it.  What the job
 leaves stays for the next reader, as in a shell.
@@ -15,9 +15,9 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
 
 from omcore.client import SocketClient, Stream
-from omcore.cluster.protocol import pieces, requests
 from omcore.errors import EngineUnreachable, OmError
 from omcore.host.linux import syscalls
+from omcore.protocol import pieces, requests
 from omcore.types import Descriptor, JobId
 from omview.terminal.delivery import Delivery
 from omview.terminal.writer import Writer

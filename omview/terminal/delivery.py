@@ -11,7 +11,7 @@ import os
 import stat
 import time
 
-from omcore.cluster.protocol.codec import CHUNK
+from omcore.protocol.codec import CHUNK
 from omview.terminal.output_file import OutputFile
 from omview.terminal.repeats import Repeats
 

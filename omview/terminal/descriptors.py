@@ -17,10 +17,10 @@ from functools import cached_property
 
 import msgspec
 
-from omcore.cluster.protocol.pieces import MOST_DESCRIPTORS
 from omcore.common.text import clean
 from omcore.errors import UsageError
 from omcore.host.linux import kcmp, procfs
+from omcore.protocol.pieces import MOST_DESCRIPTORS
 from omcore.types import Descriptor, RunSpec, replace
 from omview.terminal.caller import is_shell
 

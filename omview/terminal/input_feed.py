@@ -9,9 +9,9 @@ import asyncio
 import os
 from collections.abc import Callable
 
-from omcore.cluster.protocol import requests
-from omcore.cluster.protocol.input_window import InputWindow
 from omcore.errors import OmError
+from omcore.protocol import requests
+from omcore.protocol.input_window import InputWindow
 from omcore.types.input_mark import InputMark
 from omview.terminal.resumed import input_missing, input_short, left_in_file, same_input_hint, skip_input
 

@@ -10,7 +10,7 @@ import zlib
 from array import array
 from bisect import bisect_right
 
-from omcore.cluster.protocol.codec import CHUNK
+from omcore.protocol.codec import CHUNK
 
 MOST_PIECES = 1 << 21
 """The maximum number of checksums, at 16 bytes each.  When it is reached, the older half is discarded."""

@@ -9,8 +9,8 @@ import stat
 import zlib
 from collections.abc import Callable
 
-from omcore.cluster.protocol.requests import Attach
 from omcore.errors import UsageError
+from omcore.protocol.requests import Attach
 from omcore.types import SavedView
 from omcore.types.input_mark import InputMark
 from omview.terminal.caller import Caller, window_size

@@ -12,7 +12,7 @@ from omview.widgets.programs import cpu_ink
 from omview.widgets.sheet import Sheet
 
 if TYPE_CHECKING:
-    from omcore.cluster.protocol.requests import ThenSeen
+    from omcore.protocol.requests import ThenSeen
 
 
 def draw_busiest(

@@ -6,7 +6,7 @@ import asyncio
 import time
 
 from omcore.errors import EngineUnreachable, OmError
-from omcore.moves.state_machine.records import How
+from omcore.handoff.records import How
 from tests.chaos.hosts import IN_MEMORY, ChaosLab, Host
 from tests.chaos.parts import PartRun
 from tests.chaos.plan import Plan

@@ -19,11 +19,11 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 from omcore.client import SocketClient, connect
-from omcore.cluster.protocol.codec import unpack
 from omcore.common import faults
 from omcore.errors import EngineUnreachable, OmError
-from omcore.moves.state_machine.journal import SLOT_BYTES, decode_file, decode_slot
-from omcore.moves.state_machine.records import Journal
+from omcore.handoff.journal import SLOT_BYTES, decode_file, decode_slot
+from omcore.handoff.records import Journal
+from omcore.protocol.codec import unpack
 from omcore.setup import lab
 from omcore.setup.lab.record import HostStatus
 from omcore.types import ClusterView

@@ -16,9 +16,9 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from omcore.checkpoints.recovery.restoring import SESSION_S
-from omcore.cluster.protocol import requests
 from omcore.common import patience
 from omcore.errors import OmError
+from omcore.protocol import requests
 from omcore.types import CheckpointPolicy, JobId, RunSpec
 from tests.chaos.hosts import IN_MEMORY, ROOT, ChaosLab, end_on_sigterm, kill
 from tests.chaos.watch import JOB

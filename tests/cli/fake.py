@@ -6,8 +6,8 @@ from collections.abc import AsyncIterator, Callable
 from typing import Any
 
 from omcore.client import Client
-from omcore.cluster.protocol.requests import Attached, Decisions, SessionsSeen, ThenSeen
 from omcore.errors import OmError
+from omcore.protocol.requests import Attached, Decisions, SessionsSeen, ThenSeen
 from omcore.types import (
     NO_CHOICE,
     PACE,

@@ -13,11 +13,11 @@ import pytest
 from omcore.cluster.discovery import map_file
 from omcore.common.paths import find_paths
 from omcore.config import Config
+from omcore.decisions.config import BalanceConfig
+from omcore.decisions.facts import Candidate, Here, Seen
+from omcore.decisions.rules import gain
 from omcore.errors import UsageError
 from omcore.language.node_settings import changed
-from omcore.scheduling.decisions.config import BalanceConfig
-from omcore.scheduling.decisions.facts import Candidate, Here, Seen
-from omcore.scheduling.decisions.rules import gain
 from omcore.setup.local.node_map import map_lines
 from omcore.types import JobId, NodeSettings
 from omview.cli.can_move_name import tried

@@ -6,8 +6,8 @@ import json
 
 import pytest
 
-from omcore.cluster.protocol.requests import Decisions
 from omcore.errors import EngineUnreachable
+from omcore.protocol.requests import Decisions
 from omcore.types import Considered, DecisionView, JobId, MoveView, Rule, Step, Thought, replace
 from tests.cli.fake import WORKER, FakeClient, Omview
 

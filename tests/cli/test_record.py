@@ -5,8 +5,8 @@ from __future__ import annotations
 import json
 from pathlib import Path
 
-from omcore.cluster.protocol.codec import from_json, to_json
-from omcore.scheduling.sim.recording import RecordedJob, RecordedNode, Recording
+from omcore.protocol.codec import from_json, to_json
+from omcore.simulator.recording import RecordedJob, RecordedNode, Recording
 from omcore.types import replace
 from tests.cli.fake import FakeClient, Omview
 

@@ -6,7 +6,7 @@ import json
 
 import pytest
 
-from omcore.cluster.protocol.requests import SessionsSeen
+from omcore.protocol.requests import SessionsSeen
 from omcore.types import Connection, ProcKey, SessionProc, SessionView
 from tests.cli.fake import FakeClient, Omview
 

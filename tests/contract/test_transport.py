@@ -8,12 +8,12 @@ from collections.abc import AsyncIterator, Callable
 
 import pytest
 
-from omcore.cluster.keys.keys import generate_node_key
 from omcore.cluster.transport import dials
 from omcore.cluster.transport.base import MAX_PACKET_BYTES, Failure, Transport
 from omcore.cluster.transport.inbound import Inbound
 from omcore.cluster.transport.zmq_transport import ZmqTransport
 from omcore.errors import TransportError
+from omcore.keys.keys import generate_node_key
 from omcore.types import Drop, LinkState, NodeId
 from tests.memory_transport import MemoryNetwork, MemoryTransport
 

@@ -12,11 +12,11 @@ import pytest
 from omcore.adoption.image import describe
 from omcore.adoption.pod_image import relay_state
 from omcore.adoption.rules import Adopter, guard, replaceable
-from omcore.host.linux.sockets import Sock
-from omcore.moves.preflight.file_positions import SharedPosition
-from omcore.moves.preflight.job_facts import Findings, Held
-from omcore.moves.preflight.surroundings import End, Holder, Surroundings
-from omcore.pods.shim.outsider import join_pod
+from omcore.capture.outsider import join_pod
+from omcore.host.linux.net.sockets import Sock
+from omcore.preflight.file_positions import SharedPosition
+from omcore.preflight.job_facts import Findings, Held
+from omcore.preflight.surroundings import End, Holder, Surroundings
 from omcore.types import replace
 
 ENGINE = Adopter(pid=700, uid=0, arch="x86_64", has_criu=True)

@@ -8,7 +8,7 @@ import pytest
 
 from omcore.adoption.balancer_rules import TALKS, why_not_adopted, why_stays, why_worker_stays
 from omcore.config import Config
-from omcore.moves.preflight.surroundings import End, Holder, Surroundings
+from omcore.preflight.surroundings import End, Holder, Surroundings
 from omcore.types import Check, replace
 
 NULL = End("null")

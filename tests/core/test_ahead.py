@@ -6,12 +6,12 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from omcore.moves.transfer import rounds
-from omcore.moves.transfer.ahead_store import _patch
-from omcore.moves.transfer.frames import PLACE, TransferError
-from omcore.pods.shim.ahead import protocol
-from omcore.pods.shim.carried.memory import spans
-from omcore.scheduling.decisions.config import BalanceConfig
+from omcore.capture.kinds.memory import spans
+from omcore.decisions.config import BalanceConfig
+from omcore.shim.ahead import protocol
+from omcore.transfer import rounds
+from omcore.transfer.ahead_store import _patch
+from omcore.transfer.frames import PLACE, TransferError
 
 MIB = 1 << 20
 SETS = st.sets(st.integers(0, 40))

@@ -7,11 +7,11 @@ from random import Random
 from hypothesis import given
 from hypothesis import strategies as st
 
-from omcore.scheduling.decisions.balancer import Balancer
-from omcore.scheduling.decisions.config import BalanceConfig
-from omcore.scheduling.decisions.facts import Candidate, Here, Seen
-from omcore.scheduling.decisions.offers import Answer, Offer, Refusal
-from omcore.scheduling.decisions.outputs import Ask, Cancel, Decision, Move, Output
+from omcore.decisions.balancer import Balancer
+from omcore.decisions.config import BalanceConfig
+from omcore.decisions.facts import Candidate, Here, Seen
+from omcore.decisions.offers import Answer, Offer, Refusal
+from omcore.decisions.outputs import Ask, Cancel, Decision, Move, Output
 from omcore.types import JobId, Thought, replace
 
 CONFIG = BalanceConfig()

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from omcore.scheduling.decisions.before_shutdown import LEAST_FREEZE_S, WAYS, may_change, most_freeze_s, ways
+from omcore.decisions.before_shutdown import LEAST_FREEZE_S, WAYS, may_change, most_freeze_s, ways
 from omcore.types import Check, Forecast, JobId, MovePlan
 
 ME = 1

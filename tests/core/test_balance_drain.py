@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from omcore.scheduling.decisions.config import BalanceConfig
-from omcore.scheduling.decisions.drain import Leaver, spread, takes_s
-from omcore.scheduling.decisions.facts import Seen
+from omcore.decisions.config import BalanceConfig
+from omcore.decisions.drain import Leaver, spread, takes_s
+from omcore.decisions.facts import Seen
 from omcore.types import JobId, replace
 
 CONFIG = BalanceConfig()

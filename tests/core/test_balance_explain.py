@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from omcore.scheduling.decisions.config import BalanceConfig
-from omcore.scheduling.decisions.explain import MOST, weigh
-from omcore.scheduling.decisions.facts import Candidate, Here, Seen
+from omcore.decisions.config import BalanceConfig
+from omcore.decisions.explain import MOST, weigh
+from omcore.decisions.facts import Candidate, Here, Seen
 from omcore.types import JobId, Rule, replace
 
 CONFIG = BalanceConfig()

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from omcore.scheduling.decisions.config import BalanceConfig
-from omcore.scheduling.decisions.facts import Candidate
-from omcore.scheduling.decisions.rebalance import PlannedNode, evenness, rebalance
+from omcore.decisions.config import BalanceConfig
+from omcore.decisions.facts import Candidate
+from omcore.decisions.rebalance import PlannedNode, evenness, rebalance
 from omcore.types import JobId, Rule, replace
 
 CONFIG = BalanceConfig()

@@ -6,12 +6,12 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from omcore.decisions.choose_node import by_opportunity
+from omcore.decisions.config import BalanceConfig
+from omcore.decisions.facts import Candidate, Here, Seen
+from omcore.decisions.load import LoadFilters
+from omcore.decisions.rules import by_load, by_memory, is_short
 from omcore.errors import ConfigError
-from omcore.scheduling.decisions.choose_node import by_opportunity
-from omcore.scheduling.decisions.config import BalanceConfig
-from omcore.scheduling.decisions.facts import Candidate, Here, Seen
-from omcore.scheduling.decisions.load import LoadFilters
-from omcore.scheduling.decisions.rules import by_load, by_memory, is_short
 from omcore.types import JobId, Rule, Thought, replace
 
 CONFIG = BalanceConfig()

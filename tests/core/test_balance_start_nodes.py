@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from random import Random
 
-from omcore.scheduling.decisions.config import BalanceConfig
-from omcore.scheduling.decisions.facts import Seen
-from omcore.scheduling.decisions.start_nodes import places
+from omcore.decisions.config import BalanceConfig
+from omcore.decisions.facts import Seen
+from omcore.decisions.start_nodes import places
 from omcore.types import replace
 
 GIB = 1 << 30

@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from omcore.moves.transfer.rate import Rate
+from omcore.transfer.rate import Rate
 
 CHUNK = 256 * 1024
 

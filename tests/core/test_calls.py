@@ -9,11 +9,11 @@ from typing import Any
 
 import pytest
 
-from omcore.cluster.protocol.codec import MAX_PEER_BYTES
-from omcore.cluster.protocol.messages import PEER, Answer, AskRoster, Call, Launched, Nothing, RosterPage
-from omcore.engine.runtime import rpc as module
-from omcore.engine.runtime.rpc import REMEMBERED, Calls
 from omcore.errors import LocalProtocolError, NotMovable, OmError, PeerUnreachable, RemoteProtocolError
+from omcore.protocol.codec import MAX_PEER_BYTES
+from omcore.protocol.messages import PEER, Answer, AskRoster, Call, Launched, Nothing, RosterPage
+from omcore.runtime import rpc as module
+from omcore.runtime.rpc import REMEMBERED, Calls
 from omcore.types import NodeId
 
 A, B = NodeId("a" * 64), NodeId("b" * 64)

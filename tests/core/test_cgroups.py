@@ -5,8 +5,8 @@ from pathlib import Path
 import pytest
 
 from omcore.host.linux import cgroups, freezer, procfs
-from omcore.host.users.cgroups import of_process
 from omcore.pods.control import limits
+from omcore.users.cgroups import of_process
 
 V1 = "2 1 0:2 / /cg/cpu rw shared:9 - cgroup cgroup rw,cpu,cpuacct\n3 1 0:3 / /cg/set rw - cgroup cgroup rw,cpuset\n"
 V2 = "4 1 0:4 / /cg/two rw - cgroup2 cgroup2 rw,nsdelegate\n"

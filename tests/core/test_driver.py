@@ -7,11 +7,11 @@ from collections.abc import Callable
 
 import pytest
 
+from omcore.handoff.inputs import CancelRequested, Input
+from omcore.handoff.machine import Machine, Timer, Timing
+from omcore.handoff.messages import Message
+from omcore.handoff.outputs import DiskBad, Output
 from omcore.jobs.handoff_driver import Driver
-from omcore.moves.state_machine.inputs import CancelRequested, Input
-from omcore.moves.state_machine.machine import Machine, Timer, Timing
-from omcore.moves.state_machine.messages import Message
-from omcore.moves.state_machine.outputs import DiskBad, Output
 from omcore.types import JobId, NodeId
 
 JOB = JobId("a" * 32)

@@ -10,7 +10,7 @@ import pytest
 from omcore.common.listen import listen_first
 from omcore.config import Config, move_ports, open_ports, parse_config
 from omcore.errors import ConfigError
-from omcore.host.linux.firewall import PORTS, firewall_here, numbers, opening
+from omcore.host.linux.net.firewall import PORTS, firewall_here, numbers, opening
 
 
 @pytest.mark.parametrize(

@@ -8,7 +8,6 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from omcore.cluster.protocol.messages import Examined
 from omcore.moves.driver.ahead import BYTES_PER_S
 from omcore.moves.driver.forecast import (
     AROUND_S,
@@ -23,6 +22,7 @@ from omcore.moves.driver.forecast import (
     share,
 )
 from omcore.moves.driver.past_times import Factors, Learned, Parts
+from omcore.protocol.messages import Examined
 from omcore.types import LoadSample, Movable, NodeId, NodeInfo, NodeState, NodeView
 
 

@@ -10,12 +10,12 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from omcore.cluster.gossip import codec, formulas
-from omcore.cluster.gossip.board import Board
-from omcore.cluster.gossip.config import GossipConfig
-from omcore.cluster.gossip.outputs import Output, Send
-from omcore.cluster.gossip.roster import Roster
 from omcore.errors import LocalProtocolError, RemoteProtocolError
+from omcore.gossip import codec, formulas
+from omcore.gossip.board import Board
+from omcore.gossip.config import GossipConfig
+from omcore.gossip.outputs import Output, Send
+from omcore.gossip.roster import Roster
 from omcore.types import LoadSample
 
 

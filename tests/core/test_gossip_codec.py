@@ -9,8 +9,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from omcore.cluster.gossip import codec
 from omcore.errors import LocalProtocolError, RemoteProtocolError
+from omcore.gossip import codec
 from omcore.types import GpuLoad, LoadSample
 
 floats = st.floats(0, 1e4)

@@ -8,12 +8,12 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from omcore.cluster.gossip import codec
-from omcore.cluster.gossip.config import GossipConfig
-from omcore.cluster.gossip.gossip import Gossip
-from omcore.cluster.gossip.messages import Kind, Message, Record, Status, pack, unpack
-from omcore.cluster.gossip.outputs import NodeJoined, NodeLeft, Output, Send
 from omcore.errors import RemoteProtocolError
+from omcore.gossip import codec
+from omcore.gossip.config import GossipConfig
+from omcore.gossip.gossip import Gossip
+from omcore.gossip.messages import Kind, Message, Record, Status, pack, unpack
+from omcore.gossip.outputs import NodeJoined, NodeLeft, Output, Send
 from omcore.types import LoadSample, NodeState
 
 

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from omcore.cluster.gossip import formulas
-from omcore.cluster.gossip.config import GossipConfig
 from omcore.errors import ConfigError
+from omcore.gossip import formulas
+from omcore.gossip.config import GossipConfig
 
 
 @pytest.mark.parametrize(

@@ -8,15 +8,15 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from omcore.cluster.gossip.clock import BEHIND_MOST_S, STALL_S
-from omcore.cluster.gossip.config import GossipConfig
-from omcore.cluster.gossip.members import Members
-from omcore.cluster.gossip.messages import INCARNATION_LIMIT, Kind, Message, Record, Status, pack, unpack
-from omcore.cluster.gossip.news import News
-from omcore.cluster.gossip.outputs import NodeBack, NodeJoined, NodeLeft, NodeLost, NodeSuspected, Output, Send
-from omcore.cluster.gossip.roster import Pool
-from omcore.cluster.gossip.suspicion import Suspicion, least_s, retransmits
 from omcore.errors import LocalProtocolError, RemoteProtocolError
+from omcore.gossip.clock import BEHIND_MOST_S, STALL_S
+from omcore.gossip.config import GossipConfig
+from omcore.gossip.members import Members
+from omcore.gossip.messages import INCARNATION_LIMIT, Kind, Message, Record, Status, pack, unpack
+from omcore.gossip.news import News
+from omcore.gossip.outputs import NodeBack, NodeJoined, NodeLeft, NodeLost, NodeSuspected, Output, Send
+from omcore.gossip.roster import Pool
+from omcore.gossip.suspicion import Suspicion, least_s, retransmits
 
 CONFIG = GossipConfig()
 

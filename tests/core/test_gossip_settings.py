@@ -7,10 +7,10 @@ from random import Random
 from hypothesis import given
 from hypothesis import strategies as st
 
-from omcore.cluster.gossip.config import GossipConfig
-from omcore.cluster.gossip.gossip import Gossip
 from omcore.config import GossipSettings
 from omcore.engine.node.gossip_settings import gossip_config
+from omcore.gossip.config import GossipConfig
+from omcore.gossip.gossip import Gossip
 
 
 def test_without_settings_it_is_the_projects_choice() -> None:

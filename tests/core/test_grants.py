@@ -5,8 +5,8 @@ from __future__ import annotations
 import os
 from pathlib import Path
 
+from omcore.handoff.records import Epoch
 from omcore.jobs.grants import KEPT, Grants, Notes
-from omcore.moves.state_machine.records import Epoch
 from omcore.types import JobId
 
 JOB = JobId("a" * 32)

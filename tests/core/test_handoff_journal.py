@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from omcore.moves.state_machine.journal import (
+from omcore.handoff.journal import (
     FILE_BYTES,
     PAYLOAD_LIMIT,
     SLOT_BYTES,

@@ -7,10 +7,9 @@ from typing import Any
 
 import pytest
 
-from omcore.cluster.protocol.codec import pack
 from omcore.errors import LocalProtocolError
-from omcore.moves.state_machine import Home, HomeState, Participant
-from omcore.moves.state_machine.inputs import (
+from omcore.handoff import Home, HomeState, Participant
+from omcore.handoff.inputs import (
     AllOutputDelivered,
     Attested,
     CancelRequested,
@@ -38,8 +37,8 @@ from omcore.moves.state_machine.inputs import (
     StreamSealed,
     TakeOver,
 )  # fmt: skip
-from omcore.moves.state_machine.journal import PAYLOAD_LIMIT
-from omcore.moves.state_machine.messages import (
+from omcore.handoff.journal import PAYLOAD_LIMIT
+from omcore.handoff.messages import (
     TO_HOME,
     TO_PARTICIPANT,
     Abort,
@@ -53,7 +52,7 @@ from omcore.moves.state_machine.messages import (
     Undone,
     Voided,
 )  # fmt: skip
-from omcore.moves.state_machine.outputs import (
+from omcore.handoff.outputs import (
     AwaitOutput,
     BecomeHome,
     ClaimHome,
@@ -74,7 +73,7 @@ from omcore.moves.state_machine.outputs import (
     UndoFreeze,
     WriteJournal,
 )  # fmt: skip
-from omcore.moves.state_machine.records import (
+from omcore.handoff.records import (
     LEFTOVERS_MOST,
     CopyState,
     Duty,
@@ -88,7 +87,8 @@ from omcore.moves.state_machine.records import (
     first_journal,
     first_record,
 )  # fmt: skip
-from omcore.moves.state_machine.takeover import heir_journal, may_take
+from omcore.handoff.takeover import heir_journal, may_take
+from omcore.protocol.codec import pack
 from omcore.types import JobId, NodeId, replace
 
 JOB = JobId("1" * 32)

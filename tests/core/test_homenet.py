@@ -13,13 +13,13 @@ from hypothesis.strategies import binary, sampled_from
 
 from omcore.config import parse_config
 from omcore.errors import ConfigError, RemoteProtocolError, UsageError
+from omcore.host.linux.net.tap import JOB4, JOB6
 from omcore.jobs.network_options import network_options_for
 from omcore.language.ports import changed_ports, parse_port, parse_ports
 from omcore.pods.home_network import names, packets
 from omcore.pods.home_network.callers import Callers
 from omcore.pods.home_network.requirements import tun_checks
 from omcore.pods.home_network.rules import Rules
-from omcore.pods.shim.tap import JOB4, JOB6
 from omcore.types import Account, RunSpec
 
 

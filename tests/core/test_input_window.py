@@ -4,7 +4,7 @@ import random
 
 import pytest
 
-from omcore.cluster.protocol.input_window import CHUNK, WINDOW, InputWindow
+from omcore.protocol.input_window import CHUNK, WINDOW, InputWindow
 
 
 def window_with(data, offset):

@@ -4,8 +4,8 @@ import os
 import struct
 from pathlib import Path
 
-from omcore.pods.shim import criu_images as images
-from omcore.pods.shim.carried import labels
+from omcore.capture import criu_images as images
+from omcore.capture.kinds.process import labels
 
 
 def core(label: bytes) -> bytes:

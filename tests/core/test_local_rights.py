@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from omcore.cluster.protocol import requests
-from omcore.cluster.protocol.requests import CONTROL, ITEMS, ROWS, TABLE, Who, who_may
+from omcore.protocol import requests
+from omcore.protocol.requests import CONTROL, ITEMS, ROWS, TABLE, Who, who_may
 
 
 def test_no_number_stands_in_the_table_twice() -> None:

@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 
 from omcore.host.criu import Criu, find_criu
-from omcore.moves.preflight import compatibility as machines
-from omcore.moves.preflight.compatibility import NO_ANSWER, compare, cpu_checks, criu_says, this_machine
+from omcore.preflight import compatibility as machines
+from omcore.preflight.compatibility import NO_ANSWER, compare, cpu_checks, criu_says, this_machine
 from omcore.types import Check, Machine, Verdict, replace, verdict
 
 CRIU = find_criu()

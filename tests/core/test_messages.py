@@ -14,11 +14,11 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from msgspec import inspect
 
-from omcore.cluster.protocol import messages, requests
-from omcore.cluster.protocol.codec import MAX_PEER_BYTES, Codec, from_json, pack, to_json, unpack
-from omcore.cluster.protocol.messages import PEER
-from omcore.cluster.protocol.requests import CONTROL
 from omcore.errors import LocalProtocolError, RemoteProtocolError
+from omcore.protocol import messages, requests
+from omcore.protocol.codec import MAX_PEER_BYTES, Codec, from_json, pack, to_json, unpack
+from omcore.protocol.messages import PEER
+from omcore.protocol.requests import CONTROL
 from omcore.types import (
     ClusterView,
     CopiedAhead,

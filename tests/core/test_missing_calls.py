@@ -17,12 +17,12 @@ from tests.test_rules import ROOT, TREES
 SPELLINGS = {name: name for name in ALL_HAVE} | {"posix": "os", "_signal": "signal", "_socket": "socket"}
 WITHOUT_ADDITIONS = (
     *(f"omcore/{name}" for name in deputy_program._FILES),
-    "omcore/moves/files/sftp_jail.py",
+    "omcore/files/sftp_jail.py",
     "omcore/setup/remote/installer.py",
 )
 """Programs that start neither by importing `omcore` nor in `standalone.py`."""
 HARMLESS = {
-    "omcore/pods/shim/proof/descriptors.py": ["socket.(computed)"],  # old options, listed beside the call
+    "omcore/capture/compare/descriptors.py": ["socket.(computed)"],  # old options, listed beside the call
     "omcore/cluster/transport/sockets.py": ["socket.monitor", "socket.setsockopt"],  # of a variable with that name
 }
 STARTS = {
@@ -30,7 +30,7 @@ STARTS = {
     "standalone": """
 import runpy, sys, types
 main = runpy.run_path("omcore/standalone.py")["main"]
-sys.modules["omcore.pods.shim.main"] = types.SimpleNamespace(main=lambda: None)
+sys.modules["omcore.shim.main"] = types.SimpleNamespace(main=lambda: None)
 main("shim.main")
 """,
 }

@@ -3,11 +3,11 @@
 import asyncio
 from unittest.mock import MagicMock
 
-from omcore.cluster.gossip.formulas import average_age
-from omcore.cluster.protocol.messages import BoardRows
+from omcore.gossip.formulas import average_age
 from omcore.language.alert_rules import parse_rule
 from omcore.monitor.alerts import Alerting
 from omcore.monitor.diagnostics import Diagnostics
+from omcore.protocol.messages import BoardRows
 
 
 def test_the_expected_age_of_a_board_follows_the_gossip_interval() -> None:

@@ -6,10 +6,10 @@ import asyncio
 
 import pytest
 
-from omcore.cluster.protocol.messages import Progressed
 from omcore.errors import Refused
 from omcore.jobs.home.progress import MoveProgress
 from omcore.jobs.start import COMMAND_CHARS, shown_command
+from omcore.protocol.messages import Progressed
 from omcore.types import JobId, NodeId, Step
 
 JOB = JobId("a" * 32)

@@ -6,9 +6,9 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from omcore.cluster.protocol.messages import Examined
 from omcore.errors import IN_A_MOMENT, TRANSIENT, NotMovable, PeerUnreachable
 from omcore.moves.driver import retry
+from omcore.protocol.messages import Examined
 from omcore.types import Check, Movable, Pace
 
 BUSY, GPU = NotMovable("a caller waits", "Give it a second.", code=TRANSIENT), NotMovable("it holds a GPU", IN_A_MOMENT)

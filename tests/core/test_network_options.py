@@ -9,13 +9,13 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from omcore.cluster.protocol.codec import pack
 from omcore.config import address_range, parse_config
 from omcore.errors import ConfigError, RemoteProtocolError, UsageError
-from omcore.host.linux import arp
+from omcore.host.linux.net import arp
 from omcore.jobs import addresses
 from omcore.jobs.addresses import Addresses, candidates, link_name
 from omcore.jobs.network_options import MoveTerms, NetworkOptions, checked, parse_network_options, terms_of
+from omcore.protocol.codec import pack
 
 OWN, OTHER = b"\x02\0\0\0\0\1", b"\x02\0\0\0\0\2"
 ASKED = socket.inet_aton("10.0.0.5")

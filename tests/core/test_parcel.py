@@ -9,8 +9,8 @@ from hypothesis import given
 from hypothesis import strategies as some
 
 from omcore.errors import RemoteProtocolError
-from omcore.moves.files.parcel import MAX_BYTES, MAX_FILES, check_parcel, check_path, parcel_bytes, parcel_digest
-from omcore.moves.transfer.image_files import check_name
+from omcore.files.parcel import MAX_BYTES, MAX_FILES, check_parcel, check_path, parcel_bytes, parcel_digest
+from omcore.transfer.image_files import check_name
 from omcore.types import ShippedFile, replace
 
 TOOL = ShippedFile("/opt/tool/bin/tool", 70_000, 0o755, "ab" * 28)

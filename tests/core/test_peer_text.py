@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import shlex
 
-from omcore.cluster.protocol import messages
-from omcore.engine.runtime.peer_text import marked
+from omcore.protocol import messages
+from omcore.runtime.peer_text import marked
 from omcore.types import Check, replace
 from tests import demo
 

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from omcore.cluster.protocol.frames import HEAD, MAX_PAYLOAD, FrameError, Splitter, frame, pack, unpack
+from omcore.protocol.frames import HEAD, MAX_PAYLOAD, FrameError, Splitter, frame, pack, unpack
 
 VALUES = st.recursive(
     st.none() | st.booleans() | st.integers(-(2**63), 2**63 - 1) | st.binary() | st.text(),

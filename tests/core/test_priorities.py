@@ -7,8 +7,8 @@ import resource
 
 import pytest
 
-from omcore.moves.preflight import priorities
-from omcore.pods.shim.carried import settings
+from omcore.capture.kinds.process import settings
+from omcore.preflight import priorities
 
 HERE = os.sched_getaffinity(0)
 AWAY = max(HERE) + 1000

@@ -12,9 +12,9 @@ from omcore.host.processor.environment import prepare
 from omcore.host.processor.features import BITS, V3, in_words, named
 from omcore.host.processor.history import History, history_of
 from omcore.host.processor.kind import Kind, kind_of
-from omcore.moves.preflight.compatibility import compare
-from omcore.moves.preflight.processors import ProcessorUse
-from omcore.pods.shim.processor.signal_frames import in_layout
+from omcore.preflight.compatibility import compare
+from omcore.preflight.processors import ProcessorUse
+from omcore.shim.processor.signal_frames import in_layout
 from omcore.types import Machine
 
 WIDE = named("AVX512F AVX512VL AVX512BW AVX512DQ AVX512CD XSAVEC ADX PKU")

@@ -8,9 +8,9 @@ from collections.abc import AsyncIterator, Callable
 
 import pytest
 
-from omcore.cluster.protocol.messages import PEER, Processes, WatchProcesses
 from omcore.monitor import processes as module
 from omcore.monitor.processes import EXPIRE_S, RENEW_S, ProcessLists
+from omcore.protocol.messages import PEER, Processes, WatchProcesses
 from omcore.types import NodeId, ProcDelta, ProcKey, ProcView
 
 IDS = {1: NodeId("1" * 64), 2: NodeId("2" * 64)}

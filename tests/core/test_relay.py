@@ -8,8 +8,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from omcore.cluster.protocol.codec import CHUNK
 from omcore.jobs.runner.output_relay import AGAIN_MOST_S, AGAIN_S, OutRelay
+from omcore.protocol.codec import CHUNK
 
 
 def relay(out: int = 0, err: int = 0) -> OutRelay:

@@ -8,10 +8,10 @@ from types import SimpleNamespace
 
 import pytest
 
+from omcore.capture.temp_files.files import closed_to_us
 from omcore.common.paths import ASIDE, Paths
 from omcore.host.sensors import job_trees
 from omcore.pods.home_network import orders, relays
-from omcore.pods.shim.scratch.files import closed_to_us
 from omcore.setup.local.doctor import aside_lines
 from omcore.types import Account
 from omview.cli.classic import hpc_fuse

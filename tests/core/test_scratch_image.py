@@ -8,10 +8,10 @@ from pathlib import Path
 
 import pytest
 
-from omcore.pods.shim.scratch.files import Entry
-from omcore.pods.shim.scratch.image import FILE, add, read, write_list
-from omcore.pods.shim.scratch.places import bring
-from omcore.pods.shim.scratch.state import State
+from omcore.capture.temp_files.files import Entry
+from omcore.capture.temp_files.image import FILE, add, read, write_list
+from omcore.capture.temp_files.places import bring
+from omcore.capture.temp_files.state import State
 
 OUTSIDE = (
     "/tmp/../etc/passwd",

@@ -11,12 +11,12 @@ from pathlib import Path
 
 import pytest
 
-from omcore.cluster.protocol import frames
-from omcore.pods.shim.scratch import places as scratch
-from omcore.pods.shim.scratch import safe_files as scratch_spot
-from omcore.pods.shim.scratch.files import Entry
-from omcore.pods.shim.scratch.image import FILE, add, write_list
-from omcore.pods.shim.scratch.state import BLOCK, checksum
+from omcore.capture.temp_files import places as scratch
+from omcore.capture.temp_files import safe_files as scratch_spot
+from omcore.capture.temp_files.files import Entry
+from omcore.capture.temp_files.image import FILE, add, write_list
+from omcore.capture.temp_files.state import BLOCK, checksum
+from omcore.protocol import frames
 
 as_root = pytest.mark.skipif(os.geteuid() != 0, reason="needs a second user")
 OWNER, OTHER = 61240, 61241

@@ -10,6 +10,9 @@ import pytest
 from hypothesis import HealthCheck, assume, given, settings
 from hypothesis import strategies as st
 
+from omcore.capture.criu_images import RELAY
+from omcore.handoff.journal import FILE_BYTES, SLOT_BYTES, is_newer
+from omcore.handoff.records import Journal, first_journal, first_record
 from omcore.jobs.store import (
     HomeStore,
     JournalFile,
@@ -19,9 +22,6 @@ from omcore.jobs.store import (
     new_job_id,
     valid_job_id,
 )
-from omcore.moves.state_machine.journal import FILE_BYTES, SLOT_BYTES, is_newer
-from omcore.moves.state_machine.records import Journal, first_journal, first_record
-from omcore.pods.shim.criu_images import RELAY
 from omcore.types import JobId, NodeId, replace
 
 JOB = JobId("a" * 32)

@@ -9,13 +9,13 @@ from pathlib import Path
 
 import pytest
 
-from omcore.moves.preflight import process_state
-from omcore.moves.preflight.descriptors import object_kind
-from omcore.moves.preflight.job_facts import Findings, Task
-from omcore.moves.preflight.obstacles import STAYS, first_obstacle
-from omcore.moves.preflight.preflight import judge
-from omcore.moves.preflight.table import ROWS, UNKNOWN, Fate, row_of
-from omcore.moves.preflight.table.proofs import WORDS_ONLY
+from omcore.preflight import process_state
+from omcore.preflight.descriptors import object_kind
+from omcore.preflight.job_facts import Findings, Task
+from omcore.preflight.obstacles import STAYS, first_obstacle
+from omcore.preflight.preflight import judge
+from omcore.preflight.table import ROWS, UNKNOWN, Fate, row_of
+from omcore.preflight.table.proofs import WORDS_ONLY
 from omcore.types import Movable
 
 ROOT = Path(__file__).parents[2]

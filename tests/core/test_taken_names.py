@@ -15,15 +15,15 @@ from pathlib import Path
 
 import pytest
 
+from omcore.capture.temp_files import places
+from omcore.capture.temp_files.files import Entry
+from omcore.capture.temp_files.image import FILE, add, write_list
 from omcore.checkpoints.recovery.files import rollback
 from omcore.checkpoints.recovery.files.plan_types import Restart
 from omcore.checkpoints.recovery.files.saved_files import LIST, Node, Saved, SavedFiles, Stamp, content_of
-from omcore.cluster.protocol.codec import pack
 from omcore.errors import Refused
-from omcore.host.users.own_files import write_file
-from omcore.pods.shim.scratch import places
-from omcore.pods.shim.scratch.files import Entry
-from omcore.pods.shim.scratch.image import FILE, add, write_list
+from omcore.protocol.codec import pack
+from omcore.users.own_files import write_file
 
 pytestmark = [pytest.mark.long, pytest.mark.skipif(os.geteuid() != 0, reason="needs two users")]
 OWNER, OTHER = 61240, 61241

@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from omcore.pods.shim import criu_images as images
-from omcore.pods.shim.carried.tcp_windows import count_as_sent
+from omcore.capture import criu_images as images
+from omcore.capture.kinds.network.tcp_windows import count_as_sent
 
 QUEUED = 262_144
 

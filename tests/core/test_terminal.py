@@ -13,12 +13,12 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from omcore.cluster.protocol.frames import STREAMS
-from omcore.cluster.protocol.requests import InputState, Output, Rewound
 from omcore.jobs.home.stream_files import MOST_SIGNALS, LogFile
 from omcore.jobs.home.terminal import WINDOW, Terminal
 from omcore.jobs.runner.output_relay import OutRelay
-from omcore.pods.shim.stdio import Relay
+from omcore.protocol.frames import STREAMS
+from omcore.protocol.requests import InputState, Output, Rewound
+from omcore.shim.stdio import Relay
 
 KEEP = 64 * 1024
 

@@ -8,15 +8,15 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from omcore.cluster.keys import backup, own_key
-from omcore.cluster.keys.backup import Backup, check_pair, seal, unseal
-from omcore.cluster.keys.keys import ClusterKey, generate_cluster_key, generate_node_key
-from omcore.cluster.keys.state import open_state
 from omcore.common.paths import Paths
 from omcore.errors import NotTrusted, UsageError
+from omcore.handoff.records import first_journal, first_record
 from omcore.jobs.rename_node import rename_node
 from omcore.jobs.store import JOURNAL, HomeStore, JournalFile, Meta, RecordStore, new_job_id
-from omcore.moves.state_machine.records import first_journal, first_record
+from omcore.keys import backup, own_key
+from omcore.keys.backup import Backup, check_pair, seal, unseal
+from omcore.keys.keys import ClusterKey, generate_cluster_key, generate_node_key
+from omcore.keys.state import open_state
 
 NOW = 1_800_000_000.0
 WORDS = "correct horse"

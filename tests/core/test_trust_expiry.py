@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from omcore.cluster.keys.keys import ClusterKey, generate_cluster_key
-from omcore.cluster.keys.pass_expiry import DAY_S, LAST_S, due, expired
-from omcore.cluster.keys.passes import Role
-from omcore.cluster.keys.roster import Roster
+from omcore.keys.keys import ClusterKey, generate_cluster_key
+from omcore.keys.pass_expiry import DAY_S, LAST_S, due, expired
+from omcore.keys.passes import Role
+from omcore.keys.roster import Roster
 from omcore.types import NodeId
 
 NOW = 1_800_000_000.0

@@ -5,9 +5,9 @@ from unittest.mock import patch
 
 import pytest
 
-from omcore.cluster.keys.keys import create_node_key, fingerprint, from_z85, generate_node_key, load_node_key, to_z85
-from omcore.cluster.keys.private_files import private_directory, read_private, replace_private
 from omcore.errors import NotTrusted
+from omcore.keys.keys import create_node_key, fingerprint, from_z85, generate_node_key, load_node_key, to_z85
+from omcore.keys.private_files import private_directory, read_private, replace_private
 
 
 @pytest.fixture

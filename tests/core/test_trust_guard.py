@@ -4,15 +4,15 @@ from __future__ import annotations
 
 import pytest
 
-from omcore.cluster.gossip import codec
-from omcore.cluster.gossip.messages import Kind, Message, Record, Status, pack, unpack
-from omcore.cluster.gossip.read_only_members import filter_read_only
-from omcore.cluster.keys.guard import BAD_LIMIT, CUT_S, Guard, Verdict
-from omcore.cluster.keys.passes import Role
-from omcore.cluster.protocol import messages
-from omcore.cluster.protocol.messages import PEER, ROWS, TABLE, Gossip, Rate
 from omcore.errors import RemoteProtocolError
-from omcore.moves.state_machine import messages as handoff
+from omcore.gossip import codec
+from omcore.gossip.messages import Kind, Message, Record, Status, pack, unpack
+from omcore.gossip.read_only_members import filter_read_only
+from omcore.handoff import messages as handoff
+from omcore.keys.guard import BAD_LIMIT, CUT_S, Guard, Verdict
+from omcore.keys.passes import Role
+from omcore.protocol import messages
+from omcore.protocol.messages import PEER, ROWS, TABLE, Gossip, Rate
 from omcore.types import LoadSample, NodeId
 
 LOOKER, WORKER, STRANGER = (NodeId(letter * 64) for letter in "abc")

@@ -3,13 +3,13 @@ from pathlib import Path
 
 import pytest
 
-from omcore.cluster.keys import roster as roster_module
-from omcore.cluster.keys.keys import ClusterKey, generate_cluster_key, generate_node_key
-from omcore.cluster.keys.passes import ENTRY_BYTES, Grant, Role, parse, sign
-from omcore.cluster.keys.provision import pack_seat, provision, take_seat
-from omcore.cluster.keys.roster import Roster
-from omcore.cluster.keys.state import State, open_state
 from omcore.errors import NotTrusted, RemoteProtocolError, UsageError
+from omcore.keys import roster as roster_module
+from omcore.keys.keys import ClusterKey, generate_cluster_key, generate_node_key
+from omcore.keys.passes import ENTRY_BYTES, Grant, Role, parse, sign
+from omcore.keys.provision import pack_seat, provision, take_seat
+from omcore.keys.roster import Roster
+from omcore.keys.state import State, open_state
 from omcore.types import NodeId
 
 NOW = 1_800_000_000.0

@@ -4,7 +4,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from omcore.cluster.keys.invites import (
+from omcore.errors import NotTrusted, RemoteProtocolError, UsageError
+from omcore.keys.invites import (
     Invites,
     Join,
     Joined,
@@ -17,13 +18,12 @@ from omcore.cluster.keys.invites import (
     handle_join,
     make_join,
 )
-from omcore.cluster.keys.keys import generate_node_key
-from omcore.cluster.keys.passes import Role
-from omcore.cluster.keys.provision import provision
-from omcore.cluster.keys.state import State, open_state
-from omcore.cluster.keys.tokens import make_token, parse_token, split_address
-from omcore.cluster.protocol.codec import PROTO
-from omcore.errors import NotTrusted, RemoteProtocolError, UsageError
+from omcore.keys.keys import generate_node_key
+from omcore.keys.passes import Role
+from omcore.keys.provision import provision
+from omcore.keys.state import State, open_state
+from omcore.keys.tokens import make_token, parse_token, split_address
+from omcore.protocol.codec import PROTO
 from omcore.types import NodeId
 
 NOW = 1_800_000_000.0

@@ -11,23 +11,23 @@ from typing import Any
 
 import pytest
 
-from omcore.cluster.keys import key_chain
-from omcore.cluster.keys.invites import Joined, accept_joined, encode, handle_join
-from omcore.cluster.keys.key_handover import TURN_BYTES, parse_turn, sign_turn, verify_turn
-from omcore.cluster.keys.keys import (
+from omcore.errors import NotTrusted, RemoteProtocolError, UsageError
+from omcore.keys import key_chain
+from omcore.keys.invites import Joined, accept_joined, encode, handle_join
+from omcore.keys.key_handover import TURN_BYTES, parse_turn, sign_turn, verify_turn
+from omcore.keys.keys import (
     NEXT_CLUSTER_KEY,
     ClusterKey,
     generate_cluster_key,
     generate_node_key,
     store_next_cluster_key,
 )
-from omcore.cluster.keys.passes import Grant, Role, sign
-from omcore.cluster.keys.provision import pack_seat, take_seat
-from omcore.cluster.keys.roster import Roster
-from omcore.cluster.keys.roster_head import HEAD_BYTES, Head, parse_head, sign_head, verify_head
-from omcore.cluster.keys.state import open_state
-from omcore.cluster.keys.tokens import parse_token
-from omcore.errors import NotTrusted, RemoteProtocolError, UsageError
+from omcore.keys.passes import Grant, Role, sign
+from omcore.keys.provision import pack_seat, take_seat
+from omcore.keys.roster import Roster
+from omcore.keys.roster_head import HEAD_BYTES, Head, parse_head, sign_head, verify_head
+from omcore.keys.state import open_state
+from omcore.keys.tokens import parse_token
 from omcore.types import NodeId, replace
 
 NOW = 1_800_000_000.0
@@ -188,7 +188,7 @@ def test_a_token_from_before_the_turns_is_good_after_them(tmp_path: Path, keys: 
     assert key is not None
     inviter.roster.rotate(key, keys[1], inviter.me, NOW)
     inviter.roster.rotate(keys[1], keys[2], inviter.me, NOW)
-    from omcore.cluster.keys.invites import decode_join, make_join
+    from omcore.keys.invites import decode_join, make_join
 
     join = decode_join(make_join(newcomer.key, "b", "0", ()))
     answer = handle_join(inviter.roster, inviter.invites, keys[2], inviter.me, token.key.id, join, NOW)

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from omcore.host.users.cgroups import LEAF, place_for
+from omcore.users.cgroups import LEAF, place_for
 
 SLICE = "user.slice/user-1000.slice"
 SESSION = f"{SLICE}/session-3.scope"

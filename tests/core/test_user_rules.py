@@ -7,8 +7,8 @@ import errno
 import pytest
 
 from omcore.errors import Refused, UsageError
-from omcore.host.users.rules import QUESTIONS, Known, ProcessAction, Question, listed, owns, ruling, why_not_actor
 from omcore.types import Actor, replace
+from omcore.users.rules import QUESTIONS, Known, ProcessAction, Question, listed, owns, ruling, why_not_actor
 
 ANA = Actor(1001, "ana")
 HERE = Known(uid=1001, name="ana", login_shell="/bin/sh", shells=frozenset({"/bin/sh", "/bin/bash"}))

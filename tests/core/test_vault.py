@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from omcore.cluster.keys.vault import VAULT_KEY, load_images, store_images, vault_key
 from omcore.errors import NotTrusted
+from omcore.keys.vault import VAULT_KEY, load_images, store_images, vault_key
 
 CANARY = b"a secret of the job"
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from omcore.host.users.visibility import eye_of, jobs_seen, proc_hides, programs_seen, seen, sessions_seen
 from omcore.types import PastProgram, ProcKey, ProcView, replace
+from omcore.users.visibility import eye_of, jobs_seen, proc_hides, programs_seen, seen, sessions_seen
 from tests import demo
 
 

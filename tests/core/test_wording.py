@@ -16,22 +16,22 @@ from omcore import older_wording
 from omcore.checkpoints.recovery.keeper import DAMAGED
 from omcore.checkpoints.recovery.restart_checks import IF_LOST
 from omcore.client.socket import error_of
-from omcore.cluster.protocol.codec import pack, unpack
-from omcore.cluster.protocol.messages import Answer, Kept, Nothing
-from omcore.cluster.protocol.requests import Failed, JobEnded
-from omcore.engine.runtime.rpc import Calls
 from omcore.errors import IN_A_MOMENT, NEEDS_CRIU, TRANSIENT, OmError, Refused
-from omcore.host.users.visibility import Sight
+from omcore.handoff.home_end import GIVEN_UP
+from omcore.handoff.messages import Undone, Voided
+from omcore.handoff.records import NEVER, End, How
 from omcore.jobs.home.exit_messages import end_of_saved, end_of_suspended
 from omcore.jobs.home.state import HomeJobState
 from omcore.monitor.history import FILE, HistoryFile
-from omcore.moves.state_machine.home_end import GIVEN_UP
-from omcore.moves.state_machine.messages import Undone, Voided
-from omcore.moves.state_machine.records import NEVER, End, How
 from omcore.pods.control.pod import _checkpoint_error
+from omcore.protocol.codec import pack, unpack
+from omcore.protocol.messages import Answer, Kept, Nothing
+from omcore.protocol.requests import Failed, JobEnded
+from omcore.runtime.rpc import Calls
 from omcore.scheduling.driver.job_fates import farewell
 from omcore.scheduling.queue.outcome import outcome_of
 from omcore.types import SAVED_STATUS, Check, EventView, Forecast, JobState, JobView, PastEvent, replace
+from omcore.users.visibility import Sight
 
 RELEASED = "Try again in a moment."
 OTHER = "Give it a second."

@@ -16,10 +16,10 @@ import pytest
 
 from omcore.common.paths import find_paths
 from omcore.errors import LabError
+from omcore.files.home_mount import sftp_server
+from omcore.forwarding import fuse
 from omcore.host.criu import find_criu
-from omcore.moves.files.home_mount import sftp_server
 from omcore.pods.home_network.requirements import find_passt, tun_checks
-from omcore.pods.shim.forwarding import fuse
 from omcore.setup import lab
 from tests.covering import cover
 from tests.e2e.filekit import PLACE, READER

@@ -16,7 +16,7 @@ from pathlib import Path
 import pytest
 
 from omcore.common.paths import find_paths
-from omcore.moves.files.home_mount import sftp_server
+from omcore.files.home_mount import sftp_server
 
 pytestmark = [pytest.mark.long, pytest.mark.lab, pytest.mark.criu, pytest.mark.slow]
 

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from omcore.config import Config, move_ports, open_ports
-from omcore.host.linux.firewall import opening
+from omcore.host.linux.net.firewall import opening
 from tests.e2e.conftest import lab_of_three
 from tests.e2e.filekit import PLACE
 from tests.e2e.kit import SECONDS, Cluster, counted, finish

@@ -11,7 +11,7 @@ from contextlib import contextmanager
 
 import pytest
 
-from omcore.pods.shim.forwarding import fuse
+from omcore.forwarding import fuse
 from tests.e2e.kit import OMVIEW
 from tests.io.userkit import _OPEN_FUSE
 from tests.shared_lab import SHARED, shared_lab

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from omcore.moves.files.home_mount import sftp_server
+from omcore.files.home_mount import sftp_server
 from tests.e2e.kit import Cluster, finish
 from tests.tiers import long_except
 

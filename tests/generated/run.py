@@ -15,9 +15,9 @@ from collections import namedtuple
 from contextlib import suppress
 from pathlib import Path
 
-from omcore.cluster.protocol import requests
-from omcore.cluster.protocol.requests import Restore
 from omcore.errors import EngineUnreachable, NotMovable, OmError, Refused
+from omcore.protocol import requests
+from omcore.protocol.requests import Restore
 from omcore.types import JobState, Pace
 from tests.generated.hosts import ARGUMENT, below, status_of
 from tests.generated.left_out import environment, port_outlived_the_reboot

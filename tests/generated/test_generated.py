@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
+from omcore.forwarding import fuse
 from omcore.host.criu import find_criu
-from omcore.pods.shim.forwarding import fuse
 from tests.generated.as_user import ANY_USER
 from tests.generated.draw import draw
 from tests.generated.left_out import comparable, documented

@@ -13,10 +13,10 @@ import pytest
 
 from omcore.adoption import shared_ports
 from omcore.client import connect
-from omcore.cluster.protocol import requests
+from omcore.decisions import explain
 from omcore.engine.node.node import Node
 from omcore.host.linux import freezer
-from omcore.scheduling.decisions import explain
+from omcore.protocol import requests
 from omcore.scheduling.driver import busy_processes
 from tests.io.adoptkit import ASKING, Shell, is_deputy, no_group_left, parent_of, pss_bytes
 from tests.io.enginekit import Engine, attached, seen, spec, until
@@ -119,7 +119,9 @@ async def root_adopts_for_its_owner() -> None:
         ana = await as_user(ash, ANA)
         pid = await shell.run("/usr/bin/python3 serving.py")
         with pytest.MonkeyPatch.context() as patch:
-            patch.setattr("omcore.adoption.cgroup_hold.STANDALONE", Path(os.devnull))  # nobody puts a deputy there
+            patch.setattr(
+                "omcore.moves.adopting.cgroup_hold.STANDALONE", Path(os.devnull)
+            )  # nobody puts a deputy there
             await refused(ash.client.adopt(pid, "home"), "No deputy can be put in its place")
         shell.type("zero\n")
         await shell.see(rf"got zero {pid}")

@@ -8,8 +8,8 @@ import socket
 from collections.abc import AsyncIterator, Callable
 from pathlib import Path
 
-from omcore.moves.transfer.frames import HELLO, STREAM, TO_DEST, Frames
-from omcore.moves.transfer.stream import ImageReceiver, Ticket
+from omcore.transfer.frames import HELLO, STREAM, TO_DEST, Frames
+from omcore.transfer.stream import ImageReceiver, Ticket
 
 ROOM = 64 << 20
 

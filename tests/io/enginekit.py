@@ -14,13 +14,13 @@ from typing import Any
 import pytest
 
 from omcore.client import SocketClient, Stream, connect
-from omcore.cluster.protocol import requests
-from omcore.cluster.protocol.codec import to_json
 from omcore.common.audit import Value, read_audit
 from omcore.common.paths import Paths, make_private
 from omcore.config import Config, GossipSettings
 from omcore.engine.node.node import Node
 from omcore.host.sensors import speed
+from omcore.protocol import requests
+from omcore.protocol.codec import to_json
 from omcore.types import ClusterView, JobId, NodeState, RunSpec
 
 TALKATIVE = GossipSettings(interval_s=0.2)

@@ -14,10 +14,10 @@ import time
 from collections.abc import Awaitable, Callable
 from pathlib import Path
 
+from omcore.capture.kinds.process import settings
 from omcore.errors import CheckpointFailed
 from omcore.host.linux import procfs
 from omcore.host.linux.proc import task_ids, tree
-from omcore.pods.shim.carried import settings
 from tests.io.podkit import LIMIT_S, Job, Sink, home
 
 PROGRAM = """

@@ -17,19 +17,19 @@ import sys
 PLACE = sys.argv[1]
 OMCORE = os.path.abspath(f"{__file__}/../../../omcore")
 DRIVERS = tuple(
-    f"{OMCORE}/pods/shim/{name}.py"
+    f"{OMCORE}/{name}.py"
     for name in (
-        "part",
-        "leaving/held_tree",
-        "carried/state",
-        "carried/signal_timers",
-        "lifecycle/dump",
-        "lifecycle/freezer",
-        "lifecycle/restore",
-        "lifecycle/stopping",
+        "shim/part",
+        "shim/leaving/held_tree",
+        "capture/state",
+        "capture/kinds/time/signal_timers",
+        "shim/lifecycle/dump",
+        "shim/lifecycle/freezer",
+        "shim/lifecycle/restore",
+        "shim/lifecycle/stopping",
     )
 ) + tuple(f"{OMCORE}/adoption/{name}.py" for name in ("holder", "pod_image"))
-MECHANISM = ("/shim/transaction.py", "/shim/failures.py", "/common/faults.py")
+MECHANISM = ("/capture/transaction.py", "/capture/failures.py", "/common/faults.py")
 GENERATOR = 0x20
 
 
@@ -85,7 +85,7 @@ def watch(wanted):
 def break_method(name, times="-1"):
     module, _, path = name.partition(":")
     *classes, method = path.split(".")
-    owner = sys.modules[f"omcore.pods.shim.{module}"]
+    owner = sys.modules[f"omcore.{module}"]
     for one in classes:
         owner = getattr(owner, one)
     real, left = getattr(owner, method), int(times)
@@ -126,9 +126,9 @@ def main():
 
         take_order()
         holder.main()
-    from omcore.pods.shim import main as shim
+    from omcore.shim import main as shim
 
-    sys.modules["omcore.pods.shim.processes"].mostly_waits = lambda pid: False  # however busy the machine is
+    sys.modules["omcore.capture.processes"].mostly_waits = lambda pid: False  # however busy the machine is
     call = shim.Pod.call
     shim.Pod.call = lambda pod, asked: (take_order(), call(pod, asked))
     shim.main()

@@ -12,10 +12,10 @@ import shutil
 import sys
 import tempfile
 
-from omcore.moves.preflight.inventory import inventory
-from omcore.moves.preflight.preflight import examine, judge
-from omcore.moves.preflight.table import ROWS, Fate
-from omcore.moves.preflight.table.proofs import HELD
+from omcore.preflight.inventory import inventory
+from omcore.preflight.preflight import examine, judge
+from omcore.preflight.table import ROWS, Fate
+from omcore.preflight.table.proofs import HELD
 from tests.io.podkit import Job, home
 
 PROGRAM = r"""

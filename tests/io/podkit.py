@@ -11,13 +11,13 @@ from collections.abc import AsyncIterator, Callable, Iterable
 from contextlib import asynccontextmanager
 from pathlib import Path
 
+from omcore.files.home_mount import start_file_server
+from omcore.files.placement import Places
 from omcore.host.criu import find_criu
 from omcore.host.processor.cpuid import this_kind
 from omcore.host.processor.features import BITS
 from omcore.host.processor.history import History
 from omcore.host.processor.kind import Kind
-from omcore.moves.files.home_mount import start_file_server
-from omcore.moves.files.placement import Places
 from omcore.pods.control.events import Continued, Ended, Gone, Output, PodEvent, SignalTaken, Stopped, Taken
 from omcore.pods.control.pod import Pod
 from omcore.pods.control.spawn import PodForkServer, PodSpec

@@ -13,13 +13,13 @@ import time
 from collections.abc import Callable
 from pathlib import Path
 
-from omcore.cluster.protocol import frames
+from omcore.capture.temp_files.files import PLACES
 from omcore.errors import CheckpointFailed, ImageRefused
+from omcore.files.scratch import settle
 from omcore.host.linux import procfs
-from omcore.moves.files.scratch import settle
 from omcore.pods.control.part import Departure
 from omcore.pods.control.pod import Scratch
-from omcore.pods.shim.scratch.files import PLACES
+from omcore.protocol import frames
 from omcore.types import RunSpec
 from tests.io.podkit import SYSTEM_V, Job, Sink, home
 

@@ -10,15 +10,15 @@ import os
 import resource
 from pathlib import Path
 
-from omcore.cluster.keys import guard
-from omcore.cluster.keys.guard import Verdict
-from omcore.cluster.keys.keys import CLUSTER_KEY
-from omcore.cluster.protocol import messages, requests
 from omcore.common import audit
 from omcore.engine.node import job_manager
-from omcore.engine.runtime import cpu_shares, user_shares
 from omcore.host.linux.procfs import start_of
 from omcore.jobs import guests
+from omcore.keys import guard
+from omcore.keys.guard import Verdict
+from omcore.keys.keys import CLUSTER_KEY
+from omcore.protocol import messages, requests
+from omcore.runtime import cpu_shares, user_shares
 from omcore.types import JobId, JobState, ProcKey, replace
 from tests.io.enginekit import Engine, attached, ended, until
 from tests.io.systemkit import ANA, BOB, ROOT, SHUT, as_user, job_spec, omview, system_cluster

@@ -9,9 +9,9 @@ import shutil
 import sys
 import tempfile
 
+from omcore.capture import criu_images
+from omcore.capture.compare import fingerprint
 from omcore.errors import CheckpointFailed, CopyDiffers
-from omcore.pods.shim import criu_images
-from omcore.pods.shim.proof import fingerprint
 from tests.io.carried import says
 from tests.io.podkit import home
 

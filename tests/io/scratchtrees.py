@@ -171,8 +171,8 @@ async def travel(seed):
     import shutil
     import tempfile
 
+    from omcore.capture.temp_files.places import bring
     from omcore.pods.control.pod import Scratch
-    from omcore.pods.shim.scratch.places import bring
     from tests.io.podkit import PYTHON, home
 
     top, plain = (tempfile.mkdtemp(dir="/tmp", prefix="om-tree-") for _ in range(2))

@@ -6,8 +6,8 @@ import socket
 import sys
 from pathlib import Path
 
-from omcore.moves.preflight.findings import examine
-from omcore.moves.preflight.preflight import judge
+from omcore.preflight.findings import examine
+from omcore.preflight.preflight import judge
 from tests.io.podkit import home
 from tests.io.podrootless import said
 

@@ -7,9 +7,9 @@ import sys
 
 import zmq
 
-from omcore.cluster.keys.keys import generate_node_key
 from omcore.cluster.transport import sockets, zmq_transport
 from omcore.cluster.transport.zmq_transport import ZmqTransport
+from omcore.keys.keys import generate_node_key
 
 SHORTER = 100
 

@@ -20,11 +20,11 @@ from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 
 from omcore.client import SocketClient
-from omcore.cluster.protocol import requests
-from omcore.cluster.protocol.codec import MAX_CONTROL_BYTES
 from omcore.common.paths import SHARED_MEMORY, Paths, host_tag
 from omcore.config import Config
-from omcore.engine.runtime.control_socket import frame, read_frame
+from omcore.protocol import requests
+from omcore.protocol.codec import MAX_CONTROL_BYTES
+from omcore.runtime.control_socket import frame, read_frame
 from omcore.setup.local.doctor_pods import CAPABILITIES
 from omcore.types import Account, RunSpec
 from tests import covering

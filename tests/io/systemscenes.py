@@ -18,8 +18,8 @@ from pathlib import Path
 import msgspec
 import pytest
 
+from omcore.capture.temp_files.files import PLACES
 from omcore.client import SocketClient, Stream, connect
-from omcore.cluster.protocol import messages, requests
 from omcore.common.paths import places_in_use
 from omcore.engine.launch import places_of
 from omcore.engine.node.node import Node
@@ -27,7 +27,7 @@ from omcore.errors import ConfigError, EngineUnreachable, OmError
 from omcore.host.linux.procfs import start_of
 from omcore.jobs.store import new_job_id
 from omcore.moves.driver.node_checks import NodeChecks
-from omcore.pods.shim.scratch.files import PLACES
+from omcore.protocol import messages, requests
 from omcore.setup.local.doctor_pods import CAPABILITIES
 from omcore.setup.local.doctor_security import _engine_lines, file_lines
 from omcore.types import Actor, ClusterView, JobId, JobState, ProcKey, ProcView, replace

@@ -8,12 +8,12 @@ import time
 import pytest
 
 from omcore.client import SocketClient, connect
-from omcore.cluster.keys.key_handover import sign_turn
-from omcore.cluster.keys.keys import CLUSTER_KEY, generate_cluster_key, load_node_key
 from omcore.cluster.membership.roster_news import FROZEN
-from omcore.cluster.protocol import messages
 from omcore.errors import OmError, UsageError
 from omcore.host.criu import find_criu
+from omcore.keys.key_handover import sign_turn
+from omcore.keys.keys import CLUSTER_KEY, generate_cluster_key, load_node_key
+from omcore.protocol import messages
 from omview import ssh_join
 from omview.cli import add
 from tests.io.addkit import MARKS, OMVIEW, There, admit, begin

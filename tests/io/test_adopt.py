@@ -14,11 +14,12 @@ from pathlib import Path
 
 import pytest
 
-from omcore.adoption import adopt, deputy_frames, deputy_registry, image
+from omcore.adoption import deputy_frames, deputy_registry, image
 from omcore.adoption.deputy_program import Program
-from omcore.cluster.protocol import frames, requests
 from omcore.errors import CheckpointFailed, NotMovable, Refused
 from omcore.host.linux import procfs, ptrace, seizure, systemd
+from omcore.moves.adopting import adopt
+from omcore.protocol import frames, requests
 from omcore.types import JobState
 from tests.io.adoptkit import Shell, asking, is_deputy, maps_of, may_adopt, no_group_left, parent_of, pss_bytes
 from tests.io.enginekit import Engine, pair, seen, until
@@ -469,7 +470,7 @@ async def test_where_nobody_puts_a_deputy_there_it_goes_on(
     root: Path, ash: Engine, shell: Shell, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     pid = await shell.run(asking(root))
-    monkeypatch.setattr("omcore.adoption.cgroup_hold.STANDALONE", Path(os.devnull))  # ends at once
+    monkeypatch.setattr("omcore.moves.adopting.cgroup_hold.STANDALONE", Path(os.devnull))  # ends at once
     with pytest.raises(CheckpointFailed, match="No deputy can be put in its place"):
         await ash.client.adopt(pid, "home")
     await goes_on(ash, pid, shell)

@@ -8,10 +8,10 @@ from pathlib import Path
 
 import pytest
 
-from omcore.adoption.ptrace_hold import PtraceHold
 from omcore.errors import NotMovable, OmError, UsageError
 from omcore.host.linux import procfs
 from omcore.host.linux.kernel import yama
+from omcore.moves.adopting.ptrace_hold import PtraceHold
 from omcore.types import ProcKey, replace
 from tests.io import fault_sweep, test_adopt
 from tests.io.adoptkit import asking, is_deputy, job_on
@@ -116,7 +116,7 @@ async def test_no_fault_of_the_holder_harms_the_program(root, ash, shell, monkey
     )
     await until(output.read_text)
     with monkeypatch.context() as patch:
-        patch.setattr("omcore.adoption.ptrace_hold.HOLDER", ("-I", "-S", str(HERE / "faulty_shim.py"), str(root)))
+        patch.setattr("omcore.moves.adopting.ptrace_hold.HOLDER", ("-I", "-S", str(HERE / "faulty_shim.py"), str(root)))
         patch.setattr(PtraceHold, "save", refuse)
         await attempt("list")
         steps, met = (root / "steps").read_text().splitlines(), 0

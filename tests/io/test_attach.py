@@ -18,8 +18,8 @@ from typing import Any
 
 import pytest
 
-from omcore.cluster.protocol import requests
-from omcore.engine.runtime.control_socket import Channel, ControlServer
+from omcore.protocol import requests
+from omcore.runtime.control_socket import Channel, ControlServer
 from omcore.types import ClusterView, JobId, JobState, JobView, NodeId
 from omview.terminal.attach import Escape, not_ignored
 from omview.terminal.caller import pack_termios, window_size

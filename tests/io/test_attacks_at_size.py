@@ -17,11 +17,11 @@ from pathlib import Path
 import pytest
 
 from omcore.client import connect
-from omcore.cluster.keys.keys import generate_node_key, load_cluster_key, load_node_key
-from omcore.cluster.keys.provision import provision
-from omcore.cluster.keys.tokens import split_address
 from omcore.cluster.transport.zmq_transport import ZmqTransport
 from omcore.common.paths import SHARED_MEMORY, find_paths
+from omcore.keys.keys import generate_node_key, load_cluster_key, load_node_key
+from omcore.keys.provision import provision
+from omcore.keys.tokens import split_address
 from omcore.types import NodeId, NodeState
 from tests.io.enginekit import WAIT_S, Engine, until
 from tests.trees import contents_below

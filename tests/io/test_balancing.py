@@ -5,9 +5,9 @@ from __future__ import annotations
 import msgspec
 import pytest
 
-from omcore.cluster.protocol import messages
 from omcore.errors import MigrationError, Refused
 from omcore.monitor.events import Kind
+from omcore.protocol import messages
 from omcore.types import Actor, JobId, LoadSample, Rule, Thought, replace
 from tests.io.enginekit import Engine, attached, pair, spec, until
 

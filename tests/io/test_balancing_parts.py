@@ -7,11 +7,11 @@ from pathlib import Path
 
 import pytest
 
-from omcore.cluster.protocol import requests
+from omcore.decisions.facts import Candidate
+from omcore.forwarding import fuse
 from omcore.host.linux.proc import tree
 from omcore.host.sensors.busy_processes import Unit
-from omcore.pods.shim.forwarding import fuse
-from omcore.scheduling.decisions.facts import Candidate
+from omcore.protocol import requests
 from omcore.scheduling.driver import busy_processes
 from omcore.scheduling.driver.busy_processes import old_enough
 from omcore.types import replace

@@ -12,9 +12,9 @@ from pathlib import Path
 import pytest
 
 from omcore.errors import TransportError
-from omcore.moves.files.regular_files import Unfit, open_below
-from omcore.moves.transfer.frames import READY
-from omcore.moves.transfer.stream import Arrived, ImageReceiver, ImageSender, Sent, Ticket, new_ticket, reserve_bytes
+from omcore.files.regular_files import Unfit, open_below
+from omcore.transfer.frames import READY
+from omcore.transfer.stream import Arrived, ImageReceiver, ImageSender, Sent, Ticket, new_ticket, reserve_bytes
 from omcore.types import Account
 from tests.io.bulkkit import FILES, ROOM, Peer, names, proc, receiving, until
 

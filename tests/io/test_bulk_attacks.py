@@ -7,9 +7,9 @@ from pathlib import Path
 import pytest
 
 from omcore.errors import TransportError
-from omcore.moves.transfer.frames import DATA, END, GROWING, GROWN, MANIFEST, PACKED, TransferError
-from omcore.moves.transfer.image_files import MAX_FILES, check_manifest
-from omcore.moves.transfer.stream import new_ticket
+from omcore.transfer.frames import DATA, END, GROWING, GROWN, MANIFEST, PACKED, TransferError
+from omcore.transfer.image_files import MAX_FILES, check_manifest
+from omcore.transfer.stream import new_ticket
 from tests.io.bulkkit import ROOM, Attack, Peer, names, receiving
 
 MANIFEST_OK = b'[["pages-1.img", 8]]'

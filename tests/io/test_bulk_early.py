@@ -8,9 +8,9 @@ from pathlib import Path
 import pytest
 
 from omcore.errors import TransportError
-from omcore.moves.transfer.memory import SMALL
-from omcore.moves.transfer.stream import ImageReceiver, ImageSender, new_ticket
-from omcore.moves.transfer.workers import ForkServer
+from omcore.transfer.memory import SMALL
+from omcore.transfer.stream import ImageReceiver, ImageSender, new_ticket
+from omcore.transfer.workers import ForkServer
 from tests.io.bulkkit import FILES, ROOM, append, names, proc, receiving, sizes, until
 
 

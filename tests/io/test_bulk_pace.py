@@ -10,9 +10,9 @@ from pathlib import Path
 import pytest
 import zstandard
 
-from omcore.moves.transfer.compression import NAME, Packer, Unpacker
-from omcore.moves.transfer.frames import CHUNK, MAX_DATA, TransferError
-from omcore.moves.transfer.stream import ImageReceiver, ImageSender, new_ticket
+from omcore.transfer.compression import NAME, Packer, Unpacker
+from omcore.transfer.frames import CHUNK, MAX_DATA, TransferError
+from omcore.transfer.stream import ImageReceiver, ImageSender, new_ticket
 from tests.io.bulkkit import FILES, ROOM
 
 WORDS = random.Random(1).randbytes(1000) * (CHUNK // 1000)

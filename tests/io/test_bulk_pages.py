@@ -12,8 +12,8 @@ from pathlib import Path
 
 import pytest
 
-from omcore.moves.transfer.frames import CLOSE, PAGES, TO_DEST, TO_SOURCE, Frames, TransferConnection, TransferError
-from omcore.moves.transfer.lazy_pages import CLOSED_S, SILENT_S, SOCKET, carry_pages
+from omcore.transfer.frames import CLOSE, PAGES, TO_DEST, TO_SOURCE, Frames, TransferConnection, TransferError
+from omcore.transfer.lazy_pages import CLOSED_S, SILENT_S, SOCKET, carry_pages
 
 SECRET, TRANSFER = bytes(32), bytes(16)
 

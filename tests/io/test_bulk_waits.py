@@ -6,12 +6,12 @@ import threading
 
 import pytest
 
-from omcore.moves.transfer import send
-from omcore.moves.transfer.compression import Packer
-from omcore.moves.transfer.connect import Lines
-from omcore.moves.transfer.frames import TO_DEST, Frames, TransferConnection
-from omcore.moves.transfer.rate import Rate
-from omcore.moves.transfer.reports import Progress
+from omcore.transfer import send
+from omcore.transfer.compression import Packer
+from omcore.transfer.connect import Lines
+from omcore.transfer.frames import TO_DEST, Frames, TransferConnection
+from omcore.transfer.rate import Rate
+from omcore.transfer.reports import Progress
 
 
 @pytest.mark.slow

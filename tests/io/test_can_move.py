@@ -9,11 +9,11 @@ import sys
 
 import pytest
 
-from omcore.cluster.protocol import requests
 from omcore.errors import OmError, UsageError
 from omcore.host.criu import find_criu
 from omcore.moves.driver import forecast
-from omcore.moves.preflight import steps
+from omcore.preflight import steps
+from omcore.protocol import requests
 from omcore.types import JobId, Movable, MovePlan, Verdict, verdict
 from tests.io.enginekit import Engine, attached, ended, pair, spec
 

@@ -8,10 +8,10 @@ import stat
 import pytest
 
 from omcore.errors import NotMovable
-from omcore.moves.preflight import inventory
-from omcore.moves.preflight.needs import NeededFile, check_needs, differs, needs_of
-from omcore.moves.preflight.preflight import examine, judge
-from omcore.moves.transfer.image_files import MAX_FILES
+from omcore.preflight import inventory
+from omcore.preflight.needs import NeededFile, check_needs, differs, needs_of
+from omcore.preflight.preflight import examine, judge
+from omcore.transfer.image_files import MAX_FILES
 from tests.io import memorykit
 from tests.io.enginekit import pair
 from tests.io.podkit import CRIU

@@ -10,8 +10,8 @@ from typing import Any
 import pytest
 
 from omcore.errors import CheckpointFailed, MigrationError, PodError, TransportError
-from omcore.moves.transfer.stream import ImageReceiver, ImageSender
 from omcore.pods.control.pod import Pod
+from omcore.transfer.stream import ImageReceiver, ImageSender
 from tests.io.enginekit import Engine, attached, pair, spec, until
 from tests.io.podkit import CRIU
 from tests.trees import files_below

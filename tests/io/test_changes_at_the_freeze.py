@@ -6,10 +6,10 @@ import signal
 
 import pytest
 
-from omcore.cluster.protocol.frames import ALONE
 from omcore.errors import CheckpointFailed
 from omcore.host.forking.client import STANDALONE
 from omcore.host.linux import procfs
+from omcore.protocol.frames import ALONE
 from omcore.types import replace
 from tests.io.enginekit import until
 from tests.io.podkit import CRIU, HERE, PYTHON, home, traced_history
@@ -62,7 +62,7 @@ print(eval(sys.argv[2]))
 ALWAYS_COMPUTES = f"""
 import runpy, sys
 def hook(event, _):
-    if event == "os.listdir" and (processes := sys.modules.get("omcore.pods.shim.processes")):
+    if event == "os.listdir" and (processes := sys.modules.get("omcore.capture.processes")):
         processes.mostly_waits = lambda pid: False
 sys.addaudithook(hook)
 runpy.run_path({str(STANDALONE)!r}, run_name="__main__")

@@ -4,7 +4,7 @@ import subprocess
 
 import pytest
 
-from omcore.moves.preflight.survey import look_at
+from omcore.preflight.survey import look_at
 
 
 @pytest.mark.parametrize("turn", ["/bin/true", "exec 3</etc/passwd; exec 3<&-"])

@@ -15,9 +15,9 @@ from pathlib import Path
 
 import pytest
 
-from omcore.moves.files import home_channel
-from omcore.moves.files.home_channel import Session
-from omcore.moves.files.home_mount import WORKER
+from omcore.files import home_channel
+from omcore.files.home_channel import Session
+from omcore.files.home_mount import WORKER
 
 ECHO = """
 import os

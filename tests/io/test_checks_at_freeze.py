@@ -9,17 +9,17 @@ import sys
 
 import pytest
 
-from omcore.adoption.adopt import Adoptions
+from omcore.capture.temp_files.files import place_of
 from omcore.errors import OmError
+from omcore.files import missing
 from omcore.host.linux.proc import tree
 from omcore.jobs.runner import frozen_check
 from omcore.jobs.store import new_job_id
-from omcore.moves.files import missing
+from omcore.moves.adopting.adopt import Adoptions
 from omcore.moves.parts.leaver import Leaver
-from omcore.moves.preflight import table
-from omcore.moves.preflight.steps import look
 from omcore.pods.control.pod import Pod
-from omcore.pods.shim.scratch.files import place_of
+from omcore.preflight import table
+from omcore.preflight.steps import look
 from omcore.requests import Migrate
 from omcore.types import replace
 from tests.io.adoptkit import is_deputy, may_adopt

@@ -9,8 +9,8 @@ import sys
 import pytest
 
 from omcore.errors import OmError
-from omcore.moves.preflight.file_numbers import changed_numbers
-from omcore.moves.preflight.file_numbers.compared_numbers import compared_paths
+from omcore.preflight.file_numbers import changed_numbers
+from omcore.preflight.file_numbers.compared_numbers import compared_paths
 from omcore.requests import Migrate
 from tests.io.enginekit import pair
 from tests.io.freezekit import once_before_the_dump, waiting

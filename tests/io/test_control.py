@@ -18,11 +18,11 @@ import pytest
 
 from omcore.client import SocketClient, Stream, connect, connection
 from omcore.client.socket import error_of
-from omcore.cluster.protocol import requests
-from omcore.cluster.protocol.codec import PROTO
-from omcore.engine.runtime import control_socket, user_shares
-from omcore.engine.runtime.control_socket import HEAD, Channel, ControlServer, frame, read_frame
 from omcore.errors import ConfigError, EngineUnreachable, NotMovable, NotTrusted, OmError, ProtocolError
+from omcore.protocol import requests
+from omcore.protocol.codec import PROTO
+from omcore.runtime import control_socket, user_shares
+from omcore.runtime.control_socket import HEAD, Channel, ControlServer, frame, read_frame
 from omcore.types import ClusterView, JobId, NodeId
 
 VIEW = ClusterView(NodeId("1" * 64), 1, "", "user", (), (), (), ())
@@ -214,7 +214,7 @@ def test_a_user_who_asks_too_fast_waits() -> None:
 
 
 async def test_a_face_of_another_version_is_told_so(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("omcore.cluster.protocol.codec.PROTO", PROTO + 2)
+    monkeypatch.setattr("omcore.protocol.codec.PROTO", PROTO + 2)
     with pytest.raises(ProtocolError, match="another version"):
         await connect(path)
 

@@ -12,12 +12,12 @@ from typing import Any
 import pytest
 
 from omcore.client import SocketClient
-from omcore.cluster.protocol import requests
-from omcore.cluster.protocol.messages import NeedsChecked
 from omcore.errors import CheckpointFailed, MigrationError
 from omcore.host.linux import written_pages
 from omcore.moves.driver.preflight import Preflight
 from omcore.pods.control.pod import Pod
+from omcore.protocol import requests
+from omcore.protocol.messages import NeedsChecked
 from omcore.types import MoveResult, Pace, RunSpec, replace
 from tests.io.enginekit import Engine, attached, pair, spec, until
 from tests.io.podkit import CRIU

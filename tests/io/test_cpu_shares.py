@@ -9,9 +9,9 @@ from functools import partial
 
 import pytest
 
-from omcore.engine.runtime import cpu_shares
-from omcore.engine.runtime.cpu_shares import CpuShare, CpuShares
-from omcore.engine.runtime.user_shares import for_all
+from omcore.runtime import cpu_shares
+from omcore.runtime.cpu_shares import CpuShare, CpuShares
+from omcore.runtime.user_shares import for_all
 from tests.io.enginekit import until
 
 ANA, BOB = 2001, 2002

@@ -10,14 +10,14 @@ from typing import Any
 
 import pytest
 
-from omcore.cluster.protocol import frames, messages, requests
 from omcore.common.paths import SHARED_MEMORY
 from omcore.errors import MigrationError
+from omcore.handoff import messages as handoff
+from omcore.handoff.records import CopyState
 from omcore.jobs.runner.local_copy import LocalCopy
-from omcore.moves.state_machine import messages as handoff
-from omcore.moves.state_machine.records import CopyState
-from omcore.moves.transfer.stream import ImageReceiver
 from omcore.pods.control.pod import Pod
+from omcore.protocol import frames, messages, requests
+from omcore.transfer.stream import ImageReceiver
 from omcore.types import JobId
 from tests.io.enginekit import Engine, attached, ended, heard, pair, spec, until
 from tests.io.podkit import CRIU

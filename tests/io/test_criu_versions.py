@@ -5,11 +5,11 @@ import shlex
 
 import pytest
 
-from omcore.cluster.protocol import requests
 from omcore.engine.node import node as engine
 from omcore.errors import Refused
 from omcore.host.criu import find_criu
 from omcore.host.get_criu import settle, workshop
+from omcore.protocol import requests
 from omcore.setup.local import doctor_versions
 from tests.cli.test_get_criu import fake_prefix, fake_program
 from tests.io.enginekit import attached, pair, spec, until

@@ -6,7 +6,7 @@ import socket
 
 import pytest
 
-from omcore.pods.shim.carried.descriptors import datagrams
+from omcore.capture.kinds.descriptors import datagrams
 
 
 @pytest.fixture

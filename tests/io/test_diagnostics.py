@@ -8,10 +8,10 @@ from typing import Any
 import pytest
 
 from omcore.cluster.membership.address_lookup import MOST
-from omcore.cluster.protocol.messages import PEER, AskInfos, BoardRows, Hello
 from omcore.errors import RemoteProtocolError
 from omcore.monitor import diagnostics
 from omcore.monitor.diagnostics import opened
+from omcore.protocol.messages import PEER, AskInfos, BoardRows, Hello
 from omcore.types import Drop, LinkState, NodeId, NodeInfo, NodeState, replace
 from tests.io.enginekit import Engine
 

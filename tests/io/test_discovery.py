@@ -20,12 +20,12 @@ from omcore.client import connect
 from omcore.cluster.discovery import names
 from omcore.cluster.discovery.address_book import AddressBook
 from omcore.cluster.discovery.lan import AGAIN_S, Lan, Situation
-from omcore.cluster.keys.keys import generate_node_key
-from omcore.cluster.keys.provision import provision
 from omcore.common.paths import SHARED_MEMORY, Paths
 from omcore.config import Config
 from omcore.engine.node.node import Node
 from omcore.errors import ConfigError, PeerUnreachable
+from omcore.keys.keys import generate_node_key
+from omcore.keys.provision import provision
 from omcore.types import ClusterView, NodeId, NodeState
 
 pytestmark = pytest.mark.slow

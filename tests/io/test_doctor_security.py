@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 import zmq
 
-from omcore.cluster.keys.guard import Verdict
 from omcore.common.paths import SHARED_MEMORY, Paths, filesystem
+from omcore.keys.guard import Verdict
 from omcore.setup.local import doctor_security as doctor
 from omcore.setup.local.doctor_security import security_lines
 from omcore.types import DoctorLine, Dropped, Keyholder, KeysView, NodeId, SecurityView, replace

@@ -11,12 +11,12 @@ import pytest
 from msgspec.structs import replace
 
 from omcore.client import Stream
-from omcore.cluster.protocol import requests
 from omcore.common.paths import SHARED_MEMORY
 from omcore.errors import MigrationError, Refused, UsageError
+from omcore.handoff import HomeState, messages
+from omcore.handoff.records import CopyState, How
 from omcore.jobs.home.home_job import HomeJob
-from omcore.moves.state_machine import HomeState, messages
-from omcore.moves.state_machine.records import CopyState, How
+from omcore.protocol import requests
 from omcore.types import JobId, JobState, NodeId
 from tests.io.enginekit import Engine, attached, meet, pair, spec, until
 

@@ -8,11 +8,11 @@ from unittest import mock
 
 import pytest
 
-from omcore.cluster.protocol.messages import AskMove
 from omcore.errors import PeerUnreachable, Refused
+from omcore.handoff.inputs import Received
+from omcore.handoff.records import CopyState
 from omcore.moves.driver.migrate import Migrator
-from omcore.moves.state_machine.inputs import Received
-from omcore.moves.state_machine.records import CopyState
+from omcore.protocol.messages import AskMove
 from omcore.scheduling.driver import drain_plan
 from omcore.scheduling.driver.leaving_job import LeavingJob
 from omcore.types import DrainView, JobId, Leaving, MoveResult, NodeId, replace

@@ -9,16 +9,16 @@ from typing import Any
 
 import pytest
 
-from omcore.cluster.protocol import requests
 from omcore.common.paths import SHARED_MEMORY
 from omcore.errors import IN_A_MOMENT, TRANSIENT, CheckpointFailed, MigrationError
+from omcore.handoff.records import CopyState
 from omcore.host.linux.user_name import user_name
 from omcore.jobs.freeze_slots import TOGETHER_BYTES
 from omcore.jobs.runner.destination import Destination
 from omcore.jobs.runner.source import Source
-from omcore.moves.state_machine.records import CopyState
-from omcore.moves.transfer.stream import ImageSender
 from omcore.pods.control.pod import Pod
+from omcore.protocol import requests
+from omcore.transfer.stream import ImageSender
 from omcore.types import JobId, Step
 from tests.io.enginekit import Engine, attached, ended, pair, spec, until
 from tests.io.podkit import CRIU

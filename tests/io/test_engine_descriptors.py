@@ -8,10 +8,10 @@ from types import SimpleNamespace
 
 import pytest
 
+from omcore.capture.temp_files.files import DEPUTIES_SOCKET
 from omcore.engine.node.deputy_server import SPARE_CONNECTIONS
 from omcore.moves.parts.deputy_listeners import UNANSWERED
 from omcore.moves.parts.tunnel import PAUSE_S, Tunnels
-from omcore.pods.shim.scratch.files import DEPUTIES_SOCKET
 from tests.io.enginekit import attached, pair, spec, until
 from tests.io.test_parts import job
 

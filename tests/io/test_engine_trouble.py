@@ -8,8 +8,8 @@ import os
 
 import pytest
 
-from omcore.cluster.protocol import messages, requests
 from omcore.common.paths import SHARED_MEMORY
+from omcore.protocol import messages, requests
 from tests.io.enginekit import Engine, attached, ended, pair, spec, until
 
 pytestmark = [
@@ -66,7 +66,7 @@ async def test_one_failing_second_is_not_the_last(ash: Engine, monkeypatch: pyte
 async def test_a_task_that_misses_its_cancel_does_not_keep_the_engine_from_ending(
     ash: Engine, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("omcore.engine.runtime.tasks.CLOSE_S", 0.01)
+    monkeypatch.setattr("omcore.runtime.tasks.CLOSE_S", 0.01)
     told: list[int] = []
 
     async def deaf() -> None:

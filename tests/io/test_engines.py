@@ -10,12 +10,12 @@ from types import SimpleNamespace
 import pytest
 
 from omcore.client import connect
-from omcore.cluster.gossip.outputs import Output
-from omcore.cluster.protocol import messages
 from omcore.common.paths import SHARED_MEMORY
 from omcore.engine.node.gossip_loop import GossipLoop
 from omcore.engine.node.node import Node
 from omcore.errors import ConfigError, OmError, PeerUnreachable, UsageError
+from omcore.gossip.outputs import Output
+from omcore.protocol import messages
 from omcore.types import NodeId, NodeState
 from tests.io.enginekit import Engine
 from tests.memory_transport import MemoryNetwork, MemoryTransport

@@ -9,12 +9,12 @@ from pathlib import Path
 import pytest
 
 from omcore.client import Stream
-from omcore.cluster.protocol import requests
 from omcore.common.paths import SHARED_MEMORY
 from omcore.errors import CheckpointFailed, MigrationError, NotMovable, Refused
+from omcore.handoff.records import CopyState
 from omcore.host.criu import find_criu
 from omcore.host.linux import freezer
-from omcore.moves.state_machine.records import CopyState
+from omcore.protocol import requests
 from omcore.types import JobId, JobState, MoveResult, replace
 from tests.io.enginekit import Engine, attached, ended, pair, spec, until
 from tests.io.podkit import PYTHON

@@ -8,10 +8,10 @@ import socket
 import pytest
 
 from omcore.client import Stream
-from omcore.cluster.protocol import requests
 from omcore.common.paths import SHARED_MEMORY
 from omcore.errors import NotMovable, UsageError
 from omcore.host.criu import find_criu
+from omcore.protocol import requests
 from omcore.types import replace
 from tests.io.enginekit import Engine, attached, ended, pair, spec
 from tests.io.podkit import PYTHON

@@ -15,7 +15,6 @@ from prometheus_client import Metric
 from prometheus_client.openmetrics.parser import text_string_to_metric_families
 
 from omcore.client.metrics import render
-from omcore.cluster.protocol import messages
 from omcore.errors import RemoteProtocolError, UsageError
 from omcore.host.linux.procfs import start_of
 from omcore.host.sensors.gpus import GpuSensor
@@ -23,6 +22,7 @@ from omcore.language.fields import NODES
 from omcore.language.query import parse
 from omcore.monitor import events, gauges, metrics, news
 from omcore.monitor.events import EventFile, Kind, LogLine
+from omcore.protocol import messages
 from omcore.types import (
     KNOWS_NEWS,
     ClusterView,

@@ -2,9 +2,9 @@
 
 import pytest
 
-from omcore.cluster.protocol.messages import BringFiles
 from omcore.errors import CheckpointFailed, Refused
 from omcore.host.linux import procfs
+from omcore.protocol.messages import BringFiles
 from tests.io.enginekit import attached, spec
 from tests.io.podkit import home
 

@@ -6,9 +6,9 @@ import signal
 
 import pytest
 
+from omcore.capture.kind import Kind, WholeJob
+from omcore.capture.state import CarriedState
 from omcore.errors import BUG, CheckpointFailed, OmError
-from omcore.pods.shim.carried.kind import Kind, WholeJob
-from omcore.pods.shim.carried.state import CarriedState
 from tests.io.enginekit import until
 from tests.io.fault_sweep import LOSS, SCENES, Faults, PartSweep, Sweep
 from tests.io.podkit import CRIU, HERE, home, traced_history
@@ -76,7 +76,9 @@ async def test_no_fault_harms_other_jobs(monkeypatch, scene, own_steps):
     await sweep(monkeypatch, scene, lambda cases: [one for one in cases if any(word in one[1] for word in own_steps)])
 
 
-@pytest.mark.parametrize("method", ["carried.waking:go_on", "carried.socket_names:SocketNames.roll_back"])
+@pytest.mark.parametrize(
+    "method", ["capture.kinds.signals.waking:go_on", "capture.kinds.network.socket_names:SocketNames.roll_back"]
+)
 async def test_an_undo_that_always_fails_skips_no_other(monkeypatch, caplog, method):
     async with home(own_net=True) as here:
         faults = Faults(here, monkeypatch)
@@ -94,7 +96,8 @@ async def test_an_undo_that_always_fails_skips_no_other(monkeypatch, caplog, met
 
 
 @pytest.mark.parametrize(
-    "method", ["lifecycle.restore:Restorer.handle_stop", "carried.socket_names:SocketNames.drop_copy"]
+    "method",
+    ["shim.lifecycle.restore:Restorer.handle_stop", "capture.kinds.network.socket_names:SocketNames.drop_copy"],
 )
 async def test_a_restore_that_fails_anywhere_leaves_an_empty_pod(monkeypatch, method):
     async with home(own_net=True) as here:
@@ -118,12 +121,12 @@ async def test_a_restore_that_fails_anywhere_leaves_an_empty_pod(monkeypatch, me
 @pytest.mark.parametrize(
     "order",
     [
-        "caches.watch:Watch.work",
-        "input_demand:Demand.look",
-        "lifecycle.family:Family.look",
-        "lifecycle.series:Series.left_ms 3",
-        "stdio:Stream.read 3",
-        "engine_link:EngineConnection.tell_history 1",
+        "capture.nfs.watch:Watch.work",
+        "shim.input_demand:Demand.look",
+        "shim.lifecycle.family:Family.look",
+        "shim.lifecycle.series:Series.left_ms 3",
+        "shim.stdio:Stream.read 3",
+        "shim.engine_link:EngineConnection.tell_history 1",
     ],
 )
 async def test_a_job_outlives_a_bug_in_the_loop(monkeypatch, caplog, order):
@@ -150,7 +153,7 @@ async def test_a_job_whose_tracer_fails_is_ended_with_a_message(monkeypatch):
         faults = Faults(here, monkeypatch)
         here.history = traced_history()
         job = await here.start(["sh", "-c", "read word; /bin/true; echo $word"])
-        faults.order("break processor.tracer:Tracer._event")
+        faults.order("break shim.processor.tracer:Tracer._event")
         await job.pod.system_v()
         job.type(b"alive\n")
         assert await job.sink.status() == -signal.SIGKILL

@@ -13,14 +13,14 @@ from pathlib import Path
 import pytest
 
 from omcore.errors import Refused, TransportError
+from omcore.files.checksums import sum_files
+from omcore.files.home_mount import mount_checks
+from omcore.files.missing import find_lacking
+from omcore.files.parcel import MAX_FILES
+from omcore.files.placement import MAX_ENTRIES, losses, place
+from omcore.files.store import FileStore, in_place
 from omcore.host.criu import Criu
-from omcore.moves.files.checksums import sum_files
-from omcore.moves.files.home_mount import mount_checks
-from omcore.moves.files.missing import find_lacking
-from omcore.moves.files.parcel import MAX_FILES
-from omcore.moves.files.placement import MAX_ENTRIES, losses, place
-from omcore.moves.files.store import FileStore, in_place
-from omcore.moves.preflight.needs import NeededFile, Needs
+from omcore.preflight.needs import NeededFile, Needs
 from omcore.types import Account, ShippedFile, replace
 
 SHELL = os.path.realpath("/bin/sh")

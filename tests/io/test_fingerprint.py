@@ -7,10 +7,10 @@ import sys
 
 import pytest
 
+from omcore.capture.compare import fingerprint
+from omcore.capture.compare.check import Comparison, Original
+from omcore.capture.tracing import stops
 from omcore.host.linux import procfs
-from omcore.pods.shim.carried import stops
-from omcore.pods.shim.proof import fingerprint
-from omcore.pods.shim.proof.check import Comparison, Original
 
 HOLDS = """
 import ctypes, fcntl, mmap, os, resource, select, signal, socket, sys, threading

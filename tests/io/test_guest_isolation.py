@@ -7,10 +7,10 @@ import sys
 import pytest
 
 from omcore.client import Stream
-from omcore.cluster.protocol import requests
 from omcore.common.paths import Paths
 from omcore.config import Config
 from omcore.host.criu import find_criu
+from omcore.protocol import requests
 from tests.io.enginekit import Engine, attached, ended, pair, spec
 
 pytestmark = [pytest.mark.criu, pytest.mark.skipif(find_criu() is None, reason="no CRIU")]

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from omcore.common.paths import SHARED_MEMORY
 from omcore.errors import MigrationError, PodError
-from omcore.moves.state_machine.records import FIRST
+from omcore.handoff.records import FIRST
 from omcore.pods.control import limits
 from omcore.types import JobId
 from tests.io.enginekit import Engine, attached, pair, spec, until

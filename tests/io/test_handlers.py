@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from omcore.cluster.protocol import messages, requests
-from omcore.moves.state_machine import messages as handoff
+from omcore.handoff import messages as handoff
+from omcore.protocol import messages, requests
 from tests.io.enginekit import Engine
 
 NOT_ASKED = {messages.AskOwner, handoff.Ask}

@@ -13,9 +13,9 @@ from types import SimpleNamespace
 
 import pytest
 
-from omcore.cluster.protocol.requests import Failed, Hello
 from omcore.common.paths import SHARED_MEMORY
-from omcore.engine.runtime.control_socket import frame
+from omcore.protocol.requests import Failed, Hello
+from omcore.runtime.control_socket import frame
 from omcore.setup.remote import stdio
 from tests.io.hostkit import OMVIEW, Remote, places
 

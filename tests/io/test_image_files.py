@@ -6,8 +6,8 @@ import sys
 
 import pytest
 
-from omcore.moves.transfer import image_files, memory
-from omcore.moves.transfer.frames import TransferError
+from omcore.transfer import image_files, memory
+from omcore.transfer.frames import TransferError
 
 
 def cancelling_after(count):

@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from omcore.cluster.protocol import messages
 from omcore.errors import NotMovable
+from omcore.protocol import messages
 from tests.io.enginekit import WAIT_S, pair, until
 from tests.io.systemkit import ANA, in_own_world, omview, system_engines
 from tests.io.userkit import as_nobody

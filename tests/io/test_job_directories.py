@@ -8,9 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from omcore.cluster.protocol import requests
 from omcore.common.paths import SHARED_MEMORY, Paths, claimed_images
 from omcore.config import Config
+from omcore.protocol import requests
 from tests.io.enginekit import Engine, attached, ended, pair, spec, until
 
 pytestmark = [

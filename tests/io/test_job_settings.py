@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from omcore.cluster.protocol.requests import Migrate
 from omcore.errors import Refused, UsageError
+from omcore.protocol.requests import Migrate
 from omcore.types import JobWishes, RunSpec, replace
 from tests.io.enginekit import Engine, attached, meet, pair, seen, spec, until
 from tests.io.test_balancing import BUSY, balanced

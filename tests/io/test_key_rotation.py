@@ -8,15 +8,15 @@ import time
 import pytest
 
 from omcore.client import connect
-from omcore.cluster.keys.key_handover import sign_turn
-from omcore.cluster.keys.keys import CLUSTER_KEY, generate_cluster_key, generate_node_key, load_cluster_key
-from omcore.cluster.keys.roster_head import Head, parse_head, sign_head
 from omcore.cluster.membership.roster_freshness import MARK, RECENT_S
 from omcore.cluster.membership.roster_news import FROZEN
-from omcore.cluster.protocol import messages
 from omcore.common.paths import SHARED_MEMORY
 from omcore.engine.node.node import Node
 from omcore.errors import NotTrusted, RemoteProtocolError, UsageError
+from omcore.keys.key_handover import sign_turn
+from omcore.keys.keys import CLUSTER_KEY, generate_cluster_key, generate_node_key, load_cluster_key
+from omcore.keys.roster_head import Head, parse_head, sign_head
+from omcore.protocol import messages
 from omcore.types import ClusterView, ProcKey
 from tests.io.enginekit import Engine, meet, seen
 from tests.trees import contents_below

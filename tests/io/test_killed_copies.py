@@ -10,16 +10,16 @@ from pathlib import Path
 
 import pytest
 
-from omcore.cluster.protocol import requests
+from omcore.capture import criu_images
 from omcore.common.paths import SHARED_MEMORY
 from omcore.errors import CheckpointFailed, MigrationError, OmError
+from omcore.handoff import messages
+from omcore.handoff.records import CopyState, How
 from omcore.host.linux.proc import stat
 from omcore.jobs.home.home_job import HomeJob
-from omcore.moves.state_machine import messages
-from omcore.moves.state_machine.records import CopyState, How
-from omcore.moves.transfer.stream import ImageSender
 from omcore.pods.control.pod import Pod
-from omcore.pods.shim import criu_images
+from omcore.protocol import requests
+from omcore.transfer.stream import ImageSender
 from omcore.types import JobId, replace
 from tests.io.enginekit import Engine, attached, pair, spec, until
 from tests.io.proof import change_umask

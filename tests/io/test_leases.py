@@ -12,9 +12,9 @@ from omcore.checkpoints.recovery.files.closed_logs import Candidates
 from omcore.checkpoints.recovery.files.file_plan import Restart
 from omcore.checkpoints.recovery.files.saved_files import Saved, SavedFiles
 from omcore.errors import Refused
-from omcore.moves.files import checksum_worker
-from omcore.moves.preflight.connections import stdin_at_eof
-from omcore.moves.preflight.findings import examine
+from omcore.files import checksum_worker
+from omcore.preflight.connections import stdin_at_eof
+from omcore.preflight.findings import examine
 
 HOLDER = """
 import ctypes, fcntl, os, sys

@@ -2,8 +2,8 @@
 
 import pytest
 
-from omcore.cluster.protocol import messages
 from omcore.errors import PeerUnreachable
+from omcore.protocol import messages
 from tests.io.enginekit import pair
 from tests.io.test_repeated_orders import lose
 

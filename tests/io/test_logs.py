@@ -8,10 +8,10 @@ from typing import Any, cast
 
 import pytest
 
-from omcore.cluster.protocol import requests
 from omcore.common.paths import SHARED_MEMORY
-from omcore.engine.runtime.control_socket import Channel
-from omcore.engine.runtime.handlers import Caller
+from omcore.protocol import requests
+from omcore.runtime.control_socket import Channel
+from omcore.runtime.handlers import Caller
 from omcore.types import Actor, JobId
 from tests.io.enginekit import Engine, attached, ended, spec, until
 

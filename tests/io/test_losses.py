@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from omcore.moves.preflight.preflight import examine, judge
+from omcore.preflight.preflight import examine, judge
 from omcore.types import Movable
 from tests.io.podkit import CRIU, PYTHON, home
 

@@ -8,7 +8,7 @@ import pytest
 
 from omcore.errors import CopyDiffers
 from omcore.host.linux import procfs
-from omcore.moves.preflight import priorities
+from omcore.preflight import priorities
 from tests.io.podkit import CRIU, home
 from tests.io.test_pod_rootless import ROOT
 from tests.io.userkit import as_nobody

@@ -6,12 +6,12 @@ from collections.abc import AsyncIterator
 
 import pytest
 
-from omcore.cluster.protocol import requests
-from omcore.engine.runtime.cpu_shares import CpuShares
 from omcore.errors import MigrationError, Refused
 from omcore.jobs.guests import MOVES_IN
 from omcore.jobs.home.progress import MoveProgress
 from omcore.moves.driver.queue import Queue
+from omcore.protocol import requests
+from omcore.runtime.cpu_shares import CpuShares
 from omcore.types import JobId, NodeId, Pace, Step, replace
 from tests.io.enginekit import Engine, attached, pair, spec, until
 from tests.io.podkit import CRIU

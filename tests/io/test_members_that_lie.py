@@ -6,13 +6,13 @@ import os
 
 import pytest
 
-from omcore.cluster.protocol import messages
-from omcore.cluster.protocol.codec import pack
 from omcore.common.paths import SHARED_MEMORY
+from omcore.handoff import messages as handoff
+from omcore.handoff.journal import PAYLOAD_LIMIT
+from omcore.handoff.records import FIRST, Duty, End, Epoch, How, first_journal
 from omcore.jobs.home.home_job import HomeJob
-from omcore.moves.state_machine import messages as handoff
-from omcore.moves.state_machine.journal import PAYLOAD_LIMIT
-from omcore.moves.state_machine.records import FIRST, Duty, End, Epoch, How, first_journal
+from omcore.protocol import messages
+from omcore.protocol.codec import pack
 from omcore.types import JobId, NodeId
 from tests.io.enginekit import Engine, attached, ended, heard, pair, spec, until
 

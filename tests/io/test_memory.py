@@ -11,9 +11,9 @@ from pathlib import Path
 
 import pytest
 
+from omcore.capture.kinds.memory import contents, nameless
+from omcore.capture.kinds.memory.calls import Helpers, Inside
 from omcore.host.linux import procfs
-from omcore.pods.shim.carried.memory import contents, nameless
-from omcore.pods.shim.carried.memory.calls import Helpers, Inside
 from tests.io import memorykit, test_parts, test_pod_lazy
 from tests.io.enginekit import pair, until
 from tests.io.memorykit import FILES, MUTEXES, TOOLS

@@ -4,9 +4,9 @@ from pathlib import Path
 
 import pytest
 
-from omcore.cluster.protocol.requests import Migrate
 from omcore.errors import OTHER_FILES, MigrationError
 from omcore.pods.control.pod import Pod
+from omcore.protocol.requests import Migrate
 from omcore.types import Files
 from tests.io.enginekit import Engine, attached, pair, spec, until
 from tests.io.podkit import CRIU

@@ -3,8 +3,8 @@
 import os
 import subprocess
 
-from omcore.pods.shim import criu_images
-from omcore.pods.shim.carried.descriptors import named_pipes
+from omcore.capture import criu_images
+from omcore.capture.kinds.descriptors import named_pipes
 
 
 def test_an_open_proc_directory_of_an_ended_process_does_not_fail_the_dump(tmp_path, monkeypatch):

@@ -15,11 +15,11 @@ import psutil
 import pytest
 
 from omcore.client import SocketClient
-from omcore.cluster.protocol.messages import AskNetwork, CallForDoor, Network, Nothing
 from omcore.common.paths import find_paths
 from omcore.errors import OmError
 from omcore.pods.home_network import connection
 from omcore.pods.home_network.requirements import find_passt, tun_checks
+from omcore.protocol.messages import AskNetwork, CallForDoor, Network, Nothing
 from omcore.types import HomeDoor, JobId, RunSpec, replace
 from tests.io.enginekit import WAIT_S, Engine, attached, pair, spec
 from tests.io.podkit import CRIU

@@ -6,13 +6,13 @@ import time
 
 import pytest
 
+from omcore.capture.nfs import image, network_mounts, used
+from omcore.capture.nfs.network_mounts import NetworkMounts
+from omcore.capture.nfs.watch import SKEW_S, Watch
 from omcore.checkpoints.recovery.files.directories import Directories, is_shared
 from omcore.common.paths import find_paths
+from omcore.files import shares, volumes
 from omcore.host.linux import procfs, syscalls
-from omcore.moves.files import shares, volumes
-from omcore.pods.shim.caches import image, network_mounts, used
-from omcore.pods.shim.caches.network_mounts import NetworkMounts
-from omcore.pods.shim.caches.watch import SKEW_S, Watch
 from omcore.setup.local.doctor_site import account_lines, site_lines
 from omcore.types import replace
 

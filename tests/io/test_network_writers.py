@@ -8,10 +8,10 @@ import sys
 import pytest
 
 from omcore.adoption.part_rules import may_leave
+from omcore.files.home_mount import sftp_server
 from omcore.host.linux import procfs
-from omcore.moves.files.home_mount import sftp_server
-from omcore.moves.preflight.preflight import examine
-from omcore.moves.preflight.survey import look_at
+from omcore.preflight.preflight import examine
+from omcore.preflight.survey import look_at
 
 pytestmark = pytest.mark.skipif(
     os.geteuid() != 0 or not shutil.which("sshfs") or not sftp_server() or not os.path.exists("/dev/fuse"),

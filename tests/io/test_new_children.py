@@ -11,10 +11,10 @@ import pytest
 
 from omcore.host.linux import procfs
 from omcore.host.linux.proc import tree
-from omcore.moves.preflight import connections, findings, outsiders, relayed_sockets, shared_objects, survey, workers
-from omcore.moves.preflight.job_facts import Findings
-from omcore.moves.preflight.outsiders import Members
-from omcore.moves.preflight.preflight import examine, judge
+from omcore.preflight import connections, findings, outsiders, relayed_sockets, shared_objects, survey, workers
+from omcore.preflight.job_facts import Findings
+from omcore.preflight.outsiders import Members
+from omcore.preflight.preflight import examine, judge
 
 STEPS = """
 import ctypes, fcntl, mmap, os, signal, socket, sys

@@ -11,8 +11,8 @@ import pytest
 from omcore.errors import CheckpointFailed
 from omcore.host.linux import procfs
 from omcore.host.linux.kernel import eventfd, rseq
-from omcore.moves.preflight.preflight import examine, judge
-from omcore.pods.shim import exec
+from omcore.preflight.preflight import examine, judge
+from omcore.shim import exec
 from tests.io.podkit import CRIU, home
 
 pytestmark = [pytest.mark.criu, pytest.mark.skipif(CRIU is None, reason="no CRIU")]
@@ -84,7 +84,7 @@ def test_the_users_own_tunables_stay_and_win():
 
 NUMBERED = """
 import sys
-from omcore.pods.shim.carried.memory import segment_numbers, system_v
+from omcore.capture.kinds.memory import segment_numbers, system_v
 segment_numbers._ask_for = lambda _: False
 wanted = [(1000 + at, int(word), 4096 * (1 + at), 0o640) for at, word in enumerate(sys.argv[1:])]
 segment_numbers.make(wanted)

@@ -6,10 +6,10 @@ import os
 
 import pytest
 
-from omcore.cluster.protocol import messages
-from omcore.cluster.protocol.codec import PROTO
 from omcore.common.paths import SHARED_MEMORY
 from omcore.errors import PeerUnreachable
+from omcore.protocol import messages
+from omcore.protocol.codec import PROTO
 from omcore.types import Drop, NodeState, replace
 from tests.io.enginekit import Engine, pair, until
 

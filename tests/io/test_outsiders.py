@@ -9,10 +9,10 @@ from io import FileIO
 
 import pytest
 
+from omcore.capture.compare import descriptors
 from omcore.host.linux import kernel
 from omcore.host.linux.proc import lock_rows
-from omcore.moves.preflight.findings import examine
-from omcore.pods.shim.proof import descriptors
+from omcore.preflight.findings import examine
 from tests.io.podkit import CRIU, home
 from tools.benchlab import wait_for
 

@@ -10,7 +10,9 @@ from typing import Any
 
 import pytest
 
-from omcore.cluster.protocol.messages import (
+from omcore.errors import NotMovable, OmError, Refused, RemoteProtocolError, TransportError, UsageError
+from omcore.moves.driver.file_transfer import COMING_MOST, REMEMBERED
+from omcore.protocol.messages import (
     Examine,
     Examined,
     FilesDoor,
@@ -22,9 +24,7 @@ from omcore.cluster.protocol.messages import (
     SumFiles,
     TakeFiles,
 )
-from omcore.errors import NotMovable, OmError, Refused, RemoteProtocolError, TransportError, UsageError
-from omcore.moves.driver.file_transfer import COMING_MOST, REMEMBERED
-from omcore.moves.transfer.stream import ImageReceiver, ImageSender, Ticket
+from omcore.transfer.stream import ImageReceiver, ImageSender, Ticket
 from omcore.types import HomeDoor, JobId, ShippedFile, replace
 from tests.io.enginekit import Engine, meet, pair, spec, until
 
@@ -126,7 +126,7 @@ async def test_a_wrong_key_another_name_and_a_sender_that_never_comes(
     with pytest.raises(TransportError):
         await door(ash, birch, TOOL)
     assert kept(birch) == []
-    monkeypatch.setattr("omcore.moves.transfer.transfers.ImageReceiver", functools.partial(ImageReceiver, wait_s=1.0))
+    monkeypatch.setattr("omcore.transfer.transfers.ImageReceiver", functools.partial(ImageReceiver, wait_s=1.0))
     await door(ash, birch, TOOL)  # and nobody calls: after that time, as a rule ten seconds, it is shut
     with pytest.raises(TransportError, match="no connection arrived"):
         await until_shut(ash, birch)

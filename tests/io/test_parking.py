@@ -10,16 +10,16 @@ from pathlib import Path
 
 import pytest
 
-from omcore.cluster.protocol.messages import ParkDoor, ParkImages
-from omcore.cluster.protocol.requests import Attach
 from omcore.common.paths import SHARED_MEMORY
 from omcore.errors import EngineUnreachable, MigrationError, NotMovable, Refused, UsageError
+from omcore.handoff import messages
+from omcore.handoff.records import CopyState, How
 from omcore.jobs.home.home_job import HomeJob
 from omcore.moves.driver import parked_images as parking
 from omcore.moves.driver.parked_images import ParkedImages
-from omcore.moves.state_machine import messages
-from omcore.moves.state_machine.records import CopyState, How
-from omcore.moves.transfer.workers import Worker
+from omcore.protocol.messages import ParkDoor, ParkImages
+from omcore.protocol.requests import Attach
+from omcore.transfer.workers import Worker
 from omcore.types import JobId
 from tests.io.enginekit import Engine, attached, meet, pair, spec, until
 from tests.io.test_doubts import Reader, deaf_to, state_at
@@ -181,7 +181,7 @@ async def test_slow_nodes_get_more_time_to_park_images(
         await start(worker, task)
 
     monkeypatch.setattr(Worker, "start", spy)
-    monkeypatch.setattr("omcore.engine.runtime.context.Context.patience", lambda *_: 3.0)
+    monkeypatch.setattr("omcore.runtime.context.Context.patience", lambda *_: 3.0)
     assert (await ash.client.migrate(home.id, "cedar", park=True)).ok
     assert limits == [45.0] * 4  # both ends of the move's transfer, and of the one to home
 

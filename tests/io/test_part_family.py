@@ -8,10 +8,10 @@ from pathlib import Path
 
 import pytest
 
-from omcore.cluster.protocol import requests
+from omcore.forwarding import fuse
 from omcore.host.linux import procfs
 from omcore.host.linux.proc import tree
-from omcore.pods.shim.forwarding import fuse
+from omcore.protocol import requests
 from tests.io.enginekit import pair, spec, until
 from tests.io.test_parts import job, the_part
 from tests.io.userkit import as_nobody

@@ -16,15 +16,15 @@ from typing import Any
 
 import pytest
 
-from omcore.cluster.protocol import requests
 from omcore.errors import CheckpointFailed, NotMovable, OmError, Refused
 from omcore.host.linux import procfs
 from omcore.host.linux.proc import tree
 from omcore.jobs.home.home_job import HomeJob
 from omcore.moves.parts.tunnel import Tunnels
-from omcore.moves.preflight.preflight import DEPUTY
 from omcore.pods.control.part import Departure, inner_pid
 from omcore.pods.control.pod import Pod
+from omcore.preflight.preflight import DEPUTY
+from omcore.protocol import requests
 from omcore.types import JobId
 from tests.io.adoptkit import parent_of, pss_bytes
 from tests.io.enginekit import Engine, attached, meet, pair, seen, spec, until

@@ -7,11 +7,11 @@ import time
 
 import pytest
 
-from omcore.cluster.keys import pass_expiry
 from omcore.cluster.membership import pass_renewal
-from omcore.cluster.protocol.messages import TakeEntries
 from omcore.common.paths import SHARED_MEMORY
 from omcore.errors import OmError
+from omcore.keys import pass_expiry
+from omcore.protocol.messages import TakeEntries
 from tests.io.enginekit import Engine, meet, seen
 
 pytestmark = [

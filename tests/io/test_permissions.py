@@ -15,12 +15,12 @@ import pytest
 from omcore.errors import Refused, UsageError
 from omcore.host.criu import Criu
 from omcore.host.linux import procfs
-from omcore.host.users import accounts
-from omcore.host.users.permissions import Permissions
-from omcore.host.users.rules import ProcessAction
-from omcore.moves.preflight.needs import Needs
-from omcore.moves.preflight.steps import Compare, compare
+from omcore.preflight.needs import Needs
+from omcore.preflight.steps import Compare, compare
 from omcore.types import Account, Actor, Machine
+from omcore.users import accounts
+from omcore.users.permissions import Permissions
+from omcore.users.rules import ProcessAction
 
 pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="becomes other users")
 

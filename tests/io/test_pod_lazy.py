@@ -10,8 +10,8 @@ import socket
 import pytest
 
 from omcore.host.linux import freezer
-from omcore.moves.transfer.stream import ImageReceiver, ImageSender, new_ticket
 from omcore.pods.control.pod import Pod
+from omcore.transfer.stream import ImageReceiver, ImageSender, new_ticket
 from omcore.types import JobId
 from tests.io.podkit import CRIU, PYTHON, Home, Job, home
 

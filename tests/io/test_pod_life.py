@@ -10,10 +10,10 @@ from pathlib import Path
 
 import pytest
 
-from omcore.cluster.protocol.frames import WINDOW
 from omcore.errors import CheckpointFailed, CommandNotExecutable, CommandNotFound, PodError
 from omcore.pods.control.pod import Pod, read_stdio
 from omcore.pods.control.spawn import SOCKET, short_name
+from omcore.protocol.frames import WINDOW
 from omcore.types import RunSpec
 from tests.io.podkit import PYTHON, WAIT_FOR_SIGNALS, Home, Job, Sink, count_output, home
 

@@ -10,10 +10,10 @@ from pathlib import Path
 
 import pytest
 
-from omcore.cluster.protocol import frames
 from omcore.errors import CheckpointFailed, ImageRefused, PodError
 from omcore.host.criu import Criu
 from omcore.pods.control.pod import Pod
+from omcore.protocol import frames
 from tests.io.podkit import CRIU, PYTHON, SYSTEM_V, WAIT_FOR_SIGNALS, Home, Job, Sink, home
 
 pytestmark = [pytest.mark.criu, pytest.mark.skipif(CRIU is None, reason="no CRIU")]

@@ -15,8 +15,8 @@ import msgspec
 import pytest
 
 from omcore.common.paths import find_paths
+from omcore.files.home_mount import sftp_server
 from omcore.host.criu import find_criu
-from omcore.moves.files.home_mount import sftp_server
 from tests.tiers import long_except
 
 ROOT = Path(__file__).parents[2]

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from omcore.host.linux import written_pages
-from omcore.pods.shim.ahead import protocol
+from omcore.shim.ahead import protocol
 from tests.io.podkit import PYTHON, home
 
 pytestmark = pytest.mark.skipif(not written_pages.available(), reason="this kernel cannot watch writes")

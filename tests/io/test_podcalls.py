@@ -14,10 +14,10 @@ from pathlib import Path
 
 import pytest
 
+from omcore.capture import criu_images as images
+from omcore.capture.clocks import Clock
+from omcore.capture.tracing import interrupted_calls
 from omcore.host.linux import procfs
-from omcore.pods.shim import criu_images as images
-from omcore.pods.shim.carried import interrupted_calls
-from omcore.pods.shim.carried.clocks import Clock
 
 EINTR, PAUSE, POLL, FORK, FOREVER = 2**64 - 4, 34, 7, 57, 2**32 - 1
 

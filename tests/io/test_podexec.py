@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from omcore.cluster.protocol.frames import IMAGES_FD
-from omcore.pods.shim import exec
+from omcore.protocol.frames import IMAGES_FD
+from omcore.shim import exec
 
 
 def test_kernels_that_want_a_fork_into_another_time_namespace_get_one(

@@ -12,7 +12,7 @@ import pytest
 ENGINE_ENDS = """
 import sys
 from omcore.host.linux import syscalls
-from omcore.pods.shim.namespaces import Host
+from omcore.shim.namespaces import Host
 
 place = sys.argv[1]
 syscalls.unshare(syscalls.CLONE_NEWNS)  # an engine with mounts of its own

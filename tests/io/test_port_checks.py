@@ -6,8 +6,8 @@ import socket
 
 import pytest
 
-from omcore.cluster.protocol.messages import AskMachine, CallBack, MachineTold, Nothing
 from omcore.errors import Refused
+from omcore.protocol.messages import AskMachine, CallBack, MachineTold, Nothing
 from omcore.types import NodeId
 from tests.io.enginekit import Engine, pair
 

@@ -15,12 +15,12 @@ from pathlib import Path
 import pytest
 
 from omcore.host.linux.proc import tree
-from omcore.moves.preflight import findings
-from omcore.moves.preflight.findings import read_sockets
-from omcore.moves.preflight.job_facts import Task
-from omcore.moves.preflight.needs import NeededFile, still
-from omcore.moves.preflight.preflight import Findings, Needs, check_needs, examine, fate_of_connections, judge, needs_of
-from omcore.moves.preflight.table import row_of
+from omcore.preflight import findings
+from omcore.preflight.findings import read_sockets
+from omcore.preflight.job_facts import Task
+from omcore.preflight.needs import NeededFile, still
+from omcore.preflight.preflight import Findings, Needs, check_needs, examine, fate_of_connections, judge, needs_of
+from omcore.preflight.table import row_of
 from omcore.types import Movable, replace
 
 needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="makes namespaces as root")
@@ -192,7 +192,7 @@ def test_where_a_socket_has_its_name_the_destination_needs_the_directory(start: 
 def test_sockets_are_read_from_tables_where_borrowing_is_forbidden(
     start: Start, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("omcore.host.linux.sockets._borrow", lambda pid, fd: None)
+    monkeypatch.setattr("omcore.host.linux.net.sockets._borrow", lambda pid, fd: None)
     found = examine(
         start(
             "a = socket.create_server(('127.0.0.1', 0)); b = socket.create_connection(a.getsockname());"

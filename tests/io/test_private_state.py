@@ -13,7 +13,7 @@ import pytest
 from omcore.checkpoints.saved.file_format import SavedFile
 from omcore.engine.allocation_engine import allocation_engine
 from omcore.errors import Refused
-from omcore.pods.shim.forwarding import fuse
+from omcore.forwarding import fuse
 from omcore.scheduling.queue import limits
 from omview.batch import nodes
 from omview.batch.directory import BatchDirectory, Facts

@@ -4,8 +4,8 @@ import os
 
 import pytest
 
+from omcore.capture.kinds.descriptors import proc_reads
 from omcore.host.linux import procfs
-from omcore.pods.shim.carried.descriptors import proc_reads
 
 
 def test_only_a_position_that_has_just_changed_holds_a_move_up():

@@ -3,8 +3,8 @@
 import asyncio
 import os
 
-from omcore.cluster.protocol.messages import TellTerminal, Told
-from omcore.engine.runtime.receipts import MOST_KEPT, Receipts, new_receipt
+from omcore.protocol.messages import TellTerminal, Told
+from omcore.runtime.receipts import MOST_KEPT, Receipts, new_receipt
 from omcore.types import ProcKey, replace
 
 ORDER = TellTerminal(ProcKey(1, 2, 3), "hello", receipt=new_receipt())

@@ -14,7 +14,7 @@ import pytest
 
 from omcore.host.linux import kernel, procfs
 from omcore.host.linux.proc import tree
-from omcore.moves.preflight.preflight import examine, judge
+from omcore.preflight.preflight import examine, judge
 
 BEGIN = """
 import ctypes, os, signal, socket, struct, sys, threading, time
@@ -201,7 +201,7 @@ def test_a_connection_to_a_child_born_during_the_look_is_inside(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     first = iter([1])
-    monkeypatch.setattr("omcore.moves.preflight.findings.tree", lambda pid: tree(pid)[: next(first, None)])
+    monkeypatch.setattr("omcore.preflight.findings.tree", lambda pid: tree(pid)[: next(first, None)])
     assert reasons("a, b = socket.socketpair(); child(lambda: 0); b.close()", tmp_path) == set()
 
 

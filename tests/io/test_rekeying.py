@@ -9,15 +9,15 @@ from dataclasses import dataclass
 import pytest
 
 from omcore.client import Stream, connect
-from omcore.cluster.gossip.outputs import NodeLost, NodeSuspected
-from omcore.cluster.keys import own_key
-from omcore.cluster.keys.keys import load_node_key
 from omcore.cluster.membership import node_key, peers
-from omcore.cluster.protocol import messages, requests
 from omcore.cluster.transport.join_request import ask_once
 from omcore.common.paths import SHARED_MEMORY
 from omcore.engine.node.node import Node
 from omcore.errors import NotTrusted, OmError, PeerUnreachable, UsageError
+from omcore.gossip.outputs import NodeLost, NodeSuspected
+from omcore.keys import own_key
+from omcore.keys.keys import load_node_key
+from omcore.protocol import messages, requests
 from omcore.types import NodeId, replace
 from tests.io.enginekit import Engine, attached, ended, meet, seen, spec
 

@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 
-from omcore.cluster.protocol import messages
 from omcore.errors import OmError, PeerUnreachable
 from omcore.host.linux.procfs import start_of
+from omcore.protocol import messages
 from omcore.types import ProcKey
 from tests.io.enginekit import attached, pair, spec, until
 from tests.recovery.kit import STEPPER, Job

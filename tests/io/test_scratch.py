@@ -14,12 +14,12 @@ from pathlib import Path
 
 import pytest
 
+from omcore.capture.kinds.descriptors import inotify
+from omcore.capture.temp_files.files import PLACES
 from omcore.errors import CheckpointFailed
-from omcore.moves.preflight import unopened_paths
-from omcore.moves.preflight.preflight import examine, judge
 from omcore.pods.control.pod import Scratch
-from omcore.pods.shim.carried import inotify
-from omcore.pods.shim.scratch.files import PLACES
+from omcore.preflight import unopened_paths
+from omcore.preflight.preflight import examine, judge
 from omcore.types import Movable
 from tests.io.podkit import CRIU, Home, Job, home
 

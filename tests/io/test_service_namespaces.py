@@ -8,7 +8,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from omcore.moves.preflight.survey import NAMESPACES, look_at, machine_spaces
+from omcore.preflight.survey import NAMESPACES, look_at, machine_spaces
 
 pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="only root makes a mount namespace and no other")
 

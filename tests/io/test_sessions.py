@@ -13,10 +13,10 @@ from pathlib import Path
 
 import pytest
 
-from omcore.cluster.protocol.requests import SessionsSeen
 from omcore.common.paths import SHARED_MEMORY
 from omcore.errors import UsageError
 from omcore.host.sensors.sessions import parse_connection
+from omcore.protocol.requests import SessionsSeen
 from omcore.types import Connection, SessionView, replace
 from omview.model.sessions import paths
 from tests.io import sshkit

@@ -11,10 +11,10 @@ from typing import Any
 
 import pytest
 
-from omcore.cluster.protocol.requests import Migrate
 from omcore.errors import PeerUnreachable
 from omcore.jobs import end_all
 from omcore.moves.driver.migrate import Migrator
+from omcore.protocol.requests import Migrate
 from omcore.scheduling.driver import shutdown
 from omcore.types import JobId, JobState, Leaving, MoveResult, replace
 from tests.io.enginekit import Engine, attached, meet, pair, spec, until

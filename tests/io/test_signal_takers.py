@@ -10,9 +10,9 @@ import subprocess
 import sys
 import time
 
+from omcore.capture.tracing import stops
 from omcore.host.linux import procfs
 from omcore.host.linux.thread_hold import ThreadHold
-from omcore.pods.shim.carried import stops
 
 PAUSE = b"34" if os.uname().machine == "x86_64" else b"73"  # elsewhere it is made with ppoll()
 BYSTANDER = """

@@ -6,11 +6,11 @@ import os
 
 import pytest
 
-from omcore.cluster.keys.keys import CLUSTER_KEY, NODE_KEY
-from omcore.cluster.keys.passes import Role
-from omcore.cluster.protocol import messages
 from omcore.common.paths import SHARED_MEMORY
 from omcore.errors import NotTrusted, OmError, PeerUnreachable, UsageError
+from omcore.keys.keys import CLUSTER_KEY, NODE_KEY
+from omcore.keys.passes import Role
+from omcore.protocol import messages
 from omcore.types import ClusterView, NodeId
 from tests.io.enginekit import Engine, meet, seen
 from tests.trees import contents_below

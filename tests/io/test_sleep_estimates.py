@@ -6,7 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from omcore.pods.shim.carried import clocks, interrupted_calls
+from omcore.capture import clocks
+from omcore.capture.tracing import interrupted_calls
 from tests.io.enginekit import until
 
 

@@ -6,8 +6,8 @@ import socket
 
 import pytest
 
-from omcore.cluster.protocol import frames
 from omcore.errors import OmError
+from omcore.protocol import frames
 from tests.io.podkit import CRIU, PYTHON, home
 
 pytestmark = [pytest.mark.criu, pytest.mark.skipif(CRIU is None, reason="no CRIU")]

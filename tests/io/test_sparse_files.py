@@ -3,8 +3,8 @@
 import hashlib
 
 from omcore.checkpoints.saved.file_format import checksum
-from omcore.moves.files.parcel import DIGEST_BYTES, PERSON
-from omcore.moves.files.store import FileStore
+from omcore.files.parcel import DIGEST_BYTES, PERSON
+from omcore.files.store import FileStore
 from omcore.types import ShippedFile
 
 CONTENT = bytes(3_000_001) + b"data" + bytes(5_000_000)

@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from omcore.cluster.protocol.codec import from_json, to_json
 from omcore.host.sensors import speed
 from omcore.host.sensors.speed import FILE, Measured, known_speed, measure
+from omcore.protocol.codec import from_json, to_json
 from omcore.types import replace
 
 

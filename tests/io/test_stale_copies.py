@@ -7,7 +7,7 @@ import os
 import pytest
 
 from omcore.common.paths import SHARED_MEMORY
-from omcore.moves.state_machine.records import Duty, Epoch
+from omcore.handoff.records import Duty, Epoch
 from omcore.types import NodeId, replace
 from tests.io.enginekit import Engine, attached, ended, pair, spec, until
 

@@ -9,12 +9,12 @@ from typing import Any
 import pytest
 
 from omcore.client import connect
-from omcore.cluster.protocol import messages
 from omcore.common.paths import SHARED_MEMORY
 from omcore.errors import NotTrusted, PeerUnreachable
+from omcore.handoff import messages as handoff
 from omcore.jobs import start as starting
 from omcore.jobs.runner.local_copy import LocalCopy
-from omcore.moves.state_machine import messages as handoff
+from omcore.protocol import messages
 from omcore.types import JobState
 from tests.io.enginekit import Engine, attached, heard, pair, spec, until
 from tests.queueing.kit import GATE, lines, output, submit, wait
@@ -143,7 +143,7 @@ async def test_a_refusal_is_final_although_the_launch_waited_for_its_turn(ash, b
     def refuse(*_):
         raise NotTrusted("Not here.")
 
-    monkeypatch.setattr("omcore.engine.runtime.rpc.AGAIN_S", 60)  # a slow machine must not cause a repeat
+    monkeypatch.setattr("omcore.runtime.rpc.AGAIN_S", 60)  # a slow machine must not cause a repeat
     context.wait_turn, birch.node.answers.nodes[messages.Launch] = wait_turn, refuse
     with pytest.raises(NotTrusted, match="Not here"):
         await attached(ash.client.run(spec("true", on="birch")))

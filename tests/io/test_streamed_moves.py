@@ -16,7 +16,7 @@ from omcore.host.linux.proc import tree
 from omcore.jobs.context import JobContext
 from omcore.moves.driver.preflight import Preflight
 from omcore.pods.control.pod import Pod
-from omcore.pods.shim.ahead import streamed
+from omcore.shim.ahead import streamed
 from omcore.types import Pace, replace
 from tests.io.enginekit import pair, spec, until
 from tests.io.podkit import CRIU

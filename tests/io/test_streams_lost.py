@@ -8,9 +8,9 @@ import threading
 
 import pytest
 
-from omcore.cluster.protocol import messages, requests
 from omcore.common.paths import SHARED_MEMORY
 from omcore.jobs.home.terminal import Terminal
+from omcore.protocol import messages, requests
 from omcore.types import NodeId
 from tests.io.enginekit import Engine, attached, heard, pair, spec, until
 

@@ -10,13 +10,13 @@ from functools import partial
 import pytest
 
 from omcore.adoption.steps import stand
-from omcore.cluster.protocol import messages
 from omcore.errors import NotMovable
 from omcore.host.linux.proc import tree
-from omcore.moves.preflight import table
-from omcore.moves.preflight.inventory import inventory
-from omcore.moves.preflight.preflight import examine, judge
-from omcore.moves.preflight.steps import Look
+from omcore.preflight import table
+from omcore.preflight.inventory import inventory
+from omcore.preflight.preflight import examine, judge
+from omcore.preflight.steps import Look
+from omcore.protocol import messages
 from omcore.types import Movable
 from tests.io import holdings
 from tests.io.enginekit import attached, pair, spec, until

@@ -9,12 +9,12 @@ from pathlib import Path
 
 import pytest
 
-from omcore.cluster.protocol import requests
 from omcore.common.paths import SHARED_MEMORY
 from omcore.errors import Refused, UsageError
+from omcore.handoff import HomeState
+from omcore.handoff.records import Epoch, How
 from omcore.jobs.store import JournalFile
-from omcore.moves.state_machine import HomeState
-from omcore.moves.state_machine.records import Epoch, How
+from omcore.protocol import requests
 from omcore.types import JobId, JobState, NodeState
 from tests.io.enginekit import Engine, attached, meet, pair, seen, spec, until
 from tests.io.test_doubts import COUNT, Reader

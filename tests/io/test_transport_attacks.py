@@ -12,16 +12,16 @@ import pytest
 import zmq
 from zmq.utils import z85
 
-from omcore.cluster.keys.invites import decode_join, encode, handle_join
-from omcore.cluster.keys.keys import NodeKey, generate_node_key
-from omcore.cluster.keys.state import State, open_state
-from omcore.cluster.keys.tokens import parse_token, split_address
 from omcore.cluster.transport import dials
 from omcore.cluster.transport.addresses import default_listen, interface_addresses, is_private
 from omcore.cluster.transport.base import Failure, Packet
 from omcore.cluster.transport.join_request import ask_once, join
 from omcore.cluster.transport.zmq_transport import ZmqTransport
 from omcore.errors import NotTrusted, PeerUnreachable, TransportError
+from omcore.keys.invites import decode_join, encode, handle_join
+from omcore.keys.keys import NodeKey, generate_node_key
+from omcore.keys.state import State, open_state
+from omcore.keys.tokens import parse_token, split_address
 from omcore.types import NodeId
 
 NOW = 1_800_000_000.0

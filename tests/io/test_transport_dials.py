@@ -5,10 +5,10 @@ from __future__ import annotations
 import os
 import socket
 
-from omcore.cluster.keys.keys import generate_node_key
 from omcore.cluster.transport.base import Failure
 from omcore.cluster.transport.inbound import Inbound
 from omcore.cluster.transport.zmq_transport import ZmqTransport
+from omcore.keys.keys import generate_node_key
 
 
 async def test_a_peer_that_takes_back_its_addresses_while_it_is_dialled() -> None:

@@ -18,11 +18,11 @@ from pathlib import Path
 import pytest
 import zmq
 
-from omcore.cluster.keys.keys import generate_node_key
-from omcore.cluster.keys.tokens import split_address
 from omcore.cluster.transport import listener, zmq_transport
 from omcore.cluster.transport.sockets import client_socket, endpoint
 from omcore.cluster.transport.zmq_transport import ZmqTransport
+from omcore.keys.keys import generate_node_key
+from omcore.keys.tokens import split_address
 
 pytestmark = pytest.mark.slow
 

@@ -16,19 +16,19 @@ from typing import Any
 
 import pytest
 
-from omcore.cluster.keys.guard import Verdict
-from omcore.cluster.keys.keys import generate_cluster_key, generate_node_key
-from omcore.cluster.keys.passes import Grant, Role, sign
-from omcore.cluster.keys.tokens import split_address
-from omcore.cluster.protocol import messages
-from omcore.cluster.protocol.messages import PEER
 from omcore.cluster.transport.zmq_transport import ZmqTransport
 from omcore.common.paths import SHARED_MEMORY
 from omcore.errors import NotTrusted, OmError, UsageError
+from omcore.handoff import messages as handoff
+from omcore.handoff.inputs import Received
+from omcore.handoff.records import CopyState, End, Epoch, How
 from omcore.host.sensors.host import HostSensor
-from omcore.moves.state_machine import messages as handoff
-from omcore.moves.state_machine.inputs import Received
-from omcore.moves.state_machine.records import CopyState, End, Epoch, How
+from omcore.keys.guard import Verdict
+from omcore.keys.keys import generate_cluster_key, generate_node_key
+from omcore.keys.passes import Grant, Role, sign
+from omcore.keys.tokens import split_address
+from omcore.protocol import messages
+from omcore.protocol.messages import PEER
 from omcore.types import Actor, NodeInfo, RunSpec
 from tests.core.test_handoff_sequences import JOB, D, Room, S
 from tests.io.enginekit import Engine, meet

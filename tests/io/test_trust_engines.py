@@ -9,12 +9,12 @@ from pathlib import Path
 
 import pytest
 
-from omcore.cluster.keys.guard import BAD_LIMIT, Verdict
-from omcore.cluster.protocol import messages
 from omcore.common.paths import SHARED_MEMORY
 from omcore.errors import NotTrusted
-from omcore.moves.state_machine.messages import Go
-from omcore.moves.state_machine.records import FIRST
+from omcore.handoff.messages import Go
+from omcore.handoff.records import FIRST
+from omcore.keys.guard import BAD_LIMIT, Verdict
+from omcore.protocol import messages
 from omcore.types import JobId, ProcKey
 from tests.io.enginekit import Engine
 

@@ -12,10 +12,10 @@ import pytest
 from omcore.common.paths import SHARED_MEMORY
 from omcore.config import GossipSettings
 from omcore.errors import PeerUnreachable, Refused, UsageError
+from omcore.handoff import HomeState, messages
+from omcore.handoff.records import CopyState, How
 from omcore.jobs.home.doubts import lasting
 from omcore.jobs.home.home_job import HomeJob
-from omcore.moves.state_machine import HomeState, messages
-from omcore.moves.state_machine.records import CopyState, How
 from omcore.types import JobState, JobView
 from tests.io import enginekit
 from tests.io.enginekit import Engine, meet, pair, until

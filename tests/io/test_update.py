@@ -9,10 +9,10 @@ from pathlib import Path
 
 import pytest
 
-from omcore.cluster.protocol.messages import NeedsChecked
 from omcore.common import ssh
-from omcore.engine.runtime.peer_text import marked
 from omcore.host.linux.memory import available_bytes
+from omcore.protocol.messages import NeedsChecked
+from omcore.runtime.peer_text import marked
 from omcore.types import Check
 from tests.io.hostkit import OMVIEW, Remote
 
@@ -24,12 +24,12 @@ def omview(remote: Remote, *words: str, **env: str) -> str:
 
 @pytest.mark.long
 @pytest.mark.slow
-@pytest.mark.parametrize("change", ["omcore.__version__ = '0.0.9'", "omcore.cluster.protocol.codec.PROTO = 4"])
+@pytest.mark.parametrize("change", ["omcore.__version__ = '0.0.9'", "omcore.protocol.codec.PROTO = 4"])
 def test_an_old_engine_is_named_and_replaced_and_its_job_goes_on(remote_engine: Remote, change: str) -> None:
     omview(remote_engine, "run", "-d", "--", "sleep", "100")
     (before,) = json.loads(omview(remote_engine, "jobs", "--json"))
     omview(remote_engine, "serve", "--stop")
-    code = f"import omcore.cluster.protocol.codec; {change}; from omview.__main__ import main; main()"
+    code = f"import omcore.protocol.codec; {change}; from omview.__main__ import main; main()"
     with subprocess.Popen([sys.executable, "-c", code, "serve", "--name=elm"], env=remote_engine.env) as old:
         try:
             while "No engine" in (said := omview(remote_engine, "nodes")):

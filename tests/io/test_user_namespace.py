@@ -5,7 +5,7 @@ import subprocess
 
 import pytest
 
-from omcore.moves.preflight.compatibility import _in_user_namespace
+from omcore.preflight.compatibility import _in_user_namespace
 
 
 def test_a_command_runs_as_root_of_a_new_user_namespace():

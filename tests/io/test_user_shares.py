@@ -11,12 +11,12 @@ from typing import Any
 import pytest
 
 from omcore.client import SocketClient, connect
-from omcore.cluster.protocol import requests
-from omcore.engine.runtime import control_socket, user_shares
-from omcore.engine.runtime.control_socket import Channel, ControlServer
 from omcore.errors import EngineUnreachable, Refused
-from omcore.host.users import accounts
+from omcore.protocol import requests
+from omcore.runtime import control_socket, user_shares
+from omcore.runtime.control_socket import Channel, ControlServer
 from omcore.types import JobId, RunSpec
+from omcore.users import accounts
 from tests.io.enginekit import until
 
 ANA, BOB = 52001, 52002

@@ -9,15 +9,15 @@ import signal
 
 import pytest
 
-from omcore.cluster.protocol import requests
 from omcore.common.paths import SHARED_MEMORY
 from omcore.errors import MigrationError, OmError
+from omcore.handoff import messages
+from omcore.handoff.records import CopyState
 from omcore.jobs.runner import local_copy
 from omcore.jobs.runner.source import Source
-from omcore.moves.state_machine import messages
-from omcore.moves.state_machine.records import CopyState
 from omcore.pods.control.pod import Pod
 from omcore.pods.control.spawn import is_alive
+from omcore.protocol import requests
 from tests.io.enginekit import pair, until
 from tests.io.test_doubts import Reader, deaf_to, state_at
 from tests.io.test_killed_copies import locking, well

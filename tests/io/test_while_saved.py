@@ -6,8 +6,8 @@ import subprocess
 
 import pytest
 
+from omcore.capture import criu_images
 from omcore.host.linux import procfs
-from omcore.pods.shim import criu_images
 from tests.io.podkit import CRIU, PYTHON, home
 
 pytestmark = [pytest.mark.criu, pytest.mark.skipif(CRIU is None, reason="no CRIU")]

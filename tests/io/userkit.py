@@ -10,9 +10,9 @@ from pathlib import Path
 
 from omcore.common.paths import find_paths
 from omcore.host.criu import Criu, find_criu
-from omcore.host.users.helper import Helper
 from omcore.pods.control.spawn import PodSpec
 from omcore.types import Account, replace
+from omcore.users.helper import Helper
 from tests import covering
 from tests.io.podkit import Home
 

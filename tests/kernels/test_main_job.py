@@ -14,9 +14,9 @@ from pathlib import Path
 import pytest
 
 from omcore.errors import LabError
+from omcore.forwarding import fuse
 from omcore.host.criu import find_criu
 from omcore.host.linux import kernel
-from omcore.pods.shim.forwarding import fuse
 from omcore.setup import lab
 from tests.e2e.kit import OMVIEW, SECONDS, Cluster
 from tools.benchlab import wait_for

@@ -17,8 +17,8 @@ from pathlib import Path
 from typing import cast
 
 from omcore.client import SocketClient, Stream, connect
-from omcore.cluster.protocol import requests
 from omcore.errors import MigrationError, OmError
+from omcore.protocol import requests
 from omcore.types import Files, JobId, MovePlan, NodeState, RunSpec, Verdict, verdict
 from tests.kinds.table import KINDS, Kind
 

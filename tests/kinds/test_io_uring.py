@@ -8,7 +8,7 @@ import pytest
 
 from omcore.errors import CheckpointFailed
 from omcore.host.linux import io_uring, procfs
-from omcore.moves.preflight.preflight import check_needs, examine, judge, needs_of
+from omcore.preflight.preflight import check_needs, examine, judge, needs_of
 from omcore.types import replace
 from tests.io.podkit import CRIU, home
 

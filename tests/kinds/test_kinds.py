@@ -11,7 +11,7 @@ import pytest
 from omcore.common.paths import SHARED_MEMORY
 from omcore.host.criu import find_criu
 from omcore.host.linux.kernel import rseq
-from omcore.moves.preflight.table import ROWS
+from omcore.preflight.table import ROWS
 from tests.kinds.judge import faults, promised, root_is_weak
 from tests.kinds.pair import Pair, Unable, Who, pair
 from tests.kinds.table import IMPOSSIBLE, KINDS, LIGHT

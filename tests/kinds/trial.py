@@ -25,8 +25,8 @@ from pathlib import Path
 import msgspec
 
 from omcore.client import SocketClient, connect
-from omcore.cluster.protocol.requests import Save
 from omcore.errors import LabError, NotMovable, OmError, Refused
+from omcore.protocol.requests import Save
 from omcore.setup import lab
 from omcore.setup.lab.cluster import engine_socket, host_environment
 from omcore.types import JobView, MovePlan, Verdict, verdict

@@ -5,14 +5,14 @@ import os
 
 import pytest
 
-from omcore.cluster.protocol import frames
+from omcore.capture.tracing import stops
 from omcore.errors import IN_A_MOMENT, WrongProcessor
 from omcore.host.linux import procfs, ptrace
 from omcore.host.linux.thread_hold import ThreadHold
 from omcore.host.processor.kind import PKRU, Kind
 from omcore.host.processor.rules import Unfit
-from omcore.pods.shim.carried import stops
-from omcore.pods.shim.processor import registers
+from omcore.protocol import frames
+from omcore.shim.processor import registers
 from tests.io.podkit import HERE, RICHER, home
 from tests.processors.kit import MARKS, build, is_traced
 

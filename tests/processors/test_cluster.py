@@ -2,7 +2,6 @@
 
 import pytest
 
-from omcore.cluster.protocol.requests import Migrate
 from omcore.engine.node import node
 from omcore.errors import NotMovable, OmError
 from omcore.host.linux import procfs
@@ -10,6 +9,7 @@ from omcore.host.linux.proc import tree
 from omcore.host.processor.features import AVX512, BITS
 from omcore.host.processor.history import History
 from omcore.host.processor.kind import Kind
+from omcore.protocol.requests import Migrate
 from omcore.types import BY_PROCESSOR, Step, replace
 from omview.cli.decisions import _requested_move_line
 from omview.cli.matrix import matrix_lines

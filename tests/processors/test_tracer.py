@@ -5,11 +5,11 @@ import sys
 
 import pytest
 
+from omcore.capture import processes
 from omcore.errors import CheckpointFailed, WrongProcessor
 from omcore.host.linux import procfs
 from omcore.host.processor.features import BITS
 from omcore.host.processor.kind import Kind
-from omcore.pods.shim import processes
 from tests.io import carried
 from tests.io.enginekit import until
 from tests.io.podkit import HERE, RICHER, home, traced_history

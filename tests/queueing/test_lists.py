@@ -5,8 +5,8 @@ import signal
 import pytest
 
 from omcore.client.metrics import render
-from omcore.cluster.protocol.codec import CHUNK
 from omcore.errors import Refused, UsageError
+from omcore.protocol.codec import CHUNK
 from tests.io.enginekit import pair, until
 from tests.queueing.kit import GATE, lines, nothing_is_reserved, output, row, submit, tasks, wait, waits
 

@@ -4,7 +4,7 @@ import signal
 
 import pytest
 
-from omcore.cluster.protocol.messages import NextTask, TaskDone
+from omcore.protocol.messages import NextTask, TaskDone
 from omcore.types import replace
 from tests.io.enginekit import pair, until
 from tests.queueing.kit import GATE, lines, nothing_is_reserved, output, row, submit, tasks, wait

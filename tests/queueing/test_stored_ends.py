@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from omcore.engine.node.stored_ends import KEEP_S
-from omcore.moves.state_machine.records import CopyState
+from omcore.handoff.records import CopyState
 from omcore.types import NodeState, Resources, RunSpec
 from tests.chaos.hosts import IN_MEMORY, ROOT, ChaosLab, kill
 from tests.io.enginekit import WAIT_S, pair, spec, until

@@ -5,8 +5,8 @@ import signal
 
 import pytest
 
-from omcore.cluster.protocol import messages, requests
 from omcore.errors import CommandNotFound, OmError, Refused, UsageError
+from omcore.protocol import messages, requests
 from omcore.types import Resources, replace
 from tests.io.enginekit import ended, pair, spec, until
 from tests.queueing.kit import free_memory, lines, nothing_is_reserved, queue, row, runs, submit, wait, waits

@@ -10,8 +10,8 @@ from typing import Any
 
 from omcore.checkpoints.recovery.protected import Protected
 from omcore.client import Stream
-from omcore.cluster.protocol import requests
 from omcore.jobs.home.home_job import HomeJob
+from omcore.protocol import requests
 from omcore.types import CheckpointPolicy, JobId, Restart, RestorePlan, replace
 from tests.io.enginekit import Engine, attached, spec, until
 

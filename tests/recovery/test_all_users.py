@@ -14,8 +14,8 @@ import pytest
 
 from omcore.checkpoints.recovery import keeper, protected, saving
 from omcore.checkpoints.recovery.owners import about_of, aside_of
-from omcore.cluster.protocol import messages, requests
-from omcore.cluster.protocol.codec import pack
+from omcore.protocol import messages, requests
+from omcore.protocol.codec import pack
 from omcore.types import Account, replace
 from tests.io.enginekit import Engine, until
 from tests.io.systemkit import ANA, BOB, as_child, as_user, credentials, in_own_world, omview, system_cluster

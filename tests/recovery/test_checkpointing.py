@@ -14,10 +14,10 @@ import pytest
 from omcore.checkpoints.recovery import archive
 from omcore.checkpoints.recovery.files.open_files import OpenFiles
 from omcore.checkpoints.recovery.keeper import Keeper
-from omcore.cluster.protocol import messages, requests
-from omcore.cluster.protocol.requests import MovePart
 from omcore.errors import CheckpointFailed, OmError, Refused, UsageError
 from omcore.pods.control.pod import Pod
+from omcore.protocol import messages, requests
+from omcore.protocol.requests import MovePart
 from omcore.types import CheckpointPolicy, CheckpointView, JobId, NodeId, replace
 from omview.cli.checkpoints import number_at
 from tests.io.enginekit import Engine, meet, spec, until
@@ -137,7 +137,7 @@ async def test_they_are_taken_by_the_clock(ash: Engine, work: Path) -> None:
 async def test_the_older_one_stays_good_when_the_next_ones_fail(
     ash: Engine, work: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("omcore.moves.transfer.compression.known", lambda: False)  # so zlib is tried, too
+    monkeypatch.setattr("omcore.transfer.compression.known", lambda: False)  # so zlib is tried, too
     job = await Job.start(ash, work, "steps = []; out = open('out', 'wb')", restart="ask")
     await job.checkpoint()
     await job.do("steps.append(1)")

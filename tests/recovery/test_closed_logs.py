@@ -15,8 +15,8 @@ from omcore.checkpoints.recovery.files.directories import Directories
 from omcore.checkpoints.recovery.files.file_plan import Planner
 from omcore.checkpoints.recovery.files.plan_types import Restart
 from omcore.checkpoints.recovery.files.saved_files import LIST, Saved, SavedFiles
-from omcore.cluster.protocol.codec import pack, unpack
 from omcore.errors import Refused
+from omcore.protocol.codec import pack, unpack
 from omcore.types import CheckpointPolicy, replace
 from tests.io.enginekit import attached, spec, until
 from tests.recovery.kit import Job

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from omcore.errors import PeerUnreachable, Refused, UsageError
-from omcore.moves.state_machine.records import How
+from omcore.handoff.records import How
 from omcore.types import JobState
 from tests.io.enginekit import Engine, meet, until
 from tests.io.test_doubts import Reader

@@ -11,8 +11,8 @@ from pathlib import Path
 import pytest
 
 from omcore.checkpoints.recovery.files.saved_files import copy
-from omcore.cluster.protocol.requests import ResumeFile
 from omcore.errors import CheckpointFailed, Refused
+from omcore.protocol.requests import ResumeFile
 from omcore.types import replace
 from tests.io.enginekit import until
 from tests.recovery.kit import Job

@@ -22,6 +22,6 @@ def unpack(commit: str, place: Path) -> tuple[str, ...] | None:
         (packages / "omcore/_version.py").write_text(f'__version__ = version = "0.1.0+{commit}"')
     if commit == "HEAD":
         (packages / "omcore/_version.py").write_text('__version__ = version = "9.0"')
-        with open(packages / "omcore/cluster/protocol/codec.py", "a") as file:
+        with open(packages / "omcore/protocol/codec.py", "a") as file:
             file.write("PROTO += 1")
     return str(place / "bin/python"), "-P", "-m", "omview"

@@ -2,7 +2,7 @@
 
 import sys
 
-from omcore.cluster.protocol.requests import ResumeFile, Save
+from omcore.protocol.requests import ResumeFile, Save
 from omcore.types import replace
 from tests.io.enginekit import attached, spec, until
 from tests.recovery.kit import STEPPER, Job

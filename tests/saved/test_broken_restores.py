@@ -4,8 +4,8 @@ import shlex
 
 import pytest
 
-from omcore.cluster.protocol.requests import Suspend
 from omcore.errors import CheckpointFailed
+from omcore.protocol.requests import Suspend
 from omcore.types import replace
 from tests.io.podkit import CRIU
 from tests.saved.kit import save, start

@@ -11,9 +11,9 @@ from pathlib import Path
 
 import pytest
 
-from omcore.cluster.protocol.requests import ResumeFile
 from omcore.errors import CheckpointFailed, CopyDiffers, ImageRefused, NotMovable, Refused
 from omcore.host.linux import procfs
+from omcore.protocol.requests import ResumeFile
 from tests.io.enginekit import ended, pair
 from tests.recovery.kit import Job
 from tests.saved.kit import contents, kill, resume, save, start
@@ -282,7 +282,7 @@ async def test_a_limit_that_this_node_cannot_give_stops_a_resume_unless_as_is(as
     job = await start(ash, work, "n = 41")
     await save(job, work / "job")
     low = [(number, 8, 8) for number in range(16)]
-    monkeypatch.setattr("omcore.moves.preflight.priorities._may", lambda _: False)
+    monkeypatch.setattr("omcore.preflight.priorities._may", lambda _: False)
     monkeypatch.setattr(procfs, "limits", lambda of, real=procfs.limits: low if of == "self" else real(of))
     with pytest.raises(Refused, match="the hard limit here is 8"):
         await resume(ash, work / "job")

@@ -8,9 +8,9 @@ import pytest
 from omcore.checkpoints.saved import parts
 from omcore.checkpoints.saved.gathering import Gathering
 from omcore.checkpoints.saved.saving import FileSaver
-from omcore.cluster.protocol.requests import Resume, Save, Suspend
 from omcore.errors import CheckpointFailed, OmError
 from omcore.pods.control.part import Departure
+from omcore.protocol.requests import Resume, Save, Suspend
 from omview.cli.drain_to_disk import DrainToDisk
 from tests.io.enginekit import meet, until
 from tests.saved.kit import kill, resume, save, start

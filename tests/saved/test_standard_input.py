@@ -8,7 +8,7 @@ import sys
 
 import pytest
 
-from omcore.cluster.protocol.requests import Resume, Suspend
+from omcore.protocol.requests import Resume, Suspend
 from tests.io.enginekit import until
 from tests.recovery.kit import Job
 from tests.saved.kit import save, start

@@ -7,9 +7,9 @@ import psutil
 import pytest
 
 from omcore.checkpoints.saved.suspension import Suspensions
-from omcore.cluster.protocol.requests import Resume, SendSignal, Suspend
 from omcore.errors import NotMovable, OmError, Refused
 from omcore.jobs.home.home_job import HomeJob
+from omcore.protocol.requests import Resume, SendSignal, Suspend
 from omcore.types import replace
 from tests.io.enginekit import ended, pair, until
 from tests.recovery.kit import Job

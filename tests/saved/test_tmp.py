@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from omcore.cluster.protocol.requests import ResumeFile
+from omcore.capture.temp_files.files import PLACES
 from omcore.errors import CheckpointFailed, Refused
-from omcore.pods.shim.scratch.files import PLACES
+from omcore.protocol.requests import ResumeFile
 from tests.saved.kit import contents, kill, resume, save, start
 
 # One at a time: their names begin alike, so `put_back` in one of them could set aside the files of another.
@@ -45,7 +45,7 @@ def set_aside(work):
 @pytest.fixture
 def other_machine(monkeypatch):
     """Each resume meets another /tmp than the save, under the same machine ID, as in containers and clones."""
-    monkeypatch.setattr("omcore.moves.files.scratch.places", lambda: dict.fromkeys(PLACES, secrets.token_hex()))
+    monkeypatch.setattr("omcore.files.scratch.places", lambda: dict.fromkeys(PLACES, secrets.token_hex()))
 
 
 async def with_directory(ash, work, top, more="pass", mode=0o700):

@@ -4,15 +4,15 @@ from __future__ import annotations
 
 import msgspec
 
-from omcore.cluster.gossip import formulas
-from omcore.cluster.gossip.board import Board
-from omcore.cluster.gossip.config import GossipConfig
-from omcore.cluster.gossip.members import Members
-from omcore.cluster.gossip.messages import KIND, Kind
-from omcore.cluster.gossip.outputs import NodeLost, NodeSuspected
-from omcore.cluster.gossip.suspicion import least_s
-from omcore.scheduling.sim import clusters
-from omcore.scheduling.sim.net import SAMPLE, SimNet
+from omcore.gossip import formulas
+from omcore.gossip.board import Board
+from omcore.gossip.config import GossipConfig
+from omcore.gossip.members import Members
+from omcore.gossip.messages import KIND, Kind
+from omcore.gossip.outputs import NodeLost, NodeSuspected
+from omcore.gossip.suspicion import least_s
+from omcore.simulator import clusters
+from omcore.simulator.net import SAMPLE, SimNet
 
 LOOK_S = 0.05
 

@@ -13,8 +13,8 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from omcore.moves.state_machine import Home, HomeState, Participant, Timer
-from omcore.moves.state_machine.inputs import (
+from omcore.handoff import Home, HomeState, Participant, Timer
+from omcore.handoff.inputs import (
     AllOutputDelivered,
     Attested,
     CancelRequested,
@@ -46,9 +46,9 @@ from omcore.moves.state_machine.inputs import (
     StreamSealed,
     TakeOver,
 )  # fmt: skip
-from omcore.moves.state_machine.machine import Machine, Timing
-from omcore.moves.state_machine.messages import FROM_AUTHORITY, TO_HOME, TO_PARTICIPANT, Message
-from omcore.moves.state_machine.outputs import (
+from omcore.handoff.machine import Machine, Timing
+from omcore.handoff.messages import FROM_AUTHORITY, TO_HOME, TO_PARTICIPANT, Message
+from omcore.handoff.outputs import (
     BecomeHome,
     ClaimHome,
     DeleteImages,
@@ -63,7 +63,7 @@ from omcore.moves.state_machine.outputs import (
     WriteJournal,
     WriteRecord,
 )  # fmt: skip
-from omcore.moves.state_machine.records import (
+from omcore.handoff.records import (
     FIRST,
     CopyState,
     End,
@@ -75,7 +75,7 @@ from omcore.moves.state_machine.records import (
     first_journal,
     first_record,
 )  # fmt: skip
-from omcore.moves.state_machine.takeover import may_take, receivers
+from omcore.handoff.takeover import may_take, receivers
 from omcore.types import JobId, NodeId, replace
 
 JOB = JobId("0" * 32)

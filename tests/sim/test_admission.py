@@ -4,9 +4,9 @@ import random
 
 import pytest
 
+from omcore.decisions.admission import Admission, Claim, Grant, Usage, Want, enough
 from omcore.errors import UsageError
 from omcore.language.node_settings import changed, is_within
-from omcore.scheduling.decisions.admission import Admission, Claim, Grant, Usage, Want, enough
 from omcore.types import NodeSettings, Resources
 
 NODE = Resources(8, 1000, 2)

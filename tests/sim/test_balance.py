@@ -7,11 +7,11 @@ from statistics import fmean
 
 import pytest
 
+from omcore.decisions.config import BalanceConfig
 from omcore.errors import OmError
-from omcore.scheduling.decisions.config import BalanceConfig
-from omcore.scheduling.sim.balance import BalancePlan, simulate_balance
-from omcore.scheduling.sim.balancing_cluster import BalanceSim, Machine, Outcome, Policy
-from omcore.scheduling.sim.workload import Job, arriving, lengths, together
+from omcore.simulator.balance import BalancePlan, simulate_balance
+from omcore.simulator.balancing_cluster import BalanceSim, Machine, Outcome, Policy
+from omcore.simulator.workload import Job, arriving, lengths, together
 from omcore.types import Rule
 
 GIB = 1 << 30

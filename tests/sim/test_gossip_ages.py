@@ -8,11 +8,11 @@ from statistics import fmean
 
 import pytest
 
-from omcore.cluster.gossip import formulas
-from omcore.cluster.gossip.board import Board
-from omcore.scheduling.sim import clusters
-from omcore.scheduling.sim.ages import measure
-from omcore.scheduling.sim.net import SimNet
+from omcore.gossip import formulas
+from omcore.gossip.board import Board
+from omcore.simulator import clusters
+from omcore.simulator.ages import measure
+from omcore.simulator.net import SimNet
 from tests.sim.gossip_trials import spread
 
 

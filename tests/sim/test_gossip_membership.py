@@ -8,13 +8,13 @@ from statistics import fmean
 
 import pytest
 
-from omcore.cluster.gossip.config import GossipConfig
-from omcore.cluster.gossip.gossip import Gossip
-from omcore.cluster.gossip.members import Members
-from omcore.cluster.gossip.outputs import NodeBack, NodeJoined, NodeLeft, NodeSuspected
-from omcore.cluster.gossip.suspicion import least_s
-from omcore.scheduling.sim import clusters
-from omcore.scheduling.sim.net import SimNet
+from omcore.gossip.config import GossipConfig
+from omcore.gossip.gossip import Gossip
+from omcore.gossip.members import Members
+from omcore.gossip.outputs import NodeBack, NodeJoined, NodeLeft, NodeSuspected
+from omcore.gossip.suspicion import least_s
+from omcore.simulator import clusters
+from omcore.simulator.net import SimNet
 from omcore.types import NodeState
 
 CONFIG = GossipConfig()

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from omcore.moves.state_machine import (
+from omcore.handoff import (
     Participant,
     answers,
     dest,
@@ -18,12 +18,12 @@ from omcore.moves.state_machine import (
     table,
     takeover,
 )
-from omcore.moves.state_machine.home import Home
-from omcore.moves.state_machine.home_state import HomeState as H
-from omcore.moves.state_machine.home_state import Sync
-from omcore.moves.state_machine.inputs import HomeClaimed, RestoreDone, ShipDone, StreamSealed
-from omcore.moves.state_machine.machine import Timer
-from omcore.moves.state_machine.messages import (
+from omcore.handoff.home import Home
+from omcore.handoff.home_state import HomeState as H
+from omcore.handoff.home_state import Sync
+from omcore.handoff.inputs import HomeClaimed, RestoreDone, ShipDone, StreamSealed
+from omcore.handoff.machine import Timer
+from omcore.handoff.messages import (
     TO_HOME,
     TO_PARTICIPANT,
     Abort,
@@ -37,7 +37,7 @@ from omcore.moves.state_machine.messages import (
     Resumed,
     Undone,
 )  # fmt: skip
-from omcore.moves.state_machine.outputs import (
+from omcore.handoff.outputs import (
     ClaimHome,
     DeleteImages,
     KillPod,
@@ -46,8 +46,8 @@ from omcore.moves.state_machine.outputs import (
     StartRestore,
     UndoFreeze,
 )
-from omcore.moves.state_machine.records import CopyState as C
-from omcore.moves.state_machine.records import Duty, End, Fate, How, Phase
+from omcore.handoff.records import CopyState as C
+from omcore.handoff.records import Duty, End, Fate, How, Phase
 from omcore.types import replace
 from tests.sim import handoff_explorer
 from tests.sim.handoff_explorer import Bounds, Explorer, Healer, Violation

@@ -7,9 +7,9 @@ from typing import Any
 
 import pytest
 
-from omcore.moves.state_machine.inputs import CopyDied, ShipDone, ShipFailed
-from omcore.moves.state_machine.records import FIRST, CopyState, Epoch, Record
-from omcore.moves.state_machine.source_restart import part_record
+from omcore.handoff.inputs import CopyDied, ShipDone, ShipFailed
+from omcore.handoff.records import FIRST, CopyState, Epoch, Record
+from omcore.handoff.source_restart import part_record
 from tests.sim.handoff_explorer import Bounds, Explorer, Healer, Violation, World
 from tests.sim.test_handoff_explore import name
 from tests.tiers import long_except

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from omcore.cluster.protocol.codec import from_json, to_json
 from omcore.errors import ConfigError, UsageError
-from omcore.scheduling.sim.balancing_cluster import Policy
-from omcore.scheduling.sim.recording import RecordedJob, RecordedNode, Recorder, Recording, replay
+from omcore.protocol.codec import from_json, to_json
+from omcore.simulator.balancing_cluster import Policy
+from omcore.simulator.recording import RecordedJob, RecordedNode, Recorder, Recording, replay
 from omcore.types import (
     ClusterView,
     JobId,

@@ -9,16 +9,16 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from omcore.cluster.gossip import formulas
-from omcore.cluster.gossip.config import GossipConfig
-from omcore.cluster.gossip.member_numbers import MemberNumbers, cast_with
-from omcore.cluster.gossip.messages import Status
-from omcore.cluster.gossip.suspicion import least_s
 from omcore.errors import UsageError
-from omcore.scheduling.sim import clusters
-from omcore.scheduling.sim.clusters import AllBut
-from omcore.scheduling.sim.gossip import Plan, predicted, published, simulate
-from omcore.scheduling.sim.steady_ages import AgeLaw
+from omcore.gossip import formulas
+from omcore.gossip.config import GossipConfig
+from omcore.gossip.member_numbers import MemberNumbers, cast_with
+from omcore.gossip.messages import Status
+from omcore.gossip.suspicion import least_s
+from omcore.simulator import clusters
+from omcore.simulator.clusters import AllBut
+from omcore.simulator.gossip import Plan, predicted, published, simulate
+from omcore.simulator.steady_ages import AgeLaw
 from tests.sim.gossip_trials import crash, first_probes, members_of, spread
 
 

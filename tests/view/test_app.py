@@ -16,8 +16,8 @@ from textual import events
 from textual.pilot import Pilot
 
 from omcore.client import Client
-from omcore.cluster.protocol.requests import Decisions, SessionsSeen
 from omcore.errors import EngineUnreachable, Refused
+from omcore.protocol.requests import Decisions, SessionsSeen
 from omcore.types import (
     NO_CHOICE,
     AlertView,

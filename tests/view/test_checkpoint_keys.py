@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from omcore.cluster.protocol.requests import Restore
+from omcore.protocol.requests import Restore
 from omcore.types import CheckpointPolicy, CheckpointView, JobId, JobState, Protection, RestorePlan, replace
 from tests import demo
 from tests.view.test_app import asked, running, shows

@@ -5,10 +5,10 @@ import signal
 import pytest
 
 from omcore.errors import UsageError
+from omcore.handoff.home_end import GIVEN_UP
+from omcore.handoff.records import End, How
 from omcore.jobs.home.exit_messages import farewell, kind_of_end
 from omcore.language.query import parse
-from omcore.moves.state_machine.home_end import GIVEN_UP
-from omcore.moves.state_machine.records import End, How
 from omcore.types import KNOWS_QUEUE, SAVED_STATUS, Gauges, JobState, NodeSettings, QueueView, Resources, replace
 from omview import commands
 from omview.commands import Situation

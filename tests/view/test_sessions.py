@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from omcore.cluster.protocol.requests import SessionsSeen
+from omcore.protocol.requests import SessionsSeen
 from omcore.types import Connection, replace
 from omview.model.sessions import groups, paths, sums, through
 from tests import demo

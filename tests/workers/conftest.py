@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from omcore.pods.shim.scratch.files import place_of
+from omcore.capture.temp_files.files import place_of
 from tests.workers.kit import PROGRAMS
 
 

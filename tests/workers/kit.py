@@ -11,9 +11,9 @@ from pathlib import Path
 import pytest
 
 import omcore
-from omcore.cluster.protocol import requests
 from omcore.errors import OmError
-from omcore.pods.shim.forwarding import fuse
+from omcore.forwarding import fuse
+from omcore.protocol import requests
 from omcore.types import BY_SHARING, SHARE_MEMORY, Step, replace
 from tests.io.enginekit import attached, spec, until
 

@@ -9,8 +9,8 @@ from functools import partial
 import pytest
 
 from omcore.adoption import balancer_rules
+from omcore.decisions.balancer import Balancer
 from omcore.moves.parts.leaver import Leaver
-from omcore.scheduling.decisions.balancer import Balancer
 from omcore.scheduling.driver import busy_processes, chatty_workers
 from omcore.types import Movable
 from tests.io.enginekit import meet, until

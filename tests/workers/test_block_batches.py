@@ -5,11 +5,11 @@ import socket
 
 import pytest
 
-from omcore.pods.shim.forwarding.call_connection import CallConnection
-from omcore.pods.shim.forwarding.memory import helper
-from omcore.pods.shim.forwarding.memory.blocks import Blocks
-from omcore.pods.shim.forwarding.memory.directory import BLOCK, GIVE, WANT
-from omcore.pods.shim.forwarding.memory.guest import WorkerPager
+from omcore.forwarding.call_connection import CallConnection
+from omcore.forwarding.memory import helper
+from omcore.forwarding.memory.blocks import Blocks
+from omcore.forwarding.memory.directory import BLOCK, GIVE, WANT
+from omcore.forwarding.memory.guest import WorkerPager
 from tests.io.enginekit import meet, until
 from tests.workers.kit import MARKS, again_in_a_moment, build_in, lines, sharing_job
 
@@ -23,7 +23,7 @@ OLDER = {
 @pytest.mark.parametrize("older", [None, *(pytest.param(one, marks=pytest.mark.long) for one in OLDER)])
 async def test_a_sweep_is_exact_and_takes_few_calls(root, ash, birch, cedar, monkeypatch, older):
     if older:
-        build_in(root, monkeypatch, f"pods/shim/forwarding/memory/{older}.py", *OLDER[older])
+        build_in(root, monkeypatch, f"forwarding/memory/{older}.py", *OLDER[older])
     await meet(ash, birch, cedar)
     async with sharing_job(ash, root, "sweeps.py") as made:
         part = await made.send(*await made.workers(), "birch")

@@ -4,8 +4,8 @@ from random import Random
 
 import pytest
 
-from omcore.pods.shim.forwarding.memory.blocks import Contention
-from omcore.pods.shim.forwarding.memory.directory import GIVE, Directory
+from omcore.forwarding.memory.blocks import Contention
+from omcore.forwarding.memory.directory import GIVE, Directory
 
 BLOCK = (0, 0)
 

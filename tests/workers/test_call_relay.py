@@ -8,9 +8,9 @@ from contextlib import contextmanager
 
 import pytest
 
-from omcore.engine.runtime.cpu_shares import CpuShare
-from omcore.moves.files.home_channel import TO_GUEST, TO_HOME, SealedConnection
+from omcore.files.home_channel import TO_GUEST, TO_HOME, SealedConnection
 from omcore.moves.parts.call_relay import CallRelay
+from omcore.runtime.cpu_shares import CpuShare
 from tests.io.enginekit import until
 
 

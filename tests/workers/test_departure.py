@@ -5,7 +5,7 @@ import sys
 
 import pytest
 
-from omcore.pods.shim.forwarding.semaphores import pointers_to
+from omcore.forwarding.semaphores import pointers_to
 from tests.io.enginekit import meet
 from tests.workers.kit import MARKS, build_in, job
 
@@ -32,7 +32,7 @@ SIGNALS_ONCE = """\
 
 @pytest.mark.long
 async def test_one_whose_task_ends_while_criu_starts_leaves_with_the_next(root, ash, birch, monkeypatch):
-    build_in(root, monkeypatch, "pods/shim/leaving/held_tree.py", STARTS_CRIU, SIGNALS_ONCE + STARTS_CRIU)
+    build_in(root, monkeypatch, "shim/leaving/held_tree.py", STARTS_CRIU, SIGNALS_ONCE + STARTS_CRIU)
     monkeypatch.setattr("omcore.moves.parts.home.MOST_TRIES", 1)
     await meet(ash, birch)
     async with job(ash, root, sys.executable, "-c", RESTS_ON_A_SIGNAL) as made:

@@ -9,9 +9,9 @@ import pytest
 from omcore.errors import CheckpointFailed, OmError
 from omcore.host.linux import procfs
 from omcore.host.linux.proc import tree
-from omcore.moves.transfer.dial_direction import Way
 from omcore.pods.control.part import Departure
 from omcore.pods.control.pod import Pod
+from omcore.transfer.dial_direction import Way
 from omcore.types import JobState, Leaving, Pace
 from tests.io.enginekit import meet, seen, until
 from tests.workers.kit import MARKS, again_in_a_moment, break_a_line, job, pod_of

@@ -11,11 +11,11 @@ from types import SimpleNamespace
 import pytest
 
 from omcore.adoption.balancer_rules import TALKS
+from omcore.decisions.facts import Candidate
 from omcore.host.linux.proc import stat, tree
 from omcore.moves.parts.leaver import Leaver
 from omcore.moves.parts.runner import PartRunner
-from omcore.moves.preflight import workers
-from omcore.scheduling.decisions.facts import Candidate
+from omcore.preflight import workers
 from omcore.scheduling.driver import busy_processes
 from omcore.scheduling.driver.child_checks import NOT_COUNTED
 from tests.io.enginekit import meet, until

@@ -6,7 +6,7 @@ import signal
 import pytest
 
 from omcore.errors import MigrationError
-from omcore.moves.state_machine.machine import Timer
+from omcore.handoff.machine import Timer
 from omcore.pods.control.pod import Pod
 from tests.io.enginekit import meet, until
 from tests.workers.kit import MARKS, job

@@ -3,7 +3,7 @@
 import pytest
 
 from omcore.errors import NotMovable
-from omcore.pods.shim.forwarding.memory import pager, regions
+from omcore.forwarding.memory import pager, regions
 from tests.io.enginekit import meet, until
 from tests.workers.kit import MARKS, build_in, job, pod_of, sharing_job
 
@@ -41,9 +41,9 @@ async def test_sharers_see_nothing_forbidden(root, ash, birch, sharers, test):
 @pytest.mark.parametrize("test", LATE_BLOCKS)
 async def test_a_page_that_is_dropped_late_is_seen(root, ash, birch, sharers, test, monkeypatch):
     late = _DROPS + _DROPS_LATE.replace("BLOCKS", LATE_BLOCKS[test])
-    build_in(root, monkeypatch, "pods/shim/forwarding/memory/helper.py", _DROPS, late)
+    build_in(root, monkeypatch, "forwarding/memory/helper.py", _DROPS, late)
     guard = 'raise ValueError("a page was changed that another pod has")'
-    build_in(root, monkeypatch, "pods/shim/forwarding/memory/blocks.py", guard, "continue")
+    build_in(root, monkeypatch, "forwarding/memory/blocks.py", guard, "continue")
     forbidden, _ = await counted(root, ash, birch, sharers(), test)
     assert forbidden > 0
 

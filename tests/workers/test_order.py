@@ -53,6 +53,6 @@ async def test_nothing_forbidden_is_seen(root, ash, birch, test):
 
 @pytest.mark.parametrize("test", FAULTS)
 async def test_a_fault_is_seen(root, ash, birch, test, monkeypatch):
-    build_in(root, monkeypatch, "pods/shim/forwarding/call_connection.py", _ASKS, _ASKS + FAULTS[test])
+    build_in(root, monkeypatch, "forwarding/call_connection.py", _ASKS, _ASKS + FAULTS[test])
     forbidden, _ = await counted(root, ash, birch, test)
     assert forbidden > 0

@@ -33,7 +33,7 @@ async def test_what_it_shares_keeps_it(root, ash, birch, kind):
 @pytest.mark.long
 async def test_it_stays_without_fuse(root, ash, birch, monkeypatch):
     await meet(ash, birch)
-    monkeypatch.setattr("omcore.pods.shim.forwarding.fuse.DEVICE", str(root / "missing"))
+    monkeypatch.setattr("omcore.forwarding.fuse.DEVICE", str(root / "missing"))
     async with job(ash, root, "pools.py", "pool", "fork") as made:
         with pytest.raises(OmError, match="/dev/fuse on ash"):
             await made.send(*await made.workers(), "birch")
@@ -67,7 +67,7 @@ async def test_one_that_sleeps_on_a_semaphore_stays_and_is_woken(root, ash, birc
 @pytest.mark.long
 async def test_a_child_with_all_of_its_pool_is_an_ordinary_part(root, ash, birch, monkeypatch):
     await meet(ash, birch)
-    monkeypatch.setattr("omcore.pods.shim.forwarding.fuse.DEVICE", str(root / "missing"))
+    monkeypatch.setattr("omcore.forwarding.fuse.DEVICE", str(root / "missing"))
     script = f"{sys.executable} {PROGRAMS}/pools.py pool fork & echo worker $!; wait $!"
     async with job(ash, root, "sh", "-c", script) as made:
         child, *_ = await made.workers(3)
@@ -79,7 +79,7 @@ async def test_a_child_with_all_of_its_pool_is_an_ordinary_part(root, ash, birch
 @pytest.mark.parametrize(("switch", "fatal"), [("", False), ("OMVIEW_TMP=live", True), ("OMVIEW_TMP=copy", None)])
 async def test_without_fuse_a_copy_of_tmp_is_named(root, ash, birch, monkeypatch, switch, fatal):
     await meet(ash, birch)
-    monkeypatch.setattr("omcore.pods.shim.forwarding.fuse.DEVICE", str(root / "missing"))
+    monkeypatch.setattr("omcore.forwarding.fuse.DEVICE", str(root / "missing"))
     child = "echo worker $$; until [ -e stop ]; do :; done"
     async with job(ash, root, "sh", "-c", f"{switch} sh -c '{child}' & wait") as made:
         plan = await ash.node.jobs.parting.plan(made.id, *await made.workers())

@@ -9,11 +9,11 @@ from random import Random
 import pytest
 
 from omcore.errors import CheckpointFailed, OmError
+from omcore.forwarding.memory import job_memory, regions
 from omcore.host.linux import procfs
 from omcore.host.linux.proc import tree
 from omcore.pods.control.part import Departure
 from omcore.pods.control.pod import Pod
-from omcore.pods.shim.forwarding.memory import job_memory, regions
 from tests.io.enginekit import meet, until
 from tests.workers.kit import MARKS, again_in_a_moment, break_a_line, lines, pod_of, sharing_job
 

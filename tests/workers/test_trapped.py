@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from omcore.errors import OmError
-from omcore.pods.shim.trapped import table
+from omcore.shim.trapped import table
 from tests.io.enginekit import meet
 from tests.tiers import long_except
 from tests.workers.kit import MARKS, PROGRAMS, again_in_a_moment, job

@@ -9,7 +9,7 @@ import shutil
 import sys
 import time
 
-from omcore.moves.preflight.table import ROWS
+from omcore.preflight.table import ROWS
 from tools.kernels import machine
 
 MAIN_JOB = "tests/kernels"

@@ -15,11 +15,11 @@ from tools.machines.qemu import Failed
 from tools.processors.nodes import SHARED
 
 CHANGES = (
-    ("widening", "pods/shim/processor/loader.py", "widen", "return"),
-    ("conversion", "pods/shim/processor/signal_frames.py", "convert", "return []"),
-    ("image-check", "pods/shim/processor/registers.py", "check_images", "return"),
-    ("copy-check", "pods/shim/processor/registers.py", "check_copy", "return"),
-    ("catching", "pods/shim/processor/instructions.py", "may_run_elsewhere", "return False"),
+    ("widening", "shim/processor/loader.py", "widen", "return"),
+    ("conversion", "shim/processor/signal_frames.py", "convert", "return []"),
+    ("image-check", "shim/processor/registers.py", "check_images", "return"),
+    ("copy-check", "shim/processor/registers.py", "check_copy", "return"),
+    ("catching", "shim/processor/instructions.py", "may_run_elsewhere", "return False"),
     ("rules", "host/processor/rules.py", "check", "return"),
     ("masking", "host/processor/history.py", "hidden", "return 0"),
     ("tunable", "host/processor/environment.py", "_with_hwcaps", "return tunables"),

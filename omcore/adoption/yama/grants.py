@@ -11,11 +11,12 @@ import os
 from concurrent.futures import ThreadPoolExecutor
 
 from omcore.adoption.yama import YES
+from omcore.capture import clocks
+from omcore.capture.tracing import interrupted_calls, stops
+from omcore.capture.tracing.agent import Agent
 from omcore.host.linux import procfs
 from omcore.host.linux.ptrace import SeizeError
 from omcore.host.linux.thread_hold import ThreadHold
-from omcore.pods.shim.carried import clocks, interrupted_calls, stops
-from omcore.pods.shim.carried.agent import Agent
 
 _PR_SET_PTRACER, _ANY, _NOBODY = 0x59616D61, 2**64 - 1, 0
 _MOST_BYTES = 1 << 16

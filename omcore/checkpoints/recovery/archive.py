@@ -18,17 +18,17 @@ from pathlib import Path
 
 import msgspec
 
+from omcore.capture.criu_images import RELAY
 from omcore.checkpoints.recovery import changes
 from omcore.checkpoints.recovery.files.saved_files import path_of
-from omcore.cluster.keys import vault
-from omcore.cluster.keys.vault import CHUNK
-from omcore.cluster.protocol.codec import pack, unpack
-from omcore.cluster.protocol.messages import Base, Manifest
 from omcore.common.file_server import bounded
 from omcore.errors import NotTrusted, Refused, RemoteProtocolError
 from omcore.host.linux import syscalls
-from omcore.moves.transfer import compression
-from omcore.pods.shim.criu_images import RELAY
+from omcore.keys import vault
+from omcore.keys.vault import CHUNK
+from omcore.protocol.codec import pack, unpack
+from omcore.protocol.messages import Base, Manifest
+from omcore.transfer import compression
 from omcore.types import replace
 
 ARCHIVE, BASE = "archive.img", "base.img"

@@ -8,8 +8,8 @@ from contextlib import contextmanager
 from typing import Any, TypeVar
 
 from omcore.common.text import clean
-from omcore.engine.runtime.context import Context
 from omcore.errors import PeerUnreachable, Refused
+from omcore.runtime.context import Context
 from omcore.types import NodeId
 
 T = TypeVar("T")

@@ -16,9 +16,9 @@ from pathlib import Path
 
 import msgspec
 
-from omcore.cluster.keys.vault import Sizes, keyed_digest, new_image
 from omcore.common.writing import write_all
 from omcore.errors import NotTrusted
+from omcore.keys.vault import Sizes, keyed_digest, new_image
 
 BLOCK = 4096
 _DIGEST, _KEY = 16, 32

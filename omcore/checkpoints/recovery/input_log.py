@@ -5,8 +5,8 @@ from __future__ import annotations
 import zlib
 from collections.abc import Iterator
 
-from omcore.cluster.protocol.codec import CHUNK
-from omcore.cluster.protocol.frames import WINDOW
+from omcore.protocol.codec import CHUNK
+from omcore.protocol.frames import WINDOW
 
 PRESSING_BYTES = 64 << 20
 MOST_BYTES = 4 * PRESSING_BYTES

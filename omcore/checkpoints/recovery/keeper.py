@@ -18,25 +18,25 @@ from omcore.checkpoints.recovery.calls import ASK_S, Once, ask_long, refusing_os
 from omcore.checkpoints.recovery.owners import about_of, aside_bytes, owner_of, trusted
 from omcore.checkpoints.recovery.restart_checks import Prospect, Prospects
 from omcore.checkpoints.recovery.store import Entry, Note, Store, files_of
-from omcore.cluster.keys.passes import Role
-from omcore.cluster.protocol import messages
-from omcore.cluster.protocol.codec import MAX_PEER_BYTES, pack
-from omcore.cluster.protocol.messages import Authority, Kept, Manifest, Serial, Standing, Standings
 from omcore.common import faults
 from omcore.common.file_server import bounded
-from omcore.engine.runtime.handlers import Handlers
-from omcore.engine.runtime.user_shares import room_for
 from omcore.errors import OmError, Refused
-from omcore.host.users.run_as import UserRunner
+from omcore.handoff.records import CopyState, How
 from omcore.jobs.guests import refuse_guest
 from omcore.jobs.info import About
 from omcore.jobs.registry import Jobs
 from omcore.jobs.runner.local_copy import LocalCopy
+from omcore.keys.passes import Role
 from omcore.moves.driver.preflight import Preflight
-from omcore.moves.state_machine.records import CopyState, How
-from omcore.moves.transfer.stream import ImageReceiver
+from omcore.protocol import messages
+from omcore.protocol.codec import MAX_PEER_BYTES, pack
+from omcore.protocol.messages import Authority, Kept, Manifest, Serial, Standing, Standings
+from omcore.runtime.handlers import Handlers
+from omcore.runtime.user_shares import room_for
+from omcore.transfer.stream import ImageReceiver
 from omcore.types import JobId, NodeId, replace
 from omcore.types.checkpoints import MOST_KEPT
+from omcore.users.run_as import UserRunner
 
 DAMAGED = Prospect("damaged", "the checkpoint is damaged")
 LATE = "the node did not answer in time"

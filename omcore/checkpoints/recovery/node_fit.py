@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Callable, Collection
 
 from omcore.checkpoints.recovery.files.saved_files import SavedFiles
-from omcore.cluster.protocol.codec import pack
-from omcore.cluster.protocol.messages import CheckNeeds
 from omcore.errors import OTHER_FILES, Refused
 from omcore.moves.driver.preflight import Preflight
-from omcore.moves.preflight.needs import Needs
+from omcore.preflight.needs import Needs
+from omcore.protocol.codec import pack
+from omcore.protocol.messages import CheckNeeds
 from omcore.types import Check, NodeId, replace
 
 

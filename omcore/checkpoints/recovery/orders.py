@@ -11,20 +11,20 @@ from omcore.checkpoints.recovery.owners import about_of
 from omcore.checkpoints.recovery.protected import Protected
 from omcore.checkpoints.recovery.restart import choose
 from omcore.checkpoints.recovery.supervisor import Supervisor
-from omcore.cluster.protocol import messages, requests
-from omcore.cluster.protocol.requests import CONTROL, Checkpoint, Restore
 from omcore.common.text import clean
-from omcore.engine.runtime.handlers import Caller, Handlers
-from omcore.engine.runtime.receipts import new_receipt
 from omcore.errors import PeerUnreachable, Refused, RemoteProtocolError, UsageError
+from omcore.handoff.records import How
 from omcore.host.linux.user_name import user_name
-from omcore.host.users.rules import ROOT, owns
 from omcore.jobs.ownership import check_owner
 from omcore.jobs.registry import Jobs
 from omcore.jobs.store import valid_job_id
 from omcore.jobs.waiting import until
-from omcore.moves.state_machine.records import How
+from omcore.protocol import messages, requests
+from omcore.protocol.requests import CONTROL, Checkpoint, Restore
+from omcore.runtime.handlers import Caller, Handlers
+from omcore.runtime.receipts import new_receipt
 from omcore.types import Actor, CheckpointView, JobId, NodeId, RestorePlan, replace
+from omcore.users.rules import ROOT, owns
 
 MOST_LOST = 2000  # job IDs that fit into one request
 

@@ -9,18 +9,18 @@ import shutil
 from pathlib import Path
 
 from omcore.checkpoints.recovery.files.inodes import bytes_below
-from omcore.cluster.keys.private_files import sync_path
-from omcore.cluster.protocol.codec import unpack
-from omcore.cluster.protocol.messages import Manifest, PrepareRestart, TakeCheckpoint
 from omcore.common.file_server import bounded
 from omcore.common.paths import ASIDE, IMAGES_MODE, RUNTIME_MODE, is_tmpfs, make_public
 from omcore.errors import Refused
-from omcore.host.users.rules import ROOT, listed
-from omcore.host.users.run_as import UserRunner
 from omcore.jobs.info import About, checked_about
 from omcore.jobs.ownership import account_for
 from omcore.jobs.registry import Jobs
+from omcore.keys.private_files import sync_path
+from omcore.protocol.codec import unpack
+from omcore.protocol.messages import Manifest, PrepareRestart, TakeCheckpoint
 from omcore.types import Actor, Check, NodeId
+from omcore.users.rules import ROOT, listed
+from omcore.users.run_as import UserRunner
 
 IN_MEMORY = ("no_memory", "no_room")
 """Codes of the checks that apply only if images are kept in memory."""

@@ -12,16 +12,16 @@ import msgspec
 from omcore.checkpoints.recovery.calls import ASK_S
 from omcore.checkpoints.recovery.input_log import InputLog
 from omcore.checkpoints.recovery.store import write_synced
-from omcore.cluster.protocol import requests
-from omcore.cluster.protocol.codec import pack, unpack
-from omcore.cluster.protocol.messages import Authority, CheckpointNews, Serial, Standing, Standings, StreamIn
 from omcore.common.file_server import bounded
 from omcore.common.text import clean
 from omcore.errors import OmError, PeerUnreachable
+from omcore.handoff.records import End, Epoch, How
 from omcore.jobs.home.doubts import lasting
 from omcore.jobs.home.home_job import TELL_S, HomeJob
 from omcore.jobs.registry import Jobs
-from omcore.moves.state_machine.records import End, Epoch, How
+from omcore.protocol import requests
+from omcore.protocol.codec import pack, unpack
+from omcore.protocol.messages import Authority, CheckpointNews, Serial, Standing, Standings, StreamIn
 from omcore.types import CheckpointPolicy, NodeId, Protection, replace
 from omcore.types.input_mark import InputMark
 

@@ -12,14 +12,11 @@ from omcore.checkpoints.recovery.keeper import LOOK_S, Keeper
 from omcore.checkpoints.recovery.owners import check_whose, trusted
 from omcore.checkpoints.recovery.protected import Protected
 from omcore.checkpoints.recovery.restoring import report_changed
-from omcore.cluster.protocol import messages
-from omcore.cluster.protocol.codec import unpack
-from omcore.cluster.protocol.messages import Kept, Manifest, Said, Serial
-from omcore.cluster.protocol.requests import Restore
 from omcore.common import faults
 from omcore.common.text import clean
-from omcore.engine.runtime.context import Context
 from omcore.errors import FILES_CHANGED, ImageRefused, OmError, PeerUnreachable, Refused, UsageError
+from omcore.handoff import inputs
+from omcore.handoff.records import Duty, End, Epoch, How, Journal
 from omcore.jobs.home.doubts import TWICE, lasting
 from omcore.jobs.home.input_marks import input_sentence, mark_of_image
 from omcore.jobs.home.streams import ASK_RUNNER_S
@@ -27,8 +24,11 @@ from omcore.jobs.info import About
 from omcore.jobs.job_settings import JobSettings
 from omcore.jobs.registry import Jobs
 from omcore.jobs.waiting import until
-from omcore.moves.state_machine import inputs
-from omcore.moves.state_machine.records import Duty, End, Epoch, How, Journal
+from omcore.protocol import messages
+from omcore.protocol.codec import unpack
+from omcore.protocol.messages import Kept, Manifest, Said, Serial
+from omcore.protocol.requests import Restore
+from omcore.runtime.context import Context
 from omcore.types import NodeId, RestorePlan, replace
 from omcore.types.input_mark import InputMark
 

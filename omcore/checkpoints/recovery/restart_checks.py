@@ -16,16 +16,16 @@ from omcore.checkpoints.recovery.files.saved_files import Saved, SavedFiles, Sta
 from omcore.checkpoints.recovery.files.spares import SYSTEM
 from omcore.checkpoints.recovery.owners import about_of, new_images, stops
 from omcore.checkpoints.recovery.store import Entry, Store, open_archives
-from omcore.cluster.protocol.codec import unpack
-from omcore.cluster.protocol.messages import Look, Manifest, Serial
 from omcore.common.text import clean
 from omcore.errors import OTHER_FILES, OmError, Refused
-from omcore.host.users.run_as import UserRunner
 from omcore.jobs.registry import Jobs
 from omcore.moves.driver.preflight import Preflight
-from omcore.moves.preflight.needs import Needs
-from omcore.moves.transfer import compression
+from omcore.preflight.needs import Needs
+from omcore.protocol.codec import unpack
+from omcore.protocol.messages import Look, Manifest, Serial
+from omcore.transfer import compression
 from omcore.types import JobId, NodeId, replace
+from omcore.users.run_as import UserRunner
 
 PASSING = ("port_taken", "no_memory", "no_room")
 """Codes of checks for temporary conditions, which may have passed by the time the job is lost."""

@@ -11,6 +11,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import NamedTuple
 
+from omcore.capture.temp_files.files import PLACES
 from omcore.checkpoints.recovery import archive
 from omcore.checkpoints.recovery.calls import Once, refusing_os_errors
 from omcore.checkpoints.recovery.files import rollback
@@ -21,13 +22,10 @@ from omcore.checkpoints.recovery.keeper import Keeper, holds_copy
 from omcore.checkpoints.recovery.owners import ON_DISK, about_of, aside_of, check_whose, new_images, owner_of
 from omcore.checkpoints.recovery.restart_checks import Prospect
 from omcore.checkpoints.recovery.store import open_archives
-from omcore.cluster.protocol.codec import unpack
-from omcore.cluster.protocol.messages import Authority, Look, Manifest, PrepareRestart, RestartNow, Said
 from omcore.common import faults
 from omcore.common.text import clean
-from omcore.engine.runtime.handlers import Handlers
 from omcore.errors import FILES_CHANGED, CopyDiffers, ImageRefused, OmError, PodError, Refused, WrongProcessor
-from omcore.host.users.run_as import UserRunner
+from omcore.handoff.records import FORMER, CopyState, Epoch, Record
 from omcore.jobs.guests import refuse_guest
 from omcore.jobs.info import About
 from omcore.jobs.network_options import NetworkOptions, checked
@@ -35,10 +33,12 @@ from omcore.jobs.registry import Jobs
 from omcore.jobs.runner.local_copy import LocalCopy
 from omcore.jobs.runner.pod_options import PodOptions
 from omcore.jobs.store import RECORD, PodFiles
-from omcore.moves.state_machine.records import FORMER, CopyState, Epoch, Record
 from omcore.pods.control.pod import Pod
-from omcore.pods.shim.scratch.files import PLACES
+from omcore.protocol.codec import unpack
+from omcore.protocol.messages import Authority, Look, Manifest, PrepareRestart, RestartNow, Said
+from omcore.runtime.handlers import Handlers
 from omcore.types import JobId, NodeId, replace
+from omcore.users.run_as import UserRunner
 
 SESSION_S = 10.0
 """How long a prepared restart waits for the home to write its journal."""

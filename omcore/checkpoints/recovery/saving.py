@@ -13,6 +13,7 @@ from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import NamedTuple
 
+from omcore.capture.temp_files.files import RUN, place_of
 from omcore.checkpoints.recovery import archive
 from omcore.checkpoints.recovery.calls import Once
 from omcore.checkpoints.recovery.files import open_files
@@ -20,26 +21,25 @@ from omcore.checkpoints.recovery.files.open_files import Found, Saving
 from omcore.checkpoints.recovery.keeper import Keeper
 from omcore.checkpoints.recovery.owners import about_of, check_whose, needs_disk, new_images, stops
 from omcore.checkpoints.recovery.store import Entry, open_archives
-from omcore.cluster.protocol.codec import pack, unpack
-from omcore.cluster.protocol.frames import STREAMS
-from omcore.cluster.protocol.messages import Base, Examine, Examined, Manifest, TakeCheckpoint
 from omcore.common import faults
-from omcore.engine.runtime.context import Context
-from omcore.engine.runtime.handlers import Handlers
 from omcore.errors import CheckpointFailed, NotMovable, OmError
-from omcore.host.users.rules import ROOT
-from omcore.host.users.run_as import UserRunner
+from omcore.files import scratch
 from omcore.jobs.registry import Jobs
 from omcore.jobs.runner.local_copy import LocalCopy
 from omcore.jobs.runner.source import DUMP_S
 from omcore.moves.driver.preflight import Preflight
-from omcore.moves.files import scratch
-from omcore.moves.preflight.needs import Needs, copied_databases
-from omcore.moves.transfer import compression
-from omcore.moves.transfer.memory import SMALL, TAKE_S, Ballast
 from omcore.pods.control.pod import Pod, Scratch
-from omcore.pods.shim.scratch.files import RUN, place_of
+from omcore.preflight.needs import Needs, copied_databases
+from omcore.protocol.codec import pack, unpack
+from omcore.protocol.frames import STREAMS
+from omcore.protocol.messages import Base, Examine, Examined, Manifest, TakeCheckpoint
+from omcore.runtime.context import Context
+from omcore.runtime.handlers import Handlers
+from omcore.transfer import compression
+from omcore.transfer.memory import SMALL, TAKE_S, Ballast
 from omcore.types import JobId, NodeId, replace
+from omcore.users.rules import ROOT
+from omcore.users.run_as import UserRunner
 
 MOST_NEEDED = 500  # files that keepers compare; CRIU compares all at the restart
 AGE_SLACK_S = 1.0  # allows for the transit time of the request, which carries the job's age

@@ -18,13 +18,13 @@ from pathlib import Path
 import msgspec
 
 from omcore.checkpoints.recovery.archive import ARCHIVE, BASE, is_whole
-from omcore.cluster.keys.private_files import sync_path
-from omcore.cluster.keys.vault import seal, unseal, vault_key
-from omcore.cluster.protocol.codec import pack, unpack
-from omcore.cluster.protocol.messages import Base, Manifest, Serial
 from omcore.common.file_server import bounded, deferred
 from omcore.common.stored import replace_file
 from omcore.errors import OmError
+from omcore.keys.private_files import sync_path
+from omcore.keys.vault import seal, unseal, vault_key
+from omcore.protocol.codec import pack, unpack
+from omcore.protocol.messages import Base, Manifest, Serial
 from omcore.types import JobId, NodeId
 
 log = logging.getLogger(__name__)

@@ -16,15 +16,15 @@ from omcore.checkpoints.recovery.saving import Saver
 from omcore.checkpoints.recovery.store import Note
 from omcore.checkpoints.recovery.takeover import KeeperTakeover, ledger_of
 from omcore.checkpoints.recovery.taking import Taker
-from omcore.cluster.protocol.requests import Restore
 from omcore.common.file_server import Stalled
 from omcore.errors import OmError, PeerUnreachable
+from omcore.handoff.records import How
 from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.job_settings import JobSettings
 from omcore.jobs.registry import Jobs
 from omcore.moves.driver.migrate import Migrator
 from omcore.moves.driver.preflight import Preflight
-from omcore.moves.state_machine.records import How
+from omcore.protocol.requests import Restore
 from omcore.types import JobId, replace
 
 log = logging.getLogger(__name__)

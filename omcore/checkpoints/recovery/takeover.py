@@ -13,10 +13,8 @@ from omcore.checkpoints.recovery.owners import about_of
 from omcore.checkpoints.recovery.protected import LEDGER, Counted, Ledger
 from omcore.checkpoints.recovery.restart import choose, risk_of
 from omcore.checkpoints.recovery.store import Entry, Note, write_synced
-from omcore.cluster.protocol.codec import pack, unpack
-from omcore.cluster.protocol.messages import AskStandings, Standing, Standings
-from omcore.cluster.protocol.requests import Restore
 from omcore.errors import PeerUnreachable, Refused, UsageError
+from omcore.handoff.records import Duty, End, Epoch, How, Journal, Leftover
 from omcore.jobs.checkpoint_options import check_checkpoints
 from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.job_settings import JobSettings
@@ -24,7 +22,9 @@ from omcore.jobs.network_options import NetworkOptions, checked
 from omcore.jobs.registry import Jobs
 from omcore.jobs.store import Meta
 from omcore.moves.driver.takeover import meta_of
-from omcore.moves.state_machine.records import Duty, End, Epoch, How, Journal, Leftover
+from omcore.protocol.codec import pack, unpack
+from omcore.protocol.messages import AskStandings, Standing, Standings
+from omcore.protocol.requests import Restore
 from omcore.types import NodeId, RestorePlan, replace
 
 LEAP = 16

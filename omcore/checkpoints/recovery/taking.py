@@ -10,17 +10,17 @@ from omcore.checkpoints.recovery.calls import ask_long, refusing_os_errors
 from omcore.checkpoints.recovery.keeper import Keeper
 from omcore.checkpoints.recovery.owners import trusted
 from omcore.checkpoints.recovery.protected import QUIET_S, Counted, Protected
-from omcore.cluster.keys.passes import Role
-from omcore.cluster.keys.private_files import sync_path
-from omcore.cluster.protocol.messages import KeepCheckpoint, Manifest, Nothing, TakeCheckpoint
 from omcore.common import faults
 from omcore.common.file_server import Stalled, stalled
 from omcore.common.text import clean, mib
 from omcore.errors import OmError, PeerUnreachable, Refused
 from omcore.jobs.job_settings import JobSettings
 from omcore.jobs.registry import Jobs
+from omcore.keys.passes import Role
+from omcore.keys.private_files import sync_path
 from omcore.moves.driver.migrate import Migrator
-from omcore.moves.transfer import compression
+from omcore.protocol.messages import KeepCheckpoint, Manifest, Nothing, TakeCheckpoint
+from omcore.transfer import compression
 from omcore.types import NodeId, replace
 
 KEEPERS = 3  # including the home and the runner

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import NamedTuple
 
-from omcore.cluster.protocol.messages import Kept, Serial, Standing
+from omcore.protocol.messages import Kept, Serial, Standing
 from omcore.types import NodeId
 
 Survey = Mapping[NodeId, Standing | None]

@@ -22,12 +22,12 @@ import msgspec
 
 from omcore.checkpoints.recovery.files.names_in_memory import LENGTH_SUFFIX
 from omcore.checkpoints.recovery.files.saved_files import copy, is_sparse, open_unnoticed
-from omcore.cluster.keys import vault
-from omcore.cluster.keys.private_files import sync_path
-from omcore.cluster.protocol.codec import pack, unpack
 from omcore.common.text import clean
 from omcore.errors import ImageRefused, Refused, RemoteProtocolError
 from omcore.jobs.info import About, checked_about
+from omcore.keys import vault
+from omcore.keys.private_files import sync_path
+from omcore.protocol.codec import pack, unpack
 from omcore.types import JobId, SavedView, replace
 
 VERSION = 2
@@ -75,12 +75,12 @@ class Label(msgspec.Struct, frozen=True):
     host: str  # see `omcore.common.paths.host_tag`
     saved_at: float  # seconds since 1970
     kept_running: bool
-    about: bytes  # these five: see `omcore.cluster.protocol.messages.Manifest`
+    about: bytes  # these five: see `omcore.protocol.messages.Manifest`
     ties: bytes
     needs: bytes
     volumes: dict[str, str]
     apart: tuple[str, ...]
-    places: dict[str, str]  # see `omcore.moves.files.scratch.places`
+    places: dict[str, str]  # see `omcore.files.scratch.places`
     input_bytes: _Count  # that the job has read, or has in its image
     input_ended: bool
     output_bytes: tuple[_Count, _Count, _Count]

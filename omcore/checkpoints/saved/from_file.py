@@ -19,10 +19,8 @@ from omcore.checkpoints.saved.order import Order
 from omcore.checkpoints.saved.restoring import Choices, FileRestorer, Unpacked, forget
 from omcore.checkpoints.saved.saving import FileSaver, check_own_engine
 from omcore.checkpoints.saved.workspace import failing_as
-from omcore.cluster.protocol.codec import unpack
-from omcore.cluster.protocol.requests import InspectSaved, ResumeFile, Save
-from omcore.engine.runtime.handlers import Caller, Handlers
 from omcore.errors import MigrationError, Refused, UsageError
+from omcore.handoff.records import first_record
 from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.home.input_marks import input_sentence, mark_of_image
 from omcore.jobs.info import About, checked_about
@@ -32,7 +30,9 @@ from omcore.jobs.registry import Jobs
 from omcore.jobs.store import Meta, new_job_id
 from omcore.jobs.waiting import until
 from omcore.moves.driver.takeover import meta_of
-from omcore.moves.state_machine.records import first_record
+from omcore.protocol.codec import unpack
+from omcore.protocol.requests import InspectSaved, ResumeFile, Save
+from omcore.runtime.handlers import Caller, Handlers
 from omcore.types import JobId, SavedView, replace
 from omcore.types.input_mark import InputMark
 

@@ -7,7 +7,6 @@ import contextlib
 from collections.abc import AsyncIterator
 
 from omcore.checkpoints.saved.order import Order
-from omcore.cluster.protocol.requests import Migrate
 from omcore.errors import MigrationError, NotMovable, Refused
 from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.home.progress import BY_SUSPENSION
@@ -15,6 +14,7 @@ from omcore.jobs.registry import Jobs
 from omcore.jobs.waiting import until
 from omcore.moves.driver.migrate import Migrator
 from omcore.moves.driver.options import HAS_GPUS
+from omcore.protocol.requests import Migrate
 from omcore.types import PACE, replace
 
 SETTLE_S = 10.0

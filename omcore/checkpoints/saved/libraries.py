@@ -14,9 +14,9 @@ from omcore.checkpoints.recovery.files.saved_files import open_unnoticed
 from omcore.checkpoints.recovery.files.spares import SYSTEM
 from omcore.checkpoints.saved.file_format import Member, SavedFile, checksum
 from omcore.errors import Refused
-from omcore.moves.files.parcel import DIGEST_BYTES, PERSON, check_path
-from omcore.moves.files.placement import place
-from omcore.moves.files.store import FileStore
+from omcore.files.parcel import DIGEST_BYTES, PERSON, check_path
+from omcore.files.placement import place
+from omcore.files.store import FileStore
 from omcore.types import ShippedFile
 
 

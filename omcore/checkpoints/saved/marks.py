@@ -14,9 +14,9 @@ import time
 from pathlib import Path
 
 from omcore.checkpoints.saved.file_format import SavedFile
-from omcore.cluster.keys.private_files import sync_path
 from omcore.common.text import clean
 from omcore.errors import Refused
+from omcore.keys.private_files import sync_path
 
 _TRIES, _PAUSE_S = 40, 0.05  # FILE.marking exists for one read and one unlink
 

@@ -6,10 +6,10 @@ import asyncio
 import math
 
 from omcore.checkpoints.saved.suspension import Suspensions
-from omcore.cluster.protocol.requests import Resume, Suspend
 from omcore.errors import OmError
 from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.registry import Jobs
+from omcore.protocol.requests import Resume, Suspend
 from omcore.types import JobId, SuspendReason
 
 REASON: SuspendReason = "for lack of memory"

@@ -5,8 +5,8 @@ from __future__ import annotations
 from pathlib import Path
 from typing import NamedTuple
 
-from omcore.cluster.protocol.requests import Save
 from omcore.jobs.home.home_job import HomeJob
+from omcore.protocol.requests import Save
 
 
 class Order(NamedTuple):

@@ -13,20 +13,20 @@ import time
 from collections.abc import Iterable
 from pathlib import Path
 
+from omcore.capture import criu_images
+from omcore.capture.temp_files.files import RUN, place_of
 from omcore.checkpoints.recovery.files.image_files import AS_REGULAR, ID, MODE, NAME, SIZE
 from omcore.checkpoints.saved import workspace
 from omcore.checkpoints.saved.file_format import SavedPart
-from omcore.cluster.protocol.codec import pack, unpack
-from omcore.cluster.protocol.frames import STREAMS
 from omcore.common.text import clean
 from omcore.errors import IN_A_MOMENT, TRANSIENT, CheckpointFailed
+from omcore.handoff.records import Record
 from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.info import About, checked_about
 from omcore.jobs.registry import Jobs
 from omcore.jobs.store import Meta
-from omcore.moves.state_machine.records import Record
-from omcore.pods.shim import criu_images
-from omcore.pods.shim.scratch.files import RUN, place_of
+from omcore.protocol.codec import pack, unpack
+from omcore.protocol.frames import STREAMS
 from omcore.types import replace
 
 _OUTPUT = "unread-{}.img"

@@ -11,6 +11,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from pathlib import Path
 from typing import NamedTuple
 
+from omcore.capture.temp_files.files import PLACES
 from omcore.checkpoints.recovery import node_fit
 from omcore.checkpoints.recovery.files import open_files, rollback
 from omcore.checkpoints.recovery.files.plan_types import Restart
@@ -20,20 +21,19 @@ from omcore.checkpoints.recovery.restoring import MARK, report, report_changed
 from omcore.checkpoints.recovery.saving import disk_s
 from omcore.checkpoints.saved import libraries, marks, parts, tmp_files, workspace
 from omcore.checkpoints.saved.file_format import Member, SavedFile, images_of, view_of
-from omcore.cluster.protocol.codec import pack, unpack
 from omcore.common.paths import ASIDE, host_tag
 from omcore.common.text import clean, mib
 from omcore.errors import CheckpointFailed, CopyDiffers, Refused, WrongProcessor
+from omcore.files.placement import place
+from omcore.files.store import FileStore
+from omcore.handoff.records import Record, first_record
 from omcore.jobs.network_options import NetworkOptions, checked
 from omcore.jobs.registry import Jobs
 from omcore.jobs.runner.local_copy import LocalCopy
 from omcore.jobs.store import Meta, PodFiles, new_job_id
 from omcore.moves.driver.preflight import Preflight
-from omcore.moves.files.placement import place
-from omcore.moves.files.store import FileStore
-from omcore.moves.preflight.needs import Needs
-from omcore.moves.state_machine.records import Record, first_record
-from omcore.pods.shim.scratch.files import PLACES
+from omcore.preflight.needs import Needs
+from omcore.protocol.codec import pack, unpack
 from omcore.types import JobId, ShippedFile, replace
 
 

@@ -11,6 +11,9 @@ import time
 from pathlib import Path
 from typing import NamedTuple
 
+from omcore.capture.criu_images import read_relay
+from omcore.capture.nfs import image as network_paths
+from omcore.capture.temp_files.files import PLACES, RUN
 from omcore.checkpoints.recovery.files import image_files, open_files
 from omcore.checkpoints.recovery.files.saved_files import some
 from omcore.checkpoints.recovery.files.spares import SYSTEM
@@ -22,14 +25,12 @@ from omcore.checkpoints.saved.file_format import Label, SavedPart, images_of
 from omcore.checkpoints.saved.gathering import SETTLE_S, Gathering
 from omcore.checkpoints.saved.marks import mark_of, remove_earlier
 from omcore.checkpoints.saved.order import Order
-from omcore.cluster.keys import vault
-from omcore.cluster.keys.private_files import sync_path
-from omcore.cluster.protocol.codec import pack, unpack
-from omcore.cluster.protocol.frames import STREAMS
-from omcore.cluster.protocol.messages import Examine, Examined
 from omcore.common.paths import host_tag, is_tmpfs
 from omcore.common.text import clean, mib
 from omcore.errors import IN_A_MOMENT, TRANSIENT, CheckpointFailed, NotMovable, OmError, Refused
+from omcore.files import scratch
+from omcore.handoff import inputs
+from omcore.handoff.records import End, Epoch, How
 from omcore.jobs.home.exit_messages import end_of_saved, end_of_suspended
 from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.registry import Jobs
@@ -37,20 +38,19 @@ from omcore.jobs.runner.local_copy import LocalCopy
 from omcore.jobs.runner.rehearsal import check_restores, rehearse
 from omcore.jobs.runner.source import holds_what_others_wait_for
 from omcore.jobs.waiting import until
+from omcore.keys import vault
+from omcore.keys.private_files import sync_path
 from omcore.moves.driver.migrate import Migrator
 from omcore.moves.driver.preflight import Preflight
 from omcore.moves.driver.retry import with_looks, with_retries
-from omcore.moves.files import scratch
-from omcore.moves.preflight.findings import read_sockets
-from omcore.moves.preflight.needs import Needs, copied_databases
-from omcore.moves.preflight.obstacles import first_obstacle
-from omcore.moves.preflight.preflight import fate_of_connections
-from omcore.moves.state_machine import inputs
-from omcore.moves.state_machine.records import End, Epoch, How
 from omcore.pods.control.pod import Pod, Scratch
-from omcore.pods.shim.caches import image as network_paths
-from omcore.pods.shim.criu_images import read_relay
-from omcore.pods.shim.scratch.files import PLACES, RUN
+from omcore.preflight.findings import read_sockets
+from omcore.preflight.needs import Needs, copied_databases
+from omcore.preflight.obstacles import first_obstacle
+from omcore.preflight.preflight import fate_of_connections
+from omcore.protocol.codec import pack, unpack
+from omcore.protocol.frames import STREAMS
+from omcore.protocol.messages import Examine, Examined
 from omcore.types import PACE, SAVED_STATUS, SavedView, replace
 
 

@@ -23,17 +23,17 @@ from omcore.checkpoints.saved.gathering import SETTLE_S
 from omcore.checkpoints.saved.order import Order
 from omcore.checkpoints.saved.restoring import Choices, FileRestorer
 from omcore.checkpoints.saved.saving import FileSaver, check_own_engine
-from omcore.cluster.protocol.requests import Migrate, Notice, Resume, Save, Suspend
 from omcore.common.paths import ASIDE
 from omcore.common.text import mib
 from omcore.errors import IN_A_MOMENT, TRANSIENT, OmError, Refused, UsageError
+from omcore.handoff.records import CopyState, Duty, End, Epoch, How, Record
 from omcore.jobs.home.exit_messages import SAVED_IN
 from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.home.input_marks import input_sentence
 from omcore.jobs.registry import Jobs
 from omcore.jobs.waiting import until
 from omcore.moves.driver.migrate import Migrator
-from omcore.moves.state_machine.records import CopyState, Duty, End, Epoch, How, Record
+from omcore.protocol.requests import Migrate, Notice, Resume, Save, Suspend
 from omcore.types import JobId, JobWishes, NodeId, replace
 from omcore.types.saved import FOR_ROOM
 

@@ -11,13 +11,13 @@ import stat
 from collections.abc import Iterator
 from pathlib import Path
 
+from omcore.capture.temp_files.files import IMAGES_PREFIX, listing, place_of
 from omcore.checkpoints.recovery.files.plan_types import Restart
 from omcore.checkpoints.saved.file_format import SavedFile, is_saved_job
 from omcore.checkpoints.saved.marks import mark_of
-from omcore.cluster.protocol.codec import unpack
+from omcore.files import scratch
 from omcore.jobs.info import About, checked_about
-from omcore.moves.files import scratch
-from omcore.pods.shim.scratch.files import IMAGES_PREFIX, listing, place_of
+from omcore.protocol.codec import unpack
 from omcore.types import replace
 
 _LEAST_SAVE_BYTES = 1 << 16

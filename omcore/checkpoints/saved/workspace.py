@@ -10,9 +10,9 @@ import shutil
 from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
 
+from omcore.capture.temp_files.files import IMAGES_PREFIX as PREFIX
 from omcore.common.text import clean
 from omcore.errors import Refused
-from omcore.pods.shim.scratch.files import IMAGES_PREFIX as PREFIX
 
 
 @contextlib.asynccontextmanager

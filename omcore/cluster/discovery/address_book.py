@@ -6,7 +6,7 @@ import ipaddress
 from collections.abc import Mapping, Sequence
 
 from omcore.cluster.discovery.openmosix import MapEntry
-from omcore.cluster.keys.tokens import join_address, split_address
+from omcore.keys.tokens import join_address, split_address
 from omcore.types import NodeId, NodeInfo
 
 MAX_HINTS = 4  # newest first; forged hints cannot displace a node's self-reported addresses

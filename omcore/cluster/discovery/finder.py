@@ -13,9 +13,9 @@ from omcore.cluster.discovery.lan import Lan, Situation
 from omcore.cluster.discovery.map_file import find_map
 from omcore.cluster.discovery.names import keep_resolved
 from omcore.cluster.discovery.openmosix import parse_lines, parse_map
-from omcore.cluster.protocol import requests
 from omcore.config import DEFAULT_PORT, Config
-from omcore.engine.runtime.handlers import Caller, Handlers
+from omcore.protocol import requests
+from omcore.runtime.handlers import Caller, Handlers
 from omcore.types import NodeId
 
 SEEK_S = 4.0

@@ -19,8 +19,8 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from omcore.cluster.discovery.marks import HOUR_S, MARK_LENGTH, MAX_LABEL, Recogniser, mark
-from omcore.cluster.keys.tokens import join_address, split_address
 from omcore.cluster.transport.addresses import InterfaceEntry, interface_entries
+from omcore.keys.tokens import join_address, split_address
 from omcore.types import NodeId
 
 if TYPE_CHECKING:

@@ -8,10 +8,10 @@ import re
 from pathlib import Path
 
 from omcore.cluster.discovery.openmosix import parse_map
-from omcore.cluster.protocol.requests import NodeMap
 from omcore.common.text import NotText, clean, decode
 from omcore.config import Config
 from omcore.errors import ConfigError
+from omcore.protocol.requests import NodeMap
 
 log = logging.getLogger(__name__)
 

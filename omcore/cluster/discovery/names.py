@@ -9,7 +9,7 @@ import socket
 from collections.abc import Callable
 
 from omcore.cluster.discovery.address_book import AddressBook
-from omcore.cluster.keys.tokens import join_address, split_address
+from omcore.keys.tokens import join_address, split_address
 
 log = logging.getLogger(__name__)
 

@@ -8,10 +8,10 @@ from __future__ import annotations
 
 import random
 
-from omcore.cluster.protocol import messages
-from omcore.engine.runtime.context import Context
-from omcore.engine.runtime.handlers import Handlers
 from omcore.errors import OmError
+from omcore.protocol import messages
+from omcore.runtime.context import Context
+from omcore.runtime.handlers import Handlers
 from omcore.types import NodeId
 
 EVERY_S = 2.0

@@ -6,13 +6,13 @@ import asyncio
 import time
 from collections.abc import Iterable
 
-from omcore.cluster.keys.keys import ClusterKey, generate_cluster_key, store_next_cluster_key
-from omcore.cluster.keys.passes import KEYHOLDER
 from omcore.cluster.membership.roster_news import FROZEN, RosterNews
 from omcore.cluster.membership.signers import Signers
-from omcore.cluster.protocol import messages
-from omcore.engine.runtime.context import Context
 from omcore.errors import OmError
+from omcore.keys.keys import ClusterKey, generate_cluster_key, store_next_cluster_key
+from omcore.keys.passes import KEYHOLDER
+from omcore.protocol import messages
+from omcore.runtime.context import Context
 from omcore.types import NodeId
 
 SHARE_S = 5.0

@@ -10,10 +10,10 @@ import shlex
 import socket
 from pathlib import Path
 
-from omcore.cluster.keys.state import State
 from omcore.cluster.transport.join_request import answers_as
-from omcore.engine.runtime.cluster import load_known
 from omcore.errors import ConfigError
+from omcore.keys.state import State
+from omcore.runtime.cluster import load_known
 
 
 def lock_state(directory: Path) -> int:

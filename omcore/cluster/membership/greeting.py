@@ -5,8 +5,8 @@ from __future__ import annotations
 import random
 from collections.abc import Callable
 
-from omcore.cluster.protocol import messages
-from omcore.engine.runtime.context import Context
+from omcore.protocol import messages
+from omcore.runtime.context import Context
 from omcore.types import NodeId, NodeState
 
 HELLO_S = 2.0

@@ -10,22 +10,22 @@ from typing import Any
 
 from omcore import __version__
 from omcore.cluster.discovery.finder import Finder
-from omcore.cluster.keys import own_key
-from omcore.cluster.keys.invites import Join, Joined, JoinRefused, NeedsKeyholder, decode_join, encode, handle_join
-from omcore.cluster.keys.passes import Role
-from omcore.cluster.keys.tokens import Token, parse_token
 from omcore.cluster.membership.greeting import Greeting
 from omcore.cluster.membership.keyholder import ClusterSigner
 from omcore.cluster.membership.roster_news import RosterNews
 from omcore.cluster.membership.signers import Signers
-from omcore.cluster.protocol import requests
 from omcore.cluster.transport.base import Transport
 from omcore.cluster.transport.join_request import join
 from omcore.cluster.transport.listen_addresses import Listening
 from omcore.common.text import clean
-from omcore.engine.runtime.context import Context
-from omcore.engine.runtime.handlers import Handlers
 from omcore.errors import OmError, PeerUnreachable, RemoteProtocolError, UsageError
+from omcore.keys import own_key
+from omcore.keys.invites import Join, Joined, JoinRefused, NeedsKeyholder, decode_join, encode, handle_join
+from omcore.keys.passes import Role
+from omcore.keys.tokens import Token, parse_token
+from omcore.protocol import requests
+from omcore.runtime.context import Context
+from omcore.runtime.handlers import Handlers
 from omcore.types import NodeId, replace
 
 log = logging.getLogger(__name__)

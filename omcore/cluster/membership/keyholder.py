@@ -11,21 +11,21 @@ import time
 from collections import deque
 from collections.abc import Callable
 
-from omcore.cluster.keys import own_key
-from omcore.cluster.keys.backup import Backup, check_pair, seal, unseal
-from omcore.cluster.keys.guard import Guard, Verdict
-from omcore.cluster.keys.keys import ClusterKey, fingerprint, short_id, store_next_cluster_key
-from omcore.cluster.keys.passes import Role
-from omcore.cluster.keys.private_files import replace_private
 from omcore.cluster.membership.cluster_key import ClusterKeyRotation
 from omcore.cluster.membership.node_key import NodeKeyRenewal
 from omcore.cluster.membership.roster_freshness import RosterFreshness
 from omcore.cluster.membership.roster_news import RosterNews
 from omcore.cluster.membership.signers import ASK_S, Signers
-from omcore.cluster.protocol import messages, requests
-from omcore.engine.runtime.context import Context
-from omcore.engine.runtime.handlers import Caller, Handlers
 from omcore.errors import NotTrusted, OmError, PeerUnreachable, RemoteProtocolError, UsageError
+from omcore.keys import own_key
+from omcore.keys.backup import Backup, check_pair, seal, unseal
+from omcore.keys.guard import Guard, Verdict
+from omcore.keys.keys import ClusterKey, fingerprint, short_id, store_next_cluster_key
+from omcore.keys.passes import Role
+from omcore.keys.private_files import replace_private
+from omcore.protocol import messages, requests
+from omcore.runtime.context import Context
+from omcore.runtime.handlers import Caller, Handlers
 from omcore.types import Keyholder, KeysView, NodeId
 
 FAREWELL_S = 0.3

@@ -6,18 +6,18 @@ import logging
 import time
 from collections.abc import Callable
 
-from omcore.cluster.keys.pass_expiry import expired
-from omcore.cluster.keys.passes import Role
 from omcore.cluster.membership.greeting import Greeting
 from omcore.cluster.membership.node_key import NodeKeyRenewal
 from omcore.cluster.membership.peers import Peers
 from omcore.cluster.membership.roster_freshness import RosterFreshness
 from omcore.cluster.membership.roster_news import RosterNews
-from omcore.cluster.protocol import messages
 from omcore.cluster.transport.listen_addresses import Listening
-from omcore.engine.runtime.context import Context
-from omcore.engine.runtime.handlers import Handlers
 from omcore.errors import OmError, RemoteProtocolError, UsageError
+from omcore.keys.pass_expiry import expired
+from omcore.keys.passes import Role
+from omcore.protocol import messages
+from omcore.runtime.context import Context
+from omcore.runtime.handlers import Handlers
 from omcore.types import NodeId, NodeInfo
 
 log = logging.getLogger(__name__)

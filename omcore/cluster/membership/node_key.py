@@ -12,18 +12,18 @@ import logging
 import time
 from collections.abc import Callable
 
-from omcore.cluster.keys import own_key
-from omcore.cluster.keys.keys import NodeKey, fingerprint
-from omcore.cluster.keys.passes import Role
 from omcore.cluster.membership.greeting import Greeting
 from omcore.cluster.membership.peers import OVERLAP_S
 from omcore.cluster.membership.roster_news import RosterNews
 from omcore.cluster.membership.signers import Signers
-from omcore.cluster.protocol import messages
 from omcore.cluster.transport.base import Transport
 from omcore.cluster.transport.listen_addresses import Listening
-from omcore.engine.runtime.context import Context
 from omcore.errors import NotTrusted, OmError, PeerUnreachable, UsageError
+from omcore.keys import own_key
+from omcore.keys.keys import NodeKey, fingerprint
+from omcore.keys.passes import Role
+from omcore.protocol import messages
+from omcore.runtime.context import Context
 from omcore.types import NodeId
 
 log = logging.getLogger(__name__)

@@ -5,11 +5,11 @@ from __future__ import annotations
 import logging
 import time
 
-from omcore.cluster.keys.pass_expiry import DAY_S, due, expired
 from omcore.cluster.membership.roster_news import RosterNews
 from omcore.cluster.membership.signers import Signers
-from omcore.engine.runtime.context import Context
 from omcore.errors import OmError
+from omcore.keys.pass_expiry import DAY_S, due, expired
+from omcore.runtime.context import Context
 from omcore.types import NodeId
 
 log = logging.getLogger(__name__)

@@ -6,10 +6,10 @@ from collections.abc import Iterable
 
 from omcore.cluster.discovery.finder import Finder
 from omcore.cluster.discovery.lan import Situation
-from omcore.cluster.keys.guard import Guard
 from omcore.cluster.transport.base import Transport
 from omcore.cluster.transport.listen_addresses import Listening
-from omcore.engine.runtime.context import Context
+from omcore.keys.guard import Guard
+from omcore.runtime.context import Context
 from omcore.types import NodeId
 
 OVERLAP_S = 60.0

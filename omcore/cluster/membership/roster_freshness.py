@@ -12,14 +12,14 @@ import contextlib
 import os
 import time
 
-from omcore.cluster.keys.guard import Guard
-from omcore.cluster.keys.key_chain import OPEN_S
-from omcore.cluster.keys.private_files import replace_private
-from omcore.cluster.keys.roster_head import Head, parse_head, sign_head, verify_head
 from omcore.cluster.membership.greeting import Greeting
 from omcore.cluster.membership.roster_news import RosterNews
-from omcore.engine.runtime.context import Context
 from omcore.errors import NotTrusted, RemoteProtocolError
+from omcore.keys.guard import Guard
+from omcore.keys.key_chain import OPEN_S
+from omcore.keys.private_files import replace_private
+from omcore.keys.roster_head import Head, parse_head, sign_head, verify_head
+from omcore.runtime.context import Context
 from omcore.types import NodeId
 
 HEAD_S = 60.0

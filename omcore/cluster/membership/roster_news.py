@@ -8,13 +8,13 @@ import time
 from collections.abc import Callable, Coroutine
 from typing import Any
 
-from omcore.cluster.keys.keys import fingerprint
-from omcore.cluster.keys.passes import ENTRY_BYTES
-from omcore.cluster.keys.roster import PAGE_ENTRIES
 from omcore.cluster.membership.signers import ASK_S, Signers
-from omcore.cluster.protocol import messages
-from omcore.engine.runtime.context import Context
 from omcore.errors import NotTrusted, OmError
+from omcore.keys.keys import fingerprint
+from omcore.keys.passes import ENTRY_BYTES
+from omcore.keys.roster import PAGE_ENTRIES
+from omcore.protocol import messages
+from omcore.runtime.context import Context
 from omcore.types import NodeId
 
 log = logging.getLogger(__name__)

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import time
 
-from omcore.cluster.keys.keys import ClusterKey
-from omcore.cluster.protocol import messages
-from omcore.engine.runtime.context import Context
 from omcore.errors import OmError, PeerUnreachable, UsageError
+from omcore.keys.keys import ClusterKey
+from omcore.protocol import messages
+from omcore.runtime.context import Context
 from omcore.types import NodeId
 
 ASK_S = 5.0

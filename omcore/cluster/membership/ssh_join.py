@@ -9,19 +9,19 @@ import asyncio
 import time
 from collections.abc import Callable
 
-from omcore.cluster.keys import own_key
-from omcore.cluster.keys.passes import Role
-from omcore.cluster.keys.provision import MAX_SEAT_BYTES, pack_seat, take_seat
 from omcore.cluster.membership.greeting import Greeting
 from omcore.cluster.membership.keyholder import ClusterSigner
 from omcore.cluster.membership.roster_news import FROZEN, RosterNews
 from omcore.cluster.membership.signers import Signers
-from omcore.cluster.protocol import requests
 from omcore.cluster.transport.listen_addresses import Listening
-from omcore.engine.runtime.cluster import MAX_ADDRESSES, save_known
-from omcore.engine.runtime.context import Context
-from omcore.engine.runtime.handlers import Handlers
 from omcore.errors import UsageError
+from omcore.keys import own_key
+from omcore.keys.passes import Role
+from omcore.keys.provision import MAX_SEAT_BYTES, pack_seat, take_seat
+from omcore.protocol import requests
+from omcore.runtime.cluster import MAX_ADDRESSES, save_known
+from omcore.runtime.context import Context
+from omcore.runtime.handlers import Handlers
 from omcore.types import NodeId, NodeInfo
 
 _DIGITS = frozenset("0123456789abcdef")

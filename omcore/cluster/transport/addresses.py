@@ -8,9 +8,9 @@ import socket
 import struct
 from typing import NamedTuple
 
-from omcore.cluster.keys.tokens import join_address, split_address
 from omcore.config import DEFAULT_PORT
-from omcore.host.linux import netlink
+from omcore.host.linux.net import netlink
+from omcore.keys.tokens import join_address, split_address
 
 _RTM_NEWADDR, _RTM_GETADDR, _NLMSG_ERROR, _NLMSG_DONE = 20, 22, 2, 3
 _IFA_ADDRESS, _IFA_LOCAL = 1, 2

@@ -8,7 +8,7 @@ from typing import Protocol
 
 import msgspec
 
-from omcore.cluster.keys.keys import NodeKey
+from omcore.keys.keys import NodeKey
 from omcore.types import Drop, Link, NodeId
 
 MAX_PACKET_BYTES = 256 * 1024

@@ -13,13 +13,13 @@ from collections.abc import Callable, Mapping, Sequence
 import msgspec
 import zmq
 
-from omcore.cluster.keys.keys import NodeKey
-from omcore.cluster.keys.tokens import split_address
 from omcore.cluster.transport.addresses import source_of
 from omcore.cluster.transport.base import Failure, TransportStats
 from omcore.cluster.transport.counters import Tally
 from omcore.cluster.transport.sockets import Socket, client_socket, endpoint, next_event, watch
 from omcore.errors import UsageError
+from omcore.keys.keys import NodeKey
+from omcore.keys.tokens import split_address
 from omcore.types import Drop, NodeId
 
 MAX_DIALS = 64  # a full mesh up to here; beyond it the least recently used connection goes

@@ -12,12 +12,12 @@ import ipaddress
 import logging
 from collections.abc import Awaitable, Callable
 
-from omcore.cluster.keys.tokens import join_address, split_address
 from omcore.cluster.transport.addresses import default_listen, interface_addresses, public_addresses
 from omcore.cluster.transport.base import Transport
 from omcore.cluster.transport.interfaces import InterfaceWatch
-from omcore.engine.runtime.context import Context
 from omcore.errors import OmError, TransportError
+from omcore.keys.tokens import join_address, split_address
+from omcore.runtime.context import Context
 
 log = logging.getLogger(__name__)
 

@@ -12,11 +12,11 @@ from collections.abc import Sequence
 
 import zmq
 
-from omcore.cluster.keys.keys import NodeKey
-from omcore.cluster.keys.tokens import join_address, split_address
 from omcore.cluster.transport.sockets import Context, endpoint, plain_host, server_socket
 from omcore.config import ENGINE_PORTS
 from omcore.errors import TransportError
+from omcore.keys.keys import NodeKey
+from omcore.keys.tokens import join_address, split_address
 
 
 class Listener:

@@ -16,11 +16,11 @@ from typing import TypeAlias
 import msgspec
 import zmq
 
-from omcore.cluster.keys.keys import NodeKey
-from omcore.cluster.keys.tokens import join_address, split_address
 from omcore.cluster.transport.base import MAX_FRAME_BYTES
 from omcore.cluster.transport.zap import DOMAIN, ZAP_ENFORCE_DOMAIN
 from omcore.errors import TransportError
+from omcore.keys.keys import NodeKey
+from omcore.keys.tokens import join_address, split_address
 from omcore.types import NodeId
 
 Socket: TypeAlias = "zmq.Socket[bytes]"

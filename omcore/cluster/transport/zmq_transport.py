@@ -19,8 +19,6 @@ from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 
 import zmq
 
-from omcore.cluster.keys.keys import NodeKey
-from omcore.cluster.keys.tokens import split_address
 from omcore.cluster.transport.base import MAX_PACKET_BYTES, NO_KEYS, Bounds, Failure, Packet, TransportStats
 from omcore.cluster.transport.counters import Tally
 from omcore.cluster.transport.dials import MAX_DIALS, TWO_WAY, Dial, Dials, Peer
@@ -34,6 +32,8 @@ from omcore.cluster.transport.sockets import (
 )
 from omcore.cluster.transport.zap import Refusal, Zap
 from omcore.errors import TransportError
+from omcore.keys.keys import NodeKey
+from omcore.keys.tokens import split_address
 from omcore.types import Drop, Link, LinkState, NodeId, replace
 
 _BURST = 16  # packets handed out before other tasks of the loop get a turn

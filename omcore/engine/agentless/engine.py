@@ -19,11 +19,11 @@ from functools import partial
 from pathlib import Path
 from typing import Any, cast
 
-from omcore.cluster.protocol import requests
-from omcore.cluster.protocol.codec import MAX_CONTROL_BYTES
 from omcore.engine.agentless.machine import Machine
-from omcore.engine.runtime.control_socket import Channel, ControlServer
 from omcore.errors import OmError, Refused
+from omcore.protocol import requests
+from omcore.protocol.codec import MAX_CONTROL_BYTES
+from omcore.runtime.control_socket import Channel, ControlServer
 from omcore.types import ClusterView, EventView, NodeId, ProcDelta, SessionView
 
 VIEW_S = 1.0

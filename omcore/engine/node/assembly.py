@@ -7,10 +7,7 @@ import secrets
 from abc import ABC, abstractmethod
 from pathlib import Path
 
-from omcore.adoption.process_requests import ProcessRequests
 from omcore.cluster.discovery.finder import Finder
-from omcore.cluster.keys.guard import Guard
-from omcore.cluster.keys.passes import Role
 from omcore.cluster.membership.address_lookup import AddressLookup
 from omcore.cluster.membership.cluster_key import ClusterKeyRotation
 from omcore.cluster.membership.greeting import Greeting
@@ -30,13 +27,12 @@ from omcore.common.paths import Paths
 from omcore.config import Config
 from omcore.engine.node.gossip_loop import GossipLoop
 from omcore.engine.node.job_manager import JobManager
-from omcore.engine.runtime.context import Context
-from omcore.engine.runtime.handlers import Handlers, HandlerTable
 from omcore.host.criu import Criu
 from omcore.host.sensors.host import HostSensor
 from omcore.host.sensors.processes import ProcessSensor
-from omcore.host.users.permissions import Permissions
 from omcore.jobs.attach import Attach
+from omcore.keys.guard import Guard
+from omcore.keys.passes import Role
 from omcore.language.alert_rules import Rule
 from omcore.monitor.alerts import Alerting
 from omcore.monitor.busiest import BusiestPrograms
@@ -55,8 +51,11 @@ from omcore.monitor.output import JobOutputs
 from omcore.monitor.overview import Overview
 from omcore.monitor.processes import ProcessLists
 from omcore.monitor.sessions import Sessions
+from omcore.moves.adopting.process_requests import ProcessRequests
 from omcore.moves.driver.reachability import Reachability
 from omcore.moves.driver.to_home import ToHome
+from omcore.runtime.context import Context
+from omcore.runtime.handlers import Handlers, HandlerTable
 from omcore.scheduling.driver.balancer import Balancing
 from omcore.scheduling.driver.drain import Draining
 from omcore.scheduling.driver.matrix import Matrix
@@ -68,6 +67,7 @@ from omcore.types import (
     NodeId,
     NodeInfo,
 )
+from omcore.users.permissions import Permissions
 
 
 class Components(ABC):

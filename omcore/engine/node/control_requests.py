@@ -4,15 +4,15 @@ from __future__ import annotations
 
 from typing import Any
 
-from omcore.cluster.protocol import requests
 from omcore.engine.node import stalls
-from omcore.engine.runtime.context import Context
-from omcore.engine.runtime.control_socket import Channel
-from omcore.engine.runtime.handlers import Caller, HandlerTable
 from omcore.errors import Refused
-from omcore.host.users.permissions import Permissions
-from omcore.host.users.rules import ROOT
+from omcore.protocol import requests
+from omcore.runtime.context import Context
+from omcore.runtime.control_socket import Channel
+from omcore.runtime.handlers import Caller, HandlerTable
 from omcore.types import Actor
+from omcore.users.permissions import Permissions
+from omcore.users.rules import ROOT
 
 
 class FrontEnds:

@@ -18,12 +18,7 @@ from typing import Any
 
 from omcore.adoption import deputy_frames as wire
 from omcore.adoption.deputy_registry import DeputyRegistry
-from omcore.cluster.protocol import frames, requests
-from omcore.cluster.protocol.frames import STREAMS
-from omcore.cluster.protocol.messages import MOST_PARTS, DeputyBytes
-from omcore.cluster.protocol.messages.terminal import PartStop
 from omcore.common.text import clean
-from omcore.engine.runtime.control_socket import bind_socket, peer_pid
 from omcore.errors import RemoteProtocolError
 from omcore.jobs.attach import Attach
 from omcore.jobs.home.home_job import HomeJob
@@ -31,6 +26,11 @@ from omcore.jobs.registry import Jobs
 from omcore.jobs.store import valid_job_id
 from omcore.moves.parts.deputy_watch import DeputyWatch
 from omcore.moves.parts.tunnel import Tunnels
+from omcore.protocol import frames, requests
+from omcore.protocol.frames import STREAMS
+from omcore.protocol.messages import MOST_PARTS, DeputyBytes
+from omcore.protocol.messages.terminal import PartStop
+from omcore.runtime.control_socket import bind_socket, peer_pid
 from omcore.types import JobId, NodeId
 
 log = logging.getLogger(__name__)

@@ -7,14 +7,14 @@ import contextlib
 import logging
 from collections.abc import Callable, Iterator
 
-from omcore.cluster.gossip.codec import without_gpus
-from omcore.cluster.gossip.outputs import NodeBack, NodeJoined, NodeLeft, NodeLost, NodeSuspected, Output, Send
-from omcore.cluster.gossip.read_only_members import filter_read_only
-from omcore.cluster.keys.passes import Role
-from omcore.cluster.protocol.messages import GOSSIP_KIND
 from omcore.cluster.transport.base import Transport
 from omcore.common.file_server import Stalled
-from omcore.engine.runtime.context import Context
+from omcore.gossip.codec import without_gpus
+from omcore.gossip.outputs import NodeBack, NodeJoined, NodeLeft, NodeLost, NodeSuspected, Output, Send
+from omcore.gossip.read_only_members import filter_read_only
+from omcore.keys.passes import Role
+from omcore.protocol.messages import GOSSIP_KIND
+from omcore.runtime.context import Context
 from omcore.types import KNOWS_GPUS, NodeId
 
 log = logging.getLogger(__name__)

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from omcore.cluster.gossip.config import GossipConfig
 from omcore.config import GossipSettings
+from omcore.gossip.config import GossipConfig
 
 ACK_PART = 0.5  # of probe_s: the time to answer before others are asked to try
 

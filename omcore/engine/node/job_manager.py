@@ -11,7 +11,6 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-from omcore.adoption.adopt import Adoptions
 from omcore.adoption.deputy_registry import DeputyRegistry
 from omcore.checkpoints.recovery.orders import Orders
 from omcore.checkpoints.recovery.supervisor import Supervisor
@@ -21,28 +20,18 @@ from omcore.checkpoints.saved.memory_guard import MemoryGuard
 from omcore.checkpoints.saved.restoring import FileRestorer
 from omcore.checkpoints.saved.saving import FileSaver
 from omcore.checkpoints.saved.suspension import Suspensions
-from omcore.cluster.protocol.messages import (
-    AskOwner,
-    NotOwner,
-    Owner,
-    PieceOut,
-    Progressed,
-    RoomFree,
-    Stranded,
-    StreamOut,
-    TaskDone,
-    Unreserve,
-)
 from omcore.common import faults
 from omcore.engine.node.spent_records import SpentRecords
 from omcore.engine.node.stored_ends import StoredEnds
-from omcore.engine.runtime.context import Context
-from omcore.engine.runtime.handlers import Part
 from omcore.errors import RemoteProtocolError
+from omcore.handoff import messages as handoff
+from omcore.handoff.inputs import EngineRestarted, Received
+from omcore.handoff.outputs import ClaimFailed
+from omcore.handoff.records import Epoch, Journal, Record
+from omcore.handoff.takeover import receivers
 from omcore.host.criu import Criu
 from omcore.host.sensors.host import HostSensor
 from omcore.host.sensors.job_trees import FEW_JOBS
-from omcore.host.users.permissions import Permissions
 from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.home_networks import HomeNetworks
 from omcore.jobs.job_settings import JobSettings
@@ -53,6 +42,7 @@ from omcore.jobs.reservations import Reservations
 from omcore.jobs.runner.local_copy import LocalCopy
 from omcore.jobs.start import JobStarter
 from omcore.jobs.store import JOURNAL, JournalFile, Meta, PodFiles, valid_job_id
+from omcore.moves.adopting.adopt import Adoptions
 from omcore.moves.driver.at_home import AtHome
 from omcore.moves.driver.file_transfer import FileTransfer
 from omcore.moves.driver.home_files import HomeFiles
@@ -69,16 +59,26 @@ from omcore.moves.driver.takeover import Takeovers
 from omcore.moves.parts import leaver
 from omcore.moves.parts.home import Parts
 from omcore.moves.parts.runner import PartRunner
-from omcore.moves.state_machine import messages as handoff
-from omcore.moves.state_machine.inputs import EngineRestarted, Received
-from omcore.moves.state_machine.outputs import ClaimFailed
-from omcore.moves.state_machine.records import Epoch, Journal, Record
-from omcore.moves.state_machine.takeover import receivers
 from omcore.pods.control import limits
 from omcore.pods.control.pod import Scratch
+from omcore.protocol.messages import (
+    AskOwner,
+    NotOwner,
+    Owner,
+    PieceOut,
+    Progressed,
+    RoomFree,
+    Stranded,
+    StreamOut,
+    TaskDone,
+    Unreserve,
+)
+from omcore.runtime.context import Context
+from omcore.runtime.handlers import Part
 from omcore.scheduling.queue.eviction import Evictions
 from omcore.scheduling.queue.queue import Queue
 from omcore.types import Account, HomeDoor, JobId, JobWishes, NodeId
+from omcore.users.permissions import Permissions
 
 log = logging.getLogger(__name__)
 

@@ -17,16 +17,8 @@ from typing import Any
 
 from omcore import __version__
 from omcore.cluster.discovery.map_file import find_map
-from omcore.cluster.gossip.gossip import Gossip
-from omcore.cluster.keys import own_key
-from omcore.cluster.keys.guard import Verdict
-from omcore.cluster.keys.keys import NODE_KEY
-from omcore.cluster.keys.state import State, open_state
 from omcore.cluster.membership.copied_state import lock_state, refuse_copy, unlock_state
 from omcore.cluster.membership.duplicate_key import DuplicateDetector, Twin
-from omcore.cluster.protocol import messages, requests
-from omcore.cluster.protocol.codec import PROTO
-from omcore.cluster.protocol.messages import PEER
 from omcore.cluster.transport.base import Failure
 from omcore.cluster.transport.zmq_transport import ZmqTransport
 from omcore.common import file_server
@@ -41,26 +33,34 @@ from omcore.engine.node.deputy_server import DeputyServer
 from omcore.engine.node.gossip_loop import logging_errors
 from omcore.engine.node.gossip_settings import gossip_config
 from omcore.engine.node.packets import Packets
-from omcore.engine.runtime.audit_trail import AuditTrail
-from omcore.engine.runtime.cluster import MAX_ADDRESSES, Cluster
-from omcore.engine.runtime.context import Context
-from omcore.engine.runtime.control_socket import ControlServer
-from omcore.engine.runtime.handlers import Handlers
-from omcore.engine.runtime.receipts import Receipts
-from omcore.engine.runtime.rpc import Calls
+from omcore.forwarding import fuse, holdings
+from omcore.gossip.gossip import Gossip
 from omcore.host.criu import Criu, find_criu, stamp
-from omcore.host.linux.firewall import firewall_here
+from omcore.host.linux.net.firewall import firewall_here
 from omcore.host.processor.cpuid import this_kind
 from omcore.host.sensors.gpus import cuda_devices
 from omcore.host.sensors.host import HostSensor
 from omcore.host.sensors.speed import known_speed
 from omcore.jobs.rename_node import rename_node
+from omcore.keys import own_key
+from omcore.keys.guard import Verdict
+from omcore.keys.keys import NODE_KEY
+from omcore.keys.state import State, open_state
 from omcore.language.node_names import usable_name
 from omcore.monitor.alerts import configured_rules
 from omcore.monitor.history import Figures
 from omcore.monitor.metrics import MetricsServer
 from omcore.pods.control import crowd_group
-from omcore.pods.shim.forwarding import fuse, holdings
+from omcore.protocol import messages, requests
+from omcore.protocol.codec import PROTO
+from omcore.protocol.messages import PEER
+from omcore.runtime.audit_trail import AuditTrail
+from omcore.runtime.cluster import MAX_ADDRESSES, Cluster
+from omcore.runtime.context import Context
+from omcore.runtime.control_socket import ControlServer
+from omcore.runtime.handlers import Handlers
+from omcore.runtime.receipts import Receipts
+from omcore.runtime.rpc import Calls
 from omcore.scheduling.driver.crowding import Crowding
 from omcore.types import (
     KNOWS_STREAMING,

@@ -6,16 +6,16 @@ import logging
 from collections.abc import Callable
 from typing import Any
 
-from omcore.cluster.keys.guard import Guard, Verdict
-from omcore.cluster.protocol import messages
-from omcore.cluster.protocol.codec import UPDATE
-from omcore.cluster.protocol.messages import GOSSIP_KIND, PEER
 from omcore.cluster.transport.base import Packet, Transport
 from omcore.common.text import clean
 from omcore.engine.node.gossip_loop import GossipLoop
-from omcore.engine.runtime.cluster import VERSION_LIMIT, too_old
-from omcore.engine.runtime.context import LOOK_ONLY, Context
 from omcore.errors import NotTrusted, PeerUnreachable, ProtocolError
+from omcore.keys.guard import Guard, Verdict
+from omcore.protocol import messages
+from omcore.protocol.codec import UPDATE
+from omcore.protocol.messages import GOSSIP_KIND, PEER
+from omcore.runtime.cluster import VERSION_LIMIT, too_old
+from omcore.runtime.context import LOOK_ONLY, Context
 from omcore.types import Drop, NodeId
 
 log = logging.getLogger(__name__)

@@ -9,8 +9,8 @@ from __future__ import annotations
 
 from collections import Counter
 
+from omcore.handoff.records import CopyState, Fate, Record
 from omcore.jobs.registry import Jobs
-from omcore.moves.state_machine.records import CopyState, Fate, Record
 from omcore.types import JobId
 
 KEPT = 100

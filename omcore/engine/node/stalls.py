@@ -9,13 +9,13 @@ import sys
 from collections.abc import AsyncIterator
 
 import omcore
-from omcore.cluster.protocol import messages, requests
+from omcore.capture.nfs.network_mounts import NetworkMounts
 from omcore.common import file_server
 from omcore.common.paths import Paths
-from omcore.engine.runtime.context import Context
 from omcore.errors import Refused
-from omcore.moves.transfer import compression
-from omcore.pods.shim.caches.network_mounts import NetworkMounts
+from omcore.protocol import messages, requests
+from omcore.runtime.context import Context
+from omcore.transfer import compression
 
 WAIT_S = 45.0
 """A command gives up after a minute, and should hear the reason before that."""

@@ -15,14 +15,14 @@ import time
 
 import msgspec
 
-from omcore.cluster.keys.private_files import sync_path
 from omcore.common import stored
+from omcore.handoff.records import CopyState, Record
 from omcore.jobs.info import About
 from omcore.jobs.registry import Jobs
 from omcore.jobs.runner.local_copy import LocalCopy
 from omcore.jobs.runner.streams import Undelivered
 from omcore.jobs.store import RECORD, valid_job_id
-from omcore.moves.state_machine.records import CopyState, Record
+from omcore.keys.private_files import sync_path
 from omcore.scheduling.queue.outcome import outcome_of
 from omcore.types import Account, JobId
 

@@ -11,8 +11,8 @@ from collections.abc import Iterable, Iterator
 
 from omcore.common.text import clean
 from omcore.host.linux import procfs
+from omcore.host.linux.net.sockets import SocketReader
 from omcore.host.linux.proc import read_bytes, stat, task_ids
-from omcore.host.linux.sockets import SocketReader
 from omcore.types import ProcSection
 
 MOST_LINES = 100

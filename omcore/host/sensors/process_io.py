@@ -14,7 +14,7 @@ from collections.abc import Collection, Container, Iterator
 
 import msgspec
 
-from omcore.host.linux import netlink
+from omcore.host.linux.net import netlink
 from omcore.host.linux.proc import read_bytes
 from omcore.host.sensors.gpus import GpuSensor
 

@@ -13,8 +13,8 @@ from pathlib import Path
 
 import msgspec
 
-from omcore.cluster.protocol.codec import from_json, to_json
 from omcore.errors import RemoteProtocolError
+from omcore.protocol.codec import from_json, to_json
 
 log = logging.getLogger(__name__)
 

@@ -7,8 +7,8 @@ import contextlib
 import os
 from collections.abc import Callable
 
-from omcore.cluster.protocol import pieces, requests
-from omcore.engine.runtime.control_socket import Channel
+from omcore.protocol import pieces, requests
+from omcore.runtime.control_socket import Channel
 
 ABSENT_S = 30.0
 """How long `omview run` may take to connect to a new engine; then the job's descriptors are closed."""

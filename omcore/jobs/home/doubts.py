@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from omcore.moves.state_machine.home_state import HomeState
-from omcore.moves.state_machine.outputs import Doubt
+from omcore.handoff.home_state import HomeState
+from omcore.handoff.outputs import Doubt
 from omcore.types import Choice, DoubtView, NodeId
 
 Name = Callable[[NodeId], str]

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from omcore.common.text import clean
+from omcore.handoff.home_end import ITS_NODE
+from omcore.handoff.records import End, How
 from omcore.language.signals import signal_name
-from omcore.moves.state_machine.home_end import ITS_NODE
-from omcore.moves.state_machine.records import End, How
 from omcore.types import SAVED_STATUS, SUSPENDED
 
 SAVED_IN = "saved in "

@@ -9,12 +9,13 @@ import signal
 import time
 from typing import Any
 
-from omcore.cluster.protocol import requests
-from omcore.cluster.protocol.codec import pack
-from omcore.cluster.protocol.messages import NotOwner, Owner, PieceOut, Progressed, StreamOut
 from omcore.common import faults
 from omcore.common.file_server import Stalled
 from omcore.errors import MigrationError, Refused
+from omcore.handoff import inputs, outputs
+from omcore.handoff.home_move import can_cancel
+from omcore.handoff.home_state import HomeState
+from omcore.handoff.records import Duty, End, Epoch, How, Journal
 from omcore.jobs.context import JobContext
 from omcore.jobs.handoff_driver import Driver
 from omcore.jobs.home.doubts import AWAITED, doubt_view, waits_view
@@ -27,10 +28,9 @@ from omcore.jobs.home.streams import HomeStreams
 from omcore.jobs.info import About, checked_about
 from omcore.jobs.network_options import MoveTerms
 from omcore.jobs.store import Meta
-from omcore.moves.state_machine import inputs, outputs
-from omcore.moves.state_machine.home_move import can_cancel
-from omcore.moves.state_machine.home_state import HomeState
-from omcore.moves.state_machine.records import Duty, End, Epoch, How, Journal
+from omcore.protocol import requests
+from omcore.protocol.codec import pack
+from omcore.protocol.messages import NotOwner, Owner, PieceOut, Progressed, StreamOut
 from omcore.types import DoubtView, JobState, JobView, NodeId, Step, replace
 from omcore.types.saved import FOR_ROOM
 

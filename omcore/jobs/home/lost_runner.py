@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from omcore.cluster.protocol import requests
 from omcore.jobs.home.doubts import unheard_view
 from omcore.jobs.home.state import HomeJobState
 from omcore.jobs.home.streams import HomeStreams
 from omcore.jobs.waiting import until
+from omcore.protocol import requests
 from omcore.types import DoubtView, NodeState
 
 TAKES_S = 2.0

@@ -6,9 +6,9 @@ import asyncio
 
 import msgspec
 
-from omcore.cluster.protocol.messages import Progressed
 from omcore.common.text import clean
 from omcore.errors import AFTER_ROUNDS, MigrationError, Refused
+from omcore.protocol.messages import Progressed
 from omcore.types import Check, CopiedAhead, JobId, MoveView, NodeId, Step, replace
 
 FROZEN_STEPS = (Step.FREEZE, Step.SHIP, Step.RESTORE, Step.COMMIT)

@@ -11,18 +11,18 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Protocol
 
-from omcore.cluster.keys.vault import NEW
 from omcore.common.file_server import bounded, deferred
+from omcore.handoff import outputs
+from omcore.handoff.home import Home
+from omcore.handoff.home_state import HomeState
+from omcore.handoff.inputs import Input
+from omcore.handoff.records import End, Epoch, How, Journal
 from omcore.jobs.context import JobContext
 from omcore.jobs.home.exit_messages import farewell, left_behind
 from omcore.jobs.home.progress import MoveProgress
 from omcore.jobs.home.terminal import Terminal
 from omcore.jobs.store import JOURNAL, JournalFile, Meta
-from omcore.moves.state_machine import outputs
-from omcore.moves.state_machine.home import Home
-from omcore.moves.state_machine.home_state import HomeState
-from omcore.moves.state_machine.inputs import Input
-from omcore.moves.state_machine.records import End, Epoch, How, Journal
+from omcore.keys.vault import NEW
 from omcore.types import JobId, NodeId, Protection, replace
 from omcore.types.input_mark import InputMark
 

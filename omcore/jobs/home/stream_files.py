@@ -8,11 +8,11 @@ import os
 from collections.abc import Iterable
 from pathlib import Path
 
-from omcore.cluster.protocol.frames import ALONE
 from omcore.common.file_server import Stalled, bounded, deferred, patiently
 from omcore.common.libc import libc
 from omcore.common.stored import replace_file
 from omcore.jobs.held_file import HeldFile
+from omcore.protocol.frames import ALONE
 
 MOST_SIGNALS = 256
 """The maximum number of signals that may wait for the runner."""

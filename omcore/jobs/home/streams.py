@@ -6,9 +6,16 @@ import asyncio
 import contextlib
 from collections.abc import Callable
 
-from omcore.cluster.protocol import requests
-from omcore.cluster.protocol.frames import ALONE, STREAMS
-from omcore.cluster.protocol.messages import (
+from omcore.common.file_server import Stalled, stalled
+from omcore.common.text import clean
+from omcore.handoff import inputs
+from omcore.handoff.records import End, Epoch
+from omcore.jobs.home.descriptors import DescriptorRelay
+from omcore.jobs.home.state import HomeJobState
+from omcore.jobs.home.terminal import Terminal
+from omcore.protocol import requests
+from omcore.protocol.frames import ALONE, STREAMS
+from omcore.protocol.messages import (
     AskOwner,
     Owner,
     PieceIn,
@@ -21,14 +28,7 @@ from omcore.cluster.protocol.messages import (
     StreamSignal,
     Welcome,
 )
-from omcore.cluster.protocol.messages.terminal import Family
-from omcore.common.file_server import Stalled, stalled
-from omcore.common.text import clean
-from omcore.jobs.home.descriptors import DescriptorRelay
-from omcore.jobs.home.state import HomeJobState
-from omcore.jobs.home.terminal import Terminal
-from omcore.moves.state_machine import inputs
-from omcore.moves.state_machine.records import End, Epoch
+from omcore.protocol.messages.terminal import Family
 from omcore.types import NodeId, replace
 
 SYNC_S = 0.2

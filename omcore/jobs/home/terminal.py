@@ -22,11 +22,11 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Protocol
 
-from omcore.cluster.protocol import requests
-from omcore.cluster.protocol.codec import CHUNK
-from omcore.cluster.protocol.frames import STREAMS
 from omcore.common.file_server import Stalled
 from omcore.jobs.home.stream_files import MOST_SIGNALS, LogFile, SignalFile
+from omcore.protocol import requests
+from omcore.protocol.codec import CHUNK
+from omcore.protocol.frames import STREAMS
 from omcore.types.input_mark import InputMark
 
 WINDOW = 256 * 1024
@@ -42,7 +42,7 @@ class Viewer(Protocol):
     """A connected deputy, as the terminal sees it."""
 
     def write(self, message: object) -> None:
-        """Queue a message from `omcore.cluster.protocol.requests` for the deputy."""
+        """Queue a message from `omcore.protocol.requests` for the deputy."""
         ...
 
 

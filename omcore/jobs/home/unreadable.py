@@ -6,8 +6,8 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from omcore.common import stored
+from omcore.handoff.journal import is_newer
 from omcore.jobs.store import JOURNAL, META, HomeStore, Meta, valid_job_id
-from omcore.moves.state_machine.journal import is_newer
 from omcore.types import JobId, JobState, JobView, Movable
 
 

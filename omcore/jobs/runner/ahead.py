@@ -8,16 +8,16 @@ import functools
 import logging
 import shutil
 
-from omcore.cluster.protocol.messages import MemoryUse, Progressed
 from omcore.errors import CheckpointFailed, OmError
+from omcore.handoff.records import Epoch
 from omcore.host.linux import written_pages
 from omcore.jobs.context import JobContext
 from omcore.jobs.network_options import AheadTerms
 from omcore.jobs.runner.copy_pods import CopyPods
-from omcore.moves.state_machine.records import Epoch
-from omcore.moves.transfer.rounds import LEAST_BYTES, foresee
-from omcore.moves.transfer.stream import ImageSender, reserve_bytes
 from omcore.pods.control.pod import Pod
+from omcore.protocol.messages import MemoryUse, Progressed
+from omcore.transfer.rounds import LEAST_BYTES, foresee
+from omcore.transfer.stream import ImageSender, reserve_bytes
 from omcore.types import CopiedAhead, Step
 
 log = logging.getLogger(__name__)

@@ -9,8 +9,10 @@ from collections.abc import Callable, Coroutine
 from pathlib import Path
 from typing import Any, Protocol
 
-from omcore.cluster.protocol.messages import Progressed
 from omcore.errors import PodError
+from omcore.handoff import inputs
+from omcore.handoff.participant import Participant
+from omcore.handoff.records import CopyState, Epoch, Record
 from omcore.host.criu import PAGE_SERVER_VERSIONS
 from omcore.host.linux import freezer
 from omcore.jobs.addresses import GATEWAY
@@ -20,13 +22,11 @@ from omcore.jobs.runner.frozen_check import Frozen, SecondLook
 from omcore.jobs.runner.move_steps import MoveSteps
 from omcore.jobs.runner.network import RunnerNetwork
 from omcore.jobs.runner.pod_options import PodOptions
-from omcore.moves.preflight.steps import Seen
-from omcore.moves.state_machine import inputs
-from omcore.moves.state_machine.participant import Participant
-from omcore.moves.state_machine.records import CopyState, Epoch, Record
 from omcore.pods.control.events import PodEvent
 from omcore.pods.control.pod import DumpReport, Pod, Scratch
 from omcore.pods.control.spawn import PodForkServer, is_alive
+from omcore.preflight.steps import Seen
+from omcore.protocol.messages import Progressed
 from omcore.types import JobId, NodeId, Step
 
 log = logging.getLogger(__name__)

@@ -12,18 +12,18 @@ from collections.abc import Coroutine
 from typing import Any
 
 from omcore.errors import CheckpointFailed, ImageRefused, OmError, PodError, Refused
+from omcore.handoff import inputs, outputs
+from omcore.handoff.messages import Prepare
+from omcore.handoff.records import Epoch
 from omcore.host.criu import code_of
 from omcore.jobs.context import JobContext
 from omcore.jobs.network_options import MoveTerms, terms_of
 from omcore.jobs.runner.copy_pods import CopyPods
 from omcore.jobs.runner.source import failure_of, holds_what_others_wait_for
 from omcore.jobs.store import PodFiles
-from omcore.moves.preflight.room import POD_BYTES
-from omcore.moves.state_machine import inputs, outputs
-from omcore.moves.state_machine.messages import Prepare
-from omcore.moves.state_machine.records import Epoch
-from omcore.moves.transfer.stream import ImageReceiver, reserve_bytes
 from omcore.pods.control.pod import Pod
+from omcore.preflight.room import POD_BYTES
+from omcore.transfer.stream import ImageReceiver, reserve_bytes
 from omcore.types import Account, Step, replace
 
 log = logging.getLogger(__name__)

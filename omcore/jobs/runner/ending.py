@@ -5,10 +5,10 @@ from __future__ import annotations
 import asyncio
 import signal
 
-from omcore.cluster.protocol.frames import STREAMS
 from omcore.common.text import clean
-from omcore.moves.state_machine.records import End, How
+from omcore.handoff.records import End, How
 from omcore.pods.control.events import Ended
+from omcore.protocol.frames import STREAMS
 
 
 class Ending:

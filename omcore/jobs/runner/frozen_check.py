@@ -11,22 +11,22 @@ import os
 from collections.abc import Iterable, Iterator, Sequence
 from typing import NamedTuple
 
-from omcore.cluster.protocol.codec import pack
-from omcore.cluster.protocol.messages import CheckNeeds, NeedsChecked
+from omcore.capture.temp_files.files import place_of
 from omcore.common.text import clean
-from omcore.engine.runtime.context import Context
 from omcore.errors import CheckpointFailed
 from omcore.host.linux import proc, procfs
 from omcore.jobs.context import JobContext
 from omcore.jobs.network_options import MoveTerms
-from omcore.moves.preflight import process_state
-from omcore.moves.preflight.file_numbers import changed_numbers
-from omcore.moves.preflight.findings import namespaces
-from omcore.moves.preflight.inventory import CLOSED
-from omcore.moves.preflight.needs import Needs
-from omcore.moves.preflight.obstacles import WRITTEN, first_obstacle
-from omcore.moves.preflight.steps import Look, Seen, look
-from omcore.pods.shim.scratch.files import place_of
+from omcore.preflight import process_state
+from omcore.preflight.file_numbers import changed_numbers
+from omcore.preflight.findings import namespaces
+from omcore.preflight.inventory import CLOSED
+from omcore.preflight.needs import Needs
+from omcore.preflight.obstacles import WRITTEN, first_obstacle
+from omcore.preflight.steps import Look, Seen, look
+from omcore.protocol.codec import pack
+from omcore.protocol.messages import CheckNeeds, NeedsChecked
+from omcore.runtime.context import Context
 from omcore.types import Check, JobId, NodeId, replace
 
 _UNNOTICED = frozenset(

@@ -11,9 +11,12 @@ from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import Any
 
-from omcore.cluster.protocol.messages import AskOwner, NextTask, PieceOut, StreamSignal, TaskDone, Wished
 from omcore.common import faults
 from omcore.errors import OmError, PodError
+from omcore.handoff import inputs, outputs
+from omcore.handoff.messages import Drop, Reclaim
+from omcore.handoff.records import CopyState, End, Epoch, Record, first_record
+from omcore.handoff.source import LATE
 from omcore.host.linux import freezer
 from omcore.jobs import processors
 from omcore.jobs.context import JobContext
@@ -24,10 +27,6 @@ from omcore.jobs.runner.destination import RESTORE_S, Destination
 from omcore.jobs.runner.series import start_next
 from omcore.jobs.runner.source import Source
 from omcore.jobs.runner.streams import RunnerStreams
-from omcore.moves.state_machine import inputs, outputs
-from omcore.moves.state_machine.messages import Drop, Reclaim
-from omcore.moves.state_machine.records import CopyState, End, Epoch, Record, first_record
-from omcore.moves.state_machine.source import LATE
 from omcore.pods.control.events import (
     Continued,
     Ended,
@@ -45,6 +44,7 @@ from omcore.pods.control.events import (
 )
 from omcore.pods.control.pod import Pod
 from omcore.pods.control.spawn import certainly_held
+from omcore.protocol.messages import AskOwner, NextTask, PieceOut, StreamSignal, TaskDone, Wished
 from omcore.types import Account, JobId, NodeId, RunSpec, Step
 
 log = logging.getLogger(__name__)

@@ -13,8 +13,8 @@ from omcore.host.linux.proc import tree
 if TYPE_CHECKING:
     import asyncio
 
-    from omcore.engine.runtime.context import Context
-    from omcore.moves.state_machine.records import Epoch
+    from omcore.handoff.records import Epoch
+    from omcore.runtime.context import Context
     from omcore.types import JobId
 
 log = logging.getLogger(__name__)

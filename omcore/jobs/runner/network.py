@@ -12,15 +12,15 @@ import os
 from collections.abc import Sequence
 from functools import partial
 
-from omcore.cluster.protocol.messages import AskNetwork, Network
 from omcore.errors import OmError, PeerUnreachable, PodError, Refused, RemoteProtocolError
 from omcore.jobs.context import JobContext
-from omcore.moves.transfer.dial_direction import Way
 from omcore.pods.control.pod import Pod
 from omcore.pods.control.spawn import TapSpec
 from omcore.pods.home_network import names, orders
 from omcore.pods.home_network.relays import uid_of
 from omcore.pods.home_network.requirements import tun_checks
+from omcore.protocol.messages import AskNetwork, Network
+from omcore.transfer.dial_direction import Way
 from omcore.types import HomeDoor, JobId, NodeId
 
 log = logging.getLogger(__name__)

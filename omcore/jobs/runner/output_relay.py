@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from omcore.cluster.protocol.codec import CHUNK
+from omcore.protocol.codec import CHUNK
 
 AGAIN_S = 0.5
 AGAIN_MOST_S = 4.0

@@ -7,9 +7,9 @@ import contextlib
 from pathlib import Path
 
 from omcore.errors import PodError
+from omcore.files.home_mount import CALLS
+from omcore.handoff.records import Epoch
 from omcore.jobs.context import JobContext
-from omcore.moves.files.home_mount import CALLS
-from omcore.moves.state_machine.records import Epoch
 from omcore.pods.control import limits
 from omcore.pods.control.pod import Pod
 from omcore.pods.control.spawn import PodSpec, TapSpec

@@ -1,4 +1,4 @@
-"""Restores a job's images on its source, only to compare the copy: see `omcore/pods/shim/proof/rehearsal.py`."""
+"""Restores a job's images on its source, only to compare the copy: see `omcore/capture/compare/rehearsal.py`."""
 
 from __future__ import annotations
 
@@ -6,13 +6,13 @@ import logging
 from pathlib import Path
 
 from omcore.errors import BUG, CheckpointFailed, CopyDiffers, OmError, WrongProcessor
+from omcore.handoff.records import Epoch
 from omcore.host.criu import failed_at_network
 from omcore.jobs.context import JobContext
 from omcore.jobs.runner.copy_pods import CopyPods
-from omcore.moves.preflight.room import POD_BYTES
-from omcore.moves.state_machine.records import Epoch
 from omcore.pods.control.pod import Pod
 from omcore.pods.control.trial import save_and_restore
+from omcore.preflight.room import POD_BYTES
 from omcore.types import replace
 
 log = logging.getLogger(__name__)

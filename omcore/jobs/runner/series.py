@@ -5,12 +5,12 @@ from __future__ import annotations
 import contextlib
 import time
 
-from omcore.cluster.protocol.messages import NextTask
 from omcore.errors import PodError
 from omcore.jobs.context import JobContext
 from omcore.jobs.info import checked_about
 from omcore.language.task_lines import as_typed
 from omcore.pods.control.pod import Pod
+from omcore.protocol.messages import NextTask
 from omcore.types import NodeId, replace
 
 

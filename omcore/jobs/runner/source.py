@@ -10,9 +10,11 @@ import asyncio
 import logging
 from pathlib import Path
 
-from omcore.cluster.protocol.messages import Progressed
+from omcore.capture.temp_files.files import RUN
 from omcore.common import faults
 from omcore.errors import IN_A_MOMENT, TRANSIENT, CheckpointFailed, OmError
+from omcore.handoff import inputs, outputs
+from omcore.handoff.records import CopyState, Epoch
 from omcore.host.linux import freezer
 from omcore.jobs.context import JobContext
 from omcore.jobs.network_options import MoveTerms, terms_of
@@ -20,13 +22,11 @@ from omcore.jobs.runner.ahead import CopyAhead
 from omcore.jobs.runner.copy_pods import CopyPods
 from omcore.jobs.runner.frozen_check import Frozen, check_written_files, lost_numbers
 from omcore.jobs.runner.rehearsal import rehearse
-from omcore.moves.preflight.findings import read_sockets
-from omcore.moves.preflight.preflight import fate_of_connections
-from omcore.moves.state_machine import inputs, outputs
-from omcore.moves.state_machine.records import CopyState, Epoch
-from omcore.moves.transfer.stream import ImageSender
 from omcore.pods.control.pod import DumpReport, Pod, Scratch
-from omcore.pods.shim.scratch.files import RUN
+from omcore.preflight.findings import read_sockets
+from omcore.preflight.preflight import fate_of_connections
+from omcore.protocol.messages import Progressed
+from omcore.transfer.stream import ImageSender
 from omcore.types import Step, replace
 
 log = logging.getLogger(__name__)

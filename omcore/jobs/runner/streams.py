@@ -9,8 +9,15 @@ from typing import Any
 
 import msgspec
 
-from omcore.cluster.protocol.frames import STREAMS
-from omcore.cluster.protocol.messages import (
+from omcore.handoff.records import CopyState
+from omcore.host.linux import procfs
+from omcore.jobs.runner.copy_pods import CopyPods
+from omcore.jobs.runner.output_relay import OutRelay
+from omcore.pods.control.connection import Counters
+from omcore.pods.control.events import Output, OutputEof
+from omcore.pods.control.pod import Pod
+from omcore.protocol.frames import STREAMS
+from omcore.protocol.messages import (
     Owner,
     PieceIn,
     Stranded,
@@ -22,15 +29,8 @@ from omcore.cluster.protocol.messages import (
     StreamSignal,
     Welcome,
 )
-from omcore.cluster.protocol.messages.terminal import Family
-from omcore.engine.runtime.context import Context
-from omcore.host.linux import procfs
-from omcore.jobs.runner.copy_pods import CopyPods
-from omcore.jobs.runner.output_relay import OutRelay
-from omcore.moves.state_machine.records import CopyState
-from omcore.pods.control.connection import Counters
-from omcore.pods.control.events import Output, OutputEof
-from omcore.pods.control.pod import Pod
+from omcore.protocol.messages.terminal import Family
+from omcore.runtime.context import Context
 from omcore.types import replace
 
 FLUSH_S = 0.005

@@ -6,10 +6,10 @@ import math
 
 import msgspec
 
-from omcore.cluster.protocol.messages import Examined, NeedsChecked
 from omcore.common.text import clean
 from omcore.moves.driver.past_times import Learned
-from omcore.moves.transfer import rounds
+from omcore.protocol.messages import Examined, NeedsChecked
+from omcore.transfer import rounds
 
 BYTES_PER_S = 600e6
 """Throughput of dump, encryption, transfer and restore on one machine.  Measured freezes correct for networks."""

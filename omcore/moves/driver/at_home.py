@@ -6,7 +6,6 @@ import signal
 from collections.abc import Awaitable, Callable
 from typing import Any, Protocol
 
-from omcore.cluster.protocol import requests
 from omcore.errors import Refused, RemoteProtocolError, UsageError
 from omcore.jobs.home.stream_files import MOST_SIGNALS
 from omcore.jobs.home_networks import HomeNetworks
@@ -18,6 +17,7 @@ from omcore.language.signals import ENDING, signal_name
 from omcore.moves.driver.migrate import Migrator
 from omcore.moves.driver.resolve import Resolver
 from omcore.moves.driver.takeover import ANYWAY, Takeovers
+from omcore.protocol import requests
 from omcore.types import Actor, JobId, MovePlan, MoveResult
 
 

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import asyncio
 
-from omcore.cluster.protocol.codec import unpack
-from omcore.cluster.protocol.messages import Examined
 from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.home.progress import MoveProgress
 from omcore.jobs.registry import Jobs
-from omcore.moves.preflight.needs import Needs
+from omcore.preflight.needs import Needs
+from omcore.protocol.codec import unpack
+from omcore.protocol.messages import Examined
 
 LONGEST_S, LOOK_S = 60.0, 0.05
 

@@ -6,8 +6,14 @@ import asyncio
 
 import msgspec
 
-from omcore.cluster.protocol.codec import unpack
-from omcore.cluster.protocol.messages import (
+from omcore.common.text import mib
+from omcore.errors import NotMovable, Refused
+from omcore.files.parcel import parcel_bytes, parcel_digest
+from omcore.jobs.home.home_job import HomeJob
+from omcore.jobs.home.progress import MoveProgress
+from omcore.preflight.needs import Needs
+from omcore.protocol.codec import unpack
+from omcore.protocol.messages import (
     Examined,
     FilesDoor,
     FilesSent,
@@ -16,13 +22,7 @@ from omcore.cluster.protocol.messages import (
     SumFiles,
     TakeFiles,
 )
-from omcore.common.text import mib
-from omcore.engine.runtime.context import Context
-from omcore.errors import NotMovable, Refused
-from omcore.jobs.home.home_job import HomeJob
-from omcore.jobs.home.progress import MoveProgress
-from omcore.moves.files.parcel import parcel_bytes, parcel_digest
-from omcore.moves.preflight.needs import Needs
+from omcore.runtime.context import Context
 from omcore.types import Actor, Check, NodeId, ShippedFile
 
 ASK_S = 70.0

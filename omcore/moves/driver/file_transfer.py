@@ -15,7 +15,17 @@ from typing import Any
 
 import msgspec
 
-from omcore.cluster.protocol.messages import (
+from omcore.common.paths import IMAGES_MODE, RUNTIME_MODE, make_public
+from omcore.errors import IN_A_MOMENT, TRANSIENT, NotMovable, OmError, Refused, RemoteProtocolError, UsageError
+from omcore.files import arrivals
+from omcore.files.arrivals import IncomingFiles, Parcel, StoreSpec
+from omcore.files.checksums import sum_files
+from omcore.files.parcel import MAX_BYTES, check_parcel, parcel_bytes, parcel_digest
+from omcore.jobs.ownership import account_for, check_policy
+from omcore.jobs.registry import Jobs
+from omcore.jobs.store import PodFiles
+from omcore.moves.driver.preflight import Preflight
+from omcore.protocol.messages import (
     FilesDoor,
     FilesSent,
     FilesSummed,
@@ -24,18 +34,8 @@ from omcore.cluster.protocol.messages import (
     SumFiles,
     TakeFiles,
 )
-from omcore.common.paths import IMAGES_MODE, RUNTIME_MODE, make_public
-from omcore.engine.runtime.handlers import Handlers
-from omcore.errors import IN_A_MOMENT, TRANSIENT, NotMovable, OmError, Refused, RemoteProtocolError, UsageError
-from omcore.jobs.ownership import account_for, check_policy
-from omcore.jobs.registry import Jobs
-from omcore.jobs.store import PodFiles
-from omcore.moves.driver.preflight import Preflight
-from omcore.moves.files import arrivals
-from omcore.moves.files.arrivals import IncomingFiles, Parcel, StoreSpec
-from omcore.moves.files.checksums import sum_files
-from omcore.moves.files.parcel import MAX_BYTES, check_parcel, parcel_bytes, parcel_digest
-from omcore.moves.transfer.stream import ImageReceiver, ImageSender
+from omcore.runtime.handlers import Handlers
+from omcore.transfer.stream import ImageReceiver, ImageSender
 from omcore.types import Account, HomeDoor, JobId, NodeId, ShippedFile, replace
 
 log = logging.getLogger(__name__)

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import msgspec
 
-from omcore.cluster.protocol.messages import Examined
+from omcore.capture.temp_files.places import MOST_ENTRIES
 from omcore.common.patience import patience
+from omcore.decisions.config import FILL_BYTES_PER_S
 from omcore.moves.driver.ahead import BYTES_PER_S, PLAIN, Outlook
 from omcore.moves.driver.past_times import NOTHING, Learned, Parts
-from omcore.pods.shim.scratch.places import MOST_ENTRIES
-from omcore.scheduling.decisions.config import FILL_BYTES_PER_S
+from omcore.protocol.messages import Examined
 from omcore.types import Check, Forecast, LoadSample, NodeView, replace
 
 FIXED_S = 0.10

@@ -7,17 +7,17 @@ import contextlib
 import secrets
 from pathlib import Path
 
-from omcore.cluster.protocol.codec import unpack
-from omcore.cluster.protocol.messages import Examined, Nothing, OfferHome
 from omcore.common.file_server import bounded, deferred
 from omcore.config import move_ports
 from omcore.errors import Refused
+from omcore.files.home_mount import LEASE, hidden, start_file_server, stop_file_server
+from omcore.files.missing import find_lacking
 from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.ownership import check_policy
 from omcore.jobs.registry import Jobs
-from omcore.moves.files.home_mount import LEASE, hidden, start_file_server, stop_file_server
-from omcore.moves.files.missing import find_lacking
-from omcore.moves.preflight.needs import Needs
+from omcore.preflight.needs import Needs
+from omcore.protocol.codec import unpack
+from omcore.protocol.messages import Examined, Nothing, OfferHome
 from omcore.types import Files, JobId, NodeId
 
 ASK_S = 10.0

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from omcore.cluster.protocol.codec import unpack
-from omcore.cluster.protocol.messages import Examined, NeedsChecked
 from omcore.jobs.network_options import NetworkOptions
-from omcore.moves.preflight.needs import Needs, copied_databases
+from omcore.preflight.needs import Needs, copied_databases
+from omcore.protocol.codec import unpack
+from omcore.protocol.messages import Examined, NeedsChecked
 from omcore.types import Check, Files
 
 

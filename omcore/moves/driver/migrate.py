@@ -7,9 +7,6 @@ import contextlib
 from collections import deque
 from collections.abc import Iterator
 
-from omcore.cluster.protocol.messages import Examined
-from omcore.cluster.protocol.requests import Migrate
-from omcore.engine.runtime.node_views import node_views
 from omcore.errors import NotMovable, OmError, Refused
 from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.home.progress import BY_ITSELF, NEED_CORES, MoveProgress
@@ -31,8 +28,11 @@ from omcore.moves.driver.past_times import NOTHING, PastTimes
 from omcore.moves.driver.queue import Queue
 from omcore.moves.driver.reachability import Reachability
 from omcore.moves.driver.retry import MOST_TRIES, with_looks, with_retries
-from omcore.moves.preflight.needs import Needs
-from omcore.moves.preflight.obstacles import named_after_move
+from omcore.preflight.needs import Needs
+from omcore.preflight.obstacles import named_after_move
+from omcore.protocol.messages import Examined
+from omcore.protocol.requests import Migrate
+from omcore.runtime.node_views import node_views
 from omcore.types import (
     NO_CHOICE,
     Check,

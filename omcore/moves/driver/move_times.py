@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import msgspec
 
-from omcore.cluster.protocol.messages import Examined
 from omcore.jobs.network_options import MOST_AHEAD_S, AheadTerms, MoveTerms
 from omcore.moves.driver.ahead import PLAIN, Outlook
 from omcore.moves.driver.forecast import expected, scratch_s
 from omcore.moves.driver.past_times import Learned, Parts
+from omcore.protocol.messages import Examined
 
 PARKED_BYTES_S = 50e6
 """The lowest write rate assumed for home's disk when images are parked there."""

@@ -5,12 +5,11 @@ from __future__ import annotations
 import asyncio
 from typing import NamedTuple
 
-from omcore.cluster.protocol.codec import pack, unpack
-from omcore.cluster.protocol.messages import CheckNeeds, Examine, Examined, NeedsChecked
-from omcore.cluster.protocol.requests import Migrate
+from omcore.capture.temp_files.files import PLACES
 from omcore.common.text import mib
-from omcore.engine.runtime.context import Context
 from omcore.errors import NotMovable, Refused, RemoteProtocolError
+from omcore.files import scratch
+from omcore.handoff.records import MOST_RSS_BYTES
 from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.home.progress import BY_ITSELF, MoveProgress
 from omcore.jobs.network_options import MoveTerms, NetworkOptions
@@ -19,13 +18,14 @@ from omcore.moves.driver.file_parcels import NO_PARCEL, Parcel, Parcels
 from omcore.moves.driver.home_files import HomeFiles
 from omcore.moves.driver.left_behind import left_behind
 from omcore.moves.driver.reachability import Reachability
-from omcore.moves.files import scratch
-from omcore.moves.preflight.compatibility import way_back
-from omcore.moves.preflight.needs import Needs, still
-from omcore.moves.preflight.obstacles import first_obstacle
-from omcore.moves.state_machine.records import MOST_RSS_BYTES
 from omcore.pods.control.pod import Scratch
-from omcore.pods.shim.scratch.files import PLACES
+from omcore.preflight.compatibility import way_back
+from omcore.preflight.needs import Needs, still
+from omcore.preflight.obstacles import first_obstacle
+from omcore.protocol.codec import pack, unpack
+from omcore.protocol.messages import CheckNeeds, Examine, Examined, NeedsChecked
+from omcore.protocol.requests import Migrate
+from omcore.runtime.context import Context
 from omcore.types import (
     KNOWS_STREAMING,
     Check,

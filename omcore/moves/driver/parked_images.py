@@ -15,24 +15,24 @@ import secrets
 import shutil
 from pathlib import Path
 
-from omcore.cluster.keys.vault import load_images, store_images, vault_key
-from omcore.cluster.protocol.frames import STREAMS
-from omcore.cluster.protocol.messages import ParkDoor, ParkImages
+from omcore.capture.criu_images import RELAY
 from omcore.common import faults
-from omcore.engine.runtime.handlers import Handlers
 from omcore.errors import NotMovable, OmError, Refused
+from omcore.handoff.inputs import NotParked
+from omcore.handoff.messages import Held
+from omcore.handoff.records import FIRST, CopyState, Epoch, Phase, first_journal, first_record
 from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.registry import Jobs
 from omcore.jobs.runner.local_copy import LocalCopy
 from omcore.jobs.runner.source import failure_of
 from omcore.jobs.store import new_job_id
+from omcore.keys.vault import load_images, store_images, vault_key
 from omcore.moves.driver.polled_tasks import PolledTasks
-from omcore.moves.state_machine.inputs import NotParked
-from omcore.moves.state_machine.messages import Held
-from omcore.moves.state_machine.records import FIRST, CopyState, Epoch, Phase, first_journal, first_record
-from omcore.moves.transfer.stream import ImageReceiver, reserve_bytes
 from omcore.pods.control.connection import Counters
-from omcore.pods.shim.criu_images import RELAY
+from omcore.protocol.frames import STREAMS
+from omcore.protocol.messages import ParkDoor, ParkImages
+from omcore.runtime.handlers import Handlers
+from omcore.transfer.stream import ImageReceiver, reserve_bytes
 from omcore.types import JobId, NodeId, replace
 
 log = logging.getLogger(__name__)

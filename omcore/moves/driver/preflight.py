@@ -9,11 +9,12 @@ from collections.abc import Iterable
 
 import msgspec
 
-from omcore.cluster.protocol.codec import pack, unpack
-from omcore.cluster.protocol.messages import CheckNeeds, Examine, Examined, Figures, NeedsChecked
+from omcore.capture.temp_files.files import PLACES, RUN
 from omcore.common.text import clean
-from omcore.engine.runtime.handlers import Handlers
 from omcore.errors import NotMovable, PodError, Refused
+from omcore.files import scratch
+from omcore.files.home_mount import mount_checks
+from omcore.files.missing import Lacking, find_lacking
 from omcore.host.get_criu import note_wanted
 from omcore.host.linux import freezer
 from omcore.host.processor.history import new_history
@@ -26,17 +27,16 @@ from omcore.jobs.runner.copy_pods import Part
 from omcore.jobs.runner.frozen_check import outline
 from omcore.jobs.runner.local_copy import LocalCopy
 from omcore.moves.driver.reachability import Reachability
-from omcore.moves.files import scratch
-from omcore.moves.files.home_mount import mount_checks
-from omcore.moves.files.missing import Lacking, find_lacking
-from omcore.moves.preflight.file_numbers import changed_numbers
-from omcore.moves.preflight.needs import Needs
-from omcore.moves.preflight.obstacles import STAYS
-from omcore.moves.preflight.room import SPARE_BYTES, to_arrive
-from omcore.moves.preflight.steps import Compare, Look, Seen, compare, look
 from omcore.pods.control.pod import Scratch
 from omcore.pods.home_network.requirements import tun_checks
-from omcore.pods.shim.scratch.files import PLACES, RUN
+from omcore.preflight.file_numbers import changed_numbers
+from omcore.preflight.needs import Needs
+from omcore.preflight.obstacles import STAYS
+from omcore.preflight.room import SPARE_BYTES, to_arrive
+from omcore.preflight.steps import Compare, Look, Seen, compare, look
+from omcore.protocol.codec import pack, unpack
+from omcore.protocol.messages import CheckNeeds, Examine, Examined, Figures, NeedsChecked
+from omcore.runtime.handlers import Handlers
 from omcore.types import Account, Actor, Check, JobId, Machine, Movable, NodeId, replace
 
 SYSTEM_V_S = 2.0

@@ -7,9 +7,9 @@ import contextlib
 from collections.abc import AsyncIterator
 from typing import Any
 
-from omcore.engine.runtime.cpu_shares import CpuShares
 from omcore.jobs.guests import MOVES_IN
 from omcore.jobs.home.progress import MoveProgress
+from omcore.runtime.cpu_shares import CpuShares
 from omcore.types import NodeId
 
 

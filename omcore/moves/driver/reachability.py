@@ -11,13 +11,13 @@ import contextlib
 import errno
 import socket
 
-from omcore.cluster.keys.tokens import join_address, split_address
-from omcore.cluster.protocol.messages import AskMachine, MachineTold
 from omcore.cluster.transport.base import Transport
 from omcore.common.listen import listen_first
 from omcore.config import move_ports
-from omcore.engine.runtime.context import Context
 from omcore.errors import OmError, PeerUnreachable
+from omcore.keys.tokens import join_address, split_address
+from omcore.protocol.messages import AskMachine, MachineTold
+from omcore.runtime.context import Context
 from omcore.types import Check, LinkState, NodeId, NodeState
 
 DIAL_S = 1.5

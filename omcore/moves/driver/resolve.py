@@ -8,15 +8,15 @@ from collections.abc import Callable
 from typing import NoReturn
 
 from omcore.errors import MigrationError, Refused, UsageError
+from omcore.handoff import inputs
+from omcore.handoff.home_end import GIVEN_UP
+from omcore.handoff.records import End, How
 from omcore.jobs.home.doubts import TWICE
 from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.registry import Jobs
 from omcore.jobs.waiting import until
 from omcore.moves.driver.migrate import Migrator
 from omcore.moves.driver.parked_images import ParkedImages
-from omcore.moves.state_machine import inputs
-from omcore.moves.state_machine.home_end import GIVEN_UP
-from omcore.moves.state_machine.records import End, How
 from omcore.types import JobId, NodeId
 
 CONFIRM_S = 8.0

@@ -6,8 +6,8 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import TypeVar
 
-from omcore.cluster.protocol.messages import Examined
 from omcore.errors import AFTER_ROUNDS, OTHER_FILES, MigrationError, PeerUnreachable
+from omcore.protocol.messages import Examined
 from omcore.types import Files, Pace, replace
 
 T = TypeVar("T")

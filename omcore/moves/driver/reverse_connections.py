@@ -10,14 +10,14 @@ import asyncio
 import contextlib
 import socket
 
-from omcore.cluster.protocol.messages import CallForDoor, Nothing
-from omcore.engine.runtime.handlers import Handlers
 from omcore.errors import OmError, Refused
+from omcore.files.home_mount import CALLS, pass_to_file_server
 from omcore.jobs.home_networks import check_takes_part
 from omcore.jobs.registry import Jobs
-from omcore.moves.files.home_mount import CALLS, pass_to_file_server
 from omcore.pods.control.spawn import short_name
 from omcore.pods.home_network import orders
+from omcore.protocol.messages import CallForDoor, Nothing
+from omcore.runtime.handlers import Handlers
 from omcore.types import NodeId
 
 

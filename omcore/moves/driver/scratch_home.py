@@ -10,20 +10,20 @@ import asyncio
 import contextlib
 from pathlib import Path
 
-from omcore.cluster.protocol import requests
-from omcore.cluster.protocol.messages import BringFiles, ParkDoor
 from omcore.common.text import clean
-from omcore.engine.runtime.handlers import Handlers
 from omcore.errors import CheckpointFailed, NotMovable, OmError, Refused
+from omcore.files import scratch
+from omcore.handoff.records import Epoch
 from omcore.jobs.ownership import account_for
 from omcore.jobs.registry import Jobs
 from omcore.jobs.runner.local_copy import LocalCopy
 from omcore.jobs.store import GONE, valid_job_id
 from omcore.moves.driver.polled_tasks import PolledTasks
 from omcore.moves.driver.scratch_sender import ASK_S, MOVING, ScratchSender
-from omcore.moves.files import scratch
-from omcore.moves.state_machine.records import Epoch
-from omcore.moves.transfer.stream import ImageReceiver, reserve_bytes
+from omcore.protocol import requests
+from omcore.protocol.messages import BringFiles, ParkDoor
+from omcore.runtime.handlers import Handlers
+from omcore.transfer.stream import ImageReceiver, reserve_bytes
 from omcore.types import Account, Actor, JobId, NodeId
 
 MOST_TOLD = 40

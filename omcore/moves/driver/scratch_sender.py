@@ -11,17 +11,17 @@ import contextlib
 import logging
 from pathlib import Path
 
-from omcore.cluster.protocol.messages import BringFiles, ParkDoor
+from omcore.capture.nfs import image as network_paths
+from omcore.capture.temp_files.image import FILE
+from omcore.capture.temp_files.places import KEEPING, UNPLACED
 from omcore.common.text import clean
-from omcore.engine.runtime.receipts import new_receipt
 from omcore.errors import CheckpointFailed, NotMovable, OmError, PeerUnreachable, Refused
+from omcore.files import scratch
+from omcore.handoff.records import Epoch
 from omcore.jobs.registry import Jobs
 from omcore.jobs.runner.local_copy import LocalCopy
-from omcore.moves.files import scratch
-from omcore.moves.state_machine.records import Epoch
-from omcore.pods.shim.caches import image as network_paths
-from omcore.pods.shim.scratch.image import FILE
-from omcore.pods.shim.scratch.places import KEEPING, UNPLACED
+from omcore.protocol.messages import BringFiles, ParkDoor
+from omcore.runtime.receipts import new_receipt
 from omcore.types import NodeId
 
 log = logging.getLogger(__name__)

@@ -9,15 +9,15 @@ import time
 from collections.abc import AsyncIterator
 from pathlib import Path
 
-from omcore.cluster.protocol import messages, requests
-from omcore.engine.runtime.handlers import Caller, Handlers
 from omcore.errors import OmError, RemoteProtocolError, UsageError
+from omcore.handoff.inputs import Carried, Carry
+from omcore.handoff.records import AS_DEST, CopyState, Record
 from omcore.host.sensors.job_usage import tree_figures
 from omcore.jobs.ownership import check_holder
 from omcore.jobs.registry import Jobs
 from omcore.jobs.runner.local_copy import LocalCopy
-from omcore.moves.state_machine.inputs import Carried, Carry
-from omcore.moves.state_machine.records import AS_DEST, CopyState, Record
+from omcore.protocol import messages, requests
+from omcore.runtime.handlers import Caller, Handlers
 from omcore.types import JobId, NodeId, StoppedCopy, StoppedView
 
 ANSWER_S = 3.0

@@ -2,9 +2,6 @@
 
 from __future__ import annotations
 
-from omcore.cluster.protocol import requests
-from omcore.cluster.protocol.messages import Stranded
-from omcore.engine.runtime.node_views import node_views
 from omcore.errors import OmError
 from omcore.host.processor.features import in_words
 from omcore.host.processor.history import History, history_of
@@ -12,6 +9,9 @@ from omcore.host.processor.kind import kind_of
 from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.registry import Jobs
 from omcore.moves.driver.migrate import Migrator
+from omcore.protocol import requests
+from omcore.protocol.messages import Stranded
+from omcore.runtime.node_views import node_views
 from omcore.types import BY_PROCESSOR, JobId, NodeId, NodeState
 
 FIRST_PAUSE_S, LONGEST_PAUSE_S = 1.0, 30.0

@@ -11,6 +11,10 @@ import time
 from omcore.common import faults
 from omcore.common.file_server import patiently
 from omcore.errors import PodError, Refused, UsageError
+from omcore.handoff.inputs import HomeClaimed, TakeOver
+from omcore.handoff.outputs import ClaimFailed
+from omcore.handoff.records import CopyState, Journal, Record
+from omcore.handoff.takeover import MAY, may_take
 from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.info import About
 from omcore.jobs.job_settings import JobSettings
@@ -18,10 +22,6 @@ from omcore.jobs.network_options import NetworkOptions
 from omcore.jobs.registry import Jobs
 from omcore.jobs.runner.local_copy import LocalCopy
 from omcore.jobs.store import JOURNAL, JournalFile, Meta
-from omcore.moves.state_machine.inputs import HomeClaimed, TakeOver
-from omcore.moves.state_machine.outputs import ClaimFailed
-from omcore.moves.state_machine.records import CopyState, Journal, Record
-from omcore.moves.state_machine.takeover import MAY, may_take
 from omcore.types import Choice, DoubtView, JobId, JobState, JobView, JobWishes, NodeId, NodeState, replace
 
 log = logging.getLogger(__name__)

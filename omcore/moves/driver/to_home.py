@@ -5,16 +5,16 @@ from __future__ import annotations
 import asyncio
 from typing import Any, Protocol
 
-from omcore.cluster.protocol import messages, requests
-from omcore.cluster.protocol.requests import CONTROL
-from omcore.engine.runtime.handlers import Handlers
-from omcore.engine.runtime.peer_text import marked
-from omcore.engine.runtime.receipts import new_receipt
 from omcore.errors import PeerUnreachable, Refused, RemoteProtocolError, UsageError
+from omcore.handoff.records import How
 from omcore.jobs.registry import Jobs
 from omcore.moves.driver.at_home import AtHome
 from omcore.moves.driver.takeover import Takeovers
-from omcore.moves.state_machine.records import How
+from omcore.protocol import messages, requests
+from omcore.protocol.requests import CONTROL
+from omcore.runtime.handlers import Handlers
+from omcore.runtime.peer_text import marked
+from omcore.runtime.receipts import new_receipt
 from omcore.types import Actor, JobId, JobView, NodeId, NodeState, replace
 
 MIGRATE_S = 600.0

@@ -15,17 +15,17 @@ import socket
 from typing import NamedTuple
 from weakref import WeakValueDictionary
 
-from omcore.cluster.keys.tokens import join_address
-from omcore.cluster.protocol.messages import MOST_PARTS, CallsJoined, JoinCalls
 from omcore.common.listen import listen_first
 from omcore.config import move_ports
 from omcore.errors import OmError, Refused
+from omcore.files.home_channel import TO_GUEST, TO_HOME, SealedConnection
 from omcore.jobs.registry import Jobs
 from omcore.jobs.store import valid_job_id
-from omcore.moves.files.home_channel import TO_GUEST, TO_HOME, SealedConnection
+from omcore.keys.tokens import join_address
 from omcore.moves.parts.call_relay import CallRelay
-from omcore.moves.transfer.callers import caller_with, read_exactly
 from omcore.pods.control.pod import Pod
+from omcore.protocol.messages import MOST_PARTS, CallsJoined, JoinCalls
+from omcore.transfer.callers import caller_with, read_exactly
 from omcore.types import JobId, NodeId, replace
 
 log = logging.getLogger(__name__)

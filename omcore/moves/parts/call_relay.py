@@ -17,8 +17,8 @@ import threading
 import time
 from collections.abc import Callable
 
-from omcore.engine.runtime.cpu_shares import CpuShare
-from omcore.moves.files.home_channel import CHUNK, DATA, DEAD_S, PING, PING_S, Broken, SealedConnection
+from omcore.files.home_channel import CHUNK, DATA, DEAD_S, PING, PING_S, Broken, SealedConnection
+from omcore.runtime.cpu_shares import CpuShare
 
 _ROUND = range(32)  # the pieces that a thread passes before it pays for them
 _READ = CHUNK + 4096  # a whole frame, and too little for malloc() to map it

@@ -1,6 +1,6 @@
 /* The half of a deputy that makes calls for its part; deputy.c includes it.  x86-64 only.
 
-One thread reads the calls that omcore/pods/shim/forwarding/call_connection.py sends.  Each has a slot, and one that has to wait is made by
+One thread reads the calls that omcore/forwarding/call_connection.py sends.  Each has a slot, and one that has to wait is made by
 the slot's own thread.  A slot keeps its last answer, so a call that comes again after a broken line is not made again.
 All of this is ordinary memory, and moves with the job.  */
 

@@ -63,7 +63,7 @@ static struct __attribute__((packed)) { U number; B signal; } passing;  /* signa
 static L kept_size, sent, wanted, line = -1, input = -1, signals;
 static B ever, numbered, at_end, told_to_stop, shared, typed_in, goes_on, over;
 static const char *job;
-static char *usage;  /* the first word of our environment, if there is any: see carried/proc_view/deputy_looks.py */
+static char *usage;  /* the first word of our environment, if there is any: see capture/kinds/proc_view/deputy_looks.py */
 
 void *memmove(void *to, const void *from, U size) {
     B *a = to; const B *b = from;

@@ -12,13 +12,13 @@ import os
 import secrets
 import socket
 
-from omcore.cluster.protocol.messages import MOST_PARTS
+from omcore.capture.temp_files.files import CALLS, DEPUTIES_SOCKET
 from omcore.common.credentials import FileUser
 from omcore.jobs.registry import Jobs
 from omcore.moves.parts.call_lines import CallLines
 from omcore.moves.parts.tunnel import Tunnels
 from omcore.pods.control.pod import Pod
-from omcore.pods.shim.scratch.files import CALLS, DEPUTIES_SOCKET
+from omcore.protocol.messages import MOST_PARTS
 from omcore.types import Account, JobId
 
 log = logging.getLogger(__name__)

@@ -12,13 +12,13 @@ import contextlib
 import signal
 from collections.abc import Callable
 
-from omcore.cluster.protocol import requests
-from omcore.cluster.protocol.frames import ALONE, STOPPED_LIKE_PART
-from omcore.cluster.protocol.messages import AskDeputies, DeputyStates
-from omcore.cluster.protocol.messages.terminal import PartStop
 from omcore.errors import OmError
 from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.registry import Jobs
+from omcore.protocol import requests
+from omcore.protocol.frames import ALONE, STOPPED_LIKE_PART
+from omcore.protocol.messages import AskDeputies, DeputyStates
+from omcore.protocol.messages.terminal import PartStop
 from omcore.types import JobId
 
 ASK_S = 10.0

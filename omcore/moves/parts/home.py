@@ -10,9 +10,6 @@ import asyncio
 import secrets
 import time
 
-from omcore.cluster.protocol.codec import unpack
-from omcore.cluster.protocol.messages import MOST_PARTS, BeginPart, ExaminePart, PartBegun, PartExamined
-from omcore.cluster.protocol.requests import Migrate, MovePart
 from omcore.common.text import clean
 from omcore.errors import NotMovable, OmError, PeerUnreachable, PodError, Refused, UsageError
 from omcore.jobs.guests import refuse_job
@@ -24,6 +21,9 @@ from omcore.jobs.store import Meta, new_job_id, valid_job_id
 from omcore.moves.driver.migrate import Migrator
 from omcore.moves.driver.retry import MOST_TRIES, with_retries
 from omcore.moves.parts.deputy_watch import DeputyWatch
+from omcore.protocol.codec import unpack
+from omcore.protocol.messages import MOST_PARTS, BeginPart, ExaminePart, PartBegun, PartExamined
+from omcore.protocol.requests import Migrate, MovePart
 from omcore.types import Check, Files, JobId, MovePlan, MoveResult, Pace, replace
 
 ASK_S = 20.0

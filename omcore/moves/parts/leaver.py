@@ -1,6 +1,6 @@
 """Manages a process that is leaving its job, until a deputy has replaced it.
 
-It moves as every job does, with two differences.  It is saved alone (`pods/shim/part.py`).  And when all of it has been
+It moves as every job does, with two differences.  It is saved alone (`shim/part.py`).  And when all of it has been
 sent, just before the destination may restore it, it becomes its deputy by one execve().  Before that call the process
 is the job, and every failure lets it resume where it is.  After it the images are the job.
 """
@@ -21,20 +21,20 @@ from omcore.adoption import image
 from omcore.adoption.deputy_registry import is_deputy_in_place
 from omcore.adoption.part_rules import STOPPED, shares_input
 from omcore.adoption.steps import Inspection, stand
-from omcore.cluster.protocol.codec import pack, unpack
-from omcore.cluster.protocol.messages.parts import BeginPart
 from omcore.common import faults
 from omcore.common.stored import replace_file
 from omcore.errors import IN_A_MOMENT, NEEDS_CRIU, TRANSIENT, CheckpointFailed, NotMovable, PodError
+from omcore.handoff.records import FIRST, CopyState, Record
+from omcore.handoff.source_restart import part_record
 from omcore.jobs.registry import Jobs
 from omcore.jobs.runner.frozen_check import Frozen, lasting, losses_of
 from omcore.jobs.store import RecordStore
-from omcore.moves.preflight.steps import Look, Seen
-from omcore.moves.preflight.surroundings import Surroundings
-from omcore.moves.state_machine.records import FIRST, CopyState, Record
-from omcore.moves.state_machine.source_restart import part_record
 from omcore.pods.control.part import Departure, Streams
 from omcore.pods.control.pod import DumpReport, Scratch
+from omcore.preflight.steps import Look, Seen
+from omcore.preflight.surroundings import Surroundings
+from omcore.protocol.codec import pack, unpack
+from omcore.protocol.messages.parts import BeginPart
 from omcore.types import Check, replace
 
 log = logging.getLogger(__name__)

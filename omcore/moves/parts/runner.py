@@ -10,21 +10,11 @@ from weakref import WeakValueDictionary
 
 from omcore.adoption.part_rules import STOPPED
 from omcore.adoption.steps import Inspection, stand
-from omcore.cluster.protocol.codec import pack
-from omcore.cluster.protocol.frames import STOPPED_ALONE
-from omcore.cluster.protocol.messages import (
-    AskDeputies,
-    BeginPart,
-    DeputyStates,
-    Examined,
-    ExaminePart,
-    JoinCalls,
-    PartBegun,
-    PartExamined,
-)
 from omcore.common.text import clean
-from omcore.engine.runtime.handlers import Handlers
 from omcore.errors import IN_A_MOMENT, TRANSIENT, CheckpointFailed, NotMovable, OmError, PodError, Refused, UsageError
+from omcore.forwarding import fuse
+from omcore.forwarding.holdings import MACHINE
+from omcore.handoff.records import FIRST, first_record
 from omcore.host.linux.proc import tree
 from omcore.host.processor.history import history_of
 from omcore.host.processor.rules import TRACED_JOB, TRACED_WORKER
@@ -35,14 +25,24 @@ from omcore.jobs.store import valid_job_id
 from omcore.moves.driver.preflight import Preflight
 from omcore.moves.parts.deputy_listeners import DeputyListeners
 from omcore.moves.parts.leaver import Leaver, Objection
-from omcore.moves.preflight.needs import NO_FUSE
-from omcore.moves.preflight.obstacles import first_obstacle
-from omcore.moves.preflight.steps import Look
-from omcore.moves.state_machine.records import FIRST, first_record
 from omcore.pods.control.part import Departure, inner_pid
 from omcore.pods.control.pod import Pod
-from omcore.pods.shim.forwarding import fuse
-from omcore.pods.shim.forwarding.holdings import MACHINE
+from omcore.preflight.needs import NO_FUSE
+from omcore.preflight.obstacles import first_obstacle
+from omcore.preflight.steps import Look
+from omcore.protocol.codec import pack
+from omcore.protocol.frames import STOPPED_ALONE
+from omcore.protocol.messages import (
+    AskDeputies,
+    BeginPart,
+    DeputyStates,
+    Examined,
+    ExaminePart,
+    JoinCalls,
+    PartBegun,
+    PartExamined,
+)
+from omcore.runtime.handlers import Handlers
 from omcore.types import KNOWS_TRAPS, Check, JobId, NodeId, replace
 
 PLACES_S = 15.0

@@ -10,9 +10,9 @@ import asyncio
 import socket
 from collections.abc import Callable
 
-from omcore.cluster.protocol.codec import CHUNK
-from omcore.cluster.protocol.messages import DeputyBytes
-from omcore.engine.runtime.context import Context
+from omcore.protocol.codec import CHUNK
+from omcore.protocol.messages import DeputyBytes
+from omcore.runtime.context import Context
 from omcore.types import JobId, NodeId
 
 ALIVE_S, SILENT_S = 3.0, 15.0

@@ -1,6 +1,6 @@
 /* What a worker calls in place of the C library's sem_*(): a page of code, and behind it a page with `table`.
 
-omcore/pods/shim/forwarding/semaphores.py puts both into the process.  A semaphore that is not in the table goes to the library.
+omcore/forwarding/semaphores.py puts both into the process.  A semaphore that is not in the table goes to the library.
 For one that is, the call becomes a getxattr() on a file of the pod's server: that needs no descriptor, takes no lock in
 the kernel, and is never cached.  x86-64 only.  */
 

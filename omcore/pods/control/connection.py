@@ -9,8 +9,6 @@ from typing import Any, Self
 
 import msgspec
 
-from omcore.cluster.protocol import frames
-from omcore.cluster.protocol.messages.terminal import Family, PartStop
 from omcore.errors import PodError
 from omcore.host.criu import (
     Criu,
@@ -41,7 +39,9 @@ from omcore.pods.control.spawn import (
     outer_pid,
     spawn,
 )
-from omcore.pods.protocol import Phase
+from omcore.protocol import frames
+from omcore.protocol.messages.terminal import Family, PartStop
+from omcore.shim.protocol import Phase
 
 _MOST_BUGS = 20  # of one pod, whose shim may be another user's
 

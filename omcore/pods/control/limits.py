@@ -13,8 +13,8 @@ import errno
 from pathlib import Path
 
 from omcore.errors import PodError
+from omcore.handoff.records import Epoch
 from omcore.host.linux import cgroups
-from omcore.moves.state_machine.records import Epoch
 from omcore.types import JobId
 
 SUBGROUP = "omview-engine"

@@ -9,13 +9,13 @@ from typing import Any
 
 import msgspec
 
-from omcore.cluster.protocol import frames
 from omcore.errors import IN_A_MOMENT, TRANSIENT, CheckpointFailed, PodError
 from omcore.host.criu import Criu, dump_argv, explain, last_errors
 from omcore.host.linux import procfs
 from omcore.pods.control.pod import Pod, Scratch, failure_code
 from omcore.pods.control.spawn import PAGES, log_bug, short_name
-from omcore.pods.protocol import Call, ReplacePartCall, SavePartCall
+from omcore.protocol import frames
+from omcore.shim.protocol import Call, ReplacePartCall, SavePartCall
 
 _REPLACE_S = 30.0
 _MOST_BUGS = 5

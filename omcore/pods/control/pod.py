@@ -1,7 +1,7 @@
 """A pod as the engine sees it: the namespaces, the PID 1 (the *shim*) and the stdio of one copy of one job.
 
 The shim is a small program of its own (`shim/main.py`) that outlives the engine.  `connection.py` starts it, finds
-it again, and talks to it in the frames of `cluster/protocol/frames.py`.  The calls allowed in each phase:
+it again, and talks to it in the frames of `protocol/frames.py`.  The calls allowed in each phase:
 
     empty      configure, start, restore, retire           a pod may wait here, prepared, for as long as one likes
     running    feed..., signal, resize, acknowledge, system_v, pause, dump, retire
@@ -27,7 +27,8 @@ from typing import Any
 import msgspec
 
 from omcore import older_wording
-from omcore.cluster.protocol import frames, pieces
+from omcore.capture.criu_images import MAX_RELAY, RELAY
+from omcore.capture.temp_files.files import LIVE
 from omcore.common.text import clean
 from omcore.errors import (
     BUG,
@@ -59,7 +60,8 @@ from omcore.pods.control.spawn import (
     PAGES,
     short_name,
 )
-from omcore.pods.protocol import (
+from omcore.protocol import frames, pieces
+from omcore.shim.protocol import (
     AddressCall,
     BorrowCall,
     Call,
@@ -77,8 +79,6 @@ from omcore.pods.protocol import (
     StartCall,
     WaiveCall,
 )
-from omcore.pods.shim.criu_images import MAX_RELAY, RELAY
-from omcore.pods.shim.scratch.files import LIVE
 from omcore.types import RunSpec
 
 _PROBE_S = 60.0
@@ -94,7 +94,7 @@ class DumpReport(msgspec.Struct, frozen=True):
 
 
 class Scratch(msgspec.Struct, frozen=True):
-    """Selects the temporary files that move with a job: see `omcore/pods/shim/scratch/places.py`."""
+    """Selects the temporary files that move with a job: see `omcore/capture/temp_files/places.py`."""
 
     elsewhere: tuple[str, ...] = ()  # places that the destination does not share with home
     since: int = 0  # when the job began: nanoseconds since 1970 by the clock of its home

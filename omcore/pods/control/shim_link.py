@@ -12,11 +12,11 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-from omcore.cluster.protocol import frames
-from omcore.engine.runtime.cpu_shares import CpuShare
 from omcore.errors import PodError
 from omcore.pods.control.spawn import LOCK, SOCKET, short_name, with_last_words
-from omcore.pods.protocol import Call
+from omcore.protocol import frames
+from omcore.runtime.cpu_shares import CpuShare
+from omcore.shim.protocol import Call
 
 _AGAIN_S, _AGAIN_MOST_S = 0.1, 5.0  # pauses between attempts to reach a pod that lives but hung up
 FIND_S = 600.0  # criu may be at work in the pod and must not be disturbed

@@ -15,18 +15,18 @@ from typing import IO, Any
 
 import msgspec
 
-from omcore.cluster.protocol import frames
 from omcore.common import remedies
 from omcore.common.text import clean
 from omcore.errors import OmError, PodError
+from omcore.files.home_mount import prefix_of, root_of
+from omcore.files.placement import Places
 from omcore.host.criu import Criu
 from omcore.host.forking.client import STANDALONE, ForkClient
 from omcore.host.linux import procfs
-from omcore.host.users.helper import Helper
-from omcore.moves.files.home_mount import prefix_of, root_of
-from omcore.moves.files.placement import Places
-from omcore.pods.shim.namespaces import HELD
+from omcore.protocol import frames
+from omcore.shim.namespaces import HELD
 from omcore.types import Account, HomeDoor, JobId
+from omcore.users.helper import Helper
 
 SOCKET, PAGES, LOCK, LOG = "shim.sock", "pages.sock", "pod.lock", "shim.log"
 CREATE_S = 60.0  # a pod takes 40 ms, on an emulated machine seconds; a failure is reported at once

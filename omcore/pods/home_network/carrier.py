@@ -4,7 +4,7 @@ The order of the cut loses no frame, so no connection waits for a retransmission
 
 1. The home delays new incoming connections, and the job accepts those already queued.
 2. Home stops sending.  This comes before the dump: the kernel would acknowledge later data that no image holds.
-3. CRIU saves the job.  Its frames still flow home, and `shim/carried/tcp_windows.py` allows for them.
+3. CRIU saves the job.  Its frames still flow home, and `capture/kinds/network/tcp_windows.py` allows for them.
 4. The carrier sends the rest, and leaves.  The next pod's carrier joins, or this one again.
 
 A connection that the job has closed is in no image, though it may have bytes to deliver.  The open tap keeps the old
@@ -19,7 +19,6 @@ import os
 from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
 
-from omcore.cluster.protocol.codec import pack
 from omcore.errors import IN_A_MOMENT, TRANSIENT, Refused, RemoteProtocolError
 from omcore.pods.home_network.connection import (
     BATCH,
@@ -36,6 +35,7 @@ from omcore.pods.home_network.connection import (
 from omcore.pods.home_network.packets import LENGTH, MOST_FRAME, Flow, split
 from omcore.pods.home_network.stream import buffer
 from omcore.pods.home_network.tcp_table import TcpTable
+from omcore.protocol.codec import pack
 
 _ACCEPT_S = 2.0
 _ANSWER_S = 3.0

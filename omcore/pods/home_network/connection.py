@@ -26,9 +26,9 @@ from collections.abc import Callable
 from typing import Protocol
 
 from omcore.errors import RemoteProtocolError
-from omcore.moves.transfer.callers import read_exactly
-from omcore.moves.transfer.frames import HEADER, TAG, Frames, TransferError
 from omcore.pods.home_network.stream import Stream, buffer
+from omcore.transfer.callers import read_exactly
+from omcore.transfer.frames import HEADER, TAG, Frames, TransferError
 from omcore.types import HomeDoor
 
 HELLO, FRAMES, JOIN, CALM, HOLD, LEAVE, DONE, GOT = range(1, 9)

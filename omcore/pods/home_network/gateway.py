@@ -9,8 +9,8 @@ import math
 from collections import defaultdict
 from collections.abc import Callable
 
-from omcore.cluster.protocol.codec import unpack
 from omcore.errors import Refused, RemoteProtocolError
+from omcore.host.linux.net.tap import HOME4, LOOPBACK4
 from omcore.pods.home_network import packets
 from omcore.pods.home_network.callers import REPEATED_S, Callers
 from omcore.pods.home_network.connection import CALM, DONE, FRAMES, HOLD, JOIN, LEAVE, LINGER_S, GatewayConnection
@@ -19,7 +19,7 @@ from omcore.pods.home_network.packets import TCP, UDP, Flow
 from omcore.pods.home_network.passt import Passt, check_free
 from omcore.pods.home_network.routes import has_route
 from omcore.pods.home_network.rules import Rules
-from omcore.pods.shim.tap import HOME4, LOOPBACK4
+from omcore.protocol.codec import unpack
 from omcore.types import HomeDoor, NodeId, replace
 
 log = logging.getLogger(__name__)

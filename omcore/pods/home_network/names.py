@@ -8,7 +8,7 @@ from collections.abc import Iterable
 from ipaddress import ip_address
 from pathlib import Path
 
-from omcore.pods.shim.tap import NAMES4, NAMES6
+from omcore.host.linux.net.tap import NAMES4, NAMES6
 
 ETC = Path("/etc")
 _MOST_BYTES = 96 * 1024  # of each file; both fit one message

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from typing import NamedTuple
 
 from omcore.errors import RemoteProtocolError
-from omcore.pods.shim.tap import GATEWAY4, JOB4, MAC, MTU
+from omcore.host.linux.net.tap import GATEWAY4, JOB4, MAC, MTU
 
 LENGTH = struct.Struct(">I")
 _IP = LENGTH.size + 14

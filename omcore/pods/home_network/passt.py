@@ -17,6 +17,7 @@ from ipaddress import ip_address
 
 from omcore.common.text import clean
 from omcore.errors import Refused
+from omcore.host.linux.net import tap
 from omcore.language.ports import clash
 from omcore.pods.home_network import packets
 from omcore.pods.home_network.connection import BATCH
@@ -24,7 +25,6 @@ from omcore.pods.home_network.names import stand_ins
 from omcore.pods.home_network.orders import Open, Program
 from omcore.pods.home_network.requirements import BUFFER_BYTES
 from omcore.pods.home_network.stream import Stream
-from omcore.pods.shim import tap
 from omcore.types import JobId, JobPort
 
 _START_S = 20.0

@@ -25,16 +25,16 @@ from omcore.common.credentials import become
 from omcore.common.listen import listen_first
 from omcore.errors import Refused
 from omcore.host.linux import syscalls
-from omcore.host.users import cgroups
 from omcore.language.ports import clash
-from omcore.moves.transfer.callers import Tasks, accept_each
-from omcore.moves.transfer.fork_server import warm_up
 from omcore.pods.home_network import connection, orders
 from omcore.pods.home_network.carrier import Carrier
 from omcore.pods.home_network.gateway import Gateway
 from omcore.pods.home_network.orders import Reply
 from omcore.pods.home_network.passt import try_out
+from omcore.transfer.callers import Tasks, accept_each
+from omcore.transfer.fork_server import warm_up
 from omcore.types import Account, HomeDoor, JobId
+from omcore.users import cgroups
 
 _IDLE_S = 5.0
 _CALLERS = 64  # that have not shown a key yet; the oldest makes room

@@ -10,11 +10,11 @@ import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 
+from omcore.files.home_mount import prefix_of
 from omcore.host.criu import Criu
 from omcore.host.get_criu import prefix_command
-from omcore.moves.files.home_mount import prefix_of
+from omcore.host.linux.net.tap import TUN
 from omcore.pods.home_network.orders import Program
-from omcore.pods.shim.tap import TUN
 from omcore.types import Account, Check
 
 OLDEST = "2025-05-03"

@@ -7,7 +7,7 @@ import functools
 import socket
 import time
 
-from omcore.pods.shim.tap import HOME4, NAMES4, NAMES6
+from omcore.host.linux.net.tap import HOME4, NAMES4, NAMES6
 
 _NO_ROUTE = (errno.ENETUNREACH, errno.EHOSTUNREACH, errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT)
 

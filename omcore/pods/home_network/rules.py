@@ -7,8 +7,8 @@ from collections.abc import Iterable
 from ipaddress import ip_address, ip_network
 
 from omcore.config import allow_rule
+from omcore.host.linux.net.tap import HOME4, JOB4, JOB6, LOOPBACK4, NAMES4, NAMES6
 from omcore.pods.home_network.packets import ICMP, ICMP6, TCP, UDP, Packet
-from omcore.pods.shim.tap import HOME4, JOB4, JOB6, LOOPBACK4, NAMES4, NAMES6
 
 _DNS = 53
 _NEVER = (

@@ -6,8 +6,8 @@ import os
 import struct
 from collections.abc import Iterator, Sequence
 
+from omcore.host.linux.net.tap import JOB4, JOB6
 from omcore.pods.home_network.packets import Flow
-from omcore.pods.shim.tap import JOB4, JOB6
 
 _SYN_RECV, _FIN_WAIT1, _FIN_WAIT2, _LAST_ACK, _LISTEN, _CLOSING = b"03", b"04", b"05", b"09", b"0A", b"0B"
 _MAPPED = bytes(10) + b"\xff\xff"

@@ -1,1 +1,1 @@
-"""Carries out the results of `omcore.scheduling.decisions`: balancing, placement, draining and node settings."""
+"""Carries out the results of `omcore.decisions`: balancing, placement, draining and node settings."""

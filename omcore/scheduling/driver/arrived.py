@@ -8,8 +8,8 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Iterable
 
-from omcore.engine.runtime.context import Context
 from omcore.monitor.overview import Overview
+from omcore.runtime.context import Context
 from omcore.scheduling.driver.leaving_job import LeavingJob
 from omcore.types import JobState, JobView, Leaving
 

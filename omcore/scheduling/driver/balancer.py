@@ -18,30 +18,30 @@ from weakref import WeakValueDictionary
 
 import msgspec
 
-from omcore.adoption.adopt import Adoptions
-from omcore.cluster.protocol import messages
-from omcore.cluster.protocol.requests import Migrate, MovePart
-from omcore.engine.runtime.context import Context
-from omcore.engine.runtime.handlers import Handlers
-from omcore.engine.runtime.receipts import new_receipt
+from omcore.decisions.balancer import Balancer
+from omcore.decisions.config import BalanceConfig
+from omcore.decisions.facts import Candidate, Here
+from omcore.decisions.offers import Answer, Offer, Refusal
+from omcore.decisions.outputs import Ask, Cancel, Decision, Move, Output
 from omcore.errors import OmError, Refused
+from omcore.handoff.records import CopyState
 from omcore.host.linux.proc import tree
 from omcore.jobs import processors
 from omcore.jobs.guests import guests_most
 from omcore.jobs.ownership import account_for
 from omcore.jobs.registry import Jobs
 from omcore.monitor.overview import Overview
+from omcore.moves.adopting.adopt import Adoptions
 from omcore.moves.driver.migrate import Migrator
 from omcore.moves.parts.home import Parts
 from omcore.moves.parts.runner import PartRunner
-from omcore.moves.preflight.obstacles import STAYS
-from omcore.moves.preflight.room import streamed_bytes
-from omcore.moves.state_machine.records import CopyState
-from omcore.scheduling.decisions.balancer import Balancer
-from omcore.scheduling.decisions.config import BalanceConfig
-from omcore.scheduling.decisions.facts import Candidate, Here
-from omcore.scheduling.decisions.offers import Answer, Offer, Refusal
-from omcore.scheduling.decisions.outputs import Ask, Cancel, Decision, Move, Output
+from omcore.preflight.obstacles import STAYS
+from omcore.preflight.room import streamed_bytes
+from omcore.protocol import messages
+from omcore.protocol.requests import Migrate, MovePart
+from omcore.runtime.context import Context
+from omcore.runtime.handlers import Handlers
+from omcore.runtime.receipts import new_receipt
 from omcore.scheduling.driver.busy_processes import BusyProcesses, Process
 from omcore.scheduling.driver.chatty_workers import TalkingWorkers, busy_load
 from omcore.scheduling.driver.node_settings import NodeSettingsStore

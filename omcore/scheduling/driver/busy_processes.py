@@ -14,22 +14,22 @@ from contextlib import AbstractContextManager
 import msgspec
 
 from omcore.adoption import balancer_rules
-from omcore.adoption.adopt import Adoptions
 from omcore.common.text import clean
+from omcore.decisions.facts import Candidate
 from omcore.errors import OmError, Refused
 from omcore.host.linux.proc import tree
 from omcore.host.linux.user_name import user_name
 from omcore.host.sensors.busy_processes import Unit
 from omcore.host.sensors.long_runners import LongRunners
-from omcore.host.users.accounts import is_ordinary
 from omcore.jobs.registry import Jobs
 from omcore.jobs.store import new_job_id
+from omcore.moves.adopting.adopt import Adoptions
 from omcore.moves.parts.runner import PartRunner
-from omcore.moves.preflight.survey import identify
 from omcore.pods.control.part import inner_pid
-from omcore.scheduling.decisions.facts import Candidate
+from omcore.preflight.survey import identify
 from omcore.scheduling.driver.child_checks import UNKNOWN, Child, ChildChecks, objection
 from omcore.types import JobId, NodeId, replace
+from omcore.users.accounts import is_ordinary
 
 LEAST_BUSY_S, LEAST_CPU_S = 2.0, 0.9
 """Younger children, like most of `make` and `xargs`, tend to end soon.  The CPU time is three times a move's cost."""

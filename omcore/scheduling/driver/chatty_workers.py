@@ -7,12 +7,12 @@ import logging
 import msgspec
 
 from omcore.adoption.balancer_rules import CALL_S, RETURNS_ABOVE
-from omcore.cluster.protocol import messages
-from omcore.engine.runtime.receipts import new_receipt
+from omcore.decisions.rules import LEAST_LOAD
 from omcore.errors import OmError
 from omcore.jobs.registry import Jobs
 from omcore.moves.parts.call_lines import CallLines
-from omcore.scheduling.decisions.rules import LEAST_LOAD
+from omcore.protocol import messages
+from omcore.runtime.receipts import new_receipt
 from omcore.types import JobId, NodeId
 
 log = logging.getLogger(__name__)

@@ -14,8 +14,8 @@ from omcore.adoption import balancer_rules
 from omcore.host.linux.proc import io_counters, stat
 from omcore.host.sensors.busy_processes import Unit
 from omcore.moves.parts.runner import PartRunner
-from omcore.moves.preflight.obstacles import first_obstacle
-from omcore.moves.preflight.surroundings import Surroundings
+from omcore.preflight.obstacles import first_obstacle
+from omcore.preflight.surroundings import Surroundings
 from omcore.types import Check, JobId
 
 UNKNOWN = "it has not been checked yet"

@@ -10,11 +10,11 @@ import asyncio
 import logging
 import os
 
+from omcore.capture.temp_files.files import DEPUTY
 from omcore.host.linux import procfs
 from omcore.host.linux.proc import tree
 from omcore.jobs.registry import Jobs
 from omcore.pods.control import crowd_group
-from omcore.pods.shim.scratch.files import DEPUTY
 
 log = logging.getLogger(__name__)
 

@@ -16,10 +16,8 @@ from collections import defaultdict
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterable
 from typing import Any
 
-from omcore.cluster.protocol import messages, requests
-from omcore.engine.runtime.context import Context
-from omcore.engine.runtime.handlers import Handlers
-from omcore.engine.runtime.receipts import new_receipt
+from omcore.decisions.before_shutdown import WAYS
+from omcore.decisions.drain import AT_ONCE, TO_ONE, takes_s
 from omcore.errors import OmError, Refused, RemoteProtocolError, UsageError
 from omcore.jobs.end_all import end_all
 from omcore.jobs.registry import Jobs
@@ -27,8 +25,10 @@ from omcore.monitor.overview import Overview
 from omcore.moves.driver.at_home import AtHome
 from omcore.moves.driver.home_files import HomeFiles
 from omcore.moves.driver.takeover import Takeovers
-from omcore.scheduling.decisions.before_shutdown import WAYS
-from omcore.scheduling.decisions.drain import AT_ONCE, TO_ONE, takes_s
+from omcore.protocol import messages, requests
+from omcore.runtime.context import Context
+from omcore.runtime.handlers import Handlers
+from omcore.runtime.receipts import new_receipt
 from omcore.scheduling.driver import arrived, job_fates
 from omcore.scheduling.driver.departed_jobs import Departed, Gone, Stayed
 from omcore.scheduling.driver.drain_plan import EMPTIES, MOVED_SINCE, DrainPlan

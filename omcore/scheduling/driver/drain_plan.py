@@ -6,19 +6,19 @@ import asyncio
 import os
 from collections.abc import Iterable
 
-from omcore.cluster.protocol import messages, requests
-from omcore.cluster.protocol.requests import CONTROL
-from omcore.engine.runtime.context import Context
-from omcore.engine.runtime.receipts import new_receipt
+from omcore.decisions.config import BalanceConfig
+from omcore.decisions.drain import Leaver, spread
 from omcore.errors import NotMovable, OmError, PeerUnreachable, RemoteProtocolError
+from omcore.handoff.records import CopyState
 from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.registry import Jobs
 from omcore.monitor.overview import Overview
 from omcore.moves.driver.at_home import AtHome
 from omcore.moves.driver.home_files import HomeFiles
-from omcore.moves.state_machine.records import CopyState
-from omcore.scheduling.decisions.config import BalanceConfig
-from omcore.scheduling.decisions.drain import Leaver, spread
+from omcore.protocol import messages, requests
+from omcore.protocol.requests import CONTROL
+from omcore.runtime.context import Context
+from omcore.runtime.receipts import new_receipt
 from omcore.scheduling.driver.departed_jobs import Departed
 from omcore.scheduling.driver.leaving_job import LeavingJob
 from omcore.scheduling.driver.seen_nodes import seen_nodes

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import logging
 
-from omcore.engine.runtime.context import Context
+from omcore.runtime.context import Context
 from omcore.scheduling.driver.departed_jobs import Departed
 from omcore.scheduling.driver.leaving_job import LeavingJob
 from omcore.types import DrainView, Leaving

@@ -5,14 +5,14 @@ from __future__ import annotations
 import asyncio
 from itertools import zip_longest
 
-from omcore.cluster.protocol import messages, requests
-from omcore.engine.runtime.context import AT_ONCE, Context
-from omcore.engine.runtime.handlers import Handlers
 from omcore.errors import OmError, RemoteProtocolError, UsageError
+from omcore.files.shares import has_too, own_shares
 from omcore.jobs.registry import Jobs
 from omcore.moves.driver.reachability import Reachability
-from omcore.moves.files.shares import has_too, own_shares
-from omcore.moves.preflight.compatibility import MAX_CPUINFO, compare, cpu_checks, criu_says
+from omcore.preflight.compatibility import MAX_CPUINFO, compare, cpu_checks, criu_says
+from omcore.protocol import messages, requests
+from omcore.runtime.context import AT_ONCE, Context
+from omcore.runtime.handlers import Handlers
 from omcore.types import Machine, MatrixCell, MatrixNode, MatrixView, NodeId
 
 ANSWER_S = 5.0

@@ -11,15 +11,15 @@ import time
 from collections.abc import Callable
 
 from omcore.cluster.membership.greeting import Greeting
-from omcore.cluster.protocol import messages, requests
 from omcore.common import stored
 from omcore.common.file_server import deferred
 from omcore.common.stored import replace_file
 from omcore.common.text import clean
-from omcore.engine.runtime.context import Context
-from omcore.engine.runtime.handlers import Handlers
 from omcore.errors import Refused, UsageError
 from omcore.language.node_settings import changed, checked
+from omcore.protocol import messages, requests
+from omcore.runtime.context import Context
+from omcore.runtime.handlers import Handlers
 from omcore.types import NodeId, NodeSettings, replace
 
 FILE = "settings.json"

@@ -4,15 +4,15 @@ from __future__ import annotations
 
 from random import Random
 
-from omcore.cluster.protocol import requests
-from omcore.engine.runtime.context import Context
-from omcore.engine.runtime.handlers import Handlers
+from omcore.decisions.config import BalanceConfig
+from omcore.decisions.facts import Seen
+from omcore.decisions.start_nodes import places
 from omcore.errors import Refused, UsageError
 from omcore.jobs.job_settings import JobSettings
 from omcore.language.job_settings import may_go
-from omcore.scheduling.decisions.config import BalanceConfig
-from omcore.scheduling.decisions.facts import Seen
-from omcore.scheduling.decisions.start_nodes import places
+from omcore.protocol import requests
+from omcore.runtime.context import Context
+from omcore.runtime.handlers import Handlers
 from omcore.scheduling.driver.seen_nodes import seen_node, seen_nodes
 from omcore.types import JobWishes, NodeId, Place, replace
 

@@ -6,16 +6,16 @@ import asyncio
 from collections import defaultdict
 from collections.abc import Container, Iterable, Sequence
 
-from omcore.cluster.protocol import requests
-from omcore.engine.runtime.context import Context
-from omcore.engine.runtime.handlers import Handlers
+from omcore.decisions.config import BalanceConfig
+from omcore.decisions.facts import Candidate
+from omcore.decisions.rebalance import PlannedNode, Step, evenness, rebalance
 from omcore.jobs.job_settings import JobSettings
 from omcore.language.job_settings import numbers
 from omcore.monitor.overview import Overview
-from omcore.moves.preflight.obstacles import STAYS
-from omcore.scheduling.decisions.config import BalanceConfig
-from omcore.scheduling.decisions.facts import Candidate
-from omcore.scheduling.decisions.rebalance import PlannedNode, Step, evenness, rebalance
+from omcore.preflight.obstacles import STAYS
+from omcore.protocol import requests
+from omcore.runtime.context import Context
+from omcore.runtime.handlers import Handlers
 from omcore.types import JobId, JobState, JobView, NodeState, NodeView, ProposedMove, RebalanceView
 
 MOST_MOVES = 200

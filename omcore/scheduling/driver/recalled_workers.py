@@ -1,4 +1,4 @@
-"""Moves a worker to its job's node when a call cannot be forwarded: see `omcore/pods/shim/forwarding/recall.py`.
+"""Moves a worker to its job's node when a call cannot be forwarded: see `omcore/forwarding/recall.py`.
 
 The worker's runner asks the home for the move.  On the job's node the worker repeats the call, and then gets access to
 the job's /tmp.  This happens even if balancing is off.
@@ -12,8 +12,6 @@ from weakref import WeakKeyDictionary
 
 import msgspec
 
-from omcore.cluster.protocol import requests
-from omcore.cluster.protocol.messages import Recall, Recalled
 from omcore.common.text import clean
 from omcore.errors import OmError, PeerUnreachable, Refused
 from omcore.jobs.home.home_job import HomeJob
@@ -22,6 +20,8 @@ from omcore.moves.driver.migrate import Migrator
 from omcore.moves.parts.call_lines import Ends
 from omcore.moves.parts.runner import PartRunner
 from omcore.pods.control.pod import Pod
+from omcore.protocol import requests
+from omcore.protocol.messages import Recall, Recalled
 from omcore.types import BY_SHARING, JobId, NodeId, replace
 
 MOVE_S, LONGEST_PAUSE_S = 600.0, 30.0

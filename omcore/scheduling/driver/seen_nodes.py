@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from random import Random
 
-from omcore.engine.runtime.context import Context
-from omcore.engine.runtime.node_views import no_guests
-from omcore.scheduling.decisions.facts import Seen
+from omcore.decisions.facts import Seen
+from omcore.runtime.context import Context
+from omcore.runtime.node_views import no_guests
 from omcore.types import LoadSample, NodeState
 from omcore.types.balance import Price
 

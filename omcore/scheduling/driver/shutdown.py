@@ -10,13 +10,13 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Iterable
 
-from omcore.engine.runtime.context import Context
+from omcore.decisions.before_shutdown import may_change, most_freeze_s, ways
 from omcore.errors import OmError
+from omcore.handoff.records import CopyState
+from omcore.handoff.takeover import may_take
 from omcore.jobs.registry import Jobs
 from omcore.moves.driver.takeover import Takeovers
-from omcore.moves.state_machine.records import CopyState
-from omcore.moves.state_machine.takeover import may_take
-from omcore.scheduling.decisions.before_shutdown import may_change, most_freeze_s, ways
+from omcore.runtime.context import Context
 from omcore.scheduling.driver.leaving_job import LeavingJob
 from omcore.types import JobId, Leaving, NodeId, NodeState
 

@@ -11,14 +11,14 @@ import re
 from collections import defaultdict
 from collections.abc import Iterable
 
-from omcore.cluster.protocol import messages, requests
 from omcore.common.text import clean
-from omcore.engine.runtime.peer_text import said_by
+from omcore.decisions.facts import Candidate, Seen
 from omcore.errors import OmError, Refused
 from omcore.host.linux import procfs
 from omcore.host.sensors.busy_processes import Unit
 from omcore.jobs.registry import Jobs
-from omcore.scheduling.decisions.facts import Candidate, Seen
+from omcore.protocol import messages, requests
+from omcore.runtime.peer_text import said_by
 from omcore.scheduling.driver.busy_processes import BusyProcesses
 from omcore.scheduling.driver.seen_nodes import seen_nodes
 from omcore.types import KNOWS_STEERING, JobId, NodeId

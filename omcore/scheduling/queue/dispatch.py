@@ -16,16 +16,16 @@ from collections import Counter, defaultdict
 from collections.abc import Callable, Coroutine, Iterable
 from typing import Any, NamedTuple
 
-from omcore.cluster.protocol.messages import MOST_LASTS_S, Reserve, Reserved, Unreserve
 from omcore.common import file_server
 from omcore.common.text import clean
-from omcore.engine.runtime.node_views import node_views
-from omcore.engine.runtime.user_shares import Bucket
+from omcore.decisions.admission import capacity_of
 from omcore.errors import OmError
 from omcore.jobs.job_settings import JobSettings
 from omcore.jobs.registry import Jobs
 from omcore.language.job_settings import numbers
-from omcore.scheduling.decisions.admission import capacity_of
+from omcore.protocol.messages import MOST_LASTS_S, Reserve, Reserved, Unreserve
+from omcore.runtime.node_views import node_views
+from omcore.runtime.user_shares import Bucket
 from omcore.types import KNOWS_QUEUE, Actor, JobId, JobWishes, NodeId, NodeState, NodeView, Resources, replace
 
 ASK_S, LOOK_S, AGAIN_S, QUESTIONS_PER_S = 3.0, 3.0, 10.0, 10.0

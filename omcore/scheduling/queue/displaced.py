@@ -8,15 +8,15 @@ from collections.abc import AsyncIterator, Coroutine
 from typing import Any
 
 from omcore.checkpoints.saved.suspension import Suspensions
-from omcore.cluster.protocol.messages import MakeWay, Reserve, Reserved, Unreserve
-from omcore.cluster.protocol.requests import Migrate, Resume, Suspend
-from omcore.engine.runtime.handlers import Handlers
 from omcore.errors import OmError, Refused
 from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.home.progress import BY_OWNER, BY_QUEUE
 from omcore.jobs.registry import Jobs
 from omcore.jobs.reservations import GRANT_S
 from omcore.moves.driver.migrate import Migrator
+from omcore.protocol.messages import MakeWay, Reserve, Reserved, Unreserve
+from omcore.protocol.requests import Migrate, Resume, Suspend
+from omcore.runtime.handlers import Handlers
 from omcore.scheduling.queue.dispatch import ASK_S, Demand, Dispatcher, Waiter
 from omcore.types import PACE, Actor, JobId, NodeId, Resources, replace
 from omcore.types.saved import FOR_ROOM

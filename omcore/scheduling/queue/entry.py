@@ -9,14 +9,14 @@ import time
 from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any, TypeVar
 
-from omcore.cluster.protocol.messages import NextTask, TaskDone
 from omcore.common.text import clean
 from omcore.errors import CommandNotExecutable, CommandNotFound, OmError, Refused
+from omcore.handoff import inputs
 from omcore.jobs.home.exit_messages import left_behind
 from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.start import Granted
 from omcore.language import task_lines
-from omcore.moves.state_machine import inputs
+from omcore.protocol.messages import NextTask, TaskDone
 from omcore.scheduling.queue import series
 from omcore.scheduling.queue.outcome import outcome_of, output_of
 from omcore.scheduling.queue.queued import Queued, Shared

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from omcore.cluster.protocol.messages import AskMove, MakeWay, Nothing
-from omcore.engine.runtime.receipts import new_receipt
+from omcore.decisions.admission import enough
 from omcore.errors import OmError
 from omcore.jobs.registry import Jobs
 from omcore.jobs.reservations import Reservations
-from omcore.scheduling.decisions.admission import enough
+from omcore.protocol.messages import AskMove, MakeWay, Nothing
+from omcore.runtime.receipts import new_receipt
 from omcore.types import KNOWS_QUEUE, JobId, NodeId, replace
 
 MOVE_AFTER_S = 5.0  # short jobs make room by ending

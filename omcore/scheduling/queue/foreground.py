@@ -7,11 +7,11 @@ import signal
 from collections.abc import Coroutine
 from typing import Any
 
-from omcore.cluster.protocol import requests
-from omcore.engine.runtime.control_socket import Channel
 from omcore.errors import CommandNotExecutable, CommandNotFound, OmError, Refused
 from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.start import Granted
+from omcore.protocol import requests
+from omcore.runtime.control_socket import Channel
 from omcore.scheduling.queue.queued import Queued, Shared
 from omcore.scheduling.queue.store import Settings, Start
 from omcore.types import JobId, NodeId, replace

@@ -10,12 +10,12 @@ import contextlib
 import math
 import time
 
-from omcore.cluster.protocol.messages import MakeWay
 from omcore.errors import OmError
 from omcore.host.sensors.owner import OwnerSensor
 from omcore.jobs.registry import Jobs
 from omcore.jobs.runner.local_copy import LocalCopy
 from omcore.language.node_settings import IDLE, is_within
+from omcore.protocol.messages import MakeWay
 from omcore.scheduling.driver.node_settings import NodeSettingsStore
 from omcore.scheduling.queue.eviction import Evictions
 from omcore.types import JobId

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Collection
 
-from omcore.engine.runtime.node_views import node_views
 from omcore.errors import Refused, RemoteProtocolError
+from omcore.runtime.node_views import node_views
 from omcore.scheduling.queue.dispatch import Demand, capacity
 from omcore.scheduling.queue.queued import Queued, Shared
 from omcore.scheduling.queue.store import ROW_BYTES

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import time
 
-from omcore.cluster.protocol import requests
-from omcore.cluster.protocol.codec import CHUNK
 from omcore.errors import NotMovable, Refused, UsageError
 from omcore.language.job_settings import changed, list_settings
 from omcore.language.signals import ENDING
 from omcore.monitor.output import read_output
+from omcore.protocol import requests
+from omcore.protocol.codec import CHUNK
 from omcore.scheduling.queue.entry import Entry
 from omcore.scheduling.queue.limits import check_possible, commands_in
 from omcore.scheduling.queue.queued import Queued, Shared

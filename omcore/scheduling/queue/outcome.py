@@ -6,11 +6,11 @@ import asyncio
 import signal
 from typing import Literal
 
-from omcore.cluster.protocol.codec import CHUNK
+from omcore.handoff.records import End, How
 from omcore.host.linux import systemd
 from omcore.jobs.home.exit_messages import kind_of_end
 from omcore.jobs.home.home_job import HomeJob
-from omcore.moves.state_machine.records import End, How
+from omcore.protocol.codec import CHUNK
 from omcore.scheduling.queue.store import Chunk
 
 MOST_KEPT = 64 << 20

@@ -10,12 +10,7 @@ from collections import Counter
 from collections.abc import AsyncIterator, Iterator
 
 from omcore.checkpoints.saved.suspension import Suspensions
-from omcore.cluster.protocol import requests
-from omcore.cluster.protocol.codec import pack
-from omcore.cluster.protocol.messages import NextTask, TaskDone
-from omcore.engine.runtime.handlers import Caller, Handlers
 from omcore.errors import Refused, RemoteProtocolError, UsageError
-from omcore.host.users.rules import ROOT
 from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.job_settings import JobSettings
 from omcore.jobs.registry import Jobs
@@ -23,6 +18,10 @@ from omcore.jobs.start import JobStarter, shown_command
 from omcore.jobs.store import new_job_id
 from omcore.language.task_lines import POSIX_SHELL, with_threads
 from omcore.moves.driver.migrate import Migrator
+from omcore.protocol import requests
+from omcore.protocol.codec import pack
+from omcore.protocol.messages import NextTask, TaskDone
+from omcore.runtime.handlers import Caller, Handlers
 from omcore.scheduling.queue import limits, orders
 from omcore.scheduling.queue.dispatch import Demand, Dispatcher, Waiter
 from omcore.scheduling.queue.displaced import Displaced
@@ -32,6 +31,7 @@ from omcore.scheduling.queue.queued import Queued, Shared
 from omcore.scheduling.queue.results import KEEP_S, Results
 from omcore.scheduling.queue.store import QueueStore, Settings, Start, Summary
 from omcore.types import JobId, NodeId, Resources, RunSpec, replace
+from omcore.users.rules import ROOT
 
 KEEP_ENDED, TIDY_S = 50, 60.0
 USER_BYTES = 1 << 30

@@ -5,7 +5,7 @@ from __future__ import annotations
 import sqlite3
 from collections.abc import Iterable, Sequence
 
-from omcore.cluster.protocol.codec import pack, unpack
+from omcore.protocol.codec import pack, unpack
 from omcore.scheduling.queue.store import PAGE_BYTES, Chunk, QueueStore, transaction
 from omcore.types import JobId, JobView
 

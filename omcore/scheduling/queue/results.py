@@ -7,21 +7,21 @@ import contextlib
 import time
 from collections.abc import AsyncIterator, Sequence
 
-from omcore.cluster.keys.passes import Role
-from omcore.cluster.protocol import messages, requests
-from omcore.cluster.protocol.frames import STREAMS
 from omcore.common.file_server import stalled
-from omcore.engine.runtime.handlers import Caller, Handlers
 from omcore.errors import Refused
-from omcore.host.users.rules import owns
-from omcore.host.users.visibility import FIGURES
 from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.registry import Jobs
 from omcore.jobs.store import valid_job_id
+from omcore.keys.passes import Role
+from omcore.protocol import messages, requests
+from omcore.protocol.frames import STREAMS
+from omcore.runtime.handlers import Caller, Handlers
 from omcore.scheduling.queue import result_store
 from omcore.scheduling.queue.outcome import output_of
 from omcore.scheduling.queue.store import Chunk, QueueStore
 from omcore.types import KNOWS_STEERING, JobId, JobView, NodeId
+from omcore.users.rules import owns
+from omcore.users.visibility import FIGURES
 
 KEEP_S = 30 * 86400.0
 USER_BYTES = 1 << 30

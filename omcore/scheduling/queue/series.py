@@ -14,8 +14,6 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator
 
-from omcore.cluster.protocol.frames import SERIES_S
-from omcore.cluster.protocol.messages import NextTask, TaskDone
 from omcore.errors import UsageError
 from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.names import LONGEST
@@ -23,6 +21,8 @@ from omcore.jobs.network_options import network_options_for
 from omcore.jobs.registry import Jobs
 from omcore.jobs.start import shown_command
 from omcore.language.task_lines import command_of
+from omcore.protocol.frames import SERIES_S
+from omcore.protocol.messages import NextTask, TaskDone
 from omcore.scheduling.queue.store import Settings
 from omcore.types import KNOWS_STEERING, NodeId, RunSpec, TaskView, replace
 

@@ -14,12 +14,12 @@ from typing import Any, Concatenate, ParamSpec, TypeVar
 
 import msgspec
 
-from omcore.cluster.protocol.codec import CHUNK, pack, unpack
 from omcore.common import stored
 from omcore.errors import OmError, Refused
-from omcore.host.users.confinement import Confinement
 from omcore.language.task_lines import POSIX_SHELL
+from omcore.protocol.codec import CHUNK, pack, unpack
 from omcore.types import Actor, JobId, JobWishes, Resources, RunSpec, TaskState, TaskView, replace
+from omcore.users.confinement import Confinement
 
 P = ParamSpec("P")
 T = TypeVar("T")

@@ -166,8 +166,8 @@ def provision_states(directory: Path, names: Sequence[str]) -> None:
     They are one machine, so its speed is measured once, and not by all engines at the same moment.  Costs the import
     of cryptography (about 30 MB): call it in a process that ends soon.
     """
-    from omcore.cluster.keys.provision import provision
     from omcore.host.sensors.speed import FILE, known_speed
+    from omcore.keys.provision import provision
 
     states = [directory / name for name in names]
     provision(states, time.time())

@@ -14,7 +14,6 @@ from typing import NoReturn
 from omcore.common.paths import find_paths
 from omcore.errors import OmError
 from omcore.host.linux import syscalls
-from omcore.host.users.namespace import enter_user_namespace
 from omcore.setup.lab import cached_view, variety
 from omcore.setup.lab import namespaces as ns
 from omcore.setup.lab.cluster import (
@@ -30,6 +29,7 @@ from omcore.setup.lab.cluster import (
     write_settings,
 )
 from omcore.setup.lab.plumbing import ended_children, leave, report, run_ip
+from omcore.users.namespace import enter_user_namespace
 
 _MODES = {"/tmp": "mode=1777", "/run": "mode=0755", "/dev/shm": "mode=1777"}
 

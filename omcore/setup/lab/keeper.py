@@ -26,7 +26,6 @@ import msgspec
 
 from omcore.host.linux import syscalls
 from omcore.host.linux.procfs import start_of
-from omcore.host.users.namespace import enter_user_namespace
 from omcore.setup.lab import cgroups, record
 from omcore.setup.lab import namespaces as ns
 from omcore.setup.lab.cluster import Plan, host_address, host_name
@@ -34,6 +33,7 @@ from omcore.setup.lab.holder import hold
 from omcore.setup.lab.plumbing import PROCESS_NAME, receive
 from omcore.setup.lab.record import HostStatus, LabStatus
 from omcore.types import replace
+from omcore.users.namespace import enter_user_namespace
 
 
 class Keeper:

@@ -31,14 +31,14 @@ from omcore.common.paths import (
 )
 from omcore.common.text import clean
 from omcore.errors import OmError
+from omcore.files.home_mount import prefix_of
+from omcore.forwarding import fuse
 from omcore.host.criu import check, find_criu
 from omcore.host.get_criu import MINIMUM, dotted, get_criu, get_passt
 from omcore.host.linux import cgroups, kernel
 from omcore.host.linux.kernel import rseq
 from omcore.host.linux.user_name import user_name
 from omcore.jobs.store import volatile_directory
-from omcore.moves.files.home_mount import prefix_of
-from omcore.pods.shim.forwarding import fuse
 from omcore.setup.local.doctor_network import network_lines, wants_passt
 from omcore.setup.local.doctor_ports import port_lines
 from omcore.setup.local.doctor_security import memory_lines, read_or_empty

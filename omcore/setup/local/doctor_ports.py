@@ -11,7 +11,7 @@ from omcore.client import connect
 from omcore.common.paths import Paths
 from omcore.config import load_config, open_ports
 from omcore.errors import ConfigError, OmError
-from omcore.host.linux.firewall import firewall_here, opening
+from omcore.host.linux.net.firewall import firewall_here, opening
 from omcore.types import Check, DoctorLine
 
 ASK_S = 10.0

@@ -15,8 +15,6 @@ from collections.abc import Iterable
 from pathlib import Path
 
 from omcore.client import connect
-from omcore.cluster.keys.keys import generate_node_key, load_cluster_key, load_node_key
-from omcore.cluster.keys.tokens import split_address
 from omcore.cluster.transport.addresses import is_private
 from omcore.cluster.transport.join_request import ask_once
 from omcore.cluster.transport.sockets import OLDEST, fails_closed, library
@@ -24,10 +22,12 @@ from omcore.common import remedies
 from omcore.common.paths import Paths, filesystem, places_in_use, system_socket
 from omcore.errors import EngineUnreachable, NotTrusted, OmError
 from omcore.host.criu import find_criu
-from omcore.host.linux.firewall import numbers
-from omcore.host.users.visibility import proc_hides
+from omcore.host.linux.net.firewall import numbers
+from omcore.keys.keys import generate_node_key, load_cluster_key, load_node_key
+from omcore.keys.tokens import split_address
 from omcore.setup.local.doctor_pods import capability_lines, part_lines, pod_lines, text_lines
 from omcore.types import DoctorLine, KeysView, NodeId, SecurityView
+from omcore.users.visibility import proc_hides
 
 PROC, BLOCK = Path("/proc"), Path("/sys/class/block")
 DIAL_S = 5.0

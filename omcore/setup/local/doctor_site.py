@@ -8,12 +8,12 @@ import re
 from collections.abc import Iterator
 from pathlib import Path
 
+from omcore.capture.nfs.network_mounts import NetworkMounts, mount_at
 from omcore.client import connect
 from omcore.common.paths import Paths
 from omcore.common.text import clean
 from omcore.errors import OmError
 from omcore.host.linux import procfs
-from omcore.pods.shim.caches.network_mounts import NetworkMounts, mount_at
 from omcore.types import DoctorLine, MatrixView
 
 _SHOWN = 6

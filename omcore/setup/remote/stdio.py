@@ -7,10 +7,10 @@ import contextlib
 import os
 
 from omcore.client import dial
-from omcore.cluster.protocol.codec import MAX_CONTROL_BYTES
-from omcore.cluster.protocol.requests import CONTROL, FOLLOWING, LOOKING, Failed, Hello
-from omcore.engine.runtime.control_socket import HEAD, frame
 from omcore.errors import OmError
+from omcore.protocol.codec import MAX_CONTROL_BYTES
+from omcore.protocol.requests import CONTROL, FOLLOWING, LOOKING, Failed, Hello
+from omcore.runtime.control_socket import HEAD, frame
 
 CHUNK = 64 * 1024
 NOT_HERE = Failed("Refused", "This login is read-only.", "It is restricted to omview stdio --read-only.")

@@ -5,8 +5,8 @@ from __future__ import annotations
 import getopt
 import sys
 
-from omcore.cluster.protocol.requests import Local
 from omcore.errors import UsageError
+from omcore.protocol.requests import Local
 from omcore.types import ClusterView, NodeView
 from omview.cli.connect import with_client
 

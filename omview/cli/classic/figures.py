@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from omcore.cluster.protocol.requests import Local
+from omcore.protocol.requests import Local
 from omcore.types import JobState, JobView, LoadSample, NodeState, NodeView
 
 SILENT = -101  # -ENETUNREACH

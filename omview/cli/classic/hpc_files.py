@@ -6,10 +6,10 @@ import errno
 import os
 
 from omcore.client import Client
-from omcore.cluster.protocol.requests import Local
 from omcore.common.text import clean
 from omcore.errors import Refused
 from omcore.host.linux.proc import tree
+from omcore.protocol.requests import Local
 from omview.cli.classic.arguments import node_of, number
 from omview.cli.classic.figures import FIGURES, FLAGS, figure, is_locked, jobs_by_pid, where
 from omview.cli.classic.jobs import destination, meant, plan_of

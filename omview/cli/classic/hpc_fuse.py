@@ -15,8 +15,8 @@ from pathlib import Path
 from typing import TypeVar
 
 from omcore.client import Client, connect
-from omcore.cluster.protocol.requests import Local
 from omcore.errors import MigrationError, OmError, UsageError
+from omcore.protocol.requests import Local
 from omview.cli.classic import hpc_files as files
 from omview.cli.classic.arguments import Misuse, is_number
 

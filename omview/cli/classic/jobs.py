@@ -6,9 +6,9 @@ import os
 import signal
 
 from omcore.client import Client
-from omcore.cluster.protocol.requests import Local
 from omcore.errors import Refused
 from omcore.host.linux.user_name import user_name
+from omcore.protocol.requests import Local
 from omcore.types import JobView, MovePlan
 from omview.cli.classic.arguments import Misuse, is_number, local, node_of, number, omview, options
 from omview.cli.classic.figures import ENDED, jobs_by_pid

@@ -9,10 +9,10 @@ import subprocess
 import sys
 from collections.abc import Iterator
 
-from omcore.cluster.protocol.requests import Local
 from omcore.common import remedies
 from omcore.common.text import clean
 from omcore.errors import OmError
+from omcore.protocol.requests import Local
 from omcore.types import JobView
 from omview.cli.classic.arguments import Misuse, is_number, local, note
 from omview.cli.classic.figures import ENDED, is_locked, jobs_by_pid, where

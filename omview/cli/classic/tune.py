@@ -11,8 +11,8 @@ import signal
 from collections.abc import AsyncIterator
 
 from omcore.client import SocketClient, connect
-from omcore.cluster.protocol import requests
 from omcore.errors import MigrationError, OmError, PeerUnreachable, Refused
+from omcore.protocol import requests
 from omcore.types import JobId, MoveResult, RunSpec
 from omview.cli.classic.arguments import node_of, number
 from omview.cli.classic.figures import is_up

@@ -16,12 +16,12 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from itertools import chain, islice
 from pathlib import Path
 
+from omcore.capture.temp_files.files import PLACES, place_of
 from omcore.checkpoints.recovery.files.inodes import born_ns, stamp_of
 from omcore.checkpoints.recovery.files.names_in_memory import mentioned
 from omcore.checkpoints.recovery.files.saved_files import Saved, Stamp, open_unnoticed, tail_of
 from omcore.checkpoints.recovery.files.spares import SYSTEM
 from omcore.host.linux import proc, procfs
-from omcore.pods.shim.scratch.files import PLACES, place_of
 
 MOST_WORDS, MOST_ENTRIES, MOST_LOGS = 200, 2000, 200
 MOST_NAMES = 20_000  # listed after the freeze, where `MOST_ENTRIES` were not all

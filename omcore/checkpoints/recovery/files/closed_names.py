@@ -14,13 +14,13 @@ from collections.abc import Callable, Collection, Iterator, Sequence
 from itertools import islice
 from pathlib import Path
 
+from omcore.capture.nfs.network_mounts import NetworkMounts
+from omcore.capture.temp_files.files import PLACES
 from omcore.checkpoints.recovery.files.closed_changes import is_another, is_another_kind
 from omcore.checkpoints.recovery.files.closed_logs import MOST_NAMES, in_and_below, is_listed, on_known_ways
 from omcore.checkpoints.recovery.files.inodes import born_ns, stamp_of
 from omcore.checkpoints.recovery.files.names_in_memory import mentioned, occurring
 from omcore.checkpoints.recovery.files.saved_files import Saved, SavedFiles, above
-from omcore.pods.shim.caches.network_mounts import NetworkMounts
-from omcore.pods.shim.scratch.files import PLACES
 
 _SLACK_NS = 10**9  # the times of files come from a coarse clock
 _SERVER_AHEAD_NS = 900 * 10**9  # a file server stamps files by its own clock

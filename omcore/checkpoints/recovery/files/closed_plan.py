@@ -11,6 +11,7 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Literal, NamedTuple
 
+from omcore.capture.temp_files.files import place_of
 from omcore.checkpoints.recovery.files import closed_changes
 from omcore.checkpoints.recovery.files.closed_logs import MOST_ENTRIES, MOST_NAMES
 from omcore.checkpoints.recovery.files.closed_names import Names, is_directory
@@ -21,7 +22,6 @@ from omcore.checkpoints.recovery.files.plan_types import Action, Restart, Step
 from omcore.checkpoints.recovery.files.saved_files import Saved, SavedFiles, above
 from omcore.common.text import clean
 from omcore.errors import Refused
-from omcore.pods.shim.scratch.files import place_of
 from omcore.types import replace
 
 How = Literal["been deleted", "been renamed", "grown", "been written", "been made"]

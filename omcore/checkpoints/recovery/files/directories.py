@@ -7,10 +7,10 @@ import os
 import stat
 from collections.abc import Iterable
 
+from omcore.capture.nfs.network_mounts import NetworkMounts
 from omcore.checkpoints.recovery.files.inodes import entries, stamp_of
 from omcore.checkpoints.recovery.files.saved_files import Node, Saved, above
-from omcore.moves.files.volumes import identity, is_served, servers
-from omcore.pods.shim.caches.network_mounts import NetworkMounts
+from omcore.files.volumes import identity, is_served, servers
 from omcore.types import replace
 
 MOST_CLOSED, MOST_CLOSED_BYTES = 500, 32 << 20

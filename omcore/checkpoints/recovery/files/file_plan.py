@@ -13,6 +13,8 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import BinaryIO
 
+from omcore.capture.nfs.network_mounts import NetworkMounts, refresh
+from omcore.capture.temp_files.files import place_of
 from omcore.checkpoints.recovery.files import locks
 from omcore.checkpoints.recovery.files.closed_plan import ClosedFiles
 from omcore.checkpoints.recovery.files.file_places import Places
@@ -33,8 +35,6 @@ from omcore.checkpoints.recovery.files.saved_files import (
 from omcore.checkpoints.recovery.files.spares import with_digest
 from omcore.common.text import clean
 from omcore.errors import OTHER_FILES, Refused
-from omcore.pods.shim.caches.network_mounts import NetworkMounts, refresh
-from omcore.pods.shim.scratch.files import place_of
 
 
 class Planner:

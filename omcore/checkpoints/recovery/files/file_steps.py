@@ -13,10 +13,10 @@ import stat
 from collections.abc import Iterator
 from pathlib import Path
 
+from omcore.capture.temp_files.safe_files import Handle, Spot
 from omcore.checkpoints.recovery.files.plan_types import Step
 from omcore.checkpoints.recovery.files.saved_files import Node, Stamp, content_of, copy
-from omcore.cluster.keys.private_files import sync_path
-from omcore.pods.shim.scratch.safe_files import Handle, Spot
+from omcore.keys.private_files import sync_path
 
 
 def rename(step: Step, old: str, new: str) -> None:

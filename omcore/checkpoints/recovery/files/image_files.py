@@ -8,9 +8,9 @@ import os
 from collections.abc import Container, Iterable, Iterator
 from pathlib import Path
 
+from omcore.capture import criu_images
+from omcore.capture.temp_files import image as scratch_image
 from omcore.checkpoints.recovery.files.saved_files import Saved
-from omcore.pods.shim import criu_images
-from omcore.pods.shim.scratch import image as scratch_image
 
 AS_REGULAR = 3  # a field of CRIU's file_entry
 ID, NAME, SIZE, MODE, BUILD_ID = 1, 6, 8, 10, 11  # those of its reg_file_entry

@@ -11,6 +11,8 @@ from pathlib import Path
 
 import msgspec
 
+from omcore.capture.criu_images import read_relay
+from omcore.capture.temp_files.files import PLACES, RUN, leased_by, place_of
 from omcore.checkpoints.recovery.files import locks
 from omcore.checkpoints.recovery.files.closed_logs import MOST_NAMES, Candidates, in_and_below, of_the_job
 from omcore.checkpoints.recovery.files.directories import Directories, is_shared
@@ -35,19 +37,17 @@ from omcore.checkpoints.recovery.files.saved_files import (
     tail_of,
 )
 from omcore.checkpoints.recovery.files.spares import SYSTEM, Spares, is_installed, with_digest
-from omcore.cluster.protocol.codec import pack
 from omcore.common.libc import checked, libc
 from omcore.common.text import clean, mib
 from omcore.errors import CheckpointFailed
+from omcore.files.volumes import identity
 from omcore.host.linux import proc, procfs
-from omcore.moves.files.volumes import identity
-from omcore.moves.preflight.elf import build_id
-from omcore.moves.preflight.file_numbers.compared_numbers import compared_paths
-from omcore.moves.preflight.file_positions import position
-from omcore.moves.preflight.findings import read_sockets
-from omcore.moves.preflight.preflight import fate_of_connections
-from omcore.pods.shim.criu_images import read_relay
-from omcore.pods.shim.scratch.files import PLACES, RUN, leased_by, place_of
+from omcore.preflight.elf import build_id
+from omcore.preflight.file_numbers.compared_numbers import compared_paths
+from omcore.preflight.file_positions import position
+from omcore.preflight.findings import read_sockets
+from omcore.preflight.preflight import fate_of_connections
+from omcore.protocol.codec import pack
 from omcore.types import replace
 
 COMPANIONS = ("-journal", "-wal", "-shm")

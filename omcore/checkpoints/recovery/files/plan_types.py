@@ -6,8 +6,8 @@ from typing import Literal, NamedTuple
 
 import msgspec
 
+from omcore.capture.temp_files.files import place_of
 from omcore.checkpoints.recovery.files.saved_files import Saved
-from omcore.pods.shim.scratch.files import place_of
 
 Action = Literal["rename", "make", "create", "cut", "replace", "remove", "rmdir", "chmod"]
 

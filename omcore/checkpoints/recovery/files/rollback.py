@@ -13,6 +13,7 @@ from pathlib import Path
 
 import msgspec
 
+from omcore.capture.temp_files.files import PLACES, place_of
 from omcore.checkpoints.recovery.files import file_steps, image_files
 from omcore.checkpoints.recovery.files.file_plan import Planner
 from omcore.checkpoints.recovery.files.inodes import entries
@@ -20,10 +21,9 @@ from omcore.checkpoints.recovery.files.plan_types import Restart, Step
 from omcore.checkpoints.recovery.files.saved_files import LIST, Node, Saved, SavedFiles, Stamp
 from omcore.checkpoints.recovery.files.tmp import steps as tmp_steps
 from omcore.checkpoints.recovery.files.tmp.plan import TmpPlanner
-from omcore.cluster.protocol.codec import unpack
 from omcore.common.text import clean
 from omcore.errors import Refused
-from omcore.pods.shim.scratch.files import PLACES, place_of
+from omcore.protocol.codec import unpack
 
 MOST_LOOKED_AT = 5000
 

@@ -15,10 +15,10 @@ from typing import Literal
 
 import msgspec
 
-from omcore.cluster.protocol.codec import pack
+from omcore.capture.temp_files.state import extents_of
 from omcore.common.text import clean
 from omcore.host.linux import procfs
-from omcore.pods.shim.scratch.state import extents_of
+from omcore.protocol.codec import pack
 from omcore.types import replace
 
 LIST = "saved-files.img"
@@ -89,7 +89,7 @@ class Node(msgspec.Struct, frozen=True, omit_defaults=True):
 
     stamp: Stamp
     held: bool = False  # the job works in it, or has it open
-    identity: str = ""  # of a directory: see `omcore.moves.files.volumes`
+    identity: str = ""  # of a directory: see `omcore.files.volumes`
     partial: bool = False  # it has entries of which nothing is recorded
     target: str = ""
     servers: tuple[str, ...] = ()  # the addresses of a directory's NFS server
@@ -114,7 +114,7 @@ class SavedFiles(msgspec.Struct, frozen=True):
     siblings: tuple[Saved, ...] = ()  # closed ones that may be its work too, copied in case they are deleted
     began_ns: int = 1 << 62  # the job's start
     locks: tuple[Lock, ...] = ()
-    compared: dict[str, Numbers] = {}  # see `omcore.moves.preflight.file_numbers.compared_numbers`
+    compared: dict[str, Numbers] = {}  # see `omcore.preflight.file_numbers.compared_numbers`
 
     @property
     def opened(self) -> tuple[Saved, ...]:

@@ -7,8 +7,8 @@ import re
 from collections.abc import Iterable
 from pathlib import Path
 
+from omcore.capture.temp_files.files import PLACES, place_of
 from omcore.checkpoints.recovery.files.names_in_memory import chunks
-from omcore.pods.shim.scratch.files import PLACES, place_of
 
 _MOST_TEXTS = 100_000
 _LEAST_STEM = 3  # a shorter beginning fits too many names

@@ -19,6 +19,10 @@ from typing import Literal
 
 import msgspec
 
+from omcore.capture.temp_files import image
+from omcore.capture.temp_files.files import PLACES, Entry, listing, place_of, used_by
+from omcore.capture.temp_files.safe_files import Spot
+from omcore.capture.temp_files.state import State, checksum, open_quietly, pieces
 from omcore.checkpoints.recovery.files.inodes import born_ns
 from omcore.checkpoints.recovery.files.names_in_memory import mentioned
 from omcore.checkpoints.recovery.files.plan_types import Restart
@@ -27,10 +31,6 @@ from omcore.checkpoints.recovery.files.tmp.names import Names, sources_of, way_t
 from omcore.common.text import clean
 from omcore.errors import ImageRefused, Refused
 from omcore.host.linux import procfs
-from omcore.pods.shim.scratch import image
-from omcore.pods.shim.scratch.files import PLACES, Entry, listing, place_of, used_by
-from omcore.pods.shim.scratch.safe_files import Spot
-from omcore.pods.shim.scratch.state import State, checksum, open_quietly, pieces
 from omcore.types import replace
 
 Verdict = Literal["job", "doubt", "told", "others"]

@@ -10,16 +10,16 @@ import stat
 
 import msgspec
 
+from omcore.capture.temp_files import image
+from omcore.capture.temp_files.files import place_of
+from omcore.capture.temp_files.merge import Merge
+from omcore.capture.temp_files.safe_files import Spot
+from omcore.capture.temp_files.state import State
 from omcore.checkpoints.recovery.files.saved_files import copy
 from omcore.checkpoints.recovery.files.tmp.plan import Plan, TmpPlanner, some_paths
-from omcore.cluster.protocol import frames
 from omcore.common.libc import checked, libc
 from omcore.common.text import clean
-from omcore.pods.shim.scratch import image
-from omcore.pods.shim.scratch.files import place_of
-from omcore.pods.shim.scratch.merge import Merge
-from omcore.pods.shim.scratch.safe_files import Spot
-from omcore.pods.shim.scratch.state import State
+from omcore.protocol import frames
 from omcore.types import replace
 
 _MOST_STATES, _MOST_DELETED = 16, 50_000  # that a job remembers of each file, and of files that it no longer has

@@ -1,0 +1,98 @@
+"""Keeps a job's clocks continuous across a move, whatever the destination's uptime.
+
+Monotonic and boot time count from a machine's boot, so a sleep until a deadline from the old node would last too long
+or end immediately.  The job therefore gets its own time namespace, which adds the difference.  CRIU creates one for
+root's jobs; with --unprivileged it leaves that to us.
+"""
+
+from __future__ import annotations
+
+import os
+import time
+
+from omcore.capture import criu_images
+from omcore.host.linux import syscalls
+from omcore.host.linux.kernel import thread_starter
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+_OFFSETS = "/proc/{}/timens_offsets"
+_SAVED = "timens-0.img"  # CRIU writes it with every dump
+_CLOCKS = {"monotonic": (1, time.CLOCK_MONOTONIC), "boottime": (2, time.CLOCK_BOOTTIME)}  # field in timens.proto
+_SECONDS, _NANOSECONDS = 1, 2  # fields of timespec
+_SECOND = 1_000_000_000
+
+
+class Clock:
+    """The monotonic clock of a job, as its processes see it."""
+
+    def __init__(self, own: int, pid: int) -> None:
+        self._ahead = offset(pid) - own
+
+    def now(self) -> int:
+        """Return the job's monotonic time in nanoseconds."""
+        return time.clock_gettime_ns(time.CLOCK_MONOTONIC) + self._ahead
+
+
+def offset(pid: int = 0) -> int:
+    """Return the monotonic clock offset, in nanoseconds, for the children of `pid` (0: this process)."""
+    try:
+        return dict(_offsets(str(pid or "self")))["monotonic"]
+    except OSError:
+        return 0  # a kernel without time namespaces
+    except KeyError:
+        raise ProcessLookupError(3, f"process {pid} has just ended") from None
+
+
+def go_on(images: int) -> None:
+    """Give all children of this process, from now on, the clocks of a dumped job.
+
+    Raises OSError where the kernel cannot, ValueError for a damaged image.
+    """
+    saved = dict(next(iter(criu_images.messages(images, _SAVED)), ()))
+    wanted = {name: _nanoseconds(saved[field]) for name, (field, _) in _CLOCKS.items()}
+    ours = dict(_offsets())
+    thread_starter.prepare()
+    syscalls.unshare(syscalls.CLONE_NEWTIME)
+    lines = []
+    for name, (_, clock) in _CLOCKS.items():
+        seconds, rest = divmod(wanted[name] - (time.clock_gettime_ns(clock) - ours[name]), _SECOND)
+        lines.append(f"{name} {seconds} {rest}\n")
+    syscalls.set_dumpable()  # or our own file in /proc is root's; nothing of the job is in this pod yet
+    try:
+        file = open(_OFFSETS.format("self"), "w", encoding="ascii")  # noqa: SIM115
+    finally:
+        syscalls.set_undumpable()
+    with file:
+        file.write("".join(lines))
+
+
+def advance_boot_clock(images: int, moment: int) -> None:
+    """Set the boot clock of a dumped job forward to this nanosecond, and never back; raises OSError, ValueError."""
+
+    def later(field: int, value: int | bytes) -> int | bytes:
+        if field != _CLOCKS["boottime"][0] or _nanoseconds(value) >= moment:
+            return value
+        return criu_images.message(zip((_SECONDS, _NANOSECONDS), divmod(moment, _SECOND), strict=True))
+
+    for name in os.listdir(images):
+        if name.startswith("timens-"):
+            criu_images.rewrite(images, name, later)
+
+
+def _nanoseconds(timespec: int | bytes) -> int:
+    found = dict(criu_images.fields(timespec))
+    seconds, rest = found.get(_SECONDS, 0), found.get(_NANOSECONDS, 0)
+    if not isinstance(seconds, int) or not isinstance(rest, int):
+        raise ValueError(f"{_SAVED}: invalid timestamp")
+    return seconds * _SECOND + rest
+
+
+def _offsets(pid: str = "self") -> Iterator[tuple[str, int]]:
+    """Yield the offset of each clock in a process's time namespace, in nanoseconds; a node may have offsets itself."""
+    with open(_OFFSETS.format(pid), encoding="ascii") as file:
+        for line in file:
+            name, seconds, rest = line.split()
+            yield name, int(seconds) * _SECOND + int(rest)

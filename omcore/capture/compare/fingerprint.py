@@ -1,0 +1,185 @@
+"""Takes, stores and loads fingerprints: the kernel's view of a stopped process tree."""
+
+from __future__ import annotations
+
+import os
+import zlib
+
+from omcore.capture import criu_images, processes, vdso
+from omcore.capture.compare import descriptors
+from omcore.host.linux import procfs
+from omcore.protocol.frames import pack, unpack
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from typing import Any
+
+    from omcore.capture.compare.descriptors import Facts
+
+FILE = "fingerprint.img"
+_MOST_BYTES = 512 << 20  # unpacked: some millions of mappings
+_OF_PROCESS = {
+    "Umask": "umask",
+    "SigIgn": "ignored signals",
+    "SigCgt": "handled signals",
+    "THP_enabled": "use of huge pages",
+}
+_OF_THREAD = {
+    "Name": "name",
+    "SigBlk": "blocked signals",
+    "Seccomp": "seccomp mode",
+    "x86_Thread_features": "processor features",
+}
+_EXIT_SIGNAL, _EXIT_CODE, _LAYOUT = 38, 52, (26, 27, 28, *range(45, 52))  # fields of proc_pid_stat(5)
+_LIMIT_NAME = 26  # the width of that column in /proc/PID/limits
+_OF_KERNEL = ("[vdso]", "[vvar]", "[vvar_vclock]", "[vsyscall]", "[uprobes]")
+_UNNAMED = ("[heap]", "[stack]")  # the kernel works these out from the layout, which is compared
+
+
+class Process:
+    """The facts of one process.  A mapping is the text "start end rights offset key flags path"."""
+
+    def __init__(self) -> None:
+        self.facts: Facts = {}
+        self.threads: dict[str, Facts] = {}
+        self.descriptors: dict[str, Facts] = {}
+        self.mappings: list[str] = []
+        self.files: dict[str, str] = {}  # which file each mapping is of, by its start
+
+
+class Fingerprint:
+    """The processes of a tree by PID, and the checksums of `contents.py`."""
+
+    def __init__(self) -> None:
+        self.processes: dict[int, Process] = {}
+        self.mapped: dict[int, list[procfs.Mapping]] = {}  # not saved
+        self.contents: dict[str, Any] = {}
+
+    def nameless(self) -> set[str]:
+        """Return the identities of all that is open or mapped without a name: pipes, sockets and deleted files."""
+        found = {
+            descriptors.of_mapping(mapping) for every in self.mapped.values() for mapping in every if mapping.deleted
+        }
+        for process in self.processes.values():
+            found.update(
+                one["identity"] for one in process.descriptors.values() if descriptors.is_nameless(one["file"])
+            )
+        return found
+
+
+def mappings_of(found: list[procfs.Stat]) -> dict[int, list[procfs.Mapping]]:
+    """Return the mappings of each process; this costs about 10 ms for each GiB of small pages in use."""
+    return {task.pid: procfs.smaps(task.pid) for task in found if not task.ended}
+
+
+def take(
+    found: list[procfs.Stat], mapped: dict[int, list[procfs.Mapping]] | None = None, of_copy: bool = False
+) -> Fingerprint:
+    """Fingerprint these stopped processes; raises OSError.  `mapped`: their mappings, if those were read already."""
+    taken = Fingerprint()
+    mapped = mappings_of(found) if mapped is None else mapped
+    taken.mapped = {pid: vdso.without_proxy(pid, mappings) for pid, mappings in mapped.items()}
+    opened = descriptors.look(taken.mapped, of_copy)
+    for pid, mappings in taken.mapped.items():
+        process = taken.processes[pid] = Process()
+        process.descriptors = opened.get(pid, {})
+        for one in mappings:
+            if one.path not in _OF_KERNEL:
+                path, flags = "" if one.path in _UNNAMED else one.path, one.flags.replace(" ", ",")
+                row = f"{one.start:x} {one.end:x} {one.permissions} {one.offset:x} {one.key} {flags} {path}"
+                process.mappings.append(row)
+                process.files[f"{one.start:x}"] = descriptors.of_mapping(one)
+    pids = {task.pid for task in found}
+    for task in found:
+        _describe(taken.processes.setdefault(task.pid, Process()), task, pids)
+    return taken
+
+
+def look_at_threads_again(taken: Fingerprint, found: list[procfs.Stat]) -> None:
+    """Refresh thread facts: /proc shows the real signal mask in sigsuspend() or ppoll() only after the dump."""
+    for task in found:
+        if task.pid in taken.processes:
+            taken.processes[task.pid].threads = {}
+            _describe(taken.processes[task.pid], task, set(taken.processes))
+
+
+def _describe(process: Process, task: procfs.Stat, pids: set[int]) -> None:
+    process.facts = {
+        "parent": str(task.ppid) if task.ppid in pids else "outside",
+        "process group": str(task.pgid),
+        "session": str(task.sid),
+        "exit status": str(task.field(_EXIT_CODE)) if task.ended else "",
+    }
+    if task.ended:
+        return
+    process.facts |= _of_process(task)
+    blocked_by_all = -1
+    for thread in procfs.threads(task.pid):
+        status = procfs.status(f"{task.pid}/task/{thread}")
+        if "Seccomp" in status:
+            status["Seccomp"] = processes.seccomp_mode(thread, status)
+        blocked = int(status["SigBlk"], 16)
+        blocked_by_all &= blocked
+        facts = process.threads[str(thread)] = {fact: status[row] for row, fact in _OF_THREAD.items() if row in status}
+        facts["pending signals"] = f"{int(status['SigPnd'], 16) & blocked:x}"  # others may be taken at any moment
+        process.facts["pending signals"] = f"{int(status['ShdPnd'], 16) & blocked_by_all:x}"
+        if thread == task.pid:
+            process.facts |= {fact: status[row] for row, fact in _OF_PROCESS.items() if row in status}
+
+
+def _of_process(task: procfs.Stat) -> Facts:
+    facts = {
+        "name": task.name,
+        "signal for its end": str(task.field(_EXIT_SIGNAL)),
+        "memory layout": " ".join(f"{task.field(number):x}" for number in _LAYOUT),
+        "auxiliary vector": f"{zlib.crc32(procfs.read(task.pid, 'auxv')):x}",
+        "working directory": os.readlink(f"/proc/{task.pid}/cwd"),
+        "program": os.readlink(f"/proc/{task.pid}/exe"),
+    }
+    for line in procfs.read(task.pid, "limits").decode().splitlines()[1:]:
+        soft, hard, *_ = line[_LIMIT_NAME:].split()
+        facts["limit on" + line[3:_LIMIT_NAME].rstrip()] = f"{soft}:{hard}"
+    timers = procfs.read(task.pid, "timers").decode().split("ID: ")[1:]
+    facts["timers"] = "; ".join(sorted(" ".join(timer.split()) for timer in timers))
+    return facts
+
+
+def write(images: int, taken: Fingerprint) -> None:
+    """Put the original's fingerprint among the images."""
+    nameless = taken.nameless()
+    rows = {}
+    for pid, process in taken.processes.items():
+        files = {start: one for start, one in process.files.items() if one in nameless}
+        opened = {
+            fd: facts if facts["identity"] in nameless else {**facts, "identity": ""}
+            for fd, facts in process.descriptors.items()
+        }
+        rows[str(pid)] = [process.facts, process.threads, opened, "\0".join(process.mappings), files]
+    criu_images.write(images, FILE, zlib.compress(pack({"processes": rows, "contents": taken.contents}), 1))
+
+
+def read(images: int) -> Fingerprint | None:
+    """Return the original's fingerprint; None if an older omview wrote the images.  Raises OSError or ValueError."""
+    try:
+        packed = criu_images.read(images, FILE)
+    except FileNotFoundError:
+        return None
+    taken = Fingerprint()
+    try:
+        saved = unpack(zlib.decompressobj().decompress(packed, _MOST_BYTES))
+        for pid, (facts, threads, opened, mappings, files, *_) in saved["processes"].items():
+            process = taken.processes[int(pid)] = Process()
+            process.facts, process.files = _facts(facts), _facts(files)
+            process.threads = {name: _facts(one) for name, one in threads.items()}
+            process.descriptors = {name: _facts(one) for name, one in opened.items()}
+            process.mappings = mappings.split("\0") if mappings else []
+        taken.contents = dict(saved["contents"])
+    except (zlib.error, AttributeError, KeyError, TypeError, ValueError) as error:
+        raise ValueError(f"{FILE} is damaged") from error
+    return taken
+
+
+def _facts(saved: Any) -> Facts:
+    if not all(type(value) is str for value in saved.values()):
+        raise ValueError("a fact is not a string")
+    return dict(saved)

@@ -1,0 +1,53 @@
+"""Images for a rehearsal: a restore that is only compared with the original, and then thrown away.
+
+A job with file locks, and a part, must end at the source before the destination can restore them.  A difference found
+there could not be rolled back.  So the source first restores the images itself, while the original still exists.  The
+rehearsal leaves out what the two copies cannot have at once: the locks, and the bytes in named pipes.
+"""
+
+from __future__ import annotations
+
+import os
+
+from omcore.capture import criu_images
+
+_PLACE = "rehearsal"
+_LEFT_OUT = ("filelocks.img", "fifo-data.img")
+_ONLY_READ = ("pages-", "ghost-file-")  # the others may be rewritten, while the originals are being sent
+_HEADER = 8  # two magic numbers
+_REMAP_TYPE, _LINKED = 3, 0  # of remap_file_path_entry in CRIU's images/remap-file-path.proto
+_LOCK_KIND, _LEASE = 1, 8  # of file_lock_entry in images/file-lock.proto
+
+
+def lay_out(images: int) -> int:
+    """Make the rehearsal's images in a directory below the real ones, and open it; raises OSError or ValueError."""
+    names = [name for name in os.listdir(images) if name.endswith(".img")]
+    remaps = criu_images.messages(images, "remap-fpath.img") if "remap-fpath.img" in names else []
+    if any(dict(remap).get(_REMAP_TYPE, _LINKED) == _LINKED for remap in remaps):
+        raise ValueError("a restore would remove the link that CRIU has made for a deleted file")
+    locks = criu_images.messages(images, "filelocks.img") if "filelocks.img" in names else []
+    if criu_images.read_relay(images).get("leases") or any(dict(lock).get(_LOCK_KIND) == _LEASE for lock in locks):
+        raise ValueError("opening its files would break the original's lease")
+    os.mkdir(_PLACE, 0o770, dir_fd=images)
+    place = os.open(_PLACE, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=images)
+    try:
+        for name in names:
+            if name.startswith(_ONLY_READ) or os.stat(name, dir_fd=images).st_size > criu_images.MAX_RELAY:
+                os.link(name, name, src_dir_fd=images, dst_dir_fd=place, follow_symlinks=False)
+            else:
+                criu_images.write(place, name, criu_images.read(images, name)[: _HEADER if name in _LEFT_OUT else None])
+    except (OSError, ValueError):
+        remove(place)
+        os.close(place)
+        raise
+    return place
+
+
+def remove(place: int) -> None:
+    """Delete the directory that `lay_out` has made; the descriptor stays open."""
+    try:
+        for name in os.listdir(place):
+            os.unlink(name, dir_fd=place)
+        os.rmdir(f"../{_PLACE}", dir_fd=place)
+    except OSError:
+        return  # the move was rolled back meanwhile, and its images are being deleted

@@ -1,0 +1,189 @@
+"""The steps that every kind of carried state goes through.  `state.py` lists the kinds."""
+
+from __future__ import annotations
+
+from omcore.capture import criu_images
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Callable, Sequence
+    from typing import Any
+
+    from omcore.capture.clocks import Clock
+    from omcore.capture.processes import Task
+    from omcore.capture.transaction import Transaction
+
+
+class Changed(ValueError):
+    """The tree changed while it was being stopped, so what was read of it before does not hold."""
+
+
+class WholeJob:
+    """What the kinds that only a whole job can have must know of its pod.
+
+    `tcp`: what becomes of connections.  `terminal`: CRIU's name of the job's own.  `tap`: it uses home's network.
+    """
+
+    def __init__(self, tcp: str = "", terminal: str = "", tap: bool = False) -> None:
+        self.tcp = tcp
+        self.terminal = terminal
+        self.tap = tap
+
+
+class Tree:
+    """The process tree, as passed to each method of a `Kind`.  `tasks` is empty in the steps without processes."""
+
+    images: int  # the directory: from `prepare_images` to `save`, and from `before_restore` to `give`
+    saved: dict[str, Any]  # the entries of relay.img: in `save`, and from `before_restore` to `give`
+    running: bool  # in `prepare_images`: CRIU will stop the tree
+    until_restored: Transaction  # in `before_restore`: what is undone as soon as CRIU has ended
+    hold: Callable[[list[int]], int]  # in `before_restore`: starts a process that keeps descriptors open until then
+    clock: Clock  # in `save`, `load` and `before_resume`
+    last_copy: bool  # in `before_restore`: to refuse the restore would lose the job
+
+    def __init__(self, root: int, rootless: bool, frozen: bool, tasks: Sequence[Task] = (), **known: Any) -> None:
+        self.root, self.rootless, self.frozen = root, rootless, frozen
+        self.tasks = list(tasks)
+        self.pids = [task.pid for task in tasks]
+        self.living = [task.pid for task in tasks if not task.ended]
+        vars(self).update(known)
+
+    def rows(self, key: str, length: int) -> list[list[int]]:
+        """Return an entry of relay.img as rows of `length` numbers, or [] if it is absent; raises ValueError."""
+        return criu_images.rows(self.saved.get(key, []), length)
+
+
+class Kind:
+    """Hooks that carry one kind of process state, such as timers, through a dump or restore.  All default to no-ops."""
+
+    @property
+    def name(self) -> str:
+        """What messages call this state."""
+        return type(self).__module__.rpartition(".")[2].replace("_", " ")
+
+    def has(self, step: Callable[[Kind, Tree], None]) -> bool:
+        """Return whether this kind does anything at a step."""
+        action = getattr(self, step.__name__)
+        return getattr(action, "__func__", action) is not step
+
+    def look_while_running(self, tree: Tree) -> None:
+        """Record how the tree is before the freeze, for a comparison."""
+
+    def collect(self, tree: Tree) -> None:
+        """Record what SIGSTOP or CRIU would hide or change.  Unless the tree is held, `collect_again` follows."""
+
+    def collect_again(self, tree: Tree) -> None:
+        """Correct what `collect` has read of a running tree, now that CRIU has stopped it; may raise `Changed`."""
+        self.collect(tree)
+
+    def prepare_images(self, tree: Tree) -> None:
+        """Prepare the processes and the image directory, just before CRIU dumps."""
+
+    def look_at_original(self, tree: Tree) -> None:
+        """Record what the dump may change in the stopped tree."""
+
+    def take_out(self, tree: Tree) -> None:
+        """Remove or silence what CRIU cannot save of the stopped tree."""
+
+    def fix_images(self, tree: Tree) -> None:
+        """Correct the images that CRIU has written."""
+
+    def save(self, tree: Tree) -> None:
+        """After the dump, add this kind's state to `tree.saved`, which is written to relay.img."""
+
+    def roll_back(self, tree: Tree) -> None:
+        """Undo the changes to the original.  Any earlier step, and this one, may have failed or not have run."""
+
+    def before_restore(self, tree: Tree) -> None:
+        """Prepare the images and the destination for CRIU."""
+
+    def load(self, tree: Tree) -> None:
+        """Read and check entries of `tree.saved`; an older engine writes fewer."""
+
+    def give(self, tree: Tree) -> None:
+        """Give the state to the restored, stopped copy."""
+
+    def before_resume(self, tree: Tree) -> None:
+        """Apply the state that must be set immediately before the restored copy runs, such as timers."""
+
+    def drop_copy(self, tree: Tree) -> None:
+        """Undo `before_restore`, after the copy has been killed."""
+
+
+class Step(Kind):
+    """A stateless `Kind` that calls `action` at one step of a dump or restore, such as `Kind.fix_images`."""
+
+    def __init__(self, step: Callable[[Kind, Tree], None], action: Callable[[Tree], None]) -> None:
+        setattr(self, step.__name__, action)
+
+
+class Entry(Kind):
+    """A kind that is one entry of relay.img: `look` reads it from the original, and `give` applies it to the copy.
+
+    With a `length` the entry must be rows of this many numbers; otherwise `give` checks it.  An absent entry is [].
+    """
+
+    def __init__(self, key: str, look: Callable[[Tree], Any], give: Callable[[Any], None], length: int = 0) -> None:
+        self._key, self._look, self._give, self._length = key, look, give, length
+        self._value: Any = []
+
+    @property
+    def name(self) -> str:
+        """What messages call this state."""
+        return self._key.replace("_", " ")
+
+    def save(self, tree: Tree) -> None:
+        """Read the state of the stopped original."""
+        tree.saved[self._key] = self._look(tree)
+
+    def load(self, tree: Tree) -> None:
+        """Load this state's value from relay.img."""
+        self._value = tree.rows(self._key, self._length) if self._length else tree.saved.get(self._key, [])
+
+    def give(self, tree: Tree) -> None:
+        """Apply the loaded value to the restored, stopped copy."""
+        self._give(self._value)
+
+
+class UndoneEntry(Entry):
+    """An `Entry` for state that a dump changes in the original: it is read early, and reapplied after a rollback."""
+
+    def look_at_original(self, tree: Tree) -> None:
+        """Read this entry's value from the stopped original, before the dump changes it."""
+        self._value = self._look(tree)
+
+    def save(self, tree: Tree) -> None:
+        """Add the value that was read from the unchanged original to relay.img."""
+        tree.saved[self._key] = self._value
+
+    roll_back = Entry.give
+
+
+class Pids(Kind):
+    """Carries a list of PIDs, selected by `find` before the tree is stopped, to the code that resumes the tree.
+
+    `find_again` selects them once CRIU has stopped it; None if that cannot be done.
+    """
+
+    def __init__(
+        self, key: str, find: Callable[[Tree], list[int]], find_again: Callable[[Tree], list[int]] | None = None
+    ) -> None:
+        self._key, self._find, self._find_again = key, find, find_again
+        self.pids: list[int] = []
+
+    def collect(self, tree: Tree) -> None:
+        """Select the PIDs to carry, by calling `find` on the tree."""
+        self.pids = self._find(tree)
+
+    def collect_again(self, tree: Tree) -> None:
+        """Select the PIDs again, if that can be done."""
+        if self._find_again:
+            self.pids = self._find_again(tree)
+
+    def save(self, tree: Tree) -> None:
+        """Add the selected PIDs to relay.img."""
+        tree.saved[self._key] = [[pid] for pid in self.pids]
+
+    def load(self, tree: Tree) -> None:
+        """Load the selected PIDs from relay.img."""
+        self.pids = [pid for (pid,) in tree.rows(self._key, 1)]

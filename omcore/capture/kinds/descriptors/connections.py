@@ -1,0 +1,90 @@
+"""Takes a whole job's TCP connections through a dump and a restore."""
+
+from __future__ import annotations
+
+import os
+
+from omcore.capture import processes
+from omcore.capture.kind import Kind, Tree, WholeJob
+from omcore.capture.kinds.network import both_ends, loopback, round_trips, tcp, tcp_windows
+
+
+class KeptConnections(Kind):
+    """The TCP connections that CRIU saves, which move with their addresses."""
+
+    def __init__(self, job: WholeJob) -> None:
+        self._job = job
+        self._before: list[tcp.Connection] | None = None  # None: no connections are kept
+        self._kept: list[tcp.Connection] = []
+        self._deaf = both_ends.SilencedConnections()
+
+    @property
+    def name(self) -> str:
+        """What messages call this state."""
+        return "TCP connections"
+
+    def take_out(self, tree: Tree) -> None:
+        """Keep the connections from changing during the dump."""
+        if self._job.tcp == "keep":
+            self._before = tcp.connections(tree.tasks)
+            self._deaf.begin(self._before)
+
+    def fix_images(self, tree: Tree) -> None:
+        """Check that nothing has arrived meanwhile, and correct the saved windows."""
+        kept = self._kept = tcp.connections(tree.tasks) if self._before is not None else []
+        self._deaf.check(kept)
+        if self._job.tap:
+            tcp_windows.count_as_sent(tree.images, (one.inode for one in set(kept).difference(tcp.inner(kept))))
+        tcp_windows.keep_open(tree.images, (one.inode for one in kept if one.state != tcp.ESTABLISHED))
+
+    def save(self, tree: Tree) -> None:
+        """Add what the restore must prepare and check to relay.img."""
+        tree.saved["tcp"] = self._job.tcp
+        tree.saved["connections"] = [[one.pid, one.fd, one.state] for one in self._kept]
+        tree.saved["busy_ports"] = both_ends.busy_ports(self._kept)
+        tree.saved["peers"] = round_trips.peers(self._kept) if self._job.tap else []
+
+    def roll_back(self, tree: Tree) -> None:
+        """Let the connections work again."""
+        if self._before is not None:
+            tasks = processes.tasks()
+            try:
+                self._deaf.end(tasks)
+            finally:
+                tcp.mend(tasks, self._before)
+
+    def before_restore(self, tree: Tree) -> None:
+        """Teach the new network its round trips, and hold resets back while CRIU restores."""
+        if self._job.tap:
+            round_trips.teach(tree.saved.get("peers", []))
+        if (resets := both_ends.hold_back_resets(tree.rows("busy_ports", 2))) >= 0:
+            tree.until_restored.on_rollback("the filter for resets", lambda: os.close(resets))
+
+
+class InnerConnections(Kind):
+    """The TCP connections inside a job that has no address of its own.  They are made again after the restore."""
+
+    def __init__(self, job: WholeJob) -> None:
+        self._job = job
+        self._borrowed = loopback.Borrowed()
+
+    @property
+    def name(self) -> str:
+        """What messages call this state."""
+        return "TCP connections"
+
+    def save(self, tree: Tree) -> None:
+        """Add both ends of each connection, with their unread bytes, to relay.img."""
+        tree.saved["loopback"] = loopback.save(tree.tasks, self._borrowed) if self._job.tcp == "inner" else []
+
+    def roll_back(self, tree: Tree) -> None:
+        """Give the sockets their options back."""
+        self._borrowed.give_back()
+
+    def give(self, tree: Tree) -> None:
+        """Connect the restored sockets again."""
+        saved = tree.saved
+        if saved.get("tcp") == "inner" and "loopback" not in saved:
+            raise ValueError("it was started by an older omview, which cannot save the connections inside it")
+        if saved.get("tcp") in ("inner", "close"):
+            loopback.restore(tree.tasks, saved.get("loopback", []))

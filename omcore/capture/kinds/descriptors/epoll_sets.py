@@ -1,0 +1,257 @@
+"""Carries the state of epoll sets.  CRIU adds each entry again, which changes three kinds of entry:
+
+    spent       a one-shot entry that has fired would report errors and hang-ups again
+    quiet       an edge-triggered entry whose file is still ready would report the same edge again
+    renumbered  an entry whose descriptor was duplicated and closed would be known by the number of the duplicate
+
+No call sets the first two states, so the pod lets those entries fire and takes their events before the job resumes.
+The kernel knows an entry by a descriptor's number; that is why a child of the pod does the work.
+"""
+
+from __future__ import annotations
+
+import _signal  # type: ignore[import-not-found]  # `signal` would load much more into every pod
+import fcntl
+import os
+import select
+import stat
+import termios
+
+from omcore.capture import criu_images, processes
+from omcore.capture.open_files import events
+from omcore.capture.tracing import in_child
+from omcore.host.linux import epoll, kcmp, procfs, syscalls
+from omcore.host.linux.epoll import Entry
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable
+
+SAVED = 8
+Row = list[int]
+"""PID and descriptor of the set; number, descriptor, events and data of the entry; its kinds; its file's `_level`."""
+_QUIET, _RENUMBERED = 1, 2
+_ANY = select.POLLIN | select.POLLPRI | select.POLLOUT | select.POLLRDHUP
+_SIGNALS, _COUNTER = "anon_inode:[signalfd]", "anon_inode:[eventfd]"
+_SOL_SOCKET, _SO_TYPE, _SO_ACCEPTCONN, _SO_DOMAIN, _STREAM, _UNIX = 1, 3, 30, 39, 1, 1
+_AS_SET, _TARGETS, _TARGET = 9, 4, 2  # in CRIU's file_entry, eventpoll_file_entry and eventpoll_tfd_entry
+_IS_SET = bytes((1 << 3, 7))  # how such a file_entry begins
+
+
+def find(pids: Iterable[int]) -> list[tuple[int, int]]:
+    """Return the PID and descriptor of each epoll set that these processes hold, each set once."""
+    found: list[tuple[int, int]] = []
+    for pid, fd, target in procfs.descriptors(pids):
+        if target == epoll.LINK and not any(kcmp.same_file(pid, fd, *other) for other in found):
+            found.append((pid, fd))
+    return found
+
+
+def look(pids: list[int], images: int, running: Callable[[], Iterable[int]]) -> list[Row]:
+    """Return the epoll entries of stopped processes that CRIU would restore wrongly; raises OSError or ValueError.
+
+    `running`: processes that may share a set with these, and are not stopped.
+    """
+    rows: list[Row] = []
+    for pid, fd in find(pids):
+        found = epoll.entries(pid, fd)
+        if any(entry.fd < 0 for entry in found):
+            continue  # CRIU has found the file in another process
+        quiet = _quiet(pid, fd, found, running)
+        moved = [entry.fd for entry in found if entry.fd != entry.number]
+        for entry in found:
+            kinds = _QUIET * (entry.data in quiet)
+            if any(kcmp.same_file(pid, entry.fd, pid, other) for other in moved):
+                kinds |= _RENUMBERED * (_link(pid, entry.fd) != _SIGNALS)  # it would report the adder's signals
+            if kinds or entry.spent:
+                rows.append(
+                    [pid, fd, entry.number, entry.fd, entry.events, entry.data, kinds, quiet.get(entry.data, 0)]
+                )
+    if any(row[6] & _RENUMBERED for row in rows):
+        files = criu_images.entries(images, "files.img")
+        criu_images.write_entries(images, "files.img", [_once(one) if one[:2] == _IS_SET else one for one in files])
+    return rows
+
+
+def _once(file: bytes) -> bytes:
+    """Keep one entry per descriptor in the image of an epoll set, because CRIU cannot add a second."""
+    outer = dict(criu_images.fields(file))
+    inner = criu_images.fields(outer[_AS_SET])
+    targets = {dict(criu_images.fields(one))[_TARGET]: (field, one) for field, one in inner if field == _TARGETS}
+    outer[_AS_SET] = criu_images.message([*(one for one in inner if one[0] != _TARGETS), *targets.values()])
+    return criu_images.message(outer.items())
+
+
+def _quiet(pid: int, fd: int, found: list[Entry], running: Callable[[], Iterable[int]]) -> dict[int, int]:
+    """Find the ready edge-triggered entries with no event queued; map the epoll data of each to its file's `_level`.
+
+    Only taking the events shows which wait; they are queued again at once.  Where that would not be exact, no entry
+    counts as quiet: an edge that comes twice costs a program one read, and one that is lost makes it hang.
+    """
+    edged = [entry for entry in found if entry.events & (epoll.EDGE | epoll.ONE_SHOT) == epoll.EDGE]
+    levels = {entry.data: level for entry in edged if (level := _level(pid, entry))}
+    if not levels or len({entry.data for entry in found}) < len(found):
+        return {}
+    if any(entry.events & epoll.EXCLUSIVE and _link(pid, entry.fd) == _SIGNALS for entry in found):
+        return {}
+    if any(kcmp.same_file(pid, fd, *other) for other in find(running())):
+        return {}
+
+    def waiting() -> list[int]:
+        borrowed = _Set(pid, fd, {entry.number for entry in found})
+        taken = epoll.take(borrowed.fd, len(found))
+        borrowed.queue_again(entry for entry in found if entry.data in taken)
+        return list(taken)
+
+    taken = set(in_child.run(waiting, {entry.number for entry in found}))
+    return {data: level for data, level in levels.items() if data not in taken}
+
+
+def _level(pid: int, entry: Entry) -> int:
+    """Return a value that changes with each new event on an epoll entry's file; 0 if not ready or not measurable."""
+    fd = processes.borrow(pid, entry.fd)
+    if fd < 0:
+        return 0
+    try:
+        ready = events(fd, entry.events & _ANY)
+        if not ready:
+            return 0
+        mode = os.fstat(fd).st_mode
+        if stat.S_ISSOCK(mode):  # the queues of listeners and of UDP start empty on the next node
+            kind, listens, family = (
+                syscalls.get_option(fd, _SOL_SOCKET, option) for option in (_SO_TYPE, _SO_ACCEPTCONN, _SO_DOMAIN)
+            )
+            if listens or (kind != _STREAM and family != _UNIX):
+                return 0
+        elif not stat.S_ISFIFO(mode):
+            return ready if _link(pid, entry.fd) == _COUNTER else 0  # only the job writes to it
+        return ready | int.from_bytes(fcntl.ioctl(fd, termios.FIONREAD, bytes(4)), "little") << 32
+    except OSError:
+        return 0
+    finally:
+        os.close(fd)
+
+
+def _link(pid: int, fd: int) -> str:
+    return os.readlink(f"/proc/{pid}/fd/{fd}")
+
+
+def give(rows: list[Row]) -> None:
+    """Restore the epoll entry states of a restored, stopped job; raises OSError."""
+    if not rows:
+        return
+    if any(max(row[:4]) >> 31 or row[4] >> 32 for row in rows):
+        raise ValueError("an epoll entry in the image is out of range")
+    sets: dict[tuple[int, int], list[Row]] = {}
+    for row in rows:
+        sets.setdefault((row[0], row[1]), []).append(row)
+    numbers = {row[2] for row in rows} | {entry.number for place in sets for entry in epoll.entries(*place)}
+
+    def work() -> None:
+        borrowed = [(_Set(*place, numbers), wanted) for place, wanted in sets.items()]
+        for step in (_renumber, _spend, _drop_seen_edges):  # spending makes edges in other sets
+            for one, wanted in borrowed:
+                step(one, wanted)
+
+    in_child.run(work, numbers)
+
+
+def _renumber(borrowed: _Set, rows: list[Row]) -> None:
+    pid = borrowed.pid
+    wanted = [Entry(row[2], row[4], row[5], fd=row[3]) for row in rows if row[6] & _RENUMBERED]
+    for entry in borrowed.entries() if wanted else ():
+        if any(kcmp.same_file(pid, entry.fd, pid, one.fd) for one in wanted):
+            borrowed.control(epoll.DELETE, entry)
+    for entry in wanted:
+        borrowed.control(epoll.ADD, entry)
+
+
+def _spend(borrowed: _Set, rows: list[Row]) -> None:
+    """Fire the spent one-shot epoll entries.  One whose file cannot be made ready still reports errors and hang-ups."""
+    keys = {(row[2], row[3]) for row in rows if not row[4] & epoll.ERROR}
+    if not keys:
+        return
+    found = borrowed.entries()
+    spent = [entry for entry in found if (entry.number, entry.fd) in keys]
+    undo = []
+    for entry in spent:
+        undo.append(_make_ready(borrowed.pid, entry.fd, borrowed.numbers))
+        borrowed.control(epoll.MODIFY, entry, _ANY)
+    taken = epoll.take(borrowed.fd, len(found))
+    for step in reversed(undo):
+        step()
+    for entry in borrowed.entries():
+        if (entry.number, entry.fd) in keys and not entry.spent:
+            entry.events &= ~_ANY
+            borrowed.control(epoll.MODIFY, entry)
+    borrowed.queue_again(entry for entry in found if entry.data in taken and (entry.number, entry.fd) not in keys)
+
+
+def _make_ready(pid: int, number: int, numbers: set[int]) -> Callable[[], object]:
+    """Make an empty pipe readable or a full one writable, so that epoll reports it.  Return what undoes that.
+
+    Descriptor `number` is left alone unless it is a pipe: sockets and terminals are nearly always ready anyway.
+    """
+    if not _link(pid, number).startswith("pipe:"):
+        return lambda: None
+    end = in_child.clear_of(processes.borrow(pid, number), numbers)
+    try:
+        if events(end, _ANY):
+            return lambda: None
+        if fcntl.fcntl(end, fcntl.F_GETFL) & os.O_ACCMODE == os.O_RDONLY:
+            both = in_child.clear_of(os.open(f"/proc/self/fd/{end}", os.O_RDWR | os.O_NONBLOCK), numbers)
+            os.write(both, b"\0")
+            return lambda: os.read(both, 1)
+        size = fcntl.fcntl(end, fcntl.F_GETPIPE_SZ)
+        fcntl.fcntl(end, fcntl.F_SETPIPE_SZ, 2 * size)
+    except PermissionError:
+        return lambda: None  # it has the largest size already
+    return lambda: fcntl.fcntl(end, fcntl.F_SETPIPE_SZ, size)
+
+
+def _drop_seen_edges(borrowed: _Set, rows: list[Row]) -> None:
+    """Consume the epoll edges that the job has already seen.  Levels are read afterwards, so a new edge is kept."""
+    levels = {row[5]: row[7] for row in rows if row[6] & _QUIET}
+    if not levels:
+        return
+    found = borrowed.entries()
+    taken = epoll.take(borrowed.fd, len(found))
+    fired = (entry for entry in found if entry.data in taken)
+    borrowed.queue_again(
+        one for one in fired if one.data not in levels or levels[one.data] != _level(borrowed.pid, one)
+    )
+
+
+class _Set:
+    """A job's epoll set, borrowed by a child of the shim that may overwrite its own descriptors in `numbers`."""
+
+    def __init__(self, pid: int, fd: int, numbers: set[int]) -> None:
+        self.pid, self._theirs, self.numbers = pid, fd, numbers
+        self.fd = in_child.clear_of(processes.borrow(pid, fd), numbers)
+        # A signalfd's readiness depends on the caller's signals, and epoll forgets an event that is not ready for us.
+        # So make all signals pending, except SIGCONT: it would discard the stop signals, and the job gets it again.
+        wanted = _signal.valid_signals() - {_signal.SIGKILL, _signal.SIGSTOP, _signal.SIGCONT}
+        _signal.pthread_sigmask(_signal.SIG_BLOCK, wanted)
+        for number in wanted:
+            os.kill(os.getpid(), number)
+
+    def entries(self) -> list[Entry]:
+        return epoll.entries(self.pid, self._theirs)
+
+    def control(self, operation: int, entry: Entry, more: int = 0) -> None:
+        file = processes.borrow(self.pid, entry.fd)
+        if file != entry.number:
+            os.dup2(file, entry.number)
+            os.close(file)
+        try:
+            epoll.control(self.fd, operation, entry.number, entry.events | more, entry.data)
+        finally:
+            os.close(entry.number)
+
+    def queue_again(self, fired: Iterable[Entry]) -> None:
+        """Requeue the epoll events that we consumed; level-triggered events stay queued anyway."""
+        for entry in fired:
+            if entry.spent or not entry.events & (epoll.EDGE | epoll.ONE_SHOT):
+                continue
+            for operation in (epoll.DELETE, epoll.ADD) if entry.events & epoll.EXCLUSIVE else (epoll.MODIFY,):
+                self.control(operation, entry)

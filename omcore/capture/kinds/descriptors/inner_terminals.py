@@ -1,0 +1,169 @@
+"""Carries the unread bytes in terminals that the job made itself, as script, tmux and expect do.
+
+CRIU reads these bytes and writes them back through the line discipline, even after a dump that is abandoned.  Line
+ends are translated twice then, input is echoed twice, an unfinished line is lost, and the header byte of packet mode
+becomes data.  So the pod empties the terminals of the stopped job first, and refills them before the job resumes.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import os
+import select
+import struct
+import termios
+
+from omcore.capture import processes, terminal
+from omcore.capture.kind import Changed, Kind, Tree
+from omcore.capture.open_files import events
+from omcore.host.linux import procfs
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+Unread = tuple[int, int, bytes, bytes]
+"""PID and descriptor of a master, the output that it has not read, and the input that its slave has not read."""
+
+_TIOCGPTN, _TIOCGPKT, _TIOCGPTPEER = 0x80045430, 0x80045438, 0x5441
+_ROOM_MS, _TRIES = 10, 100  # a kernel thread makes room in a terminal, and wakes nobody for it
+_SMALL, _LARGE = 256, 1792
+"""A terminal holds 12 to 23 KB, depending on the sizes of the writes.  Small ones and then two large ones fit most."""
+
+
+class InnerTerminals(Kind):
+    """The unread bytes that are out of their terminals while the job is frozen."""
+
+    def __init__(self) -> None:
+        self._unread: list[Unread] = []
+
+    def prepare_images(self, tree: Tree) -> None:
+        """Empty the terminals."""
+        if not tree.running:
+            _empty(tree.pids, self._unread)
+
+    def collect_again(self, tree: Tree) -> None:
+        """Refuse a job that had no terminal when it was left running."""
+        if masters(tree.pids):
+            raise Changed("it has just made a terminal")
+
+    def save(self, tree: Tree) -> None:
+        """Add the unread bytes to relay.img."""
+        tree.saved["terminals"] = [list(row) for row in self._unread]
+
+    def load(self, tree: Tree) -> None:
+        """Load the unread bytes; raises ValueError or TypeError."""
+        saved = tree.saved.get("terminals", [])
+        if any([type(one) for one in row] != [int, int, bytes, bytes] for row in saved):
+            raise ValueError("terminals: a malformed row")
+        self._unread = [tuple(row) for row in saved]
+
+    def give(self, tree: Tree) -> None:
+        """Open and close the slaves, so that a restored master sees a hangup if nobody else has its slave open.
+
+        CRIU leaves such a slave unopened, and the master's reader would wait for ever.
+        """
+        for pid, fd, _, _ in self._unread:
+            with _Borrowed(pid, fd) as pty:
+                pty.slave()
+
+    def roll_back(self, tree: Tree) -> None:
+        """Write the unread bytes back into all terminals that take them, and then raise the error of another."""
+        failure = None
+        while self._unread:
+            pid, fd, printed, typed = self._unread.pop()
+            try:
+                with _Borrowed(pid, fd) as pty:
+                    terminal.retype(pty.master, pty.slave(), typed, _write_all)
+                    _reprint(pty.slave(), printed)
+            except (OSError, termios.error) as error:
+                failure = error if procfs.state(pid) not in "ZX" else failure
+        if failure:
+            raise failure
+
+    before_resume = roll_back
+
+
+def masters(pids: Iterable[int]) -> list[tuple[int, int]]:
+    """Return the PID and descriptor of every terminal master that these processes hold."""
+    return [(pid, fd) for pid, fd, target in procfs.descriptors(pids) if target in terminal.MASTERS]
+
+
+def _empty(pids: list[int], found: list[Unread]) -> None:
+    """Drain the ptys of stopped processes, and add each to `found` that had data or has hung up."""
+    opened = {target for _, _, target in procfs.descriptors(pids)}
+    for pid, fd in masters(pids):
+        try:
+            with _Borrowed(pid, fd) as pty:
+                hung_up = _ready(pty.master, select.POLLHUP, 0)
+                # To open and close a slave that nobody has opened yet would look like a hangup to its master.
+                if hung_up or pty.path() in opened or _ready(pty.master, select.POLLIN, 0):
+                    typed = terminal.take_input(pty.slave())
+                    printed = terminal.read_all(pty.master)
+                    if hung_up or printed or typed:
+                        found.append((pid, fd, printed, typed))
+        except (OSError, termios.error):
+            continue  # CRIU saves it in its own way
+
+
+class _Borrowed:
+    """A terminal of the job, non-blocking and out of packet mode for the length of a `with`."""
+
+    def __init__(self, pid: int, fd: int) -> None:
+        self.master, self._slave = processes.borrow(pid, fd), -1
+        self._blocking = os.get_blocking(self.master)
+        try:
+            self._packets = fcntl.ioctl(self.master, _TIOCGPKT, bytes(4))
+        except OSError:
+            os.close(self.master)
+            raise
+
+    def __enter__(self) -> _Borrowed:
+        os.set_blocking(self.master, False)
+        fcntl.ioctl(self.master, termios.TIOCPKT, bytes(4))
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        if self._slave >= 0:
+            os.close(self._slave)
+        fcntl.ioctl(self.master, termios.TIOCPKT, self._packets)
+        os.set_blocking(self.master, self._blocking)
+        os.close(self.master)
+
+    def path(self) -> str:
+        (number,) = struct.unpack("I", fcntl.ioctl(self.master, _TIOCGPTN, bytes(4)))
+        return f"/dev/pts/{number}"
+
+    def slave(self) -> int:
+        if self._slave < 0:
+            self._slave = fcntl.ioctl(self.master, _TIOCGPTPEER, os.O_RDWR | os.O_NOCTTY | os.O_NONBLOCK | os.O_CLOEXEC)
+        return self._slave
+
+
+def _reprint(slave: int, data: bytes) -> None:
+    if data and not _ready(slave, select.POLLOUT, 0):  # stopped by ^S, which only this pair of calls undoes
+        termios.tcflow(slave, termios.TCOOFF)
+        termios.tcflow(slave, termios.TCOON)
+    saved = termios.tcgetattr(slave)
+    termios.tcsetattr(slave, termios.TCSANOW, [saved[0], saved[1] & ~termios.OPOST, *saved[2:]])
+    try:
+        _write_all(slave, data)
+    finally:
+        termios.tcsetattr(slave, termios.TCSANOW, saved)
+
+
+def _write_all(fd: int, data: bytes) -> None:
+    tries = 0
+    while data:
+        piece = min(_SMALL, len(data) - 2 * _LARGE) if len(data) > 2 * _LARGE else _LARGE
+        try:
+            data = data[os.write(fd, data[:piece]) :]
+        except BlockingIOError:
+            tries += 1
+            if tries > _TRIES:
+                raise
+            _ready(fd, select.POLLOUT, _ROOM_MS)
+
+
+def _ready(fd: int, event: int, within_ms: int) -> bool:
+    return bool(events(fd, event, within_ms) & event)

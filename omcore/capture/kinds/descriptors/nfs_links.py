@@ -1,0 +1,86 @@
+"""Looks after the links by which CRIU carries files that were deleted on NFS while they are open.
+
+NFS keeps such a file as .nfsXXXX.  CRIU gives it a second name, which only a restore removes.  After a checkpoint or a
+rollback that name would keep the file's space for ever, and the next dump would fail over it.
+"""
+
+from __future__ import annotations
+
+import os
+
+from omcore.capture import criu_images
+from omcore.capture.kind import Kind, Tree
+
+_FILES, _REMAPS = "files.img", "remap-fpath.img"
+_ORIGINAL, _REMAP, _KIND, _LINKED = 1, 2, 3, 0  # in CRIU's images/remap-file-path.proto
+_AS_REGULAR, _ID, _NAME = 3, 1, 6  # a field of file_entry, and those of the reg_file_entry in it
+
+
+class NfsLinks(Kind):
+    """The hard links to deleted, open NFS files that one dump or restore has created."""
+
+    def __init__(self) -> None:
+        self._links: list[bytes] = []
+
+    def fix_images(self, tree: Tree) -> None:
+        """Give the hard links that CRIU has made to deleted NFS files names that no other dump uses."""
+        self._links = make_unique(tree.images)
+
+    def before_restore(self, tree: Tree) -> None:
+        """Recreate the hard links to deleted NFS files that the images name and that no longer exist."""
+        self._links = prepare(tree.images)
+
+    def roll_back(self, tree: Tree) -> None:
+        """Delete the hard links to deleted NFS files that this dump or restore has created."""
+        remove(self._links)
+
+    drop_copy = roll_back
+
+
+def make_unique(images: int) -> list[bytes]:
+    """Give a dump's NFS links unique names and return them; jobs in one directory would otherwise collide."""
+    new = {link: link + b"." + os.urandom(6).hex().encode() for link in _links(images)}
+    for link, name in new.items():
+        os.rename(link, name)
+
+    def renamed(field: int, entry: int | bytes) -> int | bytes:
+        if field != _AS_REGULAR:
+            return entry
+        found = criu_images.fields(entry)
+        return criu_images.message(
+            (one, new.get(bytes(value), value) if one == _NAME else value) for one, value in found
+        )
+
+    if new:
+        criu_images.rewrite(images, _FILES, renamed)
+    return list(new.values())
+
+
+def remove(links: list[bytes]) -> None:
+    """Delete the NFS links that CRIU created; call when the original resumes."""
+    while links:
+        try:
+            os.unlink(links.pop())
+        except OSError:
+            continue  # a restore has done it
+
+
+def prepare(images: int) -> list[bytes]:
+    """Recreate missing NFS links before a restore, and return them.  A restart has put their files back."""
+    gone = {link: file for link, file in _links(images).items() if not os.path.lexists(link)}
+    for link, file in gone.items():
+        os.link(file, link)
+    return list(gone)
+
+
+def _links(images: int) -> dict[bytes, bytes]:
+    """Map each of CRIU's links to the .nfs name of its file; raises OSError, ValueError or KeyError."""
+    try:
+        remaps = [one for one in map(dict, criu_images.messages(images, _REMAPS)) if one.get(_KIND, _LINKED) == _LINKED]
+    except FileNotFoundError:
+        return {}
+    files = map(dict, criu_images.messages(images, _FILES) if remaps else [])
+    regular = (dict(criu_images.fields(file[_AS_REGULAR])) for file in files if _AS_REGULAR in file)
+    names = {file[_ID]: bytes(file[_NAME]) for file in regular}
+    links = {names[remap[_REMAP]]: names[remap[_ORIGINAL]] for remap in remaps}
+    return {link: file for link, file in links.items() if os.path.basename(file).startswith(b".nfs")}

@@ -1,0 +1,231 @@
+"""Takes idle io_uring rings out of a stopped job, because CRIU refuses them, and puts rings back before it runs.
+
+Meanwhile the job has a dummy socket and plain memory in their places.  The kernel passes no ring from one process to
+another.  So each process sets up its own again, even after a rollback, and the shim gives it the old state.
+"""
+
+from __future__ import annotations
+
+import os
+import time
+
+from omcore.capture import criu_images, processes
+from omcore.capture.failures import Refused
+from omcore.capture.kind import Kind, Tree
+from omcore.capture.tracing import stops
+from omcore.capture.tracing.agent import PRIVATE_ANONYMOUS, Agent
+from omcore.capture.tracing.holding import have_it_call
+from omcore.host.linux import io_uring, procfs, ptrace
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable
+
+_SHARED, _FIXED, _NO_FILE = 1, 0x10, 2**64 - 1  # of mmap()
+_DONT_FORK = 10  # of madvise()
+_RETRY_S = 10.0  # the kernel frees the memory of a closed ring later, and a user has a limit on it
+_WORKERS_S, _ONLY_ASK = 3.0, 0xFFFFFFFF
+_LOWEST = 1 << 16  # some systems allow no mapping below
+
+
+class Ring:
+    """The state of an io_uring, with its descriptor and mappings in the process."""
+
+    def __init__(self, state: io_uring.State, descriptor: list[int], places: list[list[int]]) -> None:
+        self.state = state
+        self.pid, self.number, self.flags = descriptor
+        self.places = places  # start, size, protection, offset
+
+
+def used(pids: Iterable[int]) -> list[tuple[int, int]]:
+    """Return (PID, descriptor) for each io_uring that these processes have open."""
+    return [(pid, number) for pid, number, link in procfs.descriptors(pids) if link == io_uring.LINK]
+
+
+class Rings(Kind):
+    """The io_uring rings that are out of the stopped job."""
+
+    def __init__(self) -> None:
+        self._lacking: list[Ring] = []
+
+    def take_out(self, tree: Tree) -> None:
+        """Remove the job's rings, unless a cgroup holds it so that it can make no calls.  Raises Refused."""
+        found = [] if tree.frozen else used(tree.pids)
+        inodes = {os.stat(f"/proc/{pid}/fd/{number}").st_ino: (pid, number) for pid, number in found}
+        try:
+            if len(inodes) < len(found):
+                raise ValueError("its processes share an io_uring")
+            _inside([_look(*where, inode) for inode, where in inodes.items()], self._take_out)
+            for pid in {pid for pid, _ in found}:
+                _end_workers(pid)
+        except ValueError as error:
+            raise Refused.for_now(str(error)) from error
+
+    def save(self, tree: Tree) -> None:
+        """Add the removed rings to relay.img."""
+        tree.saved["rings"] = [
+            [
+                one.state.shape.layout,
+                one.state.counters,
+                one.state.requests,
+                [one.pid, one.number, one.flags],
+                one.places,
+            ]
+            for one in self._lacking
+        ]
+
+    def load(self, tree: Tree) -> None:
+        """Load the rings from relay.img."""
+        self._lacking = [
+            Ring(io_uring.State.load(*state), criu_images.rows([descriptor], 3)[0], criu_images.rows(places, 4))
+            for *state, descriptor, places in tree.saved.get("rings", [])
+        ]
+
+    def give(self, tree: Tree) -> None:
+        """Recreate the rings; the job must not be held by ptrace."""
+        rings, self._lacking = self._lacking, []
+        try:
+            _inside([ring for ring in rings if procfs.state(ring.pid) not in "ZX"], _put_back)
+        except ptrace.SeizeError as error:
+            raise ValueError(f"io_uring: {error}") from error
+
+    roll_back = give
+
+    def _take_out(self, agent: Agent, rings: list[Ring]) -> None:
+        for ring in rings:  # check that each ring can be recreated before removing any
+            _set_up(agent, ring, 0.0)
+        unforked = _unforked(agent.pid, rings)
+        _fill_gaps(agent)
+        dummy = agent.open("socket", 1, 1, 0)
+        for ring in rings:
+            self._lacking.append(ring)
+            for start, size, protection, _ in ring.places:
+                agent.call("mmap", start, size, protection, PRIVATE_ANONYMOUS | _FIXED, _NO_FILE, 0)
+                if start in unforked:  # the plain memory takes that advice along
+                    agent.call("madvise", start, size, _DONT_FORK)
+            agent.replace(dummy, ring.number, ring.flags)
+
+
+def _look(pid: int, number: int, inode: int) -> Ring:
+    fd = _borrow(pid, number)
+    try:
+        if why := io_uring.obstacle(pid, number, fd):
+            raise ValueError(f"process {pid} uses io_uring {why}")
+        if not io_uring.idle(fd):
+            raise ValueError(f"process {pid} waits for a request to io_uring")
+        state = io_uring.State.of(fd)
+    finally:
+        os.close(fd)
+    places = [one for one in procfs.maps(pid) if (one.inode, one.path) == (inode, io_uring.LINK)]
+    rows = [[place.start, place.size, place.protection, place.offset] for place in places]
+    return Ring(state, [pid, number, int(procfs.fdinfo(pid, number)["flags"], 8)], rows)
+
+
+def _inside(rings: list[Ring], work: Callable[[Agent, list[Ring]], None]) -> None:
+    """Run `work` with an agent in each process that has rings, leaving the process stopped."""
+    for pid in sorted({ring.pid for ring in rings}):
+        ptrace.hold(pid)
+        try:
+            stops.arrive(pid)
+            with Agent(pid, pid) as agent:
+                work(agent, [ring for ring in rings if ring.pid == pid])
+        finally:
+            ptrace.let_go(pid)
+        stops.wait_until_stopped(pid)
+
+
+def _end_workers(pid: int) -> None:
+    """Let the kernel's worker threads end while the program's own stay stopped.
+
+    A worker ends when the thread that it serves has noticed that the ring is closed.  That takes a system call.
+    """
+    until, left = time.monotonic() + _WORKERS_S, []
+    try:
+        for worker in io_uring.workers(pid):
+            ptrace.hold(worker)
+            left.append(worker)
+        while left := [worker for worker in left if not _ends(worker)]:
+            if time.monotonic() > until:
+                raise ValueError(f"process {pid} uses io_uring with kernel worker threads")
+            time.sleep(0.005)
+            for thread in set(procfs.threads(pid)) - set(left):
+                have_it_call(thread, "personality", _ONLY_ASK)
+    finally:
+        for worker in left:
+            _stop_again(worker)
+    stops.wait_until_stopped(pid)
+
+
+def _ends(worker: int) -> bool:
+    """Let a held io_uring worker thread run; True if it has ended."""
+    found, status = os.waitpid(worker, ptrace.WALL | os.WNOHANG)
+    if found and os.WIFSTOPPED(status):
+        ptrace.ptrace(ptrace.CONT, worker)
+    return bool(found) and not os.WIFSTOPPED(status)
+
+
+def _stop_again(worker: int) -> None:
+    try:
+        ptrace.interrupt(worker)
+        os.waitpid(worker, ptrace.WALL)
+    except (ptrace.SeizeError, ChildProcessError):
+        return  # it has ended
+    ptrace.let_go(worker)
+
+
+def _put_back(agent: Agent, rings: list[Ring]) -> None:
+    numbers = [_set_up(agent, ring, time.monotonic() + _RETRY_S) for ring in rings]
+    unforked = _unforked(agent.pid, rings)
+    _fill_gaps(agent)
+    for ring, number in zip(rings, numbers, strict=True):
+        fd = _borrow(agent.pid, number)
+        try:
+            ring.state.give(fd)
+        finally:
+            os.close(fd)
+        for start, size, protection, offset in ring.places:
+            _map_at(agent, start, size, protection, _SHARED, number, offset)
+            if start in unforked:
+                agent.call("madvise", start, size, _DONT_FORK)
+        agent.replace(number, ring.number, ring.flags)
+
+
+def _unforked(pid: int, rings: list[Ring]) -> set[int]:
+    """Return the addresses of the ring mappings that have MADV_DONTFORK, which MariaDB sets."""
+    kept = [one for one in procfs.smaps(pid) if "dc" in one.flags.split()]
+    return {start for ring in rings for start, *_ in ring.places if any(one.start <= start < one.end for one in kept)}
+
+
+def _set_up(agent: Agent, ring: Ring, until: float) -> int:
+    while True:
+        try:
+            return agent.open("io_uring_setup", ring.state.shape.entries, agent.argument(bytes(io_uring.PARAMS.size)))
+        except ptrace.SeizeError:
+            if time.monotonic() > until or procfs.state(agent.pid) in "ZX":
+                raise
+            time.sleep(0.02)
+
+
+def _fill_gaps(agent: Agent) -> None:
+    """Reserve all free addresses of a process until the agent leaves; that takes no memory."""
+    free = _LOWEST
+    for mapping in procfs.maps(agent.pid):
+        if mapping.start > free and mapping.path != "[vsyscall]":
+            agent.map(free, mapping.start - free, 0, PRIVATE_ANONYMOUS | _FIXED, _NO_FILE, 0)
+        free = max(free, mapping.end)
+
+
+def _map_at(agent: Agent, start: int, size: int, *how: int) -> None:
+    """Map an io_uring at `start`.  The kernel accepts no address for a ring, so that is made the only free range."""
+    agent.call("munmap", start, size)
+    for _ in range(_LOWEST // size + 1):
+        if agent.map(0, size, *how) == start:
+            agent.keep(start, size)
+            return
+    raise ValueError("its io_uring cannot get its old address")
+
+
+def _borrow(pid: int, number: int) -> int:
+    if (fd := processes.borrow(pid, number)) < 0:
+        raise ValueError(f"the io_uring of process {pid} cannot be read")
+    return fd

@@ -1,0 +1,96 @@
+"""Carries timerfd timers, which CRIU restores inexactly.
+
+A periodic timer with an unread expiration would never fire again, which hangs Haskell programs.  An absolute timer
+could fire up to a second early.  So the shim reads the timers while the job is stopped and rearms them before it
+resumes, through borrowed descriptors.
+"""
+
+from __future__ import annotations
+
+import time
+
+from omcore.capture.kind import Kind, Tree
+from omcore.capture.open_files import borrow_each
+from omcore.host.linux import procfs, syscalls
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+    from omcore.capture.clocks import Clock
+
+_NAMES = ("anon_inode:[timerfd]", "anon_inode:timerfd")
+_REALTIME = 0
+_CANCELLED_WHEN_SET = 2  # TFD_TIMER_CANCEL_ON_SET: it ends, too, when somebody sets the machine's clock
+
+SAVED = 7
+Timer = list[int]
+"""PID, descriptor, clock, flags, next expiry on that clock (0: never), interval, and unread expirations."""
+
+
+class Timers(Kind):
+    """The timerfd timers of a tree."""
+
+    def __init__(self) -> None:
+        self._fds: list[tuple[int, int]] = []
+        self._timers: list[Timer] = []
+
+    def collect(self, tree: Tree) -> None:
+        """Find the timerfd descriptors of the tree."""
+        self._fds = find(tree.pids)
+
+    def save(self, tree: Tree) -> None:
+        """Save when each timer expires."""
+        tree.saved["timers"] = look(self._fds, tree.clock)
+
+    def load(self, tree: Tree) -> None:
+        """Load the state of each timerfd from relay.img."""
+        self._timers = tree.rows("timers", SAVED)
+
+    def before_resume(self, tree: Tree) -> None:
+        """Rearm the timers."""
+        set_again(self._timers, tree.clock)
+
+
+def find(pids: Iterable[int]) -> list[tuple[int, int]]:
+    """Return the PID and descriptor of every timerfd that these processes hold."""
+    return [(pid, fd) for pid, fd, target in procfs.descriptors(pids) if target in _NAMES]
+
+
+def look(found: Iterable[tuple[int, int]], clock: Clock) -> list[Timer]:
+    """Read the state of a stopped job's timers; closed ones are left out."""
+    timers = []
+    for (pid, number), fd in borrow_each(found):
+        try:
+            # The kernel counts here what ran out unread, as it does when the program reads it.
+            left, every = syscalls.timer(fd)
+            fields = procfs.fdinfo(pid, number)
+            kind, flags, ticks = int(fields["clockid"]), int(fields["settime flags"], 8), int(fields["ticks"])
+            if every and ticks and not left:  # not disarmed, which clears the ticks: it ran out while we asked
+                left = every
+            timers.append([pid, number, kind, flags, _now(kind, clock) + left if left else 0, every, ticks])
+        except (OSError, KeyError):
+            continue
+    return timers
+
+
+def set_again(timers: list[Timer], clock: Clock) -> None:
+    """Rearm the timers of a restored job before it resumes."""
+    for (_, _, kind, flags, until, every, ticks), fd in borrow_each(timers):
+        try:
+            if until and flags & _CANCELLED_WHEN_SET:
+                syscalls.set_timer(fd, flags, until, every)
+            elif until:
+                left = until - _now(kind, clock)
+                if left <= 0 and every:  # it ran out meanwhile
+                    missed = 1 + -left // every
+                    left, ticks = left + missed * every, ticks + missed
+                syscalls.set_timer(fd, 0, max(1, left), every)
+            if ticks:
+                syscalls.set_ticks(fd, ticks)
+        except OSError:
+            continue  # the timer stays as CRIU has restored it
+
+
+def _now(kind: int, clock: Clock) -> int:
+    return time.time_ns() if kind == _REALTIME else clock.now()

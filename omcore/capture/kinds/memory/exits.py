@@ -1,0 +1,124 @@
+"""Keeps the exit of a stale copy from changing memory that it shares with the surviving copy.
+
+When a thread dies, the kernel marks the robust mutexes that it holds as "owner died", and clears the word that
+set_tid_address() named.  Both may lie in a shared file.  So a copy is disarmed for as long as it may be stale, however
+it then dies: the original from the end of its dump, and a restored copy from its birth until it is resumed.
+"""
+
+from __future__ import annotations
+
+import sys
+
+from omcore.capture import criu_images
+from omcore.capture.kinds.memory.calls import Inside
+from omcore.host.linux import procfs, robust_lists
+from omcore.host.linux.ptrace import SeizeError
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from typing import Any
+
+# Fields in CRIU's images/core*.proto: the part of core_entry, and the field in that part
+_LIST_SIZE = (5, 2)
+_WORDS = ((2, 1), (8, 1))  # clear_tid_addr of x86-64 and of ARM
+_GET_TID_ADDRESS = 40
+
+
+class Exits:
+    """The threads of one copy whose death would write to shared memory."""
+
+    def __init__(self) -> None:
+        self._lists: list[list[int]] = []  # see `robust_lists.in_use`
+        self._words: list[list[int]] = []  # thread and address
+        self._emptied = False
+        self._calls: list[tuple[int, str, tuple[int, ...]]] = []  # that arm it again: thread, name, arguments
+
+    def find(self, mappings: dict[int, list[procfs.Mapping]], images: int | None) -> None:
+        """Find the original's threads whose exit would write to shared memory; raises OSError or ValueError.
+
+        Without `images`, each thread is made to report its set_tid_address() word itself.
+        """
+        for pid, its in mappings.items():
+            if shared := [one for one in its if one.shared and "w" in one.permissions]:
+                threads = procfs.threads(pid)
+                self._lists += robust_lists.in_use(threads)
+                for thread in threads:
+                    word = _asked_word(thread) if images is None else _word(images, thread)
+                    self._words += [[thread, word] for one in shared if one.start <= word < one.end]
+
+    def save(self) -> dict[str, Any]:
+        """Return the robust lists and set_tid_address() words for relay.img."""
+        return {"robust_lists": self._lists, "exit_words": self._words}
+
+    def disarm_original(self, frozen: bool) -> None:
+        """Keep the original's exit from writing to shared memory; call once nothing reads its memory any more.
+
+        `frozen`: it cannot make system calls, so only its robust lists are emptied.
+        """
+        self._emptied = True
+        robust_lists.empty(self._lists)
+        for thread, word in () if frozen else self._words:
+            self._calls.append((thread, "set_tid_address", (word,)))
+            _call(thread, "set_tid_address", (0,))
+
+    def disarm_images(self, images: int, saved: dict[str, Any]) -> None:
+        """Edit the images so that the restored copy's exit writes no shared memory; raises OSError or ValueError."""
+        self._lists = criu_images.rows(saved.get("robust_lists", []), robust_lists.SAVED)
+        self._words = criu_images.rows(saved.get("exit_words", []), 2)
+        if any(row[0] < 2 or row[0] not in saved["pids"] for row in self._lists + self._words):
+            raise ValueError("it names a thread that is not the job's")
+        self._emptied = saved.get("lazy") is True  # its pages come from the disarmed original
+        for thread, head, _, _ in self._lists:
+            _clear(images, thread, (_LIST_SIZE,))
+            self._calls.append((thread, "set_robust_list", (head, robust_lists.HEAD.size)))
+        for thread, word in self._words:
+            _clear(images, thread, _WORDS)
+            self._calls.append((thread, "set_tid_address", (word,)))
+
+    def disarm_older(self, pids: list[int]) -> None:
+        """Empty the robust mutex lists of a restored copy whose images, from an older pod, do not name them."""
+        self._lists = robust_lists.in_use(thread for pid in pids for thread in procfs.threads(pid))
+        self.disarm_original(frozen=True)
+
+    def arm(self) -> None:
+        """Restore the robust lists and set_tid_address() words; call before any thread of the copy runs."""
+        if self._emptied:
+            robust_lists.refill(self._lists)
+        for call in self._calls:
+            _call(*call)
+        self._emptied, self._calls = False, []
+
+
+def _call(thread: int, name: str, arguments: tuple[int, ...]) -> None:
+    try:
+        with Inside(thread) as agent:
+            agent.call(name, *arguments)
+    except (SeizeError, OSError) as error:  # it was killed
+        print(f"{name} in thread {thread}: {error}", file=sys.stderr, flush=True)
+
+
+def _asked_word(thread: int) -> int:
+    try:
+        with Inside(thread) as agent:
+            place = agent.argument(bytes(8))
+            agent.call("prctl", _GET_TID_ADDRESS, place)
+            return int.from_bytes(agent.read(place, 8), sys.byteorder)
+    except (SeizeError, OSError):
+        return 0  # it may not make that call
+
+
+def _word(images: int, thread: int) -> int:
+    (core,) = map(dict, criu_images.messages(images, f"core-{thread}.img"))
+    # It is the first field, and decoding all the registers behind it would lengthen the freeze.
+    return next((criu_images.varint(bytes(core[part]), 1)[0] for part, _ in _WORDS if part in core), 0)
+
+
+def _clear(images: int, thread: int, places: tuple[tuple[int, int], ...]) -> None:
+    def cleared(part: int, value: int | bytes) -> int | bytes:
+        if part not in dict(places):
+            return value
+        return criu_images.message(
+            (field, 0 if (part, field) in places else one) for field, one in criu_images.fields(value)
+        )
+
+    criu_images.rewrite(images, f"core-{thread}.img", cleared)

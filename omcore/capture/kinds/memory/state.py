@@ -1,0 +1,109 @@
+"""The memory of one process tree on its way through a dump or a restore.  `CarriedState` calls these steps."""
+
+from __future__ import annotations
+
+from omcore.capture import processes
+from omcore.capture.kinds.memory import (
+    attributes,
+    first_code,
+    nameless,
+    names,
+    record_locks,
+    stand_ins,
+    system_v,
+    unreadable,
+    vdso,
+    wide,
+)
+from omcore.capture.kinds.memory.criu_calls import filtered
+from omcore.capture.kinds.memory.exits import Exits
+from omcore.capture.kinds.memory.lookups import Lookups
+from omcore.host.linux import procfs
+from omcore.host.linux.ptrace import SeizeError
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Callable
+    from typing import Any
+
+    from omcore.host.linux.call_trap import Call
+
+
+class Memory:
+    """Saves and restores the memory state that CRIU misses.  `rootless`: CRIU runs in a user namespace."""
+
+    def __init__(self, rootless: bool) -> None:
+        self.exits = Exits()
+        self.reading_clocks: list[int] = []  # processes that were dumped inside the vDSO
+        self._rootless = rootless
+        self._lookups: Lookups | None = None
+
+    def lookups(
+        self, root: int, found: list[processes.Task], thorough: bool, trapped: bool = False
+    ) -> Callable[[Call], None] | None:
+        """Return the handler for CRIU's trapped calls during the dump; None for most jobs, which need no trap.
+
+        `thorough`: do not rely on a look at the running tree, which may change before CRIU stops it.
+        `trapped`: it has omview's own seccomp filter.
+        """
+        pids = [task.pid for task in found]
+        needed = trapped or (self._rootless and (thorough or nameless.any_in(pids)))
+        if needed or (self._trap_helps(pids, thorough) and not filtered(found)):
+            self._lookups = Lookups(root, self._rootless, thorough, trapped)
+        return self._lookups.serve if self._lookups else None
+
+    def _trap_helps(self, pids: list[int], thorough: bool) -> bool:
+        if unreadable.any_in(pids, thorough) or first_code.any_in(pids):
+            return True
+        # CRIU would link such a file as link_remap.N, and fail if another dump in that directory has the same N.
+        return not self._rootless and nameless.any_linked_in(pids)
+
+    def correct_names(self, images: int, pids: list[int]) -> None:
+        """Correct the names of deleted files.  Call before /tmp is copied, as this removes CRIU's links there."""
+        names.correct(images, pids, self._lookups.links if self._lookups else {}, self._rootless)
+
+    def save(self, images: int, mappings: dict[int, list[procfs.Mapping]], frozen: bool) -> dict[str, Any]:
+        """Complete the images of the stopped tree, and return its entries for relay.img; raises OSError, ValueError.
+
+        `frozen`: a cgroup holds the tree, so that it cannot make calls.
+        """
+        lookups = self._lookups
+        if late := first_code.save(images, lookups.hidden_code if lookups else {}, mappings, frozen):
+            raise stand_ins.Unanswered(f"CRIU could not be kept from writing into its mapping of {late}")
+        record_locks.add_missing(images, list(mappings))
+        if self._rootless:
+            stand_ins.fill(images, mappings, lookups, frozen)
+        runs = unreadable.save(images, lookups.disguised if lookups else {}, mappings)
+        if runs and frozen:
+            raise ValueError("it has memory that it cannot read itself, which only a plain move carries")
+        own, in_dispute = {}, attributes.disputed(mappings)
+        for pid, its in mappings.items():
+            attributes.fix_images(images, pid, its)
+            if saved := attributes.save(images, pid, its, frozen, in_dispute):
+                own[str(pid)] = saved
+        self.exits.find(mappings, images)
+        segments = system_v.save(mappings if self._rootless else {})
+        rows = vdso.look(mappings)
+        self.reading_clocks = [pid for pid, _, inside, *_ in rows if inside]
+        entries = {"memory": own, "system_v": segments, "vdso": rows, "unreadable": runs}
+        return {**entries, "widest": wide.widest(mappings), **self.exits.save()}
+
+    def before_restore(self, images: int, saved: dict[str, Any]) -> None:
+        """Adapt the images to this node; raises OSError or ValueError."""
+        wide.fix_images(images, saved)
+        self.exits.disarm_images(images, saved)
+
+    def give(self, images: int, saved: dict[str, Any], pids: list[int]) -> None:
+        """Restore the memory state that CRIU missed; raises OSError, ValueError, KeyError or TypeError."""
+        try:
+            record_locks.take_again(images, pids)
+            system_v.restore(images, saved.get("system_v") or ([], []), pids)
+        except SeizeError as error:
+            raise ValueError(f"its locks or System V segments cannot be restored: {error}") from error
+        unreadable.restore(images, saved.get("unreadable", []), pids)
+        for pid, own in dict(saved.get("memory", {})).items():
+            if int(pid) not in pids:
+                raise ValueError("it names a process that is not the job's")
+            attributes.give(int(pid), own)
+        if "robust_lists" not in saved and not saved.get("lazy"):
+            self.exits.disarm_older(pids)

@@ -1,0 +1,152 @@
+"""System V memory in the pod of an ordinary user, whose CRIU may not save it.
+
+CRIU is shown a memfd in place of each segment (`lookups.py`), and restores that.  While the new copy is still stopped,
+the segments are made with their numbers and keys, and its processes attach them in place of the memfds.
+"""
+
+from __future__ import annotations
+
+import ctypes
+import os
+
+from omcore.capture import criu_images
+from omcore.capture.kinds.memory import nameless, page_images, segment_numbers
+from omcore.capture.kinds.memory.calls import Inside
+from omcore.common.libc import libc
+from omcore.host.linux import procfs
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+    from typing import Any
+
+    from omcore.capture.tracing.agent import Agent
+
+MARK = "/memfd:omview-system-v-"
+_REMOVE = 0
+_DESTROYED = 0o1000  # of the mode: it goes with the last process that has it
+_HUGE_PAGES, _READ_ONLY, _IN_PLACE_OF = 0o4000, 0o10000, 0o40000
+_PAGE = os.sysconf("SC_PAGE_SIZE")
+_ADVICE = {"rr": 1, "sr": 2, "dc": 10, "hg": 14, "nh": 15, "dd": 16}  # for madvise(), by the word in VmFlags
+_VMAS, _START, _SHMID, _STATUS, _OF_MEMFD = 14, 1, 4, 7, 1 << 14  # of mm_entry and vma_entry in CRIU's images/*.proto
+_FILE_ID, _MEMFD, _ITS_INODE, _INODE_SHMID, _INODE_ID = 2, 20, 5, 5, 7  # of file_entry and the entries of memfd.proto
+
+
+def segments() -> list[list[int]]:
+    """Return the key, ID, size and mode of each System V segment in the pod."""
+    with open("/proc/sysvipc/shm", encoding="ascii") as file:
+        rows = [line.split() for line in file.readlines()[1:]]
+    return [[int(row[0]), int(row[1]), int(row[3]), int(row[2], 8)] for row in rows]
+
+
+def apart(pids: Iterable[int]) -> bool:
+    """Return whether any System V segment is not attached to a process; a move would lose its contents."""
+    numbers = {number for _, number, _, _ in segments()}
+    for pid in pids if numbers else ():
+        try:
+            numbers -= {mapping.inode for mapping in procfs.maps(pid) if nameless.key(mapping)[2]}
+        except (FileNotFoundError, ProcessLookupError):
+            continue
+    return bool(numbers)
+
+
+def save(mappings: dict[int, list[procfs.Mapping]]) -> list[list[list[int]]]:
+    """Return the System V segments and their attachments: [PID, start, size, ID, writable]."""
+    places = [
+        [pid, mapping.start, mapping.size, mapping.inode, int("mw" in mapping.flags)]
+        for pid, its in mappings.items()
+        for mapping in its
+        if nameless.key(mapping)[2]
+    ]
+    return [segments() if places else [], places]
+
+
+class Attached:
+    """Context manager that attaches a System V segment to this process at `start`; raises OSError."""
+
+    def __init__(self, number: int) -> None:
+        self.size = {known: size for _, known, size, _ in segments()}.get(number, 0)
+        self.start: int = libc.shmat(number, None, 0)
+        if self.start == 2**64 - 1:
+            raise OSError(ctypes.get_errno(), f"System V memory {number} cannot be attached")
+
+    def __enter__(self) -> Attached:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        libc.shmdt(ctypes.c_void_p(self.start))
+
+
+def restore(images: int, saved: Any, pids: list[int]) -> None:
+    """Recreate System V segments; raises OSError, SeizeError, or ValueError, KeyError or TypeError for a bad image."""
+    known, places = saved
+    places = [place for place in criu_images.rows(places, 5) if place[0] in pids]
+    if not places:
+        return
+    restored = {pid: procfs.smaps(pid) for pid in {place[0] for place in places}}
+    huge = {(pid, one.start) for pid, its in restored.items() for one in its if "ht" in one.flags}
+    sizes = {number: -(-size // _PAGE) * _PAGE for _, number, size, _ in known}
+    first = {number: (pid, start) for pid, start, _, number, _ in places}
+    segment_numbers.make(
+        [
+            (key, number, size, mode & 0o777 | _HUGE_PAGES * (first.get(number) in huge))
+            for key, number, size, mode in known
+        ]
+    )
+    for number in sizes.keys() & first.keys():
+        _fill(number, images, _shmid(images, *first[number]))
+    for pid, its in restored.items():
+        attachments: dict[tuple[int, int, int], list[procfs.Mapping]] = {}  # mprotect() and munmap() make pieces
+        for _, start, size, number, writes in (place for place in places if place[0] == pid):
+            for piece in (one for one in its if start <= one.start < start + size):
+                attachments.setdefault((number, writes, piece.start - piece.offset), []).append(piece)
+        with Inside(pid) as agent:
+            for (number, writes, _), pieces in attachments.items():
+                _attach(agent, number, 0 if writes else _READ_ONLY, sizes[number], pieces)
+    for _, number, _, mode in known:
+        if mode & _DESTROYED:
+            libc.shmctl(number, _REMOVE, None)
+
+
+def _attach(agent: Agent, number: int, flags: int, size: int, pieces: list[procfs.Mapping]) -> None:
+    """Put a segment in place of the mappings of its memfd; shmat() itself can attach only all of it."""
+    if pieces[0].offset == 0 and sum(piece.size for piece in pieces) >= size:
+        agent.call("shmat", number, pieces[0].start, flags | _IN_PLACE_OF)
+    else:
+        whole = agent.call("shmat", number, 0, flags)
+        for piece in pieces:
+            agent.move(whole + piece.offset, piece.size, piece.start)
+        agent.call("munmap", whole, size)
+    for piece in pieces:
+        agent.call("mprotect", piece.start, piece.size, piece.protection)
+        for word in piece.flags.split():
+            if word in _ADVICE:
+                agent.call("madvise", piece.start, piece.size, _ADVICE[word])
+            elif word == "lo":
+                agent.call("mlock2", piece.start, piece.size, 0)
+
+
+def _shmid(images: int, pid: int, start: int) -> int:
+    """Return CRIU's ID for the memory that a process has mapped at this address."""
+    (memory,) = criu_images.messages(images, f"mm-{pid}.img")
+    vma = {one[_START]: one for one in (dict(criu_images.fields(data)) for field, data in memory if field == _VMAS)}[
+        start
+    ]
+    if not int(vma[_STATUS]) & _OF_MEMFD:
+        return int(vma[_SHMID])  # an older pod has saved it as anonymous memory
+    file = {one[_FILE_ID]: one for one in map(dict, criu_images.messages(images, "files.img"))}[vma[_SHMID]]
+    inodes = {one[_INODE_ID]: one for one in map(dict, criu_images.messages(images, "memfd.img"))}
+    return int(inodes[dict(criu_images.fields(file[_MEMFD]))[_ITS_INODE]][_INODE_SHMID])
+
+
+def _fill(number: int, images: int, shmid: int) -> None:
+    image, runs = page_images.read_map(images, f"pagemap-shmem-{shmid}.img")
+    name = f"pages-{image}.img"
+    with (
+        Attached(number) as segment,
+        open(os.open(name, os.O_RDONLY | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=images), "rb") as pages,
+        memoryview((ctypes.c_char * (-(-segment.size // _PAGE) * _PAGE)).from_address(segment.start)) as memory,
+    ):
+        for offset, size in runs:
+            if pages.readinto(memory[offset : offset + size]) != size:
+                raise ValueError(f"the pages of System V memory {number} do not fit it")

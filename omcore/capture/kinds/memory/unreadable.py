@@ -1,0 +1,93 @@
+"""Carries private memory that its own process cannot read.
+
+CRIU has a process pass on its own pages.  That fails where a protection key denies access, and where a seal keeps CRIU
+from lifting PROT_NONE.  So `lookups.py` shows CRIU these mappings as a kind whose pages it leaves alone.  Afterwards
+they get their true kind in the images, and we copy their pages through /proc/PID/mem, which heeds no rights.
+"""
+
+from __future__ import annotations
+
+import os
+
+from omcore.capture import criu_images
+from omcore.capture.kinds.memory.contents import PAGE, View
+from omcore.host.linux import procfs
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from typing import Any
+
+DISGUISE = b"[vsyscall]"
+_PAGES = "unreadable-pages.img"
+_VMAS, _START, _STATUS = 14, 1, 7  # fields of mm_entry and vma_entry in CRIU's images/*.proto
+_REGULAR, _VSYSCALL = 1, 4
+_KEY = b"\nProtectionKey:"
+
+
+def find(smaps: bytes, every_key: bool) -> set[int]:
+    """Return the start addresses of the private mappings in `smaps` that the process itself cannot read.
+
+    A thread's rights cannot be seen from outside.  A key on code is taken for that of a JIT compiler, which forbids
+    only writing; with `every_key` it is not.
+    """
+    if b" sl" not in smaps and smaps.count(_KEY) == smaps.count(_KEY + b"%10d\n" % 0):
+        return set()
+    own = [one for one in procfs.parse_smaps(smaps) if not one.shared and not one.path.startswith("[v")]
+    keyed = [one for one in own if one.key and one.permissions != "--xp"]
+    if not every_key and any("x" in one.permissions for one in keyed):
+        keyed = []
+    sealed = [one for one in own if "sl" in one.flags and "r" not in one.permissions]
+    return {one.start for one in keyed + sealed}
+
+
+def any_in(pids: list[int], every_key: bool) -> bool:
+    """Return whether one of these running processes has a private mapping that it cannot read."""
+    for pid in pids:
+        try:
+            if find(procfs.read(pid, "smaps"), every_key):
+                return True
+        except (FileNotFoundError, ProcessLookupError):
+            continue
+    return False
+
+
+def save(images: int, disguised: dict[int, set[int]], mappings: dict[int, list[procfs.Mapping]]) -> list[list[int]]:
+    """Add unreadable pages to the images, and return [PID, start, size] for each run; raises OSError or ValueError."""
+    runs: list[list[int]] = []
+    for pid, starts in disguised.items():
+        _unmask(images, pid, starts)
+        for one in mappings[pid]:
+            if one.start in starts and (one.amount("Anonymous") or one.amount("Swap")):
+                own = View(pid, one.start, one.size, one.start, shared=False).own_pages(one.size)
+                runs += ([pid, start, end - start] for start, end in own)
+    if runs:
+        criu_images.write(images, _PAGES, b"")
+        with open(os.open(_PAGES, os.O_WRONLY | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=images), "wb") as pages:
+            for pid, start, size in runs:
+                with open(f"/proc/{pid}/mem", "rb", buffering=0) as memory:
+                    for at in range(start, start + size, PAGE):
+                        pages.write(os.pread(memory.fileno(), PAGE, at))
+    return runs
+
+
+def restore(images: int, saved: Any, pids: list[int]) -> None:
+    """Write the saved unreadable pages into the restored processes; raises OSError or ValueError."""
+    if not (runs := criu_images.rows(saved, 3)):
+        return
+    with open(os.open(_PAGES, os.O_RDONLY | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=images), "rb") as pages:
+        for pid, start, size in runs:
+            if pid not in pids or (start + size) >> 63:
+                raise ValueError("it names memory that is not the job's")
+            with open(f"/proc/{pid}/mem", "r+b", buffering=0) as memory:
+                for at in range(start, start + size, PAGE):
+                    if os.pwrite(memory.fileno(), pages.read(PAGE), at) != PAGE:
+                        raise ValueError(f"{_PAGES} is too short")
+
+
+def _unmask(images: int, pid: int, starts: set[int]) -> None:
+    def unmasked(field: int, value: int | bytes) -> int | bytes:
+        if field != _VMAS or (vma := dict(criu_images.fields(value)))[_START] not in starts:
+            return value
+        return criu_images.message((vma | {_STATUS: int(vma[_STATUS]) & ~_VSYSCALL | _REGULAR}).items())
+
+    criu_images.rewrite(images, f"mm-{pid}.img", unmasked)

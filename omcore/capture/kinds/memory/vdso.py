@@ -1,0 +1,99 @@
+"""Closes two gaps that CRIU leaves where the destination has another vDSO (`capture/vdso.py`).
+
+A thread that is inside the vDSO would resume in other code, and clock_getres() would read a proxy's data: zeros.
+"""
+
+from __future__ import annotations
+
+import os
+import time
+
+from omcore.capture import processes
+from omcore.capture.tracing import holding, stops
+from omcore.capture.vdso import Vdso
+from omcore.errors import IN_A_MOMENT
+from omcore.host.linux import procfs, ptrace
+from omcore.host.processor.rules import Unfit
+
+_CALL_GETRES = bytes.fromhex("b8e5000000 0f05 c3")  # mov $229,%eax; syscall; ret
+_SIGTRAP, _STOPS_S = 5, 1.0
+_STEPS_S = 2.0  # each timer tick makes a reading start again, so on a busy node it can take thousands of steps
+_FORCED = 1 << 4 | 1 << 6 | 1 << 10  # SIGTRAP, SIGBUS, SIGSEGV: a step or a fault would remove a blocked handler
+SAVED = 5
+"""A row has a PID, a checksum of its vDSO, whether a thread is inside, and `Vdso.functions`."""
+
+
+def _inside(vdso: Vdso) -> list[int]:
+    found = []
+    for thread in procfs.threads(vdso.pid):
+        until = time.monotonic() + _STOPS_S
+        while (words := procfs.read(thread, "syscall").split()) == [b"running"] and time.monotonic() < until:
+            time.sleep(0.0001)  # CRIU has just let it go, and it is on its way to the stop
+        if len(words) < 3 or vdso.has(int(words[-1], 16)):
+            found.append(thread)
+    return found
+
+
+def look(mapped: dict[int, list[procfs.Mapping]]) -> list[list[int]]:
+    """Return a row describing the vDSO of each dumped process; raises OSError."""
+    every = (Vdso(pid, mappings) for pid, mappings in mapped.items())
+    return [[one.pid, one.sum(), int(bool(_inside(one))), *one.functions()] for one in every]
+
+
+def give(rows: list[list[int]], last_copy: bool) -> None:
+    """Check and patch the vDSO of the restored processes; raises Unfit or OSError.  `last_copy`: never refuse."""
+    for pid, before, inside, *functions in rows:
+        if (now := Vdso(pid, procfs.maps(pid))).sum() == before:
+            continue
+        who, found = f"{procfs.stat(pid).name} {pid}", now.functions()
+        if inside and not last_copy:
+            raise Unfit(
+                f"{who} is reading a clock, and the destination kernel has a different vDSO",
+                IN_A_MOMENT,
+                transient=True,
+            )
+        if any(old not in (0, new) for old, new in zip(functions, found, strict=True)) and not last_copy:
+            text = f"{who} relies on vDSO functions that the destination kernel has at different addresses"
+            raise Unfit(text, "Choose a node with the same kernel.")
+        if now.proxy and found[0] and os.uname().machine == "x86_64":
+            processes.poke(pid, found[0], _CALL_GETRES)
+
+
+def step_out(pids: list[int]) -> None:
+    """Let the threads of stopped processes finish what they do in the vDSO, where that can be done; x86-64 only."""
+    for pid in pids if os.uname().machine == "x86_64" else ():
+        try:
+            _step_process(Vdso(pid, procfs.maps(pid)))
+        except (ptrace.SeizeError, OSError):
+            continue  # it has ended
+        finally:
+            stops.wait_until_stopped(pid)
+
+
+def _step_process(vdso: Vdso) -> None:
+    machine = ptrace.MACHINES["x86_64"]
+    trapped = os.path.exists(processes.TRAP_NOTE)
+
+    def steps(thread: int) -> int:
+        blocked = ptrace.mask(thread)
+        ptrace.mask(thread, ptrace.ALL_SIGNALS & ~_FORCED)
+        try:
+            until = time.monotonic() + _STEPS_S
+            while time.monotonic() < until:
+                at = machine.get(ptrace.registers(thread, machine), "pc") if trapped else 0
+                if at and ptrace.word(thread, at).startswith(machine.call):
+                    break  # without its tracer the call would fail
+                ptrace.step(thread)
+                if ptrace.signalled(status := stops.arrive(thread)) and (
+                    os.WSTOPSIG(status) != _SIGTRAP
+                    or not vdso.has(machine.get(ptrace.registers(thread, machine), "pc"))
+                ):
+                    break
+        finally:
+            ptrace.mask(thread, blocked)
+        return 0
+
+    for thread in _inside(vdso):
+        fields = procfs.status(thread)
+        if not any(int(fields[name], 16) & _FORCED for name in ("SigPnd", "ShdPnd", "SigIgn")):
+            holding.while_held(thread, steps)

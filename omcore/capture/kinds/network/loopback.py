@@ -1,0 +1,345 @@
+"""Carries TCP connections that have both ends in the job, without the privilege that CRIU needs for that.
+
+CRIU restores their sockets closed.  The shim binds each pair to its old addresses, connects the two with each other,
+and sends again what was unread.  They stay the same open files, so descriptors and epoll sets need no change.
+
+A finished connection may still hold unread data.  A temporary socket of the shim sends that data and closes.
+"""
+
+from __future__ import annotations
+
+import _socket  # `socket` would load much more into every pod
+import errno
+import os
+import select
+import struct
+import time
+
+from omcore.capture import processes
+from omcore.capture.kinds.network import tcp
+from omcore.capture.open_files import events
+from omcore.host.linux import syscalls
+from omcore.host.linux.net.tcp_queues import MOST_UNREAD, RESETTER, closed_by_move, is_loopback, unacknowledged, unread
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Callable
+    from typing import Any
+
+    from omcore.capture.processes import Task
+
+_FIN_WAIT2, _CLOSE_WAIT, _LISTEN = 5, 8, 10
+_NO_READING, _NO_WRITING = 1, 2  # what an end has shut down; one more than the argument of shutdown()
+_MINTTL, _MINHOPCOUNT = (_socket.IPPROTO_IP, 21), (_socket.IPPROTO_IPV6, 73)
+NEVER_MET = 255
+"""A minimum TTL that no ordinary packet meets."""
+_LINGER, _REUSEPORT = (_socket.SOL_SOCKET, _socket.SO_LINGER), (_socket.SOL_SOCKET, _socket.SO_REUSEPORT)
+_PEEK_OFFSET = _socket.SOL_SOCKET, 42
+_ONLY_SIX = _socket.IPPROTO_IPV6, _socket.IPV6_V6ONLY
+_BIND_NO_PORT, _PORT_RANGE = (_socket.IPPROTO_IP, 24), (_socket.IPPROTO_IP, 51)
+_SETTLES_S = 1.0
+_CHANGING = "one of its TCP connections is being opened or closed"
+_FULL = "a TCP connection inside it has too much unread data"
+
+
+class InFlux(ValueError):
+    """A TCP connection is in a transient state and cannot be moved right now."""
+
+
+class _PortTaken(ValueError):
+    """A socket cannot be bound to its old address."""
+
+
+class Borrowed:
+    """Sockets of the stopped job, and what was changed on them; `give_back` undoes that."""
+
+    def __init__(self) -> None:
+        self._sockets: list[tuple[_socket.socket, bool]] = []
+        self._options: list[tuple[_socket.socket, tuple[int, int], bytes]] = []
+
+    def take(self, pid: int, fd: int) -> _socket.socket:
+        """Borrow one socket.  Raises ValueError or OSError."""
+        sock = _socket.socket(fileno=processes.borrow(pid, fd))
+        self._sockets.append((sock, os.get_blocking(sock.fileno())))
+        return sock
+
+    def change(self, sock: _socket.socket, option: tuple[int, int], *numbers: int) -> None:
+        """Set a socket option until `give_back`."""
+        value = struct.pack(f"{len(numbers)}i", *numbers)
+        self._options.append((sock, option, sock.getsockopt(*option, len(value))))
+        sock.setsockopt(*option, value)
+
+    def give_back(self) -> None:
+        """Restore the borrowed sockets' options and close our descriptors; call before the job resumes."""
+        while self._options:
+            sock, option, value = self._options.pop()
+            sock.setsockopt(*option, value)
+        while self._sockets:
+            sock, blocking = self._sockets.pop()
+            os.set_blocking(sock.fileno(), blocking)
+            sock.close()
+
+
+def save(tasks: list[Task], borrowed: Borrowed) -> list[list[Any]]:
+    """Return each TCP connection of a dumped job: its two ends, followed by their shutdown states if any.
+
+    Raises ValueError if one cannot be carried, or OSError.
+    """
+    found = tcp.connections(tasks)
+    if any(one.ends is None for one in found):
+        raise InFlux(_CHANGING)
+    ends = {one.ends: (one, borrowed.take(one.pid, one.fd)) for one in found if one.ends}
+    if not all(is_loopback(near[0]) and (far, near) in ends and near != far for near, far in ends):
+        raise ValueError("one of its TCP connections leads out of the job")
+    _settle([sock for _, sock in ends.values()])
+    rows, shut = {}, {}
+    for (near, far), (one, sock) in ends.items():
+        state = syscalls.get_option(sock.fileno(), _socket.IPPROTO_TCP, _socket.TCP_INFO) & 0xFF
+        if state not in (tcp.ESTABLISHED, _FIN_WAIT2, _CLOSE_WAIT):
+            raise InFlux(_CHANGING)
+        deaf = state != _CLOSE_WAIT and _events(sock, select.POLLRDHUP)
+        shut[near, far] = _NO_READING * bool(deaf) | _NO_WRITING * (state == _FIN_WAIT2)
+        rows[near, far] = [one.pid, one.fd, *near, sock.getsockopt(*_REUSEPORT), one.reuse, _peek(sock, borrowed)]
+        borrowed.change(sock, _LINGER, 1, 0)  # else TIME_WAIT keeps its ports from a job that soon comes back
+    pairs = []
+    for near, far in (pair for pair in rows if pair[0] < pair[1]):
+        both = [shut[near, far], shut[far, near]]
+        pairs.append([rows[near, far], rows[far, near], *([both] if any(both) else [])])  # an older pod refuses a third
+    return pairs
+
+
+def save_finished(found: list[tcp.Connection]) -> list[list[Any]]:
+    """Return the local address, options and unread data of each finished TCP connection; raises ValueError, OSError."""
+    borrowed, rows = Borrowed(), []
+    try:
+        for one in found:
+            sock = borrowed.take(one.pid, one.fd)
+            if _events(sock, select.POLLERR) and closed_by_move(sock):
+                continue  # `restore` resets it again
+            if _events(sock, select.POLLERR):  # only reading it would show which, and that clears it
+                raise InFlux("it has not yet read why one of its TCP connections broke")
+            name = tcp.plain(sock.getsockname())
+            rows.append([[one.pid, one.fd, *name, sock.getsockopt(*_REUSEPORT), one.reuse, _peek(sock, borrowed)]])
+    finally:
+        borrowed.give_back()
+    return rows
+
+
+def save_complete(tasks: list[Task]) -> list[list[Any]]:
+    """Return address, options and unread data of the TCP sockets that a move closes, if all their data has arrived."""
+    rows = []
+    for one in (*tcp.finished(tasks), *tcp.connections(tasks, (_CLOSE_WAIT,))):
+        try:
+            rows += save_finished([one])
+        except ValueError:
+            continue  # it will be reset like the others
+    return rows
+
+
+def _events(sock: _socket.socket, wanted: int) -> int:
+    return events(sock.fileno(), wanted) & wanted
+
+
+def _peek(sock: _socket.socket, borrowed: Borrowed) -> bytes:
+    if _events(sock, select.POLLPRI):
+        raise ValueError("a TCP connection inside it has urgent data")
+    size = unread(sock.fileno())
+    if size and syscalls.answers_option(sock.fileno(), *_PEEK_OFFSET, bytes(4)):  # for TCP since Linux 6.9
+        borrowed.change(sock, _PEEK_OFFSET, -1)
+    data = sock.recv(MOST_UNREAD, _socket.MSG_PEEK | _socket.MSG_DONTWAIT) if size else b""
+    if len(data) != size:
+        raise InFlux(_FULL)
+    return data
+
+
+def _settle(sockets: list[_socket.socket]) -> None:
+    """Wait until all data sent on these sockets has been acknowledged."""
+
+    def arrived() -> bool:
+        for sock in sockets:
+            sock.setsockopt(_socket.IPPROTO_TCP, _socket.TCP_QUICKACK, 1)
+        return not any(unacknowledged(sock.fileno()) for sock in sockets)
+
+    _until(arrived, _FULL)
+
+
+def _until(done: Callable[[], bool], complaint: str) -> None:
+    until = time.monotonic() + _SETTLES_S
+    while not done():
+        if time.monotonic() > until:
+            raise InFlux(complaint)
+        time.sleep(0.0005)
+
+
+def restore(tasks: list[Task], pairs: list[list[Any]]) -> None:
+    """Reconnect the saved pairs of TCP sockets, which CRIU restored closed.  Raises OSError, ValueError or TypeError.
+
+    All other closed connections are made to report a reset.  CRIU leaves them at a clean end of file, so a program
+    would take half a download for all of it.
+    """
+    borrowed, saved = Borrowed(), {(end[0], end[1]) for pair in pairs for end in pair[:2]}
+    try:
+        for one in tcp.connections(tasks, (tcp.CLOSED,)):
+            if (one.pid, one.fd) not in saved:
+                _reset(borrowed, one.pid, one.fd)
+        for one in tcp.connections(tasks, (_LISTEN,)) if pairs else ():  # accepted connections have the ports of these
+            _deafen(borrowed.take(one.pid, one.fd), borrowed)
+        for first, *rest in pairs:
+            if not rest:
+                _finish(borrowed, *first)
+                continue
+            second, shut = rest[0], rest[1] if rest[1:] else (0, 0)
+            near, far = _connected(borrowed, first[:-1], second[:-1])
+            _send(near, second[-1])
+            _send(far, first[-1])
+            for sock, what in zip((near, far), shut, strict=True):
+                if what:
+                    sock.shutdown(what - 1)
+            if any(shut):
+                _settle([near, far])
+    finally:
+        borrowed.give_back()
+
+
+def _connected(borrowed: Borrowed, *ends: list[Any]) -> list[_socket.socket]:
+    """Connect two sockets at their old addresses.
+
+    connect() gives one port to many connections with different peers, and bind() refuses such a port.  So that end
+    gets it from connect() again.
+    """
+    sockets, taken = [], None
+    for end in ends:
+        try:
+            sockets.append(_bound(borrowed, *end))
+        except _PortTaken as error:
+            if taken or not _pin_port(borrowed, *end[:4]):
+                raise
+            sockets.append(borrowed.take(*end[:2]))
+            taken = error
+    try:
+        _join(*sorted(sockets, key=lambda sock: bool(sock.getsockname()[1])))
+    except InFlux as error:
+        raise taken or error from None
+    if taken and [sock.getsockname()[1] for sock in sockets] != [end[3] for end in ends]:
+        raise taken  # the kernel ignores a range outside of its own
+    return sockets
+
+
+def _pin_port(borrowed: Borrowed, pid: int, fd: int, host: str, port: int) -> bool:
+    """Force connect() to use this local address and port; return False before Linux 6.3."""
+    sock = borrowed.take(pid, fd)
+    try:
+        borrowed.change(sock, _PORT_RANGE, *struct.unpack("i", struct.pack("HH", port, port)))
+        borrowed.change(sock, _BIND_NO_PORT, 1)
+        sock.bind(_address(sock, host, 0))
+    except OSError:
+        return False
+    return True
+
+
+def _finish(borrowed: Borrowed, pid: int, fd: int, host: str, port: int, shares: int, reuses: int, data: bytes) -> None:
+    """Give a socket a finished connection with `data` unread.  The socket keeps its address if that is free."""
+    here = host if is_loopback(host) else "::1" if ":" in host else "127.0.0.1"
+    try:
+        sock = _bound(borrowed, pid, fd, here, port, shares, reuses)
+    except ValueError:
+        sock = borrowed.take(pid, fd)
+    peer = _socket.socket(_socket.AF_INET6 if ":" in here else _socket.AF_INET)
+    try:
+        if tcp.plain(sock.getsockname()) != (here, port):
+            sock.bind(_address(sock, here, 0))
+        peer.setblocking(False)
+        peer.setsockopt(*_REUSEPORT, 1)
+        peer.bind(_address(peer, here, 0))
+        _join(sock, peer)
+        _send(peer, data)
+        peer.shutdown(_socket.SHUT_WR)
+        _until(lambda: bool(_events(sock, select.POLLRDHUP)), _FULL)
+        sock.shutdown(_socket.SHUT_WR)  # last, so that TIME_WAIT keeps our port and not the job's
+        _settle([sock])
+    finally:
+        peer.close()
+
+
+def _reset(borrowed: Borrowed, pid: int, fd: int) -> None:
+    """Reset a socket by connecting it to a temporary listener and closing that listener without accepting."""
+    if not _events(sock := borrowed.take(pid, fd), select.POLLRDHUP):
+        return  # it was never connected
+    syscalls.disconnect(sock.fileno())
+    os.set_blocking(sock.fileno(), False)
+    listener = _socket.socket()
+    try:
+        if sock.family == _socket.AF_INET6 and sock.getsockopt(*_ONLY_SIX):
+            sock.setsockopt(*_ONLY_SIX, 0)
+        listener.bind(_address(listener, RESETTER, 0))
+        listener.listen()
+        sock.connect_ex(_address(sock, RESETTER, listener.getsockname()[1]))
+        _until(lambda: bool(_events(listener, select.POLLIN)), _CHANGING)
+    except (OSError, InFlux):  # a firewall on loopback; unconnected, it fails each call with ENOTCONN
+        syscalls.disconnect(sock.fileno())
+        return
+    finally:
+        listener.close()
+    _until(lambda: bool(_events(sock, select.POLLERR)), _CHANGING)
+
+
+def _bound(borrowed: Borrowed, pid: int, fd: int, host: str, port: int, shares: int, reuses: int) -> _socket.socket:
+    if not isinstance(host, str) or not is_loopback(host) or not 0 < port < 1 << 16:
+        raise ValueError("a TCP connection in the image leads out of the job")
+    sock = borrowed.take(pid, fd)
+    os.set_blocking(sock.fileno(), False)
+    syscalls.disconnect(sock.fileno())  # CRIU has shut it down, and set these two options
+    sock.setsockopt(*_REUSEPORT, bool(shares))
+    sock.setsockopt(_socket.SOL_SOCKET, _socket.SO_REUSEADDR, bool(reuses))
+    borrowed.change(sock, _REUSEPORT, 1)
+    try:
+        sock.bind(_address(sock, host, port))
+    except OSError as error:
+        raise _PortTaken(f"port {port} of a TCP connection inside it: {error.strerror}") from error
+    return sock
+
+
+def _address(sock: _socket.socket, host: str, port: int) -> tuple[bytes, int]:
+    mapped = sock.family == _socket.AF_INET6 and ":" not in host
+    return (f"::ffff:{host}" if mapped else host).encode(), port  # text would load a codec
+
+
+def _join(near: _socket.socket, far: _socket.socket) -> None:
+    """Open a connection from both ends at once, so that no listener accepts it.
+
+    The first SYN must vanish without an answer.  So it goes to a listener that drops all packets.
+    """
+    there = tcp.plain(far.getsockname())
+    deaf = _socket.socket(_socket.AF_INET6 if ":" in there[0] else _socket.AF_INET)
+    try:
+        _deafen(deaf, Borrowed())
+        deaf.setsockopt(_socket.SOL_SOCKET, _socket.SO_REUSEADDR, 1)
+        deaf.bind(_address(deaf, *there))
+        deaf.listen()
+
+        def connected() -> bool:
+            if (first := near.connect_ex(_address(near, *there))) == errno.EADDRNOTAVAIL:
+                return False
+            second = far.connect_ex(_address(far, *tcp.plain(near.getsockname())))
+            return {first, second} <= {0, errno.EISCONN}
+
+        _until(connected, "a TCP connection inside it could not be opened again")
+    finally:
+        deaf.close()
+
+
+def _deafen(listener: _socket.socket, borrowed: Borrowed) -> None:
+    """Make a listener share its port and drop all packets, by requiring the maximum TTL."""
+    borrowed.change(listener, _REUSEPORT, 1)
+    for option in least_hops(listener):
+        borrowed.change(listener, option, NEVER_MET)
+
+
+def least_hops(sock: _socket.socket) -> tuple[tuple[int, int], ...]:
+    """Return the socket options that set this socket's minimum TTL or hop count."""
+    return (_MINTTL, _MINHOPCOUNT) if sock.family == _socket.AF_INET6 else (_MINTTL,)
+
+
+def _send(sock: _socket.socket, data: bytes) -> None:
+    if data and sock.send(data, _socket.MSG_NOSIGNAL) != len(data):
+        raise ValueError("the unread data does not fit into one of its internal TCP connections")

@@ -1,0 +1,146 @@
+"""Carries CPU affinity, priorities and similar settings of threads, which CRIU leaves behind.
+
+Only values that differ from the shim's are carried; the rest are this node's defaults.  A node that cannot apply a
+setting remembers it, so that a later node can.
+"""
+
+from __future__ import annotations
+
+import os
+
+from omcore.capture import criu_images
+from omcore.capture.kind import Kind, Tree
+from omcore.capture.tracing.holding import have_it_call
+from omcore.host.linux import procfs, ptrace, syscalls
+from omcore.host.linux.thread_settings import (
+    CPUS,
+    DUMP,
+    FILES,
+    IO,
+    OOM,
+    PERSONALITY,
+    SCHEDULER,
+    Settings,
+    look,
+    scheduler,
+    usual,
+)
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+    from typing import Any
+
+__all__ = ["CPUS", "IO", "OOM", "SCHEDULER", "Missing", "Settings", "give", "load", "look", "of_tree", "usual"]
+
+_THREAD, _SCHEDULING = 5, (3, 4, 5)  # of core_entry in CRIU's images/core.proto; nice, policy and priority in it
+
+
+class ThreadSettings(Kind):
+    """The settings of a tree's threads.  `CarriedState` reads them before `fix_images`, and applies them last."""
+
+    def __init__(self) -> None:
+        self.wanted: dict[int, Settings] = {}
+
+    def fix_images(self, tree: Tree) -> None:
+        """Keep an ordinary user's CRIU from setting priorities too early."""
+        if tree.rootless:
+            hold_back_priorities(tree.images, self.wanted, tree.tasks)
+
+    def save(self, tree: Tree) -> None:
+        """Add each thread's affinity, priorities and similar settings to relay.img."""
+        tree.saved["settings"] = {str(thread): values for thread, values in self.wanted.items()}
+
+    def load(self, tree: Tree) -> None:
+        """Load each thread's affinity, priorities and similar settings from relay.img."""
+        self.wanted = load(tree.saved.get("settings", {}))
+
+
+def of_tree(pids: Iterable[int], usual: Settings) -> dict[int, Settings]:
+    """Return the settings that differ from `usual`, for each thread of these processes."""
+    found = {}
+    for thread in (thread for pid in pids for thread in procfs.threads(pid)):
+        own = {name: value for name, value in look(thread).items() if value != usual.get(name, value)}
+        if own:
+            found[thread] = own
+    return found
+
+
+def hold_back_priorities(images: int, found: dict[int, Settings], tasks: Iterable[procfs.Stat]) -> None:
+    """Remove main threads' priorities from the images, to be set after the restore; raises OSError or ValueError.
+
+    CRIU sets the main thread's priority before it creates the other threads.  They would inherit a low priority, and
+    only root could raise it again.
+    """
+
+    def without(part: int, value: int | bytes) -> int | bytes:
+        if part != _THREAD:
+            return value
+        return criu_images.message(one for one in criu_images.fields(value) if one[0] not in _SCHEDULING)
+
+    for task in tasks:
+        if task.threads > 1 and SCHEDULER in found.get(task.pid, {}):
+            criu_images.rewrite(images, f"core-{task.pid}.img", without)
+
+
+class Missing:
+    """Settings that this node could not apply, kept so that the next node can."""
+
+    def __init__(self) -> None:
+        self._wanted: dict[int, tuple[Settings, Settings]] = {}
+
+    def note(self, thread: int, missing: Settings) -> None:
+        """Remember the settings that a thread did not get, and the values it has instead."""
+        if missing:
+            now = look(thread)
+            self._wanted[thread] = missing, {name: now.get(name, "") for name in missing}
+
+    def add(self, found: dict[int, Settings]) -> None:
+        """Add the remembered settings to `found`, except those that the program has changed since."""
+        for thread, (wanted, instead) in self._wanted.items():
+            now = look(thread)
+            if again := {name: value for name, value in wanted.items() if now.get(name) == instead[name]}:
+                found[thread] = found.get(thread, {}) | again
+
+
+def load(saved: Any) -> dict[int, Settings]:
+    """Parse the settings in a relay state; raises ValueError if they are malformed."""
+    if not isinstance(saved, dict):
+        raise ValueError("settings: not a table")
+    for own in saved.values():
+        if not isinstance(own, dict) or not all(isinstance(value, str) for value in own.values()):
+            raise ValueError("settings: a value is not a string")
+    return {int(thread): own for thread, own in saved.items()}
+
+
+def give(thread: int, wanted: Settings) -> Settings:
+    """Apply settings to a stopped thread; returns those that this node cannot give."""
+    missing = {}
+    for name, value in wanted.items():
+        try:
+            if not _given(thread, name, value):
+                missing[name] = value
+        except (OSError, ptrace.SeizeError, ValueError, OverflowError):
+            missing[name] = value
+    return missing
+
+
+def _given(thread: int, name: str, value: str) -> bool:
+    if name == CPUS:
+        here = os.sched_getaffinity(0)
+        cpus = set(map(int, value.split(",")))
+        os.sched_setaffinity(thread, cpus & here or here)
+        return cpus <= here
+    if name == IO:
+        syscalls.set_io_priority(thread, int(value))
+    elif name == PERSONALITY:
+        have_it_call(thread, "personality", int(value, 16))
+    elif name == SCHEDULER:
+        policy, priority, nice = map(int, value.split())
+        if scheduler(thread) != value:  # CRIU sets what it is allowed to, and fails silently
+            os.sched_setscheduler(thread, policy, os.sched_param(priority))
+            os.setpriority(os.PRIO_PROCESS, thread, nice)
+    elif name in FILES:
+        with open(f"/proc/{thread}/{FILES[name]}", "w", encoding="ascii") as file:
+            file.write(f"0x{value}" if name == DUMP else value)
+    return True

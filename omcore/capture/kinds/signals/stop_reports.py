@@ -1,0 +1,233 @@
+"""Carries the pending wait() reports about children that were stopped or continued.
+
+A restore stops every process by SIGSTOP, and a SIGCONT ends the freeze.  So a parent would hear of a stop that it has
+collected already, or hear of the wrong signal, and would miss that a child was continued.  That SIGCONT also discards
+stop signals that are pending.
+"""
+
+from __future__ import annotations
+
+import _thread
+import os
+import struct
+import time
+
+from omcore.capture import criu_images, processes
+from omcore.capture.kind import Kind, Tree
+from omcore.capture.kinds.memory.calls import Inside
+from omcore.capture.processes import SIGCHLD, SIGSTOP
+from omcore.capture.tracing import holding, stops
+from omcore.host.linux import kernel, procfs, ptrace
+from omcore.host.linux.kernel import thread_starter
+from omcore.host.linux.ptrace import SeizeError
+from omcore.host.linux.thread_hold import ThreadHold
+
+_FROM_TERMINAL = (20, 21, 22)  # SIGTSTP, SIGTTIN, SIGTTOU
+_EXIT_CODE = 52  # field of /proc/PID/stat: the stop signal, until the parent has collected it
+_SHOWN_SINCE = (5, 17)
+_TASK, _TASK_STOPPED = 3, 3  # the field tc of core_entry in CRIU's images/core.proto; a value of its first field
+_SIGINFO = struct.Struct("24xi100x")  # si_status
+
+
+class StopReports(Kind):
+    """The pending wait() reports of a process tree.  None is kept for its root, whose parent will be the next shim."""
+
+    def __init__(self) -> None:
+        self.continued: list[int] = []  # children whose parent has not collected that they were continued
+        self.pending: list[list[int]] = []  # PID and a stop signal that it has not taken yet
+        self.news = stops.ChildNews()
+        self._stopped: list[list[int]] = []  # PID; the signal to report, 0 if collected; whether SIGCHLD was pending
+        self._told: dict[int, bool] = {}
+
+    def collect(self, tree: Tree) -> None:
+        """Record a tree's pending wait() reports and stop signals, before it is stopped."""
+        self.continued = _continued([task.pid for task in tree.tasks if task.ppid > 1 and task.state not in "TZX"])
+        self.collect_again(tree)
+
+    def collect_again(self, tree: Tree) -> None:
+        """Record all but the reports of continued children, for which we cannot ask while CRIU traces them."""
+        found, pids = tree.tasks, set(tree.pids)
+        children = [task for task in found if task.ppid in pids and not task.ended]
+        self._told = {task.pid: processes.pending(task.ppid, SIGCHLD) for task in children if task.state == "T"}
+        self.continued = [task.pid for task in found if task.pid in self.continued and task.state not in "TZX"]
+        self.news = stops.ChildNews(found)
+        self.pending = [[pid, number] for pid in tree.living for number in processes.waiting(pid, _FROM_TERMINAL)]
+
+    def save(self, tree: Tree) -> None:
+        """Save the wait() reports; a dump does not change the report of a stopped child."""
+        stopped = [
+            [task.pid, _report(task, tree.frozen), int(self._told[task.pid])] for task in procfs.stats(self._told)
+        ]
+        listed = {"continued": self.continued, "heard": self.news.heard, "unread": self.news.unread}
+        rows = {name: [[pid] for pid in pids] for name, pids in listed.items()}
+        tree.saved["reports"] = {"stopped": stopped, "pending": self.pending, **rows}
+
+    def load(self, tree: Tree) -> None:
+        """Load the wait() reports from relay.img; raises ValueError."""
+        if not isinstance(saved := tree.saved.get("reports", {}), dict):
+            raise ValueError("the stop reports are damaged")
+        self._stopped = criu_images.rows(saved.get("stopped", []), 3)
+        self.continued, self.news.heard, self.news.unread = (
+            [pid for (pid,) in criu_images.rows(saved.get(name, []), 1)] for name in ("continued", "heard", "unread")
+        )
+        self.pending = criu_images.rows(saved.get("pending", []), 2)
+        if any(not 1 < pid < 1 << 31 or number not in _FROM_TERMINAL for pid, number in self.pending):
+            raise ValueError("the stop reports are damaged")
+
+    def give(self, tree: Tree) -> None:
+        """Correct the wait() reports of a restored, stopped tree; raises OSError or ValueError."""
+        untold = set()
+        try:
+            for pid, number, told in self._stopped:
+                parent = procfs.stat(pid).ppid
+                if not (stops.wait_until_stopped(pid) and stops.wait_until_stopped(parent)):
+                    raise SeizeError(f"process {pid} does not stop")
+                if number in _FROM_TERMINAL:
+                    _stop_again(pid, number)
+                elif not number:
+                    holding.have_it_call(parent, "waitid", os.P_PID, pid, 0, os.WSTOPPED | os.WNOHANG | ptrace.WALL, 0)
+                if not told:
+                    untold.add(parent)
+            for parent in untold:
+                with ThreadHold() as hold:
+                    hold.take_stopped([parent])
+                    if stops.origin(parent, SIGCHLD)[0] in (os.CLD_STOPPED, os.CLD_CONTINUED):
+                        stops.drop_child_signal(parent, self.news)
+        except SeizeError as error:
+            raise ValueError(f"a stopped child cannot be restored: {error}") from error
+
+
+class UserStops(Kind):
+    """The processes that the user had stopped, and that stay stopped after the move."""
+
+    def __init__(self) -> None:
+        self.pids: list[int] = []
+
+    def collect(self, tree: Tree) -> None:
+        """Find the stopped processes."""
+        self.pids = processes.stopped_by_user(tree.tasks)
+
+    def prepare_images(self, tree: Tree) -> None:
+        """Make stops by SIGTTIN or SIGTTOU, which CRIU refuses, look like SIGSTOP; not possible in a frozen cgroup."""
+        make_plain([] if tree.frozen else self.pids)
+
+    def save(self, tree: Tree) -> None:
+        """Add the PIDs of the processes that the user had stopped to relay.img."""
+        tree.saved["asleep"] = self.pids
+
+    def load(self, tree: Tree) -> None:
+        """Load the PIDs of the processes that the user had stopped from relay.img."""
+        self.pids = tree.saved["asleep"]
+
+
+def as_saved(images: int, found: list[processes.Task]) -> list[processes.Task]:
+    """Give these tasks the state that they had when CRIU stopped them, "T" or else "S", and return them."""
+    names = os.listdir(images)  # a daemon that has just left the tree has no image
+    for task in (task for task in found if not task.ended and f"core-{task.pid}.img" in names):
+        core = dict(criu_images.messages(images, f"core-{task.pid}.img")[0])
+        task.state = "T" if criu_images.varint(bytes(core[_TASK]), 1)[0] == _TASK_STOPPED else "S"
+    return found
+
+
+def _report(child: procfs.Stat, frozen: bool) -> int:
+    """Return the signal that a stopped child's parent has yet to collect, or 0; raises OSError or ValueError."""
+    if kernel.VERSION >= _SHOWN_SINCE:
+        return child.field(_EXIT_CODE)
+    if frozen:
+        raise ValueError("before Linux 5.17 a job with a stopped child cannot move lazily")
+    try:
+        with Inside(child.ppid) as agent:
+            info = agent.argument(bytes(_SIGINFO.size))
+            agent.call("waitid", os.P_PID, child.pid, info, os.WSTOPPED | os.WNOHANG | os.WNOWAIT | ptrace.WALL, 0)
+            return int(_SIGINFO.unpack(agent.read(info, _SIGINFO.size))[0])
+    except SeizeError as error:
+        raise ValueError(f"the parent of a stopped child cannot be asked: {error}") from error
+
+
+def _continued(pids: list[int]) -> list[int]:
+    """Return the processes whose parent has not yet collected their WCONTINUED report.
+
+    Only the parent and a tracer can ask.  A tracer can let go of a process without stopping it only by ending, so a
+    thread of its own does this.
+    """
+    found: list[int] = []
+    tracer: list[int] = []
+    done = _thread.allocate_lock()
+
+    def ask() -> None:
+        try:
+            tracer.append(_thread.get_native_id())
+            for pid in pids:
+                try:
+                    if procfs.status_or_empty(pid).get("TracerPid") != str(os.getpid()):
+                        ptrace.ptrace(ptrace.SEIZE, pid)
+                    news = os.waitid(os.P_PID, pid, os.WCONTINUED | os.WNOHANG | os.WNOWAIT | ptrace.WALL)
+                except (SeizeError, ChildProcessError):
+                    continue  # it has ended, or CRIU will not be able to trace it either
+                if news and news.si_code == os.CLD_CONTINUED:
+                    found.append(pid)
+        finally:
+            done.release()
+
+    if not pids:
+        return []
+    done.acquire()
+    try:
+        thread_starter.start(ask)
+    except RuntimeError:  # a limit of tasks
+        return []
+    done.acquire()
+    while os.path.exists(f"/proc/self/task/{tracer[0]}"):
+        time.sleep(0.00005)
+    return found
+
+
+def _stop_again(pid: int, number: int) -> None:
+    """Change the signal by which a process is stopped, without letting it execute anything."""
+    fields = procfs.status(pid)
+    if (int(fields["SigCgt"], 16) | int(fields["SigIgn"], 16)) >> number - 1 & 1:
+        return  # another thread has changed the action since
+    with ThreadHold() as hold:
+        hold.take_stopped([pid])
+        stops.continue_held(pid)
+        if not _take_stop(pid, number):  # the kernel ignores it in a process group that has become an orphan
+            _take_stop(pid, SIGSTOP)
+    stops.wait_until_stopped(pid)
+
+
+def _take_stop(pid: int, number: int) -> bool:
+    """Have a held process take a stop signal and nothing else; True if that has stopped it."""
+    blocked = ptrace.mask(pid)
+    try:
+        ptrace.mask(pid, ptrace.ALL_SIGNALS & ~(1 << number - 1))
+        os.kill(pid, number)
+        status = 0
+        while not (status and ptrace.signalled(status)):
+            ptrace.ptrace(ptrace.CONT, pid)
+            status = stops.arrive(pid)
+        ptrace.interrupt(pid)
+        ptrace.let_on(pid, status)
+        return os.WSTOPSIG(stops.arrive(pid)) == number
+    finally:
+        ptrace.mask(pid, blocked)
+
+
+def make_plain(asleep: list[int]) -> None:
+    """Let CRIU see SIGSTOP where SIGTTIN or SIGTTOU has stopped a process, because it refuses those.
+
+    A further stop of a stopped process changes what a tracer is told, and nothing that the process or its parent sees.
+    """
+    for pid in asleep:
+        try:
+            ptrace.hold(pid)
+            try:
+                number = os.WSTOPSIG(stops.arrive(pid))
+            finally:
+                ptrace.let_go(pid)
+            if number in _FROM_TERMINAL[1:] and stops.wait_until_stopped(pid):
+                with ThreadHold() as hold:
+                    hold.take_stopped([pid])
+                    _take_stop(pid, SIGSTOP)
+            stops.wait_until_stopped(pid)
+        except (SeizeError, OSError):
+            continue  # it was killed, or CRIU will say why it cannot be traced

@@ -1,0 +1,114 @@
+"""Resumes a stopped job while hiding the SIGCONT from it.
+
+Editors redraw on SIGCONT and drop a key, and a parent hears of it by SIGCHLD and by wait().  So the processes are held
+by ptrace while they get the signal, and are released when all three traces are gone.
+"""
+
+from __future__ import annotations
+
+import os
+
+from omcore.capture import processes
+from omcore.capture.processes import SIGCHLD, SIGCONT, SIGSTOP
+from omcore.capture.tracing import stops
+from omcore.capture.tracing.interrupted_calls import Waits
+from omcore.common import faults
+from omcore.host.linux import procfs, ptrace
+from omcore.host.linux.thread_hold import release_process
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from omcore.capture.kinds.signals.stop_reports import StopReports
+
+_CONTINUED = 6  # CLD_CONTINUED
+
+
+def owed(found: list[processes.Task]) -> list[int]:
+    """Return the processes that have a SIGCONT pending.  Ask before they are stopped, because a stop discards it."""
+    return [task.pid for task in found if processes.pending(task.pid, SIGCONT)]
+
+
+def owed_in_images(images: int, pids: list[int]) -> list[int]:
+    """Return the processes that had a SIGCONT pending when CRIU saved them."""
+    return [pid for pid in pids if SIGCONT in stops.saved_signals(images, pid)]
+
+
+def go_on(
+    stopped: list[processes.Task],
+    asleep: list[int],
+    owed: list[int],
+    waits: Waits,
+    reports: StopReports,
+    half: str = "",
+    frozen: bool = False,
+    tracer: Callable[[int, list[int]], None] | None = None,
+) -> None:
+    """Remove the traces of a stop, and continue all processes of the pod, children before their parents.
+
+    `stopped` were told to stop; `asleep` stay stopped; `owed` keep their SIGCONT.  `half` is the fault point before the
+    last process runs.  `frozen`: a cgroup holds the job, so no process can be made to take a signal.
+    `tracer` gets each process with its held threads, and lets it run.
+    """
+    never_stopped = [task.pid for task in stopped if frozen and not _stops(task.pid)]
+    standing = set(stops.forget(stopped, asleep, waits, frozen, reports.news))
+    pids = [task.pid for task in processes.leaves_first(processes.tasks())]
+    if frozen or (len(pids) == 1 and not tracer and not _needs_hold(pids[0])):  # keeps the usual freeze short
+        standing.clear()
+    held = {pid: threads for pid in pids if pid in standing and (threads := _hold(pid))}
+    told = [pid for pid in held if processes.pending(pid, SIGCHLD)]
+    for pid in held:
+        try:
+            if pid not in asleep:
+                stops.continue_held(pid, reported=pid in reports.continued)
+            if pid not in told and stops.origin(pid, SIGCHLD)[0] == _CONTINUED:
+                stops.drop_child_signal(pid, reports.news)
+        except (ptrace.SeizeError, OSError):
+            continue  # it was killed
+    for pid in pids:
+        if pid == pids[-1]:
+            faults.point(half)
+        if pid not in asleep and (pid in owed or not (pid in held or pid in never_stopped)):
+            _continue(pid)
+        send_again([row for row in reports.pending if row[0] == pid])
+        (tracer or release_process)(pid, held.get(pid, []))
+
+
+def _needs_hold(pid: int) -> bool:
+    return processes.notices(pid, SIGCONT) or (len(procfs.threads(pid)) > 1 and processes.expects_signal(pid))
+
+
+def _hold(pid: int) -> list[int]:
+    """Hold all threads of a stopped process and return them; hold none if one may not be traced."""
+    threads = procfs.threads(pid)
+    try:
+        for thread in threads:
+            ptrace.hold(thread)
+            stops.arrive(thread)
+    except (ptrace.SeizeError, OSError):
+        for thread in threads:
+            ptrace.let_go(thread)
+        return []
+    return threads
+
+
+def send_again(pending: list[list[int]]) -> None:
+    """Send the pending stop signals that a SIGCONT has discarded; each row is a PID and a signal."""
+    for pid, number in pending:
+        try:
+            os.kill(pid, number)
+        except ProcessLookupError:
+            continue
+
+
+def _stops(pid: int) -> bool:
+    """Return whether a signal has stopped a process of a frozen cgroup, or will at the thaw."""
+    return processes.pending(pid, SIGSTOP) or any(procfs.state(one) in "Tt" for one in procfs.threads(pid))
+
+
+def _continue(pid: int) -> None:
+    try:
+        os.kill(pid, SIGCONT)
+    except ProcessLookupError:
+        return

@@ -1,0 +1,45 @@
+"""Borrows the open files of other processes, and polls a single descriptor."""
+
+from __future__ import annotations
+
+import os
+import select
+
+from omcore.capture import processes
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Iterator, Sequence
+
+
+class Duplicate:
+    """Context manager for a duplicate of a process's descriptor; gives -1 if that cannot be borrowed."""
+
+    def __init__(self, pid: int, fd: int) -> None:
+        self._ours = processes.borrow(pid, fd)
+
+    def __enter__(self) -> int:
+        return self._ours
+
+    def __exit__(self, *_: object) -> None:
+        if self._ours >= 0:
+            os.close(self._ours)
+
+
+def borrow_each(rows: Iterable[Sequence[int]]) -> Iterator[tuple[Sequence[int], int]]:
+    """Yield each row (PID, descriptor, ...) with a duplicate of that descriptor, valid until the next iteration.
+
+    Rows whose descriptor cannot be borrowed are skipped.
+    """
+    for row in rows:
+        pid, fd, *_ = row
+        with Duplicate(pid, fd) as ours:
+            if ours >= 0:
+                yield row, ours
+
+
+def events(fd: int, wanted: int = 0, within_ms: float | None = 0) -> int:
+    """Return what poll() reports for one descriptor: events among `wanted`, and any error or hang-up."""
+    watcher = select.poll()
+    watcher.register(fd, wanted)
+    return sum(found for _, found in watcher.poll(within_ms))

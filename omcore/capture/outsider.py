@@ -1,0 +1,79 @@
+"""Converts the images of a part or an adopted process into images that a pod can restore.
+
+Unlike a job, such a tree has session and group leaders outside it, a foreign terminal, and streams that no shim held.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import os
+import struct
+import termios
+
+from omcore.capture import criu_images
+from omcore.capture.terminal import pack_terminal
+from omcore.host.linux import syscalls
+
+_TREE = "pstree.img"
+_GROUP, _SESSION = 3, 4  # fields of pstree_entry in CRIU's images/pstree.proto
+_SHIM_SESSION = 1
+
+
+def join_pod(images: int, root: int, session: int, group: int) -> None:
+    """Give the processes of an image the session of a pod's shim, and their root a group of its own.
+
+    `session`, `group`: those of the root when it was saved.  Raises OSError, or ValueError for what is no image.
+    Sessions and groups that the tree created are kept.
+    """
+
+    def own(field: int, value: int | bytes) -> int | bytes:
+        if field == _SESSION and value == session and session != root:
+            return _SHIM_SESSION
+        return root if field == _GROUP and value == group else value
+
+    criu_images.rewrite(images, _TREE, own)
+    criu_images.free_terminal(images)
+
+
+def streams_at_rest(tty: list[int], names: list[int | str], pty: list[object] | None) -> dict[str, object]:
+    """Return the stream state for relay.img with empty buffers; buffered data stays behind with the deputy.
+
+    `tty`: the streams that are the terminal.  `names`: CRIU's names of those that pipes replace, otherwise 0.
+    """
+    streams: dict[str, list[object]] = {
+        name: [0, b"", not names[fd]] for fd, name in ((1, "out"), (2, "err")) if fd not in tty
+    }
+    if tty:
+        streams["tty"] = [0, b"", False]
+    return {
+        "tty": list(tty),
+        "inodes": names,
+        "capacity": [0, 0, 0],
+        "streams": streams,
+        "taken": 0,
+        "queue": b"",
+        "unread": b"",
+        "eof_at": -1 if 0 in tty or names[0] else 0,
+        "signals": 0,
+        "pty": pty,
+    }
+
+
+def terminal(pid: int, number: int, key: str, front: int, raw: bool = False) -> list[object]:
+    """Return name, settings, size and foreground group of the terminal at a process's descriptor `number`.
+
+    `raw`: turn off output processing, because the original terminal still does it.
+    """
+    process = os.pidfd_open(pid)
+    try:
+        fd = syscalls.pidfd_getfd(process, number)  # after `su` its owner may not open the terminal any more
+    finally:
+        os.close(process)
+    try:
+        packed = pack_terminal(fd, raw)
+        rows, cols = struct.unpack_from("HH", fcntl.ioctl(fd, termios.TIOCGWINSZ, bytes(8)))
+    except termios.error as error:
+        raise OSError(*error.args) from error
+    finally:
+        os.close(fd)
+    return [key, packed, rows or 24, cols or 80, front]

@@ -1,0 +1,370 @@
+"""What omview carries beside CRIU's images, in the same way for a whole job, a part and an adopted process.
+
+`CarriedState` lists the kinds of state, and takes each through the steps of `kind.Kind`:
+
+    at the source       `collect`, `prepare_images` and `take_out` before CRIU runs; `fix_images` and `save` after it
+    at the destination  `before_restore`; `load` and `give` on the stopped copy; `before_resume` when it may run
+
+Any step may raise any exception.  The caller's `Transaction` then undoes what each kind has done.
+"""
+
+from __future__ import annotations
+
+from omcore.capture import clocks, criu_images, processes
+from omcore.capture.compare.check import Original
+from omcore.capture.kind import Changed, Entry, Kind, Pids, Step, Tree, UndoneEntry, WholeJob
+from omcore.capture.kinds.descriptors import (
+    connections,
+    datagrams,
+    deleted_files,
+    epoll_sets,
+    eventfds,
+    inner_terminals,
+    inotify,
+    leases,
+    listings,
+    named_pipes,
+    nfs_links,
+    proc_files,
+    proc_reads,
+    reuse,
+    rings,
+    terminal_files,
+    timers,
+    unix_connections,
+    unnamed_files,
+    unread_pipes,
+)
+from omcore.capture.kinds.memory import library_numbers
+from omcore.capture.kinds.memory.state import Memory
+from omcore.capture.kinds.network import loopback, socket_names, socket_options, tcp
+from omcore.capture.kinds.proc_view import start_times
+from omcore.capture.kinds.process import labels, limits, settings
+from omcore.capture.kinds.signals import early_signals, ignored_traps, stop_reports, waking
+from omcore.capture.kinds.time import alarms, signal_timers
+from omcore.capture.tracing import interrupted_calls, stops
+from omcore.capture.tracing.interrupted_calls import Waits
+from omcore.host.linux import procfs
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Callable
+    from typing import Any
+
+    from omcore.capture.clocks import Clock
+    from omcore.capture.transaction import Repair, Transaction
+
+
+def criu_words(found: list[processes.Task], root: int, mode: str = "") -> list[str]:
+    """Return the extra CRIU options for dumping this tree; `mode` says how TCP connections are handled."""
+    closing = not mode and tcp.finished(found)
+    return terminal_files.criu_words(root) + (["--tcp-close"] if closing else [])
+
+
+class CarriedState:
+    """The state of one process tree that CRIU leaves behind or restores inexactly.
+
+    `rootless`: CRIU runs in a user namespace.  `verify`: the fingerprint covers all memory.  `whole`: None
+    where a part or an adopted process is dumped.  The methods raise OSError or ValueError; those of the destination
+    also KeyError or TypeError for a damaged image.
+    """
+
+    def __init__(
+        self,
+        root: int = 0,
+        rootless: bool = False,
+        frozen: bool = False,
+        verify: bool = False,
+        whole: WholeJob | None = None,
+    ) -> None:
+        self.root = root
+        self.rootless = rootless
+        self.frozen = frozen  # a cgroup holds the original, so that it cannot make calls for us
+        self.memory = Memory(rootless)
+        self._original = Original(rootless, verify)
+        self.reports = stop_reports.StopReports()
+        self._asleep = stop_reports.UserStops()
+        self._owed = Pids(
+            "owed", lambda tree: waking.owed(tree.tasks), lambda tree: waking.owed_in_images(tree.images, tree.living)
+        )
+        self._trapless = Pids("trapless", lambda tree: ignored_traps.find(tree.pids))
+        self._calls = interrupted_calls.InterruptedCalls()
+        self._settings = settings.ThreadSettings()
+        self._kinds = self._list_kinds(whole)
+
+    def _list_kinds(self, whole: WholeJob | None) -> list[Kind]:
+        """Return all kinds of state.  Every step takes them in this order."""
+        memory, original = self.memory, self._original  # a closure over `self` would be a reference cycle
+
+        def save_memory(tree: Tree) -> None:
+            mapped = original.mappings(tree.tasks)
+            tree.saved |= memory.save(tree.images, mapped, tree.frozen)
+            tree.saved["libraries"] = library_numbers.look(mapped)
+
+        return [
+            Step(Kind.before_restore, _prepare_named_pipes),
+            Step(Kind.before_restore, _prepare_deleted_files),
+            Step(Kind.before_restore, lambda tree: unnamed_files.prepare(tree.images, tree.hold)),
+            Step(Kind.before_restore, lambda tree: start_times.prepare(tree.images, tree.saved.get("starts"))),
+            Step(Kind.before_restore, lambda tree: clocks.go_on(tree.images) if tree.rootless else None),
+            *(_kinds_of_a_whole_job(whole) if whole else ()),  # early: leaving repair mode resets SO_REUSEADDR
+            Step(Kind.give, lambda tree: memory.give(tree.images, tree.saved, tree.pids)),
+            Step(Kind.fix_images, lambda tree: memory.correct_names(tree.images, tree.pids)),
+            Step(Kind.before_restore, lambda tree: memory.before_restore(tree.images, tree.saved)),
+            Step(Kind.save, lambda tree: proc_files.correct_names(tree.images, tree.pids)),
+            Step(Kind.save, _save_identities),
+            early_signals.SignalMasks(),
+            Entry("limits", lambda tree: limits.look(tree.living), limits.give, limits.SAVED),
+            Entry("listings", lambda tree: listings.look(tree.pids), listings.go_on, listings.SAVED),
+            socket_names.SocketNames(),
+            nfs_links.NfsLinks(),  # after the socket names, which may refuse a restore
+            UndoneEntry("reuse", lambda tree: reuse.look(tree.pids), reuse.give, reuse.SAVED),
+            timers.Timers(),
+            signal_timers.SignalTimers(),
+            self._asleep,
+            self._owed,
+            self.reports,
+            self._trapless,
+            self._calls,
+            Step(Kind.prepare_images, inotify.prepare_images),
+            Step(Kind.fix_images, lambda tree: stops.drop_continue(tree.images)),
+            Step(Kind.fix_images, lambda tree: alarms.keep(tree.images, tree.living, tree.frozen)),
+            Step(Kind.fix_images, lambda tree: unix_connections.fix_images(tree.images)),
+            self._settings,
+            Step(Kind.fix_images, lambda tree: labels.drop(tree.images, labels.own())),
+            Entry("attributes", lambda tree: deleted_files.look(tree.pids), deleted_files.give),
+            Entry("leases", lambda tree: leases.take_out(tree.images), leases.break_again, leases.SAVED),
+            named_pipes.PipeEnds(),
+            Entry("unread_pipes", lambda tree: unread_pipes.look(tree.pids), unread_pipes.give),
+            Entry("datagrams", lambda tree: datagrams.look(tree.pids), datagrams.give),
+            # After the datagrams, which UDP_SEGMENT would cut.  Undone, as a peek at unread bytes advances SO_PEEK_OFF.
+            UndoneEntry("socket_options", lambda tree: socket_options.look(tree.pids), socket_options.give),
+            Entry("epolls", _epoll_sets, epoll_sets.give, epoll_sets.SAVED),
+            start_times.StartTimes(),
+            Step(Kind.save, save_memory),
+            # Last: these may refuse, and the kinds above repair what CRIU did to the original.
+            Step(Kind.save, lambda tree: eventfds.refuse_semaphores(tree.pids)),
+            proc_reads.ProcReads(),
+        ]
+
+    def _run(self, step: Callable[[Kind, Tree], None], **known: Any) -> None:
+        tree = Tree(self.root, self.rootless, self.frozen, **known)
+        for kind in self._kinds:
+            getattr(kind, step.__name__)(tree)
+
+    def _repairs(self, step: Callable[[Kind, Tree], None], clock: Callable[[], Clock] | None = None) -> list[Repair]:
+        """Return a step as one action for each kind, so that a kind that fails does not skip the others."""
+
+        def of(kind: Kind) -> Repair:
+            def action() -> None:
+                tree = Tree(self.root, self.rootless, self.frozen, clock=clock() if clock else None)
+                getattr(kind, step.__name__)(tree)
+
+            return f"its {kind.name}", action
+
+        return [of(kind) for kind in self._kinds if kind.has(step)]
+
+    # -- at the source
+
+    def on_rollback(self, dump: Transaction) -> None:
+        """Register how each kind undoes what a dump, or the restore of a copy, changes for the original."""
+        for one in reversed(self._repairs(Kind.roll_back)):
+            dump.on_rollback(*one)
+
+    def look_while_running(self, found: list[processes.Task]) -> None:
+        """Record how the tree is before the freeze, where that is compared with the frozen tree."""
+        self._run(Kind.look_while_running, tasks=found)
+
+    def collect(self, found: list[processes.Task], waits: Waits) -> None:
+        """Record the state that SIGSTOP or CRIU would hide or change.  If the tree runs, call `collect_again` too."""
+        self._calls.waits = waits
+        self._run(Kind.collect, tasks=found)
+
+    def collect_again(self, images: int, found: list[processes.Task]) -> None:
+        """Correct what was collected of a running tree, now that CRIU has saved it.
+
+        Raises `Changed` if a process has stopped or continued meanwhile, since what wait() reports of it is unknown.
+        """
+        before = self.asleep
+        self._run(Kind.collect_again, tasks=stop_reports.as_saved(images, found), images=images)
+        if self.asleep != before:
+            raise Changed("one of its processes has just stopped or continued")
+
+    def correct_stops(self, asleep: list[int]) -> bool:
+        """Note which processes were stopped already when we stopped the rest; return whether `collect` found those."""
+        same, self._asleep.pids = sorted(self.asleep) == asleep, asleep
+        return same
+
+    def prepare_images(self, images: int, found: list[processes.Task], running: bool) -> None:
+        """Prepare the tree and the directory of images for CRIU.  `running`: CRIU will stop the tree."""
+        self._run(Kind.prepare_images, tasks=found, images=images, running=running)
+
+    def take_out(self, found: list[processes.Task]) -> None:
+        """Look at the stopped tree, and then remove or silence what CRIU cannot save."""
+        self.look_at_original(found, early=True)
+        self._run(Kind.take_out, tasks=found)
+
+    def look_at_original(self, found: list[processes.Task], early: bool = False) -> None:
+        """Record the stopped tree's state, to compare the copy with.  Only the first call counts; `save` calls it.
+
+        Call it before anything is done to the tree, with `early` if that is before CRIU has run.
+        """
+        if not self._original.seen:
+            self._original.look(found, early)
+            self._run(Kind.look_at_original, tasks=found)
+
+    def fix_images(
+        self,
+        images: int,
+        found: list[processes.Task],
+        usual: settings.Settings,
+        missing: settings.Missing | None = None,
+    ) -> None:
+        """Correct the images that CRIU has written.
+
+        Settings of threads are carried if they differ from `usual`, or are `missing` because this node lacks them.
+        """
+        self._settings.wanted = settings.of_tree([task.pid for task in found], usual)
+        if missing:
+            missing.add(self._settings.wanted)
+        self._run(Kind.fix_images, tasks=found, images=images)
+
+    def save(self, images: int, found: list[processes.Task], clock: Clock, own: dict[str, Any]) -> int:
+        """Write the fingerprint and relay.img for the stopped tree, and return the size of all images.
+
+        `own` has the caller's entries: at least "relay" and "last".  The defaults are those of a tree without a pod.
+        """
+        self.look_at_original(found)
+        self._original.write(images, found)
+        state: dict[str, Any] = {
+            "version": 1,
+            "root": self.root,
+            "outsider": True,
+            "stopped": 0,
+            "orphans": True,  # it takes in daemons from now on, as the roots of other jobs do
+            "tcp": "",
+            "lazy": False,
+            "connections": [],
+        }
+        self._run(Kind.save, tasks=found, images=images, clock=clock, saved=state)
+        state |= own
+        state |= _finished_connections(found, state)
+        if state.get("rings"):
+            state["version"] = max(2, state["version"])  # an older pod would leave them out
+        if state["unreadable"] or any(data for *_, data in state["unread_pipes"]):
+            state["version"] = max(4, state["version"])  # an older pod would leave these pages and pipes empty
+        criu_images.write_relay(images, state)
+        return criu_images.sum_of_images(images)
+
+    # -- at the destination
+
+    def on_discard(self, restore: Transaction) -> None:
+        """Register how each kind undoes `before_restore` once the copy has been killed."""
+        for one in reversed(self._repairs(Kind.drop_copy)):
+            restore.on_rollback(*one)
+
+    def before_restore(
+        self,
+        images: int,
+        saved: dict[str, Any],
+        last_copy: bool,
+        until_restored: Transaction,
+        hold: Callable[[list[int]], int],
+    ) -> None:
+        """Prepare the images, and set aside other programs' files that CRIU would delete.  See `Tree` for the rest."""
+        self._run(
+            Kind.before_restore,
+            images=images,
+            saved=saved,
+            last_copy=last_copy,
+            until_restored=until_restored,
+            hold=hold,
+        )
+
+    def load(self, images: int, saved: dict[str, Any], clock: Clock) -> None:
+        """Load the carried state from relay.img; an older engine writes fewer entries."""
+        self._run(Kind.load, images=images, saved=saved, clock=clock)
+
+    def give(self, images: int, saved: dict[str, Any], found: list[processes.Task], missing: settings.Missing) -> None:
+        """Give the restored copy what CRIU has left out; `missing` remembers what this node cannot give."""
+        self._run(Kind.give, tasks=found, images=images, saved=saved)
+        for thread, wanted in self.settings.items():
+            missing.note(thread, settings.give(thread, wanted))
+
+    def before_resume(self, clock: Callable[[], Clock]) -> list[Repair]:
+        """Return what must be done just before the copy resumes, such as refilling terminals and rearming timers."""
+        return self._repairs(Kind.before_resume, clock)
+
+    # -- for the code that stops and resumes the tree
+
+    @property
+    def asleep(self) -> list[int]:
+        """The processes that the user had stopped."""
+        return self._asleep.pids
+
+    @property
+    def owed(self) -> list[int]:
+        """The processes that had a SIGCONT pending."""
+        return self._owed.pids
+
+    @property
+    def trapless(self) -> list[int]:
+        """The processes that ignore SIGTRAP."""
+        return self._trapless.pids
+
+    @property
+    def waits(self) -> Waits:
+        """The blocking call of each thread."""
+        return self._calls.waits
+
+    @property
+    def settings(self) -> dict[int, settings.Settings]:
+        """The settings of each thread that differ from the shim's."""
+        return self._settings.wanted
+
+
+def _kinds_of_a_whole_job(job: WholeJob) -> list[Kind]:
+    """Return the kinds that a part or an adopted process cannot have, or for which `outsider.py` does otherwise."""
+    return [
+        connections.InnerConnections(job),
+        connections.KeptConnections(job),
+        rings.Rings(),
+        inner_terminals.InnerTerminals(),
+        Step(Kind.fix_images, lambda tree: terminal_files.correct(tree.images, tree.pids, job.terminal)),
+        Step(Kind.fix_images, lambda tree: criu_images.free_terminal(tree.images)),
+    ]
+
+
+def _prepare_named_pipes(tree: Tree) -> None:
+    named_pipes.prepare(tree.images, tree.rows("readers", named_pipes.SAVED))
+
+
+def _prepare_deleted_files(tree: Tree) -> None:
+    parents = deleted_files.prepare(tree.images)
+    tree.until_restored.on_rollback("the parents of deleted directories", lambda: deleted_files.remove_parents(parents))
+
+
+def _save_identities(tree: Tree) -> None:
+    tree.saved.update(pids=processes.numbers(tree.tasks), papers=processes.credentials(tree.tasks))
+
+
+def _epoll_sets(tree: Tree) -> list[epoll_sets.Row]:
+    return epoll_sets.look(tree.pids, tree.images, lambda: _beside(tree.root))
+
+
+def _finished_connections(found: list[processes.Task], state: dict[str, Any]) -> dict[str, Any]:
+    """Return the relay.img entries for finished TCP connections, which no engine counts as open."""
+    if state["tcp"] == "close":
+        return {"loopback": loopback.save_complete(found)}
+    if state["tcp"] not in ("", "inner") or not (finished := tcp.finished(found)):
+        return {}
+    tcp.mend(found, finished)  # one may have ended after `criu_words`
+    if not state["tcp"] and tcp.connections(found):
+        raise loopback.InFlux("it has just opened a TCP connection")
+    return {"tcp": "inner", "loopback": [*state.get("loopback", []), *loopback.save_finished(finished)]}
+
+
+def _beside(root: int) -> list[int]:
+    """Return the parent and the siblings of a tree's root, which may share what it has inherited."""
+    parent = procfs.stat(root).ppid
+    return [parent, *(pid for pid in procfs.children(parent) if pid != root)]

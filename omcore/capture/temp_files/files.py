@@ -1,0 +1,448 @@
+"""Finds a job's temporary files when it leaves its home, where it shares /tmp, /var/tmp and /dev/shm with others.
+
+The job is stopped meanwhile, but other programs' files may change; those that disappear are skipped.
+"""
+
+from __future__ import annotations
+
+import os
+import stat
+
+from omcore.capture.temp_files.state import State, open_quietly
+from omcore.host.linux import procfs
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable, Iterator
+    from typing import Any
+
+PLACES = ("/tmp", "/var/tmp", "/dev/shm")
+RUN = "/run"
+"""Each pod has a private /run, even at home."""
+LIVE = (*PLACES, "/run/lock", "/run/user")
+"""The directories of its job that a worker sees live."""
+DEPUTY, DEPUTIES_SOCKET = "/run/omview-deputy", "/run/omview-deputies"
+"""The program of a job's deputies, which goes along, and the socket by which they reach this node's engine."""
+CALLS = "/run/omview-calls"
+"""The socket by which the deputies of workers get their calls."""
+SERVED = "/run/omview/shared"
+"""The mount of a worker's server.  Each file there but one is named after a descriptor of the deputy."""
+SEMAPHORES = f"{SERVED}/semaphores"
+PAGED = "/run/omview/memory"
+"""Has a file for each paged region of shared memory, named after its number."""
+IMAGES_PREFIX = ".omview-images-"
+"""Begins the directory in which a save is being written, which may be in one of the job's."""
+_ALL_PLACES = (*PLACES, RUN)
+_EXCLUDED = ("/run/criu.kdat", "/run/omview", DEPUTIES_SOCKET, CALLS)
+_LOGIN_PREFIXES = ("ssh-", "krb5cc", ".X", ".ICE-unix", "systemd-private-", "omview-")
+"""Prefixes of keys and local sockets, which must not move to another machine unless the job uses them."""
+_IN_MAPS = [os.fsencode(f" {place}/") for place in PLACES]
+_COARSE_NS = 20_000_000  # a file's time may lag the clock by this much
+_KINDS = (stat.S_IFREG, stat.S_IFDIR, stat.S_IFLNK, stat.S_IFIFO, stat.S_IFSOCK)
+"""All file types except devices, which belong to a machine."""
+_NO_FILES = ("/dev/null", "/dev/pts/", "/proc/", "/memfd:")
+_LONG_PATH = 4000
+_BETWEEN_PATHS = str.maketrans(dict.fromkeys("=:,;&|<>()'\"`@", " "))
+_MOST_WORDS = 20_000
+_MOST_STEPS = 200  # links may form a circle
+
+
+class Entry:
+    """One of a job's temporary files, directories or links, with its metadata, as listed in scratch.img."""
+
+    _SAVED = ("at", "extents", "gid", "link", "mode", "mtime", "path", "size", "target", "uid", "used")
+    __slots__ = (*_SAVED, "atime", "attributes", "checksum", "inode", "takes")
+
+    def __init__(self, path: str, info: os.stat_result, used: bool = False) -> None:
+        self.path = path
+        self.mode, self.uid, self.gid = info.st_mode, info.st_uid, info.st_gid
+        self.size = info.st_size if stat.S_ISREG(info.st_mode) else 0
+        self.takes = min(self.size, info.st_blocks * 512)
+        self.inode = info.st_dev, info.st_ino
+        self.mtime, self.atime = info.st_mtime_ns, info.st_atime_ns
+        self.used = used
+        self.at = 0  # where its content begins in the image
+        self.extents: list[list[int]] = []  # where there is any: a file may have holes
+        self.link = ""  # another name of the same file
+        self.target = ""
+        self.checksum = ""
+        self.attributes: dict[str, bytes] = {}
+
+    def copy_from(self, first: Entry) -> None:
+        """Become a hard link to an earlier entry."""
+        for name in ("at", "extents", "mode", "mtime", "size", "target", "atime", "attributes", "checksum"):
+            setattr(self, name, getattr(first, name))
+        self.link = first.path
+
+    def state(self) -> State:
+        """Return the entry's content and metadata."""
+        state = State.of(self.mode, self.size, self.mtime, self.uid, self.gid)
+        state.content = self.checksum if stat.S_ISREG(self.mode) else self.target
+        state.attributes = self.attributes
+        return state
+
+    def pack(self) -> list[Any]:
+        """Return the entry as a list of plain values."""
+        return [getattr(self, name) for name in self._SAVED]
+
+    @classmethod
+    def unpack(cls, values: list[Any]) -> Entry:
+        """Return the entry for packed values; raises ValueError for a path outside the scratch directories."""
+        entry = cls.__new__(cls)
+        for name, value in zip(cls._SAVED, values, strict=True):
+            setattr(entry, name, value)
+        entry.atime, entry.checksum, entry.attributes = entry.mtime, "", {}
+        if stat.S_IFMT(entry.mode) not in _KINDS:
+            entry.mode = 0  # an older engine lists devices
+        check(entry.path)
+        check(entry.link or entry.path)
+        return entry
+
+
+def check(path: str) -> None:
+    """Raise ValueError unless a path is normalised and below /tmp, /var/tmp, /dev/shm or /run."""
+    if os.path.normpath(path) != path or place_of(path) in ("", path) or "\0" in path:
+        raise ValueError(f"the image names {path!r}")
+
+
+def place_of(path: str) -> str:
+    """Return which of /tmp, /var/tmp, /dev/shm and /run contains a path, or ""."""
+    if not path.startswith(_ALL_PLACES):  # asked for each mapping of each process
+        return ""
+    return next((place for place in _ALL_PLACES if path == place or path.startswith(place + "/")), "")
+
+
+def reach(path: str) -> int:
+    """Open a path of any length with O_PATH, without following a final symbolic link; raises OSError."""
+    rest, directory = os.fsencode(path), None
+    try:
+        while len(rest) > _LONG_PATH:
+            cut = rest.rindex(b"/", 0, _LONG_PATH)
+            above, directory = directory, os.open(rest[:cut], os.O_PATH | os.O_CLOEXEC, dir_fd=directory)
+            if above is not None:
+                os.close(above)
+            rest = rest[cut + 1 :]
+        return os.open(rest, os.O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=directory)
+    finally:
+        if directory is not None:
+            os.close(directory)
+
+
+def used_by(pids: Iterable[int]) -> set[str]:
+    """Return the paths in temporary directories that these processes have open or mapped, execute, or work in."""
+    found: set[str] = set()
+    for pid in pids:
+        try:
+            links = [f"/proc/{pid}/cwd", f"/proc/{pid}/exe"]
+            links += [f"/proc/{pid}/fd/{name}" for name in os.listdir(f"/proc/{pid}/fd")]
+            maps = procfs.read(pid, "maps")
+        except OSError:
+            continue  # it has ended
+        if any(start in maps for start in _IN_MAPS):
+            found.update(one.path for one in procfs.parse_maps(maps) if one.path.startswith("/"))
+        for link in links:
+            try:
+                found.add(os.readlink(link))
+            except OSError:
+                continue
+    return {path for path in found if place_of(path) in PLACES}
+
+
+def leased_by(pids: Iterable[int]) -> dict[tuple[int, int], tuple[int, int]]:
+    """Return, by inode, the PID and descriptor of each lease that opening its file would break or wait for.
+
+    Every lease that is being broken counts, because the kernel shows only the type to which it will be downgraded.
+    """
+    found = {}
+    for pid, fd, link in procfs.descriptors(pids):
+        try:
+            rows = procfs.fdinfo_rows(pid, fd) if link.startswith("/") and not link.startswith(_NO_FILES) else ()
+            locks = (value.split()[1:4] for name, value in rows if name == "lock")
+            if any(lock[0] == "LEASE" and lock[1:] != ["ACTIVE", "READ"] for lock in locks):
+                info = os.stat(f"/proc/{pid}/fd/{fd}")
+                found[info.st_dev, info.st_ino] = pid, fd
+        except OSError:
+            continue  # it was closed
+    return found
+
+
+def tmpdirs_of(pids: Iterable[int]) -> set[str]:
+    """Return the scratch paths that these processes have as TMPDIR."""
+    found: set[str] = set()
+    for pid in pids:
+        try:
+            words = procfs.read(pid, "environ").split(b"\0")
+        except OSError:
+            continue  # it has ended, or is another user's
+        found.update(os.path.normpath(os.fsdecode(word[7:])) for word in words if word.startswith(b"TMPDIR=/"))
+    return {path for path in found if place_of(path) in PLACES}
+
+
+def named_by(pids: Iterable[int]) -> set[str]:
+    """Return the scratch paths in these processes' command lines, including `--in=PATH` and `sh -c` forms."""
+    words: set[str] = set()
+    for pid in pids:
+        try:
+            cwd = os.readlink(f"/proc/{pid}/cwd")
+            whole = os.fsdecode(procfs.read(pid, "cmdline")).split("\0")
+        except OSError:
+            continue  # it has ended
+        for word in whole[:_MOST_WORDS]:
+            if place_of(cwd) in PLACES or "/tmp/" in word or "/shm/" in word:
+                words.update(os.path.normpath(os.path.join(cwd, part)) for part in paths_in(word))
+                words.discard(cwd)
+    return {path for path in words if place_of(path) in PLACES and not _is_login_file(path) and len(path) < _LONG_PATH}
+
+
+def paths_in(word: str) -> list[str]:
+    """Return the pieces of a word of a command line that may be paths."""
+    parts = (word, word.partition("=")[2], *word.translate(_BETWEEN_PATHS).split()[:_MOST_WORDS])
+    return [part for part in parts if part]
+
+
+def _is_login_file(path: str) -> bool:
+    return path[len(place_of(path)) + 1 :].startswith(_LOGIN_PREFIXES)
+
+
+def users_of(pids: Iterable[int]) -> set[int]:
+    """Return the UIDs of these processes."""
+    found = set()
+    for pid in pids:
+        try:
+            found.add(os.stat(f"/proc/{pid}").st_uid)
+        except OSError:
+            continue
+    return found
+
+
+class Wanted:
+    """Selects the scratch files that move.  `elsewhere`: directories that the destination does not share with home.
+
+    `since`: when the job began, nanoseconds since 1970 by the clock of this machine.  `others`: files and directories
+    that other programs use, which stay behind with all their contents, however new.
+    """
+
+    def __init__(self, elsewhere: Iterable[str] = (), since: int = 0, others: Iterable[str] = ()) -> None:
+        self.elsewhere = tuple(elsewhere)
+        self._since = since - _COARSE_NS
+        self._theirs: set[str] = set()
+        self._their_directories = {path for path in others if place_of(path) != path and os.path.isdir(path)}
+        for path in others:
+            while place_of(path) not in ("", path):
+                self._theirs.add(path)
+                path = os.path.dirname(path)
+        self.used: set[str] = set()
+        self.leased: dict[tuple[int, int], tuple[int, int]] = {}
+        self._locks: Callable[[], bytes] = bytes
+        self._leased_on_host: set[str] | None = None
+        self.named: set[str] = set()  # files and directories that its command lines name
+        self._users: set[int] = set()
+        self._used_and_parents: set[str] = set()
+
+    def look(self, pids: Iterable[int], root: str = "", locks: Callable[[], bytes] = bytes) -> None:
+        """Record the temporary files that these processes use, have a lease on, or name in their command lines.
+
+        `root` is prefixed to a path to access it.  `locks` reads the machine's /proc/locks.
+        """
+        pids, self._locks = list(pids), locks
+        self.used, self._users = used_by(pids), users_of(pids)
+        self.leased = leased_by(pids) if self.used else {}
+        self.named = named_by(pids) if self.elsewhere else set()
+        for path in tuple(self.named):
+            self._follow(root, path)
+        self.named -= set(PLACES)
+        for path in self.used | self.named | tmpdirs_of(pids):
+            while place_of(path) not in ("", path):
+                self._used_and_parents.add(path)
+                path = os.path.dirname(path)
+
+    def _follow(self, root: str, path: str) -> None:
+        """Add the symbolic links along a path, and their targets, to `named`."""
+        done, rest = "", path.split("/")[1:]
+        for _ in range(_MOST_STEPS):
+            if not rest:
+                break
+            done += "/" + rest.pop(0)
+            try:
+                target = os.readlink(root + done)
+            except OSError:
+                continue
+            self.named.add(done)
+            path = os.path.normpath(os.path.join(os.path.dirname(done), target, *rest))
+            if place_of(path) not in PLACES or _is_login_file(path):
+                return
+            done, rest = "", path.split("/")[1:]
+        self.named.add(path)
+
+    def uses(self, path: str) -> bool:
+        """Return whether the job uses this path or something below it."""
+        return path in self._used_and_parents
+
+    def names(self, path: str, info: os.stat_result) -> bool:
+        """Return whether the job's command names this path.  Pipes and sockets do not count: a copy is useless."""
+        return path in self.named and not (stat.S_ISFIFO(info.st_mode) or stat.S_ISSOCK(info.st_mode))
+
+    def is_theirs(self, path: str) -> bool:
+        """Return whether other programs use this directory and the job does not."""
+        return path in self._their_directories and path not in self._used_and_parents
+
+    def is_leased_by_others(self, entry: Entry) -> bool:
+        """Return whether opening a file would break another program's lease, and send that program a fatal SIGIO."""
+        if entry.used or entry.inode in self.leased or not stat.S_ISREG(entry.mode):
+            return False
+        if self._leased_on_host is None:  # only if needed, because the kernel takes milliseconds for it
+            self._leased_on_host = procfs.parse_leased(self._locks())
+        return procfs.lock_name(*entry.inode) in self._leased_on_host
+
+    def is_new(self, path: str, info: os.stat_result, inside: bool) -> bool:
+        """Return whether the job may have created or changed this path.
+
+        `inside`: the path is in a new directory of the job's that others cannot write to.  Its owner is then ignored,
+        because tar sets any owner when root runs it.
+        """
+        mine = (inside or info.st_uid in self._users) and (path not in self._theirs or path in self._used_and_parents)
+        return mine and info.st_ctime_ns >= self._since
+
+    def uses_older(self, root: str, directory: str) -> bool:
+        """Return whether the job uses something in this directory that is older than the job."""
+        for path in self.used:
+            if path == directory or path.startswith(directory + "/"):
+                try:
+                    if os.lstat(root + path).st_ctime_ns < self._since:
+                        return True
+                except OSError:
+                    continue  # deleted, and still open: that goes with CRIU's images
+        return False
+
+
+def survey(apart: Iterable[str], wanted: Wanted, root: str = "") -> Iterator[Entry]:
+    """Yield the files that move: everything in the pod's private directories, and the job's part of shared ones.
+
+    `root`: put before each path.
+    """
+    yield from _all(root, RUN)
+    for place in PLACES:
+        if place in apart:
+            yield from _all(root, place, wanted.used)
+        elif place in wanted.elsewhere and os.path.realpath(place) == place:
+            yield from _job_files(root, place, wanted)
+
+
+def closed_to_us(root: str, place: str) -> list[str]:
+    """Return the subdirectories of `place` in which this user neither owns nor can create files, fullest first.
+
+    Only the levels that a move would search are examined.  This runs before the freeze, so that other users' files do
+    not make the freeze longer.
+    """
+
+    def count(path: str, info: os.stat_result, depth: int) -> int | None:
+        directory = stat.S_ISDIR(info.st_mode) and depth < 2
+        if info.st_uid == me or (directory and os.access(root + path, os.W_OK | os.X_OK)):
+            return None
+        names = 1
+        for below, its in _entries(root, path, info.st_dev) if directory else ():
+            if (more := count(below, its, depth + 1)) is None:
+                return None
+            names += more
+        return names
+
+    if (device := _device(root + place)) is None:
+        return []
+    me, tops = os.geteuid(), _entries(root, place, device)
+    counted = [(count(path, info, 0) or 0, path) for path, info in tops if path.isprintable()]
+    return [path for names, path in sorted(counted, reverse=True) if names > 1]
+
+
+def _all(root: str, place: str, used: Iterable[str] = ()) -> Iterator[Entry]:
+    """Yield everything in a scratch directory, without crossing mount points."""
+    if (device := _device(root + place)) is not None:
+        yield from _below(root, place, device, used)
+
+
+def _device(path: str) -> int | None:
+    try:
+        return os.lstat(path).st_dev
+    except OSError:
+        return None
+
+
+def _below(root: str, directory: str, device: int, used: Iterable[str]) -> Iterator[Entry]:
+    waiting = _entries(root, directory, device)[::-1]
+    while waiting:
+        path, info = waiting.pop()
+        if path not in _EXCLUDED and not os.path.basename(path).startswith(IMAGES_PREFIX):
+            yield Entry(path, info, path in used)
+            if stat.S_ISDIR(info.st_mode):
+                waiting += reversed(_entries(root, path, device))
+
+
+def _entries(root: str, directory: str, device: int) -> list[tuple[str, os.stat_result]]:
+    """Return the names in a directory, on its own file system; none where it has gone or may not be read."""
+    found = []
+    try:
+        handle = reach(root + directory)
+        try:
+            fd = open_quietly(".", os.O_DIRECTORY, handle)
+        finally:
+            os.close(handle)
+    except OSError:
+        return []
+    try:
+        for name in os.listdir(fd):
+            try:
+                info = os.lstat(name, dir_fd=fd)
+            except OSError:
+                continue
+            if info.st_dev == device and stat.S_IFMT(info.st_mode) in _KINDS:
+                found.append((f"{directory}/{name}", info))
+    except OSError:
+        return []
+    finally:
+        os.close(fd)
+    return sorted(found)
+
+
+def listing(directory: str) -> list[tuple[str, os.stat_result]]:
+    """Return the paths in a directory with their `lstat`, without mount points, devices and the login's files."""
+    device = _device(directory)
+    return [] if device is None else [one for one in _entries("", directory, device) if not _is_login_file(one[0])]
+
+
+def _job_files(root: str, place: str, wanted: Wanted) -> Iterator[Entry]:
+    """Yield the files in a shared directory that the job may have changed, uses, or names in its command.
+
+    A subdirectory in which the job uses an older file moves whole, because the job works or runs there.
+    """
+    if (device := _device(root + place)) is None:
+        return
+    for path, info in _entries(root, place, device):
+        if _is_login_file(path) and not wanted.uses(path):
+            continue
+        if stat.S_ISDIR(info.st_mode) and wanted.uses_older(root, path):
+            yield Entry(path, info)
+            yield from _below(root, path, device, wanted.used)
+        else:
+            yield from _new(root, path, info, device, wanted)
+
+
+def _new(root: str, top: str, info: os.stat_result, device: int, wanted: Wanted) -> Iterator[Entry]:
+    """Yield the job's files at and below `top`.  Older directories are searched two levels deep."""
+    waiting = [(top, info, 0, False)]
+    above: list[tuple[Entry, int]] = []  # older directories on the way, which go along only if something in them does
+    while waiting:
+        path, info, depth, inside = waiting.pop()
+        while above and above[-1][1] >= depth:
+            above.pop()
+        if wanted.is_theirs(path):
+            continue
+        new, named = wanted.is_new(path, info, inside), wanted.names(path, info)
+        directory = stat.S_ISDIR(info.st_mode)
+        above.append((Entry(path, info, path in wanted.used), depth))
+        if new or named or path in wanted.used or (directory and wanted.uses(path)):
+            yield from (entry for entry, _ in above)
+            above.clear()
+        if directory and named:
+            yield from _below(root, path, device, wanted.used)
+        elif directory and (new or depth < 2 or wanted.uses(path)):
+            inside = new and not info.st_mode & (0o002 if inside else 0o022)
+            waiting += [(below, its, depth + 1, inside) for below, its in reversed(_entries(root, path, device))]

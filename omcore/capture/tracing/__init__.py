@@ -1,0 +1,1 @@
+"""Holds and stops threads by ptrace, makes system calls in them, and resumes the calls that this interrupted."""

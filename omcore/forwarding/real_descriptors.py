@@ -1,0 +1,55 @@
+"""Gives a worker that has returned to its job the real files in place of those that it may want to map for writing."""
+
+from __future__ import annotations
+
+import fcntl
+import os
+
+from omcore.capture import processes
+from omcore.capture.kinds.memory.calls import Inside
+from omcore.capture.temp_files.files import SERVED
+from omcore.capture.tracing.agent import DescriptorPasser
+from omcore.forwarding import commands, holdings, nodes
+from omcore.host.linux import procfs
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from typing import Any
+
+_KEPT_FLAGS = os.O_ACCMODE | os.O_APPEND | os.O_NONBLOCK | os.O_SYNC
+
+
+def in_deputy(pid: int, fd: int) -> int:
+    """Return the deputy's descriptor for one that a worker has of its server; raises OSError."""
+    with open(processes.borrow(pid, fd), "rb", buffering=0) as file:
+        return fcntl.ioctl(file, commands.WHICH_HANDLE)
+
+
+def give(mappable: list[list[Any]], pids: list[int]) -> None:
+    """Replace descriptors of the stopped worker; raises OSError or SeizeError.
+
+    `mappable`: the deputy's descriptor, the path and the inode of each file.  One that has lost its name is left.
+    """
+    holders: dict[int, list[tuple[int, int]]] = {}
+    for pid, fd, link in procfs.descriptors(pids) if mappable else ():
+        writes = int(procfs.fdinfo(pid, fd)["flags"], 8) & os.O_RDWR
+        if writes and holdings.is_forwarded(link) and os.stat(f"/proc/{pid}/fd/{fd}").st_dev == os.stat(SERVED).st_dev:
+            holders.setdefault(in_deputy(pid, fd), []).append((pid, fd))
+    for handle, path, inode in mappable:
+        if handle in holders and os.access(path, os.R_OK | os.W_OK):
+            _replace(holders[handle], path, inode)
+
+
+def _replace(holders: list[tuple[int, int]], path: bytes, inode: int) -> None:
+    info = procfs.fdinfo(*holders[0])
+    real, passer = os.open(path, int(info["flags"], 8) & _KEPT_FLAGS | os.O_CLOEXEC), DescriptorPasser()
+    try:
+        if nodes.inode_of(nodes.about(os.fstat(real))) != inode:
+            return
+        os.lseek(real, int(info["pos"]), os.SEEK_SET)
+        for pid, fd in holders:
+            with Inside(pid) as agent:
+                agent.replace(agent.take(passer, [real])[0], fd, int(procfs.fdinfo(pid, fd)["flags"], 8))
+    finally:
+        passer.close()
+        os.close(real)

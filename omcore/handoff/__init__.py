@@ -1,0 +1,16 @@
+"""The handoff protocol as pure state machines: `Home` (the authority) and `Participant` (source, dest, runner).
+
+`table.py` has the design and all transitions.  Inputs, outputs, messages and records are plain frozen data.
+A transition's docstring starts with the states in which it applies.  J1 to J5 are the synced journal writes:
+begin, freeze, commit, end and takeover.  The journal's `owner` is the job's runner, not a user.
+
+A destination *voids* a move by promising never to run its copy.  A *session* is the destination's random ID for one
+move.  A *generation* counts a job's takeovers and restarts.  A *tombstone* is the stored outcome of a finished move.
+"""
+
+from omcore.handoff.home import Home
+from omcore.handoff.home_state import HomeState
+from omcore.handoff.machine import Timer, Timing
+from omcore.handoff.participant import Participant
+
+__all__ = ["Home", "HomeState", "Participant", "Timer", "Timing"]

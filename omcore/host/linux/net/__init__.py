@@ -1,0 +1,1 @@
+"""The kernel's interfaces for links, routes, sockets and the firewall."""

@@ -1,0 +1,123 @@
+"""Finds queued data and pending connections of sockets that CRIU refuses to save."""
+
+from __future__ import annotations
+
+import select
+import socket
+import struct
+from collections.abc import Container
+
+from omcore.host.linux.net import netlink
+from omcore.host.linux.net.tcp_queues import closed_by_move, unacknowledged, unread
+
+_SOCK_DIAG_BY_FAMILY = 20
+_NETLINK_SOCK_DIAG = 4
+_SHOW_ICONS, _SHOW_PEER = 8, 4
+_UNIX_DIAG_PEER, _UNIX_DIAG_ICONS = 2, 3
+_SO_MEMINFO, _SO_PASSSEC, _SO_PASSPIDFD = 55, 34, 76
+_SO_TIMESTAMPING, _SO_ZEROCOPY = 37, 60
+_NUMBERED_STAMPS = 1 << 7  # SOF_TIMESTAMPING_OPT_ID
+_SOL_NETLINK, _NETLINK_LIST_MEMBERSHIPS = 270, 9
+_SOL_UDP, _UDP_CORK = 17, 1
+_TCP_CLOSE = bytes([7])
+_GROUPS_SAVED = 4  # bytes of the mask: 32 groups
+
+
+def trouble(sock: socket.socket, inode: int, own_net: bool, inodes: Container[int]) -> str:
+    """Return the `omcore.preflight.table` key for socket state that CRIU cannot save, or "".
+
+    `inodes` are those of the job's sockets.  No data is consumed.  State that the kernel cannot report is ignored.
+    """
+    try:
+        if _option(sock, _SO_ZEROCOPY) or _option(sock, _SO_TIMESTAMPING) & _NUMBERED_STAMPS:
+            return "numbered_sends"
+        if sock.type == socket.SOCK_STREAM and has_event(sock, select.POLLPRI):
+            return "urgent_data"
+        if sock.family == socket.AF_NETLINK:
+            groups = sock.getsockopt(_SOL_NETLINK, _NETLINK_LIST_MEMBERSHIPS, 1024)
+            return "netlink_unread" if _queue_memory(sock) else "netlink_groups" if any(groups[_GROUPS_SAVED:]) else ""
+        if sock.family == socket.AF_UNIX:
+            if sock.getsockopt(socket.SOL_SOCKET, socket.SO_ACCEPTCONN):
+                return "" if own_net else _of_callers(inode, inodes)
+            if unacknowledged(sock.fileno()) and not own_net and peer_inode(inode) == 0:
+                return "unix_unaccepted"
+            if _names_senders(sock) and unread(sock.fileno()):  # the memory of this queue is charged to the sender
+                return "unix_unread"
+            return "unix_reset" if _has_error(sock) else ""
+        if sock.family in (socket.AF_INET, socket.AF_INET6) and sock.type == socket.SOCK_DGRAM:
+            return "udp_cork" if sock.getsockopt(_SOL_UDP, _UDP_CORK) else ""
+        if sock.family in (socket.AF_INET, socket.AF_INET6) and sock.proto == socket.IPPROTO_TCP:
+            broken = _has_error(sock) and sock.getsockopt(sock.proto, socket.TCP_INFO, 1) == _TCP_CLOSE
+            return "tcp_reset" if broken and not closed_by_move(sock) else ""
+    except OSError:
+        return ""
+    return ""
+
+
+def _has_error(sock: socket.socket) -> bool:
+    """Return whether a socket has a pending error, without clearing it as SO_ERROR would."""
+    return has_event(sock, select.POLLERR)
+
+
+def has_event(sock: socket.socket, event: int) -> bool:
+    """Return whether poll() reports this event for a socket now."""
+    poll = select.poll()
+    poll.register(sock, event)
+    return any(events & event for _, events in poll.poll(0))
+
+
+def _option(sock: socket.socket, option: int) -> int:
+    """Return the value of a SOL_SOCKET option, or 0 if it is unsupported."""
+    try:
+        return sock.getsockopt(socket.SOL_SOCKET, option)
+    except OSError:
+        return 0
+
+
+def _queue_memory(sock: socket.socket) -> int:
+    """Return the bytes of memory used by a socket's receive queue."""
+    return int(struct.unpack_from("=I", sock.getsockopt(socket.SOL_SOCKET, _SO_MEMINFO, 36))[0])
+
+
+def _names_senders(sock: socket.socket) -> bool:
+    """Return whether the socket receives the sender's credentials with each message."""
+    return any(_option(sock, option) for option in (socket.SO_PASSCRED, _SO_PASSSEC, _SO_PASSPIDFD))
+
+
+def _of_callers(inode: int, inodes: Container[int]) -> str:
+    """Return the preflight table key for a unix listener's pending connections, or "" if they can be saved.
+
+    CRIU cannot save one whose client has closed it or is outside of the job, and it restores several in any order.
+    """
+    callers = _diag(inode, _SHOW_ICONS).get(_UNIX_DIAG_ICONS, b"")
+    numbers = [number for (number,) in struct.iter_unpack("=I", callers)]
+    if any(number not in inodes for number in numbers):
+        return "unix_waiting"
+    return "unix_queue" if len(numbers) > 1 else ""
+
+
+def peer_inode(inode: int) -> int | None:
+    """Return the peer inode of a unix socket in our network namespace; 0 if not yet accepted, None if no peer."""
+    peer = _diag(inode, _SHOW_PEER).get(_UNIX_DIAG_PEER)
+    return int(struct.unpack_from("=I", peer)[0]) if peer else None
+
+
+def _diag(inode: int, show: int) -> dict[int, bytes]:
+    """Return the sock_diag attributes, by type, of a unix socket in our network namespace."""
+    request = struct.pack("=BBHIIIII", socket.AF_UNIX, 0, 0, 0xFFFFFFFF, inode, show, 0xFFFFFFFF, 0xFFFFFFFF)
+    try:
+        with socket.socket(socket.AF_NETLINK, socket.SOCK_DGRAM, _NETLINK_SOCK_DIAG) as diag:
+            diag.settimeout(1.0)
+            diag.send(netlink.message(_SOCK_DIAG_BY_FAMILY, 0, request))
+            reply = diag.recv(1 << 16)
+    except OSError:
+        return {}
+    if len(reply) < 32 or struct.unpack_from("=H", reply, 4)[0] != _SOCK_DIAG_BY_FAMILY:
+        return {}
+    found = {}
+    at = 32
+    while at + 4 <= len(reply):
+        size, kind = struct.unpack_from("=HH", reply, at)
+        found[kind] = reply[at + 4 : at + max(4, size)]
+        at += max(4, size + 3 & ~3)
+    return found

@@ -1,0 +1,1 @@
+"""Drives an adoption: holds the process, checks it, and restores it as a job."""

@@ -1,0 +1,409 @@
+"""Adoption: a running process becomes a job, and a deputy takes over its PID.
+
+    look      check the safety rules, what CRIU can save and what the destination lacks; changes nothing
+    freeze    hold the process tree (`hold.py`), check it again, and save it
+    restore   restore a stopped copy in a pod on the same node
+    replace   one execve() in the old process is the commit: a failure before it rolls everything back
+
+The result is an ordinary job, which moves like any other.  A record written before the freeze says how to roll back.
+After a crash, the engine rolls back unless the kernel shows that the process has become the deputy.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import platform
+import random
+import secrets
+import shutil
+import signal
+import time
+from collections.abc import AsyncIterator
+
+from omcore.adoption import pod_image
+from omcore.adoption.deputy_program import OURS, Program, program_for
+from omcore.adoption.deputy_registry import Adopted, DeputyRegistry, is_deputy_in_place
+from omcore.adoption.rules import LOCKED, Adopter, guard, notes
+from omcore.adoption.steps import Inspection, stand
+from omcore.adoption.yama import permission
+from omcore.common import faults
+from omcore.common.text import clean
+from omcore.errors import NEEDS_CRIU, CheckpointFailed, NotMovable, OmError, PodError, Refused, UsageError
+from omcore.files import scratch
+from omcore.handoff.records import FIRST, first_record
+from omcore.host.linux import freezer, procfs
+from omcore.host.linux.kernel import yama
+from omcore.host.linux.proc import TICKS_PER_S, stat
+from omcore.host.linux.user_name import user_name
+from omcore.jobs.guests import refuse_job
+from omcore.jobs.home.home_job import HomeJob
+from omcore.jobs.ownership import check_policy
+from omcore.jobs.registry import Jobs
+from omcore.jobs.start import shown_command
+from omcore.jobs.store import Meta, new_job_id
+from omcore.moves.adopting.cgroup_hold import CgroupHold
+from omcore.moves.adopting.hold import Hold, Look
+from omcore.moves.adopting.ptrace_hold import PtraceHold
+from omcore.moves.driver.migrate import Migrator
+from omcore.moves.driver.node_checks import no_way_back
+from omcore.moves.driver.preflight import Preflight
+from omcore.preflight.obstacles import first_obstacle
+from omcore.preflight.preflight import DEPUTY
+from omcore.preflight.surroundings import Surroundings
+from omcore.preflight.survey import group_path, machine_spaces
+from omcore.protocol.codec import pack as pack_wire
+from omcore.protocol.messages import CheckNeeds, Examined, NeedsChecked
+from omcore.protocol.requests import Migrate
+from omcore.types import Account, Check, Files, JobId, JobWishes, MovePlan, MoveResult, NodeId, replace
+from omcore.users.accounts import account_of_process
+from omcore.users.run_as import DUMP_S
+
+ASK_S, SETTLE_S = 10.0, 0.5
+UNASKED_MOVES = 3  # per hour, for a program that the balancer adopted
+UNLOCKED_S, LOCK_PAUSE_S = 5.0, 0.03
+"""How long to wait for a moment in which a program holds no file lock, and how long it runs between checks."""
+_ELSEWHERE_ONLY = "stdio_file"  # a loss only on a node that has another file of that name
+_DEPUTY_PAUSE_S = 0.005
+_OF_THE_HOLD = ("stopped", "traced")
+
+
+class Adoptions:
+    """Plans and performs the adoption of processes on this node."""
+
+    def __init__(self, jobs: Jobs, deputies: DeputyRegistry, preflight: Preflight, migrator: Migrator) -> None:
+        self._jobs = jobs
+        self._deputies = deputies
+        self._preflight = preflight
+        self._migrator = migrator
+        self._context = jobs.context
+        self._programs: dict[int, Program | None] = {}
+        self._in_progress: dict[int, asyncio.Task[tuple[HomeJob, MoveResult]]] = {}
+
+    # -- looking
+
+    async def look(self, pid: int, container: bool = False, asker: int = 0, permitted: bool = False) -> Look:
+        """Run the adoption rules and the usual preflight checks on a process, without changing it.
+
+        Where Yama keeps us out, and we are not `permitted` by its ancestor, only its surroundings are checked.
+        """
+        if not 0 < pid < 1 << 31:
+            raise UsageError(f"There is no process {pid}.")
+        account = await asyncio.to_thread(account_of_process, pid) if self._jobs.permissions.system else None
+        inspection = await self._inspect(pid, account, from_outside=bool(_scope()) and not permitted)
+        surroundings, seen = inspection.standing, inspection.seen
+        refusals = tuple(guard(surroundings, await self._adopter(pid, account, asker), container))
+        if seen is None:
+            raise UsageError(f"{refusals[-1].text}.", refusals[-1].hint)
+        looked = self._preflight.answered(seen)
+        checks = (*refusals, *inspection.checks, *looked.checks)
+        noted = () if first_obstacle(checks, allow_unknown=True) else notes(surroundings)
+        return Look(account, surroundings, looked, (*noted, *checks), inspection.waits)
+
+    @contextlib.asynccontextmanager
+    async def _close_look(self, pid: int, container: bool, asker: int) -> AsyncIterator[tuple[Look, int]]:
+        """Check all of a process.  Also yields the connection to its ancestor if Yama requires one, or else -1."""
+        look = await self.look(pid, container, asker)
+        if not _scope() or look.fatal:
+            yield look, -1
+            return
+        try:
+            line = await asyncio.to_thread(permission.ask, pid)
+        except OSError as error:
+            text = f"{_name(look.standing)} cannot be traced: {error.strerror or 'omview-shell does not answer'}."
+            raise Refused(text, "Try again, or start it with: omview run COMMAND") from error
+        with line:
+            yield await self.look(pid, container, asker, permitted=True), line.fileno()
+
+    async def _inspect(self, pid: int, account: Account | None, from_outside: bool = False) -> Inspection:
+        question = await self._preflight.question(pid)
+        question = replace(question, spaces=machine_spaces(), rootless=os.geteuid() != 0, from_outside=from_outside)
+        return await self._jobs.permissions.as_user(account).do(stand, question)
+
+    async def _adopter(self, pid: int, account: Account | None, asker: int) -> Adopter:
+        return Adopter(
+            pid=os.getpid(),
+            uid=os.geteuid(),
+            arch=platform.machine(),
+            has_criu=self._jobs.criu is not None,
+            no_freezer=freezer.why_not_hold(),
+            lacks=freezer.lacking_capabilities(of_root=account is None),
+            group_path=group_path(os.getpid()),
+            asker=asker,
+            system=self._jobs.permissions.system,
+            has_deputy=await self.program(account) is not None,
+            scope=(scope := _scope()),
+            has_ancestor=scope == 1 and bool(permission.ancestor_of(pid)),
+            groups=(os.getgid(), *os.getgroups()),
+        )
+
+    async def program(self, account: Account | None) -> Program | None:
+        """Return how to start a deputy for this user, or None if they cannot run one."""
+        if account is None:
+            return OURS
+        if self._programs.get(account.uid) is None:
+            copy = self._context.paths.runtime / "deputy"
+            owner = self._jobs.permissions.as_user(account)
+            self._programs[account.uid] = await asyncio.to_thread(program_for, owner, copy)
+        return self._programs[account.uid]
+
+    async def plan(self, pid: int, container: bool = False, asker: int = 0) -> MovePlan:
+        """Return the plan for adopting and moving a process, without changing it."""
+        async with self._close_look(pid, container, asker) as (look, _):
+            looked = look.looked
+        load = self._jobs.host.runnable(pid) / self._context.sample.cores
+        needs = pack_wire(looked.needs)
+        examined = Examined(looked.movable, look.checks, needs, looked.rss_bytes, load, looked.tasks, apart=())
+        targets = await self._migrator.forecast_process(examined)
+        number, name = self._context.info.number, looked.needs.name
+        return MovePlan(JobId(""), number, looked.rss_bytes, targets, look.checks, name, look.standing.pid)
+
+    async def _check_destination(self, look: Look, dest: NodeId, files: Files, unasked: bool) -> None:
+        """Raise Refused if the destination cannot run the process."""
+        name = self._context.cluster.name(dest)
+        places = await asyncio.to_thread(scratch.places)
+        question = CheckNeeds(pack_wire(look.looked.needs), "", files, source=self._context.me, places=places)
+        answer = await self._context.ask(dest, question, NeedsChecked, ASK_S)
+        fatal = first_obstacle((*answer.checks, *no_way_back(self._context, None, dest)), unasked=unasked)
+        if fatal is not None:
+            raise Refused(
+                f"{_name(look.standing)} cannot move to {name}: {fatal.text}.", fatal.hint, code=fatal.error_code
+            )
+
+    # -- adopting
+
+    async def adopt(
+        self,
+        pid: int,
+        to: str,
+        files: Files | None = None,
+        container: bool = False,
+        asker: int = 0,
+        start: int = 0,
+        unasked: JobId | None = None,
+        allow_unknown: bool = False,
+    ) -> MoveResult:
+        """Adopt a process and move it.  Raises OmError, in which case the process keeps running unchanged.
+
+        `start`: the start time of the process in clock ticks since boot, or 0 for whichever has the PID now.
+        `unasked`: the job ID under which the balancer has reserved room, if it initiated the adoption.
+        If only the subsequent move fails, the process remains a job at home.
+        """
+        dest = self._context.me if to == "home" else self._context.cluster.find(to)
+        if pid in self._in_progress:
+            raise Refused(f"Process {pid} is being adopted already.", "Wait a moment: omview jobs")
+
+        async def check_and_adopt() -> tuple[HomeJob, MoveResult]:
+            async with self._close_look(pid, container, asker) as (look, ancestor):
+                name = _name(look.standing)
+                if start and look.standing.start != start:
+                    raise UsageError(f"Process {pid} has ended.")
+                if (fatal := first_obstacle(look.checks, allow_unknown, bool(unasked))) is not None:
+                    raise NotMovable(f"{name} cannot be adopted: {fatal.text}.", fatal.hint, code=fatal.error_code)
+                check_policy(self._jobs, files or "check")
+                if dest != self._context.me:
+                    await self._check_destination(look, dest, files or "check", bool(unasked))
+                try:
+                    return await self._adopt(look, ancestor, files or "check", unasked, allow_unknown)
+                except OSError as error:
+                    text = f"{name} cannot be adopted: {error.strerror or error}."
+                    raise PodError(text, "It keeps running unchanged.") from error
+
+        # The caller may disconnect at any moment, which must not leave an adoption half done.
+        work = self._in_progress[pid] = asyncio.create_task(check_and_adopt())
+        work.add_done_callback(lambda _: self._in_progress.pop(pid))
+        home, result = await asyncio.shield(work)
+        if dest == self._context.me:
+            return result
+        try:
+            request = Migrate(home.id, to, files=files, allow_unknown=allow_unknown)
+            moved = await self._migrator.migrate(request, "balancer" if unasked else "you")
+        except OmError as error:
+            text = f"{home.meta.name} is a job now and keeps running here, but did not move: {error.text}"
+            raise type(error)(text, error.hint, code=error.code) from error
+        both = (result.freeze_s or 0.0) + (moved.freeze_s or 0.0)
+        return _with_losses_of(result, replace(moved, freeze_s=both, total_s=result.total_s + moved.total_s))
+
+    async def settle(self) -> None:
+        """Wait at shutdown until the adoptions in progress have finished or rolled back."""
+        if self._in_progress:
+            await asyncio.wait(self._in_progress.values(), timeout=DUMP_S)
+
+    async def _adopt(
+        self, look: Look, ancestor: int, files: Files, unasked: JobId | None, allow_unknown: bool
+    ) -> tuple[HomeJob, MoveResult]:
+        jobs, surroundings, account, began = self._jobs, look.standing, look.account, self._context.now()
+        refuse_job(jobs, surroundings.uids[0])
+        job, token = unasked or new_job_id(), secrets.token_bytes(16)
+        record = first_record(job, self._context.me, token)
+        images = jobs.records.images(job, FIRST)
+        program = await self.program(account)
+        assert program is not None  # otherwise a check would have failed
+        hold = self._hold(job, look, ancestor)
+        adopted = await hold.recorded(Adopted(surroundings.pid, surroundings.start, boot=jobs.incarnation.decode()))
+        meta = replace(
+            self._meta(job, surroundings, files), wishes=JobWishes(moves_hour=UNASKED_MOVES if unasked else -1)
+        )
+        async with contextlib.AsyncExitStack() as undo:
+            undo.callback(jobs.homes_store.forget, job)
+            self._deputies.write(job, adopted)  # first, or a crash would leave orphaned files
+            jobs.homes_store.save(meta)
+            await hold.start()
+            undo.push_async_callback(hold.end, False)
+            home = jobs.new_home(meta, self._context.me, token)
+            undo.callback(jobs.forget_home, home)
+            copy = jobs.new_copy(job, undo)
+            await copy.prepare(record, account)
+            undo.push_async_callback(copy.give_up, record)
+            undo.callback(shutil.rmtree, images, ignore_errors=True)
+            await copy.pod_options.images(FIRST)
+            surroundings, losses = await self._freeze(hold, look, allow_unknown, bool(unasked))
+            size = await hold.save(surroundings)
+
+            async def replace_it() -> None:
+                faults.point("source.adopt.armed")
+                try:
+                    await self._replace(hold, surroundings, job, program)
+                except asyncio.CancelledError:
+                    if _has_committed(hold.tracer, surroundings, job):
+                        undo.pop_all()  # the next engine resumes the copy
+                    raise
+                undo.pop_all()  # this is the commit
+                self._deputies.in_place(job, replace(adopted, in_place=True, back=()))
+                faults.point("source.adopt.execed")
+
+            await copy.adopt(images, record, replace_it)
+        frozen_s = self._context.now() - hold.frozen_at
+        await hold.end(replaced=True)
+        await asyncio.to_thread(shutil.rmtree, images, True)
+        home.launched()
+        jobs.events.runs(job)
+        await _await_deputy(surroundings.pid)
+        name = self._context.info.name
+        self._context.cluster.event("adopted", home.meta.name, f"process {surroundings.pid} is its deputy now")
+        by = {"by": "balancer", "user": meta.user} if unasked else {}
+        self._context.audit.note("adopted", job=job, pid=surroundings.pid, program=home.meta.name, **by)
+        self._context.changed()
+        result = MoveResult(job, name, name, True, frozen_s, self._context.now() - began, size)
+        texts, codes = tuple(check.text for check in losses), tuple(check.code for check in losses)
+        return home, replace(result, losses=texts, loss_codes=codes)
+
+    def _meta(self, job: JobId, surroundings: Surroundings, files: Files) -> Meta:
+        """Return the stored metadata for the job that this process becomes."""
+        uid = surroundings.uids[0]
+        age_s = max(0.0, time.clock_gettime(time.CLOCK_BOOTTIME) - surroundings.start / TICKS_PER_S)
+        return Meta(
+            id=job,
+            name=self._jobs.free_name(surroundings.command[0] or surroundings.name),
+            command=shown_command(surroundings.command),
+            user=user_name(uid),
+            uid=uid,
+            cwd=clean(surroundings.cwd, 4096),
+            started=time.time() - age_s,  # what it has made in /tmp since then goes along
+            tty=surroundings.tty_fds,
+            files=files,
+            deputy=surroundings.pid,
+        )
+
+    def _hold(self, job: JobId, look: Look, ancestor: int) -> Hold:
+        if (criu := self._jobs.criu) is None:
+            raise CheckpointFailed("There is no CRIU here.", "omview doctor --fix", code=NEEDS_CRIU)
+        if os.geteuid() == 0:
+            return CgroupHold(self._jobs, criu, job, look)
+        return PtraceHold(self._jobs, criu, job, look, ancestor)
+
+    async def _freeze_without_lock(self, hold: Hold, look: Look) -> Inspection:
+        """Freeze a program at a moment when it holds no file lock, and inspect it; raises Refused."""
+        lock, until = _lock(look.checks), self._context.now() + UNLOCKED_S * self._context.patience()
+        while True:
+            if frozen := hold.is_cheap or lock is None:
+                await hold.freeze()
+            inspection = await self._inspect(look.standing.pid, look.account)
+            if (lock := _lock(inspection.checks)) is None and frozen:
+                return inspection
+            if lock is not None and self._context.now() > until:
+                name = _name(look.standing)
+                text = f"{name} cannot be adopted: it holds a lock all the time, so its copy cannot take it."
+                raise Refused(text, lock.hint)
+            if frozen:
+                await hold.thaw()
+            # Its sleep runs out while it is frozen, so equal pauses would meet the same point of its cycle each time.
+            await asyncio.sleep(random.uniform(0, 2 * LOCK_PAUSE_S))
+
+    async def _freeze(
+        self, hold: Hold, look: Look, allow_unknown: bool, unasked: bool
+    ) -> tuple[Surroundings, list[Check]]:
+        """Freeze the process tree, and return its surroundings and losses now; raises Refused if it must stay."""
+        surroundings, inspection = look.standing, await self._freeze_without_lock(hold, look)
+        faults.point("source.adopt.held")
+        now = inspection.standing
+        if not now.alive or _fixed_facts(now) != _fixed_facts(surroundings):
+            raise Refused(f"{_name(surroundings)} has just changed what it is connected to.", "Try again.")
+        checks = (*inspection.checks, *(inspection.seen.checks if inspection.seen else ()))
+        if isinstance(hold, PtraceHold):
+            checks = tuple(check for check in checks if check.code not in _OF_THE_HOLD)
+        if (fatal := first_obstacle(checks, allow_unknown, unasked)) is not None:
+            raise Refused(
+                f"{_name(surroundings)} cannot be adopted now: {fatal.text}.", fatal.hint, code=fatal.error_code
+            )
+        return now, [check for check in checks if check.loss and check.code != _ELSEWHERE_ONLY]
+
+    async def _replace(self, hold: Hold, surroundings: Surroundings, job: JobId, program: Program) -> None:
+        """Replace the program with its deputy.  Raises CheckpointFailed if the program is still there."""
+        digits = "".join(map(str, surroundings.tty_fds)), "".join(map(str, surroundings.pipe_fds))
+        front = "front" if pod_image.front_group(procfs.stats(surroundings.pids)) else "behind"
+        words = (*program.words, str(self._deputies.socket), job, *digits, front)
+        problem = await hold.replace(surroundings, [*map(os.fsencode, words)]) or "no reason was given"
+        # Trust what the kernel shows, whatever happened to the tracer.
+        if not await asyncio.to_thread(_has_committed, hold.tracer, surroundings, job):
+            raise CheckpointFailed(f"No deputy can be put in its place: {clean(problem, 200)}.")
+
+
+async def _await_deputy(pid: int) -> None:
+    """Wait until a deputy has closed the program's files and taken its name, or a move would find them shared."""
+    for _ in range(round(ASK_S / _DEPUTY_PAUSE_S)):
+        if (now := stat(pid)) is None or now.comm == DEPUTY or now.state in "ZT":
+            return
+        await asyncio.sleep(_DEPUTY_PAUSE_S)
+
+
+def _scope() -> int:
+    """Return the scope of Yama, where that applies to this engine."""
+    return yama.scope() if os.geteuid() else 0
+
+
+def _lock(checks: tuple[Check, ...]) -> Check | None:
+    return next((check for check in checks if check.code == LOCKED), None)
+
+
+def _with_losses_of(adoption: MoveResult, move: MoveResult) -> MoveResult:
+    """Add to a move the losses of the adoption before it.  Codes are compared, as the texts name other PIDs."""
+    named = zip(adoption.losses, adoption.loss_codes, strict=True)
+    only = {text: code for text, code in named if code not in move.loss_codes}
+    return replace(move, losses=(*only, *move.losses), loss_codes=(*only.values(), *move.loss_codes))
+
+
+def _has_committed(replacer: asyncio.subprocess.Process, surroundings: Surroundings, job: JobId) -> bool:
+    """Kill the process that replaces a program, then return whether the program has become its deputy.  Blocking."""
+    if replacer.returncode is None:
+        with contextlib.suppress(ProcessLookupError):
+            os.kill(replacer.pid, signal.SIGKILL)  # the kernel lets go of what it held
+        time.sleep(SETTLE_S)
+    return is_deputy_in_place(surroundings.pid, surroundings.start, job)
+
+
+def _fixed_facts(surroundings: Surroundings) -> tuple[object, ...]:
+    """Return the facts that must not change between the inspection and the freeze."""
+    return (
+        surroundings.start,
+        surroundings.ends,
+        surroundings.session,
+        surroundings.tty,
+        surroundings.uids,
+        surroundings.users,
+    )
+
+
+def _name(surroundings: Surroundings) -> str:
+    return clean(f"{surroundings.name} {surroundings.pid}", 60)

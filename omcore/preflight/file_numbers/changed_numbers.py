@@ -1,0 +1,47 @@
+"""Names the loss when files that a job knows by their numbers (`compared_numbers.py`) have others at a destination."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterable
+
+import msgspec
+
+from omcore.capture.temp_files.files import place_of
+from omcore.common.text import clean
+from omcore.preflight.job_facts import ComparedFile
+from omcore.preflight.table import row_of
+from omcore.types import Check
+
+CODE = "file_numbers"
+_MOST_FILES, _SHOWN = 16, 4
+
+
+class Arrival(msgspec.Struct, frozen=True):
+    """Asks which of a job's files would have other numbers on this node."""
+
+    files: tuple[ComparedFile, ...]
+    along: tuple[str, ...]  # the scratch directories that it would see as a copy or through a mount
+    over_home: bool  # it would see its home's files through a mount
+
+
+def samples(files: Iterable[ComparedFile]) -> tuple[ComparedFile, ...]:
+    """Return one file for each file system and scratch directory; the others there fare alike."""
+    ordered = sorted(files, key=lambda file: file.path, reverse=True)  # the last one wins: the top of a tree
+    return tuple({(file.device, place_of(file.path)): file for file in ordered}.values())[:_MOST_FILES]
+
+
+def check(arrival: Arrival) -> tuple[Check, ...]:
+    """Return a loss for each file whose numbers would change.  Blocking; run it as the job's user."""
+    row, files = row_of(CODE), arrival.files[:_MOST_FILES]
+    changed = [one for one in files if arrival.over_home or place_of(one.path) in arrival.along or not _is_same(one)]
+    texts = (row.text.format(owner=clean(one.owner, 40), thing=clean(one.path, 200)) for one in changed[:_SHOWN])
+    return tuple(Check.warning(row.code, text, row.hint, loss=True) for text in texts)
+
+
+def _is_same(file: ComparedFile) -> bool:
+    try:
+        info = os.stat(file.path)
+    except (OSError, ValueError):
+        return False
+    return (info.st_dev, info.st_ino) == (file.device, file.inode)

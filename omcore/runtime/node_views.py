@@ -1,0 +1,56 @@
+"""Builds this node's view of all nodes, for display and for job placement."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable
+
+from omcore.runtime.context import Context
+from omcore.types import JobView, LoadSample, NodeId, NodeInfo, NodeState, NodeView
+
+
+def node_views(context: Context, jobs: Iterable[JobView] = ()) -> tuple[NodeView, ...]:
+    """Return a view of each node, sorted by number.  `jobs` is used only to count each node's locked jobs."""
+    locked = Counter(job.node for job in jobs if job.locked)
+    names = context.cluster.names()
+    seen = {number: (state, sample, age) for number, state, sample, age in context.gossip.view(context.now())}
+    return tuple(
+        _view(context, number, node, names[node], seen.get(number), locked[number])
+        for number, node in sorted(context.cluster.numbers.items())
+    )
+
+
+def _view(
+    context: Context,
+    number: int,
+    node: NodeId,
+    name: str,
+    seen: tuple[NodeState, LoadSample | None, float | None] | None,
+    locked: int,
+) -> NodeView:
+    info = context.cluster.infos[node]
+    state, sample, age = seen or (NodeState.STALE, None, None)
+    if node == context.me:
+        state, sample, age = NodeState.UP, context.sample, max(0.0, age or 0.0)
+    why = no_guests(info)
+    return NodeView(
+        id=node,
+        number=number,
+        name=name,
+        state=state,
+        me=node == context.me,
+        age_s=age,
+        sample=sample or LoadSample(),
+        info=info,
+        locked_jobs=locked,
+        can_guest=not why,
+        why_not=why,
+        gauges=None if state is NodeState.LOST else context.gauges.get(node),
+    )
+
+
+def no_guests(info: NodeInfo) -> str:
+    """Return why a node takes no guests, as it says itself; "" if it does."""
+    if not info.criu and info.serial:
+        return "it has no CRIU. Run there: omview doctor --fix"
+    return info.settings.guests_why_not

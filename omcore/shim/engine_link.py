@@ -1,0 +1,189 @@
+"""The shim's side of the engine's connection: what to send is derived from the state, so nothing piles up."""
+
+from __future__ import annotations
+
+import os
+
+from omcore.protocol import frames
+from omcore.shim.stdio import Relay
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from typing import Any
+
+    from omcore.host.processor.history import History
+    from omcore.shim.protocol import Call
+
+
+def call_in(payload: bytes) -> Call:
+    """Return the call in the payload of a frame; raises FrameError."""
+    call: Call = frames.unpack(payload)
+    if not (isinstance(call, dict) and isinstance(call.get("op"), str) and "id" in call):
+        raise frames.FrameError("not a call")
+    return call
+
+
+def _has_more_to_show(relay: Relay) -> bool:
+    """Return whether the job's terminal has unsent output.  An editor restores the screen just before it stops."""
+    if (stream := relay.streams.get("tty")) is None:
+        return False
+    if stream.fd >= 0 and not stream.full:
+        stream.read()
+    return stream.sent < stream.made
+
+
+class EngineConnection:
+    """One connected engine.  At most one data frame and a few control frames wait for the socket."""
+
+    def __init__(self, fd: int) -> None:
+        self.fd = fd
+        self.splitter = frames.Splitter()
+        self.ready = False  # the state was sent
+        self._waiting = bytearray()
+        self._told_taken = -1
+        self._told_signals = -1
+        self._told_stop = 0
+        self._told_wanted = (0, 0)
+        self._told_end = self._told_refused = False
+        self._told_waits_at = 0
+        self.family: tuple[object, ...] = (False, 0, b"", "", None)
+        self._told_family: tuple[object, ...] = self.family
+        self.awaited = self._told_awaited = ""
+
+    def read(self) -> bytes:
+        """Read from the engine; return b"" at EOF, and raise BlockingIOError if no data is ready."""
+        try:
+            return os.read(self.fd, 1 << 18)
+        except ConnectionError:
+            return b""
+
+    def reply(self, answer: dict[str, Any]) -> None:
+        """Queue the answer to a call."""
+        self._waiting += frames.frame(frames.K_REPLY, frames.pack(answer))
+
+    def greet(self, state: dict[str, Any]) -> None:
+        """Queue the first message to a newly connected engine: the pod's complete state."""
+        self._waiting += frames.frame(frames.K_STATE, frames.pack(state))
+        self._told_taken = state["taken"]
+        self._told_signals = state["signals"]
+        self._told_stop = state["stopped"]
+        self.ready = True
+
+    def tell_whole(self) -> None:
+        """Queue a message that all of the job's memory has arrived after a lazy move."""
+        self._waiting += frames.frame(frames.K_WHOLE)
+
+    def tell_bug(self, traceback: str) -> None:
+        """Queue a traceback for the engine's log."""
+        self._waiting += frames.frame(frames.K_BUG, traceback.encode(errors="replace")[-frames.MAX_DATA :])
+
+    def tell_result(self, result: dict[str, Any]) -> None:
+        """Queue the result of a task in a series."""
+        self._waiting += frames.frame(frames.K_TASK_DONE, frames.pack(result))
+
+    def tell_history(self, history: History | None) -> None:
+        """Queue a message that the job is, or is no longer, stopped at an instruction that this processor lacks."""
+        if self.ready and history and history.waits_at != self._told_waits_at and len(self._waiting) < frames.WINDOW:
+            self._told_waits_at = history.waits_at
+            self._waiting += frames.frame(frames.K_HISTORY, str(history).encode())
+
+    def queue_piece(self, piece: bytes) -> None:
+        """Queue a message for `omview run` about a descriptor above 2; if the engine lags, drop it, as it is resent."""
+        if len(self._waiting) < frames.WINDOW:
+            self._waiting += frames.frame(frames.K_PIECE, piece)
+
+    def send(
+        self, relay: Relay | None, stopped: int, status: int | None, quiet: bool, lost: bool, task: int = 0
+    ) -> bool:
+        """Write as much as the socket takes; return True if data remains.  Raises OSError if the engine is gone.
+
+        `quiet`: send no output (a restored copy that has not been resumed).  `lost`: the job ended because part of its
+        memory never arrived.  `task`: the last one of a series.
+        """
+        if not self.ready:
+            return False
+        while True:
+            if not self._waiting:
+                early = stopped and not (self._told_stop or quiet) and relay and _has_more_to_show(relay)
+                self._tell(relay, 0 if early else stopped)
+            if self._waiting:
+                if not self._flush():
+                    return True
+                continue
+            if relay is None or quiet:
+                return False
+            if not self._send_output(relay):
+                if status is not None and not self._told_end and self._all_told(relay):
+                    status = status or int(relay.channels.failed)
+                    totals = {s.name: s.made for s in relay.streams.values()}
+                    self._waiting += frames.frame(
+                        frames.K_ENDED, frames.pack({"status": status, "totals": totals, "lost": lost, "task": task})
+                    )
+                    self._told_end = True
+                    continue
+                if not self._waiting:
+                    return False
+
+    def _flush(self) -> bool:
+        try:
+            count = os.write(self.fd, self._waiting)
+        except BlockingIOError:
+            return False
+        del self._waiting[:count]
+        return not self._waiting
+
+    def _tell(self, relay: Relay | None, stopped: int) -> None:
+        if relay and relay.input.taken != self._told_taken:
+            self._told_taken = relay.input.taken
+            self._waiting += frames.frame(frames.K_TAKEN, frames.IN.pack(self._told_taken))
+        if relay and relay.signals_taken != self._told_signals:
+            self._told_signals = relay.signals_taken
+            self._waiting += frames.frame(frames.K_SIGNAL_TAKEN, frames.SIGNAL.pack(self._told_signals, 0))
+        if relay and relay.input.wanted != self._told_wanted:
+            self._told_wanted = relay.input.wanted
+            self._waiting += frames.frame(frames.K_WANTED, frames.WANTED.pack(*self._told_wanted))
+        if relay and relay.input.refused and not self._told_refused:
+            self._told_refused = True
+            self._waiting += frames.frame(frames.K_IN_CLOSED)
+        if self.awaited != self._told_awaited:
+            self._told_awaited = self.awaited
+            self._waiting += frames.frame(frames.K_AWAITED, self.awaited.encode())
+        if self.family != self._told_family:
+            self._told_family = self.family
+            self._waiting += frames.frame(frames.K_FAMILY, frames.pack(list(self.family)))
+        if stopped != self._told_stop:
+            self._told_stop = stopped
+            self._waiting += frames.frame(frames.K_STOPPED, bytes((stopped,)))
+
+    def _send_output(self, relay: Relay) -> bool:
+        """Send the next piece of each stream; False when there was none (or the socket is full)."""
+        moved = False
+        for stream in relay.streams.values():
+            start = stream.sent - stream.base
+            size = min(len(stream.kept) - start, frames.MAX_DATA)
+            if size > 0 and not self._waiting:
+                self._send_piece(stream.number, stream.sent, stream.kept, start, size)
+                stream.sent += size
+                moved = True
+            elif stream.fd < 0 and not stream.eof_sent and stream.sent == stream.made:
+                self._waiting += frames.frame(frames.K_OUT_EOF, frames.OUT.pack(stream.number, stream.made))
+                stream.eof_sent = True
+        return moved
+
+    def _send_piece(self, number: int, offset: int, kept: bytearray, start: int, size: int) -> None:
+        head = frames.HEAD.pack(frames.OUT.size + size, frames.K_OUT) + frames.OUT.pack(number, offset)
+        with memoryview(kept) as view, view[start : start + size] as piece:
+            try:
+                count = os.writev(self.fd, (head, piece))
+            except BlockingIOError:
+                count = 0
+            if count < len(head) + size:
+                rest = head[count:] + bytes(piece[max(0, count - len(head)) :])
+                self._waiting += rest
+
+    def _all_told(self, relay: Relay) -> bool:
+        return all(s.eof_sent for s in relay.streams.values()) and relay.channels.settled()
+
+    def close(self) -> None:
+        """Close the connection to the engine."""
+        os.close(self.fd)

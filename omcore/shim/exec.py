@@ -1,0 +1,247 @@
+"""Starting programs from the pod's PID 1: the job's root, exactly as its caller wanted it, and criu."""
+
+from __future__ import annotations
+
+import fcntl
+import os
+import resource
+
+from omcore.host.linux import ptrace, syscalls
+from omcore.host.linux.kernel import rseq
+from omcore.protocol.frames import IMAGES_FD, JOB_FDS, TTY_FD
+from omcore.shim.inherited import first_process
+from omcore.shim.namespaces import Hardening
+from omcore.shim.stdio import Relay
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Callable
+    from typing import Any
+
+CRIU_ENVIRONMENT = {
+    "PATH": "/usr/sbin:/usr/bin:/sbin:/bin",
+    "XDG_RUNTIME_DIR": "/run",
+    "HOME": "/",
+    "LC_ALL": "C",
+    "GNUTLS_NO_IMPLICIT_INIT": "1",  # saves a quarter of CRIU's start; its TLS is never used
+}
+_SIGPIPE, _SIGSTOP, _SIGXFSZ = 13, 19, 25
+_TRACE_EXEC = 0x10
+_ENOENT, _ENOEXEC, _EACCES, _EINVAL = 2, 8, 13, 22
+
+
+def prepared(run: dict[str, Any]) -> dict[str, Any]:
+    """Return an engine's description of a job as `start_job` takes it.  After the fork, this work would cost more."""
+    environment = dict(os.fsencode(item).partition(b"=")[::2] for item in run["env"])
+    environment.pop(b"", None)  # os.execve() refuses a variable without a name
+    if not rseq.can_be_saved():
+        rseq.switch_off(environment)
+    return run | {"env": environment}
+
+
+def start_job(
+    run: dict[str, Any], relay: Relay, hardening: Hardening, stopped: bool = False
+) -> tuple[int, int, str, str]:
+    """Fork and exec the root; returns (pid, 0, "", "") or (0, errno, step, subject) with nothing left behind.
+
+    With `stopped`, the program is stopped by SIGSTOP before its first instruction.
+    """
+    descriptors = run.get("descriptors", [])
+    for one in descriptors:
+        if one["kind"] in ("in", "out"):
+            relay.channels.add(one["number"], one["kind"])
+    ours, theirs = os.pipe2(os.O_CLOEXEC)
+    pid = os.fork()
+    if pid == 0:
+        os.close(ours)
+        step = ["setup", ""]
+        try:
+            if stopped:
+                ptrace.trace_me()
+                os.kill(os.getpid(), _SIGSTOP)
+            theirs = first_process.apart(theirs, descriptors)
+            _become_job(run, relay, hardening, step, theirs)
+        except OSError as error:
+            os.write(theirs, f"{error.errno}\0{step[0]}\0{step[1]}".encode("utf-8", "surrogateescape"))
+        finally:
+            os._exit(127)
+    os.close(theirs)
+    if stopped:
+        _stop_after_exec(pid)
+    with open(ours, "rb", buffering=0) as file:
+        problem = file.read()
+    if not problem:
+        return pid, 0, "", ""
+    os.waitpid(pid, 0)
+    number, step_name, subject = problem.decode("utf-8", "surrogateescape").split("\0")
+    return 0, int(number), step_name, subject
+
+
+def _stop_after_exec(pid: int) -> None:
+    """Leave the child stopped after its exec().  Until then it is undumpable, so it uses PTRACE_TRACEME."""
+    try:
+        ptrace.stop_of(pid)
+        ptrace.set_options(pid, _TRACE_EXEC)
+        ptrace.go_on(pid)
+        while ptrace.signalled(status := ptrace.stop_of(pid) or 0):
+            ptrace.let_on(pid, status)
+    except ptrace.SeizeError:
+        return  # it has ended, and has written why
+    os.kill(pid, _SIGSTOP)
+    ptrace.let_go(pid)
+
+
+def _become_job(run: dict[str, Any], relay: Relay, hardening: Hardening, step: list[str], report: int) -> None:
+    os.setpgid(0, 0)
+    if relay.pty:
+        os.tcsetpgrp(relay.pty.slave, os.getpid())
+    for fd in (0, 1, 2):
+        os.dup2(relay.pty.slave if relay.pty and fd in relay.tty else relay.job_fds[fd], fd)
+    resource.setrlimit(resource.RLIMIT_CORE, hardening.core)
+    files = [limit for limit in run["limits"] if limit[0] == resource.RLIMIT_NOFILE]
+    _limits([limit for limit in run["limits"] if limit not in files], step)
+    first_process.take_settings(dict(run.get("settings", ())))
+    step[:] = ["cwd", run["cwd"]]
+    os.chdir(run["cwd"])
+    os.umask(run["umask"])
+    syscalls.become_subreaper()
+    step[:] = ["setup", ""]
+    if hardening.userns:
+        syscalls.give_up_privileges()
+    if run.get("descriptors"):
+        first_process.take_descriptors(run["descriptors"], relay.channels, report)
+    _limits(files, step)  # only now: a descriptor may be above it
+    syscalls.reset_signals(run.get("ignored", ()), run.get("blocked", ()))
+    for name in run.get("programs", ()):
+        step[:] = ["exec", name]
+        _require(name, run["env"])
+    step[:] = ["exec", run["command"][0]]
+    _exec(run["command"], run["env"])
+
+
+def _limits(limits: list[list[int]], step: list[str]) -> None:
+    for number, soft, hard in limits:
+        step[:] = ["limit", str(number)]
+        _limit(number, soft, hard)
+
+
+def _limit(number: int, soft: int, hard: int) -> None:
+    """Set a resource limit, capped at our own hard limit if that cannot be raised."""
+    try:
+        resource.setrlimit(number, (soft, hard))
+    except (ValueError, OSError):
+        ceiling = resource.getrlimit(number)[1]
+        hard = hard if ceiling == resource.RLIM_INFINITY else ceiling
+        resource.setrlimit(number, (soft if 0 <= soft < hard else hard, hard))
+
+
+def _paths(name: str, environment: dict[bytes, bytes]) -> list[str]:
+    places = os.fsdecode(environment.get(b"PATH", os.defpath)).split(":")
+    return [name] if "/" in name else [os.path.join(place or ".", name) for place in places]
+
+
+def _require(name: str, environment: dict[bytes, bytes]) -> None:
+    """Raise OSError unless a shell would find this program, or has inherited a function of that name."""
+    paths = _paths(name, environment)
+    if b"BASH_FUNC_%s%%%%" % os.fsencode(name) not in environment and not any(os.access(one, os.X_OK) for one in paths):
+        raise OSError(_EACCES if any(map(os.path.exists, paths)) else _ENOENT, name)
+
+
+def _exec(command: list[str], environment: dict[bytes, bytes]) -> None:
+    """Execute a command, searching the job's own PATH as a shell would; a script without #! is run by sh."""
+    problem = FileNotFoundError(2, "not found")
+    for path in _paths(command[0], environment):
+        try:
+            os.execve(path, command, environment)
+        except OSError as error:
+            if error.errno == _ENOEXEC:
+                os.execve("/bin/sh", ["sh", path, *command[1:]], environment)
+            if not isinstance(error, (FileNotFoundError, NotADirectoryError)):
+                problem = error  # type: ignore[assignment]  # any OSError will do
+    raise problem
+
+
+def start_criu(
+    argv: list[str],
+    images: int,
+    relay: Relay | None,
+    own_ipc: bool = False,
+    more: dict[int, int] | None = None,
+    first: Callable[[], None] | None = None,
+) -> int:
+    """Spawn criu with the image directory and the job's new pipes and pty at fixed descriptors; returns its PID.
+
+    posix_spawn, not fork: no copy of this process's page tables inside the freeze. With `own_ipc` criu is in an IPC
+    namespace of its own: it saves the System V objects of a job only where that job's namespace is not its own.
+    `more`: further descriptors by the number they have in criu; they are closed here.  `first`: called in the new
+    process before it becomes criu.
+    """
+    wanted = {IMAGES_FD: images, **(more or {})}
+    if relay:
+        wanted |= {JOB_FDS[fd]: end for fd, end in relay.job_fds.items()}
+        if relay.pty:
+            wanted[TTY_FD] = relay.pty.slave
+        ends, words = relay.channels.for_criu()
+        wanted |= ends
+        argv = [*argv, *words]
+    null = os.open("/dev/null", os.O_RDWR | os.O_CLOEXEC)
+    moved = {target: fcntl.fcntl(fd, fcntl.F_DUPFD_CLOEXEC, 64) for target, fd in wanted.items()}
+    actions: list[tuple[int, int, int]] = [(os.POSIX_SPAWN_DUP2, null, number) for number in (0, 1, 2)]
+    actions += [(os.POSIX_SPAWN_DUP2, fd, target) for target, fd in moved.items()]
+    try:
+        if not own_ipc and not first:
+            try:
+                return os.posix_spawn(
+                    argv[0],
+                    argv,
+                    CRIU_ENVIRONMENT,
+                    file_actions=actions,
+                    setsigmask=(),
+                    setsigdef=(_SIGPIPE, _SIGXFSZ),
+                )
+            except OSError as error:
+                if error.errno != _EINVAL:  # kernels before 6.2 want a fork into another time namespace
+                    raise
+        return _fork_criu(argv, [(fd, target) for target, fd in moved.items()], null, own_ipc, first)
+    finally:
+        for fd in (null, *moved.values(), *(more or {}).values()):
+            os.close(fd)
+
+
+def _fork_criu(
+    argv: list[str], moved: list[tuple[int, int]], null: int, own_ipc: bool, first: Callable[[], None] | None
+) -> int:
+    """Start criu by fork and exec, which lets it leave our IPC namespace first; returns its PID.
+
+    Like posix_spawn, it returns only after the exec.  Until then the child is undumpable, and cannot be traced.
+    """
+    ours, low = os.pipe2(os.O_CLOEXEC)
+    theirs = fcntl.fcntl(low, fcntl.F_DUPFD_CLOEXEC, 1 + max(target for _, target in moved))
+    os.close(low)
+    with open(ours, "rb", buffering=0) as until_exec:
+        try:
+            pid = os.fork()
+            if pid == 0:
+                _become_criu(argv, moved, null, own_ipc, first)
+        finally:
+            os.close(theirs)
+        until_exec.read()
+    return pid
+
+
+def _become_criu(
+    argv: list[str], moved: list[tuple[int, int]], null: int, own_ipc: bool, first: Callable[[], None] | None
+) -> None:
+    try:
+        if own_ipc:
+            syscalls.unshare(syscalls.CLONE_NEWIPC)
+        if first:
+            first()
+        for number in (0, 1, 2):
+            os.dup2(null, number)
+        for fd, target in moved:
+            os.dup2(fd, target)
+        syscalls.reset_signals()
+        os.execve(argv[0], argv, CRIU_ENVIRONMENT)
+    finally:
+        os._exit(127)

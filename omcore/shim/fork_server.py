@@ -1,0 +1,39 @@
+"""The fork server of pods: one process that has loaded the shim, and forks the first process of each pod.
+
+The engine starts it on first use (`control/spawn.py`).  It exits with the engine, or after an idle period.
+Starting Python costs 18 ms of CPU and a fork 3 ms, which matters when ten guests arrive at once.  It knows nothing
+about jobs, and the pods that it made outlive it.
+
+Each request (see `host/forking`) has four descriptors: a socket for the pod's configuration and the reply ("ok" or
+an error); the pod's log; and its two listening sockets.
+"""
+
+from __future__ import annotations
+
+import codecs
+import gc
+import os
+
+from omcore.host.forking.loop import KEEP_S, serve
+from omcore.host.linux import syscalls
+from omcore.shim import main as shim_main
+from omcore.shim.lifecycle.restore import load_worker_code
+
+
+def main() -> None:
+    """Make pods until the engine closes descriptor 0 or there was none to make for `KEEP_S`."""
+    syscalls.set_name(b"omview-pods")
+    codecs.lookup("ascii")  # or each pod would import it
+    load_worker_code()
+    gc.freeze()  # what is loaded stays shared with the pods
+    serve(_run_shim, descriptors=4, idle_s=KEEP_S)
+
+
+def _run_shim(engine: int, log: int, listener: int, pages: int) -> int:
+    """Turn this fork into a shim, as if it had been started on its own."""
+    for fd, name in ((engine, 0), (engine, 1), (log, 2)):
+        os.dup2(fd, name)
+    os.close(engine)
+    os.close(log)
+    shim_main.main((listener, pages))
+    return 0

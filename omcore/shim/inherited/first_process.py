@@ -1,0 +1,88 @@
+"""Gives a job's first process what it would have inherited from its caller: signals, priorities, descriptors above 2.
+
+All of it runs in the fork that becomes the job.
+"""
+
+from __future__ import annotations
+
+import os
+
+from omcore.capture.kinds.process import settings
+from omcore.capture.tracing import in_child
+from omcore.host.linux import syscalls
+from omcore.host.linux.thread_settings import CPUS, DUMP, IO, OOM, PERSONALITY, SCHEDULER, SLACK, Settings, look
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from typing import Any
+
+    from omcore.shim.inherited.channels import Channels
+
+_BY_SYSTEM_CALL = (CPUS, IO, SCHEDULER)
+_BY_PROC = (OOM, SLACK, DUMP)
+_OPEN_FLAGS = os.O_ACCMODE | os.O_APPEND | os.O_SYNC | os.O_PATH
+_ABOVE_ALL = (1 << 31) - 1
+
+
+def take_settings(wanted: Settings) -> None:
+    """Take the caller's priorities, processors and personality, as far as this node allows them."""
+    settings.give(0, {name: wanted[name] for name in _BY_SYSTEM_CALL if name in wanted})
+    _write_to_proc(wanted)
+    try:
+        syscalls.personality(int(wanted[PERSONALITY], 16))
+    except (KeyError, ValueError, OSError):
+        return  # none was sent, or this node does not allow it
+
+
+def _write_to_proc(wanted: Settings) -> None:
+    own = look(0, _BY_PROC)
+    if given := {name: wanted[name] for name in _BY_PROC if name in wanted and wanted[name] != own.get(name)}:
+        syscalls.set_dumpable()  # or our own files in /proc are root's; nothing of the job is in this pod yet
+        try:
+            settings.give(os.getpid(), given)
+        finally:
+            syscalls.set_undumpable()
+
+
+def apart(fd: int, descriptors: list[dict[str, Any]]) -> int:
+    """Return `fd`, or a close-on-exec copy of it whose number the job does not get."""
+    return in_child.clear_of(fd, {one["number"] for one in descriptors})
+
+
+def take_descriptors(descriptors: list[dict[str, Any]], channels: Channels, keep: int) -> None:
+    """Open the descriptors above 2; one that cannot be had stays closed, and standard error says so.
+
+    Everything else but `keep` is closed first, so that no path can lead through a descriptor of the shim.
+    """
+    ends = {number: apart(channel.job_end, descriptors) for number, channel in channels.open.items()}
+    kept = sorted({2, keep, *ends.values(), _ABOVE_ALL})
+    for low, high in zip(kept, kept[1:], strict=False):  # noqa: RUF007
+        syscalls.close_range(low + 1, high)
+    placed = {0, 1, 2}
+    for one in descriptors:
+        number = one["number"]
+        try:
+            if one["kind"] == "path":
+                _open(one)
+            elif one["kind"] != "same":
+                os.dup2(ends[number], number)
+            elif one["same_as"] in placed:
+                os.dup2(one["same_as"], number)
+            else:
+                continue
+            placed.add(number)
+        except OSError as error:
+            subject = f"{one['path']!r} on {os.uname().nodename}: " if one["path"] else ""
+            os.write(2, os.fsencode(f"omview: descriptor {number} is not passed: {subject}{error.strerror}\n"))
+
+
+def _open(one: dict[str, Any]) -> None:
+    fd = os.open(one["path"], one["flags"] & _OPEN_FLAGS | os.O_NONBLOCK | os.O_NOCTTY)
+    if not one["flags"] & (os.O_NONBLOCK | os.O_PATH):
+        os.set_blocking(fd, True)
+    if one["offset"]:
+        os.lseek(fd, one["offset"], os.SEEK_SET)
+    if fd != one["number"]:
+        os.dup2(fd, one["number"])
+        os.close(fd)
+    os.set_inheritable(one["number"], True)

@@ -1,0 +1,112 @@
+"""Detects when a part waits for a standard input that it shares with the rest of its job.
+
+Most children inherit their parent's input and never read it.  A deputy that read ahead would steal the parent's lines.
+So the deputy reads only when the part is blocked on its input, and no more than the part asked for.  The kernel tells
+nobody of a blocked reader; we look at the system calls that the part's threads are in.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import os
+import select
+import struct
+import termios
+import time
+
+from omcore.capture import processes
+from omcore.host.linux import procfs
+from omcore.protocol.frames import MAX_DATA
+from omcore.shim.stdio import Relay
+
+_CALLS = {
+    "x86_64": {"read": (0,), "other": (19, 275, 276), "poll": (7, 271), "select": (23, 270), "epoll": (232, 281, 441)},
+    "aarch64": {"read": (63,), "other": (65, 76, 77), "poll": (73,), "select": (72,), "epoll": (22, 441)},
+}
+"""Numbers of system calls; "other" are readv, splice and tee, whose first argument is the descriptor, too."""
+_KINDS = {number: kind for kind, numbers in _CALLS.get(os.uname().machine, {}).items() for number in numbers}
+_UNTOLD = 4096  # bytes for a reader that names no size
+_MOST_FDS = 1024
+_FIRST_S, _MOST_S = 0.001, 0.25  # between checks; a recent reader is likely to read again soon
+
+
+class Demand:
+    """Polls whether a part is blocked reading its standard input, and records for how many bytes in `Input.wanted`."""
+
+    def __init__(self) -> None:
+        self._taken = -1
+        self._pause = _FIRST_S
+        self._due = 0.0
+
+    def look(self, relay: Relay) -> int | None:
+        """Check for a blocked reader if due; return the milliseconds until the next check, or None."""
+        entry, now = relay.input, time.monotonic()
+        if not entry.shared or entry.fd < 0:
+            return None
+        if entry.taken != self._taken:
+            self._taken, self._pause, self._due = entry.taken, _FIRST_S, now + _FIRST_S
+        if now >= self._due:
+            try:
+                size = _waited_for(relay)
+            except (OSError, ValueError, termios.error):
+                size = 0  # its terminal has hung up
+            entry.wanted = (entry.received, size) if size else (0, 0)
+            self._pause = min(2 * self._pause, _MOST_S)
+            self._due = now + self._pause
+        return int((self._due - now) * 1000) + 1
+
+
+def _waited_for(relay: Relay) -> int:
+    """Return how many bytes of input a thread of the job waits for."""
+    entry = relay.input
+    if entry.is_pty and relay.pty:
+        fd = relay.pty.slave
+        _pass_lines(fd)
+        unread = bool(select.select([fd], [], [], 0)[0])
+    else:
+        fd = entry.fd
+        unread = any(fcntl.ioctl(fd, termios.FIONREAD, bytes(4)))
+    if unread or entry.queue:
+        return 0
+    names = {os.readlink(f"/proc/self/fd/{fd}"), "/dev/tty" if entry.is_pty else ""}
+    for task in processes.tasks():
+        for thread in procfs.threads(task.pid):
+            try:
+                fds, size = _blocked_on(thread)
+                if any(os.readlink(f"/proc/{thread}/fd/{one}") in names for one in fds):
+                    return min(size, MAX_DATA)
+            except (OSError, struct.error):
+                continue  # it has gone on
+    return 0
+
+
+def _pass_lines(terminal: int) -> None:
+    """Put a part's terminal in canonical mode without echo; the job's terminal has already echoed the input."""
+    mode = termios.tcgetattr(terminal)
+    quiet = (mode[3] | termios.ICANON) & ~(termios.ECHO | termios.ECHONL)
+    if quiet != mode[3]:
+        termios.tcsetattr(terminal, termios.TCSANOW, [*mode[:3], quiet, *mode[4:]])
+
+
+def _blocked_on(thread: int) -> tuple[list[int], int]:
+    """Return the descriptors from which a thread waits to read, and how many bytes; raises OSError."""
+    words = procfs.read(thread, "syscall").split()
+    kind = _KINDS.get(int(words[0])) if len(words) > 3 else None
+    if kind is None or procfs.state(thread) != "S":
+        return [], 0
+    first, second, third = (int(word, 16) for word in words[1:4])
+    if kind == "poll":
+        rows = struct.iter_unpack("ihh", _memory(thread, first, 8 * min(second, _MOST_FDS)))
+        return [fd for fd, events, _ in rows if fd >= 0 and events & select.POLLIN], _UNTOLD
+    if kind == "select":
+        count = min(first, _MOST_FDS) if second else 0
+        bits = int.from_bytes(_memory(thread, second, (count + 7) // 8), "little")
+        return [fd for fd in range(count) if bits >> fd & 1], _UNTOLD
+    if kind == "epoll":
+        entries = [value.split() for name, value in procfs.fdinfo_rows(thread, first) if name == "tfd"]
+        return [int(row[0]) for row in entries[:_MOST_FDS] if int(row[2], 16) & select.POLLIN], _UNTOLD
+    return [first], third if kind == "read" else _UNTOLD
+
+
+def _memory(thread: int, address: int, size: int) -> bytes:
+    return processes.peek(thread, address, size) if address < 1 << 63 else b""

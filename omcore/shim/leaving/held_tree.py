@@ -1,0 +1,240 @@
+"""Saves a running process tree, holds it by ptrace so that no signal resumes it, and replaces it with a deputy.
+
+Its parent must not see a child that was stopped, or a shell would say so.  So the parent is held too, but only
+from the moment in which CRIU has read all of the tree until we hold that: some milliseconds.
+
+Any failure before the deputy's execve() is rolled back: if the engine disconnects or we die, the tree resumes.
+"""
+
+from __future__ import annotations
+
+import os
+import select
+import time
+
+from omcore.capture import clocks, criu_images, failures, processes
+from omcore.capture.failures import Refused
+from omcore.capture.kinds.signals import ignored_traps, waking
+from omcore.capture.open_files import events
+from omcore.capture.state import CarriedState, criu_words
+from omcore.capture.tracing import interrupted_calls, stops
+from omcore.capture.tracing.stops import ChildNews
+from omcore.capture.transaction import Transaction, repair
+from omcore.host.linux import ptrace
+from omcore.host.linux.ptrace import SeizeError
+from omcore.host.linux.seizure import Seizure
+from omcore.host.linux.thread_hold import ThreadHold
+from omcore.protocol import frames
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Callable
+    from typing import Any
+
+    from omcore.capture.transaction import Repair
+    from omcore.shim.leaving.scripted_criu import ScriptedCriu
+
+    Tasks = Callable[[], list[processes.Task]]
+
+_PARENT_S, STOPS_S = 2.0, 5.0
+
+
+def serve(line: int, handlers: dict[str, Callable[[Any], dict[str, object]]], undo: Transaction) -> None:
+    """Serve the engine's calls on the socket `line` until it disconnects, and then roll back what is not committed."""
+    splitter = frames.Splitter()
+    try:
+        while data := os.read(line, frames.MAX_DATA):
+            for _, payload in splitter.feed(data):
+                call, began = frames.unpack(payload), time.monotonic()
+                try:
+                    answer = {"ok": True, **handlers[call["op"]](call), "took": int((time.monotonic() - began) * 1e6)}
+                except Exception as error:
+                    answer = failures.reply_to(error)
+                    answer |= {"momentary": answer["transient"], "bugs": failures.unsent}
+                os.write(line, frames.frame(frames.K_REPLY, frames.pack(answer)))
+    except (ConnectionError, frames.FrameError):
+        return
+    finally:
+        undo.roll_back()
+
+
+def _forget_stops(hold: ThreadHold, asleep: list[int], waits: interrupted_calls.Waits, news: ChildNews) -> None:
+    """Hide from the traced threads that they or their children were stopped."""
+    for tid, pid in hold.threads.items():
+        try:
+            stops.forget_held(tid, pid, asleep, waits, news)
+        except (SeizeError, OSError):
+            continue  # it has ended
+
+
+class _Parent:
+    """The parent of a tree, which is held so that it does not see its child stop."""
+
+    def __init__(self, pid: int, within_s: float, around: Tasks) -> None:
+        self.held_s = 0.0
+        self._pid, self._within_s, self._around = pid, within_s, around
+        self._hold, self._news = ThreadHold(), ChildNews()
+        self._since = 0.0
+
+    def hold(self) -> None:
+        """Hold the parent, unless that is process 1; raises SeizeError."""
+        self._news, self._since = ChildNews(self._around()), time.monotonic()
+        if self._pid > 1:
+            self._hold.take(lambda: [self._pid], self._within_s)
+
+    def release(self) -> None:
+        """Let the parent run again, without a trace of the stop."""
+        try:
+            _forget_stops(self._hold, [], interrupted_calls.Waits(), self._news)
+        finally:
+            self._hold.release()
+        self.held_s = time.monotonic() - self._since
+
+
+class HeldTree:
+    """The tree at `root`, from its dump until it is replaced or `undo` is rolled back.
+
+    `rootless`: CRIU has no capability on the machine.  `around` lists at least the tree, its parent and its siblings.
+    """
+
+    def __init__(self, root: int, rootless: bool, around: Tasks = processes.tasks) -> None:
+        self.root = root
+        self.clock = clocks.Clock(clocks.offset(), root)  # a fork has the clocks of PID 1's children, not its own
+        self.pids: list[int] = []  # once it is held
+        self.carried = CarriedState(root, rootless)
+        self.signals: list[int] = []  # pending for the root, and in its image
+        self.undo = Transaction(self._tell_user)
+        self._around = around
+        self._held = ThreadHold()
+        self._stopping = False  # CRIU leaves the tree stopped, and we do not hold all of it yet
+
+    def tasks(self) -> list[processes.Task]:
+        """Return the root's task, followed by its descendants."""
+        every = self._around()
+        found = [task for task in every if task.pid == self.root]
+        for task in found:  # grows
+            found += [other for other in every if other.ppid == task.pid]
+        return found
+
+    def _tell_user(self, text: str) -> None:
+        """Write a message from omview to the root's standard error."""
+        if (fd := processes.borrow(self.root, 2)) >= 0:
+            with open(fd, "wb", buffering=0) as stream:
+                if events(fd, select.POLLOUT, 0) & select.POLLOUT:
+                    stream.write(f"omview: {text}\n".encode())
+
+    # -- saving
+
+    def dump(
+        self, criu: ScriptedCriu, images: int, parent: int, patience: int, may_stop: Callable[[], bool]
+    ) -> float | None:
+        """Dump the tree and hold it; returns for how many seconds `parent` was stopped.
+
+        `may_stop` is asked just before CRIU stops the tree.  If it says no, nothing is touched, and the result is None.
+        The tree runs until CRIU stops it: if we did, and then died, nobody would resume it.
+        """
+        found, self.carried = self.tasks(), CarriedState(self.root, self.carried.rootless)
+        self._resume_on_rollback()
+        self.carried.look_while_running(found)
+        self.carried.collect(found, interrupted_calls.Waits((task.pid for task in found), self.clock))
+        self.carried.prepare_images(images, found, running=True)
+        above = _Parent(parent, _PARENT_S * patience, self._around)
+
+        def take_over() -> bool:
+            return self._take_over(criu, above, STOPS_S * patience)
+
+        with Transaction() as run:
+            run.on_rollback("the waiting calls of its parent", above.release)
+            run.on_rollback("the stop of its processes", criu.end)
+            lookups = self.carried.memory.lookups(self.root, found, thorough=True)
+            criu.start(criu_words(found, self.root), images, lookups)
+            if criu.reaches_next_step():
+                self.carried.collect(self.tasks(), self.carried.waits)  # as late as possible
+                if not may_stop():
+                    run.roll_back()
+                    self.undo.commit()
+                    return None
+                criu.go_on()
+            run.on_rollback("its waiting calls", take_over)  # a CRIU that fails resumes the tree with those interrupted
+            if criu.reaches_next_step():
+                self.carried.collect_again(images, self.tasks())
+            if not take_over():
+                raise Refused("criu could not save it", log=criu_images.log_of(images, "dump.log"))
+        run.roll_back()
+        return above.held_s
+
+    def _take_over(self, criu: ScriptedCriu, above: _Parent, within_s: float) -> bool:
+        """Let criu leave the saved tree stopped, and hold it by ptrace instead; False if criu has failed.
+
+        If this raises, another call continues the work.
+        """
+        if criu.reaches_next_step():
+            try:
+                above.hold()
+            except SeizeError:
+                criu.end()
+                raise
+            self._stopping = True
+            criu.go_on()
+        if criu.wait():
+            return False
+        if self._stopping:
+            self.pids = [task.pid for task in self.tasks()]
+            self._held.take_stopped(self.pids, within_s)
+            for pid in reversed(self.pids):
+                if pid not in self.carried.asleep and pid in self._held.threads:
+                    # Do this while the parent is held, or the parent would be notified later.
+                    stops.continue_held(pid, reported=pid in self.carried.reports.continued)
+            self._stopping = False
+        return True
+
+    # -- replacing or resuming
+
+    def disarm(self) -> None:
+        """Keep the end of the saved processes from marking their robust mutexes.  Call this before `replace`."""
+        if not self._held.threads:
+            raise Refused("it has not been saved")
+        self.undo.on_rollback("its robust mutexes", self.carried.memory.exits.arm)
+        self.carried.memory.exits.disarm_original(frozen=False)
+
+    def replace(self, program: bytes, words: list[bytes], environment: list[bytes], *then: Repair) -> None:
+        """Make the root execute its deputy, and kill the rest.  On failure the tree is unchanged and still held."""
+        if (machine := ptrace.MACHINES.get(os.uname().machine)) is None:
+            raise Refused(f"this processor architecture is not supported: {os.uname().machine}")
+        seizure = Seizure(self.root, self.pids, os.getuid(), self._held)
+        try:
+            seizure.replace(program, words, environment, machine)
+        except SeizeError as error:
+            raise Refused(str(error)) from error
+        self.undo.commit()
+        last_steps: list[Repair] = [
+            *then,
+            ("its pending signals", lambda: seizure.drop_signals(self.signals)),
+            ("its processes", seizure.kill_others),
+            ("the stop of its deputy", seizure.leave),
+        ]
+        repair(last_steps, self._tell_user)  # the tree is gone from here, so the move must continue
+
+    def _resume_on_rollback(self) -> None:
+        """Register how the tree resumes unchanged.  Each undo does nothing if the dump has not come that far."""
+        carried, held = self.carried, self._held
+        self.undo.on_rollback("the stop of its processes", self._continue_unheld)
+        self.undo.on_rollback("the stop of its processes", held.release)
+        self.undo.on_rollback("its pending signals", self._send_signals_again)
+        self.undo.on_rollback(
+            "its signals and waiting calls",
+            lambda: _forget_stops(held, carried.asleep, carried.waits, carried.reports.news),
+        )
+        self.undo.on_rollback("its SIGTRAP", lambda: ignored_traps.ignore_again(carried.trapless, held.threads))
+        carried.on_rollback(self.undo)
+
+    def _send_signals_again(self) -> None:
+        held = self._held.threads
+        processes.resume([pid for pid in self.carried.owed if pid in held])
+        waking.send_again([row for row in self.carried.reports.pending if row[0] in held])
+
+    def _continue_unheld(self) -> None:
+        if self._stopping:
+            asleep = self.carried.asleep
+            processes.resume([task.pid for task in reversed(self.tasks()) if task.pid not in asleep])
+            self._stopping = False

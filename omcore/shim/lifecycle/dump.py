@@ -1,0 +1,393 @@
+"""Saves a running job: CRIU writes the images, and the shim adds unread input, output and other state."""
+
+from __future__ import annotations
+
+import os
+import termios
+import time
+
+from omcore.capture import failures, processes
+from omcore.capture.failures import Refused
+from omcore.capture.kind import Changed, WholeJob
+from omcore.capture.kinds.descriptors import inner_terminals, proc_reads, rings
+from omcore.capture.kinds.memory import criu_calls, stand_ins, system_v
+from omcore.capture.kinds.network import loopback
+from omcore.capture.kinds.proc_view import deputy_looks, stat_files
+from omcore.capture.kinds.time import alarms
+from omcore.capture.nfs.watch import FINISH_S
+from omcore.capture.state import criu_words
+from omcore.capture.temp_files.files import leased_by
+from omcore.capture.tracing import interrupted_calls
+from omcore.capture.transaction import Transaction
+from omcore.common import faults
+from omcore.host.linux import procfs, syscalls
+from omcore.protocol.frames import PAGES_FD
+from omcore.shim import exec, part
+from omcore.shim.ahead import memory
+from omcore.shim.ahead.protocol import MEMORY_SOCKET
+from omcore.shim.ahead.rounds import Rounds
+from omcore.shim.ahead.skipping import Skipping
+from omcore.shim.lifecycle.criu import Criu, CriuRun
+from omcore.shim.lifecycle.engine import Engine, micro
+from omcore.shim.lifecycle.files import Files
+from omcore.shim.lifecycle.freezer import Freezer
+from omcore.shim.lifecycle.job import Job
+from omcore.shim.lifecycle.parts import Parts
+from omcore.shim.lifecycle.released_locks import ReleasedLocks
+from omcore.shim.namespaces import Hardening
+from omcore.shim.stdio import Relay
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from omcore.host.linux.call_trap import Call as TrappedCall
+    from omcore.shim.protocol import Call, DumpCall, ImagesCall, MemoryCall
+
+_FAULTS_OF_CHILDREN = 11  # the field cminflt of /proc/PID/stat
+_PASSING = (Changed, loopback.InFlux, stand_ins.Unanswered, alarms.JustRanOut, proc_reads.HalfRead)
+
+
+class _Dump:
+    """What was decided for a dump.  `running`: CRIU stops the job.  `own_ipc`: it saves System V objects."""
+
+    def __init__(self, call: DumpCall, tasks: list[processes.Task], running: bool, own_ipc: bool) -> None:
+        self.call = call
+        self.tasks = tasks
+        self.running = running
+        self.own_ipc = own_ipc
+        self.criu = 0  # its PID, once it was started
+        self.status: int | None = None  # of CRIU, once it has ended
+        self.locks: ReleasedLocks | None = None
+
+
+class Dumper:
+    """Copies memory ahead, dumps the job, and resumes it if the move fails."""
+
+    _dump: _Dump  # the latest
+
+    def __init__(
+        self, job: Job, engine: Engine, criu: Criu, freezer: Freezer, files: Files, parts: Parts, hardening: Hardening
+    ) -> None:
+        self._job, self._engine, self._criu, self._freezer, self._files = job, engine, criu, freezer, files
+        self._parts, self._hardening = parts, hardening
+        self.rounds = Rounds(job.tracer)
+        self.criu_calls = criu_calls.CriuCalls()
+        self._quick = -1  # the directory for the next dump that names none
+        self._has_failed = False  # perhaps over something that the job did after we had looked
+        self._pending = Transaction()  # of the frozen job
+        self._seen: interrupted_calls.Seen = ()  # for the next dump
+
+    def measure_memory(self, call: MemoryCall) -> None:
+        """Report how much memory could be copied ahead, and how much of it the job has touched."""
+        found = processes.tasks()
+        # Nobody can hold a running worker: its forwarded calls would end with EINTR.
+        hindered = self._job.pages.fetching or self._job.forwarder.pid or criu_calls.filtered(found)
+        sizes = {} if hindered else memory.candidates(found)
+        touched = sum(memory.touched(pid, call["count"] == "anew") for pid in sizes if call["count"])
+        self._engine.succeed(call, bytes=sum(sizes.values()), touched=touched)
+
+    def copy_ahead(self, call: ImagesCall) -> None:
+        """Begin to copy the running job's memory ahead of the dump."""
+        images = self._files.open_images(call)
+        try:
+            self.rounds.begin(images)
+        finally:
+            os.close(images)
+        self._engine.succeed(call)
+
+    def before_freeze(self, call: Call) -> None:
+        """Note which system calls the job waits in, before a cgroup freezes it."""
+        self._seen = interrupted_calls.before_freeze(task.pid for task in processes.tasks())
+        self._engine.succeed(call)
+
+    def quick_images(self, call: Call) -> None:
+        """Give the engine a directory in huge pages, which CRIU fills twice as fast as /dev/shm (Linux 6.12)."""
+        with open(self._job.pages.stream(), "wb") as stream:
+            if self._quick >= 0:
+                os.close(self._take_quick())
+            self._quick = syscalls.loose_tmpfs("/run", "huge=within_size,mode=700")
+            syscalls.send_fds(stream.fileno(), [self._quick])
+        self._engine.succeed(call)
+
+    def _take_quick(self) -> int:
+        quick, self._quick = self._quick, -1
+        return quick
+
+    def _check(self, call: DumpCall) -> None:
+        """Raise Refused if the pod cannot be dumped as the call asks."""
+        job, files = self._job, self._files
+        if not call["images"] and self._quick < 0:
+            raise Refused("it has just come from another pod", "Try again.")
+        if job.pages.fetching:
+            raise Refused.for_now("its memory is still arriving here")
+        self._parts.refuse_if_sharing()
+        if files.scratch.apart and not call["scratch"]:
+            text = f"its files in {' and '.join(files.scratch.apart)} would stay behind: an engine is too old for them"
+            raise Refused(text, "Update omview at its home and at the destination.")
+        if _is_move(call):
+            files.watch_directories()
+            files.watch.work(FINISH_S)
+        if call["lazy"] and job.forwarder.pid:
+            raise Refused("a worker cannot move lazily", "Move it with --plain.")
+        if call["lazy"] and job.tracer.wanted:
+            raise Refused("it is traced on this processor, so it cannot move lazily", "Move it with --plain.")
+
+    def _check_processes(self, found: list[processes.Task]) -> bool:
+        """Return whether CRIU must save the System V objects of these tasks; raises Refused.
+
+        The job may change all this while it runs, so only the answer for the frozen job counts.
+        """
+        root = self._job.root
+        if left := processes.strays(found, root):
+            names = ", ".join(f"{task.pid} ({task.name})" for task in left[:3])
+            raise Refused(
+                f"process {names} left the job's tree (a daemon)",
+                "CRIU moves only the job and its descendants; end that process or keep the job here.",
+            )
+        if not any(task.pid == root and task.state not in "ZX" for task in found):
+            raise Refused("the job has just ended")
+        if self._job.tracer.trapped and criu_calls.filtered([task for task in found if not task.ended]):
+            raise Refused("one of its processes is debugged, or has a seccomp filter", "Try again when that has ended.")
+        counts = processes.system_v(root)
+        if self._hardening.userns and (any(counts[1:]) or system_v.apart(task.pid for task in found)):
+            text = "the job uses System V queues or semaphores, or memory that none of its processes has attached"
+            raise Refused(text, "A job that root starts can move with it.")
+        return any(counts) and not self._hardening.userns
+
+    def begin(self, call: DumpCall) -> None:
+        """Prepare the job and start `criu dump`; `finish` replies to the engine later."""
+        job, freezer, lazy = self._job, self._freezer, call["lazy"]
+        self._check(call)
+        found = job.tracer.as_untraced(part.tasks_without_senders())
+        own_ipc = self._check_processes(found)
+        terminal = job.relay.pty.key if job.relay and job.relay.pty else ""
+        whole = WholeJob(call["tcp"], terminal, self._hardening.tap >= 0)
+        with Transaction(job.tell_user) as dump:
+            carried = freezer.begin_dump(dump, whole, lazy, call.get("verify", False))
+            lookups = carried.memory.lookups(job.root, found, self._has_failed, trapped=bool(job.tracer.trapped))
+            began = time.monotonic()  # this counts towards the freeze too
+            pids = [task.pid for task in found]
+            waits = interrupted_calls.Waits(pids, job.clock(), self.rounds.waits.lasting(), self._seen)
+            self.rounds.waits, self._seen = interrupted_calls.Waits(), ()
+            skipping = Skipping(self.rounds.watches) if call.get("ahead") and not criu_calls.filtered(found) else None
+            self._criu.fetch_kdat()
+            carried.look_while_running(found)
+            running = not lazy and self._criu_may_stop(call, found, waits)
+            if lazy:
+                waits.use_remainders()
+            if lazy or running:
+                carried.collect(found, waits)
+            else:
+                freezer.stop(dump, waits)
+                found = job.tasks()
+                own_ipc = self._check_processes(found)
+            if stat_files.edited():
+                dump.on_rollback("the names of its parts", lambda: deputy_looks.show_all(job.root, job.tasks()))
+                stat_files.stop_editing(stat_files.edited())
+                found = job.tasks()
+            self._dump = _Dump(call, found, running, own_ipc)
+            images = self._files.open_images(call) if call["images"] else self._take_quick()
+            try:
+                argv = self._prepare(dump, images)
+                work = self._start_criu(dump, argv, images, skipping, lookups)
+                faults.point("source.dump.start")
+            except BaseException:
+                os.close(images)
+                raise
+        work.started, work.skipping, work.undo = began, skipping, dump
+
+    def _criu_may_stop(self, call: DumpCall, found: list[processes.Task], waits: interrupted_calls.Waits) -> bool:
+        """Return whether the job may run until CRIU stops it, which keeps the 10 ms of CRIU's start out of the freeze.
+
+        That is so for one process that computes and has never had a child.  `_complete_images` looks at it again.
+        """
+        job, pids = self._job, [task.pid for task in found]
+        if len(found) > 1 or found[0].state == "T" or found[0].field(_FAULTS_OF_CHILDREN):
+            return False
+        if self._has_failed or call["tcp"] == "keep":
+            return False
+        if job.forwarder.pid or job.tracer.wanted or self._freezer.reads_clocks or waits.endangered(pids):
+            return False
+        return not (inner_terminals.masters(pids) or rings.used(pids) or leased_by(pids))
+
+    def _prepare(self, dump: Transaction, images: int) -> list[str]:
+        """Take out of the job what CRIU cannot save, and return CRIU's command."""
+        job, carried = self._job, self._freezer.carried
+        call, found, running = self._dump.call, self._dump.tasks, self._dump.running
+        pids = [task.pid for task in found]
+        carried.prepare_images(images, found, running)
+        if job.forwarder.pid:
+            self._freezer.with_settled_worker(dump, job.forwarder.prepare_dump)
+        if leased := not running and bool(leased_by(pids)):
+            _check_leases(pids)
+        if call["tcp"] == "keep" or (not running and not call["lazy"] and rings.used(pids)):
+            carried.take_out(job.tasks())
+        # To look for a build-id CRIU opens each file again, which breaks a write lease.  Preflight has compared those.
+        # Nor can it read a file of a worker's server.
+        unopened = ["--file-validation=filesize"] if leased or job.forwarder.pid else []
+        words = criu_words(found, job.root, call["tcp"])
+        return [*self._criu.argv(call), *words, *unopened, *job.forwarder.criu_words(pids)]
+
+    def _start_criu(
+        self,
+        dump: Transaction,
+        argv: list[str],
+        images: int,
+        skipping: Skipping | None,
+        lookups: Callable[[TrappedCall], None] | None,
+    ) -> CriuRun:
+        job, call = self._job, self._dump.call
+
+        def spawn(first: Callable[[], None] | None) -> int:
+            pages = job.pages.ends() if call["lazy"] else {}
+            if call.get("streamed"):
+                pages = {PAGES_FD: syscalls.connect_to(f"/proc/self/fd/{images}/{MEMORY_SOCKET}")}
+            self._dump.criu = exec.start_criu(argv, images, None, self._dump.own_ipc, pages, first)
+            return self._dump.criu
+
+        dump.on_rollback("the phase of its pod", job.runs_again)
+        job.phase = "dumping"
+        dump.on_rollback("the stop of its processes", self._end_criu)
+        pid = self.criu_calls.start(spawn, skipping.serve if skipping else None, lookups)
+        return self._criu.begin(call, pid, images)
+
+    def _end_criu(self) -> None:
+        """Wait until CRIU has let go of the job.  That of a lazy move is killed, while a cgroup holds the job."""
+        self.criu_calls.close()
+        last = self._dump
+        if last.criu and last.status is None:
+            last.status = self._criu.await_end(last.criu, 0 if last.call["lazy"] else last.call["timeout"])
+        if last.status is not None:
+            self._freezer.criu_ended(last.status)
+        self._job.pages.stop()
+        woken = [pid for pid in self._freezer.carried.asleep if procfs.state(pid) not in "Tt"]  # by CRIU, for its work
+        processes.stop(woken)
+
+    def give_up(self, error: Exception) -> None:
+        """Let a dumping CRIU fail, after an error of ours in one of its trapped calls; `finish` will raise that."""
+        if work := self._criu.run:
+            work.error = error
+        self.criu_calls.close()
+
+    def finish(self, work: CriuRun, status: int, took: float) -> None:
+        """Complete the images once criu has written them, and answer the call.  If this raises, it has rolled back."""
+        job, call = self._job, self._dump.call
+        if job.status is not None:
+            job.phase = "ended"
+            raise Refused("the job has just ended")
+        self._dump.status = status
+        with work.undo as dump:
+            failed_before, self._has_failed = self._has_failed, True
+            if status or work.error or job.relay is None:
+                raise work.failure("dump.log", "criu could not dump the job")
+            faults.point("source.dump.done")
+            began = time.monotonic()
+            job.phase = "frozen"
+            try:
+                size = self._complete_images(work, job.relay)
+            except _PASSING as error:
+                raise Refused.for_now(f"its image cannot be finished: {error}") from error
+            except (OSError, ValueError, termios.error) as error:
+                raise Refused(f"its image cannot be finished: {error}") from error
+            self._freezer.set_aside(dump, call["lazy"])
+            cut_s = micro(time.monotonic() - began)
+            self._engine.succeed(call, criu_s=micro(took), cut_s=cut_s, bytes=size, tasks=len(self._dump.tasks))
+        self._has_failed, self._pending = failed_before, dump
+
+    def hold(self) -> None:
+        """Hold the dumped job while its images are on their way, unless a cgroup does and CRIU still works with it."""
+        if self._job.phase == "frozen" and not self._dump.call["lazy"]:
+            self._freezer.hold()
+
+    def _look_again(self, images: int, found: list[processes.Task]) -> None:
+        """Check and correct what was read of a job that ran until CRIU stopped it; raises Refused or Changed."""
+        self._freezer.carried.collect_again(images, self._job.tasks())
+        self._freezer.note_root_stop()
+        if len(found) > 1 or leased_by([self._job.root]):
+            raise Changed("it has just started a process or taken a lease")
+        if self._check_processes(found) and not self._dump.own_ipc:
+            raise Changed("it has just made a System V object")
+
+    def _complete_images(self, work: CriuRun, relay: Relay) -> int:
+        """Correct CRIU's images of the stopped job and add relay.img; returns the size of all images."""
+        job, freezer, call = self._job, self._freezer, self._dump.call
+        found = job.tasks()
+        if self._dump.running:
+            self._look_again(work.images, found)
+        faults.point("source.drain.before")
+        freezer.carried.look_at_original(found)
+        if self._hardening.home:
+            self._hardening.home.flush()
+        relay.drain()
+        work.undo.on_rollback("its unread input", job.push_back_input)
+        relay.input.pull_back(relay.pty)
+        freezer.carried.fix_images(work.images, found, freezer.usual, freezer.missing)
+        self._files.save(work.images, found, call["scratch"], _is_move(call))
+        ahead = work.skipping.runs(work.images) if work.skipping else b""
+        # An older pod would leave these out.
+        versions = {1: True, 3: ahead, 4: relay.channels.open, 5: job.tracer.catches}
+        own = {
+            "version": max(version for version, needed in versions.items() if needed),
+            "processor": job.history(),
+            "ahead": ahead,
+            "streamed": call.get("streamed", False),
+            "last": processes.last_number(),
+            "outsider": False,
+            "stopped": job.stopped,
+            "family": job.family.save(job.root),
+            "is_task": job.leftovers.of_task,
+            "orphans": processes.has_orphans(found, job.root),
+            "relay": relay.save(),
+            "lazy": call["lazy"],
+        }
+        size = freezer.carried.save(work.images, found, job.clock(), own)
+        if job.forwarder.pid:
+            living = [task.pid for task in found if not task.ended]
+            job.forwarder.save(work.images, living, job.tracer.trapped.save(living) if job.tracer.trapped else None)
+        faults.point("source.drain.after")
+        return size
+
+    def release_locks(self, call: Call) -> None:
+        """Make the dumped job release its file locks."""
+        locks = self._dump.locks or ReleasedLocks([task.pid for task in self._job.tasks() if not task.ended])
+        self._dump.locks = locks
+        try:
+            self._freezer.leave_stopped()
+            locks.release()
+        finally:
+            self.hold()
+        self._engine.succeed(call)
+
+    def undo(self, call: Call) -> None:
+        """Resume the dumped job, unless it lacks a lock: then it stays frozen, and the engine calls again."""
+        if awaited := self._take_locks_again():
+            self.hold()
+        else:
+            self._pending.roll_back()
+        self._engine.succeed(call, awaited=awaited)
+
+    def _take_locks_again(self) -> str:
+        if self._dump.locks is None:
+            return ""
+        try:
+            self._freezer.leave_stopped()
+            return self._dump.locks.take_again()
+        except Exception as error:  # it must neither run without them, nor be given up
+            failures.report(error)
+            return "its files"
+
+
+def _is_move(call: DumpCall) -> bool:
+    """Return whether a dump request is for a move; a checkpoint's request lacks the job's start time."""
+    return bool(call["scratch"] and call["scratch"]["since"])
+
+
+def _check_leases(pids: list[int]) -> None:
+    """Refuse leases on mapped or deleted files, which may have appeared since preflight."""
+    mapped = {one.inode for pid in pids for one in procfs.maps(pid)}
+    for (_, inode), (pid, fd) in leased_by(pids).items():
+        if inode in mapped:
+            raise Refused("it has a lease on a mapped file, and mapping that again would break it", "Try again later.")
+        if not os.stat(f"/proc/{pid}/fd/{fd}").st_nlink:
+            raise Refused("it has a lease on a deleted file, and saving the file would break that", "Try again later.")

@@ -1,0 +1,27 @@
+"""Lets a job continue on a node where its user, or the engine, has other supplementary groups.
+
+CRIU calls setgroups() unless the saved list is empty or is its own; in those cases the copy keeps the groups of CRIU.
+In a user namespace that call is denied, so the job gets the groups of its new pod: its user's on this node.  A job of
+root keeps its own, and must not get the engine's in place of none.  `processes.difference` checks the result.
+"""
+
+from __future__ import annotations
+
+import os
+
+from omcore.capture import criu_images, processes
+from omcore.common.credentials import leave_groups
+
+_GROUPS = 14  # of creds_entry in CRIU's images/creds.proto
+_COLUMN = processes.PAPERS.index("Groups")
+
+
+def prepare(images: int, credentials: dict[str, list[str]], userns: bool) -> None:
+    """Prepare the images or the pod for threads with these saved credentials; raises OSError or ValueError."""
+    saved, own = {row[_COLUMN] for row in credentials.values() if row}, processes.own_groups()
+    if userns and saved - {own, ""}:
+        for name in os.listdir(images):
+            if name.startswith("core-"):
+                criu_images.rewrite_credentials(images, name, lambda old: [one for one in old if one[0] != _GROUPS])
+    elif not userns and own and "" in saved:
+        leave_groups()

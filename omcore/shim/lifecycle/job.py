@@ -1,0 +1,174 @@
+"""The job in a pod: its phase, root process, streams, signals and exit status."""
+
+from __future__ import annotations
+
+import os
+
+from omcore.capture import clocks, failures, processes
+from omcore.forwarding.forwarder import Forwarder
+from omcore.protocol import frames
+from omcore.shim.lazy_pages import Pages
+from omcore.shim.lifecycle.family import Family
+from omcore.shim.lifecycle.leftovers import Leftovers
+from omcore.shim.processor.tracer import Tracer
+from omcore.shim.stdio import Relay
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from typing import Any
+
+    from omcore.shim.protocol import Phase
+
+KILL = 9
+_MAX_WAITING_SIGNALS = 256
+
+
+class Job:
+    """A job's processes and their optional helpers: the tracer, lazy page transfer and system call forwarder."""
+
+    def __init__(self, tracer: Tracer, pages: Pages) -> None:
+        self.tracer, self.pages, self.forwarder = tracer, pages, Forwarder()
+        self.family = Family()
+        self.leftovers = Leftovers()
+        self.phase: Phase = "empty"
+        self.root = 0
+        self.stopped = 0  # signal that stopped the root; 0: it runs
+        self.status: int | None = None
+        self.last_status: int | None = None  # of a worker whose server still delivers, or of a job that has lost memory
+        self.killed = False  # by its user
+        self.relay: Relay | None = None
+        self.own_time = clocks.offset()
+        self._began: dict[str, int] = {}  # what each output stream had made when this copy began to run
+        self._signals: list[tuple[int, int]] = []  # numbered signals that wait for the end of a dump
+
+    def history(self) -> str:
+        """Return the job's processor history as text."""
+        return str(self.tracer.history or "")
+
+    def state(self) -> dict[str, Any]:
+        """Return the job's share of the state that is sent to an engine."""
+        relay = self.relay
+        counters = relay.counters() if relay else {"tty": [], "streams": {}, "taken": 0, "received": 0, "signals": 0}
+        key = relay.pty.key if relay and relay.pty and relay.pty.slave >= 0 else ""
+        return {
+            "phase": self.phase,
+            "root": self.root,
+            "stopped": self.stopped,
+            "status": self.status,
+            "key": key,
+            "began": self._began,
+            "fetching": self.pages.fetching,
+            "lost": self.pages.lost,
+            "processor": self.history(),
+            "is_worker": bool(self.forwarder.pid),
+            "lender": self.forwarder.places.lender,
+            **counters,
+        }
+
+    def tasks(self) -> list[processes.Task]:
+        """Return the job's processes: all in the pod except PID 1 and the page helpers of a lazy move."""
+        other = self.pages.pid or -1
+        return [task for task in processes.tasks() if other not in (task.pid, task.ppid)]
+
+    def needs_no_deputy(self) -> bool:
+        """Return whether all of a part is stopped, and it holds no socket data or memory that its job may wait for."""
+        if self.forwarder.relays or self.forwarder.pages:
+            return False
+        if self.tracer.traced:
+            return all(task.state in "TZX" for task in self.tracer.as_untraced(self.tasks()))
+        return processes.all_stopped()
+
+    def clock(self) -> clocks.Clock:
+        """Return the clock of the job's time namespace."""
+        return clocks.Clock(self.own_time, self.root)
+
+    def tell_user(self, text: str) -> None:
+        """Add a message from omview to the job's standard error."""
+        if self.relay:
+            self.relay.add_error(f"omview: {text}")
+
+    def queue_signal(self, payload: bytes) -> None:
+        """Accept the payload of a signal frame, and send the signal as soon as the job runs."""
+        if len(self._signals) < _MAX_WAITING_SIGNALS:
+            self._signals.append(frames.SIGNAL.unpack(payload))
+        self.apply_signals()
+
+    def apply_signals(self) -> None:
+        """Send the waiting signals, each once and in order; none unless the job runs."""
+        if self.phase != "running" or self.relay is None:
+            return
+        waiting, self._signals = self._signals, []
+        for seq, number in waiting:
+            if seq == self.relay.signals_taken + 1:
+                self.relay.signals_taken = seq
+                self._signal(number)
+
+    def _signal(self, number: int) -> None:
+        if number & ~frames.ALONE == processes.SIGCONT:
+            self.stopped = 0  # before wait() says so, or the old stop would pass for one that followed this signal
+        self.leftovers.signalled(number & ~frames.ALONE)
+        try:
+            if number == KILL:
+                self.killed = True
+                kill_all()
+            elif self.leftovers.root_status is not None:
+                os.kill(-1, number & ~frames.ALONE)
+            elif number & frames.ALONE:
+                os.kill(self.root, number & ~frames.ALONE)
+            else:
+                os.killpg(os.getpgid(self.root), number)
+        except (ProcessLookupError, PermissionError):
+            return  # it ended
+
+    def runs_again(self) -> None:
+        """Return to the phase "running" after a dump or a restore."""
+        self.phase = "running"
+
+    def push_back_input(self) -> None:
+        """Give the input that the job has not read back to it."""
+        if self.relay:
+            self.relay.input.push_back(self.relay.pty)
+
+    def note_beginning(self) -> None:
+        """Note the offsets at which this copy's output begins."""
+        if self.relay:
+            self._began = {stream.name: stream.made for stream in self.relay.streams.values()}
+
+    def abort(self, reason: str) -> None:
+        """Kill the job and tell its user why, unless the user has killed it already."""
+        kill_all()
+        if not self.killed:
+            self.last_status = -KILL
+            self.tell_user(reason)
+
+    def abort_for(self, bug: Exception) -> None:
+        """Kill a job that would get wrong results without the tracer or pager that has just failed."""
+        failures.report(bug)
+        if self.last_status is None:
+            why = f"the job was ended, because omview has a bug ({failures.summary(bug)})."
+            self.abort(f"{why} {failures.where_to_look()}")
+
+    def end(self, status: int) -> None:
+        """Kill the rest of the pod after the root has exited.  The remaining output is still read."""
+        self.status, self.stopped = status, 0
+        if self.phase == "running":
+            self.phase = "ended"
+        self.pages.lost = self.pages.lost or (self.pages.fetching and self.pages.failed())
+        kill_all()
+        self.forwarder.places.drop()
+        self.pages.over()
+
+    def forget(self) -> None:
+        """Close the streams of a copy that never ran, and return to the phase "empty"."""
+        relay, self.relay = self.relay, None
+        self.root, self.phase = 0, "empty"
+        if relay:
+            relay.close()
+
+
+def kill_all() -> None:
+    """Kill everything in the pod but PID 1."""
+    try:
+        os.kill(-1, KILL)
+    except ProcessLookupError:
+        return

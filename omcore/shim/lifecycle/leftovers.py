@@ -1,0 +1,70 @@
+"""Decides when a job is over whose root has exited while other processes still run.
+
+A task of a list lasts as long as its programs in the background, except daemons with a session of their own.  What a
+worker leaves runs as long as its job.  All other processes get a moment to finish, and are then killed and named.
+"""
+
+from __future__ import annotations
+
+import os
+import time
+
+from omcore.capture import processes
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+LOOK_MS = 250  # nothing announces that a process has detached itself
+_GRACE_S = 2.0  # for a `tee` or a signal handler to finish; a daemon delays the job's end by as much
+_MOST_NAMES = 5
+_ENDING = (1, 2, 3, 9, 15)
+_SIGPIPE = 13
+
+
+class Leftovers:
+    """The processes that outlive the root of one job."""
+
+    def __init__(self, of_task: bool = False) -> None:
+        self.of_task = of_task
+        self.root_status: int | None = None  # the wait status of a root whose leftovers still run
+        self.awaited = ""  # the names of those for which a task has waited more than a moment
+        self.killed = ""
+        self.outlive: Callable[[int], None] | None = None  # tells a worker's job the wait status of its root
+        self._outlived = False
+        self._until = 0.0
+        self._failure = 0  # the wait status of an awaited program that was killed
+
+    def final_status(self, status: int, found: list[processes.Task]) -> int | None:
+        """Return the wait status of the job whose root has exited with `status`, or None if it must not end yet."""
+        now = time.monotonic()
+        self._until = self._until or now + _GRACE_S
+        # Zombies count: their status is still to come, or only their first thread has ended.
+        left = [one for one in found if not processes.is_fork_of_shim(one.pid)]
+        waits = self.of_task and os.WIFEXITED(status)
+        awaited = [one for one in left if waits and one.sid == os.getsid(0) and (one.ppid == 1 or not one.ended)]
+        if awaited and now >= self._until:
+            self.awaited = _names(awaited)
+        if left and self.outlive and not self._outlived and now >= self._until:
+            self._outlived = True
+            self.outlive(status)
+        if awaited or (left and (self._outlived or now < self._until)):
+            self.root_status = status
+            return None
+        self.root_status, self.killed = None, _names(left)
+        return status or self._failure
+
+    def signalled(self, number: int) -> None:
+        """Note that the whole job gets this signal.  A task that it cuts short is not done."""
+        if self.of_task and self.root_status is not None and number in _ENDING:
+            self.root_status, self._until = number, time.monotonic() + _GRACE_S
+
+    def ended(self, status: int) -> None:
+        """Note the end of an orphan.  In the first moment, its task may have killed it on purpose."""
+        if self.awaited and os.WIFSIGNALED(status) and os.WTERMSIG(status) != _SIGPIPE:
+            self._failure = status
+
+
+def _names(found: list[processes.Task]) -> str:
+    names = sorted({os.fsencode(one.name).decode("utf-8", "replace") for one in found})
+    return ", ".join(names[:_MOST_NAMES]) + " and more" * (len(names) > _MOST_NAMES)

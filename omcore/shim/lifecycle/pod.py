@@ -1,0 +1,206 @@
+"""Creates the objects of a pod, and dispatches an engine's calls to them."""
+
+from __future__ import annotations
+
+import os
+import time
+
+from omcore.capture import processes
+from omcore.capture.failures import Refused
+from omcore.capture.kinds.proc_view import deputy_looks
+from omcore.capture.temp_files.files import DEPUTY
+from omcore.host.linux import procfs, syscalls
+from omcore.host.linux.net import network, tap
+from omcore.host.processor.history import History, history_of
+from omcore.host.processor.kind import Kind
+from omcore.protocol.frames import STOPPED_ALONE, STOPPED_LIKE_PART
+from omcore.shim import exec, part
+from omcore.shim.lazy_pages import Pages
+from omcore.shim.lifecycle.criu import Criu
+from omcore.shim.lifecycle.dump import Dumper
+from omcore.shim.lifecycle.engine import Engine
+from omcore.shim.lifecycle.files import Files
+from omcore.shim.lifecycle.freezer import Freezer
+from omcore.shim.lifecycle.job import Job
+from omcore.shim.lifecycle.leftovers import Leftovers
+from omcore.shim.lifecycle.parts import Parts
+from omcore.shim.lifecycle.pause import Pause
+from omcore.shim.lifecycle.reaper import Reaper
+from omcore.shim.lifecycle.restore import Restorer
+from omcore.shim.lifecycle.series import HARMLESS_CALLS, Series
+from omcore.shim.lifecycle.worker import WorkerCalls
+from omcore.shim.namespaces import Hardening, Host
+from omcore.shim.processor.tracer import Tracer
+from omcore.shim.stdio import Relay
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Callable
+    from typing import Any
+
+    from omcore.shim.protocol import AddressCall, Call, CriuCall, DeputiesCall, NextCall, PauseCall, Phase, StartCall
+
+_BLOCKED = 32  # the field of /proc/PID/stat
+_NEED_THE_ROOT = ("dump", "ahead", "part", "system_v")
+
+
+class Pod:
+    """All objects of one pod.  Only the main loop gets the whole; each object gets the others that it needs."""
+
+    def __init__(self, host: Host, hardening: Hardening, kdat: str, pages: int, lock: int, kind: Kind | None) -> None:
+        self._hardening = hardening
+        self._kind = kind  # of this node's processor
+        self.pause = Pause()
+        self.engine = engine = Engine(self.state)
+        self.job = job = Job(Tracer(lambda: self.reaper.reap()), Pages(pages))
+        self.series = Series(job, hardening.apart)
+        self.criu = criu = Criu(host, hardening, kdat)
+        self.files = files = Files(engine, host, hardening)
+        self.freezer = freezer = Freezer(job, hardening.userns, lock)
+        self.parts = Parts(job, engine, criu, freezer, files, host, hardening)
+        self.dumper = Dumper(job, engine, criu, freezer, files, self.parts, hardening)
+        self.restorer = Restorer(job, engine, criu, freezer, files, hardening, kind)
+        self.reaper: Reaper = Reaper(job, engine, criu, freezer, self.parts, self.dumper, self.restorer)
+        worker = WorkerCalls(job, engine, freezer, hardening.userns)
+        # For each call: the phase in which it is allowed (None: in any), and its handler.
+        self._calls: dict[str, tuple[Phase | None, Callable[[Any], None]]] = {
+            "tap": (None, self._tap),
+            "start": ("empty", self._start),
+            "address": ("empty", self._address),
+            "probe": ("empty", self._probe),
+            "restore": ("empty", self.restorer.begin),
+            "system_v": ("running", self._system_v),
+            "pause": ("running", self._pause),
+            "memory": ("running", self.dumper.measure_memory),
+            "ahead": ("running", self.dumper.copy_ahead),
+            "quick_images": ("running", self.dumper.quick_images),
+            "before_freeze": ("running", self.dumper.before_freeze),
+            "dump": ("running", self.dumper.begin),
+            "part": ("running", self.parts.send_off),
+            "deputies": ("running", self._deputies),
+            "calls": ("running", worker.connect),
+            "need": ("running", worker.need),
+            "waive": ("running", worker.waive),
+            "lend": ("running", self.parts.lend),
+            "borrow": ("running", worker.borrow),
+            "give_back": ("running", worker.give_back),
+            "merge": ("running", files.merge),
+            "release_locks": ("frozen", self.dumper.release_locks),
+            "undo": ("frozen", self.dumper.undo),
+            "resume": ("restored", self.restorer.resume),
+            "next": ("ended", self._next),
+            "bring": ("ended", files.bring),
+        }
+
+    def call(self, call: Call) -> None:
+        """Execute or refuse an engine's call.  A dump or restore is answered when criu has ended."""
+        try:
+            operation = call["op"]
+            if operation not in HARMLESS_CALLS:
+                self.series.close()
+            phase, handler = self._calls.get(operation, (None, None))
+            if handler is None or phase not in (None, self.job.phase):
+                raise Refused(f"cannot {operation}: the pod is {self.job.phase}")
+            if operation in _NEED_THE_ROOT and self.job.leftovers.root_status is not None:
+                raise Refused("its first process has ended")
+            handler(call)
+        except Exception as error:  # each handler has rolled back by now
+            self.engine.fail(call, error)
+        self.job.apply_signals()
+
+    def state(self) -> dict[str, Any]:
+        """Return the state that an engine needs to take control of this pod."""
+        knows = {"ahead": True, "workers": True, "paging": True, "traps": True, "streamed": True}
+        return {
+            **self.job.state(),
+            "userns": self._hardening.userns,
+            "deputies": os.path.exists(DEPUTY),
+            "paused": self.pause.until > time.monotonic(),
+            **knows,
+        }
+
+    def _start(self, call: StartCall) -> None:
+        run = exec.prepared(call["run"])
+        if run.get("task"):
+            self.series.open(run)
+        self._run(call, run)
+
+    def _next(self, call: NextCall) -> None:
+        awaited = self.series.awaits_task_after(call["after"])
+        self.series.close()
+        if not (awaited and call["task"] and call["command"]):
+            raise Refused("it takes no further task")
+        run = self.series.run | {"command": call["command"], "task": call["task"], "first": 0}
+        run["env"] = self.series.run["env"] | {b"OMVIEW_TASK": b"%d" % call["task"]}
+        self._run(call, run | {"programs": call.get("programs", ())})
+
+    def _run(self, call: Call, run: dict[str, Any]) -> None:
+        self.files.before_start(run)
+        relay = Relay(run["tty"])
+        if relay.pty:
+            relay.pty.resize(run["rows"], run["cols"])
+            relay.pty.apply(run["term"])
+        if run["first"]:
+            processes.count_from(run["first"] - 1)
+        if self._kind and not self.series.task:
+            self.job.tracer.begin(history_of(run.get("processor", "")) or History(self._kind))
+        pid, number, step, subject = exec.start_job(run, relay, self._hardening, stopped=self.job.tracer.wanted)
+        relay.close_job_ends()
+        if not pid:
+            relay.close()
+            raise Refused("", errno=number, step=step, subject=subject)
+        if task := run.get("task"):
+            self.series.started(task)
+            self.job.forget()
+            relay.input.end(0)
+        self.job.relay, self.job.root, self.job.phase, self.job.status = relay, pid, "running", None
+        self.job.leftovers = Leftovers(of_task=run.get("batch", False))
+        if self.job.tracer.wanted:
+            self.freezer.wake_new_job()
+        self.engine.succeed(call)
+
+    def _address(self, call: AddressCall) -> None:
+        network.configure(call["address"], call["gateway"])
+        self.engine.succeed(call)
+
+    def _tap(self, call: Call) -> None:
+        tap.hand_over(self._hardening.tap, self.job.pages.stream())
+        self.engine.succeed(call)
+
+    def _probe(self, call: CriuCall) -> None:
+        if not self.criu.probe(call):
+            self.engine.succeed(call)
+
+    def _system_v(self, call: Call) -> None:
+        self.engine.succeed(call, counts=list(processes.system_v(self.job.root)))
+
+    def _pause(self, call: PauseCall) -> None:
+        paging = self.job.pages.fetching or self.job.forwarder.pages or self.dumper.rounds.fd >= 0
+        if paging or self.parts.busy or self.job.last_status is not None:
+            raise Refused("others wait for it")
+        self.pause.request(call["seconds"])
+        self.engine.succeed(call)
+
+    def _deputies(self, call: DeputiesCall) -> None:
+        def unpaused(pid: int, found: str) -> str:
+            return "S" if found == "T" and self.pause.in_effect and pid not in self.freezer.carried.asleep else found
+
+        def state(pid: int) -> str:
+            tasks = self.job.tracer.as_untraced(deputy_looks.as_they_are([pid]))
+            found = unpaused(pid, part.deputy_state(tasks))
+            witnesses = self.job.tracer.as_untraced(procfs.stats(procfs.children(pid))) if found == "T" else []
+            states = {unpaused(one.pid, one.state) for one in witnesses if not one.ended}
+            if found == "T" and "T" not in states and not tasks[0].field(_BLOCKED) >> processes.SIGCHLD - 1 & 1:
+                return STOPPED_LIKE_PART  # see moves/parts/own_stop.c
+            return STOPPED_ALONE if states and "T" not in states else found
+
+        for pid in () if self.pause.in_effect else call.get("wake", ()):
+            try:
+                if state(pid) == STOPPED_LIKE_PART:
+                    syscalls.signal_thread(pid, pid, processes.SIGCONT)
+            except ProcessLookupError:
+                continue
+        states = {pid: state(pid) for pid in call["pids"]}
+        heirs = deputy_looks.heirs() if "X" in states.values() else {}
+        states |= {pid: state(heir) for pid, heir in heirs.items() if states.get(pid) == "X"}
+        self.engine.succeed(call, states="".join(states[pid] for pid in call["pids"]), wakes=True)

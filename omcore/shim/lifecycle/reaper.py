@@ -1,0 +1,216 @@
+"""Collects the wait statuses of the pod's children, and passes each to the object that it concerns."""
+
+from __future__ import annotations
+
+import os
+import time
+
+from omcore.capture import processes
+from omcore.capture.compare import rehearsal
+from omcore.host.linux import ptrace
+from omcore.shim.lifecycle.criu import Criu, CriuRun
+from omcore.shim.lifecycle.dump import Dumper
+from omcore.shim.lifecycle.engine import Engine
+from omcore.shim.lifecycle.freezer import Freezer
+from omcore.shim.lifecycle.job import KILL, Job, kill_all
+from omcore.shim.lifecycle.leftovers import LOOK_MS
+from omcore.shim.lifecycle.parts import Parts
+from omcore.shim.lifecycle.restore import Restorer
+
+_AT_A_TIME = 256  # wait statuses; a traced job can make them without end
+
+
+class Reaper:
+    """Decides what follows when the job's root, criu or one of the shim's own forks stops or exits."""
+
+    def __init__(
+        self, job: Job, engine: Engine, criu: Criu, freezer: Freezer, parts: Parts, dumper: Dumper, restorer: Restorer
+    ) -> None:
+        self._job, self._engine, self._criu, self._freezer = job, engine, criu, freezer
+        self._parts, self._dumper, self._restorer = parts, dumper, restorer
+        self.unreaped = False  # `reap` stopped early, and must be called again
+
+    def reap(self) -> None:
+        """Handle every child that has exited, stopped or resumed."""
+        self.unreaped = True  # also if this raises
+        tracer = self._job.tracer
+        for _ in range(_AT_A_TIME):
+            try:  # a tracer that asked for continued processes would take that news from their parents
+                pid, status = os.waitpid(-1, os.WNOHANG | os.WUNTRACED | (0 if tracer.traced else os.WCONTINUED))
+            except ChildProcessError:
+                pid = 0
+            if pid == 0:
+                self.unreaped = False
+                break
+            if not (tracer.traced and self._concerns_tracer(pid, status)):
+                self._changed(pid, status)
+        if self._job.leftovers.root_status is not None and self._job.phase == "running":
+            self._root_changed(self._job.leftovers.root_status)
+        if self._job.phase == "ended" and self._job.relay and self._job.relay.pty:
+            self._job.relay.pty.close_slave()
+
+    def _concerns_tracer(self, pid: int, status: int) -> bool:
+        job = self._job
+        try:
+            if not job.tracer.hears(pid, status):
+                return False
+        except Exception as bug:
+            job.abort_for(bug)
+            return os.WIFSTOPPED(status)
+        if pid == job.root and ptrace.newborn(status):
+            job.stopped = (job.stopped or job.tracer.stopped[pid]) if pid in job.tracer.stopped else 0
+        return True
+
+    def _changed(self, pid: int, status: int) -> None:
+        unheld = self._job.phase in ("empty", "running", "dumping")
+        if unheld and os.WIFSTOPPED(status) and ptrace.let_go_with(pid, status):
+            return  # we had given up waiting for it to stop
+        work, exited = self._criu.run, _has_exited(status)
+        if work and self._job.phase == "restoring" and os.WIFSTOPPED(status):
+            try:
+                self._restorer.handle_stop(work, pid, status)
+            except Exception as error:
+                self._restorer.give_up(work, error)
+        elif work and pid == work.pid:
+            if exited:
+                self._criu_done(work, status)
+        elif pid == self._job.pages.pid:
+            if exited:
+                self._pages_done(status)
+        elif pid == self._job.root and self._job.leftovers.root_status is None:  # else the PID is another's now
+            self._root_changed(status)
+        elif pid == self._job.forwarder.pid:
+            if exited:
+                self._server_ended(status)
+        elif pid in processes.OURS:
+            if exited:
+                processes.OURS.remove(pid)
+        elif pid in self._parts.senders and exited:
+            self._parts.sender_ended(pid)
+        elif self._freezer.holds and exited:
+            os._exit(3)  # a part of a stopped copy was killed: as with its root
+        elif exited:
+            self._job.leftovers.ended(status)
+
+    def tend_family(self) -> int | None:
+        """Watch a part's processes, and a job's leftovers; return the milliseconds until the next call, or None."""
+        if self._job.leftovers.root_status is not None:
+            self.reap()
+        job = self._job
+        job.family.look()
+        leftovers_ms = None if job.leftovers.root_status is None else LOOK_MS
+        due = job.family.look_at_stop(job.stopped, job.relay, job.needs_no_deputy), leftovers_ms
+        return min((one for one in due if one is not None), default=None)
+
+    def pages_ready(self) -> None:
+        """Proceed with a lazy move once criu has written the images, or its page daemon is ready."""
+        ready, work = self._job.pages.is_ready(), self._criu.run
+        if not ready or work is None:
+            return  # it has ended, and will be reaped
+        self._job.pages.pid = work.pid
+        if self._job.phase != "restoring":
+            self._criu.end()
+            self._answer(work, 0)
+            return
+        try:
+            self._restorer.pages_ready(work)
+        except Exception as error:
+            self._restorer.give_up(work, error)
+
+    def _pages_done(self, status: int) -> None:
+        """Handle the exit of the criu that sent pages, or of the guardian that received them."""
+        fetching = self._job.pages.fetching
+        self._job.pages.over()
+        if not fetching:
+            return
+        if status == 0:
+            self._engine.tell_whole()
+        elif self._job.phase == "restored":
+            os._exit(3)  # the copy never ran, so only this pod ends, not the job
+        elif self._job.phase == "running":
+            self._job.pages.lost = not self._job.killed  # that signal strikes the guardian too
+            kill_all()
+
+    def _server_ended(self, status: int) -> None:
+        """Handle the exit of the forwarding server, without which a worker cannot run."""
+        if self._job.phase in ("frozen", "restored"):
+            os._exit(3)
+        kill_all()
+        if self._job.last_status is not None:
+            self._end(-KILL if status else self._job.last_status)
+
+    def _root_changed(self, status: int) -> None:
+        try:
+            self._follow_root(status)
+        except Exception:
+            if _has_exited(status) and self._job.status is None:  # nothing would ever report its end again
+                self._job.leftovers.root_status = None
+                self._job.tell_user("the job has ended, but a bug kept omview from waiting for what it left behind.")
+                self._end(os.waitstatus_to_exitcode(status) or 1)
+            raise
+
+    def _follow_root(self, status: int) -> None:
+        job = self._job
+        if os.WIFSTOPPED(status):
+            if job.phase == "running":
+                job.stopped = os.WSTOPSIG(status)
+        elif os.WIFCONTINUED(status):
+            if job.phase == "running":
+                job.stopped = 0
+        elif job.phase == "running":
+            job.family.hear(job.root)
+            job.stopped = 0
+            if (final := job.leftovers.final_status(status, job.tasks())) is not None:
+                self._finish(final)
+        elif job.phase == "dumping" and job.leftovers.of_task and os.WIFEXITED(status):
+            job.leftovers.root_status = status  # the dump fails, and `reap` comes back to this
+        elif job.phase == "dumping":
+            self._finish(status)
+        elif job.phase in ("frozen", "restored"):
+            os._exit(3)  # a stopped copy was killed: only this pod ends, not the job
+
+    def _finish(self, status: int) -> None:
+        job = self._job
+        served = not job.forwarder.pid or job.forwarder.lives()  # else it may have ended over an error of ours
+        if served and (job.forwarder.relays or job.forwarder.pages) and job.phase == "running":
+            job.last_status = os.waitstatus_to_exitcode(status)
+            job.forwarder.finish()
+            return
+        self._parts.root_ended()
+        self._end(os.waitstatus_to_exitcode(status) if served and job.last_status is None else -KILL)
+
+    def _end(self, status: int) -> None:
+        self._job.end(status)
+        self._dumper.rounds.end()
+
+    def _criu_done(self, work: CriuRun, status: int) -> None:
+        self._criu.end()
+        self._answer(work, status)
+        self._dumper.criu_calls.close()
+        self._criu.share_kdat()
+
+    def _answer(self, work: CriuRun, status: int) -> None:
+        """Finish the dump or restore that criu was started for.  Whatever goes wrong, the call is answered."""
+        job, took = self._job, time.monotonic() - work.started
+        try:
+            if job.phase == "empty":
+                self._criu.share_kdat()
+                self._engine.succeed(work.call)  # a probe's exit status does not matter
+            elif job.phase == "dumping":
+                self._dumper.finish(work, status, took)
+            else:
+                self._restorer.finish(work, status, took)
+        except Exception as error:
+            self._engine.fail(work.call, error)
+        finally:
+            try:
+                if work.call.get("rehearsal"):
+                    rehearsal.remove(work.images)
+            finally:
+                os.close(work.images)
+        job.apply_signals()
+        self._dumper.hold()
+
+
+def _has_exited(status: int) -> bool:
+    return not (os.WIFSTOPPED(status) or os.WIFCONTINUED(status))

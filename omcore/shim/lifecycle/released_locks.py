@@ -1,0 +1,65 @@
+"""Lets a stopped original release its file locks, so that its copy can take them while the original still exists."""
+
+from __future__ import annotations
+
+import fcntl
+import os
+import struct
+
+from omcore.capture.failures import Refused
+from omcore.capture.kinds.memory.calls import Inside
+from omcore.capture.tracing.agent import CallFailed
+from omcore.host.linux import procfs
+
+_FLOCK = struct.Struct("HHQQI4x")
+_COMMANDS = {"POSIX": fcntl.F_SETLK, "OFDLCK": fcntl.F_OFD_SETLK}
+
+
+class _Lock:
+    """A lock, from the words of its line in /proc/PID/fdinfo."""
+
+    def __init__(self, pid: int, fd: int, words: list[str]) -> None:
+        self.pid, self.fd = pid, fd
+        _, self._kind, _, mode, *_, first, last = words
+        if self._kind not in ("FLOCK", *_COMMANDS):
+            raise Refused.for_now("it has just taken a lease")
+        self._exclusive = mode == "WRITE"
+        self._range = int(first), 0 if last == "EOF" else int(last) - int(first) + 1
+
+    def set(self, held: bool) -> None:
+        """Take or release the lock without waiting; raises CallFailed if it is somebody else's."""
+        with Inside(self.pid) as agent:
+            if self._kind == "FLOCK":
+                how = fcntl.LOCK_EX if self._exclusive else fcntl.LOCK_SH
+                agent.call("flock", self.fd, (how if held else fcntl.LOCK_UN) | fcntl.LOCK_NB)
+            else:
+                how = fcntl.F_WRLCK if self._exclusive else fcntl.F_RDLCK
+                lock = _FLOCK.pack(how if held else fcntl.F_UNLCK, os.SEEK_SET, *self._range, 0)
+                agent.call("fcntl", self.fd, _COMMANDS[self._kind], agent.argument(lock))
+
+
+class ReleasedLocks:
+    """The locks of these stopped processes, which must not be held by ptrace.  Raises Refused, SeizeError, OSError."""
+
+    def __init__(self, pids: list[int]) -> None:
+        self._locks = [
+            _Lock(pid, fd, value.split())
+            for pid, fd, _ in procfs.descriptors(pids)
+            for name, value in procfs.fdinfo_rows(pid, fd)
+            if name == "lock"
+        ]
+
+    def release(self) -> None:
+        """Release all locks."""
+        for lock in self._locks:
+            lock.set(held=False)
+
+    def take_again(self) -> str:
+        """Take all locks and return "", or take none and return the path of a file that cannot be locked now."""
+        for lock in self._locks:
+            try:
+                lock.set(held=True)
+            except CallFailed:
+                self.release()  # whoever has this one may be waiting for another
+                return os.readlink(f"/proc/{lock.pid}/fd/{lock.fd}")
+        return ""

@@ -1,0 +1,365 @@
+"""Restores a job from its images into an empty pod, where it stays stopped until an engine resumes it."""
+
+from __future__ import annotations
+
+import os
+import sys
+import termios
+
+from omcore.capture import criu_images, failures, processes
+from omcore.capture.compare import fingerprint, rehearsal
+from omcore.capture.compare.check import Comparison
+from omcore.capture.failures import Refused
+from omcore.capture.kind import WholeJob
+from omcore.capture.kinds.descriptors import listings, proc_files
+from omcore.capture.kinds.memory import library_numbers, vdso
+from omcore.capture.kinds.network import socket_names, tcp
+from omcore.capture.kinds.proc_view import deputy_looks
+from omcore.capture.transaction import Transaction, repair
+from omcore.common import faults
+from omcore.host.linux import ptrace
+from omcore.host.linux.net import network
+from omcore.host.processor.kind import Kind, kind_of
+from omcore.host.processor.rules import TRACED_WORKER, Unfit
+from omcore.protocol.frames import GATE_FD
+from omcore.shim import exec
+from omcore.shim.ahead import streamed
+from omcore.shim.ahead.fill import Store
+from omcore.shim.lifecycle import groups
+from omcore.shim.lifecycle.criu import Criu, CriuRun
+from omcore.shim.lifecycle.engine import Engine, micro
+from omcore.shim.lifecycle.files import Files
+from omcore.shim.lifecycle.freezer import Freezer
+from omcore.shim.lifecycle.job import KILL, Job, kill_all
+from omcore.shim.namespaces import Hardening, note_mounts
+from omcore.shim.processor.arrival import Arrival
+from omcore.shim.stdio import Relay
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from typing import Any
+
+    from omcore.capture.transaction import Repair
+    from omcore.forwarding.server import Server
+    from omcore.shim.protocol import Call, RestoreCall
+    from omcore.shim.trapped.calls import TrappedCalls
+
+
+def load_worker_code() -> tuple[type[Server], type[TrappedCalls]]:
+    """Import what only the pod of a worker needs.  It would add 5 % to the memory of every shim that starts a job."""
+    from omcore.forwarding.server import Server
+    from omcore.shim.trapped.calls import TrappedCalls
+
+    return Server, TrappedCalls
+
+
+class Restorer:
+    """Runs CRIU's restore, and checks the restored processes before any of them runs."""
+
+    _call: RestoreCall  # the latest
+
+    def __init__(
+        self,
+        job: Job,
+        engine: Engine,
+        criu: Criu,
+        freezer: Freezer,
+        files: Files,
+        hardening: Hardening,
+        kind: Kind | None,
+    ) -> None:
+        self._job, self._engine, self._criu, self._freezer, self._files = job, engine, criu, freezer, files
+        self._hardening = hardening
+        self._kind = kind  # of this node's processor
+        self.store = Store()
+        self._told: list[str] = []  # notices for the user from placing the job's files
+        self._stand_ins = proc_files.StandIns()
+        self._until_restored = Transaction()  # what is needed only while CRIU restores
+        self._resuming: list[Repair] = []
+
+    def begin(self, call: RestoreCall) -> None:
+        """Prepare the pod and start `criu restore`; `finish` replies to the engine later."""
+        self._call = call
+        images = self._files.open_images(call)
+        try:
+            with Transaction() as restore:
+                restore.on_rollback("its streams", self._job.forget)
+                restore.on_rollback("the memory that was copied ahead", self.store.close)
+                restore.on_rollback("the transfer of its pages", self._job.pages.over)
+                try:
+                    if call.get("rehearsal"):
+                        real, images = images, rehearsal.lay_out(images)
+                        os.close(real)
+                    saved = self._prepare(restore, images)
+                except (ValueError, LookupError, TypeError) as error:
+                    raise Refused(f"the relay state is damaged: {error}") from error
+                restore.on_rollback("its processes", self._kill_copy)
+                if call["fetch"]:  # the daemon first; the restore begins when it is ready
+                    pid = self._job.pages.fetch(
+                        lambda more: exec.start_criu(call["fetch"], images, None, more=more), images
+                    )
+                else:
+                    pid = self._start_restore(saved, images)
+                work = self._criu.begin(call, pid, images)
+                work.saved, work.undo = saved, restore
+                self._job.phase = "restoring"
+                faults.point("dest.restore.start")
+                work.original = _fingerprint_if_readable(images)
+        except BaseException:
+            os.close(images)
+            raise
+
+    def _prepare(self, restore: Transaction, images: int) -> dict[str, Any]:
+        """Put the job's files in place and prepare its images; return the entries of relay.img."""
+        call, job, hardening = self._call, self._job, self._hardening
+        saved = criu_images.read_relay(images)
+        if arrival := self._arrival(saved):
+            arrival.check_images(images)
+        if saved.get("streamed"):
+            self.store.streamed, sizes = streamed.take(images)
+            saved["ahead"] = streamed.divide(images, self.store.streamed, sizes, saved["ahead"], call["free_bytes"])
+        carried = self._freezer.begin_restore(saved["root"], WholeJob(tap=hardening.tap >= 0))
+        carried.on_discard(restore)
+        restore.on_rollback("its server", job.forwarder.end)
+        restore.on_rollback("the preparations for CRIU", self._until_restored.roll_back)
+        self._files.load_network_paths(images, not call.get("last_copy"), bool(saved.get("outsider")))
+        self._criu.fetch_kdat()
+        self._until_restored.on_rollback("the stand-in processes", self._stand_ins.end)
+        self._stand_ins.begin(images, saved["pids"])
+        processes.keep_clear_of(saved["pids"])
+        self._told = self._files.scratch.load(images)
+        if "worker" in saved:
+            self._serve_worker(saved)
+        hardening.old_libraries.lay_out(images)
+        groups.prepare(images, saved["papers"], hardening.userns)
+        job.family.load(saved)
+        job.leftovers.of_task = bool(saved.get("is_task"))
+        job.relay = Relay.load(saved["relay"])
+        carried.before_restore(images, saved, call.get("last_copy", False), self._until_restored, self._stand_ins.hold)
+        if hardening.own_net:
+            self._until_restored.on_rollback("its network", lambda: network.narrow(False))
+            network.narrow(True)
+        return saved
+
+    def _kill_copy(self) -> None:
+        """Kill everything in the pod.  A CRIU that we trace would stop once more on its way out."""
+        kill_all()
+        if work := self._criu.run:
+            self._criu.end()
+            while os.WIFSTOPPED(os.waitpid(work.pid, 0)[1]):
+                kill_all()
+                ptrace.let_go(work.pid)
+
+    def pages_ready(self, work: CriuRun) -> None:
+        """Start the restore of a lazy move, now that the page daemon is ready."""
+        work.pid = self._start_restore(work.saved, work.images)
+
+    def _serve_worker(self, saved: dict[str, Any]) -> None:
+        server, _ = load_worker_code()
+        self._job.forwarder.begin(saved["worker"], lambda given: server(saved["worker"], saved["root"], *given).serve())
+        if not self._hardening.userns:
+            note_mounts()
+
+    def _arrival(self, saved: dict[str, Any]) -> Arrival | None:
+        kind = kind_of(self._call.get("destination", "")) or self._kind
+        if kind is None and saved["version"] == 5:
+            raise Unfit("it must be traced, and the other node cannot tell which processor it has")
+        return Arrival(saved, kind) if kind else None
+
+    def _start_restore(self, saved: dict[str, Any], images: int) -> int:
+        """Start criu under ptrace: if it dies before it has stopped the job, the job must be killed, not run.
+
+        On a busy machine criu could make the job's processes before it is traced.  So it first reads an empty
+        configuration from a pipe, whose end comes only then.
+        """
+        argv = [*self._criu.argv(self._call), "--config", f"/proc/self/fd/{GATE_FD}"]
+        read, gate = os.pipe()
+        try:
+            pid = exec.start_criu(argv, images, self._job.relay, more={GATE_FD: read})
+            faults.point("dest.restore.spawned")
+            try:
+                ptrace.watch(pid, births=saved.get("orphans") is True)
+            except ptrace.SeizeError:
+                os.kill(pid, KILL)
+        finally:
+            os.close(gate)
+        return pid
+
+    def handle_stop(self, work: CriuRun, pid: int, status: int) -> None:
+        """Handle a ptrace stop of the restoring criu or of a process that it created."""
+        if pid != work.pid:
+            if ptrace.newborn(status):
+                work.born.add(pid)
+                self._born(work, pid)
+            return
+        if ptrace.dying(pid, status):
+            kill_all()  # what it leaves half restored would run
+        child = ptrace.new_child(pid, status)
+        if child and child not in work.born:
+            os.waitpid(child, 0)
+            self._born(work, child)
+        if ptrace.signalled(status):
+            if not processes.catches(pid, processes.SIGCHLD):
+                self._block_signals(pid)
+            faults.point("dest.restore.signalled")
+        ptrace.let_on(pid, status)
+
+    def _block_signals(self, criu: int) -> None:
+        """Block all signals of criu once it has dropped its SIGCHLD handler, so that none stops it any more.
+
+        Otherwise criu could be killed during a signal stop, and the `let_on` meant for that stop would release it from
+        its exit stop, where it still holds the job (`ptrace.dying`).  Earlier than this the job cannot run on its own.
+        """
+        try:
+            ptrace.mask(criu, ptrace.ALL_SIGNALS)
+        except ptrace.SeizeError:
+            return  # it has just been killed
+
+    def _born(self, work: CriuRun, pid: int) -> None:
+        """Release a process that criu created; make the job's root a subreaper first, which CRIU does too late."""
+        try:
+            if pid == work.saved["root"]:
+                ptrace.make_subreaper(pid)
+        except ptrace.SeizeError as error:
+            print(f"the root is not a subreaper: {error}", file=sys.stderr, flush=True)  # `finish` will see it
+        ptrace.let_go(pid)
+
+    def give_up(self, work: CriuRun, error: Exception) -> None:
+        """Kill a restoring CRIU, and all that it has made, after an error of ours; `finish` will raise that."""
+        work.error = work.error or error
+        kill_all()
+        ptrace.let_go(work.pid)
+
+    def finish(self, work: CriuRun, status: int, took: float) -> None:
+        """Complete and check the copy after criu has exited, and answer the call.  If this raises, the pod is empty."""
+        call = self._call
+        with work.undo as restore:
+            try:
+                self._complete(work, failed=bool(status or work.error))
+            except listings.ListingMismatch as error:
+                raise Refused.for_now(str(error)) from error
+            except socket_names.NameTaken as error:
+                raise self._unusable(str(error), "Free that name, or choose another node.") from error
+            except (OSError, ValueError, KeyError, TypeError, termios.error) as error:
+                raise self._unusable(f"after criu: {error}", "") from error
+            if call.get("rehearsal"):
+                restore.roll_back()
+                self._engine.succeed(call, criu_s=micro(took), told=[])
+                return
+            self._resuming = self._freezer.plan_resume()
+            self._job.phase = "restored"
+            if not call["fetch"]:  # pages that were fetched lazily cannot be fetched again
+                self._freezer.mark_held()
+            self._engine.succeed(call, criu_s=micro(took), told=self._told)
+            restore.commit()  # the engine discards a copy by killing its pod
+
+    def _restored_tasks(self, work: CriuRun, failed: bool) -> list[processes.Task]:
+        """Return the processes that CRIU has restored; raises Refused if they cannot be the job."""
+        saved = work.saved
+        faults.point("dest.restore.failed" if failed else "dest.restore.done")
+        if failed:
+            raise work.failure("restore.log", "criu could not restore the job")
+        found = self._job.tasks()
+        if doctored := self._tampering(saved, found):
+            raise Refused(f"the image was tampered with: {doctored}", doctored=True)
+        if lost := tcp.broken(saved.get("connections", [])):
+            raise Refused(f"{lost} of its TCP connections did not survive the restore", "Try again when they are idle.")
+        if beside := processes.strays(found, saved["root"]):
+            text = f"its daemon {beside[0].name} came back outside of the job's tree"
+            raise self._unusable(text, "End that process, or keep the job here.")
+        return found
+
+    def _complete(self, work: CriuRun, failed: bool) -> None:
+        """Give the copy what CRIU has left out, and compare it with the original."""
+        job, call, saved, carried = self._job, self._call, work.saved, self._freezer.carried
+        if losses := self._until_restored.roll_back():
+            raise Refused(losses[0], failures.where_to_look(), bug=True)
+        found = self._restored_tasks(work, failed)
+        relay = job.relay
+        assert relay is not None
+        streams = [*relay.job_fds.values(), *([relay.pty.slave] if relay.pty else [])]
+        streams += [channel.job_end for channel in relay.channels.all()]
+        original = work.original or fingerprint.read(work.images)
+        outsider = saved["root"] if saved.get("outsider") else 0
+        comparison = Comparison(original, streams, outsider, call.get("rehearsal", False))
+        if saved.get("ahead"):
+            mapped = comparison.read_mappings(found)
+            faults.point("dest.ahead.fill")
+            self.store.fill(work.images, saved["ahead"], mapped)
+        job.forwarder.connect(worker := saved.get("worker", {}))
+        comparison.note_relayed((pid, fd) for pid, fd, *_ in worker.get("sockets", []))
+        relay.close_job_ends()
+        job.root, job.stopped = saved["root"], saved["stopped"]
+        processes.count_from(saved.get("last") or max(saved["pids"]))  # for CRIU it was told to count elsewhere
+        if relay.pty and saved["relay"]["pty"]:
+            relay.pty.apply(saved["relay"]["pty"][1])
+            relay.pty.set_foreground(saved["relay"]["pty"][4])
+        if call["fetch"] and not job.pages.begin():
+            raise Refused("the transfer of its memory stalled", "Try again.")
+        carried.load(work.images, saved, job.clock())
+        carried.give(work.images, saved, found, self._freezer.missing)
+        self._compare(comparison, found)
+        vdso.give(criu_images.rows(saved.get("vdso", []), vdso.SAVED), call.get("last_copy", False))
+        mapped = comparison.mappings or fingerprint.mappings_of(found)
+        library_numbers.give(criu_images.rows(saved.get("libraries", []), library_numbers.SAVED), mapped)
+        if arrival := self._arrival(saved):
+            job.tracer.begin(arrival.fit(work.images, found, call.get("verify", False)))
+        if job.forwarder.pid and job.tracer.wanted:
+            raise Unfit(*TRACED_WORKER)
+        job.forwarder.wrap(worker, [task.pid for task in found])
+        if worker.get("trapped"):
+            _, trapped_calls = load_worker_code()
+            self._trap_calls(work.undo, trapped_calls(worker["trapped"], job.root, relay, job.forwarder), found)
+        deputy_looks.show_all(job.root, found)
+
+    def _trap_calls(self, restore: Transaction, trapped: TrappedCalls, found: list[processes.Task]) -> None:
+        def forget() -> None:
+            self._job.tracer.trapped = self._job.leftovers.outlive = None
+            trapped.close()
+
+        restore.on_rollback("its trapped calls", forget)
+        try:
+            trapped.install([task.pid for task in found if not task.ended])
+        except ptrace.SeizeError as error:
+            raise ValueError(f"its calls cannot be trapped: {error}") from error
+        self._job.tracer.trapped = trapped
+        self._job.leftovers.outlive = trapped.outlive
+
+    def _unusable(self, text: str, hint: str) -> Refused:
+        """Return the refusal of a restored copy.  After a trial restore, it rolls the move back."""
+        return Refused(text, hint, differs=self._call.get("rehearsal", False), momentary=False)
+
+    def _compare(self, comparison: Comparison, found: list[processes.Task]) -> None:
+        """Raise Refused if the copy differs from the original."""
+        try:
+            differs = comparison.result(found)
+        except (OSError, ValueError, LookupError) as error:
+            differs = f"it cannot be compared with the original ({error})"
+        if differs and self._call.get("last_copy"):  # refusing would lose all of the job instead of a detail
+            self._told.append(f"the job was resumed from its images and has changed; check its results: {differs}")
+        elif differs:
+            raise Refused(differs, differs=True, momentary=comparison.momentary, transient=comparison.momentary)
+        elif self._call.get("verify") and not comparison.has_all_memory:
+            text = "its memory cannot be verified, because an older omview started it"
+            raise Refused(text, "Move it once without --verify.")
+
+    def _tampering(self, saved: dict[str, Any], found: list[processes.Task]) -> str:
+        """Describe how the restored tasks differ from those that were saved; "" if they do not."""
+        if self._hardening.userns and (mighty := processes.overprivileged(found, os.getuid())):
+            return f"it gives rights to {mighty[0]} that no job has"
+        own = processes.own_groups() if self._hardening.userns else None
+        return processes.difference(saved["papers"], processes.credentials(found), own)
+
+    def resume(self, call: Call) -> None:
+        """Let the restored copy run."""
+        repair(self._resuming, self._job.tell_user)
+        self._engine.succeed(call)
+        self._files.after_resume()
+
+
+def _fingerprint_if_readable(images: int) -> fingerprint.Fingerprint | None:
+    """Read the fingerprint while CRIU works.  A damaged one is refused later, after what CRIU has to say."""
+    try:
+        return fingerprint.read(images)
+    except (OSError, ValueError):
+        return None

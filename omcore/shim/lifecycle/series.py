@@ -1,0 +1,87 @@
+"""Lets a pod run several short tasks of a list, one after the other; see `omcore/scheduling/queue/series.py`.
+
+While a series is open, the shim holds back the job's output and its end.  A task that succeeds and leaves nothing
+behind is reported whole, and the engine may then start the next one.  Anything else closes the series for good, and
+the pod is that of an ordinary job, which has run only the latest task.
+"""
+
+from __future__ import annotations
+
+import os
+import time
+
+from omcore.capture import processes
+from omcore.capture.temp_files.files import RUN
+from omcore.protocol.frames import MAX_TASK_OUTPUT, SERIES_S
+from omcore.shim.lifecycle.job import Job
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from typing import Any
+
+HARMLESS_CALLS = ("start", "next", "system_v", "memory")
+"""The engine's calls that leave a series open."""
+_ANSWER_S = 1.0
+
+
+class Series:
+    """The tasks of one pod.  `private`: its own temporary directories."""
+
+    def __init__(self, job: Job, private: list[str]) -> None:
+        self._job, self._private = job, [*private, RUN]
+        self.run: dict[str, Any] = {}  # how the first task was started
+        self.task = 0  # the number of the last task that has started here; 0: the job is no series
+        self._ends_at = self._until = 0.0
+        self._reported = False
+        self._found: object = None
+
+    def open(self, run: dict[str, Any]) -> None:
+        """Begin a series, before its first task starts."""
+        self.run, self._found = run, self._contents()
+        self._ends_at = time.monotonic() + SERIES_S
+
+    def started(self, task: int) -> None:
+        """Note that this task runs now."""
+        self.task, self._reported, self._until = task, False, self._ends_at
+
+    def close(self) -> None:
+        """Release the output and the end of the latest task, and take no other."""
+        self._until = 0.0
+
+    @property
+    def is_open(self) -> bool:
+        """Whether the job's output and end are held back."""
+        return bool(self._until)
+
+    def left_ms(self) -> int | None:
+        """Return the time until `advance` closes the series, or None if it is closed."""
+        return max(0, int((self._until - time.monotonic()) * 1000) + 1) if self.is_open else None
+
+    def awaits_task_after(self, task: int) -> bool:
+        """Return whether this task has been reported, and another may follow it."""
+        return self.is_open and self._reported and task == self.task
+
+    def advance(self) -> dict[str, Any] | None:
+        """Close the series if it cannot continue.  Return the result of a task that another may follow, once."""
+        job, now = self._job, time.monotonic()
+        if not self.is_open or job.relay is None:
+            return None
+        streams = job.relay.streams.values()
+        unusual = job.status or job.stopped or job.tracer.wanted or job.relay.pty or job.relay.channels.open
+        unusual = unusual or bool(job.leftovers.killed)
+        if unusual or now >= self._until or sum(stream.made for stream in streams) > MAX_TASK_OUTPUT:
+            self.close()
+        elif job.status == 0 and not self._reported and all(stream.fd < 0 for stream in streams):
+            if self._found is not None and self._contents() == self._found:
+                self._reported, self._until = True, now + _ANSWER_S
+                return {"task": self.task, **{stream.name: bytes(stream.kept) for stream in streams}}
+            self.close()
+        return None
+
+    def _contents(self) -> object:
+        """Count what a task can leave in the pod: processes, files and System V objects.  None if that fails."""
+        try:
+            files = [os.statvfs(place).f_ffree for place in self._private]
+            return processes.pids(), files, processes.system_v(os.getpid())
+        except OSError:
+            return None

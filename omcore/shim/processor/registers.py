@@ -1,0 +1,112 @@
+"""Compares the registers in CRIU's images with what a processor can hold, and with those of the restored copy.
+
+CRIU lays them out for the destination, but silently drops those that it has no place for.
+"""
+
+from __future__ import annotations
+
+import os
+import struct
+
+from omcore.capture import criu_images
+from omcore.errors import IN_A_MOMENT
+from omcore.host.linux import ptrace
+from omcore.host.processor import cpuid
+from omcore.host.processor.kind import LEGACY_BYTES, PKRU, Kind
+from omcore.host.processor.rules import COMMON, Unfit
+
+USUAL_RIGHTS = struct.pack("<I", 0x55555554)
+"""The PKRU with which Linux starts a program."""
+_X86 = ptrace.MACHINES["x86_64"]
+_NAMES = {2: "AVX", 3: "MPX", 4: "MPX", 5: "AVX-512", 6: "AVX-512", 7: "AVX-512", 17: "AMX", 18: "AMX", 19: "APX"}
+_SIGSTKSZ = 8192
+
+# Fields in CRIU's images/core.proto and core-x86.proto, from core_entry down
+_GENERAL, _FLOATING, _SIGNAL_STACK, _THREAD = (2, 2), (2, 3), (5, 7), (5,)
+_XSAVE, _IN_USE, _STACK_SIZE, _NAME = 13, 1, 2, 13
+_WORDS = {2: "I", 3: "Q", 4: "Q", 5: "Q", 6: "Q", 7: "Q"}  # of each saved component, whose number is that of its field
+_LEGACY = {"x87 control": (1, 0, "H"), "SSE control": (7, 24, "I"), "x87": (9, 32, "I"), "SSE": (10, 160, "I")}
+_COMPARED = (*range(15), 16, 19, 21, 22)  # in struct user_regs_struct: r15 to rdi, rip, rsp and the bases of fs and gs
+
+
+def uses(component: int) -> Unfit:
+    """Return the refusal for registers that the destination lacks; the caller prepends the process name."""
+    return Unfit(f"uses {_NAMES.get(component, 'registers')}, which the other processor lacks", COMMON)
+
+
+def check_images(images: int, source: Kind, dest: Kind) -> None:
+    """Raise Unfit if a saved thread would lose registers, or have too little room for them."""
+    for name in sorted(name for name in os.listdir(images) if name.startswith("core-")):
+        (core,) = criu_images.messages(images, name)
+        try:
+            _check_thread(core, source, dest)
+        except Unfit as error:
+            who = os.fsdecode(bytes(dict(_below(core, *_THREAD)).get(_NAME, b"thread")))
+            raise Unfit(f"{who} {name[5:-4]} {error.text}", error.hint, error.transient) from error
+
+
+def _check_thread(core: criu_images.Fields, source: Kind, dest: Kind) -> None:
+    saved = _below(core, *_FLOATING, _XSAVE)
+    for component in source.layout.keys() - {PKRU}:
+        if component not in _WORDS:
+            if int(dict(saved).get(_IN_USE, 0)) >> component & 1:
+                text = f"uses {_NAMES.get(component, 'registers')}, which CRIU does not save"
+                raise Unfit(text, "Leave it where it is.")
+        elif component not in dest.layout and any(value for field, value in saved if field == component):
+            raise uses(component)
+    size = int(dict(_below(core, *_SIGNAL_STACK)).get(_STACK_SIZE, 0))
+    if 0 < size < _SIGSTKSZ and source.frame_bytes != dest.frame_bytes:  # towards smaller frames it could not return
+        raise Unfit(f"has a signal stack of {size} bytes, and signal frames have another size on the other processor")
+
+
+def check_copy(images: int, threads: list[int], source: Kind) -> None:
+    """Raise Unfit unless these held threads have the registers of their images."""
+    layout = _layout()
+    for thread in threads:
+        (core,) = criu_images.messages(images, f"core-{thread}.img")
+        before, now = dict(_below(core, *_GENERAL)), struct.unpack("<27Q", ptrace.registers(thread, _X86))
+        if any(before.get(index + 1) != now[index] for index in _COMPARED):
+            raise Unfit(
+                "would have other values in its general registers", IN_A_MOMENT, transient=True
+            )  # a handler may have begun
+        area, floating = ptrace.xsave_area(thread), _below(core, *_FLOATING)
+        extended = _below(floating, _XSAVE)
+        parts = [(name, _packed(floating, field, word), offset) for name, (field, offset, word) in _LEGACY.items()]
+        for component in _WORDS.keys() & source.layout.keys():
+            offset = layout[component][0] if component in layout else len(area)
+            parts.append((_NAMES[component], _packed(extended, component, _WORDS[component]), offset))
+        for name, values, offset in parts:
+            if area[offset : offset + len(values)].ljust(len(values), b"\0") != values:
+                raise Unfit(f"would have other values in its {name} registers")
+
+
+def give_usual_rights(threads: list[int]) -> None:
+    """Give held threads Linux's default rights to memory protection keys (the PKRU register).
+
+    For threads from a processor without such keys, which CRIU would leave with access to every key.
+    """
+    if place := _layout().get(PKRU):
+        for thread in threads:
+            area = bytearray(ptrace.xsave_area(thread))
+            area[place[0] : place[0] + len(USUAL_RIGHTS)] = USUAL_RIGHTS
+            area[LEGACY_BYTES + PKRU // 8] |= 1 << PKRU % 8
+            ptrace.set_xsave_area(thread, bytes(area))
+
+
+def _layout() -> dict[int, tuple[int, int]]:
+    here = cpuid.this_kind()
+    return here.layout if here else {}
+
+
+def _below(message: criu_images.Fields, *path: int) -> criu_images.Fields:
+    for field in path:
+        message = criu_images.fields(dict(message).get(field, b""))
+    return message
+
+
+def _packed(message: criu_images.Fields, field: int, word: str) -> bytes:
+    values = [value for number, value in message if number == field]
+    try:
+        return struct.pack(f"<{len(values)}{word}", *values)
+    except struct.error as error:
+        raise ValueError("the saved registers are damaged") from error

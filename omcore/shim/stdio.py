@@ -1,0 +1,322 @@
+"""Stdio of a job inside its pod: pipes and a pty on one side, absolute stream offsets on the other.
+
+Nothing here is lost or doubled by a move: every unacknowledged byte of output and every byte of input that the job
+has not read is part of the relay state, which travels as `relay.img`.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import os
+import select
+import termios
+
+from omcore.capture.open_files import events
+from omcore.capture.terminal import Pty
+from omcore.protocol.frames import MAX_DATA, STREAMS, WINDOW
+from omcore.shim.inherited.channels import Channels
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from typing import Any
+
+F_SETPIPE_SZ, F_GETPIPE_SZ = 1031, 1032
+MOST_QUEUED = 4 * WINDOW
+"""The limit on queued input: two windows in flight from home, plus as much from a saved job's image.  Dropped input is
+resent only a second later."""
+
+
+class Stream:
+    """One output stream: acknowledged up to offset `base`, sent to the engine up to `sent`, buffered in `kept`."""
+
+    def __init__(self, name: str, fd: int) -> None:
+        self.name = name
+        self.number = STREAMS.index(name)
+        self.fd = fd  # our reading end; -1: at its end
+        self.base = 0
+        self.kept = bytearray()
+        self.sent = 0
+        self.eof_sent = False
+
+    @property
+    def made(self) -> int:
+        """The stream offset after the last byte of output that was read from the job."""
+        return self.base + len(self.kept)
+
+    @property
+    def full(self) -> bool:
+        """Whether the buffer of unacknowledged output is full, so that the job's writes must wait."""
+        return len(self.kept) >= WINDOW
+
+    def unread(self) -> int:
+        """Return how much the job has written that was not read yet."""
+        return int.from_bytes(fcntl.ioctl(self.fd, termios.FIONREAD, bytes(4)), "little") if self.fd >= 0 else 0
+
+    def read(self, limit: int = WINDOW) -> bool:
+        """Read the job's output once, buffering at most `limit` bytes; False if there is none now.  Closes at EOF."""
+        try:
+            data = os.read(self.fd, min(MAX_DATA, limit - len(self.kept)))
+        except BlockingIOError:
+            return False
+        except OSError:  # EIO: the last slave end of the pty is closed
+            data = b""
+        if data:
+            self.kept += data
+            return True
+        self.close()
+        return False
+
+    def close(self) -> None:
+        """Close the reading end of the stream."""
+        if self.fd >= 0:
+            os.close(self.fd)
+            self.fd = -1
+
+    def acknowledge(self, offset: int) -> None:
+        """Discard the buffered output before `offset`; an offset beyond what was sent is ignored."""
+        if self.base < offset <= self.sent:
+            del self.kept[: offset - self.base]
+            self.base = offset
+
+    def rewind(self) -> None:
+        """Resend from the first unacknowledged byte, for a newly connected engine."""
+        self.sent = self.base
+        self.eof_sent = False
+
+
+class Input:
+    """A job's standard input.  `taken` counts bytes handed to pipe or pty; the rest waits in `queue`."""
+
+    def __init__(self, fd: int, is_pty: bool) -> None:
+        self.fd = fd  # our writing end; -1: closed
+        self.is_pty = is_pty
+        self.taken = 0
+        self.queue = bytearray()
+        self.eof_at = -1
+        self.shared = False  # with the job of which this one is a part: see `input_demand.py`
+        self.wanted = (0, 0)
+        self.refused = False  # the job has closed its end
+        self.unread = b""  # pulled back: to be re-sent before anything else
+        # a name for the pipe that keeps neither end open: what is unread can be pulled back after the end, too
+        self.handle = os.open(f"/proc/self/fd/{fd}", os.O_PATH | os.O_CLOEXEC)
+
+    @property
+    def received(self) -> int:
+        """The offset of the next expected input byte."""
+        return self.taken + len(self.queue)
+
+    @property
+    def awaited(self) -> int:
+        """The poll() event for which `serve` waits: room for queued input, or else the close of the job's end."""
+        return select.POLLOUT if self.queue else 0 if self.is_pty or self.refused else select.POLLERR
+
+    def serve(self) -> None:
+        """Write queued input, or note that the job has closed its end."""
+        if self.queue:
+            self.write()
+        elif not self.is_pty and events(self.fd) & select.POLLERR:
+            self.refused = True
+
+    def accept(self, offset: int, data: bytes) -> None:
+        """Queue input for the job, dropping bytes already received, data after a gap, and any beyond `MOST_QUEUED`."""
+        skip = self.received - offset
+        if 0 <= skip < len(data):
+            self.queue += data[skip : skip + max(0, MOST_QUEUED - len(self.queue))]
+
+    def write(self) -> bool:
+        """Write queued input to the job; return whether `taken` advanced.  Input without a reader is discarded."""
+        before = self.taken
+        try:
+            with memoryview(self.queue) as view:
+                count = os.write(self.fd, view[:MAX_DATA]) if self.fd >= 0 else len(view)
+        except BlockingIOError:
+            return False
+        except OSError:  # EPIPE: the job closed its stdin
+            count, self.refused = len(self.queue), not self.is_pty
+        del self.queue[:count]
+        self.taken += count
+        self.finish()
+        return self.taken != before
+
+    def end(self, offset: int) -> None:
+        """End the input at `offset`; only the first call counts."""
+        if self.eof_at < 0 and offset >= self.received:
+            self.eof_at = offset
+            self.finish()
+
+    def finish(self) -> None:
+        """Close the job's input pipe once all input is written; a pty cannot be half-closed, and stays open."""
+        if self.taken == self.eof_at and not self.is_pty and self.fd >= 0:
+            os.close(self.fd)
+            self.fd = -1
+
+    def pull_back(self, pty: Pty | None) -> None:
+        """Read the unread input back out of the stopped job's pipe or pty, so that it can be saved."""
+        if self.is_pty and pty:
+            self.unread = pty.pull_back()
+            return
+        reader = os.open(f"/proc/self/fd/{self.handle}", os.O_RDONLY | os.O_NONBLOCK | os.O_CLOEXEC)
+        data = bytearray()
+        try:
+            while piece := os.read(reader, 1 << 20):
+                data += piece
+        except BlockingIOError:
+            pass
+        finally:
+            os.close(reader)
+        self.unread = bytes(data)
+
+    def push_back(self, pty: Pty | None) -> None:
+        """Write the input from `pull_back` to the job again; what does not fit goes to the head of the queue."""
+        data, self.unread = self.unread, b""
+        if self.is_pty and pty:
+            pty.push_back(data)
+        elif data:
+            try:
+                writer = os.open(f"/proc/self/fd/{self.handle}", os.O_WRONLY | os.O_NONBLOCK | os.O_CLOEXEC)
+            except OSError:
+                return  # no reader is left
+            try:
+                count = os.write(writer, data)
+            except BlockingIOError:
+                count = 0
+            finally:
+                os.close(writer)
+            self.queue[:0] = data[count:]
+            self.taken -= len(data) - count
+        self.finish()
+
+
+class Relay:
+    """All stdio of one job: which descriptors are the pty (`tty`), the input, the outputs, and the foreground group."""
+
+    def __init__(self, tty: list[int], capacity: list[int] | None = None) -> None:
+        self.tty = tty
+        self.pty = Pty() if tty else None
+        self.job_fds: dict[int, int] = {}  # the job's ends; closed once the job has them
+        self.streams: dict[str, Stream] = {}
+        self.channels = Channels(self.say)
+        self.signals_taken = 0
+        self.inodes = [0, 0, 0]
+        self.capacity = [0, 0, 0]
+        self.input: Input = self._open_input()
+        for fd, name in ((1, "out"), (2, "err")):
+            if fd not in tty:
+                ours, theirs = os.pipe2(os.O_CLOEXEC)
+                self._keep(fd, ours, theirs)
+                self.streams[name] = Stream(name, ours)
+        if self.pty:
+            self.streams["tty"] = Stream("tty", self.pty.master)
+        for fd, size in enumerate(capacity or ()):
+            if size > self.capacity[fd] > 0:
+                self._grow(fd, size)
+
+    def _open_input(self) -> Input:
+        if self.pty and 0 in self.tty:
+            return Input(self.pty.master, True)
+        theirs, ours = os.pipe2(os.O_CLOEXEC)
+        self._keep(0, ours, theirs)
+        return Input(ours, False)
+
+    def _keep(self, fd: int, ours: int, theirs: int) -> None:
+        os.set_blocking(ours, False)
+        self.job_fds[fd] = theirs
+        self.inodes[fd] = os.fstat(ours).st_ino
+        self.capacity[fd] = fcntl.fcntl(ours, F_GETPIPE_SZ)
+
+    def _grow(self, fd: int, size: int) -> None:
+        try:
+            fcntl.fcntl(self.job_fds[fd], F_SETPIPE_SZ, size)
+        except OSError:
+            return  # the node's limit: unread input then waits in the queue
+
+    def say(self, text: str) -> None:
+        """Add a line with the prefix "omview:" to the job's standard error, unless that stream is closed."""
+        stream = self.streams.get("err") or self.streams["tty"]
+        if stream.fd >= 0:
+            stream.kept += f"omview: {text}".encode() + (b"\n" if stream.name == "err" else b"\r\n")
+
+    def close_job_ends(self) -> None:
+        """Close our copies of the job's pipe ends, which would hide end-of-file from both sides."""
+        for fd in self.job_fds.values():
+            os.close(fd)
+        self.job_fds.clear()
+        self.channels.close_job_ends()
+
+    def close(self) -> None:
+        """Close all pipes and the pty."""
+        self.close_job_ends()
+        self.channels.close()
+        for stream in self.streams.values():
+            stream.close()
+        if self.input.fd >= 0 and not self.input.is_pty:
+            os.close(self.input.fd)
+        os.close(self.input.handle)
+        if self.pty:
+            self.pty.close_slave()
+
+    def add_error(self, text: str) -> None:
+        """Add a line to what the job has written on its standard error, unless that has ended."""
+        if (stream := self.streams.get("err") or self.streams.get("tty")) and not stream.eof_sent:
+            stream.kept += os.fsencode(text + ("\r\n" if stream.name == "tty" else "\n"))
+
+    def drain(self) -> None:
+        """Read all output of the stopped job, even beyond the usual buffer limit."""
+        for stream in self.streams.values():
+            while stream.fd >= 0 and stream.read(1 << 30):
+                pass
+
+    def counters(self) -> dict[str, Any]:
+        """Return the stream offsets that an engine needs when it connects."""
+        return {
+            "tty": self.tty,
+            "streams": {s.name: [s.made, s.base, s.fd < 0] for s in self.streams.values()},
+            "taken": self.input.taken,
+            "received": self.input.received,
+            "signals": self.signals_taken,
+        }
+
+    def save(self) -> dict[str, Any]:
+        """Return the relay's part of relay.img; the job must be stopped, and its pipes and pty emptied."""
+        pty = self.pty
+        for fd, name in ((0, ""), (1, "out"), (2, "err")):
+            ours = self.input.fd if fd == 0 else self.streams[name].fd if name in self.streams else -1
+            if self.inodes[fd] and ours >= 0:
+                self.capacity[fd] = fcntl.fcntl(ours, F_GETPIPE_SZ)
+        return {
+            "tty": self.tty,
+            "inodes": self.inodes,
+            "capacity": self.capacity,
+            "streams": {s.name: [s.base, bytes(s.kept), s.fd < 0] for s in self.streams.values()},
+            "taken": self.input.taken,
+            "queue": bytes(self.input.queue),
+            "unread": self.input.unread,
+            "shared": self.input.shared,
+            "eof_at": self.input.eof_at,
+            "signals": self.signals_taken,
+            "channels": self.channels.save(),
+            "channel_failed": self.channels.failed,
+            "pty": [pty.key, pty.pack(), *pty.size(), pty.foreground()] if pty else None,
+        }
+
+    @classmethod
+    def load(cls, saved: dict[str, Any]) -> Relay:
+        """Return a relay with new pipes and a new pty that continues from a saved state."""
+        relay = cls(saved["tty"], saved["capacity"])
+        for name, (base, kept, at_end) in saved["streams"].items():
+            stream = relay.streams[name]
+            stream.base = stream.sent = base
+            stream.kept += kept
+            if at_end:
+                stream.close()
+        entry = relay.input
+        entry.taken, entry.eof_at, entry.unread = saved["taken"], saved["eof_at"], saved["unread"]
+        entry.shared = saved.get("shared") is True
+        entry.queue += saved["queue"]
+        relay.signals_taken = saved["signals"]
+        relay.channels.load(saved.get("channels", []))
+        relay.channels.failed = saved.get("channel_failed") is True
+        if relay.pty and saved["pty"]:
+            relay.pty.resize(saved["pty"][2], saved["pty"][3])
+            relay.pty.apply(saved["pty"][1])
+        return relay

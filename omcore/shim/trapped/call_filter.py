@@ -1,0 +1,65 @@
+"""Builds the seccomp filter that traps the calls of `table.py`, and puts it into a process."""
+
+from __future__ import annotations
+
+import struct
+
+from omcore.capture import processes
+from omcore.capture.tracing.agent import PRIVATE_ANONYMOUS, Agent
+from omcore.host.linux import procfs
+from omcore.shim.trapped import table
+
+TRACE, NOTIFY, _ALLOW = 0x7FF00000, 0x7FC00000, 0x7FFF0000
+_LOAD, _AND, _IF_EQUAL, _IF_ABOVE, _IF_AT_LEAST, _RETURN = 0x20, 0x54, 0x15, 0x25, 0x35, 0x06
+_NUMBER_AT, _MACHINE_AT, _ARGUMENTS_AT = 0, 4, 16
+_X86_64, _NO_CALL = 0xC000003E, 0xFFFFFFFF
+_SET_FILTER, _ALL_THREADS, _KEEP_SPECULATION, _LISTENER = 1, 1 | 16, 4, 8
+_CAP_SYS_ADMIN = 21
+_MOST_DESCRIPTORS = 16  # a jump reaches 255 instructions
+_STEP, _PROGRAM = struct.Struct("HBBI"), struct.Struct("HP")
+
+Step = tuple[int, int, int, int]
+
+
+def build(action: int, outputs: list[int]) -> bytes:
+    """Return the instructions of the filter.  `outputs` are the descriptors for the rows of `table.ON_OUTPUT`."""
+    numbers, allow = table.numbers(), (_RETURN, 0, 0, _ALLOW)
+    ranges = [(fd, fd) for fd in outputs] if len(outputs) <= _MOST_DESCRIPTORS else [(min(outputs), max(outputs))]
+    on_outputs = [[table.within(0, *one)] for one in ranges]
+    steps = [(_LOAD, 0, 0, _MACHINE_AT), (_IF_EQUAL, 1, 0, _X86_64), allow, (_LOAD, 0, 0, _NUMBER_AT)]
+    for name, (kind, condition) in table.TRAPPED.items():
+        cases = on_outputs if kind == table.ON_OUTPUT else condition
+        rule = [*(step for tests in cases for step in _if_all(tests, action)), allow]
+        steps += [(_IF_EQUAL, 0, len(rule), numbers[name]), *rule]
+    for first, run in table.NAMES.items():
+        steps += [(_IF_AT_LEAST, 0, 2, first), (_IF_AT_LEAST, 1, 0, first + len(run.split())), allow]
+    steps += [(_IF_EQUAL, 0, 1, _NO_CALL), allow, (_RETURN, 0, 0, action)]
+    return b"".join(_STEP.pack(*step) for step in steps)
+
+
+def _if_all(tests: list[table.Test], action: int) -> list[Step]:
+    """Return instructions that end with `action` if all tests hold, and otherwise go on behind themselves."""
+    steps = [(_RETURN, 0, 0, action)]
+    for argument, mask, lowest, highest in reversed(tests):
+        load = [(_LOAD, 0, 0, _ARGUMENTS_AT + 8 * argument), (_AND, 0, 0, mask)]
+        steps = [*load, (_IF_AT_LEAST, 0, len(steps) + 1, lowest), (_IF_ABOVE, len(steps), 0, highest), *steps]
+    return steps
+
+
+def fits(pid: int) -> bool:
+    """Return whether a process can be given the filter, and has none that ours could be mistaken for."""
+    own = procfs.status(pid)
+    allowed = own["NoNewPrivs"] == "1" or bool(int(own["CapEff"], 16) >> _CAP_SYS_ADMIN & 1)
+    return allowed and all(procfs.status(thread).get("Seccomp_filters") == "0" for thread in procfs.threads(pid))
+
+
+def install(agent: Agent, code: bytes, listens: bool = False) -> int:
+    """Give all threads of the agent's process a filter; raises SeizeError or OSError.
+
+    With `listens`, returns the process's descriptor for its notifications, which the agent closes as it leaves.
+    """
+    start = agent.map(0, _PROGRAM.size + len(code), 3, PRIVATE_ANONYMOUS, 2**64 - 1, 0)
+    processes.poke(agent.pid, start, _PROGRAM.pack(len(code) // _STEP.size, start + _PROGRAM.size) + code)
+    if listens:
+        return agent.open("seccomp", _SET_FILTER, _ALL_THREADS | _KEEP_SPECULATION | _LISTENER, start)
+    return agent.call("seccomp", _SET_FILTER, _ALL_THREADS | _KEEP_SPECULATION, start)

@@ -1,0 +1,70 @@
+"""A thread that has stopped in front of a trapped call."""
+
+from __future__ import annotations
+
+import os
+
+from omcore.capture import processes
+from omcore.capture.tracing.detours import CALL_BYTES
+from omcore.host.linux import procfs, ptrace
+
+X86 = ptrace.MACHINES["x86_64"]
+_ARGUMENTS = "first", "second", "third", "fourth", "fifth", "sixth"
+_NO_CALL, _LONGEST_PATH = 2**64 - 1, 4096
+
+RUNS, RUNS_TO_ITS_END, WAITS, IS_POSTPONED = range(4)
+"""What the tracer does with a caller: resume it, also stop it behind the call, await the deputy, or try again later."""
+DeputyCall = list[str | int | bytes]
+"""The name of a call in `forwarding/call_connection.py`, and its arguments."""
+
+
+class Caller:
+    """Reads and changes a trapped call.  The methods raise SeizeError or OSError if the thread has been killed."""
+
+    def __init__(self, thread: int, names: dict[int, str]) -> None:
+        self.thread = thread
+        self._registers = ptrace.registers(thread, X86)
+        self.number = X86.get(self._registers, "asked")
+        self.name = names.get(self.number, "")
+        self.arguments = [X86.get(self._registers, name) for name in _ARGUMENTS]
+
+    @property
+    def pid(self) -> int:
+        """The thread's process."""
+        return int(procfs.read(self.thread, "status").partition(b"\nTgid:")[2].partition(b"\n")[0])
+
+    def signed(self, index: int, bits: int = 32) -> int:
+        """Return an argument as a signed number."""
+        half = 1 << bits - 1
+        return (self.arguments[index] + half) % (2 * half) - half
+
+    def memory(self, address: int, size: int) -> bytes:
+        """Return up to `size` bytes of the thread's memory."""
+        return processes.peek(self.thread, address % (1 << 62), size)
+
+    def text(self, index: int) -> str:
+        """Return the string to which an argument points."""
+        return os.fsdecode(self.memory(self.arguments[index], _LONGEST_PATH).partition(b"\0")[0])
+
+    def file(self, index: int) -> str:
+        """Return what /proc calls the descriptor in an argument; "" if it is not open."""
+        try:
+            return os.readlink(f"/proc/{self.thread}/fd/{self.signed(index)}")
+        except OSError:
+            return ""
+
+    def answer(self, result: int) -> None:
+        """Skip the call, and let it return `result`."""
+        self.change(asked=_NO_CALL, result=result % 2**64)
+
+    def postpone(self) -> None:
+        """Skip the call, and put the thread back in front of it.  There it can take signals, and be moved."""
+        self.change(asked=_NO_CALL, result=self.number, pc=X86.get(self._registers, "pc") - CALL_BYTES)
+
+    def change(self, **values: int) -> None:
+        """Give the thread the registers that it came with, except for these."""
+        ptrace.set_registers(self.thread, X86.put(self._registers, **values))
+
+    def result(self) -> int:
+        """Return the result of the call, once the kernel has made it."""
+        return X86.get(ptrace.registers(self.thread, X86), "result")

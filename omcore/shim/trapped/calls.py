@@ -1,0 +1,241 @@
+"""Serves the trapped calls of a worker for the pod's tracer."""
+
+from __future__ import annotations
+
+import os
+import select
+import time
+
+from omcore.capture import criu_images, processes
+from omcore.capture.kinds.memory.calls import Inside
+from omcore.capture.kinds.proc_view import deputy_looks
+from omcore.capture.temp_files.files import SERVED
+from omcore.forwarding import errands, files, restarts
+from omcore.forwarding.holdings import is_in_view
+from omcore.forwarding.recall import Recall
+from omcore.host.linux import procfs, ptrace
+from omcore.shim.trapped import call_filter, cpu_times, table
+from omcore.shim.trapped.caller import IS_POSTPONED, RUNS, RUNS_TO_ITS_END, WAITS, Caller, DeputyCall
+from omcore.shim.trapped.debugged import Debugged
+from omcore.shim.trapped.distant import Distant
+from omcore.shim.trapped.outputs import Outputs
+from omcore.shim.trapped.quick_clock import QuickClocks
+from omcore.shim.trapped.relatives import Relatives
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Callable
+    from typing import Any
+
+    from omcore.forwarding.forwarder import Forwarder
+    from omcore.shim.stdio import Relay
+
+_IOCTL = 16
+_SAME_PARENT_S, _USAGE_S = 0.25, 0.5
+
+
+class TrappedCalls:
+    """The trapped calls in one pod.  Raises ValueError, LookupError or TypeError if `saved` is damaged."""
+
+    def __init__(self, saved: dict[str, Any], root: int, relay: Relay, forwarder: Forwarder) -> None:
+        self.recall = Recall()
+        self.ready = select.epoll()  # readable when `serve` has work
+        self.ready.register(forwarder.errands, select.POLLIN)
+        self._root, self._forwarder = root, forwarder
+        self._names = {number: name for name, number in table.numbers().items() if name in table.TRAPPED}
+        self._times = cpu_times.CpuTimes(criu_images.rows(saved["times"], cpu_times.SAVED))
+        self._clocks = QuickClocks(list(map(int, saved["clocks"])), self._times)
+        self._relatives = Relatives(root, int(saved["group"]))
+        self._outputs = Outputs(relay, list(map(int, saved["outputs"])))
+        self._descriptors = self._outputs.descriptors(processes.pids())
+        self._debugged = Debugged(self._descriptors, self.ready)
+        self._distant = Distant()
+        self._has_kept_locks = bool(saved["locks"])
+        self._parent, self._parent_until = 0, 0.0
+        self._usage, self._usage_at = b"", 0.0
+        self._serial = 0
+        self._waiting: dict[int, Caller] = {}  # for the deputy, by serial
+        # By thread:
+        self._at_end: dict[int, Callable[[], None]] = {}
+        self._restarts: dict[int, int] = {}
+        self._hurried: set[int] = set()  # these read their CPU clock all the time
+        self._given_up: set[int] = set()  # to a debugger
+
+    def install(self, pids: list[int]) -> None:
+        """Give the restored, stopped processes the filter; raises SeizeError or OSError."""
+        if not all(map(call_filter.fits, pids)):
+            raise ptrace.SeizeError("one of its processes cannot be given a seccomp filter")
+        code = call_filter.build(call_filter.TRACE, self._descriptors)
+        os.mkdir(processes.TRAP_NOTE)
+        for pid in pids:
+            with Inside(pid) as agent:
+                call_filter.install(agent, code)
+        self._clocks.renew(pids)
+
+    def close(self) -> None:
+        """Undo `install` for a copy that has been killed."""
+        self.ready.close()
+        if os.path.exists(processes.TRAP_NOTE):
+            os.rmdir(processes.TRAP_NOTE)
+
+    def save(self, pids: list[int]) -> dict[str, Any]:
+        """Return the entry of relay.img for the stopped worker."""
+        return {
+            "times": self._times.save(pids),
+            "clocks": self._clocks.save(pids),
+            "group": self._relatives.group,
+            "outputs": self._outputs.files,
+            "locks": self._has_kept_locks,
+        }
+
+    # -- for the tracer; these raise SeizeError or OSError if the thread has been killed
+
+    def enters(self, thread: int, holding: bool) -> int:
+        """Handle a thread in front of a trapped call.  `holding`: the tracer is stopping the worker."""
+        caller = Caller(thread, self._names)
+        kind = table.TRAPPED[caller.name][0] if caller.name else table.RETURNS
+        if kind == table.ANSWERED:
+            return self._add_earlier_time(caller)
+        if kind in (table.RETURNS, table.DEBUGS):
+            waits = self._must_return(caller) if kind == table.RETURNS else self._makes_way(caller)
+        elif holding and kind == table.ON_OUTPUT:  # no output is sent meanwhile
+            waits = True
+        elif caller.name == "flock":
+            return self._lock(caller)
+        else:
+            judge = self._outputs if kind == table.ON_OUTPUT else self._relatives
+            return self._forward(caller, judge.for_deputy(caller))
+        if waits:
+            caller.postpone()
+        return IS_POSTPONED if waits else RUNS
+
+    def leaves(self, thread: int) -> None:
+        """Handle a thread behind a call for which `enters` has said `RUNS_TO_ITS_END`."""
+        if finish := self._at_end.pop(thread, None):
+            finish()
+
+    def wants_stop(self, thread: int) -> bool:
+        """Return whether a thread must stop for the tracer once more before it executes anything."""
+        return thread in self._restarts or thread in self._hurried or thread in self._given_up
+
+    def restart(self, thread: int) -> None:
+        """Have the kernel restart the forwarded call that a stopped thread was in, if the server has asked for that."""
+        if thread in self._restarts:
+            restarts.restart(thread, self._restarts.pop(thread))
+
+    def speeds_up(self, thread: int) -> bool:
+        """Give a held thread's process a quick CPU clock if it needs one; True if that was tried."""
+        if hurried := thread in self._hurried:
+            self._hurried.remove(thread)
+            self._clocks.give(thread)
+        return hurried
+
+    def gives_up(self, thread: int) -> bool:
+        """Return whether the tracer must let go of this held thread for a debugger."""
+        if thread not in self._given_up:
+            return False
+        self._given_up.remove(thread)
+        return self._debugged.prepare(thread)
+
+    def ended(self, thread: int) -> None:
+        """Forget a thread that has ended."""
+        self._times.forget(thread)
+        self.forget_call(thread)
+
+    def forget_call(self, thread: int) -> None:
+        """Forget the call of a thread that has ended, or whose ID another has taken by exec()."""
+        self._waiting = {serial: one for serial, one in self._waiting.items() if one.thread != thread}
+        self._at_end.pop(thread, None)
+        self._restarts.pop(thread, None)
+        self._hurried.discard(thread)
+        self._given_up.discard(thread)
+
+    def serve(self) -> list[int]:
+        """Handle what the worker's server has sent, and return the threads that can be resumed."""
+        answered = []
+        for fd, _ in self.ready.poll(0):
+            if fd != self._forwarder.errands:
+                self._debugged.serve(fd)
+            elif not (message := errands.receive(fd)):
+                self.ready.unregister(fd)  # the server has ended, which ends the worker too
+            elif message[0] == errands.RESTART:
+                self._prepare_restart(*message[1:])
+            elif caller := self._waiting.pop(message[1], None):
+                self._answer(caller, message[2])
+                answered.append(caller.thread)
+        return answered
+
+    # -- for the job
+
+    def report_usage(self) -> int:
+        """Tell the deputy what to show as its CPU time and memory; return the milliseconds until the next call."""
+        if (now := time.monotonic()) >= self._usage_at:
+            self._usage_at = now + _USAGE_S
+            before = self._times.before(self._root, cpu_times.PROCESS)
+            before += self._times.before(self._root, cpu_times.CHILDREN)
+            for found in procfs.stats([self._root]):
+                usage = deputy_looks.usage(found, [one // cpu_times.TICK for one in before])
+                if usage != self._usage:
+                    self._usage = usage
+                    errands.send(self._forwarder.errands, errands.USAGE, usage)
+        return int((self._usage_at - now) * 1000) + 1
+
+    def outlive(self, status: int) -> None:
+        """Let the job see the root end with this wait status, while the rest of the worker runs on."""
+        calls = [self._outputs.all_written(), ["outlive", os.waitstatus_to_exitcode(status)]]
+        errands.send(self._forwarder.errands, errands.OUTLIVE, 0, calls)
+
+    # -- the kinds of calls
+
+    def _add_earlier_time(self, caller: Caller) -> int:
+        if self._clocks.is_needed(caller):
+            self._hurried.add(caller.thread)
+        if not any(missing := self._times.missing(caller)):
+            return RUNS
+        self._at_end[caller.thread] = lambda: cpu_times.add(caller, missing)
+        return RUNS_TO_ITS_END
+
+    def _must_return(self, caller: Caller) -> bool:
+        need = "" if self._forwarder.places.lender else self._distant.need(caller)
+        return bool(need) and self.recall.wants(os.fsencode(need), vital=not caller.name.startswith("unlink"))
+
+    def _makes_way(self, caller: Caller) -> bool:
+        threads = self._debugged.in_the_way(caller)
+        self._given_up.update(filter(ptrace.try_interrupt, threads))
+        return bool(threads)
+
+    def _lock(self, caller: Caller) -> int:
+        """FUSE would lock a directory only in this kernel, so that call becomes an ioctl() for the server."""
+        operation, opened = caller.signed(1), f"/proc/{caller.thread}/fd/{caller.signed(0)}"
+        is_directory = is_in_view(caller.file(0)) and os.path.isdir(opened)
+        if is_directory and 0 < operation <= files.LOCK_OPERATION and os.stat(opened).st_dev == os.stat(SERVED).st_dev:
+            caller.change(asked=_IOCTL, second=files.LOCK_DIRECTORY | operation)
+            self._at_end[caller.thread] = lambda: caller.change(result=caller.result())
+            return RUNS_TO_ITS_END
+        # close() does not wait until the deputy has closed a locked file.  Any later call of the deputy does.
+        return self._forward(caller, [["getppid"]] if self._has_kept_locks else [])
+
+    def _forward(self, caller: Caller, calls: list[DeputyCall]) -> int:
+        if not calls:
+            return RUNS
+        if caller.name == "getppid" and time.monotonic() < self._parent_until:
+            caller.answer(self._parent)
+            return RUNS
+        self._serial += 1
+        self._waiting[self._serial] = caller
+        errands.send(self._forwarder.errands, errands.CALLS, self._serial, calls)
+        return WAITS
+
+    def _answer(self, caller: Caller, result: int) -> None:
+        if caller.name == "getppid":
+            self._parent, self._parent_until = result, time.monotonic() + _SAME_PARENT_S
+        try:
+            if caller.name != "flock":
+                caller.answer(result)
+        except ptrace.SeizeError:
+            return  # it was killed
+
+    def _prepare_restart(self, thread: int, code: int, request: int) -> None:
+        if ptrace.try_interrupt(thread):
+            self._restarts[thread] = code
+        errands.send(self._forwarder.errands, errands.RESTART, request)

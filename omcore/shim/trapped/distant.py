@@ -1,0 +1,151 @@
+"""Decides whether a trapped call needs the kernel of the worker's job.
+
+It does if it reaches a socket on this machine or opens one to others, or if it uses a file on a network file system in
+a way that works only among the processes of one client.  Paths in the live /tmp are left to `forwarding/recall.py`.
+"""
+
+from __future__ import annotations
+
+import _socket
+import os
+import select
+import stat
+import struct
+
+from omcore.capture import processes
+from omcore.capture.compare import databases
+from omcore.capture.nfs.network_mounts import NetworkMounts
+from omcore.forwarding.holdings import is_forwarded, is_in_view
+from omcore.forwarding.names import HERE
+from omcore.host.linux import procfs
+from omcore.shim.trapped.caller import Caller
+
+_DNS, _LONGEST_ADDRESS, _MOST_LINKS = 53, 128, 40
+_SERVICES = ("/run/", "/dev/", "/var/lib/", "/var/spool/")  # each node has its own, as for a job that moves whole
+_HOSTS = {_socket.AF_INET: slice(4, 8), _socket.AF_INET6: slice(8, 24)}
+
+
+class Distant:
+    """Judges the calls of `table.RETURNS`, and those that the table does not know."""
+
+    def __init__(self) -> None:
+        self._changes = select.poll()
+        self._changes.register(os.open("/proc/self/mountinfo", os.O_RDONLY | os.O_CLOEXEC), select.POLLPRI)
+        self._mounts = NetworkMounts()
+
+    def need(self, caller: Caller) -> str:
+        """Return the file or port for which the worker must return before this call, or ""."""
+        if not caller.name:
+            return f"system call {caller.number}"
+        try:
+            if caller.name in ("connect", "bind", "listen", "sendto", "sendmmsg"):
+                return _of_socket(caller)
+            return self._of_file(caller)
+        except (OSError, ValueError, struct.error):
+            return f"a call of {caller.name}() whose arguments cannot be read"
+
+    def _on_network(self, path: str) -> str:
+        if self._changes.poll(0):  # an automounter was at work
+            self._mounts = NetworkMounts()
+        return path if path.startswith("/") and self._mounts.kind_at(path) else ""
+
+    def _of_file(self, caller: Caller) -> str:
+        name = caller.name
+        if name in ("fcntl", "pwritev2"):
+            return self._on_network(caller.file(0))
+        if name == "mmap":
+            return path if is_forwarded(path := caller.file(4)) else self._on_network(path)
+        if name.startswith("unlink"):
+            return _open_and_mappable(caller, os.path.basename(caller.text(int(name == "unlinkat"))))
+        relative = name in ("openat", "openat2", "mknodat")
+        at = int(relative or name == "inotify_add_watch")
+        path = _resolved(caller, caller.text(at), caller.file(0) if relative and caller.signed(0) != HERE else "")
+        if not self._on_network(path):
+            return ""
+        if not name.startswith("open"):
+            return path
+        flags = caller.arguments[at + 1]
+        if name == "openat2":
+            (flags,) = struct.unpack("Q", caller.memory(flags, 8))
+        return path if flags & os.O_APPEND or (flags & os.O_RDWR and _needs_one_kernel(path)) else ""
+
+
+def _open_and_mappable(caller: Caller, name: str) -> str:
+    """Return a temporary file of this name that the caller may still map.  Once that is deleted, it cannot return."""
+    for thread, fd, path in procfs.descriptors([caller.thread]):
+        if path.endswith(f"/{name}") and is_forwarded(path) and int(procfs.fdinfo(thread, fd)["flags"], 8) & os.O_RDWR:
+            return path
+    return ""
+
+
+def _needs_one_kernel(path: str) -> bool:
+    """Return whether a file is a named pipe, or a database that SQLite will map only when it holds a lock."""
+    try:
+        mode = os.stat(path).st_mode
+        return stat.S_ISFIFO(mode) or (stat.S_ISREG(mode) and databases.has_log(path))
+    except OSError:
+        return False
+
+
+def _of_socket(caller: Caller) -> str:
+    if caller.name == "listen":
+        sockets = processes.borrow_sockets([(caller.pid, caller.signed(0))])
+        return "a port" if [sock for _, _, sock in sockets if sock.family in _HOSTS] else ""
+    if caller.name == "sendmmsg":
+        place, size = struct.unpack("QI", caller.memory(caller.arguments[1], 12))
+    else:
+        place, size = caller.arguments[4:6] if caller.name == "sendto" else caller.arguments[1:3]
+    address = caller.memory(place, min(size & 0xFFFFFFFF, _LONGEST_ADDRESS)) if place else b""
+    family, binds = int.from_bytes(address[:2], "little"), caller.name == "bind"
+    if family == _socket.AF_UNIX:
+        return _of_name(caller, os.fsdecode(address[2:]))
+    if family not in _HOSTS:
+        return ""
+    host, port = _socket.inet_ntop(family, address[_HOSTS[family]]), int.from_bytes(address[2:4], "big")
+    if binds and not port:  # libraries do that to find out whether IPv6 works; a server goes on to listen()
+        sockets = processes.borrow_sockets([(caller.pid, caller.signed(0))])
+        return "a port" if [sock for _, _, sock in sockets if sock.type == _socket.SOCK_DGRAM] else ""
+    return f"port {port} of {host}" if binds or (port not in (0, _DNS) and _is_own(family, host)) else ""
+
+
+def _of_name(caller: Caller, name: str) -> str:
+    if name[:1] in ("", "\0"):
+        return "the socket @" + name.strip("\0")
+    path = _resolved(caller, name.partition("\0")[0])
+    return "" if is_in_view(path) or path.startswith(_SERVICES) else path
+
+
+def _is_own(family: int, host: str) -> bool:
+    try:
+        probe = _socket.socket(family, _socket.SOCK_DGRAM)
+        try:
+            probe.bind((host.encode(), 0))
+        finally:
+            probe.close()
+    except OSError:
+        return False
+    return True
+
+
+def _resolved(caller: Caller, path: str, directory: str = "") -> str:
+    """Return a path as the caller means it, without symbolic links.
+
+    The walk ends where it enters the live /tmp: there it could wait for a lock of a thread that waits for us.
+    """
+    start = "" if path.startswith("/") else directory or os.readlink(f"/proc/{caller.thread}/cwd")
+    done, names, links = "", f"{start}/{path}".split("/")[::-1], 0
+    while names and links < _MOST_LINKS and not is_in_view(done):
+        if (name := names.pop()) in ("", ".", ".."):
+            done = done.rpartition("/")[0] if name == ".." else done
+            continue
+        if done == "/proc" and name in ("self", "thread-self"):
+            name = str(caller.thread)
+        try:
+            target = os.readlink(f"{done}/{name}")
+        except OSError:
+            done = f"{done}/{name}"
+            continue
+        links += 1
+        names += reversed(target.split("/"))
+        done = "" if target.startswith("/") else done
+    return done or "/"
