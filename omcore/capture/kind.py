@@ -117,7 +117,7 @@ class Step(Kind):
         setattr(self, step.__name__, action)
 
 
-class Entry(Kind):
+class ValueKind(Kind):
     """A kind that is one entry of relay.img: `look` reads it from the original, and `give` applies it to the copy.
 
     With a `length` the entry must be rows of this many numbers; otherwise `give` checks it.  An absent entry is [].
@@ -145,8 +145,8 @@ class Entry(Kind):
         self._give(self._value)
 
 
-class UndoneEntry(Entry):
-    """An `Entry` for state that a dump changes in the original: it is read early, and reapplied after a rollback."""
+class UndoneValueKind(ValueKind):
+    """An `ValueKind` for state that a dump changes in the original: it is read early, and reapplied after a rollback."""
 
     def look_at_original(self, tree: Tree) -> None:
         """Read this entry's value from the stopped original, before the dump changes it."""
@@ -156,7 +156,7 @@ class UndoneEntry(Entry):
         """Add the value that was read from the unchanged original to relay.img."""
         tree.saved[self._key] = self._value
 
-    roll_back = Entry.give
+    roll_back = ValueKind.give
 
 
 class Pids(Kind):

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from omcore.capture import clocks, criu_images, processes
 from omcore.capture.compare.check import Original
-from omcore.capture.kind import Changed, Entry, Kind, Pids, Step, Tree, UndoneEntry, WholeJob
+from omcore.capture.kind import Changed, Kind, Pids, Step, Tree, UndoneValueKind, ValueKind, WholeJob
 from omcore.capture.kinds.descriptors import (
     connections,
     datagrams,
@@ -114,11 +114,11 @@ class CarriedState:
             Step(Kind.save, lambda tree: proc_files.correct_names(tree.images, tree.pids)),
             Step(Kind.save, _save_identities),
             early_signals.SignalMasks(),
-            Entry("limits", lambda tree: limits.look(tree.living), limits.give, limits.SAVED),
-            Entry("listings", lambda tree: listings.look(tree.pids), listings.go_on, listings.SAVED),
+            ValueKind("limits", lambda tree: limits.look(tree.living), limits.give, limits.SAVED),
+            ValueKind("listings", lambda tree: listings.look(tree.pids), listings.go_on, listings.SAVED),
             socket_names.SocketNames(),
             nfs_links.NfsLinks(),  # after the socket names, which may refuse a restore
-            UndoneEntry("reuse", lambda tree: reuse.look(tree.pids), reuse.give, reuse.SAVED),
+            UndoneValueKind("reuse", lambda tree: reuse.look(tree.pids), reuse.give, reuse.SAVED),
             timers.Timers(),
             signal_timers.SignalTimers(),
             self._asleep,
@@ -132,14 +132,14 @@ class CarriedState:
             Step(Kind.fix_images, lambda tree: unix_connections.fix_images(tree.images)),
             self._settings,
             Step(Kind.fix_images, lambda tree: labels.drop(tree.images, labels.own())),
-            Entry("attributes", lambda tree: deleted_files.look(tree.pids), deleted_files.give),
-            Entry("leases", lambda tree: leases.take_out(tree.images), leases.break_again, leases.SAVED),
+            ValueKind("attributes", lambda tree: deleted_files.look(tree.pids), deleted_files.give),
+            ValueKind("leases", lambda tree: leases.take_out(tree.images), leases.break_again, leases.SAVED),
             named_pipes.PipeEnds(),
-            Entry("unread_pipes", lambda tree: unread_pipes.look(tree.pids), unread_pipes.give),
-            Entry("datagrams", lambda tree: datagrams.look(tree.pids), datagrams.give),
+            ValueKind("unread_pipes", lambda tree: unread_pipes.look(tree.pids), unread_pipes.give),
+            ValueKind("datagrams", lambda tree: datagrams.look(tree.pids), datagrams.give),
             # After the datagrams, which UDP_SEGMENT would cut.  Undone, as a peek at unread bytes advances SO_PEEK_OFF.
-            UndoneEntry("socket_options", lambda tree: socket_options.look(tree.pids), socket_options.give),
-            Entry("epolls", _epoll_sets, epoll_sets.give, epoll_sets.SAVED),
+            UndoneValueKind("socket_options", lambda tree: socket_options.look(tree.pids), socket_options.give),
+            ValueKind("epolls", _epoll_sets, epoll_sets.give, epoll_sets.SAVED),
             start_times.StartTimes(),
             Step(Kind.save, save_memory),
             # Last: these may refuse, and the kinds above repair what CRIU did to the original.

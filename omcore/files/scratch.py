@@ -15,7 +15,16 @@ import msgspec
 
 from omcore.capture.nfs import image as network_paths
 from omcore.capture.temp_files import places as scratch
-from omcore.capture.temp_files.files import PLACES, Entry, Wanted, closed_to_us, place_of, survey, tmpdirs_of, used_by
+from omcore.capture.temp_files.files import (
+    PLACES,
+    TempFile,
+    Wanted,
+    closed_to_us,
+    place_of,
+    survey,
+    tmpdirs_of,
+    used_by,
+)
 from omcore.capture.temp_files.image import FILE, read
 from omcore.errors import Refused
 from omcore.host.linux import procfs
@@ -95,7 +104,7 @@ def measure(question: Question) -> Measured:
     return Measured(sum(sizes), others, len(sizes))
 
 
-def files_of(question: Question) -> tuple[tuple[str, ...], Iterable[Entry]]:
+def files_of(question: Question) -> tuple[tuple[str, ...], Iterable[TempFile]]:
     """Return the scratch paths that other programs use, and the entries that would move with the job.  Blocking."""
     pids = tree(question.pid)
     beside = set(procfs.pids()).difference(pids, *map(tree, question.parts))

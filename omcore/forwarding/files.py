@@ -58,7 +58,7 @@ def follow_flags(handle: Handle, flags: int) -> Steps:
     return b""
 
 
-class Files:
+class FileRequests:
     """Handles a worker's FUSE requests on open files."""
 
     def __init__(self, tree: Tree, recall: Recall) -> None:

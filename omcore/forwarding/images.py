@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Container
     from typing import Any
 
-    Entry = dict[int, int | bytes]
+    ImageEntry = dict[int, int | bytes]
 
 # Fields of the messages in CRIU's images/*.proto
 _TYPE, _ID, _AS_REGULAR = 1, 2, 3  # file_entry
@@ -61,7 +61,7 @@ def add_state(images: int, state: dict[str, Any]) -> None:
     criu_images.write_relay(images, criu_images.read_relay(images) | {"version": version, "worker": state})
 
 
-def _regular(number: int | bytes, path: str, flags: int | bytes, position: int | bytes) -> Entry:
+def _regular(number: int | bytes, path: str, flags: int | bytes, position: int | bytes) -> ImageEntry:
     """Build the image entry of a regular file whose size and mode CRIU does not check."""
     about = {1: number, _FLAGS: int(flags) & ~_OF_OPENING, _POSITION: position, _OWNER: _NOBODY}
     return {
@@ -74,7 +74,7 @@ def _regular(number: int | bytes, path: str, flags: int | bytes, position: int |
 def _descriptors(
     images: int,
     pid: int,
-    files: dict[int | bytes, Entry],
+    files: dict[int | bytes, ImageEntry],
     in_deputy: Callable[[int, int, str, int], int | None],
     streams: Container[str],
 ) -> None:
@@ -93,10 +93,10 @@ def _descriptors(
 
 
 def _mappings(
-    images: int, pid: int, files: dict[int | bytes, Entry], in_deputy: Callable[[int, procfs.Mapping], int]
+    images: int, pid: int, files: dict[int | bytes, ImageEntry], in_deputy: Callable[[int, procfs.Mapping], int]
 ) -> None:
     """Redirect mappings to the server.  Semaphores get PROT_NONE: bypassing the wrappers must crash, not see a copy."""
-    changes: dict[int | bytes, Entry] = {}
+    changes: dict[int | bytes, ImageEntry] = {}
     for one in procfs.maps(pid):
         number = max(map(int, files)) + 1 if one.shared else 0
         if holdings.is_semaphore(one):
@@ -115,7 +115,7 @@ def _mappings(
         criu_images.rewrite(images, f"mm-{pid}.img", changed)
 
 
-def _keep_deleted_files_local(images: int, files: dict[int | bytes, Entry], carried: Container[int | str]) -> None:
+def _keep_deleted_files_local(images: int, files: dict[int | bytes, ImageEntry], carried: Container[int | str]) -> None:
     """Make CRIU recreate the worker's own deleted files in /run, because their directories are now the job's.
 
     A deleted output file that the deputy writes is not recreated: the restore replaces it, by name, with a pipe.

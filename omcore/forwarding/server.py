@@ -19,7 +19,7 @@ from omcore.capture.temp_files.files import SEMAPHORES
 from omcore.forwarding import commands, fuse, holdings, restarts, semaphores
 from omcore.forwarding.call_connection import Call, CallConnection
 from omcore.forwarding.errands import Errands
-from omcore.forwarding.files import Files, open_reply
+from omcore.forwarding.files import FileRequests, open_reply
 from omcore.forwarding.memory import direct_reads
 from omcore.forwarding.memory.guest import WorkerPager
 from omcore.forwarding.names import Names, attributes_reply
@@ -69,7 +69,7 @@ class Server:
         self._errands = Errands(errands, self._line, self._device, self._outlive)
         self._finishing = self._outlived = False
         self._memory = WorkerPager(self._line, self._restarts, saved["memory"], *paging) if paging else None
-        self._files = Files(self._tree, self._recall)
+        self._files = FileRequests(self._tree, self._recall)
         self._pipes = Pipes(self._tree, self._line, self._device, lambda unique: self._works[unique].interrupted)
         self._handlers = Names(self._tree, self._recall).handlers() | self._files.handlers()
         self._pipe_handlers = self._pipes.handlers()

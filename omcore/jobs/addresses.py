@@ -31,7 +31,7 @@ from omcore.config import address_range
 from omcore.errors import PodError, Refused
 from omcore.host.linux import procfs
 from omcore.host.linux.net import arp
-from omcore.host.linux.net.network import LINK
+from omcore.host.linux.net.pod_interface import LINK
 
 GATEWAY = "169.254.1.1"
 """The node's address as seen from every pod.  It is link-local, so it conflicts with no other address."""

@@ -25,7 +25,7 @@ from omcore.jobs.freeze_slots import FreezeSlots
 from omcore.jobs.grants import Grants
 from omcore.jobs.image_cleanup import ImageCleanup
 from omcore.jobs.known_settings import KnownSettings
-from omcore.jobs.network_options import MoveTerms
+from omcore.jobs.move_terms import MoveTerms
 from omcore.jobs.store import HomeStore, PodFiles, RecordStore, incarnation, volatile_directory
 from omcore.jobs.usage import UsageMeter
 from omcore.pods.control.pod import Scratch

@@ -15,7 +15,7 @@ from omcore.handoff.messages import Prepare
 from omcore.host.sensors.gpus import cuda_devices
 from omcore.host.sensors.reserved_memory import UnreservedMemory
 from omcore.jobs.guests import refuse_guest, reserve
-from omcore.jobs.network_options import MoveTerms
+from omcore.jobs.move_terms import MoveTerms
 from omcore.jobs.ownership import account_for
 from omcore.jobs.registry import Jobs
 from omcore.jobs.store import valid_job_id

@@ -35,7 +35,7 @@ class Role(IntEnum):
     WORK = 2
 
 
-class Entry(msgspec.Struct, frozen=True):
+class RosterEntry(msgspec.Struct, frozen=True):
     """A node's pass or removal; `raw` is its wire form.  Times are whole wall-clock seconds; `expires` 0: never."""
 
     gone: bool
@@ -51,7 +51,7 @@ class Entry(msgspec.Struct, frozen=True):
     inviter: bytes
     raw: bytes
 
-    def beats(self, other: Entry | None) -> bool:
+    def beats(self, other: RosterEntry | None) -> bool:
         """Return whether this entry replaces `other` of the same node: newest wins, at equality the removal."""
         if other is None:
             return True
@@ -59,7 +59,7 @@ class Entry(msgspec.Struct, frozen=True):
 
 
 class Grant(msgspec.Struct, frozen=True):
-    """What a keyholder signs about one node; see `Entry` for the fields."""
+    """What a keyholder signs about one node; see `RosterEntry` for the fields."""
 
     node: NodeId
     number: int
@@ -78,7 +78,7 @@ def cluster_id(first_public: bytes) -> bytes:
     return hashlib.blake2b(first_public, digest_size=16, person=b"omview-cluster1").digest()
 
 
-def sign(key: ClusterKey, cluster: bytes, grant: Grant) -> Entry:
+def sign(key: ClusterKey, cluster: bytes, grant: Grant) -> RosterEntry:
     """Sign a node's pass or removal.  Takes 37 us after the first call, which imports `cryptography` (8.8 MiB)."""
     magic = _REMOVES if grant.gone else _ADMITS
     body = _BODY.pack(
@@ -97,7 +97,7 @@ def sign(key: ClusterKey, cluster: bytes, grant: Grant) -> Entry:
     return parse(body + key.sign(body))
 
 
-def parse(raw: bytes) -> Entry:
+def parse(raw: bytes) -> RosterEntry:
     """Parse a roster entry without verifying its signature.  Raises RemoteProtocolError."""
     if len(raw) != ENTRY_BYTES:
         raise RemoteProtocolError(f"a roster entry has {ENTRY_BYTES} bytes, not {len(raw)}")
@@ -107,12 +107,12 @@ def parse(raw: bytes) -> Entry:
     if role not in (Role.LOOK, Role.WORK) or number == 0:
         raise RemoteProtocolError("a roster entry without role or number")
     gone = magic == _REMOVES
-    return Entry(
+    return RosterEntry(
         gone, cluster, node_id(key), number, Role(role), flags, epoch, serial, issued, expires, inviter, bytes(raw)
     )
 
 
-def verify(entries: list[Entry], cluster: bytes, cluster_public: bytes) -> None:
+def verify(entries: list[RosterEntry], cluster: bytes, cluster_public: bytes) -> None:
     """Check that the cluster key signed every one of `entries`; 111 us each. Raises NotTrusted if not."""
     for entry in entries:
         if entry.cluster != cluster:

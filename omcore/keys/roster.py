@@ -25,9 +25,9 @@ from omcore.keys.passes import (
     HEIR,
     KEYHOLDER,
     REPLACED,
-    Entry,
     Grant,
     Role,
+    RosterEntry,
     cluster_id,
     parse,
     sign,
@@ -59,8 +59,8 @@ class Roster:
     def __init__(self, cluster: bytes, first_public: bytes) -> None:
         self.cluster = cluster
         self.rotation = Rotation(cluster, first_public)
-        self._entries: dict[NodeId, Entry] = {}  # by key
-        self._current: dict[NodeId, Entry] = {}  # by name: the one that counts
+        self._entries: dict[NodeId, RosterEntry] = {}  # by key
+        self._current: dict[NodeId, RosterEntry] = {}  # by name: the one that counts
         self._names: dict[NodeId, NodeId] = {}  # later key -> node name
         self._digest: bytes | None = None
         self.max_serial = 0  # the newest entry's
@@ -98,13 +98,13 @@ class Roster:
         """Return the short id of the node that invited `node`."""
         return self._entries[self.name(node)].inviter
 
-    def entry(self, node: NodeId) -> Entry | None:
+    def entry(self, node: NodeId) -> RosterEntry | None:
         """Return the current pass or removal of `node`; the entry's `node` field is its current key."""
         return self._current.get(self.name(node))
 
     def members(self, now: float) -> tuple[Member, ...]:
         """Return the nodes admitted at wall-clock time `now` (seconds), by number."""
-        holder: dict[int, Entry] = {}
+        holder: dict[int, RosterEntry] = {}
         live = [entry for entry in self._current.values() if self._admits(entry, now)]
         for entry in live:
             other = holder.get(entry.number)
@@ -162,7 +162,7 @@ class Roster:
         for start in range(0, len(entries), PAGE_ENTRIES):
             yield b"".join(entries[start : start + PAGE_ENTRIES])
 
-    def merge(self, data: bytes) -> tuple[Entry, ...]:
+    def merge(self, data: bytes) -> tuple[RosterEntry, ...]:
         """Merge entries from any source, all or none; return those that changed the roster.
 
         Entries signed with a retired cluster key are ignored, and so are all entries while two key rotations conflict.
@@ -171,7 +171,7 @@ class Roster:
         """
         if len(data) % ENTRY_BYTES or len(data) > MAX_ENTRIES * ENTRY_BYTES:
             raise RemoteProtocolError(f"roster entries of {len(data)} bytes in all")
-        newest: dict[NodeId, Entry] = {}
+        newest: dict[NodeId, RosterEntry] = {}
         for start in range(0, len(data), ENTRY_BYTES):
             entry = parse(data[start : start + ENTRY_BYTES])
             if entry.cluster != self.cluster:
@@ -238,7 +238,7 @@ class Roster:
         self._digest = None
         return turn
 
-    def rekey(self, key: ClusterKey, old: NodeId, new: NodeId, now: float) -> tuple[Entry, Entry]:
+    def rekey(self, key: ClusterKey, old: NodeId, new: NodeId, now: float) -> tuple[RosterEntry, RosterEntry]:
         """Replace a member's key: sign and return a removal of its old key and a HEIR pass for `new`.
 
         Idempotent.  Raises UsageError if `old` is not a member or `new` has ever been in the roster.
@@ -270,7 +270,7 @@ class Roster:
         role: Role = Role.WORK,
         *,
         keyholder: bool = False,
-    ) -> Entry:
+    ) -> RosterEntry:
         """Sign and add a pass for `node`; a returning node gets its old number if that is free.
 
         Raises UsageError for a replaced key, which no longer identifies its node.
@@ -296,24 +296,24 @@ class Roster:
             ),
         )
 
-    def forget(self, key: ClusterKey, node: NodeId, by: NodeId, now: float) -> Entry:
+    def forget(self, key: ClusterKey, node: NodeId, by: NodeId, now: float) -> RosterEntry:
         """Sign and add the removal of `node`.  Raises UsageError if it is not in the roster."""
         old = self._pass_of(node)
         heir = old.flags & HEIR
         inviter = old.inviter if heir else short_id(bytes.fromhex(by))
         return self._issue(key, replace(self._grant(old, now, flags=heir), gone=True, inviter=inviter, expires=0))
 
-    def reissue(self, key: ClusterKey, node: NodeId, now: float, *, flags: int) -> Entry:
+    def reissue(self, key: ClusterKey, node: NodeId, now: float, *, flags: int) -> RosterEntry:
         """Re-sign a member's pass with different flags.  Raises UsageError if it is not in the roster."""
         old = self._pass_of(node)
         return self._issue(key, self._grant(old, now, flags=flags))
 
-    def renew(self, key: ClusterKey, node: NodeId, now: float) -> Entry:
+    def renew(self, key: ClusterKey, node: NodeId, now: float) -> RosterEntry:
         """Renew a member's pass for `life_s` from now, or permanently if that is 0.  Raises UsageError."""
         old = self._pass_of(node)
         return self._issue(key, replace(self._grant(old, now), expires=self._until(now, old.expires)))
 
-    def _pass_of(self, node: NodeId) -> Entry:
+    def _pass_of(self, node: NodeId) -> RosterEntry:
         entry = self.entry(node)
         if entry is None or entry.gone:
             raise UsageError("that node is not in the roster")
@@ -329,12 +329,12 @@ class Roster:
         newest = max((entry.issued for entry in self._entries.values() if entry.issued <= now + AHEAD_S), default=0)
         return max(max(int(now), newest) + self.life_s, before)
 
-    def _flags(self, entry: Entry, holder: NodeId) -> int:
+    def _flags(self, entry: RosterEntry, holder: NodeId) -> int:
         """Return an entry's flags, adjusted so that `holder` is the only keyholder."""
         holds = self.name(entry.node) == holder and not entry.gone
         return entry.flags & ~KEYHOLDER | (KEYHOLDER if holds else 0)
 
-    def _grant(self, old: Entry, now: float, *, flags: int | None = None, number: int | None = None) -> Grant:
+    def _grant(self, old: RosterEntry, now: float, *, flags: int | None = None, number: int | None = None) -> Grant:
         return Grant(
             old.node,
             old.number if number is None else number,
@@ -348,7 +348,7 @@ class Roster:
             expires=old.expires,
         )
 
-    def renumber(self, key: ClusterKey, now: float) -> tuple[Entry, ...]:
+    def renumber(self, key: ClusterKey, now: float) -> tuple[RosterEntry, ...]:
         """Give every node whose number is taken by an older one a new number (a keyholder's duty)."""
         issued = []
         for member in self.members(now):
@@ -392,7 +392,7 @@ class Roster:
         replace_private(directory / VERIFIED, _file_digest(data))
         return roster
 
-    def _issue(self, key: ClusterKey, grant: Grant) -> Entry:
+    def _issue(self, key: ClusterKey, grant: Grant) -> RosterEntry:
         self._check_key(key)
         entry = sign(key, self.cluster, grant)
         self._take([entry])
@@ -407,7 +407,7 @@ class Roster:
                 "Find out which is right (omview key show), then on every node: omview key accept FINGERPRINT",
             )
 
-    def _take(self, entries: Iterable[Entry]) -> None:
+    def _take(self, entries: Iterable[RosterEntry]) -> None:
         with self._changing:  # pages are merged in threads while others read
             found = dict(self._entries)
             for entry in entries:
@@ -416,7 +416,7 @@ class Roster:
                 self.max_serial = max(self.max_serial, entry.serial)
             self._set(found)
 
-    def _set(self, entries: dict[NodeId, Entry]) -> None:
+    def _set(self, entries: dict[NodeId, RosterEntry]) -> None:
         """Replace all entries, and rebuild the indexes of node names and of each node's current entry."""
         successors = [entry for entry in entries.values() if entry.flags & HEIR]
         first = {short_id(bytes.fromhex(key)): key for key in entries} if successors else {}
@@ -431,14 +431,14 @@ class Roster:
     def _next_serial(self) -> int:
         return self.max_serial + 1
 
-    def _admits(self, entry: Entry, now: float) -> bool:
+    def _admits(self, entry: RosterEntry, now: float) -> bool:
         return not entry.gone and entry.epoch >= self.rotation.oldest and (entry.expires == 0 or now < entry.expires)
 
     def _sorted(self) -> list[bytes]:
         return [self._entries[node].raw for node in sorted(self._entries)]
 
 
-def _rank(entry: Entry | None) -> tuple[bool, int, int]:
+def _rank(entry: RosterEntry | None) -> tuple[bool, int, int]:
     """Return a sort key for a node's entries that prefers keys that were not replaced, then the newest."""
     return (not entry.flags & REPLACED, entry.epoch, entry.serial) if entry else (False, -1, 0)
 

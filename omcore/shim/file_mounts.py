@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 _KEPT = syscalls.MS_NOSUID | syscalls.MS_NODEV | syscalls.MS_NOEXEC  # the same bits in statvfs: locked, so asked again
 
 
-class Files:
+class ShippedFiles:
     """The shipped files of a job, from `config["files"]`: {"store", "covers", "binds"}; empty for most jobs."""
 
     def __init__(self, files: dict[str, Any]) -> None:

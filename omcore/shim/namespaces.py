@@ -15,7 +15,7 @@ from omcore.capture.temp_files import places as scratch
 from omcore.host.linux import procfs, syscalls
 from omcore.host.linux.net import tap
 from omcore.shim import own_root, ssh_config
-from omcore.shim.file_mounts import Files, cover
+from omcore.shim.file_mounts import ShippedFiles, cover
 from omcore.shim.home_root import HomeRoot
 from omcore.shim.old_libraries import OldLibraries
 
@@ -139,7 +139,7 @@ def enter(config: dict[str, Any]) -> tuple[Host, Hardening]:
     syscalls.mount("none", "/", flags=syscalls.MS_REC | syscalls.MS_SLAVE)
     if config.get("in_slurm") and "/tmp" in config["apart"]:
         own_root.replace_tmp()
-    files = Files(config["files"])
+    files = ShippedFiles(config["files"])
     _mounts(config["masks"], uid, _ACCOUNTS if at_home else _ACCOUNTS + _RESOLVERS + _SLURM)
     if config["apart"]:
         scratch.give(config["apart"], config["kept"])

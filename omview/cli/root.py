@@ -33,7 +33,7 @@ class Reach(Enum):
     HERE = "is about this machine"
 
 
-class Entry(msgspec.Struct, frozen=True):
+class LazyCommand(msgspec.Struct, frozen=True):
     """A command's location and help line, stored here so that the help does not import the command."""
 
     module: str
@@ -44,79 +44,91 @@ class Entry(msgspec.Struct, frozen=True):
 
 
 VERBS = {
-    "run": Entry(
+    "run": LazyCommand(
         "omview.cli.run",
         "run",
         "Start a movable job; with -d it outlives the terminal",
         Reach.THERE,
         acts=True,
     ),
-    "attach": Entry("omview.cli.run", "attach", "Connect this terminal to a job", Reach.THERE, acts=True),
-    "logs": Entry("omview.cli.logs", "logs", "Print a job's saved output"),
-    "jobs": Entry("omview.cli.listing", "jobs", "List the jobs of the cluster"),
-    "wait": Entry("omview.cli.wait", "wait", "Wait until jobs have ended, and exit with their status"),
-    "tasks": Entry("omview.cli.tasks", "tasks", "List the tasks of a list, with status, time and node"),
-    "retry": Entry("omview.cli.retry", "retry", "Run the failed tasks of a list again", acts=True),
-    "ps": Entry("omview.cli.listing", "ps", "List processes of all nodes, the busiest first"),
-    "nodes": Entry("omview.cli.listing", "nodes", "List the nodes with their loads"),
-    "node": Entry("omview.cli.node", "node", "Show or change a node's settings"),
-    "rebalance": Entry("omview.cli.rebalance", "rebalance", "Balance the cluster once", acts=True),
-    "drain": Entry("omview.cli.drain", "drain", "Move all jobs off a node, e.g. for a reboot", acts=True),
-    "undrain": Entry("omview.cli.drain", "undrain", "End a drain, and bring the jobs back", acts=True),
-    "best": Entry("omview.cli.best", "best", "Print the best node to start something on"),
-    "sessions": Entry("omview.cli.sessions", "sessions", "List the logins on all nodes"),
-    "tell": Entry("omview.cli.sessions", "tell", "Write a line to the terminal of a session", acts=True),
-    "disconnect": Entry("omview.cli.sessions", "disconnect", "End a login session", acts=True),
-    "board": Entry("omview.cli.board", "board", "Show how fresh each node's view of the cluster is"),
-    "net": Entry("omview.cli.net", "net", "Show the traffic with each node"),
-    "matrix": Entry("omview.cli.matrix", "matrix", "Show between which nodes jobs can move, and why not"),
-    "can-move": Entry("omview.cli.can_move", "can_move", "Check whether a job or process can move"),
-    "decisions": Entry("omview.cli.decisions", "decisions", "Show what the balancers decided, and why"),
-    "alerts": Entry("omview.cli.alerts", "alerts", "List the alert rules, or test one"),
-    "metrics": Entry("omview.cli.metrics", "metrics", "Print metrics in OpenMetrics format"),
-    "why": Entry("omview.cli.decisions", "why", "Explain why a job waits, was moved, or stayed"),
-    "migrate": Entry("omview.cli.migrate", "migrate", "Move a running job to another node, or home", acts=True),
-    "move": Entry("omview.cli.migrate", "migrate", "", acts=True),
-    "resolve": Entry("omview.cli.resolve", "resolve", "Decide what happens to a job whose move is in doubt", acts=True),
-    "checkpoint": Entry("omview.cli.checkpoints", "checkpoint", "Take a checkpoint of a job now", acts=True),
-    "checkpoints": Entry("omview.cli.checkpoints", "checkpoints", "List checkpoints and where they are stored"),
-    "restore": Entry("omview.cli.checkpoints", "restore", "Restore a lost job from a checkpoint", acts=True),
-    "save": Entry("omview.cli.saved", "save", "Save a job in a file, and end it", Reach.THERE, acts=True),
-    "suspend": Entry("omview.cli.saved", "suspend", "Write a job to the disk, and free its memory", acts=True),
-    "resume": Entry("omview.cli.saved", "resume", "Resume a suspended job, or one from a file", Reach.THERE, acts=True),
-    "batch": Entry(
+    "attach": LazyCommand("omview.cli.run", "attach", "Connect this terminal to a job", Reach.THERE, acts=True),
+    "logs": LazyCommand("omview.cli.logs", "logs", "Print a job's saved output"),
+    "jobs": LazyCommand("omview.cli.listing", "jobs", "List the jobs of the cluster"),
+    "wait": LazyCommand("omview.cli.wait", "wait", "Wait until jobs have ended, and exit with their status"),
+    "tasks": LazyCommand("omview.cli.tasks", "tasks", "List the tasks of a list, with status, time and node"),
+    "retry": LazyCommand("omview.cli.retry", "retry", "Run the failed tasks of a list again", acts=True),
+    "ps": LazyCommand("omview.cli.listing", "ps", "List processes of all nodes, the busiest first"),
+    "nodes": LazyCommand("omview.cli.listing", "nodes", "List the nodes with their loads"),
+    "node": LazyCommand("omview.cli.node", "node", "Show or change a node's settings"),
+    "rebalance": LazyCommand("omview.cli.rebalance", "rebalance", "Balance the cluster once", acts=True),
+    "drain": LazyCommand("omview.cli.drain", "drain", "Move all jobs off a node, e.g. for a reboot", acts=True),
+    "undrain": LazyCommand("omview.cli.drain", "undrain", "End a drain, and bring the jobs back", acts=True),
+    "best": LazyCommand("omview.cli.best", "best", "Print the best node to start something on"),
+    "sessions": LazyCommand("omview.cli.sessions", "sessions", "List the logins on all nodes"),
+    "tell": LazyCommand("omview.cli.sessions", "tell", "Write a line to the terminal of a session", acts=True),
+    "disconnect": LazyCommand("omview.cli.sessions", "disconnect", "End a login session", acts=True),
+    "board": LazyCommand("omview.cli.board", "board", "Show how fresh each node's view of the cluster is"),
+    "net": LazyCommand("omview.cli.net", "net", "Show the traffic with each node"),
+    "matrix": LazyCommand("omview.cli.matrix", "matrix", "Show between which nodes jobs can move, and why not"),
+    "can-move": LazyCommand("omview.cli.can_move", "can_move", "Check whether a job or process can move"),
+    "decisions": LazyCommand("omview.cli.decisions", "decisions", "Show what the balancers decided, and why"),
+    "alerts": LazyCommand("omview.cli.alerts", "alerts", "List the alert rules, or test one"),
+    "metrics": LazyCommand("omview.cli.metrics", "metrics", "Print metrics in OpenMetrics format"),
+    "why": LazyCommand("omview.cli.decisions", "why", "Explain why a job waits, was moved, or stayed"),
+    "migrate": LazyCommand("omview.cli.migrate", "migrate", "Move a running job to another node, or home", acts=True),
+    "move": LazyCommand("omview.cli.migrate", "migrate", "", acts=True),
+    "resolve": LazyCommand(
+        "omview.cli.resolve", "resolve", "Decide what happens to a job whose move is in doubt", acts=True
+    ),
+    "checkpoint": LazyCommand("omview.cli.checkpoints", "checkpoint", "Take a checkpoint of a job now", acts=True),
+    "checkpoints": LazyCommand("omview.cli.checkpoints", "checkpoints", "List checkpoints and where they are stored"),
+    "restore": LazyCommand("omview.cli.checkpoints", "restore", "Restore a lost job from a checkpoint", acts=True),
+    "save": LazyCommand("omview.cli.saved", "save", "Save a job in a file, and end it", Reach.THERE, acts=True),
+    "suspend": LazyCommand("omview.cli.saved", "suspend", "Write a job to the disk, and free its memory", acts=True),
+    "resume": LazyCommand(
+        "omview.cli.saved", "resume", "Resume a suspended job, or one from a file", Reach.THERE, acts=True
+    ),
+    "batch": LazyCommand(
         "omview.cli.batch", "batch", "Run a program under Slurm, beyond its time limit", Reach.HERE, acts=True
     ),
-    "batch-node": Entry("omview.cli.batch", "batch_node", "", Reach.HERE, acts=True),  # run remotely by `batch`
-    "lock": Entry("omview.cli.jobs", "lock", "Keep a job on its current node", acts=True),
-    "unlock": Entry("omview.cli.jobs", "unlock", "Allow a locked job to move again", acts=True),
-    "job": Entry("omview.cli.jobs", "settings", "Show or change a job's settings"),
-    "kill": Entry("omview.cli.jobs", "kill", "Send a signal to a job, wherever it runs", acts=True),
-    "invite": Entry("omview.cli.membership", "invite", "Create a token that lets one machine join", acts=True),
-    "join": Entry("omview.cli.membership", "join", "Join a cluster with a token", acts=True),
-    "add": Entry("omview.cli.add", "add", "Add a machine to the cluster, over ssh", acts=True),
-    "seat": Entry("omview.cli.add_remote", "seat", "", acts=True),  # run remotely by `add`
-    "remove": Entry("omview.cli.remove", "remove", "Remove a machine from the cluster, over ssh", acts=True),
-    "unseat": Entry("omview.cli.remove_remote", "unseat", "", acts=True),  # run remotely by `remove`
-    "leave": Entry("omview.cli.membership", "leave", "Take this machine out of the cluster", acts=True),
-    "forget": Entry("omview.cli.membership", "forget", "Remove a node permanently, without ssh", acts=True),
-    "serve": Entry("omview.cli.serve", "serve", "Run the engine without the app", Reach.HERE, acts=True),
-    "service": Entry("omview.cli.service", "service", "Run the engine as a systemd service", Reach.HERE, acts=True),
-    "classic": Entry(
+    "batch-node": LazyCommand("omview.cli.batch", "batch_node", "", Reach.HERE, acts=True),  # run remotely by `batch`
+    "lock": LazyCommand("omview.cli.jobs", "lock", "Keep a job on its current node", acts=True),
+    "unlock": LazyCommand("omview.cli.jobs", "unlock", "Allow a locked job to move again", acts=True),
+    "job": LazyCommand("omview.cli.jobs", "settings", "Show or change a job's settings"),
+    "kill": LazyCommand("omview.cli.jobs", "kill", "Send a signal to a job, wherever it runs", acts=True),
+    "invite": LazyCommand("omview.cli.membership", "invite", "Create a token that lets one machine join", acts=True),
+    "join": LazyCommand("omview.cli.membership", "join", "Join a cluster with a token", acts=True),
+    "add": LazyCommand("omview.cli.add", "add", "Add a machine to the cluster, over ssh", acts=True),
+    "seat": LazyCommand("omview.cli.add_remote", "seat", "", acts=True),  # run remotely by `add`
+    "remove": LazyCommand("omview.cli.remove", "remove", "Remove a machine from the cluster, over ssh", acts=True),
+    "unseat": LazyCommand("omview.cli.remove_remote", "unseat", "", acts=True),  # run remotely by `remove`
+    "leave": LazyCommand("omview.cli.membership", "leave", "Take this machine out of the cluster", acts=True),
+    "forget": LazyCommand("omview.cli.membership", "forget", "Remove a node permanently, without ssh", acts=True),
+    "serve": LazyCommand("omview.cli.serve", "serve", "Run the engine without the app", Reach.HERE, acts=True),
+    "service": LazyCommand(
+        "omview.cli.service", "service", "Run the engine as a systemd service", Reach.HERE, acts=True
+    ),
+    "classic": LazyCommand(
         "omview.cli.classic.links", "classic", "The commands of openMosix: mosrun, mosctl, ...", Reach.THERE, acts=True
     ),
-    "lab": Entry("omview.cli.lab", "lab", "Run a test cluster on this machine", Reach.HERE),
-    "proc": Entry("omview.cli.classic.proc", "proc", "Mount the files of openMosix' /proc/hpc", Reach.HERE, acts=True),
-    "sim": Entry("omview.cli.sim", "sim", "Simulate thousands of nodes with the engine's own code", Reach.HERE),
-    "record": Entry("omview.cli.record", "record", "Record the workload for omview sim replay"),
-    "key": Entry("omview.cli.key", "key", "Show, back up, share or replace keys"),
-    "audit": Entry("omview.cli.audit", "audit", "Show who did what on this node", Reach.THERE),
-    "doctor": Entry("omview.cli.doctor", "doctor", "Check this machine, and fix problems", Reach.THERE),
-    "version": Entry("omview.cli.version", "version", "Print the versions of omview and its dependencies", Reach.THERE),
-    "help": Entry("omview.cli.help", "show_help", "Show or search the manual", Reach.HERE),
-    "completion": Entry("omview.cli.completion", "completion", "Set up shell completion and the man pages", Reach.HERE),
-    "shell": Entry("omview.cli.shell", "shell", "Allow running programs to move on Ubuntu", Reach.HERE),
-    "stdio": Entry("omview.cli.stdio", "stdio", "", Reach.HERE),
+    "lab": LazyCommand("omview.cli.lab", "lab", "Run a test cluster on this machine", Reach.HERE),
+    "proc": LazyCommand(
+        "omview.cli.classic.proc", "proc", "Mount the files of openMosix' /proc/hpc", Reach.HERE, acts=True
+    ),
+    "sim": LazyCommand("omview.cli.sim", "sim", "Simulate thousands of nodes with the engine's own code", Reach.HERE),
+    "record": LazyCommand("omview.cli.record", "record", "Record the workload for omview sim replay"),
+    "key": LazyCommand("omview.cli.key", "key", "Show, back up, share or replace keys"),
+    "audit": LazyCommand("omview.cli.audit", "audit", "Show who did what on this node", Reach.THERE),
+    "doctor": LazyCommand("omview.cli.doctor", "doctor", "Check this machine, and fix problems", Reach.THERE),
+    "version": LazyCommand(
+        "omview.cli.version", "version", "Print the versions of omview and its dependencies", Reach.THERE
+    ),
+    "help": LazyCommand("omview.cli.help", "show_help", "Show or search the manual", Reach.HERE),
+    "completion": LazyCommand(
+        "omview.cli.completion", "completion", "Set up shell completion and the man pages", Reach.HERE
+    ),
+    "shell": LazyCommand("omview.cli.shell", "shell", "Allow running programs to move on Ubuntu", Reach.HERE),
+    "stdio": LazyCommand("omview.cli.stdio", "stdio", "", Reach.HERE),
 }
 
 

@@ -45,7 +45,7 @@ _EVENTS = {
 }
 
 
-class Entry(msgspec.Struct, frozen=True):
+class LogEntry(msgspec.Struct, frozen=True):
     """A decision of a balancer, or an event."""
 
     key: str
@@ -76,9 +76,9 @@ class Entry(msgspec.Struct, frozen=True):
         return f"({self.times} alike) " * (self.times > 1) + without_kind(self.what, self.why)
 
 
-def folded(every: Iterable[Entry], keep: str = "") -> tuple[Entry, ...]:
+def folded(every: Iterable[LogEntry], keep: str = "") -> tuple[LogEntry, ...]:
     """Fold decisions not to move into the newest with the same reason.  The entry with the key `keep` stays a line."""
-    found: list[Entry] = []
+    found: list[LogEntry] = []
     places: dict[str, int] = {}
     for entry in every:
         if entry.decision is None or entry.decision.dest is not None:
@@ -92,13 +92,13 @@ def folded(every: Iterable[Entry], keep: str = "") -> tuple[Entry, ...]:
     return tuple(found)
 
 
-def last_about(job: JobView, entries: Iterable[Entry]) -> Entry | None:
+def last_about(job: JobView, entries: Iterable[LogEntry]) -> LogEntry | None:
     """Return the newest decision about a job, or else the newest event about it.  `entries` are newest first."""
     mine = [entry for entry in entries if (entry.decision.job == job.id if entry.decision else _names(entry, job))]
     return next((entry for entry in mine if entry.decision), mine[0] if mine else None)
 
 
-def _names(entry: Entry, job: JobView) -> bool:
+def _names(entry: LogEntry, job: JobView) -> bool:
     return entry.event is not None and entry.event.subject.partition(" ")[0] == job_label(job)
 
 
@@ -113,7 +113,7 @@ class Counts(msgspec.Struct, frozen=True):
 
 def entries(
     decisions: Sequence[DecisionView], events: Iterable[tuple[EventView, float]], view: ClusterView, now: float
-) -> tuple[Entry, ...]:
+) -> tuple[LogEntry, ...]:
     """Return decisions and events, newest first, omitting events that duplicate a decision."""
     users = {job.id: job.user for job in view.jobs}
     decided = [
@@ -140,7 +140,7 @@ def entries(
     return tuple(sorted(found, key=lambda entry: -entry.at))
 
 
-def chosen(every: Iterable[Entry], view: Views) -> tuple[Entry, ...]:
+def chosen(every: Iterable[LogEntry], view: Views) -> tuple[LogEntry, ...]:
     """Return the log entries in one category: all, events, decisions to move, or decisions not to move."""
     if view == "all":
         return tuple(every)
@@ -162,28 +162,30 @@ def failed(one: DecisionView) -> bool:
     return one.dest is not None and bool(one.outcome) and one.outcome != "done"
 
 
-def _of_decision(one: DecisionView, view: ClusterView, now: float) -> Entry:
+def _of_decision(one: DecisionView, view: ClusterView, now: float) -> LogEntry:
     at = now - one.age_s
     source = node_name(view, one.node)
     name = one.name or source
     key = f"d{one.node}.{one.job or ''}.{round(at)}"
     if one.dest is None:
         where = f"on {source}" if one.job else f"load {fmt.load(per_core(view, one.node, one.load))}"
-        return Entry(key, at, fmt.ZERO, "faint", "left", name, where, one.why, False, one)
+        return LogEntry(key, at, fmt.ZERO, "faint", "left", name, where, one.why, False, one)
     where = f"{source} → {node_name(view, one.dest)}"
     if failed(one):
-        return Entry(key, at, "×", "busy", "not moved", name, where, one.outcome, True, one)
+        return LogEntry(key, at, "×", "busy", "not moved", name, where, one.outcome, True, one)
     if one.rule is Rule.USHER:
-        return Entry(key, at, "!", "busy", "rescue", name, where, one.why, True, one)
+        return LogEntry(key, at, "!", "busy", "rescue", name, where, one.why, True, one)
     why = one.why if one.gain_s is None else f"gains {fmt.gain(one.gain_s)}"
-    return Entry(key, at, "»", "move", "moved", name, where, why, True, one)
+    return LogEntry(key, at, "»", "move", "moved", name, where, why, True, one)
 
 
-def _of_event(event: EventView, at: float) -> Entry:
+def _of_event(event: EventView, at: float) -> LogEntry:
     sign, spec = _EVENTS.get(event.kind, (fmt.ZERO, "muted"))
     loud = event.kind in _EVENTS
     who = event.subject if event.kind == "session" else ""
-    return Entry(f"e{event.serial}", at, sign, spec, event.kind, event.subject, "", event.text, loud, None, event, who)
+    return LogEntry(
+        f"e{event.serial}", at, sign, spec, event.kind, event.subject, "", event.text, loud, None, event, who
+    )
 
 
 def without_kind(kind: str, text: str) -> str:
@@ -199,7 +201,7 @@ def event_text(event: EventView | PastEvent, view: ClusterView | None) -> str:
     return f"{text}  [{source}]" if source and source not in named else text
 
 
-def move_of(entry: Entry, moves: Iterable[tuple[MoveView, float]]) -> MoveView | None:
+def move_of(entry: LogEntry, moves: Iterable[tuple[MoveView, float]]) -> MoveView | None:
     """Return the move that followed a decision, or that an event is about; `moves` are (move, start time)."""
     if entry.decision is not None:
         return move_decided(entry.decision, entry.at, moves)
@@ -276,7 +278,7 @@ def decision_fields(view: ClusterView, one: DecisionView, move: MoveView | None 
     }
 
 
-def entry_fields(entry: Entry, view: ClusterView, move: MoveView | None = None) -> Json:
+def entry_fields(entry: LogEntry, view: ClusterView, move: MoveView | None = None) -> Json:
     """Return one entry for an exported file, with its time instead of its age."""
     one = entry.decision
     if one is None:
@@ -287,7 +289,7 @@ def entry_fields(entry: Entry, view: ClusterView, move: MoveView | None = None) 
     return {"time": round(entry.at, 3), **told}
 
 
-def question(entry: Entry, view: ClusterView) -> str:
+def question(entry: LogEntry, view: ClusterView) -> str:
     """Return the headline for the explanation of a decision or event."""
     one = entry.decision
     if one is None:
@@ -299,7 +301,7 @@ def question(entry: Entry, view: ClusterView) -> str:
     return f"Why did {one.name} {'fail to move' if failed(one) else 'go'} to {node_name(view, one.dest)}?"
 
 
-def answer(entry: Entry, view: ClusterView) -> str:
+def answer(entry: LogEntry, view: ClusterView) -> str:
     """Explain a decision or event in a sentence or two."""
     one = entry.decision
     if one is None:
@@ -324,7 +326,7 @@ def answer(entry: Entry, view: ClusterView) -> str:
     return text
 
 
-def in_words(entry: Entry, view: ClusterView) -> str:
+def in_words(entry: LogEntry, view: ClusterView) -> str:
     """Return an entry as a line of plain text with its time."""
     head = f"{fmt.day(entry.at)} {fmt.clock(entry.at)}  {entry.what}  {entry.subject}  {entry.where}".rstrip()
     return f"{head}: {answer(entry, view)}".rstrip(": ")

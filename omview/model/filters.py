@@ -10,7 +10,7 @@ import msgspec
 from omcore.language.query import Number, Vocabulary
 from omcore.types import ClusterView, MoveView
 from omview.model.cluster import ENDS, node_name
-from omview.model.decisions import RESULTS, Entry
+from omview.model.decisions import RESULTS, LogEntry
 from omview.model.sessions import Path
 
 
@@ -78,7 +78,7 @@ SESSIONS: Vocabulary[Path] = Vocabulary(
     ),
 )
 
-ENTRIES: Vocabulary[Entry] = Vocabulary(
+ENTRIES: Vocabulary[LogEntry] = Vocabulary(
     numbers={},
     texts={
         "kind": lambda entry: entry.what,

@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from omcore.types import BY_PROCESSOR, BY_SHARING, ClusterView, MoveView
 from omview import format as fmt
 from omview.model.cluster import node_name
-from omview.model.decisions import RESULTS, Entry, folded, move_of
+from omview.model.decisions import RESULTS, LogEntry, folded, move_of
 
 BETWEEN = 3  # other lines between two moves: a balancer leaves jobs alone far more often than it moves one
 _OF_NODES = frozenset(("set", "lost", "back", "joined", "left", "doubt"))
@@ -23,11 +23,11 @@ _ASKED = {
     BY_SHARING: "because the worker needed its job's node",
 }
 
-MoveLogLine = MoveView | Entry | int
+MoveLogLine = MoveView | LogEntry | int
 """A line of the move log. An integer is a count of omitted entries."""
 
 
-def lines(moves: Sequence[tuple[MoveView, float]], entries: Sequence[Entry]) -> list[MoveLogLine]:
+def lines(moves: Sequence[tuple[MoveView, float]], entries: Sequence[LogEntry]) -> list[MoveLogLine]:
     """Merge (move, start time) pairs and log entries into one list. Inputs and result are newest first."""
     others = [entry for entry in folded(entries) if entry.what in _OF_NODES]
     found: list[MoveLogLine] = []
@@ -39,14 +39,14 @@ def lines(moves: Sequence[tuple[MoveView, float]], entries: Sequence[Entry]) -> 
     return [*found, *others]
 
 
-def explaining(move: MoveView, began: float, entries: Sequence[Entry], view: ClusterView) -> Entry:
+def explaining(move: MoveView, began: float, entries: Sequence[LogEntry], view: ClusterView) -> LogEntry:
     """Return the balancer's decision that led to an ended move, else an entry that says who asked for it."""
     for entry in entries:
         if entry.decision is not None and move_of(entry, [(move, began)]) is not None:
             return entry
     way = f"from {node_name(view, move.source)} to {node_name(view, move.dest)}"
     why = f"The move {way} was requested {asked_by(move)}. {fmt.with_hint(move.error, move.hint)}".strip()
-    return Entry(move.id, began + (move.total_s or 0.0), "", "", RESULTS[move.step], move.name, "", why, True)
+    return LogEntry(move.id, began + (move.total_s or 0.0), "", "", RESULTS[move.step], move.name, "", why, True)
 
 
 def asked_by(move: MoveView) -> str:
@@ -65,7 +65,7 @@ def outcomes(ended: Sequence[MoveView]) -> str:
     return ", ".join(f"{counts[step]} {word}" for step, word in RESULTS.items() if counts[step]) or "0 moved"
 
 
-def is_about_job(entry: Entry, view: ClusterView) -> bool:
+def is_about_job(entry: LogEntry, view: ClusterView) -> bool:
     """Return True if a log entry is about a job rather than a current or former node."""
     if entry.decision is not None:
         return bool(entry.decision.job)

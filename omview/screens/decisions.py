@@ -11,7 +11,7 @@ from omview.context import Undo
 from omview.json_text import json_text
 from omview.model import decisions as logic
 from omview.model.cluster import job_label, live_jobs
-from omview.model.decisions import VIEWS, Entry, Views
+from omview.model.decisions import VIEWS, LogEntry, Views
 from omview.model.filters import ENTRIES
 from omview.model.processes import Filter
 from omview.screens.base import bindings
@@ -40,10 +40,10 @@ class DecisionScreen(FilteredScreen, LogScreen):
         self.key = ""
         self.top = 0
         self._at = 0
-        self._entries: tuple[Entry, ...] = ()
-        self._unfolded: tuple[Entry, ...] = ()
+        self._entries: tuple[LogEntry, ...] = ()
+        self._unfolded: tuple[LogEntry, ...] = ()
         self._total = 0  # of this view, before the filter
-        self.filter: Filter[Entry] = Filter(ENTRIES, EXAMPLES)
+        self.filter: Filter[LogEntry] = Filter(ENTRIES, EXAMPLES)
 
     # ---- data
 
@@ -76,7 +76,7 @@ class DecisionScreen(FilteredScreen, LogScreen):
         else:
             self.call_next(self.om.sentence, "why", f"Nothing was decided about {job_label(job)} yet.")
 
-    def listed(self) -> tuple[Entry, ...]:
+    def listed(self) -> tuple[LogEntry, ...]:
         return self._entries
 
     def row(self) -> int:

@@ -14,7 +14,7 @@ from omview.commands import Situation, key_for
 from omview.model.processes import Filter, next_hit
 from omview.saved_layouts import State
 from omview.screens.base import OmScreen
-from omview.widgets.filter_bar import Entry, draw_bar
+from omview.widgets.filter_bar import FilterInput, draw_bar
 from omview.widgets.sheet import Sheet
 
 
@@ -31,7 +31,7 @@ class FilteredScreen(OmScreen):
 
     def compose(self) -> ComposeResult:
         yield from super().compose()
-        yield Entry(self.close_entry, self._turn_entry)
+        yield FilterInput(self.close_entry, self._turn_entry)
 
     def listed(self) -> Sequence[Any]:
         """Return the listed items in their order, as the filter sees them."""
@@ -116,7 +116,7 @@ class FilteredScreen(OmScreen):
         self._place_entry()
 
     def take_early(self, event: events.Key) -> bool:
-        if not isinstance(self.focused, Entry):
+        if not isinstance(self.focused, FilterInput):
             return False
         if event.key in {"enter", "escape"}:
             self.close_entry()

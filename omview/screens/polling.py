@@ -8,7 +8,7 @@ from textual.screen import ModalScreen
 from textual.worker import Worker
 
 from omcore.types import replace
-from omview.model.decisions import Entry, entries
+from omview.model.decisions import LogEntry, entries
 from omview.screens.base import OmScreen
 from omview.widgets.draw_context import DrawContext
 
@@ -97,7 +97,7 @@ class LogScreen(PollingScreen):
         self.error = reason
         self.redraw()
 
-    def entries(self, look: DrawContext) -> tuple[Entry, ...]:
+    def entries(self, look: DrawContext) -> tuple[LogEntry, ...]:
         """Return the log up to the moment that is shown, newest first."""
         events = [(event, look.moments.of_event(event, look.now)) for event in look.view.events]
         every = entries(self.told.decisions if self.told else (), events, look.view, self._arrived or look.now)

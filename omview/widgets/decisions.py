@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from omview import format as fmt
-from omview.model.decisions import Counts, Entry
+from omview.model.decisions import Counts, LogEntry
 from omview.widgets.sheet import Ink, Sheet, ink_width
 
 
@@ -20,7 +20,7 @@ def counts_line(sheet: Sheet, y: int, total: Counts, shown: str) -> None:
         sheet.right(sheet.width - 2, y, right)
 
 
-def entry_line(sheet: Sheet, y: int, width: int, entry: Entry, now: float, *, chosen: bool) -> None:
+def entry_line(sheet: Sheet, y: int, width: int, entry: LogEntry, now: float, *, chosen: bool) -> None:
     """Draw one line of the list in `width` cells."""
     if chosen:
         sheet.fill(0, y, width, 1, "sel")

@@ -10,7 +10,7 @@ from omcore.types import Considered, DecisionView, MoveView, Step, Weighed
 from omview import format as fmt
 from omview.commands import key_for
 from omview.model.cluster import Columns, job_label, node_name, per_core
-from omview.model.decisions import Entry, answer, considered_job_sign, failed, measured, move_of, question, verdict
+from omview.model.decisions import LogEntry, answer, considered_job_sign, failed, measured, move_of, question, verdict
 from omview.widgets.bars import LOAD_TOP, area, fit_top, gain_bar, nice_top
 from omview.widgets.cards import labels
 from omview.widgets.draw_context import DrawContext
@@ -31,7 +31,7 @@ class Part(msgspec.Struct, frozen=True):
     rank: int  # what is drawn first where there is little room
 
 
-def draw_answer(sheet: Sheet, x: int, y: int, width: int, height: int, entry: Entry, look: DrawContext) -> None:
+def draw_answer(sheet: Sheet, x: int, y: int, width: int, height: int, entry: LogEntry, look: DrawContext) -> None:
     """Draw the explanation of a log entry in `height` rows, dropping the least important sections first."""
     end = y + height
     sheet.title(x, y, width, fmt.cut(question(entry, look.view), width - 12), [(fmt.clock(entry.at), "muted")])
@@ -54,7 +54,7 @@ def draw_answer(sheet: Sheet, x: int, y: int, width: int, height: int, entry: En
             y += part.least + more
 
 
-def _parts(sheet: Sheet, x: int, width: int, entry: Entry, look: DrawContext) -> list[Part]:
+def _parts(sheet: Sheet, x: int, width: int, entry: LogEntry, look: DrawContext) -> list[Part]:
     """Return the sections that have content, from top to bottom."""
     parts = []
     one = entry.decision
@@ -164,7 +164,7 @@ def _draw_outcome(sheet: Sheet, x: int, y: int, width: int, move: MoveView) -> N
     sheet.ink(x + 44, y + 2, size)
 
 
-def _around(entry: Entry, width: int, look: DrawContext) -> list[tuple[int, Columns]]:
+def _around(entry: LogEntry, width: int, look: DrawContext) -> list[tuple[int, Columns]]:
     """Return the loads of source and target before and after the move; nothing if there was none."""
     one = entry.decision
     if one is None or one.dest is None or failed(one) or width < 60:

@@ -16,7 +16,7 @@ from omview.widgets.sheet import Ink, Sheet
 WIDE = 100  # minimum width at which the bar shows key hints
 
 
-class Entry(Input):
+class FilterInput(Input):
     """The filter's input field. It handles the closing key itself, because later keys are meant for the list."""
 
     def __init__(self, close: Callable[[], None], turn: Callable[[], None]) -> None:

@@ -6,7 +6,7 @@ from omcore.types import COPY_AHEAD, EventView, JobView, MoveView, Step
 from omview import format as fmt
 from omview.commands import by_id, key_for
 from omview.model.cluster import STEPS, doubtful_jobs, ended_moves, move_share, node_name, running_moves
-from omview.model.decisions import Entry, event_text
+from omview.model.decisions import LogEntry, event_text
 from omview.model.move_log import asker, is_about_job, outcomes
 from omview.widgets.bars import share_bar
 from omview.widgets.draw_context import DrawContext
@@ -223,7 +223,7 @@ def history_line(
         sheet.put(plan["note"], y, fmt.cut(move.error, width - 1 - plan["note"]), "muted")
 
 
-def between_line(sheet: Sheet, y: int, entry: Entry | int, look: DrawContext) -> None:
+def between_line(sheet: Sheet, y: int, entry: LogEntry | int, look: DrawContext) -> None:
     """Draw an event or decision in the move log. An integer `entry` is a count of omitted lines: "… 3 more"."""
     plan = _history_plan(sheet.width)
     sheet.hit(0, y, sheet.width, 1, "key", by_id("go.decisions").keys[0])

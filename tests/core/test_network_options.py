@@ -14,7 +14,8 @@ from omcore.errors import ConfigError, RemoteProtocolError, UsageError
 from omcore.host.linux.net import arp
 from omcore.jobs import addresses
 from omcore.jobs.addresses import Addresses, candidates, link_name
-from omcore.jobs.network_options import MoveTerms, NetworkOptions, checked, parse_network_options, terms_of
+from omcore.jobs.move_terms import MoveTerms, terms_of
+from omcore.jobs.network_options import NetworkOptions, checked, parse_network_options
 from omcore.protocol.codec import pack
 
 OWN, OTHER = b"\x02\0\0\0\0\1", b"\x02\0\0\0\0\2"

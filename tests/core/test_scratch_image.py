@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from omcore.capture.temp_files.files import Entry
+from omcore.capture.temp_files.files import TempFile
 from omcore.capture.temp_files.image import FILE, add, read, write_list
 from omcore.capture.temp_files.places import bring
 from omcore.capture.temp_files.state import State
@@ -26,7 +26,7 @@ OUTSIDE = (
 )
 
 
-def written(path: Path, entry: Entry, known: str) -> int:
+def written(path: Path, entry: TempFile, known: str) -> int:
     fd = os.open(path, os.O_RDWR | os.O_CREAT)
     write_list(fd, [entry], {known: [State(1, 2, 3)]})
     return fd
@@ -35,16 +35,16 @@ def written(path: Path, entry: Entry, known: str) -> int:
 @pytest.mark.parametrize("name", OUTSIDE)
 def test_a_name_elsewhere_is_refused(tmp_path: Path, name: str) -> None:
     info = tmp_path.stat()
-    good = Entry("/tmp/a", info)
-    linked = Entry("/tmp/b", info)
+    good = TempFile("/tmp/a", info)
+    linked = TempFile("/tmp/b", info)
     linked.link = name
-    for number, (entry, known) in enumerate(((Entry(name, info), "/tmp/a"), (good, name), (linked, "/tmp/a"))):
+    for number, (entry, known) in enumerate(((TempFile(name, info), "/tmp/a"), (good, name), (linked, "/tmp/a"))):
         with pytest.raises(ValueError, match="the image names"):
             read(written(tmp_path / str(number), entry, known))
 
 
 def test_what_was_written_is_read(tmp_path: Path) -> None:
-    entry = Entry("/tmp/a\udcff b", tmp_path.stat(), used=True)
+    entry = TempFile("/tmp/a\udcff b", tmp_path.stat(), used=True)
     (found,), known = read(written(tmp_path / "image", entry, "/dev/shm/x"))
     assert found.pack() == entry.pack()
     assert [one.version for one in known["/dev/shm/x"]] == [[1, 2, 3]]
@@ -61,7 +61,7 @@ def test_what_was_written_through_a_mapping_comes_home(tmp_path: Path) -> None:
     with tempfile.TemporaryDirectory(dir="/tmp") as place, open(tmp_path / FILE, "w+b") as image:
         path = Path(place, "semaphore")
         path.write_text("new")
-        entry = Entry(str(path), path.stat(), used=True)
+        entry = TempFile(str(path), path.stat(), used=True)
         add(entry, image.fileno(), {})
         write_list(image.fileno(), [entry], {entry.path: [State(*entry.state().version)]})
         path.write_text("old")

@@ -13,7 +13,7 @@ import pytest
 
 from omcore.capture.temp_files import places as scratch
 from omcore.capture.temp_files import safe_files as scratch_spot
-from omcore.capture.temp_files.files import Entry
+from omcore.capture.temp_files.files import TempFile
 from omcore.capture.temp_files.image import FILE, add, write_list
 from omcore.capture.temp_files.state import BLOCK, checksum
 from omcore.protocol import frames
@@ -41,7 +41,7 @@ class Trip:
         subprocess.run(["sh", "-ec", f"umask 022; {script or ':'}"], cwd=where, check=True)
 
     def _save(self, top):
-        entries, names = [Entry(str(path), path.lstat()) for path in (top, *sorted(top.rglob("*")))], {}
+        entries, names = [TempFile(str(path), path.lstat()) for path in (top, *sorted(top.rglob("*")))], {}
         with open(self.images / FILE, "w+b") as image:
             for entry in entries:
                 assert add(entry, image.fileno(), names)

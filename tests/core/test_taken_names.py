@@ -16,7 +16,7 @@ from pathlib import Path
 import pytest
 
 from omcore.capture.temp_files import places
-from omcore.capture.temp_files.files import Entry
+from omcore.capture.temp_files.files import TempFile
 from omcore.capture.temp_files.image import FILE, add, write_list
 from omcore.checkpoints.recovery.files import rollback
 from omcore.checkpoints.recovery.files.plan_types import Restart
@@ -55,7 +55,7 @@ def lay_out(top, content, mode):
 
 def comes_home(shared, own):
     lay_out(shared, SECRET, 0o700)
-    entries, names = [Entry(str(shared / part), (shared / part).lstat()) for part in PARTS], {}
+    entries, names = [TempFile(str(shared / part), (shared / part).lstat()) for part in PARTS], {}
     with open(own / FILE, "w+b") as image:
         assert all(add(entry, image.fileno(), names) for entry in entries)
         write_list(image.fileno(), entries, {})

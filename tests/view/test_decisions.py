@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from omcore.types import EventView, MoveView, Step, replace
-from omview.model.decisions import Entry, answer, entries, last_about, move_of
+from omview.model.decisions import LogEntry, answer, entries, last_about, move_of
 from omview.screens.decisions import DecisionScreen
 from tests import demo
 from tests.view.test_app import running, shows
@@ -16,7 +16,7 @@ MOMENTS = [(move, demo.NOW - move.started_age_s) for move in demo.MOVES]
 TOLD = EventView(20, 6.9, "moved", "povray", "atlas → birch  frozen 0.42 s")
 
 
-def listed(event: EventView, move: MoveView = MOVED) -> tuple[Entry, ...]:
+def listed(event: EventView, move: MoveView = MOVED) -> tuple[LogEntry, ...]:
     return entries((DECIDED,), [(event, demo.NOW - event.age_s)], demo.view(moves=(move,)), demo.NOW)
 
 

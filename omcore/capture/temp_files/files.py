@@ -47,7 +47,7 @@ _MOST_WORDS = 20_000
 _MOST_STEPS = 200  # links may form a circle
 
 
-class Entry:
+class TempFile:
     """One of a job's temporary files, directories or links, with its metadata, as listed in scratch.img."""
 
     _SAVED = ("at", "extents", "gid", "link", "mode", "mtime", "path", "size", "target", "uid", "used")
@@ -68,7 +68,7 @@ class Entry:
         self.checksum = ""
         self.attributes: dict[str, bytes] = {}
 
-    def copy_from(self, first: Entry) -> None:
+    def copy_from(self, first: TempFile) -> None:
         """Become a hard link to an earlier entry."""
         for name in ("at", "extents", "mode", "mtime", "size", "target", "atime", "attributes", "checksum"):
             setattr(self, name, getattr(first, name))
@@ -86,7 +86,7 @@ class Entry:
         return [getattr(self, name) for name in self._SAVED]
 
     @classmethod
-    def unpack(cls, values: list[Any]) -> Entry:
+    def unpack(cls, values: list[Any]) -> TempFile:
         """Return the entry for packed values; raises ValueError for a path outside the scratch directories."""
         entry = cls.__new__(cls)
         for name, value in zip(cls._SAVED, values, strict=True):
@@ -286,7 +286,7 @@ class Wanted:
         """Return whether other programs use this directory and the job does not."""
         return path in self._their_directories and path not in self._used_and_parents
 
-    def is_leased_by_others(self, entry: Entry) -> bool:
+    def is_leased_by_others(self, entry: TempFile) -> bool:
         """Return whether opening a file would break another program's lease, and send that program a fatal SIGIO."""
         if entry.used or entry.inode in self.leased or not stat.S_ISREG(entry.mode):
             return False
@@ -315,7 +315,7 @@ class Wanted:
         return False
 
 
-def survey(apart: Iterable[str], wanted: Wanted, root: str = "") -> Iterator[Entry]:
+def survey(apart: Iterable[str], wanted: Wanted, root: str = "") -> Iterator[TempFile]:
     """Yield the files that move: everything in the pod's private directories, and the job's part of shared ones.
 
     `root`: put before each path.
@@ -353,7 +353,7 @@ def closed_to_us(root: str, place: str) -> list[str]:
     return [path for names, path in sorted(counted, reverse=True) if names > 1]
 
 
-def _all(root: str, place: str, used: Iterable[str] = ()) -> Iterator[Entry]:
+def _all(root: str, place: str, used: Iterable[str] = ()) -> Iterator[TempFile]:
     """Yield everything in a scratch directory, without crossing mount points."""
     if (device := _device(root + place)) is not None:
         yield from _below(root, place, device, used)
@@ -366,12 +366,12 @@ def _device(path: str) -> int | None:
         return None
 
 
-def _below(root: str, directory: str, device: int, used: Iterable[str]) -> Iterator[Entry]:
+def _below(root: str, directory: str, device: int, used: Iterable[str]) -> Iterator[TempFile]:
     waiting = _entries(root, directory, device)[::-1]
     while waiting:
         path, info = waiting.pop()
         if path not in _EXCLUDED and not os.path.basename(path).startswith(IMAGES_PREFIX):
-            yield Entry(path, info, path in used)
+            yield TempFile(path, info, path in used)
             if stat.S_ISDIR(info.st_mode):
                 waiting += reversed(_entries(root, path, device))
 
@@ -408,7 +408,7 @@ def listing(directory: str) -> list[tuple[str, os.stat_result]]:
     return [] if device is None else [one for one in _entries("", directory, device) if not _is_login_file(one[0])]
 
 
-def _job_files(root: str, place: str, wanted: Wanted) -> Iterator[Entry]:
+def _job_files(root: str, place: str, wanted: Wanted) -> Iterator[TempFile]:
     """Yield the files in a shared directory that the job may have changed, uses, or names in its command.
 
     A subdirectory in which the job uses an older file moves whole, because the job works or runs there.
@@ -419,16 +419,18 @@ def _job_files(root: str, place: str, wanted: Wanted) -> Iterator[Entry]:
         if _is_login_file(path) and not wanted.uses(path):
             continue
         if stat.S_ISDIR(info.st_mode) and wanted.uses_older(root, path):
-            yield Entry(path, info)
+            yield TempFile(path, info)
             yield from _below(root, path, device, wanted.used)
         else:
             yield from _new(root, path, info, device, wanted)
 
 
-def _new(root: str, top: str, info: os.stat_result, device: int, wanted: Wanted) -> Iterator[Entry]:
+def _new(root: str, top: str, info: os.stat_result, device: int, wanted: Wanted) -> Iterator[TempFile]:
     """Yield the job's files at and below `top`.  Older directories are searched two levels deep."""
     waiting = [(top, info, 0, False)]
-    above: list[tuple[Entry, int]] = []  # older directories on the way, which go along only if something in them does
+    above: list[
+        tuple[TempFile, int]
+    ] = []  # older directories on the way, which go along only if something in them does
     while waiting:
         path, info, depth, inside = waiting.pop()
         while above and above[-1][1] >= depth:
@@ -437,7 +439,7 @@ def _new(root: str, top: str, info: os.stat_result, device: int, wanted: Wanted)
             continue
         new, named = wanted.is_new(path, info, inside), wanted.names(path, info)
         directory = stat.S_ISDIR(info.st_mode)
-        above.append((Entry(path, info, path in wanted.used), depth))
+        above.append((TempFile(path, info, path in wanted.used), depth))
         if new or named or path in wanted.used or (directory and wanted.uses(path)):
             yield from (entry for entry, _ in above)
             above.clear()

@@ -14,7 +14,7 @@ import stat
 import struct
 
 from omcore.capture import processes
-from omcore.capture.temp_files.files import Entry, check, reach
+from omcore.capture.temp_files.files import TempFile, check, reach
 from omcore.capture.temp_files.state import Checksum, State, attributes_of, checksum, extents_of, open_quietly, pieces
 from omcore.common.writing import write_all
 from omcore.protocol import frames
@@ -31,7 +31,9 @@ _LENGTH = struct.Struct("<Q")
 _PIECE = 1 << 26
 
 
-def add(entry: Entry, out: int, names: dict[tuple[int, int], Entry], lease: tuple[int, int] | None = None) -> bool:
+def add(
+    entry: TempFile, out: int, names: dict[tuple[int, int], TempFile], lease: tuple[int, int] | None = None
+) -> bool:
     """Read a file's state and copy its content to the end of `out`; False: it has gone, or may not be read.
 
     `names`: the entries so far, by inode.  `lease`: the PID and descriptor through which the file must be read.
@@ -62,7 +64,7 @@ def add(entry: Entry, out: int, names: dict[tuple[int, int], Entry], lease: tupl
         os.close(handle)
 
 
-def _add_content(entry: Entry, handle: int, out: int, lease: tuple[int, int] | None) -> bool:
+def _add_content(entry: TempFile, handle: int, out: int, lease: tuple[int, int] | None) -> bool:
     """Copy a file's content.  The checksum covers the copied bytes, so it holds despite concurrent writes."""
     if lease is not None:
         fd = _borrow(entry.path, *lease)
@@ -97,7 +99,7 @@ def _borrow(path: str, pid: int, number: int) -> int:
     raise OSError(errno.EBUSY, "a copy would break its lease on", path)
 
 
-def fill(image: int, entry: Entry, fd: int) -> None:
+def fill(image: int, entry: TempFile, fd: int) -> None:
     """Write a file's content from the image into an empty file; raises OSError, ValueError."""
     at = entry.at
     for start, length in entry.extents:
@@ -110,7 +112,7 @@ def fill(image: int, entry: Entry, fd: int) -> None:
     os.ftruncate(fd, entry.size)
 
 
-def write_list(fd: int, entries: list[Entry], history: History, earlier: History | None = None) -> int:
+def write_list(fd: int, entries: list[TempFile], history: History, earlier: History | None = None) -> int:
     """Append the list of entries to a scratch image; return the image's size."""
     names = frames.pack(
         {
@@ -146,16 +148,16 @@ def _read_list(fd: int) -> dict[str, Any]:
     return said
 
 
-def read(fd: int) -> tuple[list[Entry], History]:
+def read(fd: int) -> tuple[list[TempFile], History]:
     """Return the entries and history of a scratch image; raises ValueError or TypeError if it is invalid."""
     return read_with_earlier(fd)[:2]
 
 
-def read_with_earlier(fd: int) -> tuple[list[Entry], History, History]:
+def read_with_earlier(fd: int) -> tuple[list[TempFile], History, History]:
     """Like `read`, and also return the states that the files had in the images from which the job was resumed."""
     said = _read_list(fd)
     earlier = _unpack(said.get("earlier", {}))
-    entries = [Entry.unpack(values) for values in said["entries"]]
+    entries = [TempFile.unpack(values) for values in said["entries"]]
     history = _exact(said, entries) if "exact" in said else _older(fd, said, entries)
     entries = [entry for entry in entries if entry.mode]
     for path, seen in (*history.items(), *earlier.items()):
@@ -165,14 +167,14 @@ def read_with_earlier(fd: int) -> tuple[list[Entry], History, History]:
     return entries, history, earlier
 
 
-def _exact(said: dict[str, Any], entries: list[Entry]) -> History:
+def _exact(said: dict[str, Any], entries: list[TempFile]) -> History:
     for entry, values in zip(entries, said["exact"], strict=True):
         entry.atime, entry.checksum, entry.attributes = values
         State.unpack(entry.state().pack())
     return _unpack(said["history"])
 
 
-def _older(fd: int, said: dict[str, Any], entries: list[Entry]) -> History:
+def _older(fd: int, said: dict[str, Any], entries: list[TempFile]) -> History:
     """Compute the checksums and file history that a scratch.img from an older engine lacks, as far as possible."""
     known = dict(said["known"])
     history: History = {path: [State(*one) if one else None for one in seen] for path, seen in known.items()}
@@ -184,7 +186,7 @@ def _older(fd: int, said: dict[str, Any], entries: list[Entry]) -> History:
     return history
 
 
-def _stretches(image: int, entry: Entry) -> Iterator[Iterator[tuple[int, bytes]]]:
+def _stretches(image: int, entry: TempFile) -> Iterator[Iterator[tuple[int, bytes]]]:
     at = entry.at
     for start, length in entry.extents:
         yield pieces(image, start, length, at - start)

@@ -16,7 +16,7 @@ from omcore.capture.temp_files.state import ACLS, UNKNOWN, State
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from omcore.capture.temp_files.files import Entry
+    from omcore.capture.temp_files.files import TempFile
     from omcore.capture.temp_files.image import History
 
 _SET_ID = stat.S_ISUID | stat.S_ISGID
@@ -25,7 +25,7 @@ _SET_ID = stat.S_ISUID | stat.S_ISGID
 class Name:
     """One of the job's paths, and its state during a merge."""
 
-    def __init__(self, entry: Entry, seen: list[State | None], parent: Name | None) -> None:
+    def __init__(self, entry: TempFile, seen: list[State | None], parent: Name | None) -> None:
         self.entry, self.parent = entry, parent
         self.job = entry.state()
         self.seen = seen
@@ -76,7 +76,7 @@ class Name:
 class Merge:
     """One merge of scratch files.  `told`: notices for the user.  `failed`: entries that were not placed intact."""
 
-    def __init__(self, image: int, entries: list[Entry], history: History) -> None:
+    def __init__(self, image: int, entries: list[TempFile], history: History) -> None:
         self._history = history
         self._maker = Maker(image)
         self._names: dict[str, Name] = {}
@@ -87,7 +87,7 @@ class Merge:
         self._linked = {path for entry in entries if entry.link for path in (entry.path, entry.link)}
         self._taken: set[tuple[int, int]] = set()  # files that were here, and are one of the job's now
         self.told: list[str] = []
-        self.failed: list[tuple[Entry, Misplaced]] = []
+        self.failed: list[tuple[TempFile, Misplaced]] = []
 
     def run(self) -> None:
         """Merge the job's files into the local directories, noting errors in `failed`; ValueError: damaged image."""

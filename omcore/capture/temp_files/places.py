@@ -11,7 +11,7 @@ import errno
 import os
 import stat
 
-from omcore.capture.temp_files.files import PLACES, RUN, Entry, Wanted, place_of, survey
+from omcore.capture.temp_files.files import PLACES, RUN, TempFile, Wanted, place_of, survey
 from omcore.capture.temp_files.image import FILE, History, add, read, read_with_earlier, write_list
 from omcore.capture.temp_files.merge import Merge
 from omcore.capture.temp_files.safe_files import Maker, Misplaced, Spot, attempt, difference
@@ -79,8 +79,8 @@ class Scratch:
     def save(self, images: int, wanted: Wanted, ended: bool = False) -> int:
         """Write the scratch files into the image and return its size.  Raises OSError."""
         self._history = {path: seen for path, seen in self._history.items() if place_of(path) in self.apart}
-        entries: list[Entry] = []
-        names: dict[tuple[int, int], Entry] = {}
+        entries: list[TempFile] = []
+        names: dict[tuple[int, int], TempFile] = {}
         fd = os.open(FILE, os.O_RDWR | os.O_CREAT | os.O_TRUNC | os.O_NOFOLLOW | os.O_CLOEXEC, 0o600, dir_fd=images)
         try:
             for entry in survey(self.apart, wanted):
@@ -140,11 +140,11 @@ def _open(images: int) -> int:
     return os.open(FILE, os.O_RDONLY | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=images)
 
 
-def _lay_out(image: int, entries: list[Entry], top: str = "") -> Misplaced | None:
+def _lay_out(image: int, entries: list[TempFile], top: str = "") -> Misplaced | None:
     """Create the entries in the pod's private directories, or below `top`; return the first failure, if any."""
     maker = Maker(image, top)
 
-    def make(entry: Entry) -> None:
+    def make(entry: TempFile) -> None:
         with Spot(top + entry.path, make=True, top=top) as spot:
             if (info := spot.info()) is not None and stat.S_ISDIR(info.st_mode) and stat.S_ISDIR(entry.mode):
                 return  # every pod has it
@@ -152,7 +152,7 @@ def _lay_out(image: int, entries: list[Entry], top: str = "") -> Misplaced | Non
                 spot.remove()  # left by a failed restore
             maker.note(entry, spot.path, maker.make(entry, entry.state(), spot, spot.name))
 
-    def finish(entry: Entry) -> None:
+    def finish(entry: TempFile) -> None:
         with Spot(top + entry.path, top=top) as spot, spot.open() as handle:
             handle.apply(entry.state(), entry.atime)
 
@@ -164,10 +164,10 @@ def _lay_out(image: int, entries: list[Entry], top: str = "") -> Misplaced | Non
     return None
 
 
-def _compare(entries: list[Entry]) -> Misplaced | None:
+def _compare(entries: list[TempFile]) -> Misplaced | None:
     """Read the restored files back; return the first mismatch with the image, if any."""
 
-    def differs(entry: Entry) -> str:
+    def differs(entry: TempFile) -> str:
         with Spot(entry.path) as spot:
             return difference(spot, entry.state())
 
@@ -177,7 +177,7 @@ def _compare(entries: list[Entry]) -> Misplaced | None:
     return None
 
 
-def _merge(image: int, entries: list[Entry], history: History, shared: Iterable[str]) -> Merge:
+def _merge(image: int, entries: list[TempFile], history: History, shared: Iterable[str]) -> Merge:
     merge = Merge(
         image,
         [entry for entry in entries if place_of(entry.path) in shared],
@@ -220,7 +220,7 @@ def keep(images: int, places: Iterable[str]) -> str:
         os.close(fd)
 
 
-def _keep(image: int, entries: list[Entry], places: Iterable[str]) -> str:
+def _keep(image: int, entries: list[TempFile], places: Iterable[str]) -> str:
     problems: list[OSError] = []
     for place in places:
         try:

@@ -27,7 +27,7 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from omcore.capture.temp_files.files import Entry
+    from omcore.capture.temp_files.files import TempFile
 
     Trusts = Callable[[str, int], bool]
 
@@ -238,15 +238,15 @@ class Maker:
         self._image, self._top = image, top
         self._made: dict[str, tuple[str, int]] = {}  # by the first name of a file: a path of it here, and its inode
 
-    def note(self, entry: Entry, path: str, inode: int) -> None:
+    def note(self, entry: TempFile, path: str, inode: int) -> None:
         """Note where an entry's file is, so that its other names are linked to it."""
         self._made.setdefault(entry.link or entry.path, (path, inode))
 
-    def inode(self, entry: Entry) -> int | None:
+    def inode(self, entry: TempFile) -> int | None:
         """Return the inode of the entry's file, if one of its names has been placed."""
         return self._made.get(entry.link or entry.path, ("", None))[1]
 
-    def make(self, entry: Entry, state: State, spot: Spot, name: str) -> int:
+    def make(self, entry: TempFile, state: State, spot: Spot, name: str) -> int:
         """Create a new file and return its inode.  Raises OSError or ValueError, leaving nothing behind."""
         if (inode := self._link(entry, spot, name)) is not None:
             return inode
@@ -273,7 +273,7 @@ class Maker:
             if fd >= 0:
                 os.close(fd)
 
-    def _link(self, entry: Entry, spot: Spot, name: str) -> int | None:
+    def _link(self, entry: TempFile, spot: Spot, name: str) -> int | None:
         if (made := self._made.get(entry.link or entry.path)) is None:
             return None
         try:

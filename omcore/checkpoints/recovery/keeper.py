@@ -17,7 +17,7 @@ from omcore.checkpoints.recovery.archive import ARCHIVE, free_bytes, need_room
 from omcore.checkpoints.recovery.calls import ASK_S, Once, ask_long, refusing_os_errors
 from omcore.checkpoints.recovery.owners import about_of, aside_bytes, owner_of, trusted
 from omcore.checkpoints.recovery.restart_checks import Prospect, Prospects
-from omcore.checkpoints.recovery.store import Entry, Note, Store, files_of
+from omcore.checkpoints.recovery.store import Note, Store, StoredCheckpoint, files_of
 from omcore.common import faults
 from omcore.common.file_server import bounded
 from omcore.errors import OmError, Refused
@@ -231,7 +231,7 @@ class Keeper:
             if serial not in self.store.of(job):
                 await asyncio.to_thread(shutil.rmtree, place, True)
 
-    async def finish(self, home: NodeId, by: Authority, entry: Entry) -> None:
+    async def finish(self, home: NodeId, by: Authority, entry: StoredCheckpoint) -> None:
         """Sync and register a checkpoint whose archive is written; raises `Refused` if the job has ended since."""
         await asyncio.to_thread(self.store.finish, entry)
         self.obey(home, by)
@@ -254,7 +254,7 @@ class Keeper:
         self.obey(home, order.by)
         if manifest.serial in self.store.of(manifest.job):
             return
-        why_not = await self.prospects.ever(Entry(manifest, at), home, owner)
+        why_not = await self.prospects.ever(StoredCheckpoint(manifest, at), home, owner)
         if home != context.me and (why := why_not or context.settings.guests_why_not):
             raise Refused(f"It cannot be restored on {context.info.name}: {why}.", "See: omview checkpoints")
         async with self.filling(manifest.job, manifest.serial) as place:
@@ -265,7 +265,7 @@ class Keeper:
             try:
                 await self._fetch(order, place, size, has_base)
                 faults.point("checkpoint.fetched")
-                await self.finish(home, order.by, Entry(manifest, at, why_not))
+                await self.finish(home, order.by, StoredCheckpoint(manifest, at, why_not))
             finally:
                 self._coming[uid] -= size
 
@@ -289,7 +289,7 @@ class Keeper:
             except Refused:  # no stream will come
                 await receiver.close()
 
-    def entry(self, by: Authority, serial: Serial) -> Entry:
+    def entry(self, by: Authority, serial: Serial) -> StoredCheckpoint:
         """Return a checkpoint if the caller has the job's token; raises `Refused`."""
         entry, note = self.store.of(by.job).get(serial), self.known(by.job)
         if entry is None or note is None or not hmac.compare_digest(note.token, by.token):
@@ -314,7 +314,7 @@ def holds_copy(copy: LocalCopy | None) -> bool:
     return copy is not None and not copy.empty and (copy.record is None or copy.record.state is not CopyState.GONE)
 
 
-def _kept(serial: Serial, entry: Entry, now: Prospect | None) -> Kept:
+def _kept(serial: Serial, entry: StoredCheckpoint, now: Prospect | None) -> Kept:
     """Describe a checkpoint; without a check `now`, by the one that was made when it was stored."""
     kind, why_not = now or Prospect("refused" if entry.why_not else "good", entry.why_not)
     return Kept(serial, entry.age_s, entry.manifest.size_bytes, entry.manifest.freeze_s, why_not, kind)

@@ -15,7 +15,7 @@ from omcore.checkpoints.recovery.files.plan_types import Restart
 from omcore.checkpoints.recovery.files.saved_files import Saved, SavedFiles, Stamp
 from omcore.checkpoints.recovery.files.spares import SYSTEM
 from omcore.checkpoints.recovery.owners import about_of, new_images, stops
-from omcore.checkpoints.recovery.store import Entry, Store, open_archives
+from omcore.checkpoints.recovery.store import Store, StoredCheckpoint, open_archives
 from omcore.common.text import clean
 from omcore.errors import OTHER_FILES, OmError, Refused
 from omcore.jobs.registry import Jobs
@@ -53,7 +53,7 @@ class Prospects:
         self._preflight = preflight
         self.failed: dict[tuple[JobId, Serial], Prospect] = {}  # why the last restart failed although all checks passed
 
-    async def ever(self, entry: Entry, home: NodeId, owner: UserRunner) -> str:
+    async def ever(self, entry: StoredCheckpoint, home: NodeId, owner: UserRunner) -> str:
         """Return why this node could not restore a checkpoint even with --as-is and --put-back, or ""."""
         look = Look(running=True, as_is=True, put_back=True)
         try:
@@ -63,7 +63,7 @@ class Prospects:
             return no.text.rstrip(".")
         return ""
 
-    async def now(self, entry: Entry, home: NodeId, owner: UserRunner, look: Look) -> Prospect:
+    async def now(self, entry: StoredCheckpoint, home: NodeId, owner: UserRunner, look: Look) -> Prospect:
         """Return whether a restart would be refused now, and why, with a hint."""
         node_fits = False
         try:
@@ -104,7 +104,7 @@ class Prospects:
         if not look.running and manifest.image_bytes > self._jobs.room():
             raise Refused("too little memory.", _ELSEWHERE)
 
-    def files_of(self, entry: Entry, look: Look, images: str = "", home: NodeId | None = None) -> Restart:
+    def files_of(self, entry: StoredCheckpoint, look: Look, images: str = "", home: NodeId | None = None) -> Restart:
         """Return the options for planning the rollback of a checkpoint's files."""
         manifest, at_ns = entry.manifest, int(entry.at * 1e9)
         # Of a checkpoint that has no list of its inputs, the times must do.
@@ -122,11 +122,11 @@ class Prospects:
             restart = replace(restart, lost_ns=time.time_ns() - int(look.lost_s * 1e9))
         return replace(restart, put_back=look.put_back, command=_command(manifest), running=look.running, at_ns=at_ns)
 
-    async def _check_files(self, entry: Entry, owner: UserRunner, look: Look, saved: SavedFiles) -> str:
+    async def _check_files(self, entry: StoredCheckpoint, owner: UserRunner, look: Look, saved: SavedFiles) -> str:
         with refusing_os_errors(self._context):
             return await owner.do(rollback.foresee, rollback.Foresight(self.files_of(entry, look), saved))
 
-    async def _check_with_images(self, entry: Entry, home: NodeId, owner: UserRunner, look: Look) -> None:
+    async def _check_with_images(self, entry: StoredCheckpoint, home: NodeId, owner: UserRunner, look: Look) -> None:
         """Check the files using the images: only the job's memory shows whether a newly written file is its own."""
         manifest = entry.manifest
         with refusing_os_errors(self._context):

@@ -20,7 +20,7 @@ from omcore.checkpoints.recovery.files import open_files
 from omcore.checkpoints.recovery.files.open_files import Found, Saving
 from omcore.checkpoints.recovery.keeper import Keeper
 from omcore.checkpoints.recovery.owners import about_of, check_whose, needs_disk, new_images, stops
-from omcore.checkpoints.recovery.store import Entry, open_archives
+from omcore.checkpoints.recovery.store import StoredCheckpoint, open_archives
 from omcore.common import faults
 from omcore.errors import CheckpointFailed, NotMovable, OmError
 from omcore.files import scratch
@@ -103,7 +103,9 @@ class Saver:
             if manifest.base is None:
                 await asyncio.to_thread((place / archive.BASE).unlink, True)
             faults.point("checkpoint.packed")
-            entry = Entry(manifest, at, await self._keeper.prospects.ever(Entry(manifest, at), home, owner))
+            entry = StoredCheckpoint(
+                manifest, at, await self._keeper.prospects.ever(StoredCheckpoint(manifest, at), home, owner)
+            )
             await self._keeper.finish(home, order.by, entry)
         return manifest
 

@@ -43,7 +43,7 @@ class Note(msgspec.Struct, frozen=True):
     status: int | None = None  # the exit status, if the job has ended
 
 
-class Entry(msgspec.Struct, frozen=True):
+class StoredCheckpoint(msgspec.Struct, frozen=True):
     """One complete checkpoint in the store."""
 
     manifest: Manifest
@@ -61,13 +61,13 @@ class Store:
     def __init__(self, state: Path) -> None:
         self._state = state
         self._root = state / "checkpoints"
-        self.entries: dict[JobId, dict[Serial, Entry]] = {}
+        self.entries: dict[JobId, dict[Serial, StoredCheckpoint]] = {}
 
     def load(self) -> None:
         """Load the complete checkpoints, and delete unfinished ones.  Blocking."""
         for place in tuple(self._root.glob("*/*.*/")):
             try:
-                entry = unpack(unseal((place / ENTRY).read_bytes(), vault_key(self._state)), Entry)
+                entry = unpack(unseal((place / ENTRY).read_bytes(), vault_key(self._state)), StoredCheckpoint)
             except FileNotFoundError:
                 shutil.rmtree(place, ignore_errors=True)
             except (OSError, OmError) as error:
@@ -112,7 +112,7 @@ class Store:
                 sync_path(directory.parent)
         write_synced(self._root / job / NOTE, pack(note))
 
-    def of(self, job: JobId) -> dict[Serial, Entry]:
+    def of(self, job: JobId) -> dict[Serial, StoredCheckpoint]:
         return self.entries.get(job, {})
 
     def place(self, job: JobId, serial: Serial) -> Path:
@@ -153,7 +153,7 @@ class Store:
         manifests = [entry.manifest for entry in self.of(job).values()]
         return sum({one.serial: one.size_bytes for each in manifests for one in (each, each.whole)}.values())
 
-    def finish(self, entry: Entry) -> None:
+    def finish(self, entry: StoredCheckpoint) -> None:
         """Complete a checkpoint by syncing its archives and writing its entry.  Blocking; raises OSError, OmError."""
         place = self.place(entry.manifest.job, entry.manifest.serial)
         for name in files_of(entry.manifest):
@@ -161,7 +161,7 @@ class Store:
         write_synced(place / ENTRY, seal(pack(entry), vault_key(self._state)))
         sync_path(place.parent)
 
-    def add(self, entry: Entry) -> None:
+    def add(self, entry: StoredCheckpoint) -> None:
         self.entries.setdefault(entry.manifest.job, {})[entry.manifest.serial] = entry
 
     def remove(self, job: JobId, serial: Serial) -> Path:

@@ -12,7 +12,7 @@ from omcore.checkpoints.recovery.keeper import Keeper, holds_copy
 from omcore.checkpoints.recovery.owners import about_of
 from omcore.checkpoints.recovery.protected import LEDGER, Counted, Ledger
 from omcore.checkpoints.recovery.restart import choose, risk_of
-from omcore.checkpoints.recovery.store import Entry, Note, write_synced
+from omcore.checkpoints.recovery.store import Note, StoredCheckpoint, write_synced
 from omcore.errors import PeerUnreachable, Refused, UsageError
 from omcore.handoff.records import Duty, End, Epoch, How, Journal, Leftover
 from omcore.jobs.checkpoint_options import check_checkpoints
@@ -97,7 +97,7 @@ class KeeperTakeover:
             raise Refused(f"Its home {context.cluster.name(last.home)} answers.", "See: omview jobs")
         return found.silent
 
-    def _meta(self, entry: Entry) -> Meta:
+    def _meta(self, entry: StoredCheckpoint) -> Meta:
         about, network = about_of(entry.manifest), checked(unpack(entry.manifest.ties, NetworkOptions))
         if about.checkpoints is None:
             raise Refused("That checkpoint's job does not have checkpoints enabled.")

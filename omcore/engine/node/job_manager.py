@@ -35,7 +35,7 @@ from omcore.host.sensors.job_trees import FEW_JOBS
 from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.home_networks import HomeNetworks
 from omcore.jobs.job_settings import JobSettings
-from omcore.jobs.network_options import MoveTerms
+from omcore.jobs.move_terms import MoveTerms
 from omcore.jobs.ownership import keep_cgroups
 from omcore.jobs.registry import Jobs
 from omcore.jobs.reservations import Reservations

@@ -17,7 +17,7 @@ _MACHINE = os.uname().machine
 _EVENT = struct.Struct("=IQ" if _MACHINE == "x86_64" else "IQ")  # packed only there
 
 
-class Entry:
+class EpollEntry:
     """An epoll entry.  The kernel identifies it by its open file and by `number`, the descriptor it was added under.
 
     `twin` counts the entries before it that have the same number.  `fd` is where the process has the file now.
@@ -34,7 +34,7 @@ class Entry:
         return not self.events & ERROR
 
 
-def entries(pid: int, epoll: int) -> list[Entry]:
+def entries(pid: int, epoll: int) -> list[EpollEntry]:
     """List a stopped process's epoll entries; `fd` is -1 if the process has closed the file.  Raises OSError."""
     found = []
     seen: dict[int, int] = {}
@@ -43,7 +43,7 @@ def entries(pid: int, epoll: int) -> list[Entry]:
             words = line.split()
             number = int(words[1])
             seen[number] = seen.get(number, -1) + 1
-            found.append(Entry(number, int(words[3], 16), int(words[5], 16), seen[number]))
+            found.append(EpollEntry(number, int(words[3], 16), int(words[5], 16), seen[number]))
     others: list[int] = []
     for entry in found:
         if _watches(pid, epoll, entry, entry.number):
@@ -54,7 +54,7 @@ def entries(pid: int, epoll: int) -> list[Entry]:
     return found
 
 
-def _watches(pid: int, epoll: int, entry: Entry, fd: int) -> bool:
+def _watches(pid: int, epoll: int, entry: EpollEntry, fd: int) -> bool:
     return kcmp.is_watched(pid, fd, epoll, entry.number, entry.twin)
 
 

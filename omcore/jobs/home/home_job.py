@@ -26,7 +26,7 @@ from omcore.jobs.home.progress import BY_ITSELF, MoveProgress
 from omcore.jobs.home.state import HomeJobState
 from omcore.jobs.home.streams import HomeStreams
 from omcore.jobs.info import About, checked_about
-from omcore.jobs.network_options import MoveTerms
+from omcore.jobs.move_terms import MoveTerms
 from omcore.jobs.store import Meta
 from omcore.protocol import requests
 from omcore.protocol.codec import pack

@@ -12,7 +12,7 @@ from omcore.errors import CheckpointFailed, OmError
 from omcore.handoff.records import Epoch
 from omcore.host.linux import written_pages
 from omcore.jobs.context import JobContext
-from omcore.jobs.network_options import AheadTerms
+from omcore.jobs.move_terms import AheadTerms
 from omcore.jobs.runner.copy_pods import CopyPods
 from omcore.pods.control.pod import Pod
 from omcore.protocol.messages import MemoryUse, Progressed

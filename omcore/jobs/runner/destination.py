@@ -17,7 +17,7 @@ from omcore.handoff.messages import Prepare
 from omcore.handoff.records import Epoch
 from omcore.host.criu import code_of
 from omcore.jobs.context import JobContext
-from omcore.jobs.network_options import MoveTerms, terms_of
+from omcore.jobs.move_terms import MoveTerms, terms_of
 from omcore.jobs.runner.copy_pods import CopyPods
 from omcore.jobs.runner.source import failure_of, holds_what_others_wait_for
 from omcore.jobs.store import PodFiles

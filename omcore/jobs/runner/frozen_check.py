@@ -16,7 +16,7 @@ from omcore.common.text import clean
 from omcore.errors import CheckpointFailed
 from omcore.host.linux import proc, procfs
 from omcore.jobs.context import JobContext
-from omcore.jobs.network_options import MoveTerms
+from omcore.jobs.move_terms import MoveTerms
 from omcore.preflight import process_state
 from omcore.preflight.file_numbers import changed_numbers
 from omcore.preflight.findings import namespaces

@@ -17,7 +17,7 @@ from omcore.handoff import inputs, outputs
 from omcore.handoff.records import CopyState, Epoch
 from omcore.host.linux import freezer
 from omcore.jobs.context import JobContext
-from omcore.jobs.network_options import MoveTerms, terms_of
+from omcore.jobs.move_terms import MoveTerms, terms_of
 from omcore.jobs.runner.ahead import CopyAhead
 from omcore.jobs.runner.copy_pods import CopyPods
 from omcore.jobs.runner.frozen_check import Frozen, check_written_files, lost_numbers

@@ -12,7 +12,8 @@ from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.home.progress import BY_ITSELF, NEED_CORES, MoveProgress
 from omcore.jobs.job_settings import JobSettings
 from omcore.jobs.known_settings import AGE_MOST_S
-from omcore.jobs.network_options import MoveTerms, checked_pace, checked_tcp
+from omcore.jobs.move_terms import MoveTerms, checked_pace
+from omcore.jobs.network_options import checked_tcp
 from omcore.jobs.ownership import check_leaves
 from omcore.jobs.registry import Jobs
 from omcore.language.node_settings import how_to_open

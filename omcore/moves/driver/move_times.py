@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import msgspec
 
-from omcore.jobs.network_options import MOST_AHEAD_S, AheadTerms, MoveTerms
+from omcore.jobs.move_terms import MOST_AHEAD_S, AheadTerms, MoveTerms
 from omcore.moves.driver.ahead import PLAIN, Outlook
 from omcore.moves.driver.forecast import expected, scratch_s
 from omcore.moves.driver.past_times import Learned, Parts

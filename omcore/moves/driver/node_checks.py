@@ -12,7 +12,8 @@ from omcore.files import scratch
 from omcore.handoff.records import MOST_RSS_BYTES
 from omcore.jobs.home.home_job import HomeJob
 from omcore.jobs.home.progress import BY_ITSELF, MoveProgress
-from omcore.jobs.network_options import MoveTerms, NetworkOptions
+from omcore.jobs.move_terms import MoveTerms
+from omcore.jobs.network_options import NetworkOptions
 from omcore.jobs.registry import Jobs
 from omcore.moves.driver.file_parcels import NO_PARCEL, Parcel, Parcels
 from omcore.moves.driver.home_files import HomeFiles

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from omcore.errors import Refused
 from omcore.jobs.home.home_job import HomeJob
-from omcore.jobs.network_options import MoveTerms
+from omcore.jobs.move_terms import MoveTerms
 from omcore.jobs.registry import Jobs
 from omcore.types import KNOWS_PROOF, NodeId
 

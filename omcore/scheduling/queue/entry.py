@@ -39,7 +39,7 @@ MOST_INTERRUPTIONS = 5  # limited, because the task itself may be what crashes t
 DISK_S = 2.0
 
 
-class Entry(Queued):
+class StoredQueueEntry(Queued):
     """A queue entry that is stored on disk.  `counts` is updated after each write, under the same lock."""
 
     def __init__(self, shared: Shared, settings: Settings, summary: Summary) -> None:

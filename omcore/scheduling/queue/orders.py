@@ -10,7 +10,7 @@ from omcore.language.signals import ENDING
 from omcore.monitor.output import read_output
 from omcore.protocol import requests
 from omcore.protocol.codec import CHUNK
-from omcore.scheduling.queue.entry import Entry
+from omcore.scheduling.queue.entry import StoredQueueEntry
 from omcore.scheduling.queue.limits import check_possible, commands_in
 from omcore.scheduling.queue.queued import Queued, Shared
 from omcore.scheduling.queue.store import Settings
@@ -27,7 +27,7 @@ _STATES = {
 
 async def obey(shared: Shared, entry: Queued, order: object) -> object:
     """Carry out a request about a queue entry, and return its answer or None; raises `OmError`."""
-    if isinstance(entry, Entry) and entry.settings.is_list:
+    if isinstance(entry, StoredQueueEntry) and entry.settings.is_list:
         match order:
             case requests.AskTasks():
                 tasks = await shared.store.tasks(order.job, order.after, order.state)
@@ -55,7 +55,7 @@ async def obey(shared: Shared, entry: Queued, order: object) -> object:
     raise shared.jobs.has_no_process(entry.view(), NotMovable)
 
 
-def _as_now(shared: Shared, entry: Entry, task: TaskView) -> TaskView:
+def _as_now(shared: Shared, entry: StoredQueueEntry, task: TaskView) -> TaskView:
     if task.state != "running":
         return task
     job = JobId("") if task.job in shared.series else task.job
@@ -65,12 +65,12 @@ def _as_now(shared: Shared, entry: Entry, task: TaskView) -> TaskView:
     return replace(task, node=home.context.cluster.name(home.runner), note=home.notice[:150])
 
 
-def _check_number(entry: Entry, number: int) -> None:
+def _check_number(entry: StoredQueueEntry, number: int) -> None:
     if not 1 <= number <= (total := entry.counts.total()):
         raise UsageError(f"{entry.name} has the tasks 1 to {total}.", f"See: omview tasks {entry.name}")
 
 
-async def _output(shared: Shared, entry: Entry, asked: requests.AskTaskOutput) -> JobOutput:
+async def _output(shared: Shared, entry: StoredQueueEntry, asked: requests.AskTaskOutput) -> JobOutput:
     _check_number(entry, asked.number)
     if home := entry.running.get(asked.number):
         return read_output(home, asked.offsets, 1 << 60)
@@ -79,7 +79,7 @@ async def _output(shared: Shared, entry: Entry, asked: requests.AskTaskOutput) -
     return JobOutput((out, err, tty), more, task.state not in ("waiting", "running"), task.status)
 
 
-async def _retry(shared: Shared, entry: Entry) -> str:
+async def _retry(shared: Shared, entry: StoredQueueEntry) -> str:
     if not (count := entry.counts["failed"] + entry.counts["cancelled"]):
         return f"{entry.name} has no failed tasks."
     _check_name(shared, entry)
@@ -87,7 +87,7 @@ async def _retry(shared: Shared, entry: Entry) -> str:
     return f"{entry.name}: {count} task{' is' if count == 1 else 's are'} queued again.{_held(entry)}"
 
 
-async def _retry_task(shared: Shared, entry: Entry, number: int) -> str:
+async def _retry_task(shared: Shared, entry: StoredQueueEntry, number: int) -> str:
     _check_number(entry, number)
     _check_name(shared, entry)
     if (state := await entry.run_again(number)) not in ("failed", "cancelled"):
@@ -96,17 +96,17 @@ async def _retry_task(shared: Shared, entry: Entry, number: int) -> str:
     return f"{entry.name}.{number} is queued again.{_held(entry)}"
 
 
-def _held(entry: Entry) -> str:
+def _held(entry: StoredQueueEntry) -> str:
     command = f"omview job {entry.name} -j {entry.settings.at_once or 'any'}"
     return f" The list is held. To let it continue: {command}" if entry.settings.held else ""
 
 
-def _check_name(shared: Shared, entry: Entry) -> None:
+def _check_name(shared: Shared, entry: StoredQueueEntry) -> None:
     if entry.ended and entry.name in shared.jobs.names():
         raise UsageError(f"Another job is called {entry.name} now.", "Try again when that one has ended.")
 
 
-async def _cancel_task(entry: Entry, order: requests.CancelTask) -> None:
+async def _cancel_task(entry: StoredQueueEntry, order: requests.CancelTask) -> None:
     _check_number(entry, order.number)
     name = f"{entry.name}.{order.number}"
     if order.signum not in ENDING:
@@ -115,7 +115,7 @@ async def _cancel_task(entry: Entry, order: requests.CancelTask) -> None:
         raise UsageError(f"{name} {_STATES[state]} already.", f"See: omview tasks {entry.name}")
 
 
-async def _correct(shared: Shared, entry: Entry, commands: dict[int, str]) -> None:
+async def _correct(shared: Shared, entry: StoredQueueEntry, commands: dict[int, str]) -> None:
     for number in commands:
         _check_number(entry, number)
     checked, size = commands_in("\0".join(commands.values()).encode(errors="surrogatepass"), 0)
@@ -137,7 +137,7 @@ async def _set(shared: Shared, entry: Queued, words: tuple[str, ...]) -> str:
     for home in entry.running.values():
         if words and not home.ended.is_set() and (home.end is None or home.suspended):
             shared.settings.set(home.id, words)
-    if isinstance(entry, Entry):
+    if isinstance(entry, StoredQueueEntry):
         await entry.conclude()
     queue = entry.view().queue
     return f"{entry.name}: {', '.join((*wishes.words, *(queue.settings if queue else ()))) or 'nothing is set'}"

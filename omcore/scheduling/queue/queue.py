@@ -25,7 +25,7 @@ from omcore.runtime.handlers import Caller, Handlers
 from omcore.scheduling.queue import limits, orders
 from omcore.scheduling.queue.dispatch import Demand, Dispatcher, Waiter
 from omcore.scheduling.queue.displaced import Displaced
-from omcore.scheduling.queue.entry import Entry
+from omcore.scheduling.queue.entry import StoredQueueEntry
 from omcore.scheduling.queue.foreground import Foreground
 from omcore.scheduling.queue.queued import Queued, Shared
 from omcore.scheduling.queue.results import KEEP_S, Results
@@ -75,7 +75,7 @@ class Queue:
         for home in self._jobs.homes.values():
             home.in_queue = home.id in followed
         for settings, summary in found:
-            entry = self.entries[settings.id] = Entry(self._shared, settings, summary)
+            entry = self.entries[settings.id] = StoredQueueEntry(self._shared, settings, summary)
             self._context.spawn(entry.conclude())
         self.dispatcher.changed()
 
@@ -174,7 +174,7 @@ class Queue:
             async with self._naming:
                 settings = replace(settings, name=self._shared.starter.name(spec))
                 await store.save(settings)
-                self._add(Entry(self._shared, settings, Summary({"waiting": count}, size)))
+                self._add(StoredQueueEntry(self._shared, settings, Summary({"waiting": count}, size)))
         except BaseException:
             if not self._closed:
                 self._context.spawn(self._delete(settings.id))

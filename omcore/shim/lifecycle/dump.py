@@ -29,7 +29,7 @@ from omcore.shim.ahead.rounds import Rounds
 from omcore.shim.ahead.skipping import Skipping
 from omcore.shim.lifecycle.criu import Criu, CriuRun
 from omcore.shim.lifecycle.engine import Engine, micro
-from omcore.shim.lifecycle.files import Files
+from omcore.shim.lifecycle.files import UsedFiles
 from omcore.shim.lifecycle.freezer import Freezer
 from omcore.shim.lifecycle.job import Job
 from omcore.shim.lifecycle.parts import Parts
@@ -67,7 +67,14 @@ class Dumper:
     _dump: _Dump  # the latest
 
     def __init__(
-        self, job: Job, engine: Engine, criu: Criu, freezer: Freezer, files: Files, parts: Parts, hardening: Hardening
+        self,
+        job: Job,
+        engine: Engine,
+        criu: Criu,
+        freezer: Freezer,
+        files: UsedFiles,
+        parts: Parts,
+        hardening: Hardening,
     ) -> None:
         self._job, self._engine, self._criu, self._freezer, self._files = job, engine, criu, freezer, files
         self._parts, self._hardening = parts, hardening

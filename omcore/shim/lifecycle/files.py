@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from omcore.shim.protocol import ImagesCall, Selection
 
 
-class Files:
+class UsedFiles:
     """Tracks which files the job has used here, saves them among its images, and puts those that arrive in place."""
 
     def __init__(self, engine: Engine, host: Host, hardening: Hardening) -> None:

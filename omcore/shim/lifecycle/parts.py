@@ -21,7 +21,7 @@ from omcore.shim import part
 from omcore.shim.departure import Shared
 from omcore.shim.lifecycle.criu import Criu
 from omcore.shim.lifecycle.engine import Engine
-from omcore.shim.lifecycle.files import Files
+from omcore.shim.lifecycle.files import UsedFiles
 from omcore.shim.lifecycle.freezer import Freezer
 from omcore.shim.lifecycle.job import Job
 from omcore.shim.lifecycle.stopping import HeldJob
@@ -38,7 +38,7 @@ class Parts:
     """The senders of departing parts, and the directories, semaphores and memory that workers share with the job."""
 
     def __init__(
-        self, job: Job, engine: Engine, criu: Criu, freezer: Freezer, files: Files, host: Host, hardening: Hardening
+        self, job: Job, engine: Engine, criu: Criu, freezer: Freezer, files: UsedFiles, host: Host, hardening: Hardening
     ) -> None:
         self._job, self._engine, self._criu, self._freezer, self._files = job, engine, criu, freezer, files
         self._host, self._hardening = host, hardening

@@ -10,7 +10,7 @@ from omcore.capture.failures import Refused
 from omcore.capture.kinds.proc_view import deputy_looks
 from omcore.capture.temp_files.files import DEPUTY
 from omcore.host.linux import procfs, syscalls
-from omcore.host.linux.net import network, tap
+from omcore.host.linux.net import pod_interface, tap
 from omcore.host.processor.history import History, history_of
 from omcore.host.processor.kind import Kind
 from omcore.protocol.frames import STOPPED_ALONE, STOPPED_LIKE_PART
@@ -19,7 +19,7 @@ from omcore.shim.lazy_pages import Pages
 from omcore.shim.lifecycle.criu import Criu
 from omcore.shim.lifecycle.dump import Dumper
 from omcore.shim.lifecycle.engine import Engine
-from omcore.shim.lifecycle.files import Files
+from omcore.shim.lifecycle.files import UsedFiles
 from omcore.shim.lifecycle.freezer import Freezer
 from omcore.shim.lifecycle.job import Job
 from omcore.shim.lifecycle.leftovers import Leftovers
@@ -55,7 +55,7 @@ class Pod:
         self.job = job = Job(Tracer(lambda: self.reaper.reap()), Pages(pages))
         self.series = Series(job, hardening.apart)
         self.criu = criu = Criu(host, hardening, kdat)
-        self.files = files = Files(engine, host, hardening)
+        self.files = files = UsedFiles(engine, host, hardening)
         self.freezer = freezer = Freezer(job, hardening.userns, lock)
         self.parts = Parts(job, engine, criu, freezer, files, host, hardening)
         self.dumper = Dumper(job, engine, criu, freezer, files, self.parts, hardening)
@@ -160,7 +160,7 @@ class Pod:
         self.engine.succeed(call)
 
     def _address(self, call: AddressCall) -> None:
-        network.configure(call["address"], call["gateway"])
+        pod_interface.configure(call["address"], call["gateway"])
         self.engine.succeed(call)
 
     def _tap(self, call: Call) -> None:

@@ -18,7 +18,7 @@ from omcore.capture.kinds.proc_view import deputy_looks
 from omcore.capture.transaction import Transaction, repair
 from omcore.common import faults
 from omcore.host.linux import ptrace
-from omcore.host.linux.net import network
+from omcore.host.linux.net import pod_interface
 from omcore.host.processor.kind import Kind, kind_of
 from omcore.host.processor.rules import TRACED_WORKER, Unfit
 from omcore.protocol.frames import GATE_FD
@@ -28,7 +28,7 @@ from omcore.shim.ahead.fill import Store
 from omcore.shim.lifecycle import groups
 from omcore.shim.lifecycle.criu import Criu, CriuRun
 from omcore.shim.lifecycle.engine import Engine, micro
-from omcore.shim.lifecycle.files import Files
+from omcore.shim.lifecycle.files import UsedFiles
 from omcore.shim.lifecycle.freezer import Freezer
 from omcore.shim.lifecycle.job import KILL, Job, kill_all
 from omcore.shim.namespaces import Hardening, note_mounts
@@ -64,7 +64,7 @@ class Restorer:
         engine: Engine,
         criu: Criu,
         freezer: Freezer,
-        files: Files,
+        files: UsedFiles,
         hardening: Hardening,
         kind: Kind | None,
     ) -> None:
@@ -137,8 +137,8 @@ class Restorer:
         job.relay = Relay.load(saved["relay"])
         carried.before_restore(images, saved, call.get("last_copy", False), self._until_restored, self._stand_ins.hold)
         if hardening.own_net:
-            self._until_restored.on_rollback("its network", lambda: network.narrow(False))
-            network.narrow(True)
+            self._until_restored.on_rollback("its network", lambda: pod_interface.narrow(False))
+            pod_interface.narrow(True)
         return saved
 
     def _kill_copy(self) -> None:

@@ -21,7 +21,7 @@ from omcore.capture import criu_images, processes
 from omcore.capture.open_files import events
 from omcore.capture.tracing import in_child
 from omcore.host.linux import epoll, kcmp, procfs, syscalls
-from omcore.host.linux.epoll import Entry
+from omcore.host.linux.epoll import EpollEntry
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -82,7 +82,7 @@ def _once(file: bytes) -> bytes:
     return criu_images.message(outer.items())
 
 
-def _quiet(pid: int, fd: int, found: list[Entry], running: Callable[[], Iterable[int]]) -> dict[int, int]:
+def _quiet(pid: int, fd: int, found: list[EpollEntry], running: Callable[[], Iterable[int]]) -> dict[int, int]:
     """Find the ready edge-triggered entries with no event queued; map the epoll data of each to its file's `_level`.
 
     Only taking the events shows which wait; they are queued again at once.  Where that would not be exact, no entry
@@ -107,7 +107,7 @@ def _quiet(pid: int, fd: int, found: list[Entry], running: Callable[[], Iterable
     return {data: level for data, level in levels.items() if data not in taken}
 
 
-def _level(pid: int, entry: Entry) -> int:
+def _level(pid: int, entry: EpollEntry) -> int:
     """Return a value that changes with each new event on an epoll entry's file; 0 if not ready or not measurable."""
     fd = processes.borrow(pid, entry.fd)
     if fd < 0:
@@ -158,7 +158,7 @@ def give(rows: list[Row]) -> None:
 
 def _renumber(borrowed: _Set, rows: list[Row]) -> None:
     pid = borrowed.pid
-    wanted = [Entry(row[2], row[4], row[5], fd=row[3]) for row in rows if row[6] & _RENUMBERED]
+    wanted = [EpollEntry(row[2], row[4], row[5], fd=row[3]) for row in rows if row[6] & _RENUMBERED]
     for entry in borrowed.entries() if wanted else ():
         if any(kcmp.same_file(pid, entry.fd, pid, one.fd) for one in wanted):
             borrowed.control(epoll.DELETE, entry)
@@ -235,10 +235,10 @@ class _Set:
         for number in wanted:
             os.kill(os.getpid(), number)
 
-    def entries(self) -> list[Entry]:
+    def entries(self) -> list[EpollEntry]:
         return epoll.entries(self.pid, self._theirs)
 
-    def control(self, operation: int, entry: Entry, more: int = 0) -> None:
+    def control(self, operation: int, entry: EpollEntry, more: int = 0) -> None:
         file = processes.borrow(self.pid, entry.fd)
         if file != entry.number:
             os.dup2(file, entry.number)
@@ -248,7 +248,7 @@ class _Set:
         finally:
             os.close(entry.number)
 
-    def queue_again(self, fired: Iterable[Entry]) -> None:
+    def queue_again(self, fired: Iterable[EpollEntry]) -> None:
         """Requeue the epoll events that we consumed; level-triggered events stay queued anyway."""
         for entry in fired:
             if entry.spent or not entry.events & (epoll.EDGE | epoll.ONE_SHOT):

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterable
     from typing import Any
 
-    Entry = dict[int, Any]
+    ImageEntry = dict[int, Any]
 
 ALIAS = "/dev/tty"
 _ALIAS_DEVICE = os.makedev(5, 0)
@@ -116,14 +116,14 @@ def _device(held: list[tuple[int, int]]) -> int:
         os.close(fd)
 
 
-def _regular(file: Entry, number: int, name: str) -> bytes:
+def _regular(file: ImageEntry, number: int, name: str) -> bytes:
     """Build a file_entry that opens a path, or reopens the pod's terminal if `name` is CRIU's name for it."""
     flags, inherited = file[_FLAGS] | os.O_NOCTTY, int(not name.startswith("/"))
     inner = [(1, number), (2, flags), (3, _NO_POSITION), (5, file[_OWNER]), (6, name.encode()), (9, inherited)]
     return criu_images.message([(_KIND, _REGULAR), (_ID, number), (_AS_REGULAR, criu_images.message(inner))])
 
 
-def _inner_slave(file: Entry, device: int, infos: dict[Any, Entry], files: list[bytes]) -> bytes:
+def _inner_slave(file: ImageEntry, device: int, infos: dict[Any, ImageEntry], files: list[bytes]) -> bytes:
     """Return a file_entry that replaces /dev/tty with the slave of a pty of the job; extends `infos` and `files`.
 
     /dev/tty cannot be opened there: CRIU gives such a terminal to the session leader alone, and late.

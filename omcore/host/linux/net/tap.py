@@ -11,7 +11,7 @@ import struct
 
 from omcore.host.linux import syscalls
 from omcore.host.linux.net import netlink
-from omcore.host.linux.net.network import LINK
+from omcore.host.linux.net.pod_interface import LINK
 
 TUN = "/dev/net/tun"
 MAC = bytes.fromhex("026f6d000001")

@@ -20,7 +20,7 @@ from typing import Literal
 import msgspec
 
 from omcore.capture.temp_files import image
-from omcore.capture.temp_files.files import PLACES, Entry, listing, place_of, used_by
+from omcore.capture.temp_files.files import PLACES, TempFile, listing, place_of, used_by
 from omcore.capture.temp_files.safe_files import Spot
 from omcore.capture.temp_files.state import State, checksum, open_quietly, pieces
 from omcore.checkpoints.recovery.files.inodes import born_ns
@@ -72,7 +72,7 @@ class TmpPlanner:
         unpacked = restart.images and self.image.exists()
         self.shared = [place for place in PLACES if unpacked and place not in restart.private]
         self._hidden = tuple(os.path.realpath(path) + "/" for path in restart.hidden)
-        self.entries: dict[str, Entry] = {}
+        self.entries: dict[str, TempFile] = {}
         self.earlier: image.History = {}
         self._written: set[str] = set()  # in a guest's own /tmp, where nobody else writes
         self._made: dict[str, bool] = {}
@@ -265,7 +265,7 @@ class TmpPlanner:
         found = mentioned(sorted(set(tops.values())), self._memory) if tops else set()
         return {path for path, name in tops.items() if name in found}
 
-    def _gets_metadata(self, entry: Entry, here: State) -> bool:
+    def _gets_metadata(self, entry: TempFile, here: State) -> bool:
         stale = any(map(here.same, self.earlier.get(entry.path, ())))
         return entry.used or stale or self._in_own_directory(entry.path)
 
@@ -343,7 +343,7 @@ def _is_per_user(path: str) -> bool:
     return any(re.fullmatch(rf"(.*[-_.])?{re.escape(word)}", os.path.basename(path)) for word in words)
 
 
-def _has_only_grown(entry: Entry, here: State) -> bool:
+def _has_only_grown(entry: TempFile, here: State) -> bool:
     if here.kind != stat.S_IFREG or here.size <= entry.size:
         return False
     with contextlib.suppress(PermissionError), open(open_quietly(entry.path, os.O_NOFOLLOW), "rb") as file:
