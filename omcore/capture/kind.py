@@ -146,7 +146,7 @@ class ValueKind(Kind):
 
 
 class UndoneValueKind(ValueKind):
-    """An `ValueKind` for state that a dump changes in the original: it is read early, and reapplied after a rollback."""
+    """A `ValueKind` for state that a dump changes in the original: it is read early, and reapplied after a rollback."""
 
     def look_at_original(self, tree: Tree) -> None:
         """Read this entry's value from the stopped original, before the dump changes it."""

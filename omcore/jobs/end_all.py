@@ -43,7 +43,7 @@ async def end_all(jobs: Jobs, farewells: dict[JobId, str]) -> None:
     for copy in running:
         if _runs(copy) and copy.record is not None:
             log.info("killed, the machine goes down job=%s", copy.id[:8])
-            copy.kill(copy.record.pod)
+            copy.pods.kill(copy.record.pod)
     await until(
         jobs.context,
         lambda: all(copy.record is None or copy.record.state is CopyState.GONE for copy in running),

@@ -14,7 +14,7 @@ from omcore.common.paths import SHARED_MEMORY
 from omcore.errors import MigrationError
 from omcore.handoff import messages as handoff
 from omcore.handoff.records import CopyState
-from omcore.jobs.runner.local_copy import LocalCopy
+from omcore.jobs.runner.copy_pods import CopyPods
 from omcore.pods.control.pod import Pod
 from omcore.protocol import frames, messages, requests
 from omcore.transfer.stream import ImageReceiver
@@ -108,9 +108,9 @@ async def test_an_invitation_that_is_taken_back_leaves_no_pod(
     await pair(ash, birch)
     stream = ash.client.run(spec("sh", "-c", "read x; exit $x"))
     job = await attached(stream)
-    create, made, may = LocalCopy.create, [], asyncio.Event()
+    create, made, may = CopyPods.create, [], asyncio.Event()
 
-    async def slow(self: LocalCopy, *which: Any) -> Pod:
+    async def slow(self: CopyPods, *which: Any) -> Pod:
         await may.wait()
         made.append(await create(self, *which))
         return made[-1]
@@ -119,13 +119,13 @@ async def test_an_invitation_that_is_taken_back_leaves_no_pod(
         may.set()
         raise OSError(99, "Cannot assign requested address")
 
-    monkeypatch.setattr(LocalCopy, "create", slow)
+    monkeypatch.setattr(CopyPods, "create", slow)
     monkeypatch.setattr(ImageReceiver, "start", start)
     with pytest.raises(MigrationError):
         await ash.client.migrate(job, "birch")
     monkeypatch.undo()
     may.clear()
-    monkeypatch.setattr(LocalCopy, "create", slow)
+    monkeypatch.setattr(CopyPods, "create", slow)
     moving = asyncio.create_task(ash.client.migrate(job, "birch"))
     await until_state(birch, job, CopyState.INVITED)
     assert (await ash.client.cancel_move(job)).endswith("stays on ash.")

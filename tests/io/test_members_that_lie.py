@@ -45,7 +45,7 @@ async def test_an_end_with_too_many_words_fits_the_journal(ash: Engine, birch: E
     end = End(How.EXITED, 6, (0, 0, 0) + (9,) * 1000, "é" * 3000)
     birch.node.post(ash.node.me, handoff.Ended(job=job, epoch=FIRST, end=end))
     assert await ended(stream) == 6
-    birch.node.jobs.copies[job].kill(FIRST)
+    birch.node.jobs.copies[job].pods.kill(FIRST)
 
 
 def test_the_largest_journal_fits_its_slot() -> None:

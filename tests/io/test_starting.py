@@ -13,7 +13,7 @@ from omcore.common.paths import SHARED_MEMORY
 from omcore.errors import NotTrusted, PeerUnreachable
 from omcore.handoff import messages as handoff
 from omcore.jobs import start as starting
-from omcore.jobs.runner.local_copy import LocalCopy
+from omcore.jobs.runner.copy_pods import CopyPods
 from omcore.protocol import messages
 from omcore.types import JobState
 from tests.io.enginekit import Engine, attached, heard, pair, spec, until
@@ -42,13 +42,13 @@ async def test_a_question_about_a_job_that_is_being_started_is_not_denied(
     ash: Engine, birch: Engine, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     await pair(ash, birch)
-    create, may = LocalCopy.create, asyncio.Event()
+    create, may = CopyPods.create, asyncio.Event()
 
-    async def slow(self: LocalCopy, *args: Any) -> Any:
+    async def slow(self: CopyPods, *args: Any) -> Any:
         await may.wait()
         return await create(self, *args)
 
-    monkeypatch.setattr(LocalCopy, "create", slow)
+    monkeypatch.setattr(CopyPods, "create", slow)
     asked = heard(birch, (messages.AskOwner, handoff.Probe), monkeypatch)
     starting = asyncio.create_task(attached(ash.client.run(spec("sleep", "60", on="birch"))))
     await until(lambda: birch.node.jobs.copies)

@@ -88,7 +88,7 @@ async def test_a_restore_that_is_called_off_before_it_begins_makes_no_pod(ash, b
     copy.message(ash.node.me, messages.Killed(**move))
     copy.message(ash.node.me, messages.Reclaim(**move, why="cancelled"))
     await until(lambda: not copy.steps._running)
-    await copy.buried()
+    await copy.pods.buried()
     assert (restored, living_pods(birch, home.id)) == ([], [])
     del birch.node.context.post
     await cancelled(moving)
@@ -99,7 +99,7 @@ async def test_a_restore_that_is_called_off_before_it_begins_makes_no_pod(ash, b
 async def test_a_pod_that_is_finished_after_its_restore_was_called_off_is_killed(ash, birch, root, monkeypatch):
     home, reader, moving = await held_at(ash, birch, root)
     copy, restored = birch.node.jobs.copies[home.id], calls_of(monkeypatch, "restore")
-    await copy.forget_pod(copy.record.pod)
+    await copy.pods.forget(copy.record.pod)
     gate = Gate(monkeypatch, Pod, "create")
     deaf_to(birch, messages.Voided)
     del ash.node.context.post
@@ -108,7 +108,7 @@ async def test_a_pod_that_is_finished_after_its_restore_was_called_off_is_killed
     await until(lambda: state_at(birch, home.id) is CopyState.VOID)
     gate.open.set()
     await until(lambda: not copy.steps._running)
-    await copy.buried()
+    await copy.pods.buried()
     assert (restored, living_pods(birch, home.id)) == ([], [])
     del birch.node.context.post
     await cancelling

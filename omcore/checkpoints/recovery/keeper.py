@@ -187,8 +187,8 @@ class Keeper:
         """Kill and forget the local copy of a job, without reporting an exit to its home."""
         copy.beginning, copy.machine.record = True, None  # it says nothing, not even "no copy", until it is dead
         for epoch in tuple(copy.pods):
-            copy.kill(epoch)
-        await copy.buried()
+            copy.pods.kill(epoch)
+        await copy.pods.buried()
         await copy.close()
         self._jobs.events.dropped(copy.id)
         for images in tuple(self._jobs.images.glob(f"{copy.id}-*")):

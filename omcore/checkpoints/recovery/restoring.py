@@ -223,7 +223,7 @@ class Restorer:
         records.write_about(record.job, replace(session.about, noted=time.time()))
         records.write_files(record.job, PodFiles(apart=apart))
         (records.root / record.job / MARK).touch()
-        session.copy.starter = session.home
+        session.copy.pods.starter = session.home
         await session.copy.prepare(record, session.owner.account, checked(unpack(manifest.ties, NetworkOptions)))
 
 

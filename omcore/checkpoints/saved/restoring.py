@@ -155,7 +155,7 @@ class FileRestorer:
     ) -> LocalCopy:
         jobs, label = self._jobs, job.saved.label
         copy = jobs.new_copy(record.job, undo)
-        copy.starter = self._context.me
+        copy.pods.starter = self._context.me
         undo.push_async_callback(copy.give_up, record)
         files = PodFiles(apart=tuple(one for one in PLACES if one in apart))
         if job.libraries:

@@ -264,7 +264,7 @@ class FileSaver:
         await until(self._context, lambda: all(piece.home.end is not None for piece in pieces), SETTLE_S)
         await asyncio.sleep(0)  # let the home's message reach the copy
         for piece in pieces:
-            await piece.copy.buried()
+            await piece.copy.pods.buried()
         for part in pieces[1:]:
             part.home.terminal.abandon()
 

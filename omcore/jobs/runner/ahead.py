@@ -13,7 +13,7 @@ from omcore.handoff.records import Epoch
 from omcore.host.linux import written_pages
 from omcore.jobs.context import JobContext
 from omcore.jobs.move_terms import AheadTerms
-from omcore.jobs.runner.copy_pods import CopyPods
+from omcore.jobs.runner.interfaces import JobCopy
 from omcore.pods.control.pod import Pod
 from omcore.protocol.messages import MemoryUse, Progressed
 from omcore.transfer.rounds import LEAST_BYTES, foresee
@@ -40,7 +40,7 @@ def has_room(jobs: JobContext, rss_bytes: int, copies: int = 0) -> bool:
 class CopyAhead:
     """Samples one job's memory use and runs its copy-ahead rounds."""
 
-    def __init__(self, copy: CopyPods, jobs: JobContext) -> None:
+    def __init__(self, copy: JobCopy, jobs: JobContext) -> None:
         self._copy = copy
         self._jobs = jobs
         self._context = jobs.context

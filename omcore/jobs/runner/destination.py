@@ -18,7 +18,7 @@ from omcore.handoff.records import Epoch
 from omcore.host.criu import code_of
 from omcore.jobs.context import JobContext
 from omcore.jobs.move_terms import MoveTerms, terms_of
-from omcore.jobs.runner.copy_pods import CopyPods
+from omcore.jobs.runner.interfaces import JobCopy
 from omcore.jobs.runner.source import failure_of, holds_what_others_wait_for
 from omcore.jobs.store import PodFiles
 from omcore.pods.control.pod import Pod
@@ -36,7 +36,7 @@ GHOST_BYTES = 256 * 1024 * 1024
 class Destination:
     """The destination's side of one job's moves."""
 
-    def __init__(self, copy: CopyPods, jobs: JobContext) -> None:
+    def __init__(self, copy: JobCopy, jobs: JobContext) -> None:
         self._copy = copy
         self._jobs = jobs
         self._context = jobs.context
@@ -104,13 +104,15 @@ class Destination:
             )
             # Let both finish even if one fails: only what has been created can be cleaned up.
             pod, address = await asyncio.gather(
-                self._copy.create(action.pod, self._jobs.pod_fork_server), receiver.listen(), return_exceptions=True
+                self._copy.pods.create(action.pod, self._jobs.pod_fork_server),
+                receiver.listen(),
+                return_exceptions=True,
             )
         except (OmError, OSError) as error:
             self._copy.feed(inputs.PodFailed(action.session, *failure_of(error)))
             return
         if not self._invited(action.session):
-            self._copy.kill(action.pod)
+            self._copy.pods.kill(action.pod)
             self._context.spawn(receiver.close())
             return
         if isinstance(pod, BaseException) or isinstance(address, BaseException):
@@ -182,7 +184,7 @@ class Destination:
             try:
                 pod = await self._fill_pod(action)
             except (OmError, OSError) as error:
-                self._copy.kill(action.pod)
+                self._copy.pods.kill(action.pod)
                 if action is self._wanted:
                     self._restore_failed(action.pod, error)
             else:
@@ -192,8 +194,8 @@ class Destination:
     async def _fill_pod(self, action: outputs.StartRestore) -> Pod:
         """Restore the images into their pod, which is created if need be; raises OmError or OSError."""
         self._context.cpu.make_way(self._copy.pod_options.user(), self)
-        pod = self._copy.pods.get(action.pod) or await self._copy.create(action.pod)
-        await self._copy.buried()
+        pod = self._copy.pods.get(action.pod) or await self._copy.pods.create(action.pod)
+        await self._copy.pods.buried()
         self._require_wanted(action)
         images, record = self._jobs.records.images(self._copy.id, action.images), self._copy.record
         # A source that resumes from its own images, or a person who salvages them, has no original to return to.

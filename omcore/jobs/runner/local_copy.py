@@ -8,6 +8,7 @@ import logging
 import secrets
 import signal
 from collections.abc import Awaitable, Callable
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -15,15 +16,23 @@ from omcore.common import faults
 from omcore.errors import OmError, PodError
 from omcore.handoff import inputs, outputs
 from omcore.handoff.messages import Drop, Reclaim
+from omcore.handoff.participant import Participant
 from omcore.handoff.records import CopyState, End, Epoch, Record, first_record
 from omcore.handoff.source import LATE
+from omcore.host.criu import PAGE_SERVER_VERSIONS
 from omcore.host.linux import freezer
 from omcore.jobs import processors
 from omcore.jobs.context import JobContext
 from omcore.jobs.handoff_driver import Driver
 from omcore.jobs.network_options import NetworkOptions, checked, network_options_for
-from omcore.jobs.runner.copy_pods import CopyPods, Part
+from omcore.jobs.runner.copy_pods import CopyPods
 from omcore.jobs.runner.destination import RESTORE_S, Destination
+from omcore.jobs.runner.ending import Ending
+from omcore.jobs.runner.frozen_check import SecondLook
+from omcore.jobs.runner.interfaces import Part
+from omcore.jobs.runner.move_steps import MoveSteps
+from omcore.jobs.runner.network import RunnerNetwork
+from omcore.jobs.runner.pod_options import PodOptions
 from omcore.jobs.runner.series import start_next
 from omcore.jobs.runner.source import Source
 from omcore.jobs.runner.streams import RunnerStreams
@@ -44,7 +53,7 @@ from omcore.pods.control.events import (
 )
 from omcore.pods.control.pod import Pod
 from omcore.pods.control.spawn import certainly_held
-from omcore.protocol.messages import AskOwner, NextTask, PieceOut, StreamSignal, TaskDone, Wished
+from omcore.protocol.messages import AskOwner, NextTask, PieceOut, Progressed, StreamSignal, TaskDone, Wished
 from omcore.types import Account, JobId, NodeId, RunSpec, Step
 
 log = logging.getLogger(__name__)
@@ -56,11 +65,26 @@ _ALIVE = (CopyState.RUNNING, CopyState.FROZEN)
 _OVER = (CopyState.ENDED, CopyState.GONE)
 
 
-class LocalCopy(CopyPods):
+class LocalCopy:
     """One job's pods, streams and move state machine on a node that runs, sends or receives it."""
 
     def __init__(self, jobs: JobContext, job: JobId, recovered: bool = True) -> None:
-        super().__init__(jobs, job)
+        self._jobs = jobs
+        self._context = jobs.context
+        self.id = job
+        self.machine = Participant(job, self._context.me, jobs.incarnation, *jobs.grants.load(job))
+        self.pod_options = PodOptions(jobs, job)
+        self.network = RunnerNetwork(jobs, job)
+        self.pods = CopyPods(
+            jobs, self.machine, self.pod_options, self.network, on_event=self.event, on_reaped=self._reaped
+        )
+        self.steps = MoveSteps(self._context, job, self._shims)
+        self.part: Part | None = None  # it has not left the pod of another job yet
+        self.checkpoint: asyncio.Task[Any] | None = None  # the job is frozen until this task is done
+        self.ending = Ending()
+        self.second_look = SecondLook(jobs, job)
+        self.farewell = ""  # why the job was ended, if it did not exit on its own
+        self.cause = ""  # as in `End`
         self._driver = Driver(self.machine, self._act, self._context.now, self._patience)
         self._last: dict[Epoch, asyncio.Task[None]] = {}  # transfers of an ended job's scratch files
         self.source = Source(self, jobs)
@@ -69,6 +93,50 @@ class LocalCopy(CopyPods):
         self._offline = False  # the job runs here, but this node does not answer for its address
         self.beginning = False  # the job is being started here; there is no record yet
         self.streams = RunnerStreams(self, jobs.context, lambda: self.source.ahead.running)
+
+    @property
+    def record(self) -> Record | None:
+        """The job's record on this node."""
+        return self.machine.record
+
+    @property
+    def pod(self) -> Pod | None:
+        """The pod of the job's current copy."""
+        record = self.record
+        return self.pods.get(record.pod) if record else None
+
+    def freezes(self, move: Epoch) -> bool:
+        """Return whether the job is still to be frozen for this move, that is, not rolled back or ended."""
+        record = self.record
+        return record is not None and record.move == move and record.state is CopyState.FROZEN
+
+    def home(self) -> NodeId | None:
+        """Return the job's home, according to its record."""
+        return self.record.authority if self.record else None
+
+    def only_images(self, epoch: Epoch) -> None:
+        """Tell the state machine that a part has no process left here and can resume only from images."""
+        self.part = None
+        self.feed(inputs.CopyDied(epoch, untouched=True))
+
+    async def checkpointed(self) -> None:
+        """Wait while the job is frozen for a checkpoint."""
+        if self.checkpoint and self.is_being_saved:
+            await asyncio.wait({self.checkpoint})
+
+    @property
+    def is_being_saved(self) -> bool:
+        """Whether the job is frozen for a checkpoint or a save, or about to be."""
+        return self.checkpoint is not None and not self.checkpoint.done()
+
+    @property
+    def can_stream(self) -> bool:
+        """Whether the job's pod and this node's CRIU can send its memory without storing it."""
+        criu = self._jobs.criu
+        return bool(self.pod and self.pod.can_stream and criu and criu.version[:2] in PAGE_SERVER_VERSIONS)
+
+    def _shims(self) -> list[int]:
+        return [one.shim_pid for one in (*self.pods.values(), self.part, self.pods.trial) if one]
 
     # -- start and recovery
 
@@ -90,18 +158,18 @@ class LocalCopy(CopyPods):
         Raises `PodError` when the program cannot be started.
         """
         record = first_record(self.id, home, token)
-        self.starter = home
+        self.pods.starter = home
         network = checked(network_options_for(spec))
         async with self._jobs.addresses.claim(network.address) if network.address else contextlib.nullcontext():
             self._jobs.records.write_network(self.id, network)
             self._jobs.records.write_owner(self.id, account)
             try:
-                pod = await self.create(record.pod, self._jobs.pod_fork_server if spec.batch else None)
-                await self.address(pod, self._jobs.addresses.answer)
+                pod = await self.pods.create(record.pod, self._jobs.pod_fork_server if spec.batch else None)
+                await self.pods.address(pod, self._jobs.addresses.answer)
                 await self.network.join(pod, home)
                 self._jobs.records.write(record)
             except (OmError, OSError):
-                await self.forget_pod(record.pod)
+                await self.pods.forget(record.pod)
                 raise
         self.beginning = False
         self.feed(inputs.EngineRestarted(record, inputs.Facts(pod=record.pod)))
@@ -109,7 +177,7 @@ class LocalCopy(CopyPods):
             spec, history = processors.prepared(self._context, spec)
             pid = await pod.start(spec, first_pid(), history)
         except PodError:
-            await self.forget_pod(record.pod)
+            await self.pods.forget(record.pod)
             self.machine.record = None
             self._jobs.events.dropped(self.id)
             raise
@@ -126,14 +194,14 @@ class LocalCopy(CopyPods):
         self._jobs.records.write_network(self.id, network)
         self._jobs.records.write_owner(self.id, account)
         try:
-            await self.create(record.pod)
+            await self.pods.create(record.pod)
         except (OmError, OSError):
             await self.give_up(record)
             raise
 
     async def give_up(self, record: Record) -> None:
         """Kill the pod of a job that could not be started from its images, and wait for its exit."""
-        await self.forget_pod(record.pod)
+        await self.pods.forget(record.pod)
 
     async def adopt(
         self, images: Path, record: Record, replace_it: Callable[[], Awaitable[None]], as_is: bool = False
@@ -172,7 +240,7 @@ class LocalCopy(CopyPods):
         early: list[PodEvent] = []  # shim events that arrive before the state machine knows of the pod
         directory = self._jobs.records.directory(self.id, record.pod)
         self._jobs.records.sweep_pods(self.id)
-        self.kill_strays(record.pod)
+        self.pods.kill_strays(record.pod)
         try:
             pod = await Pod.find(directory, early.append, self._jobs.criu)
         except PodError as error:
@@ -185,7 +253,7 @@ class LocalCopy(CopyPods):
         if pod is not None:
             self.pods[record.pod] = pod
             self.pod_options.tie_to_owner(pod)
-            self.cgroup = freezer.frozen(pod.shim_pid, self.id)
+            self.pods.cgroup = freezer.frozen(pod.shim_pid, self.id)
             self.streams.stopped = pod.stopped
             self.streams.begin(pod)
             # The machine would kill the pod of an ended job, and with it the output that home still waits for.
@@ -200,7 +268,7 @@ class LocalCopy(CopyPods):
             facts = inputs.Facts(facts.pod, Epoch(*images), heir=heir)
         self.feed(inputs.EngineRestarted(record, facts))
         if pod is not None:
-            pod.listen(self.on_event(record.pod))
+            pod.listen(partial(self.event, record.pod))
             for event in early:
                 self.event(record.pod, event)
             if record.state is CopyState.RUNNING and record.resumed:
@@ -208,7 +276,7 @@ class LocalCopy(CopyPods):
                 if pod.phase in ("restored", "frozen"):  # or during an adoption, a restart or a checkpoint
                     await self.let_go(record.pod, pod.phase)
             elif pod.phase == "empty":
-                self.kill(record.pod)  # nothing was restored into it
+                self.pods.kill(record.pod)  # nothing was restored into it
         self._recovered = True
         self.streams.say_hello()
 
@@ -248,7 +316,7 @@ class LocalCopy(CopyPods):
             case outputs.KillPod():
                 faults.destroying(self.record, "before_kill")
                 self.destination.call_off(action.pod)
-                self.kill(action.pod)
+                self.pods.kill(action.pod)
                 faults.destroying(self.record, "killed")
             case outputs.DeleteImages():
                 faults.destroying(self.record, "before_delete")
@@ -299,6 +367,23 @@ class LocalCopy(CopyPods):
             self._jobs.events.left(self.id)
         return True
 
+    def _reaped(self, epoch: Epoch) -> None:
+        self.feed(inputs.CopyDied(epoch, self.farewell, cause=self.cause))
+
+    # -- progress, for front ends
+
+    def report(self, epoch: Epoch, step: Step, done: int = 0, total: int = 0, frozen_s: float = 0.0) -> None:
+        """Report a move's progress to the job's home."""
+        home = self.home()
+        if home is not None:
+            self._context.post(home, Progressed(self.id, epoch[0], epoch[1], step.value, done, total, frozen_s))
+
+    def shipped_bytes(self, done: int, total: int) -> None:
+        """Tell home how much of the images has been sent."""
+        record = self.record
+        if record is not None and record.move is not None:
+            self.report(record.move, Step.SHIP, done, total)
+
     # -- resuming
 
     async def let_go(self, epoch: Epoch, stopped: str) -> None:
@@ -329,7 +414,7 @@ class LocalCopy(CopyPods):
             self._jobs.events.runs(self.id)
         elif self.pods.get(epoch) is pod:
             untouched = self._untouched(epoch)
-            self.kill(epoch)  # it must not run later when it was reported dead now
+            self.pods.kill(epoch)  # it must not run later when it was reported dead now
             self.feed(inputs.CopyDied(epoch, "it could not be resumed", untouched))
 
     def _untouched(self, epoch: Epoch) -> bool:
@@ -338,12 +423,12 @@ class LocalCopy(CopyPods):
 
     async def _join_network(self, pod: Pod) -> None:
         """Connect the job to its network.  A failure is retried later, and the job runs without it meanwhile."""
-        async with self.address_lock:
+        async with self.pods.address_lock:
             record = self.record
             if record is None or record.state is not CopyState.RUNNING or self.pods.get(record.pod) is not pod:
                 return  # frozen or gone meanwhile: another node may be answering
             try:
-                await self.address(pod, self._jobs.addresses.answer)
+                await self.pods.address(pod, self._jobs.addresses.answer)
                 await self.network.join(pod, record.authority)
                 self._offline = False
             except OmError as error:
@@ -375,6 +460,7 @@ class LocalCopy(CopyPods):
     # -- streams
 
     def event(self, epoch: Epoch, event: PodEvent) -> None:
+        """Handle an event from the pod of this epoch."""
         record = self.record
         if record is None or record.pod != epoch:
             return
@@ -402,7 +488,7 @@ class LocalCopy(CopyPods):
                 self.feed(inputs.ResumeDone(epoch))
             case Gone():
                 untouched = self._untouched(epoch)
-                self.gone(epoch)
+                self.pods.gone(epoch)
                 self.feed(inputs.CopyDied(epoch, untouched=untouched))
             case OutputEof():
                 self.streams.closes(event)

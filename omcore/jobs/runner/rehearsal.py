@@ -9,7 +9,7 @@ from omcore.errors import BUG, CheckpointFailed, CopyDiffers, OmError, WrongProc
 from omcore.handoff.records import Epoch
 from omcore.host.criu import failed_at_network
 from omcore.jobs.context import JobContext
-from omcore.jobs.runner.copy_pods import CopyPods
+from omcore.jobs.runner.interfaces import JobCopy
 from omcore.pods.control.pod import Pod
 from omcore.pods.control.trial import save_and_restore
 from omcore.preflight.room import POD_BYTES
@@ -21,7 +21,7 @@ REHEARSAL_S = 120.0
 
 
 async def rehearse(
-    copy: CopyPods,
+    copy: JobCopy,
     jobs: JobContext,
     move: Epoch,
     apart: tuple[str, ...],
@@ -52,7 +52,7 @@ async def rehearse(
         if of_move:  # a move's rollback must not end the rehearsal of a save
             if not copy.freezes(move):
                 return  # rolled back while there was no pod to kill
-            copy.trial = pod
+            copy.pods.trial = pod
         copy.pod_options.tie_to_owner(pod)
         dest = context.cluster.infos.get(copy.record.peer) if copy.record and copy.record.peer else None
         images = images or records.images(copy.id, move)
@@ -72,8 +72,8 @@ async def rehearse(
     finally:
         if pod is not None:
             await pod.retire()
-        if copy.trial is pod:
-            copy.trial = None
+        if copy.pods.trial is pod:
+            copy.pods.trial = None
         records.drop_pod(copy.id, move)
     await check_restores(jobs)
 

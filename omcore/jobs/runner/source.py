@@ -19,8 +19,8 @@ from omcore.host.linux import freezer
 from omcore.jobs.context import JobContext
 from omcore.jobs.move_terms import MoveTerms, terms_of
 from omcore.jobs.runner.ahead import CopyAhead
-from omcore.jobs.runner.copy_pods import CopyPods
 from omcore.jobs.runner.frozen_check import Frozen, check_written_files, lost_numbers
+from omcore.jobs.runner.interfaces import JobCopy
 from omcore.jobs.runner.rehearsal import rehearse
 from omcore.pods.control.pod import DumpReport, Pod, Scratch
 from omcore.preflight.findings import read_sockets
@@ -41,7 +41,7 @@ _REASON_S = 1.0
 class Source:
     """The source's side of one job's moves."""
 
-    def __init__(self, copy: CopyPods, jobs: JobContext) -> None:
+    def __init__(self, copy: JobCopy, jobs: JobContext) -> None:
         self._copy = copy
         self._jobs = jobs
         self._context = jobs.context
@@ -160,15 +160,17 @@ class Source:
         if pod is None:
             assert self._copy.part is not None
             return await self._copy.part.save(images, within_s, scratch)
-        async with self._copy.address_lock:
-            await self._copy.address(pod, self._jobs.addresses.silence)
+        async with self._copy.pods.address_lock:
+            await self._copy.pods.address(pod, self._jobs.addresses.silence)
             await self._copy.network.cut(pod, self._copy.machine.patience)
         if terms.streamed_bytes:
             return await self._stream(pod, images, within_s + self._copy.machine.max_freeze_s, scratch)
         if not terms.lazy:
             return await pod.dump(images, within_s, tcp, "", scratch, terms.ahead is not None, terms.pace.verify)
         await pod.before_freeze()
-        cgroup = self._copy.cgroup = await asyncio.to_thread(freezer.freeze, pod.shim_pid, pod.root_pid, self._copy.id)
+        cgroup = self._copy.pods.cgroup = await asyncio.to_thread(
+            freezer.freeze, pod.shim_pid, pod.root_pid, self._copy.id
+        )
         try:
             report = await pod.dump(images, within_s, tcp, str(cgroup), scratch)
         except OmError:
@@ -289,8 +291,8 @@ class Source:
         """Resume the local copy after a rollback."""
         self._slots.leave(self._copy.id)  # the dump that we await below may still be waiting for a slot
         self.ahead.stop()
-        if self._copy.trial is not None:
-            self._copy.trial.kill()  # it may hang, with a copy of the job's memory
+        if self._copy.pods.trial is not None:
+            self._copy.pods.trial.kill()  # it may hang, with a copy of the job's memory
         if self._sender and self._serving and not self._serving.done():
             await self._sender.stop_serving()
         if self.dumping is not None:

@@ -11,7 +11,7 @@ import msgspec
 
 from omcore.handoff.records import CopyState
 from omcore.host.linux import procfs
-from omcore.jobs.runner.copy_pods import CopyPods
+from omcore.jobs.runner.interfaces import JobCopy
 from omcore.jobs.runner.output_relay import OutRelay
 from omcore.pods.control.connection import Counters
 from omcore.pods.control.events import Output, OutputEof
@@ -49,7 +49,7 @@ class Undelivered(msgspec.Struct, frozen=True):
 class RunnerStreams:
     """Connects the streams of one job's pod with the job's home."""
 
-    def __init__(self, copy: CopyPods, context: Context, copies_ahead: Callable[[], bool]) -> None:
+    def __init__(self, copy: JobCopy, context: Context, copies_ahead: Callable[[], bool]) -> None:
         self._copies_ahead = copies_ahead
         self._copy = copy
         self._context = context

@@ -23,8 +23,8 @@ from omcore.jobs.ownership import account_for, check_policy
 from omcore.jobs.processors import kinds
 from omcore.jobs.registry import Jobs
 from omcore.jobs.runner.ahead import has_room
-from omcore.jobs.runner.copy_pods import Part
 from omcore.jobs.runner.frozen_check import outline
+from omcore.jobs.runner.interfaces import Part
 from omcore.jobs.runner.local_copy import LocalCopy
 from omcore.moves.driver.reachability import Reachability
 from omcore.pods.control.pod import Scratch
