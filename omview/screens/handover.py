@@ -10,30 +10,41 @@ import sys
 import time
 from collections.abc import Sequence
 from contextlib import suppress
+from typing import Any, Protocol
 
-from textual.app import SuspendNotSupported
+from textual.app import App, SuspendNotSupported
 
 from omcore.client import Elsewhere
 from omcore.common import ssh
 from omcore.errors import Refused, UsageError
 from omcore.types import JobView, NodeView
 from omview.commands import key_for
+from omview.context import AppContext
 from omview.dialogs.prompt import Prompt
 from omview.model.cluster import job_label, live_jobs, queued_here
-from omview.screens.picture import PictureScreen
 
 SOON_S = 2.0  # a program that fails within this time has printed an error
 SSH_FAILED = 255
 FROM_THE_KEYBOARD = signal.SIGINT, signal.SIGQUIT, signal.SIGTSTP
 
 
-def shell(screen: PictureScreen, node: NodeView) -> None:
+class LendingScreen(Protocol):
+    """The screen that gives up the terminal, and is drawn again afterwards."""
+
+    @property
+    def om(self) -> AppContext: ...
+    @property
+    def app(self) -> App[Any]: ...
+    def redraw(self) -> None: ...
+
+
+def shell(screen: LendingScreen, node: NodeView) -> None:
     """Open the user's shell on a node."""
     banner = f"A shell on {node.name}. Type exit to return to omview."
     _on_node(screen, node, f"Open a shell on {node.name}", banner, (os.environ.get("SHELL") or "/bin/sh",), ())
 
 
-def attach(screen: PictureScreen, job: JobView) -> None:
+def attach(screen: LendingScreen, job: JobView) -> None:
     """Connect the terminal to a job, at its home."""
     nodes = screen.om.view.nodes if screen.om.view else ()
     if (home := next((node for node in nodes if node.number == job.home), None)) is not None:
@@ -43,7 +54,7 @@ def attach(screen: PictureScreen, job: JobView) -> None:
         _on_node(screen, home, question, banner, (sys.executable, "-P", "-m", *words), (ssh.remote_command(*words),))
 
 
-def suspend(screen: PictureScreen) -> None:
+def suspend(screen: LendingScreen) -> None:
     """Stop the app as ctrl+z does, unless that would stop an engine which others need."""
     view = screen.om.view
     if view is not None and view.engine == "embedded" and (len(view.nodes) > 1 or live_jobs(view) or queued_here(view)):
@@ -55,7 +66,7 @@ def suspend(screen: PictureScreen) -> None:
 
 
 def _on_node(
-    screen: PictureScreen, node: NodeView, question: str, banner: str, here: Sequence[str], there: Sequence[str]
+    screen: LendingScreen, node: NodeView, question: str, banner: str, here: Sequence[str], there: Sequence[str]
 ) -> None:
     """Run the command `here` if `node` is this machine, else `there` over ssh.
 
@@ -79,7 +90,7 @@ def _on_node(
         om.push_screen(Prompt(question, about, "log in", ssh.check_host, node.info.name), by_ssh)
 
 
-async def _lend(screen: PictureScreen, banner: str, words: Sequence[str]) -> None:
+async def _lend(screen: LendingScreen, banner: str, words: Sequence[str]) -> None:
     """Run a program on the app's terminal.  The event loop keeps running, because an embedded engine shares it."""
     om, app = screen.om, screen.app
     if Elsewhere.looking:

@@ -21,9 +21,9 @@ from omcore.handoff.home_end import GIVEN_UP
 from omcore.handoff.messages import Undone, Voided
 from omcore.handoff.records import NEVER, End, How
 from omcore.jobs.home.exit_messages import end_of_saved, end_of_suspended
-from omcore.jobs.home.state import HomeJobState
+from omcore.jobs.home.home_job import HomeJob
 from omcore.monitor.history import FILE, HistoryFile
-from omcore.pods.control.pod import _checkpoint_error
+from omcore.pods.control.reply_errors import checkpoint_error
 from omcore.protocol.codec import pack, unpack
 from omcore.protocol.messages import Answer, Kept, Nothing
 from omcore.protocol.requests import Failed, JobEnded
@@ -103,7 +103,7 @@ def test_a_check_says_whether_it_is_transient(hint, transient):
     ],
 )
 def test_a_shims_reply_says_whether_it_is_transient(reply, transient):
-    assert _checkpoint_error({"text": "no", "hint": "", "log": ""} | reply).transient is transient
+    assert checkpoint_error({"text": "no", "hint": "", "log": ""} | reply).transient is transient
 
 
 @pytest.mark.parametrize(
@@ -115,7 +115,7 @@ def test_a_shims_reply_says_whether_it_is_transient(reply, transient):
     ],
 )
 def test_a_late_criu_is_not_explained_by_its_log(reply, late):
-    error = _checkpoint_error({"hint": "", "log": "Error (criu/files.c:1): io_uring"} | reply)
+    error = checkpoint_error({"hint": "", "log": "Error (criu/files.c:1): io_uring"} | reply)
     assert (error.text == reply["text"]) is late
 
 
@@ -141,7 +141,7 @@ def test_an_end_is_whole_after_an_older_node_has_stored_it(cause):
 
 def test_a_job_is_suspended_whatever_its_journal_calls_it():
     def reason(end):
-        return HomeJobState.suspended.fget(Mock(end=received(end)))
+        return HomeJob.suspended.fget(Mock(end=received(end)))
 
     assert reason(replace(ENDS["suspended"], text=OTHER)) == "for a drain"
     assert reason(End(How.EXITED, SAVED_STATUS, text="suspended by the user", cause="")) == ""

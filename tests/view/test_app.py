@@ -710,7 +710,7 @@ async def test_ctrl_y_copies_what_the_cursor_is_on(keys: tuple[str, ...], copied
 
 
 async def test_the_mouse_rests_on_what_is_cut_and_sees_the_whole(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("omview.screens.pointing.HINT_S", 0.001)
+    monkeypatch.setattr("omview.screens.base.HINT_S", 0.001)
     async with running(demo.DemoClient(STILL), "3", size=(80, 24)) as (app, pilot):
         lines = text(app).splitlines()
         row, whole = next(i for i, line in enumerate(lines) if "31207" in line), "-c:v libx265 -preset slow"

@@ -1,7 +1,7 @@
 """The engine as a node of the cluster.  Connects the pure state machines to I/O.
 
 One asyncio loop runs tasks that receive packets, tick once a second and gossip.  The components are created
-in `assembly.py`.
+in dependency order, and each gets the context and only the others that it needs.
 """
 
 from __future__ import annotations
@@ -11,15 +11,33 @@ import contextlib
 import logging
 import math
 import platform
+import random
+import secrets
 import socket
 import time
+from pathlib import Path
 from typing import Any
 
 from omcore import __version__
+from omcore.cluster.discovery.finder import Finder
 from omcore.cluster.discovery.map_file import find_map
+from omcore.cluster.membership.address_lookup import AddressLookup
+from omcore.cluster.membership.cluster_key import ClusterKeyRotation
 from omcore.cluster.membership.copied_state import lock_state, refuse_copy, unlock_state
 from omcore.cluster.membership.duplicate_key import DuplicateDetector, Twin
+from omcore.cluster.membership.greeting import Greeting
+from omcore.cluster.membership.joining import Joining
+from omcore.cluster.membership.keyholder import ClusterSigner
+from omcore.cluster.membership.members import Membership
+from omcore.cluster.membership.node_key import NodeKeyRenewal
+from omcore.cluster.membership.pass_renewal import PassRenewal
+from omcore.cluster.membership.peers import Peers
+from omcore.cluster.membership.roster_freshness import RosterFreshness
+from omcore.cluster.membership.roster_news import RosterNews
+from omcore.cluster.membership.signers import Signers
+from omcore.cluster.membership.ssh_join import SshJoin
 from omcore.cluster.transport.base import Failure
+from omcore.cluster.transport.listen_addresses import Listening
 from omcore.cluster.transport.zmq_transport import ZmqTransport
 from omcore.common import file_server
 from omcore.common.audit import Audit
@@ -27,11 +45,11 @@ from omcore.common.paths import RUNTIME_MODE, Paths, claim_images, make_images, 
 from omcore.common.text import clean
 from omcore.config import Config, open_ports
 from omcore.engine.node import stalls
-from omcore.engine.node.assembly import Components
 from omcore.engine.node.control_requests import FrontEnds
 from omcore.engine.node.deputy_server import DeputyServer
-from omcore.engine.node.gossip_loop import logging_errors
+from omcore.engine.node.gossip_loop import GossipLoop, logging_errors
 from omcore.engine.node.gossip_settings import gossip_config
+from omcore.engine.node.job_manager import JobManager
 from omcore.engine.node.packets import Packets
 from omcore.forwarding import fuse, holdings
 from omcore.gossip.gossip import Gossip
@@ -40,16 +58,38 @@ from omcore.host.linux.net.firewall import firewall_here
 from omcore.host.processor.cpuid import this_kind
 from omcore.host.sensors.gpus import cuda_devices
 from omcore.host.sensors.host import HostSensor
+from omcore.host.sensors.processes import ProcessSensor
 from omcore.host.sensors.speed import known_speed
+from omcore.jobs.attach import Attach
 from omcore.jobs.rename_node import rename_node
 from omcore.keys import own_key
-from omcore.keys.guard import Verdict
+from omcore.keys.guard import Guard, Verdict
 from omcore.keys.keys import NODE_KEY
+from omcore.keys.passes import Role
 from omcore.keys.state import State, open_state
+from omcore.language.alert_rules import Rule
 from omcore.language.node_names import usable_name
-from omcore.monitor.alerts import configured_rules
-from omcore.monitor.history import Figures
+from omcore.monitor.alerts import Alerting, configured_rules
+from omcore.monitor.busiest import BusiestPrograms
+from omcore.monitor.decisions import Decisions
+from omcore.monitor.diagnostics import Diagnostics
+from omcore.monitor.follow import Follow
+from omcore.monitor.gauges import Gauging
+from omcore.monitor.hardware import Hardware
+from omcore.monitor.history import Figures, HistoryFile, Recorder
+from omcore.monitor.journal import Journal
+from omcore.monitor.local import LocalView
 from omcore.monitor.metrics import MetricsServer
+from omcore.monitor.move_counts import MoveCounts
+from omcore.monitor.news import News
+from omcore.monitor.one_process import OneProcess
+from omcore.monitor.output import JobOutputs
+from omcore.monitor.overview import Overview
+from omcore.monitor.processes import ProcessLists
+from omcore.monitor.sessions import Sessions
+from omcore.moves.adopting.process_requests import ProcessRequests
+from omcore.moves.driver.reachability import Reachability
+from omcore.moves.driver.to_home import ToHome
 from omcore.pods.control import crowd_group
 from omcore.protocol import messages, requests
 from omcore.protocol.codec import PROTO
@@ -58,10 +98,17 @@ from omcore.runtime.audit_trail import AuditTrail
 from omcore.runtime.cluster import MAX_ADDRESSES, Cluster
 from omcore.runtime.context import Context
 from omcore.runtime.control_socket import ControlServer
-from omcore.runtime.handlers import Handlers
+from omcore.runtime.handlers import Handlers, HandlerTable
 from omcore.runtime.receipts import Receipts
 from omcore.runtime.rpc import Calls
+from omcore.scheduling.driver.balancer import Balancing
 from omcore.scheduling.driver.crowding import Crowding
+from omcore.scheduling.driver.drain import Draining
+from omcore.scheduling.driver.matrix import Matrix
+from omcore.scheduling.driver.node_settings import NodeSettingsStore
+from omcore.scheduling.driver.placement import Placement
+from omcore.scheduling.driver.rebalance import Rebalancing
+from omcore.scheduling.queue.lending import Lending
 from omcore.types import (
     KNOWS_STREAMING,
     Drop,
@@ -72,6 +119,7 @@ from omcore.types import (
     NodeState,
     replace,
 )
+from omcore.users.permissions import Permissions
 
 log = logging.getLogger(__name__)
 
@@ -86,15 +134,30 @@ DROPS = {
     Verdict.RATE: Drop.TOO_MANY,
 }
 """How `omview net` counts the guard's verdicts; all others count as "not allowed"."""
-IDLE_TASKS, IDLE_PERIOD_S = 0.5, 4
+IDLE_TASKS = 0.5
+IDLE_PERIOD_S = 4
 """A node with many sleeping jobs and fewer runnable tasks than this measures and tends them only this often."""
 
 
-class Node(Components):
+class Node:
     """One engine.  `start`, then wait for `stopping`, then `close`."""
 
+    context: Context
+    transport: ZmqTransport
+    host: HostSensor
+    images: Path  # the directory for images of moving jobs
+
     def __init__(self, places: Paths, config: Config, kind: str) -> None:
-        super().__init__(places, config, kind)
+        self.places = places
+        self.config = config
+        self.kind = kind
+        self.criu: Criu | None = None
+        self.rng = random.Random(secrets.randbits(64))
+        self.recorder = Recorder()
+        self.past = HistoryFile(places.state)
+        self.guard = Guard(lambda node: self.context.role(node), Role.LOOK if config.share == "look" else Role.WORK)
+        self.permissions = Permissions(kind == "system", config)
+        self.answers = HandlerTable()
         self.stopping = asyncio.Event()
         self.restarting = False
         self.duplicate_key = DuplicateDetector()
@@ -103,6 +166,186 @@ class Node(Components):
         self.speed = 1.0  # of a core, as measured
         self._skipped = 0  # seconds since an idle node last measured
         self._watching = contextlib.ExitStack()
+
+    # -- creating the components
+
+    def _make_components(self, rules: tuple[Rule, ...]) -> None:
+        """Create all components; `rules` are the alert rules of config.toml."""
+        self._make_membership()
+        self.gossip_loop = GossipLoop(self.context, self.transport, self.greeting.greet)
+        self.reachability = Reachability(self.context, self.transport)
+        self.jobs = JobManager(
+            self.context,
+            self.permissions,
+            self.host,
+            self.images,
+            self.criu,
+            self.reachability,
+            place=lambda *wished: self.placement.find(*wished),  # replaced when the node is renumbered
+        )
+        self.lending = Lending(self.jobs.jobs, self.node_settings, self.jobs.evictions)
+        self._make_monitoring(rules)
+        self.build_on_number()
+        self._register_handlers()
+
+    def _make_membership(self) -> None:
+        """Create the components for membership and keys, in dependency order."""
+        context = self.context
+        transport = self.transport
+        guard = self.guard
+        listening = self.listening = Listening(context, transport, lambda: self.membership.changed())
+        signers = self.signers = Signers(context)
+        news = self.roster_news = RosterNews(context, signers, heed=lambda: self.membership.changed())
+        greeting = self.greeting = Greeting(context, head=lambda: self.roster_freshness.head)
+        folder = self.places.config.parent
+        finder = self.finder = Finder(context.me, context.config, folder, lambda: self.peers.set(), greeting.met)
+        self.peers = Peers(context, transport, guard, finder, listening)
+        self.roster_freshness = RosterFreshness(context, guard, news, greeting)
+        self.cluster_key = ClusterKeyRotation(context, signers, news)
+        self.node_key = NodeKeyRenewal(context, transport, listening, signers, news, greeting, self.numbered)
+        self.membership = Membership(
+            context,
+            listening,
+            self.peers,
+            greeting,
+            news,
+            self.roster_freshness,
+            self.node_key,
+            self.numbered,
+            self.heard_of_me,
+        )
+        self.keyholder = ClusterSigner(
+            context,
+            guard,
+            signers,
+            news,
+            self.roster_freshness,
+            self.node_key,
+            self.cluster_key,
+            counts=lambda: self.jobs.jobs.counts(),
+            restart=self.restart,
+        )
+        self.joining = Joining(
+            context, transport, listening, finder, signers, news, greeting, self.keyholder, self.restart
+        )
+        self.ssh_join = SshJoin(context, listening, signers, news, greeting, self.keyholder, self.restart)
+        self.pass_renewal = PassRenewal(context, signers, news)
+        self.address_lookup = AddressLookup(context)
+        self.node_settings = NodeSettingsStore(context, greeting, self.numbered)
+
+    def _make_monitoring(self, rules: tuple[Rule, ...]) -> None:
+        context = self.context
+        jobs = self.jobs
+        self.overview = Overview(context, jobs.jobs, jobs.preflight, jobs.migrator, jobs.takeovers)
+        self.rebalance = Rebalancing(context, self.overview, jobs.job_settings)
+        self.matrix = Matrix(context, jobs.jobs, self.reachability)
+        self.drain = Draining(
+            context, jobs.jobs, jobs.home_files, jobs.takeovers, jobs.at_home, self.overview, self.node_settings
+        )
+        self.sessions = Sessions(context, self.permissions, self.overview, jobs.deputies, jobs.adopting)
+        self.move_counts = MoveCounts(jobs.jobs, jobs.migrator)
+        self.hardware = Hardware(context, self.host)
+        self.journal = Journal(context, self.past, self.recorder, jobs.migrator.moves)
+        self.gauging = Gauging(context, jobs.jobs.roots, self.node_settings.tell)
+        self.news = News(
+            context,
+            self.permissions,
+            self.journal,
+            self.gauging,
+            self.sessions.users,
+            queue=lambda: (jobs.reservations.reserved(), jobs.queue.waiting()),
+        )
+        self.busiest = BusiestPrograms(context, self.permissions, self.past, self.recorder, jobs.jobs, self.journal)
+        self.diagnostics = Diagnostics(
+            context,
+            self.transport,
+            self.listening,
+            self.finder,
+            self.guard,
+            self.reachability,
+        )
+        self.decisions = Decisions(context, self.journal, lambda: self.balancer.decisions())
+        self.alerts = Alerting(
+            context,
+            rules,
+            jobs.jobs,
+            jobs.migrator,
+            self.overview,
+            self.past,
+            follow=lambda *wished: self.lists.follow(*wished),
+            best_of=self.rebalance.best_of,
+        )
+
+    def _register_handlers(self) -> None:
+        """Register the components' handlers; `build_on_number` registers those that it recreates."""
+        context = self.context
+        permissions = self.permissions
+        jobs = self.jobs
+        to_home = ToHome(jobs.jobs, jobs.at_home, jobs.takeovers, self.overview)
+        self.attach = Attach(
+            jobs.jobs, jobs.queue.run, self.sessions, to_home.home_name, jobs.queue.results.send_output
+        )
+        self.answers.add(
+            self,
+            self.membership,
+            self.joining,
+            self.ssh_join,
+            self.keyholder,
+            self.address_lookup,
+            self.node_settings,
+            self.drain,
+            self.matrix,
+            jobs.jobs.ways,
+            self.rebalance,
+            self.overview,
+            Follow(context, self.overview, self.alerts, self.news, self.journal, self.rebalance.best),
+            self.news,
+            JobOutputs(jobs.jobs, self.overview),
+            LocalView(jobs.jobs, self.overview, self.sessions.stand_ins),
+            self.move_counts,
+            self.finder,
+            OneProcess(context, permissions),
+            self.sessions,
+            self.hardware,
+            self.busiest,
+            self.diagnostics,
+            self.decisions,
+            self.alerts,
+            to_home,
+            self.attach,
+            ProcessRequests(jobs.jobs, jobs.deputies, jobs.adopting, to_home),
+            *jobs.parts(),
+        )
+
+    def build_on_number(self) -> None:
+        """Create, or recreate, the components that depend on this node's number."""
+        number = self.context.info.number
+        context = self.context
+        jobs = self.jobs
+        self.placement = Placement(context, random.Random(self.rng.getrandbits(64)), jobs.job_settings)
+        rng = random.Random(self.rng.getrandbits(64))
+        self.balancer = Balancing(
+            context,
+            rng,
+            jobs.jobs,
+            jobs.migrator,
+            jobs.parting,
+            jobs.part_runner,
+            jobs.adopting,
+            self.overview,
+            self.node_settings,
+            self.decisions.keep,
+        )
+        self.processes = ProcessSensor(number, self.gauging.gpus)
+        self.lists = ProcessLists(number, self.processes, self.context.post, secrets.randbits(30), self._listed)
+        self.lists.everybody = lambda: self.permissions.sight(None).eye
+        self.answers.add(self.placement, self.balancer, self.lists)
+
+    def _listed(self) -> dict[int, NodeId]:
+        """Return the other nodes whose processes may be listed; none if this node is a read-only member."""
+        if self.context.role(self.context.me) is not Role.WORK:
+            return {}
+        return {number: node for number, node in self.context.cluster.numbers.items() if node != self.context.me}
 
     # -- lifecycle
 
@@ -121,7 +364,7 @@ class Node(Components):
         self.transport.on_failed = self._unreachable
         await self.transport.start()
         self.host = HostSensor()
-        self.make(rules)
+        self._make_components(rules)
         crowd_group.remove()
         self._crowding = Crowding(self.jobs.jobs)
         self.packets = Packets(
@@ -165,7 +408,8 @@ class Node(Components):
 
     async def _make_context(self) -> Context:
         """Load the stored state, and create the context that all components share."""
-        places, config = self.places, self.config
+        places = self.places
+        config = self.config
         first = not (places.state / NODE_KEY).exists()
         state = await asyncio.to_thread(open_state, places.state, time.time())
         await refuse_copy(state)
@@ -198,7 +442,8 @@ class Node(Components):
             with contextlib.suppress(file_server.Stalled):
                 now = file_server.bounded(stamp)(self.criu, self.places.criu)
                 if (self.criu is None or now != known) and (found := await asyncio.to_thread(self._find_criu)):
-                    self.criu, known = found, now
+                    self.criu = found
+                    known = now
                     log.info("criu found version=%s", found.version)
                     self.context.warnings = tuple(text for text in self.context.warnings if text != NO_CRIU)
                     self.jobs.equip(found)
@@ -294,10 +539,20 @@ class Node(Components):
 
     def numbered(self) -> None:
         """Update this node's number, info and dependent components after a roster change."""
-        context, old = self.context, self.context.info
+        context = self.context
+        old = self.context.info
         serial = max(old.serial + 1, int(time.time()))
-        settings, addresses = self.node_settings.told, self.listening.addresses
-        info = own_info(context.state, context.config, self.criu, serial, settings, addresses, self.permissions.system)
+        settings = self.node_settings.told
+        addresses = self.listening.addresses
+        info = own_info(
+            context.state,
+            context.config,
+            self.criu,
+            serial=serial,
+            settings=settings,
+            addresses=addresses,
+            system=self.permissions.system,
+        )
         info = replace(info, queue_gpus=len(cuda_devices(context.config.queue_gpus, context.gpu_users)))
         self.duplicate_key.said(serial)
         context.cluster.update_me(info)
@@ -446,7 +701,9 @@ class Node(Components):
     def _sense(self) -> None:
         now = self.now()
         own, guests = self.jobs.jobs.held_roots()
-        here, guest, away = len(own), len(guests), self.jobs.jobs.away()
+        here = len(own)
+        guest = len(guests)
+        away = self.jobs.jobs.away()
         sample = self.host.sample(now, own, guests)
         speed = self.context.settings.speed or self.speed
         gpu = gauges.gpu if (gauges := self.gauging.latest) else None

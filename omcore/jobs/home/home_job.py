@@ -3,35 +3,42 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
 import random
 import signal
 import time
+from collections.abc import Iterator
+from pathlib import Path
 from typing import Any
 
 from omcore.common import faults
-from omcore.common.file_server import Stalled
+from omcore.common.file_server import Stalled, bounded, deferred
 from omcore.errors import MigrationError, Refused
 from omcore.handoff import inputs, outputs
+from omcore.handoff.home import Home
 from omcore.handoff.home_move import can_cancel
 from omcore.handoff.home_state import HomeState
 from omcore.handoff.records import Duty, End, Epoch, How, Journal
 from omcore.jobs.context import JobContext
 from omcore.jobs.handoff_driver import Driver
 from omcore.jobs.home.doubts import AWAITED, doubt_view, waits_view
-from omcore.jobs.home.exit_messages import ending
+from omcore.jobs.home.exit_messages import ending, farewell, left_behind
+from omcore.jobs.home.interfaces import Checkpoints
 from omcore.jobs.home.job_view import job_view
 from omcore.jobs.home.lost_runner import RunnerWatch
 from omcore.jobs.home.progress import BY_ITSELF, MoveProgress
-from omcore.jobs.home.state import HomeJobState
 from omcore.jobs.home.streams import HomeStreams
+from omcore.jobs.home.terminal import Terminal
 from omcore.jobs.info import About, checked_about
 from omcore.jobs.move_terms import MoveTerms
-from omcore.jobs.store import Meta
+from omcore.jobs.store import JOURNAL, JournalFile, Meta
+from omcore.keys.vault import NEW
 from omcore.protocol import requests
 from omcore.protocol.codec import pack
 from omcore.protocol.messages import NotOwner, Owner, PieceOut, Progressed, StreamOut
-from omcore.types import DoubtView, JobState, JobView, NodeId, Step, replace
+from omcore.types import DoubtView, JobId, JobState, JobView, NodeId, Step, replace
+from omcore.types.input_mark import InputMark
 from omcore.types.saved import FOR_ROOM
 
 log = logging.getLogger(__name__)
@@ -40,13 +47,43 @@ TELL_S = 7 * 24 * 3600.0
 """How long an ended job is kept only because a former home of it has not come back."""
 WAIT_S = 15.0
 """Report which node a move waits for after this long without progress, and at least three times its forecast."""
+PARKED = "parked-"
 
 
-class HomeJob(HomeJobState):
+class HomeJob:
     """One job whose home is here."""
 
     def __init__(self, jobs: JobContext, meta: Meta, journal: Journal, new: bool) -> None:
-        super().__init__(jobs, meta, journal)
+        self._jobs = jobs
+        self.context = jobs.context
+        self.meta = meta
+        directory = jobs.homes_store.directory(meta.id)
+        self._file = JournalFile(directory / JOURNAL)
+        self.terminal = Terminal(directory, self.context.config.keep_log_bytes, meta.began)
+        self.terminal.awaited = bool(meta.part_of)
+        self.terminal.mark = meta.input
+        self.deputy_signals = 0  # of a part: the number of the last signal that its deputy passed on
+        self.waits_for = ""  # names the unresponsive nodes that run parts of the job
+        self.runner: NodeId = journal.owner
+        self.epoch: Epoch = journal.epoch
+        self.end: End | None = journal.end
+        self.ended = asyncio.Event()
+        if self.end and not self.suspended:
+            self.ended.set()
+            if not meta.ended:  # the engine died between the two writes; do not treat the job as long ended
+                self.write_down(replace(meta, ended=time.time()))
+        self.in_queue = bool(meta.entry)  # the queue has not written its result yet
+        self.cancelled = False  # the user has sent it a signal that ends programs
+        self.knows_why_it_stays = False  # its terminal was told why its processes do not spread
+        self.saving = False  # to a file
+        self.note = journal.end.text if journal.end else ""
+        self.files_note = ""  # the last `note` that was about its temporary files
+        self._told_of_files = ""
+        self.doubt: outputs.Doubt | None = None
+        self.parked = self._find_parked()  # the move whose images are on this disk
+        self.checkpoints: Checkpoints | None = None
+        self._tracks: dict[str, MoveProgress] = {}
+        self.machine = Home(meta.id, self.context.me)
         self.streams = HomeStreams(self, self.terminal)
         self.launching = new  # while the runner starts the job, its answers about the job prove nothing
         self.disk_errors = 0
@@ -57,9 +94,157 @@ class HomeJob(HomeJobState):
         self.feed(inputs.Opened(journal, new))
         self.release_files()
 
+    @contextlib.contextmanager
+    def relaunching(self) -> Iterator[None]:
+        """Mark the job as `launching` while it is started again from an image."""
+        self.launching = True
+        try:
+            yield
+        finally:
+            self.launching = False
+
+    def continue_input(self, mark: InputMark | None, forget: bool = False) -> None:
+        """Prepare the terminal for an image with this mark.  `forget`: the input since then cannot be replayed."""
+        self.terminal.begin_again(forget, mark)
+        if mark != self.meta.input:
+            self.write_down(replace(self.meta, input=mark))
+
+    def note_end_of_input(self, taken: int) -> None:
+        """Record that the job has all of its input, so that the next engine does not ask for more."""
+        if self.meta.input and not self.meta.input.ended and taken == self.terminal.eof_at:
+            self.write_down(replace(self.meta, input=InputMark(taken, None, taken, closed=True)))
+
+    def release_files(self) -> None:
+        """Close the journal and the logs of an ended job that nobody reads; they open again when they are needed."""
+        if self.ended.is_set() and not self.terminal.attached:
+            for one in (self._file.file, *(stream.file for stream in self.terminal.logs.values())):
+                one.release()
+
+    @property
+    def id(self) -> JobId:
+        """The job's id."""
+        return self.meta.id
+
+    @property
+    def listed(self) -> bool:
+        """Whether the job is shown to users.  A part is listed only while it runs; its job handles its end."""
+        return not self.meta.part_of or (self.meta.deputy > 0 and self.terminal.awaited and self.end is None)
+
+    @property
+    def suspended(self) -> str:
+        """Why the job is suspended, or ""; see `omcore.checkpoints.saved.suspension`."""
+        return self.end.suspended if self.end is not None and self.end.cause == "suspended" else ""
+
+    @property
+    def farewell(self) -> str:
+        """Why no more of the job's output arrives here; "" if it ended normally."""
+        return farewell(self.end, self.context.cluster.name(self.runner)) if self.end else ""
+
+    @property
+    def status(self) -> int | None:
+        """Exit code or minus the signal; None while it runs, when it is lost, or when another node is its home."""
+        if self.end is None or self.suspended or self.end.how in (How.LOST, How.SUPERSEDED):
+            return None
+        return self.end.status
+
+    @property
+    def hopeful(self) -> bool:
+        """Whether the user declared the job lost, without proof."""
+        return self.end is not None and self.end.attested and self.end.how is How.LOST
+
+    @property
+    def given_up(self) -> bool:
+        """Whether the job was abandoned or has ended for certain."""
+        return self.end is not None and not self.hopeful
+
+    @property
+    def durable(self) -> bool:
+        """Whether the journal is on the disk as it is in memory."""
+        return self.machine.syncing is None and self.machine.state is not HomeState.OPENING
+
+    @property
+    def moving(self) -> bool:
+        """Whether a move is open, or the job is being saved: nothing else may freeze it then."""
+        open_move = self.machine.journal is not None and self.machine.journal.move is not None
+        return open_move or self.saving or any(progress.running for progress in self._tracks.values())
+
+    @property
+    def migrating(self) -> bool:
+        """Whether the job is moving to another node, as opposed to being saved to a file."""
+        return self.moving and not self.saving
+
+    def with_remark(self, text: str) -> str:
+        """Append the remarks about the job's leftovers and checkpoints to a text."""
+        killed = "" if self.meta.part_of else left_behind(self.end)  # a part's job is told instead
+        return "; ".join(filter(None, (text, killed, self.checkpoints.remark if self.checkpoints else "")))
+
+    def runner_is(self, runner: NodeId, epoch: Epoch) -> None:
+        """Record the job's current runner and epoch."""
+        moved = runner != self.runner
+        self.runner = runner
+        self.epoch = epoch
+        if moved:
+            self.write_down(replace(self.meta, moves=self.meta.moves + 1))
+        self.context.changed()
+
+    def runs_at(self, sender: NodeId, epoch: Epoch) -> None:
+        """Accept a node's report that it runs the job, if the open move was granted to that node.
+
+        A lazy move can stay open for a long time, and input must not wait for it.  The input is still kept: if that
+        node fails, the user may return to the source's copy, which has read none of it.
+        """
+        book = self.machine.book
+        if sender != self.runner and (sender, epoch) == (book.owner, book.epoch):
+            self.runner_is(sender, epoch)
+
+    def files_are(self, note: str, notice: str) -> None:
+        """Show the runner's report on an ended job's temporary files: `note` in listings, `notice` as a message."""
+        if note and note != self.note and self.end is None:
+            self.note = self.files_note = note
+            self.context.changed()
+        if notice and notice != self._told_of_files:
+            self._told_of_files = notice
+            self._jobs.events.kept_both(self.id, (notice,))
+
+    def tell_wishes(self) -> None:
+        """Send the job's settings to its runner."""
+        self._jobs.events.tell_settings(self.id)
+
+    def write_down(self, meta: Meta) -> None:
+        """Save the job's metadata.  Errors are only logged: a full disk must not block the journal's decision."""
+        self.meta = meta
+        try:
+            deferred(self._jobs.homes_store.save)(meta)
+        except OSError as error:
+            log.warning("not written down job=%s error=%s", self.id[:8], error)
+
+    # -- parked images
+
+    def parking_place(self, epoch: Epoch) -> Path:
+        """Return the path at which the home keeps ("parks") a move's images on disk, in case the job is lost."""
+        return self._jobs.homes_store.root / self.id / f"{PARKED}{epoch.generation}.{epoch.number}"
+
+    @bounded
+    def _find_parked(self) -> Epoch | None:
+        places = self._jobs.homes_store.directory(self.id).glob(f"{PARKED}*")
+        numbers = (path.name.removeprefix(PARKED).split(".") for path in places if path.suffix != NEW)
+        return max((Epoch(int(generation), int(number)) for generation, number in numbers), default=None)
+
+    def unpark(self) -> None:
+        """Delete the parked images of a job that is running, has ended or was abandoned."""
+        if self.parked is not None:
+            deferred(self.parking_place(self.parked).unlink)(missing_ok=True)
+            self.parked = None
+
+    @property
+    def lost_and_parked(self) -> bool:
+        """Whether the job is lost but can be restarted from images parked here."""
+        return self.parked is not None and self.end is not None and self.end.how is How.LOST
+
     def launched(self) -> None:
         """Note that the job has started on its runner."""
-        self.launching, self.streams.started = False, True
+        self.launching = False
+        self.streams.started = True
 
     def _patience(self) -> float:
         """Return the factor by which time limits grow for the nodes of the job's move."""
@@ -122,7 +307,8 @@ class HomeJob(HomeJobState):
 
     def _doubted(self, doubt: outputs.Doubt) -> None:
         if not doubt.kind:
-            self.doubt, self.note = None, ""
+            self.doubt = None
+            self.note = ""
             self.context.changed()
             return
         self.doubt = doubt
@@ -185,7 +371,10 @@ class HomeJob(HomeJobState):
 
     def reopen(self, journal: Journal) -> None:
         """Replace a lost job's journal, either to restart the job or to record its final end."""
-        self.end, self.runner, self.epoch, self.note = journal.end, journal.owner, journal.epoch, ""
+        self.end = journal.end
+        self.runner = journal.owner
+        self.epoch = journal.epoch
+        self.note = ""
         self.ended.clear()
         self.streams.heard = 0.0
         self.hearing = RunnerWatch(self, self.streams)
@@ -339,9 +528,11 @@ class HomeJob(HomeJobState):
             self._silent = None
             return
         progress = self._current()
-        since, patience = self._opened, WAIT_S
+        since = self._opened
+        patience = WAIT_S
         if progress is not None:
-            since, patience = max(progress.changed, progress.started), max(WAIT_S, 3 * progress.forecast_s)
+            since = max(progress.changed, progress.started)
+            patience = max(WAIT_S, 3 * progress.forecast_s)
         asked_second = self.machine.dest_gone or self.machine.source_gone
         role = AWAITED.get((self.machine.state, asked_second))
         node = None if role is None else move.source if role == "source" else move.dest
@@ -394,7 +585,9 @@ class HomeJob(HomeJobState):
     def _report_end(self, end: End) -> None:
         if self.end is not None and self.ended.is_set() and not self.end.attested:
             return
-        self.end, self.doubt, self._silent = end, None, None
+        self.end = end
+        self.doubt = None
+        self._silent = None
         if end.how is How.SUPERSEDED:
             self.runner = self.machine.book.owner
         self.write_down(replace(self.meta, ended=time.time()))

@@ -7,7 +7,7 @@ the input that it has, even if that is new input.
 
 from __future__ import annotations
 
-from omcore.jobs.home.state import HomeJobState
+from omcore.jobs.home.interfaces import JobAtHome
 from omcore.jobs.info import About
 from omcore.types.input_mark import InputMark
 
@@ -24,7 +24,7 @@ def mark_of_image(about: About, offset: int, ended: bool = False) -> InputMark |
     return InputMark(offset, None if offset else 0, known.size, known.closed)
 
 
-def input_note(home: HomeJobState) -> str:
+def input_note(home: JobAtHome) -> str:
     """Return the note for a running job whose input is unfinished and has no source, else ""."""
     mark = home.terminal.expected
     if mark is None or home.end is not None or home.terminal.feeders or home.terminal.awaited:
@@ -33,7 +33,7 @@ def input_note(home: HomeJobState) -> str:
     return f"it waits for its standard input{which}: omview attach {home.meta.name} <INPUT"
 
 
-def input_sentence(home: HomeJobState) -> str:
+def input_sentence(home: JobAtHome) -> str:
     """Return `input_note` as the last sentence of an answer."""
     note = input_note(home)
     return note[:1].upper() + note[1:]

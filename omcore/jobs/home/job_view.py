@@ -6,12 +6,12 @@ import time
 
 from omcore.jobs.home.exit_messages import kind_of_end
 from omcore.jobs.home.input_marks import input_note
-from omcore.jobs.home.state import HomeJobState
+from omcore.jobs.home.interfaces import JobAtHome
 from omcore.types import DoubtView, JobState, JobView, Movable
 from omcore.types.saved import FOR_ROOM
 
 
-def job_view(home: HomeJobState, state: JobState, doubt: DoubtView | None) -> JobView:
+def job_view(home: JobAtHome, state: JobState, doubt: DoubtView | None) -> JobView:
     """Return the job as front ends show it; its runner adds the metrics."""
     meta = home.meta
     tty = "pty" if meta.tty == (0, 1, 2) else "mixed" if meta.tty else "pipes"
@@ -53,7 +53,7 @@ def job_view(home: HomeJobState, state: JobState, doubt: DoubtView | None) -> Jo
     )
 
 
-def _note_about(home: HomeJobState) -> str:
+def _note_about(home: JobAtHome) -> str:
     if _waits_for_room(home):
         return "waiting"
     if home.end is not None and home.end.of_files:
@@ -65,12 +65,12 @@ def _note_about(home: HomeJobState) -> str:
     return "files" if home.note and home.note == home.files_note and not home.farewell else ""
 
 
-def _waits_for_room(home: HomeJobState) -> bool:
+def _waits_for_room(home: JobAtHome) -> bool:
     """Return whether the note of a suspended job says what it waits for.  At first it repeats the journal."""
     return home.end is not None and home.suspended == FOR_ROOM and home.note not in ("", home.end.text)
 
 
-def _end_note(home: HomeJobState) -> str:
+def _end_note(home: JobAtHome) -> str:
     """Return the note for job listings on why the job's output ended, with the command to salvage it, if any."""
     if _waits_for_room(home):
         return home.note

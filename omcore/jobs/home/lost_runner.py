@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from omcore.jobs.home.doubts import unheard_view
-from omcore.jobs.home.state import HomeJobState
+from omcore.jobs.home.interfaces import JobAtHome
 from omcore.jobs.home.streams import HomeStreams
 from omcore.jobs.waiting import until
 from omcore.protocol import requests
@@ -16,7 +16,7 @@ TAKES_S = 2.0
 class RunnerWatch:
     """Watches one job's runner.  It decides nothing, because silence proves nothing."""
 
-    def __init__(self, home: HomeJobState, streams: HomeStreams) -> None:
+    def __init__(self, home: JobAtHome, streams: HomeStreams) -> None:
         self._home = home
         self._streams = streams
         self._context = home.context

@@ -11,7 +11,7 @@ from omcore.common.text import clean
 from omcore.handoff import inputs
 from omcore.handoff.records import End, Epoch
 from omcore.jobs.home.descriptors import DescriptorRelay
-from omcore.jobs.home.state import HomeJobState
+from omcore.jobs.home.interfaces import JobAtHome
 from omcore.jobs.home.terminal import Terminal
 from omcore.protocol import requests
 from omcore.protocol.frames import ALONE, STREAMS
@@ -44,7 +44,7 @@ ASKS_HERE_PER_S = 2
 class HomeStreams:
     """Connects one job's terminal with the job's current runner."""
 
-    def __init__(self, home: HomeJobState, terminal: Terminal) -> None:
+    def __init__(self, home: JobAtHome, terminal: Terminal) -> None:
         self._home = home
         self._context = home.context
         self.terminal = terminal

@@ -509,7 +509,8 @@ class LocalCopy:
 
     def received(self, sender: NodeId, message: Any) -> None:
         """Handle a message from the home of the job that runs here."""
-        record, pod = self.record, self.pod
+        record = self.record
+        pod = self.pod
         if record is None or sender != record.authority:
             return
         if isinstance(message, StreamSignal) and message.signum == signal.SIGKILL and record.move is not None:
@@ -535,7 +536,8 @@ class LocalCopy:
     def tick(self, now: float) -> None:
         """Once a second, resend what home has not acknowledged."""
         self.streams.tick(now)
-        pod, record = self.pod, self.record
+        pod = self.pod
+        record = self.record
         if pod is not None and record is not None and pod.fetching and pod.phase == "running":
             self.report(record.epoch, Step.COMMIT)  # shows home that the move is progressing
         if (self._offline or self.network.due(now)) and (pod := self.pod) is not None:

@@ -13,9 +13,8 @@ from omcore.handoff.records import CopyState
 from omcore.host.linux import procfs
 from omcore.jobs.runner.interfaces import JobCopy
 from omcore.jobs.runner.output_relay import OutRelay
-from omcore.pods.control.connection import Counters
 from omcore.pods.control.events import Output, OutputEof
-from omcore.pods.control.pod import Pod
+from omcore.pods.control.pod import Counters, Pod
 from omcore.protocol.frames import STREAMS
 from omcore.protocol.messages import (
     Owner,

@@ -12,7 +12,8 @@ import msgspec
 from omcore.errors import IN_A_MOMENT, TRANSIENT, CheckpointFailed, PodError
 from omcore.host.criu import Criu, dump_argv, explain, last_errors
 from omcore.host.linux import procfs
-from omcore.pods.control.pod import Pod, Scratch, failure_code
+from omcore.pods.control.pod import Pod, Scratch
+from omcore.pods.control.reply_errors import failure_code
 from omcore.pods.control.spawn import PAGES, log_bug, short_name
 from omcore.protocol import frames
 from omcore.shim.protocol import Call, ReplacePartCall, SavePartCall

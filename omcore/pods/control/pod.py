@@ -1,6 +1,6 @@
 """A pod as the engine sees it: the namespaces, the PID 1 (the *shim*) and the stdio of one copy of one job.
 
-The shim is a small program of its own (`shim/main.py`) that outlives the engine.  `connection.py` starts it, finds
+The shim is a small program of its own (`shim/main.py`) that outlives the engine.  `Pod` starts it, finds
 it again, and talks to it in the frames of `protocol/frames.py`.  The calls allowed in each phase:
 
     empty      configure, start, restore, retire           a pod may wait here, prepared, for as long as one likes
@@ -17,31 +17,21 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import errno
 import os
 import socket
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from pathlib import Path
-from typing import Any
+from typing import Any, Self
 
 import msgspec
 
-from omcore import older_wording
 from omcore.capture.criu_images import MAX_RELAY, RELAY
 from omcore.capture.temp_files.files import LIVE
 from omcore.common.text import clean
 from omcore.errors import (
-    BUG,
-    IN_A_MOMENT,
     NEEDS_CRIU,
-    TRANSIENT,
     CheckpointFailed,
-    CommandNotExecutable,
-    CommandNotFound,
-    CopyDiffers,
-    ImageRefused,
     PodError,
-    WrongProcessor,
 )
 from omcore.host.criu import (
     TCP,
@@ -49,18 +39,41 @@ from omcore.host.criu import (
     Criu,
     Stdio,
     dump_argv,
-    explain,
     fetch_argv,
-    is_transient,
     probe_argv,
     restore_argv,
 )
-from omcore.pods.control.connection import PodConnection
+from omcore.host.processor.history import history_of
+from omcore.pods.control.events import (
+    Continued,
+    Ended,
+    Gone,
+    MissesInstruction,
+    Output,
+    OutputEof,
+    Piece,
+    PodEvent,
+    SignalTaken,
+    Stopped,
+    Taken,
+    TaskSucceeded,
+    Whole,
+)
+from omcore.pods.control.reply_errors import checkpoint_error, pod_error, start_error
+from omcore.pods.control.shim_link import FIND_S, ShimLink
 from omcore.pods.control.spawn import (
+    CREATE_S,
     PAGES,
+    PodForkServer,
+    PodSpec,
+    is_alive,
+    log_bug,
+    outer_pid,
     short_name,
+    spawn,
 )
 from omcore.protocol import frames, pieces
+from omcore.protocol.messages.terminal import Family, PartStop
 from omcore.shim.protocol import (
     AddressCall,
     BorrowCall,
@@ -73,6 +86,7 @@ from omcore.shim.protocol import (
     NextCall,
     PartCall,
     PauseCall,
+    Phase,
     Proof,
     RestoreCall,
     Selection,
@@ -105,10 +119,264 @@ class Scratch(msgspec.Struct, frozen=True):
         return Selection(elsewhere=list(self.elsewhere), since=self.since, others=list(self.others))
 
 
-class Pod(PodConnection):
-    """The calls that an engine makes to a pod: start, dump, restore, resume."""
+_MOST_BUGS = 20  # of one pod, whose shim may be another user's
 
-    brings_files = True  # False: `bring` has saved no more than the names of changed files on network mounts
+
+class Counters(msgspec.Struct):
+    """The stream offsets that the shim last reported."""
+
+    made: dict[str, int] = {}
+    acked: dict[str, int] = {}
+    taken: int = 0
+    signals_taken: int = 0
+    began: dict[str, int] = {}  # the output offsets at which this copy began to run
+    wanted: tuple[int, int] = (0, 0)  # the offset and size of the input that a part waits for
+    family: Family | None = None
+
+
+class Pod:
+    """The connection to one pod, made by `create` or `find`.  Events are delivered in order on the event loop."""
+
+    def __init__(self, directory: Path, criu: Criu | None, on_event: Callable[[PodEvent], None]) -> None:
+        self.directory = directory
+        self.phase: Phase = "empty"
+        self.root_pid = 0
+        self.tty: tuple[int, ...] = ()
+        self.counters = Counters()
+        self.stopped = 0  # signal that stopped the root; 0: it runs
+        self.status: int | None = None
+        self.fetching = False  # it was restored lazily, and its memory is not all here
+        self.can_stream = False
+        self.copies_ahead = False  # False for the shim of an older omview
+        self.has_deputies = False  # a process has left its job
+        self.paused = False  # frozen so that the machine's owner can work
+        self.knows_workers = self.knows_paging = self.knows_traps = False  # False for the shim of an older omview
+        self.is_worker = False
+        self.lender = ""  # the job whose /tmp this worker has mounted
+        self._handing = asyncio.Lock()  # the shim takes only the newest connection for descriptors
+        self.history = ""  # of the job's processors; the shim of an older omview keeps none
+        self.stranded = False  # a thread is held at an instruction that this processor lacks
+        self.awaited = ""  # the programs in the background of a task whose root has ended
+        self.criu = criu
+        self._on_event = on_event
+        self.link = ShimLink(directory, self._heard, self._reconnected, lambda: self._on_event(Gone()))
+        self._inner_root = 0
+        self._key = ""
+        self._userns = False
+        self._bugs = 0
+        self.brings_files = True  # False: `bring` has saved no more than the names of changed files on network mounts
+        self.told: tuple[str, ...] = ()  # notices for the user from the restore, about the job's files
+
+    # -- making, finding, leaving
+
+    @classmethod
+    async def create(
+        cls, spec: PodSpec, on_event: Callable[[PodEvent], None], fork_server: PodForkServer | None = None
+    ) -> Self:
+        """Create an empty pod, using the fork server if one is given.
+
+        Raises PodError with the reason if the system does not allow it.
+        """
+        spec.directory.mkdir(mode=0o700, exist_ok=True)
+        listener = await asyncio.to_thread(spawn, spec, fork_server)
+        listener.close()
+        pod = cls(spec.directory, spec.criu, on_event)
+        await pod.link.connect(CREATE_S)
+        return pod
+
+    @classmethod
+    async def find(cls, directory: Path, on_event: Callable[[PodEvent], None], criu: Criu | None = None) -> Self | None:
+        """Connect to the pod that another engine run made in `directory`; None when no pod lives there.
+
+        If criu is at work in the pod this waits for its end.
+        """
+        if not is_alive(directory):
+            return None
+        pod = cls(directory, criu, on_event)
+        try:
+            await pod.link.connect(FIND_S)
+        except PodError:
+            if not is_alive(directory):
+                return None
+            raise
+        return pod
+
+    @property
+    def shim_pid(self) -> int:
+        """The host PID of the pod's first process."""
+        return self.link.shim_pid
+
+    @property
+    def inner_root(self) -> int:
+        """The PID of the job's root inside the pod, or 0 if there is none."""
+        return self._inner_root
+
+    async def back(self) -> bool:
+        """Wait for a broken connection to be restored.  Return False if it was not broken or the pod is dead."""
+        return await self.link.back()
+
+    async def close(self) -> None:
+        """Disconnect from the pod, which keeps running the job."""
+        self.link.close()
+
+    def listen(self, on_event: Callable[[PodEvent], None]) -> None:
+        """Replace the callback that receives the pod's events."""
+        self._on_event = on_event
+
+    def kill(self) -> None:
+        """Kill the pod without waiting."""
+        self.link.kill()
+
+    async def retire(self) -> None:
+        """Kill the pod in any phase, and wait until all of it is gone."""
+        await self.link.retire()
+
+    async def end(self) -> None:
+        """Kill the pod of an ended job and wait for its exit.  Raises PodError in any other phase."""
+        if self.phase != "ended":
+            raise PodError(f"the job has not ended: the pod is {self.phase}")
+        await self.retire()
+
+    # -- what the shim says
+
+    def _heard(self, kind: int, payload: bytes) -> None:
+        if kind == frames.K_OUT:
+            number, offset = frames.OUT.unpack_from(payload)
+            data = payload[frames.OUT.size :]
+            stream = frames.STREAMS[number]
+            self.counters.made[stream] = max(self.counters.made.get(stream, 0), offset + len(data))
+            self._on_event(Output(stream, offset, data))
+        elif kind == frames.K_REPLY:
+            answer = frames.unpack(payload)
+            self._learn(answer["state"])
+            self.link.replied(answer)
+        elif kind == frames.K_STATE:
+            self._learn(frames.unpack(payload))
+            if self.link.greeted() and self.stopped:
+                self._on_event(Stopped(self.stopped))
+        else:
+            self._heard_small(kind, payload)
+
+    def _heard_small(self, kind: int, payload: bytes) -> None:
+        if kind == frames.K_OUT_EOF:
+            number, offset = frames.OUT.unpack(payload)
+            self._on_event(OutputEof(frames.STREAMS[number], offset))
+        elif kind == frames.K_IN_CLOSED:
+            self._on_event(OutputEof("in", 0))
+        elif kind == frames.K_PIECE:
+            self._on_event(Piece(payload))
+        elif kind == frames.K_TAKEN:
+            (self.counters.taken,) = frames.IN.unpack(payload)
+            self._on_event(Taken(self.counters.taken))
+        elif kind == frames.K_WANTED:
+            self.counters.wanted = frames.WANTED.unpack(payload)
+            self._on_event(Taken(self.counters.taken))
+        elif kind == frames.K_FAMILY:
+            self.counters.family = _family(payload)
+            self._on_event(Taken(self.counters.taken))
+        elif kind == frames.K_SIGNAL_TAKEN:
+            self.counters.signals_taken, _ = frames.SIGNAL.unpack(payload)
+            self._on_event(SignalTaken(self.counters.signals_taken))
+        elif kind == frames.K_STOPPED:
+            self.stopped = payload[0]
+            self._on_event(Stopped(self.stopped) if self.stopped else Continued())
+        elif kind == frames.K_HISTORY:
+            self._learn_history(payload.decode())
+            if self.stranded:
+                self._on_event(MissesInstruction())
+        elif kind == frames.K_AWAITED:
+            self.awaited = payload[:200].decode(errors="replace")
+        elif kind == frames.K_WHOLE:
+            self.fetching = False
+            self._on_event(Whole())
+        elif kind == frames.K_ENDED:
+            ended = frames.unpack(payload)
+            self.phase = "ended"
+            self.status = ended["status"]
+            self.root_pid = 0
+            self._on_event(Ended(ended["status"], ended["totals"], ended.get("lost", False), ended.get("task", 0)))
+        elif kind == frames.K_TASK_DONE:
+            done = frames.unpack(payload)
+            self._on_event(TaskSucceeded(done["task"], done["out"], done["err"]))
+        elif kind == frames.K_BUG and self._bugs < _MOST_BUGS:
+            self._bugs += 1
+            log_bug(self.directory, payload.decode(errors="replace"))
+
+    def _learn_history(self, text: str) -> None:
+        if text != self.history and (history := history_of(text)):
+            self.history = text
+            self.stranded = bool(history.waits_at)
+
+    def _learn(self, state: dict[str, Any]) -> None:
+        # ended only with the event Ended, which comes after all output
+        self.phase = state["phase"] if state["phase"] != "ended" or self.phase == "ended" else "running"
+        self.stopped = state["stopped"]
+        self.can_stream = state.get("streamed", False)
+        self.copies_ahead = state.get("ahead", False)
+        self.paused = state.get("paused") is True
+        self.has_deputies = state.get("deputies", False)
+        self.knows_workers = state.get("workers", False)
+        self.knows_paging = state.get("paging", False)
+        self.knows_traps = state.get("traps", False)
+        self.is_worker = state.get("is_worker", False)
+        self.lender = state.get("lender", "")
+        self._learn_history(state.get("processor", ""))
+        self.tty = tuple(state["tty"])
+        for name, (made, acked, _) in state["streams"].items():
+            self.counters.made[name] = made
+            self.counters.acked[name] = acked
+        self.counters.began = state.get("began", {})  # a shim of an earlier version has none
+        self.counters.taken = state["taken"]
+        self.counters.signals_taken = state["signals"]
+        self._key = state["key"]
+        self._userns = state["userns"]
+        fetched = self.fetching
+        self.fetching = state.get("fetching", False)
+        if fetched and not self.fetching and state["phase"] == "running":
+            self._on_event(Whole())  # the last page arrived while no engine was connected
+        if state["root"] != self._inner_root or not self.root_pid:
+            self._inner_root = state["root"]
+            self.root_pid = outer_pid(self.shim_pid, self._inner_root) if self._inner_root else 0
+
+    def _reconnected(self) -> None:
+        self._on_event(Taken(self.counters.taken))  # data in flight is lost, so report the offset
+
+    # -- stdio
+
+    def feed(self, offset: int, data: bytes) -> None:
+        """Send input from `offset` on.  The shim drops overlap, data after a gap, and what overflows its queue."""
+        for start in range(0, len(data), frames.MAX_DATA):
+            piece = data[start : start + frames.MAX_DATA]
+            self.link.write(frames.frame(frames.K_IN, frames.IN.pack(offset + start), piece))
+
+    def feed_eof(self, offset: int) -> None:
+        """End the job's input at `offset`.  This closes a pipe, but not a pty."""
+        self.link.write(frames.frame(frames.K_IN_EOF, frames.IN.pack(offset)))
+
+    def acknowledge(self, stream: str, offset: int) -> None:
+        """Let the shim discard output before `offset`."""
+        self.counters.acked[stream] = max(self.counters.acked.get(stream, 0), offset)
+        self.link.write(frames.frame(frames.K_ACK, frames.OUT.pack(frames.STREAMS.index(stream), offset)))
+
+    def signal(self, seq: int, signum: int, alone: bool = False) -> None:
+        """Signal the job's root `alone` or its group (SIGKILL: the whole job).  Ignored if `seq` is out of order."""
+        signum |= frames.ALONE if alone and self.knows_workers else 0
+        self.link.write(frames.frame(frames.K_SIGNAL, frames.SIGNAL.pack(seq, signum)))
+
+    def close_output(self, stream: str) -> None:
+        """Close an output pipe, so that the job's next write to it gets SIGPIPE.  A pty stays open."""
+        self.link.write(frames.frame(frames.K_CLOSE, frames.OUT.pack(frames.STREAMS.index(stream), 0)))
+
+    def answer_piece(self, piece: bytes) -> None:
+        """Forward to the shim a reply of `omview run`: input or an acknowledgement for a descriptor above 2."""
+        self.link.write(frames.frame(frames.K_PIECE, piece))
+
+    def resize(self, rows: int, cols: int) -> None:
+        """Set the window size of the pty; the kernel sends SIGWINCH."""
+        size = frames.SIZE.pack(min(rows, 0xFFFF), min(cols, 0xFFFF))
+        self.link.write(frames.frame(frames.K_RESIZE, size))
+
+    # -- calls
 
     async def start(self, run: RunSpec, first: int = 0, history: str = "") -> int:
         """Start the job's root and return its host PID.  Raises PodError with the reason.
@@ -145,7 +413,7 @@ class Pod(PodConnection):
         )
         answer = await self.link.call(call)
         if not answer["ok"]:
-            raise _start_error(answer)
+            raise start_error(answer)
         return self.root_pid
 
     async def next_task(self, after: int, task: int, command: tuple[str, ...], programs: tuple[str, ...]) -> bool:
@@ -196,13 +464,13 @@ class Pod(PodConnection):
             argv = probe_argv(self.criu, self._userns)
             answer = await self.link.call(CriuCall(op="probe", argv=argv, timeout=_seconds(_PROBE_S)))
             if not answer["ok"]:
-                raise _pod_error(answer)
+                raise pod_error(answer)
 
     async def system_v(self) -> tuple[int, int, int]:
         """Count the running job's System V segments, queues and semaphore sets; raises PodError in other phases."""
         answer = await self.link.call(Call(op="system_v"))
         if not answer["ok"]:
-            raise _pod_error(answer)
+            raise pod_error(answer)
         segments, queues, semaphores = map(int, answer["counts"])
         return segments, queues, semaphores
 
@@ -295,7 +563,7 @@ class Pod(PodConnection):
         """Have the shim start moving one process out of the job as a part, over an open connection; see `part.py`."""
         answer = await self.link.call(PartCall(op="part", root=inner, worker=worker, memory=memory))
         if not answer["ok"]:
-            raise _pod_error(answer)
+            raise pod_error(answer)
 
     async def deputies(self, pids: list[int], wake: list[int]) -> tuple[str, bool]:
         """Return the state letters of the deputies with these PIDs in the job, "X" for none; raises OmError.
@@ -369,7 +637,7 @@ class Pod(PodConnection):
     async def _checked_call(self, call: Call) -> dict[str, Any]:
         answer = await self.link.call(call)
         if not answer["ok"]:
-            raise _checkpoint_error(answer)
+            raise checkpoint_error(answer)
         return answer
 
     def _need_criu(self) -> Criu:
@@ -404,59 +672,9 @@ def _seconds(timeout: float) -> int:
     return max(1, round(timeout))
 
 
-def _start_error(answer: dict[str, Any]) -> PodError:
-    if "step" not in answer:
-        return _pod_error(answer)
-    why = os.strerror(answer["errno"])
-    step, found = answer["step"], bool(os.path.exists(answer["subject"]))
-    subject = clean(answer["subject"], 300)
-    if step == "exec" and answer["errno"] == errno.ENOENT:
-        if "/" in subject and found:
-            return CommandNotExecutable(
-                f"{subject}: its interpreter was not found", "See its first line: #!", missing=subject
-            )
-        hint = "Check the spelling, and PATH in the job's environment."
-        return CommandNotFound(f"{subject}: command not found", hint, missing=subject)
-    if step == "exec":
-        return CommandNotExecutable(f"{subject}: {why}", "Is it a program, and may you run it?", missing=subject)
-    if step == "cwd":
-        hint = "The working directory must exist inside the pod; /run is empty there."
-        return PodError(f"{subject}: {why}", hint, missing=subject)
-    return PodError(f"cannot start the job ({step} {subject}): {why}")
-
-
-def failure_code(answer: dict[str, Any]) -> str:
-    """Return `OmError.code` for a shim's reply to a call that has failed."""
-    if answer.get("bug"):
-        return BUG
-    if answer.get("log"):
-        transient = is_transient(answer["log"])
-    elif "transient" in answer or "momentary" in answer:
-        transient = bool(answer.get("transient") or answer.get("momentary"))
-    else:
-        transient = older_wording.is_transient(answer.get("hint", ""))
-    return TRANSIENT if transient else ""
-
-
-def _pod_error(answer: dict[str, Any]) -> PodError:
-    return PodError(answer["text"], answer["hint"], code=failure_code(answer))
-
-
-def _checkpoint_error(answer: dict[str, Any]) -> CheckpointFailed:
-    code = failure_code(answer)
-    if answer.get("doctored"):
-        return ImageRefused(answer["text"], answer["hint"], code=code)
-    if answer.get("unfit"):
-        return WrongProcessor(clean(answer["text"], 360), answer["hint"], code=code)
-    if answer.get("differs"):
-        hint = IN_A_MOMENT if code == TRANSIENT else "Leave it where it is, or try again when it no longer has that."
-        return CopyDiffers(f"the copy would not be the same: {clean(answer['text'], 360)}", hint, code=code)
-    log = answer["log"]
-    if not log and answer.get("in_criu"):
-        return CheckpointFailed(answer["text"], "Run `omview doctor`.", in_criu=True)
-    if not log:
-        return CheckpointFailed(answer["text"], answer["hint"], code=code)
-    sentence, hint = explain(log)
-    if answer["late"] if "late" in answer else older_wording.criu_was_late(answer["text"]):
-        sentence = answer["text"]
-    return CheckpointFailed(sentence, hint, log, in_criu=True, code=code)
+def _family(payload: bytes) -> Family:
+    fields = [*msgspec.convert(frames.unpack(payload), list), None][:5]  # an older pod reports no stop
+    forked, count, signals, killed, stop = msgspec.convert(fields, tuple[bool, int, bytes, str, PartStop | None])
+    if stop and not all(0 <= number < 1 << 63 for number in (stop.signum, stop.sig_taken, *stop.printed)):
+        stop = None
+    return Family(forked, count % (1 << 63), signals[-frames.PARENT_SIGNALS :], killed[:200], stop)

@@ -1,0 +1,87 @@
+"""Turns a shim's reply to a failed call into the error that the user sees."""
+
+from __future__ import annotations
+
+import errno
+import os
+from typing import Any
+
+from omcore import older_wording
+from omcore.common.text import clean
+from omcore.errors import (
+    BUG,
+    IN_A_MOMENT,
+    TRANSIENT,
+    CheckpointFailed,
+    CommandNotExecutable,
+    CommandNotFound,
+    CopyDiffers,
+    ImageRefused,
+    PodError,
+    WrongProcessor,
+)
+from omcore.host.criu import (
+    explain,
+    is_transient,
+)
+
+
+def start_error(answer: dict[str, Any]) -> PodError:
+    """Return the error for a job that could not be started."""
+    if "step" not in answer:
+        return pod_error(answer)
+    why = os.strerror(answer["errno"])
+    step, found = answer["step"], bool(os.path.exists(answer["subject"]))
+    subject = clean(answer["subject"], 300)
+    if step == "exec" and answer["errno"] == errno.ENOENT:
+        if "/" in subject and found:
+            return CommandNotExecutable(
+                f"{subject}: its interpreter was not found", "See its first line: #!", missing=subject
+            )
+        hint = "Check the spelling, and PATH in the job's environment."
+        return CommandNotFound(f"{subject}: command not found", hint, missing=subject)
+    if step == "exec":
+        return CommandNotExecutable(f"{subject}: {why}", "Is it a program, and may you run it?", missing=subject)
+    if step == "cwd":
+        hint = "The working directory must exist inside the pod; /run is empty there."
+        return PodError(f"{subject}: {why}", hint, missing=subject)
+    return PodError(f"cannot start the job ({step} {subject}): {why}")
+
+
+def failure_code(answer: dict[str, Any]) -> str:
+    """Return `OmError.code` for a shim's reply to a call that has failed."""
+    if answer.get("bug"):
+        return BUG
+    if answer.get("log"):
+        transient = is_transient(answer["log"])
+    elif "transient" in answer or "momentary" in answer:
+        transient = bool(answer.get("transient") or answer.get("momentary"))
+    else:
+        transient = older_wording.is_transient(answer.get("hint", ""))
+    return TRANSIENT if transient else ""
+
+
+def pod_error(answer: dict[str, Any]) -> PodError:
+    """Return the error for a call that does not save or restore the job."""
+    return PodError(answer["text"], answer["hint"], code=failure_code(answer))
+
+
+def checkpoint_error(answer: dict[str, Any]) -> CheckpointFailed:
+    """Return the error for a failed dump or restore, explained from CRIU's log if there is one."""
+    code = failure_code(answer)
+    if answer.get("doctored"):
+        return ImageRefused(answer["text"], answer["hint"], code=code)
+    if answer.get("unfit"):
+        return WrongProcessor(clean(answer["text"], 360), answer["hint"], code=code)
+    if answer.get("differs"):
+        hint = IN_A_MOMENT if code == TRANSIENT else "Leave it where it is, or try again when it no longer has that."
+        return CopyDiffers(f"the copy would not be the same: {clean(answer['text'], 360)}", hint, code=code)
+    log = answer["log"]
+    if not log and answer.get("in_criu"):
+        return CheckpointFailed(answer["text"], "Run `omview doctor`.", in_criu=True)
+    if not log:
+        return CheckpointFailed(answer["text"], answer["hint"], code=code)
+    sentence, hint = explain(log)
+    if answer["late"] if "late" in answer else older_wording.criu_was_late(answer["text"]):
+        sentence = answer["text"]
+    return CheckpointFailed(sentence, hint, log, in_criu=True, code=code)
