@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import select
 
 from omcore.capture import processes
 
@@ -36,10 +35,3 @@ def borrow_each(rows: Iterable[Sequence[int]]) -> Iterator[tuple[Sequence[int], 
         with Duplicate(pid, fd) as ours:
             if ours >= 0:
                 yield row, ours
-
-
-def events(fd: int, wanted: int = 0, within_ms: float | None = 0) -> int:
-    """Return what poll() reports for one descriptor: events among `wanted`, and any error or hang-up."""
-    watcher = select.poll()
-    watcher.register(fd, wanted)
-    return sum(found for _, found in watcher.poll(within_ms))

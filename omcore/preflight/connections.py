@@ -9,8 +9,8 @@ import stat as st
 from collections.abc import Iterable, Iterator
 from functools import cache, partial
 
-from omcore.capture.open_files import events
 from omcore.host.linux import procfs
+from omcore.host.linux.polling import events
 from omcore.host.linux.proc import children, read_bytes, stat, tree
 from omcore.preflight import process_state, shared_files
 from omcore.preflight.file_positions import Position, SharedPosition, is_carried, is_shared, position

@@ -191,3 +191,8 @@ def _unpack(data: bytes, at: int, depth: int) -> tuple[Any, int]:
             table[key], at = _unpack(data, at, depth + 1)
         return table, at
     raise FrameError(f"unknown kind {kind!r}")
+
+
+def is_signal(number: int) -> bool:
+    """Return whether this is the number of a signal, with or without `ALONE`."""
+    return 1 <= number & ~ALONE <= 64

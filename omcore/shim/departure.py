@@ -9,11 +9,11 @@ import stat
 from omcore.capture import processes
 from omcore.capture.kinds.memory import nameless
 from omcore.capture.kinds.memory.calls import Inside
-from omcore.capture.open_files import events
 from omcore.capture.tracing.agent import DescriptorPasser
 from omcore.forwarding import holdings, images, kept_files, nodes, semaphores, sockets
 from omcore.forwarding.memory import regions
 from omcore.host.linux import procfs
+from omcore.host.linux.polling import events
 from omcore.host.linux.ptrace import SeizeError
 
 TYPE_CHECKING = False

@@ -11,8 +11,8 @@ import os
 import select
 import termios
 
-from omcore.capture.open_files import events
 from omcore.capture.terminal import Pty
+from omcore.host.linux.polling import events
 from omcore.protocol.frames import MAX_DATA, STREAMS, WINDOW
 from omcore.shim.inherited.channels import Channels
 

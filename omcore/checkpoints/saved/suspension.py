@@ -146,7 +146,7 @@ class Suspensions:
 
     async def _next_record(self, home: HomeJob) -> Record:
         if (old := self._jobs.copies.get(home.id)) is not None:
-            await old.buried()
+            await old.pods.buried()
             await old.close()
             self._jobs.events.dropped(home.id)
         book = home.machine.book

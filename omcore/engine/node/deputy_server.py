@@ -255,7 +255,7 @@ class _PartConnection(_DeputyConnection):
                 await self._inbox.put(_request(kind, payload))
                 continue
             number, signum = frames.SIGNAL.unpack(payload)
-            if number != self.part.deputy_signals and self.part.end is None and 1 <= signum & ~frames.ALONE <= 64:
+            if number != self.part.deputy_signals and self.part.end is None and frames.is_signal(signum):
                 self.part.deputy_signals = number
                 self.watch.pass_on(self.part, signum)
             self._writer.write(frames.frame(wire.K_SIGNAL_TAKEN))

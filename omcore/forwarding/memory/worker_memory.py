@@ -12,10 +12,10 @@ import select
 import sys
 
 from omcore.capture import processes
-from omcore.capture.open_files import events
 from omcore.forwarding.memory import regions
 from omcore.forwarding.memory.remap import CannotRemap, HalfDone, rehearse, remap
 from omcore.host.linux import syscalls
+from omcore.host.linux.polling import events
 from omcore.host.linux.ptrace import SeizeError
 
 HERE, STOP, READY, BUSY, UNABLE, RESUME, FILES = (bytes([letter]) for letter in b"hsrbugf")

@@ -12,7 +12,7 @@ from omcore.common.file_server import Stalled, bounded, deferred, patiently
 from omcore.common.libc import libc
 from omcore.common.stored import replace_file
 from omcore.jobs.held_file import HeldFile
-from omcore.protocol.frames import ALONE
+from omcore.protocol.frames import is_signal
 
 MOST_SIGNALS = 256
 """The maximum number of signals that may wait for the runner."""
@@ -93,7 +93,7 @@ class SignalFile:
             found = [(int(seq), int(signum)) for seq, signum in words]
         except (OSError, ValueError):
             return []
-        return [(seq, signum) for seq, signum in found if 0 <= seq < 1 << 62 and 1 <= signum & ~ALONE <= 64]
+        return [(seq, signum) for seq, signum in found if 0 <= seq < 1 << 62 and is_signal(signum)]
 
     @deferred
     def save(self, signals: Iterable[tuple[int, int]]) -> None:

@@ -15,12 +15,12 @@ import time
 from omcore.capture import clocks, criu_images, failures, processes
 from omcore.capture.failures import Refused
 from omcore.capture.kinds.signals import ignored_traps, waking
-from omcore.capture.open_files import events
 from omcore.capture.state import CarriedState, criu_words
 from omcore.capture.tracing import interrupted_calls, stops
 from omcore.capture.tracing.stops import ChildNews
 from omcore.capture.transaction import Transaction, repair
 from omcore.host.linux import ptrace
+from omcore.host.linux.polling import events
 from omcore.host.linux.ptrace import SeizeError
 from omcore.host.linux.seizure import Seizure
 from omcore.host.linux.thread_hold import ThreadHold

@@ -10,6 +10,7 @@ from omcore.capture import criu_images
 from omcore.capture.compare.fingerprint import Fingerprint
 from omcore.capture.failures import Refused
 from omcore.capture.transaction import Transaction
+from omcore.host.linux.polling import events
 from omcore.shim import exec
 from omcore.shim.ahead.skipping import Skipping
 from omcore.shim.lifecycle.job import KILL
@@ -75,9 +76,7 @@ class Criu:
         """Return the wait status of a criu whose dump is rolled back.  To kill it at once might kill a running job."""
         self.run = None
         with open(os.pidfd_open(pid), "rb", buffering=0) as process:
-            poll = select.poll()
-            poll.register(process, select.POLLIN)
-            if not poll.poll(within_s * 1000):
+            if not events(process.fileno(), select.POLLIN, within_ms=within_s * 1000):
                 os.kill(pid, KILL)
         return os.waitpid(pid, 0)[1]
 

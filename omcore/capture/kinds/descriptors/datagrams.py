@@ -15,9 +15,9 @@ import sys
 
 from omcore.capture import processes
 from omcore.capture.kinds.network.tcp import plain
-from omcore.capture.open_files import events
 from omcore.host.linux import procfs
 from omcore.host.linux.net.tcp_queues import is_loopback
+from omcore.host.linux.polling import events
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

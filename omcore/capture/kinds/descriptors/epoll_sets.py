@@ -18,10 +18,10 @@ import stat
 import termios
 
 from omcore.capture import criu_images, processes
-from omcore.capture.open_files import events
 from omcore.capture.tracing import in_child
 from omcore.host.linux import epoll, kcmp, procfs, syscalls
 from omcore.host.linux.epoll import EpollEntry
+from omcore.host.linux.polling import events
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

@@ -15,8 +15,8 @@ import termios
 
 from omcore.capture import processes, terminal
 from omcore.capture.kind import Changed, Kind, Tree
-from omcore.capture.open_files import events
 from omcore.host.linux import procfs
+from omcore.host.linux.polling import events
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

@@ -13,8 +13,9 @@ import stat
 
 from omcore.capture import criu_images
 from omcore.capture.kind import Kind, Tree
-from omcore.capture.open_files import Duplicate, borrow_each, events
+from omcore.capture.open_files import Duplicate, borrow_each
 from omcore.host.linux import procfs
+from omcore.host.linux.polling import events
 
 SAVED = 4
 Reader = list[int]

@@ -11,8 +11,9 @@ import select
 import stat
 import termios
 
-from omcore.capture.open_files import Duplicate, events
+from omcore.capture.open_files import Duplicate
 from omcore.host.linux import procfs, syscalls
+from omcore.host.linux.polling import events
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

@@ -17,9 +17,9 @@ import time
 
 from omcore.capture import processes
 from omcore.capture.kinds.network import tcp
-from omcore.capture.open_files import events
 from omcore.host.linux import syscalls
 from omcore.host.linux.net.tcp_queues import MOST_UNREAD, RESETTER, closed_by_move, is_loopback, unacknowledged, unread
+from omcore.host.linux.polling import events
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

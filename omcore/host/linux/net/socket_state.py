@@ -9,6 +9,7 @@ from collections.abc import Container
 
 from omcore.host.linux.net import netlink
 from omcore.host.linux.net.tcp_queues import closed_by_move, unacknowledged, unread
+from omcore.host.linux.polling import events
 
 _SOCK_DIAG_BY_FAMILY = 20
 _NETLINK_SOCK_DIAG = 4
@@ -61,9 +62,7 @@ def _has_error(sock: socket.socket) -> bool:
 
 def has_event(sock: socket.socket, event: int) -> bool:
     """Return whether poll() reports this event for a socket now."""
-    poll = select.poll()
-    poll.register(sock, event)
-    return any(events & event for _, events in poll.poll(0))
+    return bool(events(sock.fileno(), event) & event)
 
 
 def _option(sock: socket.socket, option: int) -> int:
