@@ -6,30 +6,33 @@ ordered, also after a move.  If the part resumes or ends without its deputy, the
 
 enum { BY_TGKILL = -6, CODE_AT = 8 };
 
-static int is_wake_up(const B *info) {  /* passed on, it could end the part's next stop */
-    struct { int code, sender; } from;
+static int is_wake_up(const uint8_t *info) { /* passed on, it could end the part's next stop */
+    struct {
+        int code, sender;
+    } from;
     memcpy(&from, info + CODE_AT, sizeof from);
-    return info[0] == SIGCONT_ && from.code == BY_TGKILL && from.sender == 1;
+    return info[0] == SIGCONT && from.code == BY_TGKILL && from.sender == 1;
 }
 
 static int is_continued(void) {
-    U pending = 0;
-    call(PENDING, (L)&pending, 8, 0, 0, 0);
-    return pending >> (SIGCONT_ - 1) & 1;
+    uint64_t pending = 0;
+    call(SYS_rt_sigpending, (long)&pending, 8, 0, 0, 0);
+    return pending >> (SIGCONT - 1) & 1;
 }
 
 static void stop_like_part(void) {
-    U printed[3];
+    uint64_t printed[3];
     int signal = frame[sizeof printed];
     memcpy(printed, frame, sizeof printed);
-    if (passing.signal || signal < SIGSTOP_ || signal > SIGSTOP_ + 3) return;
-    for (int i = 0; i < 3; i++)  /* the parent may read all of that before it resumes its child */
+    if (passing.signal || signal < SIGSTOP || signal > SIGTTOU) return;
+    for (int i = 0; i < 3; i++) /* the parent may read all of that before it resumes its child */
         if (out[i].used && !out[i].broken && (out[i].size || out[i].received < printed[i])) return;
-    U mask = ~(1UL << (SIGCHLD_ - 1) | 1UL << (signal - 1));
-    L me = call(GETPID, 0, 0, 0, 0, 0);
+    uint64_t mask = ~(1UL << (SIGCHLD - 1) | 1UL << (signal - 1));
+    long me = call(SYS_getpid, 0, 0, 0, 0, 0);
     usual(signal, 1);
-    call(SIGMASK, 2, (L)&mask, 0, 8, 0);
-    if (!is_continued()) call(KILL, me, signal, 0, 0, 0);  /* a stop would discard that SIGCONT */
+    call(SYS_rt_sigprocmask, SIG_SETMASK, (long)&mask, 0, 8, 0);
+    if (!is_continued()) call(SYS_kill, me, signal, 0, 0, 0); /* a stop would discard that SIGCONT */
     usual(signal, 1);
-    if (signal != SIGSTOP_ && !is_continued()) call(KILL, me, SIGCONT_, 0, 0, 0);  /* an orphaned group does not stop */
+    if (signal != SIGSTOP && !is_continued())
+        call(SYS_kill, me, SIGCONT, 0, 0, 0); /* an orphaned group does not stop */
 }
