@@ -15,19 +15,28 @@ import os
 import struct
 import time
 
+from omcore.host.linux.call_numbers import X86_64
+
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-_NUMBERS = {
-    **{"read": 0, "write": 1, "close": 3, "poll": 7, "lseek": 8, "pread": 17, "pwrite": 18, "fcntl": 72, "flock": 73},
-    **{"fsync": 74, "truncate": 76, "ftruncate": 77, "statfs": 137, "setxattr": 188, "getxattr": 191},
-    **{"listxattr": 194, "removexattr": 197, "getdents": 217, "openat": 257, "mkdirat": 258, "mknodat": 259},
-    **{"fchownat": 260, "fstatat": 262, "unlinkat": 263, "linkat": 265, "symlinkat": 266, "readlinkat": 267},
-    **{"fchmodat": 268, "faccessat": 269, "utimensat": 280, "fallocate": 285, "renameat": 316, "shutdown": 48},
-    **{"sem_trywait": 1000, "sem_post": 1001, "sem_getvalue": 1002, "sem_wait": 1003},
-    **{"kill": 62, "setpgid": 109, "getppid": 110, "getpgid": 121, "getsid": 124, "rt_sigqueueinfo": 129},
-    **{"getpriority": 140, "setpriority": 141, "tkill": 200, "written": 1004, "usage": 1005, "outlive": 1006},
+_OWN_CALLS = {
+    "sem_trywait": 1000,
+    "sem_post": 1001,
+    "sem_getvalue": 1002,
+    "sem_wait": 1003,
+    "written": 1004,
+    "usage": 1005,
+    "outlive": 1006,
+}
+"""Calls that the deputy answers without the kernel; as in `moves/parts/calls.c`."""
+_KERNEL_NAMES = {
+    "pread": "pread64",
+    "pwrite": "pwrite64",
+    "getdents": "getdents64",
+    "fstatat": "newfstatat",
+    "renameat": "renameat2",
 }
 _ASK, _ANSWER = struct.Struct("<QQ6qIIIiBB6x"), struct.Struct("<QqII")
 _AT_ONCE, _MAY_BLOCK, _CANCEL = range(3)
@@ -54,7 +63,9 @@ class Call:
     def __init__(
         self, name: str, *arguments: int | bytes, back: int = 0, blocks: bool = False, stays: bool = False
     ) -> None:
-        self.number, self.back, self.blocks = _NUMBERS[name], back, blocks
+        self.number = _OWN_CALLS.get(name) or X86_64[_KERNEL_NAMES.get(name, name)]
+        self.back = back
+        self.blocks = blocks
         self.stays = stays or not blocks
         self.arguments, self.data, self.pointers = [0] * 6, b"", 0
         self.serial, self.slot, self.sent = 0, -1, False

@@ -17,6 +17,7 @@ import time
 from omcore.capture.kinds.descriptors import inotify
 from omcore.capture.nfs.network_mounts import NetworkMounts
 from omcore.host.linux import procfs
+from omcore.host.linux.call_numbers import X86_64, x86_64_calls
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -27,9 +28,12 @@ if TYPE_CHECKING:
 
 _AGAIN_S, _RECENT_S, _WAIVED_S = 0.05, 0.9, 60.0
 _UNKNOWN = b"running"
-_SENDING = (b"42", b"44", b"46", b"307", _UNKNOWN)  # connect, sendto, sendmsg, sendmmsg
-_ADD_WATCH = b"254"
-_FLAGS_OF_OPEN = {b"2": 1, b"257": 2}  # which argument of open() and openat() has them
+_SENDING = (*(b"%d" % number for number in x86_64_calls("connect", "sendto", "sendmsg", "sendmmsg")), _UNKNOWN)
+_ADD_WATCH = b"%d" % X86_64["inotify_add_watch"]
+_FLAGS_OF_OPEN = {
+    b"%d" % X86_64["open"]: 1,
+    b"%d" % X86_64["openat"]: 2,
+}  # which argument of open() and openat() has them
 
 
 class Held(Exception):

@@ -16,15 +16,18 @@ import time
 
 from omcore.capture import processes
 from omcore.host.linux import procfs
+from omcore.host.linux.call_numbers import NATIVE
 from omcore.protocol.frames import MAX_DATA
 from omcore.shim.stdio import Relay
 
 _CALLS = {
-    "x86_64": {"read": (0,), "other": (19, 275, 276), "poll": (7, 271), "select": (23, 270), "epoll": (232, 281, 441)},
-    "aarch64": {"read": (63,), "other": (65, 76, 77), "poll": (73,), "select": (72,), "epoll": (22, 441)},
+    "read": ("read",),
+    "other": ("readv", "splice", "tee"),  # their first argument is the descriptor, too
+    "poll": ("poll", "ppoll"),
+    "select": ("select", "pselect6"),
+    "epoll": ("epoll_wait", "epoll_pwait", "epoll_pwait2"),
 }
-"""Numbers of system calls; "other" are readv, splice and tee, whose first argument is the descriptor, too."""
-_KINDS = {number: kind for kind, numbers in _CALLS.get(os.uname().machine, {}).items() for number in numbers}
+_KINDS = {NATIVE[name]: kind for kind, names in _CALLS.items() for name in names if name in NATIVE}
 _UNTOLD = 4096  # bytes for a reader that names no size
 _MOST_FDS = 1024
 _FIRST_S, _MOST_S = 0.001, 0.25  # between checks; a recent reader is likely to read again soon

@@ -113,7 +113,7 @@ def test_a_range_of_descriptors_is_closed_however_wide_it_is(forbidden):
     done = python(f"""
 import os
 from omcore.host.linux import syscalls
-syscalls._CLOSE_RANGE = {-1 if forbidden else syscalls._CLOSE_RANGE}
+syscalls.NATIVE["close_range"] = {-1 if forbidden else syscalls.NATIVE["close_range"]}
 for number in (20, 21, 22, 30, 31):
     os.dup2(1, number)
 for low, high in ((20, 20), (21, 22), (31, 2**31 - 1)):

@@ -1,15 +1,12 @@
 """A worker's calls that depend on the place give what they give on one machine."""
 
 import asyncio
-import re
 import subprocess
 import sys
-from pathlib import Path
 
 import pytest
 
 from omcore.errors import OmError
-from omcore.shim.trapped import table
 from tests.io.enginekit import meet
 from tests.tiers import long_except
 from tests.workers.kit import MARKS, PROGRAMS, again_in_a_moment, job
@@ -93,11 +90,3 @@ async def test_a_filter_of_the_program_is_never_dropped(root, ash, birch):
         with pytest.raises(OmError, match="seccomp"):
             await ash.client.migrate(part, "ash")
         assert await made.end() == (0, ["2 True"])
-
-
-def test_the_table_has_every_call_of_the_kernels_headers():
-    header = next(Path("/usr/include").glob("**/asm/unistd_64.h")).read_text()
-    known = {name: int(number) for name, number in re.findall(r"__NR_(\w+) (\d+)", header)}
-    assert len(known) > 300
-    assert known.items() - table.numbers().items() == set()
-    assert table.TRAPPED.keys() <= known.keys()

@@ -21,6 +21,7 @@ from omcore.capture.kind import Kind, Tree
 from omcore.capture.tracing import short_calls
 from omcore.capture.tracing.detours import CALL_BYTES, RESTARTS, Detours
 from omcore.host.linux import procfs
+from omcore.host.linux.call_numbers import X86_64, x86_64_calls
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -35,24 +36,40 @@ _ARGUMENTS = 15, 14, 13, 8  # di, si, dx, r10
 _EINTR, _FOREVER = 2**64 - 4, 2**32 - 1
 _RESTARTS_IF_ASKED = 2**64 - 512  # ERESTARTSYS: a handler ends the call, unless it was set with SA_RESTART
 
-# Numbers of calls of x86-64.
-_READ, _POLL, _NANOSLEEP, _ACCEPT, _RECVFROM, _RECVMSG, _SEMOP = 0, 7, 35, 43, 45, 47, 65
-_SIGTIMEDWAIT, _FUTEX, _RESTART, _SEMTIMEDOP, _CLOCK_NANOSLEEP, _EPOLL_WAIT = 128, 202, 219, 220, 230, 232
-_EPOLL_PWAIT, _ACCEPT4, _IO_URING_ENTER, _EPOLL_PWAIT2 = 281, 288, 426, 441
-_READV, _SENDFILE, _CONNECT, _IO_GETEVENTS, _SPLICE, _RECVMMSG, _SENDMMSG = 19, 40, 42, 208, 275, 299, 307
-_RECEIVING = (_READ, _READV, _ACCEPT, _RECVFROM, _RECVMSG, _ACCEPT4, _RECVMMSG)
-_OF_SOCKETS = (*_RECEIVING, *short_calls.WRITES, _SENDFILE, _CONNECT, _SPLICE, _SENDMMSG)
+_RECEIVING = x86_64_calls("read", "readv", "accept", "recvfrom", "recvmsg", "accept4", "recvmmsg")
+_OF_SOCKETS = (*_RECEIVING, *short_calls.WRITES, *x86_64_calls("sendfile", "connect", "splice", "sendmmsg"))
 """Calls that return EINTR after a stop only if their socket has a timeout."""
-_PLAIN = (*_OF_SOCKETS, _SEMOP, _IO_GETEVENTS, _IO_URING_ENTER)
+_PLAIN = (*_OF_SOCKETS, *x86_64_calls("semop", "io_getevents", "io_uring_enter"))
 """Calls that are restarted with unchanged arguments."""
-_UNTIL_SIGNAL = (23, 34, 69, 70, 130, _POLL, _CLOCK_NANOSLEEP, 270, 271, 333)
-"""Calls that any handler ends: select, pause, msgsnd, msgrcv, sigsuspend, pselect, ppoll and io_pgetevents too."""
-_RESTARTABLE = (*_OF_SOCKETS, 2, 16, 61, 72, 73, 242, 243, 247, 257, 276, 278, 327, 328, 437, 449)
-"""Calls that SA_RESTART restarts: also open, ioctl, wait, fcntl, flock, those of message queues, tee and vmsplice."""
+_UNTIL_SIGNAL = x86_64_calls(
+    "select",
+    "pause",
+    "msgsnd",
+    "msgrcv",
+    "rt_sigsuspend",
+    "poll",
+    "clock_nanosleep",
+    "pselect6",
+    "ppoll",
+    "io_pgetevents",
+)
+"""Calls that any handler ends."""
+_RESTARTABLE = (
+    *_OF_SOCKETS,
+    *x86_64_calls("open", "openat", "openat2", "ioctl", "fcntl", "flock", "wait4", "waitid", "futex_waitv"),
+    *x86_64_calls("mq_timedsend", "mq_timedreceive", "tee", "vmsplice", "preadv2", "pwritev2"),
+)
+"""Calls that SA_RESTART restarts."""
 _FUTEX_COMMAND, _FUTEX_WAITS = 0x7F, (0, 9)  # no handler ends the wait for a lock with priority inheritance
-_MILLISECONDS = {_POLL: 2, _EPOLL_WAIT: 3, _EPOLL_PWAIT: 3}
+_MILLISECONDS = {X86_64["poll"]: 2, X86_64["epoll_wait"]: 3, X86_64["epoll_pwait"]: 3}
 """For each call, the argument that is its timeout in milliseconds."""
-_TIMES = {_NANOSLEEP: 0, _CLOCK_NANOSLEEP: 2, _EPOLL_PWAIT2: 3, _SIGTIMEDWAIT: 2, _SEMTIMEDOP: 3}
+_TIMES = {
+    X86_64["nanosleep"]: 0,
+    X86_64["clock_nanosleep"]: 2,
+    X86_64["epoll_pwait2"]: 3,
+    X86_64["rt_sigtimedwait"]: 2,
+    X86_64["semtimedop"]: 3,
+}
 """For each call, the argument that points to its timeout as a timespec."""
 _SECOND, _MILLISECOND = 10**9, 10**6
 _LONGEST = 2**31 - 1  # milliseconds
@@ -99,7 +116,7 @@ def before_freeze(pids: Iterable[int]) -> Seen:
     rows = []
     for thread in (thread for pid in pids for thread in procfs.threads(pid)):
         try:
-            if (call := _call_of(thread)) and call[0] == _RESTART:
+            if (call := _call_of(thread)) and call[0] == X86_64["restart_syscall"]:
                 call = _restarted(thread, call[1])
         except OSError:
             continue  # it has ended
@@ -158,13 +175,13 @@ class Waits:
                 self._stood.add(thread)
             call, known = _call_of(thread), before._calls.get(thread)
             # A thread that we have just let go may still wait for a processor, on its way back into the same call.
-            if known and call in (None, (_RESTART, known[1])):
+            if known and call in (None, (X86_64["restart_syscall"], known[1])):
                 self._calls[thread] = known
                 if thread in before._ends:
                     self._ends[thread] = before._ends[thread]
                 return
-            interrupted = thread in self._stood or (call is not None and call[0] == _RESTART)
-            if call and call[0] == _RESTART:
+            interrupted = thread in self._stood or (call is not None and call[0] == X86_64["restart_syscall"])
+            if call and call[0] == X86_64["restart_syscall"]:
                 seen = self._seen.get(thread)
                 call = seen if seen and seen[1] == call[1] else _restarted(thread, call[1])
             if call is None:
@@ -183,7 +200,7 @@ class Waits:
         waits = Waits()
         for thread, call in self._calls.items():
             try:
-                if _call_of(thread) == (_RESTART, call[1]):
+                if _call_of(thread) == (X86_64["restart_syscall"], call[1]):
                     waits._calls[thread] = call
             except OSError:
                 continue  # it has ended
@@ -240,7 +257,7 @@ class Waits:
 
     def own_number(self, thread: int, number: int) -> int:
         """Return the number of a thread's call, also if that is hidden behind restart_syscall()."""
-        return self._calls[thread][0] if number == _RESTART and thread in self._calls else number
+        return self._calls[thread][0] if number == X86_64["restart_syscall"] and thread in self._calls else number
 
     def note(self, thread: int, call: Call) -> None:
         """Record a thread's system call, without a deadline, for `save`."""
@@ -255,7 +272,7 @@ class Waits:
         """Return the call that replaces a thread's interrupted one; None if the thread must get EINTR."""
         self._check_with_remainder(thread, number, arguments)
         known = self._calls.get(thread)
-        if number == _RESTART:
+        if number == X86_64["restart_syscall"]:
             if not known or known[1] != arguments:
                 return None
             number = known[0]
@@ -270,12 +287,17 @@ class Waits:
         """Return whether the deadline of a thread's system call is known."""
         self._check_with_remainder(thread, number, arguments)
         known = self._calls.get(thread)
-        return thread in self._ends and known is not None and number in (known[0], _RESTART) and known[1] == arguments
+        return (
+            thread in self._ends
+            and known is not None
+            and number in (known[0], X86_64["restart_syscall"])
+            and known[1] == arguments
+        )
 
     def _check_with_remainder(self, thread: int, number: int, arguments: list[int]) -> None:
         """Correct the deadline of an interrupted sleep by the remainder that the stop has written, if it has one."""
         known = self._calls.get(thread)
-        call = known if number == _RESTART and known and known[1] == arguments else (number, arguments)
+        call = known if number == X86_64["restart_syscall"] and known and known[1] == arguments else (number, arguments)
         if self.came or self.clock is None or not (place := _remainder_at(*call)):
             return
         estimate = self._ends.get(thread) if call == known else None
@@ -345,8 +367,9 @@ def _restarted(thread: int, arguments: list[int]) -> Call | None:
         place = file.read()
     if place == "0" or any(word in place for word in ("signal", "freez", "ptrace")):
         return None  # EINTR does less harm than another call made with these arguments
-    sleep = _CLOCK_NANOSLEEP if arguments[0] < _PAGE or "cpu" in place else _NANOSLEEP  # a clock, or a place in memory
-    return (_POLL if "poll" in place else _FUTEX if "futex" in place else sleep), arguments
+    names_a_clock = arguments[0] < _PAGE or "cpu" in place  # and not a place in memory
+    sleep = X86_64["clock_nanosleep" if names_a_clock else "nanosleep"]
+    return (X86_64["poll"] if "poll" in place else X86_64["futex"] if "futex" in place else sleep), arguments
 
 
 def timeout_of(thread: int, number: int, arguments: list[int]) -> int | None:
@@ -356,14 +379,14 @@ def timeout_of(thread: int, number: int, arguments: list[int]) -> int | None:
         return wait * _MILLISECOND if wait <= _LONGEST else None
     if number not in _TIMES or not fails_after_stop(number, arguments) or not arguments[_TIMES[number]]:
         return None
-    if number == _CLOCK_NANOSLEEP and (arguments[0] in _OF_WORK or arguments[0] > _LONGEST):
+    if number == X86_64["clock_nanosleep"] and (arguments[0] in _OF_WORK or arguments[0] > _LONGEST):
         return None
     return _span(thread, arguments[_TIMES[number]])
 
 
 def _remainder_at(number: int, arguments: list[int]) -> int:
     """Return the address at which a relative sleep wants its remaining time; 0 for none, and for other calls."""
-    sleeps = number in (_NANOSLEEP, _CLOCK_NANOSLEEP) and fails_after_stop(number, arguments)
+    sleeps = number in (X86_64["nanosleep"], X86_64["clock_nanosleep"]) and fails_after_stop(number, arguments)
     return arguments[_TIMES[number] + 1] if sleeps else 0
 
 
@@ -379,14 +402,16 @@ def _span(thread: int, address: int) -> int:
 def _updates_timeout(number: int, arguments: list[int]) -> bool:
     """Return whether a sleep has its remaining time written over its requested time."""
     first, second, third, fourth = arguments
-    return (number == _NANOSLEEP and first == second) or (number == _CLOCK_NANOSLEEP and third == fourth)
+    if number == X86_64["nanosleep"]:
+        return first == second
+    return number == X86_64["clock_nanosleep"] and third == fourth
 
 
 def fails_after_stop(number: int, arguments: list[int]) -> bool:
     """Return whether a dump makes this system call fail with EINTR; absolute sleeps restart automatically."""
-    if number == _CLOCK_NANOSLEEP:
+    if number == X86_64["clock_nanosleep"]:
         return not arguments[1]
-    if number == _FUTEX:
+    if number == X86_64["futex"]:
         return arguments[3] != 0  # without a timeout it restarts automatically
     return number in _PLAIN or number in _MILLISECONDS or number in _TIMES
 
@@ -402,14 +427,14 @@ def shortened(thread: int, number: int, arguments: list[int], left: int) -> Call
     if number in _MILLISECONDS:
         place = _MILLISECONDS[number]
         return number, [wait if at == place else one for at, one in enumerate(arguments)]
-    if number in (_SIGTIMEDWAIT, _SEMTIMEDOP):  # no call that counts in ms does their work
+    if number in (X86_64["rt_sigtimedwait"], X86_64["semtimedop"]):  # no call that counts in ms does their work
         address = _put_below_stack(thread, struct.pack("qq", *divmod(left, _SECOND)))
         return number, [address if address and at == _TIMES[number] else one for at, one in enumerate(arguments)]
     if processes.filters_calls(thread):
         return number, arguments  # it may not be allowed the other one
-    if number == _EPOLL_PWAIT2:
-        return _EPOLL_PWAIT, [*arguments[:3], wait]
-    return _POLL, [0, 0, wait, arguments[3]]
+    if number == X86_64["epoll_pwait2"]:
+        return X86_64["epoll_pwait"], [*arguments[:3], wait]
+    return X86_64["poll"], [0, 0, wait, arguments[3]]
 
 
 def _write_remainder(thread: int, place: int, left: int) -> None:
@@ -475,6 +500,6 @@ def restart_code(number: int, arguments: list[int]) -> int:
     """
     if number in _UNTIL_SIGNAL:
         return RESTARTS
-    if number == _FUTEX:
+    if number == X86_64["futex"]:
         return _RESTARTS_IF_ASKED if arguments[1] & _FUTEX_COMMAND in _FUTEX_WAITS else 0
     return _RESTARTS_IF_ASKED if number in _RESTARTABLE else 0

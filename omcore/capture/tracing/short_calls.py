@@ -16,9 +16,9 @@ from omcore.capture.processes import peek, poke
 from omcore.capture.temp_files.files import SERVED
 from omcore.capture.tracing.detours import CALL_BYTES, RESTARTS, take_room, way_back
 from omcore.host.linux import procfs, ptrace
+from omcore.host.linux.call_numbers import X86_64, x86_64_calls
 
-_READ, _WRITE, _WRITEV, _SENDTO, _RECVFROM, _SENDMSG, _GETRANDOM = 0, 1, 20, 44, 45, 46, 318
-WRITES = _WRITE, _WRITEV, _SENDTO, _SENDMSG
+WRITES = x86_64_calls("write", "writev", "sendto", "sendmsg")
 _PEEK, _DONTWAIT, _WAITALL = 0x2, 0x40, 0x100
 _ENDLESS = {os.makedev(1, minor) for minor in (5, 7, 8, 9)}  # /dev/zero, full, random, urandom
 _TERMINALS = (5, *range(136, 144))  # majors of /dev/tty, /dev/ptmx and /dev/pts
@@ -52,11 +52,11 @@ def finish(thread: int, number: int, arguments: list[int], registers: bytes) -> 
     at = take_room(thread, len(code) + _MESSAGE.size + len(left) * _VECTOR.size)
     message_at, vectors_at = at + len(code), at + len(code) + _MESSAGE.size
     poke(thread, at, code + _MESSAGE.pack(vectors_at, len(left)) + b"".join(_VECTOR.pack(*one) for one in left))
-    if number == _GETRANDOM:
+    if number == X86_64["getrandom"]:
         rest = {"first": left[0][0], "second": left[0][1]}
-    elif number == _WRITEV:
+    elif number == X86_64["writev"]:
         rest = {"second": vectors_at, "third": len(left)}
-    elif number == _SENDMSG:  # descriptors have gone with the first byte
+    elif number == X86_64["sendmsg"]:  # descriptors have gone with the first byte
         rest = {"second": message_at}
     else:
         rest = {"second": left[0][0], "third": left[0][1]}
@@ -76,17 +76,20 @@ def _left(thread: int, number: int, arguments: list[int], done: int) -> Vectors:
 
 
 def _waits_for_all(thread: int, number: int, arguments: list[int]) -> bool:
-    if number not in (_READ, _RECVFROM, *WRITES):
-        return number == _GETRANDOM
-    fd, flags = arguments[0] & 0xFFFFFFFF, {_SENDTO: arguments[3], _RECVFROM: arguments[3], _SENDMSG: arguments[2]}
+    if number not in (X86_64["read"], X86_64["recvfrom"], *WRITES):
+        return number == X86_64["getrandom"]
+    fd, flags = (
+        arguments[0] & 0xFFFFFFFF,
+        {X86_64["sendto"]: arguments[3], X86_64["recvfrom"]: arguments[3], X86_64["sendmsg"]: arguments[2]},
+    )
     file = os.stat(f"/proc/{thread}/fd/{fd}")
     device = stat.S_ISCHR(file.st_mode)
-    if number == _READ:
+    if number == X86_64["read"]:
         return device and file.st_rdev in _ENDLESS
     mode = int(procfs.fdinfo(thread, fd)["flags"], 8)
     if mode & os.O_NONBLOCK or flags.get(number, 0) & (_DONTWAIT | _PEEK):
         return False
-    if number == _RECVFROM:
+    if number == X86_64["recvfrom"]:
         return bool(flags[number] & _WAITALL) and _is_stream(thread, fd)
     terminal = device and os.major(file.st_rdev) in _TERMINALS
     forwarded = os.readlink(f"/proc/{thread}/fd/{fd}").startswith(SERVED)  # the pipe of a worker
@@ -99,9 +102,11 @@ def _is_stream(thread: int, fd: int) -> bool:
 
 
 def _vectors(thread: int, number: int, arguments: list[int]) -> Vectors:
-    if number == _GETRANDOM:
+    if number == X86_64["getrandom"]:
         return [(arguments[0], arguments[1])]
-    if number not in (_WRITEV, _SENDMSG):
+    if number not in (X86_64["writev"], X86_64["sendmsg"]):
         return [(arguments[1], arguments[2])]
-    at, count = arguments[1:3] if number == _WRITEV else _MESSAGE.unpack(peek(thread, arguments[1], _MESSAGE.size))
+    at, count = (
+        arguments[1:3] if number == X86_64["writev"] else _MESSAGE.unpack(peek(thread, arguments[1], _MESSAGE.size))
+    )
     return list(_VECTOR.iter_unpack(peek(thread, at, min(count & 0xFFFFFFFF, _MOST_VECTORS) * _VECTOR.size)))

@@ -14,10 +14,12 @@ from omcore.capture import processes
 from omcore.forwarding import fuse, holdings
 from omcore.forwarding.memory import regions
 from omcore.host.linux import procfs, syscalls
+from omcore.host.linux.call_numbers import x86_64_calls
 
 WHY = "shared memory into which it reads from a pipe or from /tmp"
 _THREAD, _PIECE = struct.Struct("<I"), struct.Struct("<QQ")
-_INTO_ONE, _INTO_SEVERAL = (0, 17), (19, 295, 327)  # read() and its relatives on x86-64
+_INTO_ONE = x86_64_calls("read", "pread64")
+_INTO_SEVERAL = x86_64_calls("readv", "preadv", "preadv2")
 
 
 def start() -> int:

@@ -17,6 +17,7 @@ from omcore.common.libc import libc
 from omcore.forwarding.memory import regions
 from omcore.forwarding.memory.directory import BLOCK
 from omcore.host.linux import procfs
+from omcore.host.linux.call_numbers import X86_64
 
 PAGE = 4096
 ORDER = struct.Struct("<IQI")
@@ -24,7 +25,6 @@ ORDER = struct.Struct("<IQI")
 GONE = b"y"
 MOST_ORDERS = 32
 """So many can be sent in one write, and are answered in one."""
-_WRITE_AT, _MAP, _PRESENT, _FUTEX = 18, 9, 27, 202  # system calls of x86-64
 _WAITS, _REAL_TIME, _WAKE, _EVERYBODY = (0, 9), 256, 1, 0x7FFFFFFF  # of futex(), without its flag for private ones
 _LEAST_PAUSE_S, _PAUSE_FOR_WORK = 0.02, 30
 _MOST_PAUSE_S, _PAUSE_FOR_CALM = 0.5, 0.05  # the longer nobody has slept there, the rarer the search
@@ -55,7 +55,7 @@ class Helper:
         """Open and map a FUSE-served shared memory file, once; return the descriptor and the mapping's address."""
         if region not in self._files:
             fd = os.open(regions.path_of(region), os.O_RDWR | os.O_DIRECT)
-            if (address := _call(_MAP, 0, os.fstat(fd).st_size + BLOCK, 1, 1, fd, 0)) < 0:
+            if (address := _call(X86_64["mmap"], 0, os.fstat(fd).st_size + BLOCK, 1, 1, fd, 0)) < 0:
                 raise OSError(ctypes.get_errno(), "mmap")
             self._files[region] = fd, address
         return self._files[region]
@@ -65,10 +65,12 @@ class Helper:
         (fd, address), at = self._file(region), offset
         for run in f"{pages:b}"[::-1].split("0"):
             if run:  # only one byte of the last page, because a write beyond the file's end would resize it
-                _call(_WRITE_AT, fd, 0, (len(run) - 1) * PAGE + 1, at)
+                _call(X86_64["pwrite64"], fd, 0, (len(run) - 1) * PAGE + 1, at)
             at += (len(run) + 1) * PAGE
         present = ctypes.create_string_buffer(BLOCK // PAGE)
-        return _call(_PRESENT, address + offset, BLOCK, ctypes.addressof(present)) == 0 and not any(present.raw)
+        return _call(X86_64["mincore"], address + offset, BLOCK, ctypes.addressof(present)) == 0 and not any(
+            present.raw
+        )
 
     def _wake_sleepers(self) -> None:
         """Keep waking futex waiters in paged memory: wake-ups do not cross nodes, and futex() allows spurious ones."""
@@ -78,7 +80,7 @@ class Helper:
             for pid in processes.pids():
                 try:
                     for region, offset in _awaited(pid):
-                        _call(_FUTEX, self._file(region)[1] + offset, _WAKE, _EVERYBODY)
+                        _call(X86_64["futex"], self._file(region)[1] + offset, _WAKE, _EVERYBODY)
                         found_at = time.monotonic()
                 except OSError:
                     continue  # it has ended
@@ -91,7 +93,7 @@ def _awaited(pid: int) -> set[tuple[int, int]]:
     addresses = []
     for thread in procfs.threads(pid):
         words = procfs.read(f"{pid}/task/{thread}", "syscall").split()
-        if words[:1] == [b"%d" % _FUTEX] and int(words[2], 16) & 0xFFFF & ~_REAL_TIME in _WAITS:
+        if words[:1] == [b"%d" % X86_64["futex"]] and int(words[2], 16) & 0xFFFF & ~_REAL_TIME in _WAITS:
             addresses.append(int(words[1], 16))
     return {
         (int(os.path.basename(one.path)), one.offset + address - one.start)

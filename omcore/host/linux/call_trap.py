@@ -10,11 +10,9 @@ import select
 import struct
 
 from omcore.common.libc import checked, libc
+from omcore.host.linux.call_numbers import NATIVE
 
-_NUMBERS = {
-    "x86_64": {"seccomp": 317, "ioctl": 16, "openat": 257, "linkat": 265, "capget": 125},
-    "aarch64": {"seccomp": 277, "ioctl": 29, "openat": 56, "linkat": 37, "capget": 90},
-}.get(os.uname().machine, {})
+_NUMBERS = {name: NATIVE[name] for name in ("seccomp", "ioctl", "openat", "linkat", "capget") if name in NATIVE}
 _SET_FILTER, _LISTENER, _KEEP_SPECULATION = 1, 8, 4
 _LOAD, _IF_EQUAL, _RETURN = 0x20, 0x15, 0x06
 _NUMBER_AT, _FIRST_AT, _SECOND_AT, _THIRD_AT = 0, 16, 24, 32

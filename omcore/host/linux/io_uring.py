@@ -13,9 +13,9 @@ import struct
 
 from omcore.common.libc import libc
 from omcore.host.linux import kernel, procfs
+from omcore.host.linux.call_numbers import NATIVE
 
 LINK = "anon_inode:[io_uring]"
-_SETUP, _ENTER = 425, 426  # the same numbers on every architecture
 PARAMS = struct.Struct("10I8IQ8IQ")  # struct io_uring_params
 _WORD = struct.Struct("I")
 _REQUEST, _RESULT = 64, 16  # bytes of a submission and of a completion
@@ -33,7 +33,7 @@ class Shape:
 
     def __init__(self, entries: int) -> None:
         params = ctypes.create_string_buffer(PARAMS.size)
-        os.close(_call(_SETUP, entries, ctypes.addressof(params)))
+        os.close(_call(NATIVE["io_uring_setup"], entries, ctypes.addressof(params)))
         fields = PARAMS.unpack(params.raw)
         self.entries: int = fields[0]
         self.taken, self.asked, self.array = fields[10], fields[11], fields[16]
@@ -138,7 +138,7 @@ class State:
         for start in range(0, self._count, shape.entries):
             end = min(self._count, start + shape.entries)
             _WORD.pack_into(memory, shape.asked, end)
-            _call(_ENTER, fd, end - start, 0, 0, 0, 0)
+            _call(NATIVE["io_uring_enter"], fd, end - start, 0, 0, 0, 0)
             if _WORD.unpack_from(memory, shape.done)[0] != end:
                 raise ValueError("a new io_uring does not answer")
             _WORD.pack_into(memory, shape.seen, end)

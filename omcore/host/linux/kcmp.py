@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import ctypes
 import errno
-import os
 
 from omcore.common.libc import libc
+from omcore.host.linux.call_numbers import NATIVE, NO_SUCH_CALL
 
 VM, FILES, FS = 1, 2, 3
 _FILE, _EPOLL_TFD = 0, 7
-_KCMP = {"x86_64": 312, "aarch64": 272}.get(os.uname().machine, -1)  # -1 fails with ENOSYS
+_KCMP = NATIVE.get("kcmp", NO_SUCH_CALL)
 
 
 def _compare(one: int, other: int, what: int, first: int = 0, second: int = 0) -> int:

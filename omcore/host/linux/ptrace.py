@@ -12,6 +12,7 @@ import os
 import struct
 
 from omcore.common.libc import libc
+from omcore.host.linux.call_numbers import AARCH64, X86_64
 
 _TRACEME, _PEEKTEXT, CONT, _SINGLESTEP, _DETACH, _SYSCALL = 0, 1, 7, 9, 17, 24
 _SETOPTIONS, _O_SUSPEND_SECCOMP = 0x4200, 0x200000
@@ -45,7 +46,7 @@ class Machine:
         self.size = size  # of all registers
         self.call = call  # the instruction
         self.step = step  # its alignment
-        self.numbers = numbers  # of the system calls that we inject
+        self.numbers = numbers  # of its system calls
         self.places = places
 
     def get(self, registers: bytes, name: str) -> int:
@@ -78,18 +79,7 @@ class Machine:
 MACHINES = {
     # struct user_regs_struct: r15 r14 r13 r12 rbp rbx r11 r10 r9 r8 rax rcx rdx rsi rdi orig_rax rip cs eflags rsp ...
     "x86_64": Machine(
-        216, b"\x0f\x05", 1,
-        {
-            **{"close": 3, "mmap": 9, "mprotect": 10, "munmap": 11, "mremap": 25, "shmat": 30, "execve": 59},
-            **{"socket": 41, "connect": 42, "recvmsg": 47, "personality": 135, "prctl": 157, "dup3": 292, "chdir": 80},
-            **{"rt_sigaction": 13, "madvise": 28, "waitid": 247, "userfaultfd": 323, "io_uring_setup": 425},
-            **{"mincore": 27, "mlockall": 151, "munlock": 150, "set_tid_address": 218, "set_robust_list": 273},
-            "flock": 73,
-            **{"mlock2": 325, "pkey_mprotect": 329, "pkey_alloc": 330, "pkey_free": 331, "fcntl": 72, "mseal": 462},
-            **{"getitimer": 36, "setitimer": 38, "timer_settime": 223, "timer_gettime": 224, "clock_gettime": 228},
-            **{"rt_sigtimedwait": 128, "rt_sigqueueinfo": 129, "rt_tgsigqueueinfo": 297, "arch_prctl": 158},
-            "seccomp": 317,
-        },
+        216, b"\x0f\x05", 1, X86_64,
         {
             **{"pc": 128, "sp": 152, "number": 80, "asked": 120, "result": 80, "rcx": 88, "rbx": 40},
             **{"first": 112, "second": 104, "third": 96, "fourth": 56, "fifth": 72, "sixth": 64},
@@ -97,16 +87,7 @@ MACHINES = {
     ),
     # struct user_pt_regs: x0-x30 sp pc pstate
     "aarch64": Machine(
-        272, b"\x01\x00\x00\xd4", 4,
-        {
-            **{"dup3": 24, "close": 57, "personality": 92, "prctl": 167, "socket": 198, "connect": 203, "recvmsg": 212},
-            **{"munmap": 215, "mremap": 216, "shmat": 196, "execve": 221, "mmap": 222, "mprotect": 226, "chdir": 49},
-            **{"set_tid_address": 96, "set_robust_list": 99, "munlock": 229, "mincore": 232, "madvise": 233},
-            "flock": 32,
-            **{"waitid": 95, "fcntl": 25, "mlockall": 230, "mlock2": 284, "io_uring_setup": 425, "mseal": 462},
-            **{"getitimer": 102, "setitimer": 103, "timer_settime": 110, "timer_gettime": 108, "clock_gettime": 113},
-            **{"rt_sigtimedwait": 137, "rt_sigqueueinfo": 138, "rt_tgsigqueueinfo": 240, "rt_sigaction": 134},
-        },
+        272, b"\x01\x00\x00\xd4", 4, AARCH64,
         {
             **{"pc": 256, "sp": 248, "number": 64, "result": 0},
             **{"first": 0, "second": 8, "third": 16, "fourth": 24, "fifth": 32, "sixth": 40},

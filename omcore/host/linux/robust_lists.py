@@ -7,10 +7,10 @@ When a thread exits or calls execve(), the kernel walks a list in its memory and
 from __future__ import annotations
 
 import ctypes
-import os
 import struct
 
 from omcore.common.libc import libc
+from omcore.host.linux.call_numbers import NATIVE
 from omcore.host.linux.syscalls import transfer_memory
 
 TYPE_CHECKING = False
@@ -21,7 +21,7 @@ HEAD = struct.Struct("QqQ")
 """struct robust_list_head: the first entry, the offset of a futex in its entry, and the entry that is being changed."""
 SAVED = 4
 _FIRST_AT, _PENDING_AT = 0, 16
-_GET_ROBUST_LIST = {"x86_64": 274, "aarch64": 100}.get(os.uname().machine)
+_GET_ROBUST_LIST = NATIVE.get("get_robust_list")
 
 
 def in_use(threads: Iterable[int]) -> list[list[int]]:

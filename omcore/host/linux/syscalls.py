@@ -11,6 +11,7 @@ import os
 import struct
 
 from omcore.common.libc import checked, libc
+from omcore.host.linux.call_numbers import NATIVE, NO_SUCH_CALL
 
 CLONE_NEWTIME = 0x00000080
 CLONE_NEWNS = 0x00020000
@@ -51,26 +52,22 @@ _AF_INET, _SOCK_DGRAM_CLOEXEC = 2, 2 | 0o2000000
 _SIOCSIFFLAGS, _IFF_UP = 0x8914, 1
 _ITIMERSPEC, _SECOND, _TFD_IOC_SET_TICKS = struct.Struct("4q"), 10**9, 0x40085400
 _AF_UNIX, _SOCK_STREAM = 1, 1
-_IOPRIO = {"x86_64": (251, 252), "aarch64": (30, 31)}  # ioprio_set, ioprio_get
 SIGNALS_OF_LIBC = (32, 33)
 """The C library refuses to read or set these, but its posix_spawn() leaves them ignored."""
-_SIGACTION = {"x86_64": 13, "aarch64": 134}
-_TGKILL = {"x86_64": 234, "aarch64": 131}
-_GETDENTS = {"x86_64": 217, "aarch64": 61}
-_PIDFD_GETFD = 438  # the same number on every architecture
-_OPEN_TREE, _MOVE_MOUNT, _CLOSE_RANGE = 428, 429, 436  # these too
 _HERE, _COPY_ALL, _FROM_DESCRIPTOR = -100, 0x8001, 4
 _PUNCH_HOLE = 3
 
 
 def signal_thread(pid: int, thread: int, number: int) -> None:
     """Send a signal that only this thread of a process can take."""
-    checked(libc.syscall(_TGKILL.get(os.uname().machine, -1), pid, thread, number))
+    checked(libc.syscall(NATIVE.get("tgkill", NO_SUCH_CALL), pid, thread, number))
 
 
 def close_range(low: int, high: int) -> None:
     """Close the descriptors from `low` to below `high`.  On Pythons of conda and uv, os.closerange tries each one."""
-    if low < high and libc.syscall(_CLOSE_RANGE, low, high - 1, 0) < 0:  # a container's filter may forbid the call
+    if (
+        low < high and libc.syscall(NATIVE["close_range"], low, high - 1, 0) < 0
+    ):  # a container's filter may forbid the call
         for fd in map(int, os.listdir("/proc/self/fd")):
             if low <= fd < high:
                 libc.close(fd)
@@ -99,12 +96,12 @@ def unmount(place: str) -> None:
 
 def copy_mounts(place: str) -> int:
     """Copy a directory's mount and those below it, for `attach_mounts` in any mount namespace."""
-    return checked(libc.syscall(_OPEN_TREE, _HERE, os.fsencode(place), _COPY_ALL | os.O_CLOEXEC), place)
+    return checked(libc.syscall(NATIVE["open_tree"], _HERE, os.fsencode(place), _COPY_ALL | os.O_CLOEXEC), place)
 
 
 def attach_mounts(copy: int, place: str) -> None:
     """Attach a mount tree from `copy_mounts` at `place`."""
-    checked(libc.syscall(_MOVE_MOUNT, copy, b"", _HERE, os.fsencode(place), _FROM_DESCRIPTOR), place)
+    checked(libc.syscall(NATIVE["move_mount"], copy, b"", _HERE, os.fsencode(place), _FROM_DESCRIPTOR), place)
 
 
 def loose_tmpfs(below: str, options: str) -> int:
@@ -299,7 +296,7 @@ def reset_signals(ignored: tuple[int, ...] = (), blocked: tuple[int, ...] = ()) 
             libc.sigaddset(mask, number)
     for number in SIGNALS_OF_LIBC:
         action = struct.pack("4Q", number in ignored, 0, 0, 0)
-        libc.syscall(_SIGACTION.get(os.uname().machine, -1), number, action, None, ctypes.c_size_t(8))
+        libc.syscall(NATIVE.get("rt_sigaction", NO_SUCH_CALL), number, action, None, ctypes.c_size_t(8))
     checked(libc.sigprocmask(_SIG_SETMASK, mask, None))
 
 
@@ -352,23 +349,23 @@ def send_fds(sock: int, files: list[int]) -> None:
 
 def listen_at(path: str) -> int:
     """Create a non-blocking unix stream socket that listens at `path`, for use with `accept`."""
-    fd = open_socket(_AF_UNIX, _SOCK_STREAM | _SOCK_CLOEXEC_NONBLOCK)
-    address = struct.pack("H", _AF_UNIX) + os.fsencode(path) + b"\0"
-    try:
-        checked(libc.bind(fd, address, len(address)), path)
-        listen(fd)
-    except OSError:
-        os.close(fd)
-        raise
-    return fd
+    return _unix_socket(path, listens=True)
 
 
 def connect_to(path: str) -> int:
     """Return a blocking unix stream socket that is connected to `path`."""
-    fd = open_socket(_AF_UNIX, _SOCK_STREAM | os.O_CLOEXEC)
+    return _unix_socket(path, listens=False)
+
+
+def _unix_socket(path: str, listens: bool) -> int:
+    fd = open_socket(_AF_UNIX, _SOCK_STREAM | (_SOCK_CLOEXEC_NONBLOCK if listens else _SOCK_CLOEXEC))
     address = struct.pack("H", _AF_UNIX) + os.fsencode(path) + b"\0"
     try:
-        checked(libc.connect(fd, address, len(address)), path)
+        if listens:
+            checked(libc.bind(fd, address, len(address)), path)
+            listen(fd)
+        else:
+            checked(libc.connect(fd, address, len(address)), path)
     except OSError:
         os.close(fd)
         raise
@@ -382,7 +379,7 @@ def disconnect(fd: int) -> None:
 
 def has_mseal() -> bool:
     """Return whether this kernel can seal mappings."""
-    return bool(libc.syscall(462, *[ctypes.c_long(0)] * 3) == 0)  # the same number on all processors
+    return bool(libc.syscall(NATIVE["mseal"], *[ctypes.c_long(0)] * 3) == 0)
 
 
 def open_socket(family: int, kind: int) -> int:
@@ -411,7 +408,7 @@ def tee(source: int, target: int, most: int) -> int:
 
 def pidfd_getfd(pidfd: int, fd: int) -> int:
     """Return a duplicate of another process's descriptor, close-on-exec."""
-    return checked(libc.syscall(_PIDFD_GETFD, pidfd, fd, 0), "pidfd_getfd")
+    return checked(libc.syscall(NATIVE["pidfd_getfd"], pidfd, fd, 0), "pidfd_getfd")
 
 
 def timer(fd: int) -> tuple[int, int]:
@@ -435,12 +432,12 @@ def set_ticks(fd: int, ticks: int) -> None:
 
 def io_priority(thread: int) -> int:
     """Return the class and level of a thread's I/O priority."""
-    return checked(libc.syscall(_IOPRIO[os.uname().machine][1], 1, thread), "ioprio_get")
+    return checked(libc.syscall(NATIVE["ioprio_get"], 1, thread), "ioprio_get")
 
 
 def set_io_priority(thread: int, value: int) -> None:
     """Set the class and level of a thread's I/O priority."""
-    checked(libc.syscall(_IOPRIO[os.uname().machine][0], 1, thread, value), "ioprio_set")
+    checked(libc.syscall(NATIVE["ioprio_set"], 1, thread, value), "ioprio_set")
 
 
 def personality(new: int = 0xFFFFFFFF) -> int:
@@ -478,7 +475,7 @@ def set_option(fd: int, level: int, option: int, number: int) -> None:
 def skip_names(directory: int) -> None:
     """Read an open directory to its end.  Python's own listings rewind it afterwards."""
     room = ctypes.create_string_buffer(1 << 16)
-    while checked(libc.syscall(_GETDENTS.get(os.uname().machine, -1), directory, room, len(room)), "getdents"):
+    while checked(libc.syscall(NATIVE.get("getdents64", NO_SUCH_CALL), directory, room, len(room)), "getdents"):
         pass
 
 

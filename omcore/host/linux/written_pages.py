@@ -14,7 +14,7 @@ import os
 import struct
 
 from omcore.common.libc import libc
-from omcore.host.linux import ptrace
+from omcore.host.linux.call_numbers import X86_64
 
 WATCHED, WRITTEN, _FILE, _PRESENT, _SWAPPED, _ZERO = (1 << bit for bit in range(6))
 SCAN = 0xC0606610
@@ -33,7 +33,7 @@ def available() -> bool:
     """Return whether this kernel lets us track written pages."""
     if os.uname().machine != "x86_64":
         return False
-    fd = libc.syscall(ptrace.MACHINES["x86_64"].numbers["userfaultfd"], OPEN_FLAGS)
+    fd = libc.syscall(X86_64["userfaultfd"], OPEN_FLAGS)
     if fd < 0:
         return False
     try:

@@ -6,11 +6,12 @@ import ctypes
 import os
 
 from omcore.common.libc import libc
+from omcore.host.linux.call_numbers import X86_64
 from omcore.host.processor.features import ALL, BITS, EAX, EBX, WORDS
 from omcore.host.processor.kind import Kind
 
 ARCH_SET_CPUID = 0x1012
-_ARCH_PRCTL, _XSAVE_LEAF = 158, 0xD
+_XSAVE_LEAF = 0xD
 _CPUID = bytes.fromhex("53 4989d0 89f8 89f1 0fa2 418900 41895804 41894808 4189500c 5b c3")
 """void (leaf, subleaf, out): push rbx; r8 = out; eax = leaf; ecx = subleaf; cpuid; store four registers; pop rbx."""
 _XGETBV = bytes.fromhex("4989d0 31c9 0f01d0 418900 c3")
@@ -58,4 +59,4 @@ def this_kind() -> Kind | None:
 
 def can_fault() -> bool:
     """Return whether the kernel can make CPUID fault in a thread; x86-64 only."""
-    return bool(libc.syscall(_ARCH_PRCTL, ARCH_SET_CPUID, ctypes.c_long(1)) == 0)
+    return bool(libc.syscall(X86_64["arch_prctl"], ARCH_SET_CPUID, ctypes.c_long(1)) == 0)

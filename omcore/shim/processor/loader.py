@@ -15,6 +15,7 @@ import struct
 from omcore.capture.processes import peek, poke
 from omcore.errors import IN_A_MOMENT
 from omcore.host.linux import procfs, ptrace
+from omcore.host.linux.call_numbers import x86_64_calls
 from omcore.host.processor.kind import Kind
 from omcore.host.processor.rules import Unfit
 
@@ -27,7 +28,8 @@ _SAVES = bytes.fromhex("0fae642440"), bytes.fromhex("0fc7642440")  # xsave, xsav
 _LONGEST, _CHUNK = 256, 4 << 20
 _IN_FRONT = 128  # general registers, which lie below the area
 _AT_BASE, _AT_ENTRY = 7, 9
-_FIRST_CALLS, _AT_CALL_ENTRY = (9, 12, 59, 158, 322), 2**64 - 38  # mmap, brk, execve, arch_prctl, execveat; -ENOSYS
+_FIRST_CALLS = x86_64_calls("mmap", "brk", "execve", "arch_prctl", "execveat")
+_AT_CALL_ENTRY = 2**64 - 38  # -ENOSYS
 _OTHERS = ("ntdll.so", "libdynamorio", "pinbin", "libpinvm", "frida-", "libfrida", "vgpreload_", "libdyninstAPI_RT")
 """Wine and instrumenters also measure the size once, and keep it where we cannot find it."""
 

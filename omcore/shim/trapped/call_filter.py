@@ -7,12 +7,13 @@ import struct
 from omcore.capture import processes
 from omcore.capture.tracing.agent import PRIVATE_ANONYMOUS, Agent
 from omcore.host.linux import procfs
+from omcore.host.linux.call_numbers import X86_64, X86_64_RANGES
 from omcore.shim.trapped import table
 
 TRACE, NOTIFY, _ALLOW = 0x7FF00000, 0x7FC00000, 0x7FFF0000
 _LOAD, _AND, _IF_EQUAL, _IF_ABOVE, _IF_AT_LEAST, _RETURN = 0x20, 0x54, 0x15, 0x25, 0x35, 0x06
 _NUMBER_AT, _MACHINE_AT, _ARGUMENTS_AT = 0, 4, 16
-_X86_64, _NO_CALL = 0xC000003E, 0xFFFFFFFF
+_AUDIT_ARCH_X86_64, _NO_CALL = 0xC000003E, 0xFFFFFFFF
 _SET_FILTER, _ALL_THREADS, _KEEP_SPECULATION, _LISTENER = 1, 1 | 16, 4, 8
 _CAP_SYS_ADMIN = 21
 _MOST_DESCRIPTORS = 16  # a jump reaches 255 instructions
@@ -23,16 +24,16 @@ Step = tuple[int, int, int, int]
 
 def build(action: int, outputs: list[int]) -> bytes:
     """Return the instructions of the filter.  `outputs` are the descriptors for the rows of `table.ON_OUTPUT`."""
-    numbers, allow = table.numbers(), (_RETURN, 0, 0, _ALLOW)
+    allow = (_RETURN, 0, 0, _ALLOW)
     ranges = [(fd, fd) for fd in outputs] if len(outputs) <= _MOST_DESCRIPTORS else [(min(outputs), max(outputs))]
     on_outputs = [[table.within(0, *one)] for one in ranges]
-    steps = [(_LOAD, 0, 0, _MACHINE_AT), (_IF_EQUAL, 1, 0, _X86_64), allow, (_LOAD, 0, 0, _NUMBER_AT)]
+    steps = [(_LOAD, 0, 0, _MACHINE_AT), (_IF_EQUAL, 1, 0, _AUDIT_ARCH_X86_64), allow, (_LOAD, 0, 0, _NUMBER_AT)]
     for name, (kind, condition) in table.TRAPPED.items():
         cases = on_outputs if kind == table.ON_OUTPUT else condition
         rule = [*(step for tests in cases for step in _if_all(tests, action)), allow]
-        steps += [(_IF_EQUAL, 0, len(rule), numbers[name]), *rule]
-    for first, run in table.NAMES.items():
-        steps += [(_IF_AT_LEAST, 0, 2, first), (_IF_AT_LEAST, 1, 0, first + len(run.split())), allow]
+        steps += [(_IF_EQUAL, 0, len(rule), X86_64[name]), *rule]
+    for known in X86_64_RANGES:
+        steps += [(_IF_AT_LEAST, 0, 2, known.start), (_IF_AT_LEAST, 1, 0, known.stop), allow]
     steps += [(_IF_EQUAL, 0, 1, _NO_CALL), allow, (_RETURN, 0, 0, action)]
     return b"".join(_STEP.pack(*step) for step in steps)
 

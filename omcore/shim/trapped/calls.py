@@ -14,6 +14,7 @@ from omcore.forwarding import errands, files, restarts
 from omcore.forwarding.holdings import is_in_view
 from omcore.forwarding.recall import Recall
 from omcore.host.linux import procfs, ptrace
+from omcore.host.linux.call_numbers import X86_64
 from omcore.shim.trapped import call_filter, cpu_times, table
 from omcore.shim.trapped.caller import IS_POSTPONED, RUNS, RUNS_TO_ITS_END, WAITS, Caller, DeputyCall
 from omcore.shim.trapped.debugged import Debugged
@@ -30,7 +31,6 @@ if TYPE_CHECKING:
     from omcore.forwarding.forwarder import Forwarder
     from omcore.shim.stdio import Relay
 
-_IOCTL = 16
 _SAME_PARENT_S, _USAGE_S = 0.25, 0.5
 
 
@@ -42,7 +42,7 @@ class TrappedCalls:
         self.ready = select.epoll()  # readable when `serve` has work
         self.ready.register(forwarder.errands, select.POLLIN)
         self._root, self._forwarder = root, forwarder
-        self._names = {number: name for name, number in table.numbers().items() if name in table.TRAPPED}
+        self._names = {X86_64[name]: name for name in table.TRAPPED}
         self._times = cpu_times.CpuTimes(criu_images.rows(saved["times"], cpu_times.SAVED))
         self._clocks = QuickClocks(list(map(int, saved["clocks"])), self._times)
         self._relatives = Relatives(root, int(saved["group"]))
@@ -209,7 +209,7 @@ class TrappedCalls:
         operation, opened = caller.signed(1), f"/proc/{caller.thread}/fd/{caller.signed(0)}"
         is_directory = is_in_view(caller.file(0)) and os.path.isdir(opened)
         if is_directory and 0 < operation <= files.LOCK_OPERATION and os.stat(opened).st_dev == os.stat(SERVED).st_dev:
-            caller.change(asked=_IOCTL, second=files.LOCK_DIRECTORY | operation)
+            caller.change(asked=X86_64["ioctl"], second=files.LOCK_DIRECTORY | operation)
             self._at_end[caller.thread] = lambda: caller.change(result=caller.result())
             return RUNS_TO_ITS_END
         # close() does not wait until the deputy has closed a locked file.  Any later call of the deputy does.

@@ -17,10 +17,10 @@ from collections.abc import Container, Mapping
 import msgspec
 
 from omcore.common.libc import libc
+from omcore.host.linux.call_numbers import NATIVE
 from omcore.host.linux.net import socket_state, tcp_queues
 from omcore.types import replace
 
-_PIDFD_GETFD = 438  # the same number on every architecture
 _TCP_CLOSE, _TCP_LISTEN = 7, 10
 _TCP_RENEWABLE = (1, 4, 5, 8)  # established, or closed in one direction
 _UNIX_CONNECTED = "03"
@@ -168,7 +168,7 @@ def _borrow(pid: int, fd: int) -> socket.socket | None:
     """Return a duplicate of another process's socket; None where the kernel or a filter forbids that."""
     pidfd = os.pidfd_open(pid)
     try:
-        copy = libc.syscall(_PIDFD_GETFD, pidfd, fd, 0)
+        copy = libc.syscall(NATIVE["pidfd_getfd"], pidfd, fd, 0)
     finally:
         os.close(pidfd)
     if copy < 0:
