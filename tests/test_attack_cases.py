@@ -8,7 +8,7 @@ from __future__ import annotations
 import re
 from pathlib import Path
 
-from tools.guards import guards
+from tools.checks.guards import guards
 
 TESTS = Path(__file__).parent
 WANTED = sorted(range(1, 45))

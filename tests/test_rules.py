@@ -14,9 +14,8 @@ from pathlib import Path
 
 import pytest
 
-ROOT = Path(__file__).parent.parent
-SOURCES = sorted([*ROOT.glob("omcore/**/*.py"), *ROOT.glob("omview/**/*.py")])
-TREES = {path.relative_to(ROOT).as_posix(): ast.parse(path.read_text(), str(path)) for path in SOURCES}
+from tests.support.sources import ROOT, SOURCES, TREES
+
 HEAVY = ("textual", "rich", "plotext", "zmq", "cryptography", "psutil", "zeroconf")
 
 OWNERS = {
@@ -216,7 +215,14 @@ def test_the_client_promises_just_this() -> None:
 
 def test_no_path_of_a_developers_machine_is_written_down() -> None:
     here = (str(ROOT) + "/", "/work/" + "main", "/tmp/" + "om/")
-    for path in [*SOURCES, *ROOT.glob("tests/**/*.py"), *ROOT.glob("tools/*"), ROOT / "Makefile", ROOT / "README.md"]:
+    for path in [
+        *SOURCES,
+        *ROOT.glob("tests/**/*.py"),
+        *ROOT.glob("tools/**/*.py"),
+        *ROOT.glob("tools/**/*.sh"),
+        ROOT / "Makefile",
+        ROOT / "README.md",
+    ]:
         text = path.read_text(errors="replace") if path.is_file() else ""
         assert not [place for place in here if place in text], path
 

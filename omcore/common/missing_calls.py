@@ -1,7 +1,7 @@
 """Adds the system calls and constants that Pythons of conda and uv lack, because they are built against old headers.
 
 Every process that imports `omcore` or starts in `standalone.py` runs this, so it loads nothing that it does not need.
-`tests/core/test_missing_calls.py` lists the names that all builds have.
+`tests/common/test_missing_calls.py` lists the names that all builds have.
 """
 
 import _signal  # type: ignore[import-not-found]  # `signal` would load `enum`

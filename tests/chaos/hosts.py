@@ -28,7 +28,7 @@ from omcore.setup import lab
 from omcore.setup.lab.record import HostStatus
 from omcore.types import ClusterView
 from tests.chaos.watch import Watch
-from tests.pipes import wide_pipes
+from tests.support.pipes import wide_pipes
 
 ROOT = "/run/omview-lab"
 SOCKET = f"{ROOT}/run/omview/engine.sock"

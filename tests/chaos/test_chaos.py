@@ -16,8 +16,8 @@ from tests.chaos.hosts import ChaosLab
 from tests.chaos.plan import draw
 from tests.chaos.run import Run
 from tests.chaos.watch import Watch
-from tests.tiers import long_except
-from tools.chaos import chaos, report
+from tests.support.tiers import long_except
+from tools.checks.chaos import chaos, report
 
 pytestmark = [
     pytest.mark.slow,

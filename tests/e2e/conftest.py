@@ -6,25 +6,20 @@ import os
 import shlex
 import shutil
 import sys
-import tempfile
-import uuid
 from collections.abc import Iterator
-from ctypes.util import find_library
 from pathlib import Path
 
 import pytest
 
 from omcore.common.paths import find_paths
-from omcore.errors import LabError
 from omcore.files.home_mount import sftp_server
-from omcore.forwarding import fuse
 from omcore.host.criu import find_criu
 from omcore.pods.home_network.requirements import find_passt, tun_checks
-from omcore.setup import lab
-from tests.covering import cover
 from tests.e2e.filekit import PLACE, READER
-from tests.e2e.kit import TICKER, Cluster
-from tests.e2e.netkit import Scene
+from tests.support.covering import cover
+from tests.support.lab.cluster import Cluster
+from tests.support.lab.making import lab_of_three, shared_directory
+from tests.support.lab.netkit import Scene
 
 
 @pytest.fixture(scope="session")
@@ -32,41 +27,10 @@ def shared() -> Iterator[Path]:
     yield from shared_directory()
 
 
-def shared_directory() -> Iterator[Path]:
-    """A directory that all hosts see: not below /tmp, which each host has for itself."""
-    directory = Path(tempfile.mkdtemp(prefix=".omview-test-", dir=Path.home()))
-    (directory / "ticker.py").write_text(TICKER)
-    yield directory
-    shutil.rmtree(directory)
-
-
 @pytest.fixture(scope="session")
 def cluster(shared: Path) -> Iterator[Cluster]:
     """A lab of three."""
     yield from lab_of_three(shared)
-
-
-def lab_of_three(shared: Path, cached: str = "") -> Iterator[Cluster]:
-    """For tests that need one of their own.  `cached` takes the place of `Cluster.mounted`."""
-    if find_criu() is None:
-        pytest.skip("no CRIU: make criu")
-    name = f"e2e-{uuid.uuid4().hex[:8]}"
-    mounted = None
-    if not cached and fuse.may_mount() and (find_library("fuse3") or find_library("fuse")):
-        (mounted := shared / f"mounted-{name}").mkdir()
-        (mounted / "ticker.py").write_text(TICKER)
-    try:
-        lab.up(name, 3, cpu=2.0, cached=str(mounted or cached), varied=True)
-    except LabError as error:
-        if "user namespaces" in error.text or "iproute2" in error.hint or "/dev/fuse" in error.text:
-            pytest.skip(f"{error.text}: {error.hint}")
-        raise
-    made = Cluster(name, shared, mounted)
-    try:
-        yield made
-    finally:
-        made.close()
-        lab.down(name)
 
 
 @pytest.fixture

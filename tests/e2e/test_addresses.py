@@ -10,8 +10,8 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.e2e.kit import SECONDS, Cluster, counted, finish
-from tests.e2e.test_refusals import refused
+from tests.e2e.refusalkit import refused
+from tests.support.lab.cluster import SECONDS, Cluster, counted, finish
 
 pytestmark = [
     pytest.mark.lab,

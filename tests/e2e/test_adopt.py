@@ -10,8 +10,8 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.e2e.kit import Cluster, Screen
-from tests.io.adoptkit import may_adopt
+from tests.support.adoptkit import may_adopt
+from tests.support.lab.cluster import Cluster, Screen
 
 pytestmark = [
     pytest.mark.lab,

@@ -14,7 +14,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.e2e.kit import SECONDS, Cluster, counted, finish
+from tests.support.lab.cluster import SECONDS, Cluster, counted, finish
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.slow]
 

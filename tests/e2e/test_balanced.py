@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.e2e.conftest import lab_of_three
-from tests.e2e.kit import Screen
-from tests.workers.kit import needs_forwarding
+from tests.support.lab.cluster import Screen
+from tests.support.lab.making import lab_of_three
+from tests.support.workers.kit import needs_forwarding
 
 pytestmark = [pytest.mark.criu, pytest.mark.lab, pytest.mark.long, pytest.mark.timeout(600), needs_forwarding]
 PROGRAMS = Path(__file__).with_name("programs")

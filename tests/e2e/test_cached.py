@@ -6,9 +6,9 @@ import subprocess
 
 import pytest
 
-from tests.e2e.conftest import lab_of_three
-from tests.e2e.kit import finish
-from tests.tiers import long_except
+from tests.support.lab.cluster import finish
+from tests.support.lab.making import lab_of_three
+from tests.support.tiers import long_except
 from tools.machines.nfs_scenes import JOBS
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.slow]

@@ -11,8 +11,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.e2e.conftest import lab_of_three
-from tests.e2e.kit import SECONDS, Cluster, Screen
+from tests.support.lab.cluster import SECONDS, Cluster, Screen
+from tests.support.lab.making import lab_of_three
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.slow]
 

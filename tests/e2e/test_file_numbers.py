@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from tests.e2e.kit import finish
+from tests.support.lab.cluster import finish
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.slow]
 

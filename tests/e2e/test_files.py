@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import shutil
 import subprocess
 import time
@@ -10,36 +9,11 @@ import time
 import pytest
 
 from omcore.host.criu import find_criu
-from tests.e2e.filekit import PLACE
-from tests.e2e.kit import Cluster, counted, finish
-from tests.e2e.test_refusals import refused
+from tests.e2e.filekit import PLACE, ended, moved, reader
+from tests.e2e.refusalkit import refused
+from tests.support.lab.cluster import Cluster, counted, finish
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.slow]
-
-
-def reader(cluster: Cluster, name: str, *options: str) -> subprocess.Popen[bytes]:
-    stop = cluster.shared / f"stop-{name}"
-    stop.unlink(missing_ok=True)
-    command = (f"{PLACE}/python", "-S", "reader.py", str(stop), f"{PLACE}/data")
-    job = cluster.start("node1", "--name", name, *options, "--", *command)
-    cluster.until(name, state="running")
-    while not cluster.omview("node1", "logs", name).stdout:  # it has opened its file
-        assert job.poll() is None
-    return job
-
-
-def moved(cluster: Cluster, name: str, to: str, *options: str) -> int:
-    """Move it; how many bytes of files went along."""
-    answer = cluster.omview("node1", "migrate", name, to, *options, "--json")
-    assert answer.returncode == 0, answer.stdout + answer.stderr
-    return int(json.loads(answer.stdout)["files_bytes"])
-
-
-def ended(cluster: Cluster, name: str, job: subprocess.Popen[bytes]) -> None:
-    cluster.stop(name)
-    status, out, err = finish(job)
-    assert status == 5, err
-    counted(out)
 
 
 def test_what_is_missing_is_named_with_the_fix_or_goes_along_once(cluster: Cluster, distribution: str) -> None:

@@ -26,10 +26,9 @@ from omcore.common.paths import find_paths
 from omcore.common.ssh import Session
 from omcore.host.criu import find_criu
 from omcore.setup.remote.install import bring, command
-from tests import covering
-from tests.io.addkit import MARKS, PRIVSEP, SSHD
-from tests.io.sshkit import _wait_for
-from tests.io.test_add_install import fits
+from tests.support import covering
+from tests.support.addkit import MARKS, PRIVSEP, SSHD, fits
+from tests.support.sshkit import _wait_for
 
 pytestmark = [
     pytest.mark.long,

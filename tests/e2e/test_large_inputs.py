@@ -4,7 +4,7 @@ import os
 
 import pytest
 
-from tests.shared_lab import shared_lab
+from tests.support.lab.all_users import shared_lab
 
 pytestmark = [
     pytest.mark.long,

@@ -7,9 +7,9 @@ import uuid
 import pytest
 
 from omcore.setup import lab
-from tests.e2e.kit import Cluster
-from tools.bench_migrate import GIGABIT
-from tools.benchlab import wait_for
+from tests.support.lab.cluster import Cluster
+from tools.bench.lab import wait_for
+from tools.bench.migrate import GIGABIT
 
 pytestmark = [
     pytest.mark.lab,

@@ -7,8 +7,8 @@ import time
 
 import pytest
 
-from tests.e2e.kit import Cluster, finish
-from tests.io.test_pod_lazy import BIG
+from tests.support.lab.cluster import Cluster, finish
+from tests.support.pods.lazy import BIG
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.slow, pytest.mark.usefixtures("big_pipes")]
 

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from omcore.setup.lab.cluster import COMMANDS
-from tests.e2e.conftest import lab_of_three
+from tests.support.lab.making import lab_of_three
 
 pytestmark = [pytest.mark.criu, pytest.mark.lab]
 long = pytest.mark.long

@@ -11,7 +11,7 @@ import threading
 
 import pytest
 
-from tests.e2e.kit import SECONDS, Cluster, Screen, counted, finish
+from tests.support.lab.cluster import SECONDS, Cluster, Screen, counted, finish
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.slow]
 

@@ -10,9 +10,9 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from tests.e2e.kit import Screen
-from tests.e2e.netkit import GUEST, HOME, SERVER, TRAFFIC, Scene, ended_well, eventually, hear, say
-from tests.e2e.test_refusals import refused
+from tests.e2e.refusalkit import refused
+from tests.support.lab.cluster import Screen
+from tests.support.lab.netkit import GUEST, HOME, SERVER, TRAFFIC, Scene, ended_well, eventually, hear, say
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.slow]
 

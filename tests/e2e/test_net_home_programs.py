@@ -13,8 +13,20 @@ from pathlib import Path
 
 import pytest
 
-from tests.e2e.netkit import GUEST, HOME, SERVER, TOUR, TRAFFIC, Process, Scene, ended_well, eventually, hear, say
-from tests.io.sshkit import SSHD
+from tests.support.lab.netkit import (
+    GUEST,
+    HOME,
+    SERVER,
+    TOUR,
+    TRAFFIC,
+    Process,
+    Scene,
+    ended_well,
+    eventually,
+    hear,
+    say,
+)
+from tests.support.sshkit import SSHD
 
 pytestmark = [
     pytest.mark.lab,

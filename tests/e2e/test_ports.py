@@ -11,12 +11,11 @@ import pytest
 
 from omcore.config import Config, move_ports, open_ports
 from omcore.host.linux.net.firewall import opening
-from tests.e2e.conftest import lab_of_three
-from tests.e2e.filekit import PLACE
-from tests.e2e.kit import SECONDS, Cluster, counted, finish
-from tests.e2e.netkit import HOME, SERVER, TRAFFIC, Scene, ended_well, hear, say
-from tests.e2e.test_files import ended, moved, reader
-from tests.e2e.test_refusals import refused
+from tests.e2e.filekit import PLACE, ended, moved, reader
+from tests.e2e.refusalkit import refused
+from tests.support.lab.cluster import SECONDS, Cluster, counted, finish
+from tests.support.lab.making import lab_of_three
+from tests.support.lab.netkit import HOME, SERVER, TRAFFIC, Scene, ended_well, hear, say
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.slow]
 

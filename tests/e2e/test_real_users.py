@@ -12,10 +12,10 @@ from contextlib import contextmanager
 import pytest
 
 from omcore.forwarding import fuse
-from tests.e2e.kit import OMVIEW
-from tests.io.userkit import _OPEN_FUSE
-from tests.shared_lab import SHARED, shared_lab
-from tools.benchlab import wait_for
+from tests.support.lab.all_users import SHARED, shared_lab
+from tests.support.lab.cluster import OMVIEW
+from tests.support.userkit import _OPEN_FUSE
+from tools.bench.lab import wait_for
 
 pytestmark = [
     pytest.mark.lab,

@@ -9,8 +9,9 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.covering import cover
-from tests.e2e.kit import Cluster, counted, finish
+from tests.e2e.refusalkit import refused
+from tests.support.covering import cover
+from tests.support.lab.cluster import Cluster, counted, finish
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.slow]
 
@@ -28,17 +29,6 @@ case "$*" in
 *) exit 1;;
 esac
 """
-
-
-def refused(answer: subprocess.CompletedProcess[str], *words: str, status: int = 1) -> None:
-    """One sentence, a hint, exit 1, no traceback."""
-    lines = answer.stderr.strip().splitlines()
-    assert answer.returncode == status, answer
-    assert lines[0].startswith("omview: ")
-    assert len(lines) <= 2
-    assert "Traceback" not in answer.stderr
-    for word in words:
-        assert word in answer.stderr, answer.stderr
 
 
 @pytest.fixture

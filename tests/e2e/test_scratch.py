@@ -12,8 +12,8 @@ from pathlib import Path
 import pytest
 
 from omcore.files.home_mount import sftp_server
-from tests.e2e.kit import Cluster, finish
-from tests.tiers import long_except
+from tests.support.lab.cluster import Cluster, finish
+from tests.support.tiers import long_except
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.slow]
 

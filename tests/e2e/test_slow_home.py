@@ -7,7 +7,7 @@ import psutil
 import pytest
 
 from omcore.setup import lab
-from tests.e2e.kit import SECONDS, finish
+from tests.support.lab.cluster import SECONDS, finish
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.slow]
 

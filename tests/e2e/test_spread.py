@@ -10,10 +10,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.e2e.kit import SECONDS, Cluster, Screen, finish
-from tests.io.enginekit import until
-from tests.tiers import long_except
-from tests.workers.kit import needs_forwarding
+from tests.support.engines.kit import until
+from tests.support.lab.cluster import SECONDS, Cluster, Screen, finish
+from tests.support.tiers import long_except
+from tests.support.workers.kit import needs_forwarding
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.slow]
 

@@ -14,8 +14,8 @@ import pytest
 from omcore.common.file_server import WAIT_S
 from omcore.setup import lab
 from omcore.setup.lab.cluster import HOST_ROOT
-from tests.e2e.conftest import lab_of_three
-from tests.e2e.kit import SECONDS, counted, finish
+from tests.support.lab.cluster import SECONDS, counted, finish
+from tests.support.lab.making import lab_of_three
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.slow]
 

@@ -4,9 +4,9 @@ import re
 
 import pytest
 
-from tests.e2e.conftest import lab_of_three
-from tests.e2e.kit import Screen
-from tests.e2e.netkit import eventually
+from tests.support.lab.cluster import Screen
+from tests.support.lab.making import lab_of_three
+from tests.support.lab.netkit import eventually
 
 pytestmark = [pytest.mark.criu, pytest.mark.lab, pytest.mark.long]
 SCRIPT = "for n in 1 2; do OMVIEW_STAY=1 sh -c 'while :; do :; done' & done; echo child $! runs; wait"

@@ -6,7 +6,7 @@ import subprocess
 
 import pytest
 
-from tests.e2e.kit import Cluster, Screen, counted, finish
+from tests.support.lab.cluster import Cluster, Screen, counted, finish
 
 pytestmark = [pytest.mark.lab, pytest.mark.slow]
 

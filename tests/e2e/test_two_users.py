@@ -12,8 +12,8 @@ from omcore.engine.node.deputy_server import SPARE_OF_USER
 from omcore.host.sensors.job_trees import FEW_JOBS
 from omcore.monitor.metrics import CONNECTIONS_PER_S
 from omcore.pods.control import limits
-from tests.shared_lab import shared_lab
-from tools.benchlab import wait_for
+from tests.support.lab.all_users import shared_lab
+from tools.bench.lab import wait_for
 
 pytestmark = [
     pytest.mark.long,

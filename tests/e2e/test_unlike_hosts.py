@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from omcore.setup import lab
-from tests.e2e.kit import finish
+from tests.support.lab.cluster import finish
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.slow]
 

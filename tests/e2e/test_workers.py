@@ -4,10 +4,10 @@ import sys
 
 import pytest
 
-from tests.e2e.kit import finish
-from tests.io.enginekit import until
-from tests.tiers import long_except
-from tests.workers.kit import MARKS, PROGRAMS
+from tests.support.engines.kit import until
+from tests.support.lab.cluster import finish
+from tests.support.tiers import long_except
+from tests.support.workers.kit import MARKS, PROGRAMS
 
 pytestmark = [*MARKS, pytest.mark.lab]
 

@@ -20,7 +20,7 @@ from tests.generated.draw import EVENTS, TOPICS, draw, sharing
 from tests.generated.hosts import Hosts
 from tests.generated.resumes import steps as resumes
 from tests.generated.steps import parse, show, split
-from tests.pipes import wide_pipes
+from tests.support.pipes import wide_pipes
 
 ROOT = Path(__file__).resolve().parents[2]
 

@@ -7,7 +7,7 @@ import subprocess
 import tempfile
 
 from omcore.common.paths import find_paths
-from tests import covering
+from tests.support import covering
 
 ANY_USER = "games"
 """An account that Debian always has, and as which nothing runs."""

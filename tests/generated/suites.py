@@ -236,7 +236,7 @@ def main():
     if unknown := [name for name in names if name not in (*MODULES, *STRESSORS)]:
         parser.error(f"{unknown[0]} is none of these: {' '.join((*groups, *MODULES, *STRESSORS))}")
     if (missing := missing_packages(names)) and not os.getuid():
-        subprocess.run(["bash", os.path.join(os.path.dirname(__file__), "../../tools/apt.sh"), *missing])
+        subprocess.run(["bash", os.path.join(os.path.dirname(__file__), "../../tools/setup/apt.sh"), *missing])
     if missing := missing_packages(names):
         sys.exit(f"Packages are missing. As root: apt-get install {' '.join(missing)}")
     signal.signal(signal.SIGTERM, signal.default_int_handler)

@@ -1,37 +1,20 @@
 """A few generated cases, as root and as an ordinary user; and that the generator finds and shrinks a difference."""
 
 import os
-import subprocess
-import sys
 from pathlib import Path
 
 import pytest
 
 from omcore.forwarding import fuse
-from omcore.host.criu import find_criu
-from tests.generated.as_user import ANY_USER
 from tests.generated.draw import draw
+from tests.generated.kit import being, generate
 from tests.generated.left_out import comparable, documented
 from tests.generated.program.table import OPERATIONS
 from tests.generated.steps import is_operation, parse, show
 
+pytestmark = pytest.mark.slow
+
 SEEDS = {"root": "1-4", "user": "11,12,17"}
-
-
-def generate(*words):
-    if find_criu() is None:
-        pytest.skip("no CRIU: make criu")
-    command = [sys.executable, "-m", "tests.generated", *words]
-    done = subprocess.run(command, cwd=Path(__file__).parents[2], capture_output=True, text=True, check=False)
-    if "user namespaces" in done.stderr or "iproute2" in done.stderr:
-        pytest.skip(done.stderr)
-    return done.returncode, done.stdout + done.stderr
-
-
-def being(who):
-    if who == "root" and os.getuid():
-        pytest.skip("needs root")
-    return ("--user", ANY_USER) if who == "user" and not os.getuid() else ()
 
 
 @pytest.mark.criu

@@ -3,11 +3,13 @@
 import pytest
 
 from tests.generated.campaign import Campaign
+from tests.generated.kit import being, generate
 from tests.generated.resumes.judge import is_unchanged, judge_refusal
 from tests.generated.resumes.program import HABITS
 from tests.generated.resumes.steps import OF_FILES, changes_of, draw, habit_of, is_case, subjects_of
 from tests.generated.steps import show, split
-from tests.generated.test_generated import being, generate
+
+pytestmark = pytest.mark.slow
 
 
 @pytest.mark.criu

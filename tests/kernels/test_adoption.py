@@ -10,9 +10,9 @@ from omcore.adoption.yama import permission
 from omcore.errors import NotMovable
 from omcore.host.linux import procfs
 from omcore.host.linux.kernel import rseq, yama
-from tests.io.adoptkit import Shell, asking, is_deputy
-from tests.io.enginekit import until
-from tests.io.test_adopt_crashes import Service, struck_at
+from tests.support.adoptkit import Shell, asking, is_deputy
+from tests.support.engines.kit import until
+from tests.support.engines.service import Service, struck_at
 
 SWITCH = Path("/run/ptrace_scope")
 pytestmark = [pytest.mark.criu, pytest.mark.skipif(not SWITCH.exists(), reason="for make test-kernels")]

@@ -18,8 +18,8 @@ from omcore.forwarding import fuse
 from omcore.host.criu import find_criu
 from omcore.host.linux import kernel
 from omcore.setup import lab
-from tests.e2e.kit import OMVIEW, SECONDS, Cluster
-from tools.benchlab import wait_for
+from tests.support.lab.cluster import OMVIEW, SECONDS, Cluster
+from tools.bench.lab import wait_for
 
 SAVED = os.environ.get("OMVIEW_TEST_SAVED")
 """A directory that outlives the machine, for saved jobs that the other kernels must resume."""

@@ -1,4 +1,4 @@
-"""Start programs of the table in a plain shell, and have their owner's engine adopt them; started by `tools/kinds.py`.
+"""Start programs of the table in a plain shell, and have their owner's engine adopt them, for `make test-kinds`.
 
     python -m tests.kinds.adopted PLACE UID WORD...
 

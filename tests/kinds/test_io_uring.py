@@ -10,7 +10,7 @@ from omcore.errors import CheckpointFailed
 from omcore.host.linux import io_uring, procfs
 from omcore.preflight.preflight import check_needs, examine, judge, needs_of
 from omcore.types import replace
-from tests.io.podkit import CRIU, home
+from tests.support.pods.kit import CRIU, home
 
 pytestmark = [pytest.mark.criu, pytest.mark.skipif(not CRIU or not io_uring.layout(), reason="no CRIU or no io_uring")]
 

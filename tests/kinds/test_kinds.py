@@ -15,7 +15,7 @@ from omcore.preflight.table import ROWS
 from tests.kinds.judge import faults, promised, root_is_weak
 from tests.kinds.pair import Pair, Unable, Who, pair
 from tests.kinds.table import IMPOSSIBLE, KINDS, LIGHT
-from tests.tiers import long_except
+from tests.support.tiers import long_except
 
 pytestmark = [
     pytest.mark.slow,

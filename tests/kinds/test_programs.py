@@ -17,6 +17,8 @@ from tests.kinds.programs import PROGRAMS, Program
 from tests.kinds.results import judge
 from tests.kinds.trial import End, Hosts, Trial, difference, try_out
 
+pytestmark = pytest.mark.slow
+
 LIGHT = [name for name, program in PROGRAMS.items() if program.light]
 
 
@@ -39,7 +41,6 @@ def place() -> Iterator[Path]:
 
 
 @pytest.mark.long
-@pytest.mark.slow
 @pytest.mark.criu
 @pytest.mark.lab
 @pytest.mark.skipif(find_criu() is None, reason="no CRIU")

@@ -1,4 +1,4 @@
-"""Run programs of the table plainly and as jobs that move four times, in a lab; started by `tools/kinds.py`.
+"""Run programs of the table plainly and as jobs that move four times, in a lab; started by `tools/checks/kinds.py`.
 
     python -m tests.kinds.trial PLACE [saved]
 
@@ -38,7 +38,7 @@ ASKS = 25
 WORK_S = 0.2
 """So long a program works between two moves."""
 LIBRARIES = Path("/var/cache/omview-kinds/python")
-"""Where `tools/kinds.py` puts what comes from PyPI."""
+"""Where `tools/checks/kinds.py` puts what comes from PyPI."""
 CONDA = LIBRARIES.with_name("conda")
 """And what comes from conda-forge.  It is last in PATH, because it brings its own copies of common programs."""
 PATH = f"{LIBRARIES}/bin:/usr/local/bin:/usr/bin:/bin:/usr/sbin:/sbin:/usr/games:{CONDA}/bin:{CONDA}/lib/dotnet"

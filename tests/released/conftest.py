@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.e2e.conftest import lab_of_three, shared_directory
-from tests.e2e.kit import Cluster
+from tests.support.lab.cluster import Cluster
+from tests.support.lab.making import lab_of_three, shared_directory
 
 
 @pytest.fixture

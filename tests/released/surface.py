@@ -131,9 +131,9 @@ def filters() -> Lines:
 
 
 def targets() -> Lines:
-    """Those that `make help` lists."""
+    """The targets of the Makefile."""
     for line in (ROOT / "Makefile").read_text("utf-8").splitlines():
-        if found := re.match(r"([a-z][a-z0-9-]*):.*## ", line):
+        if found := re.match(r"([a-z][a-z0-9-]*):", line):
             yield f"make {found[1]}"
 
 

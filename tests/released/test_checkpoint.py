@@ -8,10 +8,10 @@ import time
 
 import pytest
 
-from tests.e2e.kit import OMVIEW, SECONDS
-from tests.released.test_mixed_cluster import install
+from tests.released.install import install
 from tests.released.unpack import LATEST, SECOND
-from tests.tiers import long_except
+from tests.support.lab.cluster import OMVIEW, SECONDS
+from tests.support.tiers import long_except
 
 pytestmark = [pytest.mark.lab, pytest.mark.slow, pytest.mark.xdist_group("mixed")]
 

@@ -7,14 +7,11 @@ import time
 
 import pytest
 
-from tests.e2e.kit import SECONDS, Cluster, counted, finish
-from tests.released.unpack import FIRST, LATEST, SECOND, unpack
+from tests.released.install import install
+from tests.released.unpack import FIRST, LATEST, SECOND
+from tests.support.lab.cluster import SECONDS, Cluster, counted, finish
 
 pytestmark = [pytest.mark.lab, pytest.mark.slow, pytest.mark.xdist_group("mixed")]
-
-
-def install(mixed: Cluster, commit: str) -> tuple[str, ...]:
-    return unpack(commit, mixed.shared / commit) or pytest.skip("it takes the history of git")
 
 
 def moves(mixed: Cluster, job: str, to: str, home: str = "node1") -> None:

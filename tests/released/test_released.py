@@ -13,7 +13,9 @@ import pytest
 from omcore.host.criu import find_criu
 from tests.released import surface
 from tests.released.unpack import LATEST
-from tests.tiers import long_except
+from tests.support.tiers import long_except
+
+pytestmark = pytest.mark.slow
 
 HERE = Path(__file__).parent
 STATES = sorted(path.name for path in HERE.glob("state-*.tar.xz"))

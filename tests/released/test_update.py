@@ -6,11 +6,11 @@ import json
 
 import pytest
 
-from tests.e2e.conftest import lab_of_three
-from tests.e2e.kit import SECONDS
-from tests.released.test_mixed_cluster import install
+from tests.released.install import install
 from tests.released.unpack import LATEST
-from tools.benchlab import wait_for
+from tests.support.lab.cluster import SECONDS
+from tests.support.lab.making import lab_of_three
+from tools.bench.lab import wait_for
 
 pytestmark = [pytest.mark.lab, pytest.mark.slow, pytest.mark.xdist_group("mixed")]
 

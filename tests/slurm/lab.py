@@ -16,9 +16,9 @@ from pathlib import Path
 
 from omcore.common.paths import find_paths
 from omcore.setup import lab
-from tests import covering
-from tests.io.systemkit import GROUP, PASSWD
-from tools.benchlab import Hosts, wait_for
+from tests.support import covering
+from tests.support.systemkit import GROUP, PASSWD
+from tools.bench.lab import Hosts, wait_for
 
 NODES = ("node1", "node2", "node3")
 CONTROLLERS = ("freezer", "memory")

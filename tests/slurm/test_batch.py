@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from tests.slurm.lab import CAN_BE_STRICT, CAN_RUN, HOME, NODES, slurm_site
-from tools.benchlab import wait_for
+from tools.bench.lab import wait_for
 
 pytestmark = [
     pytest.mark.criu,

@@ -10,6 +10,7 @@ import sys
 import time
 
 from omcore.preflight.table import ROWS
+from omcore.preflight.table.proofs import WORDS_ONLY
 from tools.kernels import machine
 
 MAIN_JOB = "tests/kernels"
@@ -19,7 +20,7 @@ _PYTEST = "python3 -m pytest -p no:cacheprovider -p no:hypothesispytest -p no:xd
 def cases_of_table() -> list[str]:
     """Return the tests that the table of carried state names, as an ordinary user runs them."""
     named = (row.test.replace("::test_as_root[", "::test_as_an_ordinary_user[") for row in ROWS)
-    return sorted({test for test in named if test.startswith(("tests/io/", "tests/kinds/"))})
+    return sorted({test for test in named if test and test != WORDS_ONLY and not test.startswith("tests/e2e/")})
 
 
 def _passes(kernel: str, words: list[str]) -> bool:

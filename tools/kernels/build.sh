@@ -4,7 +4,7 @@
 #        build.sh kernel FOLDER SUITE SYSTEM    the kernel of a Debian release; SYSTEM is the FOLDER of the above
 set -euo pipefail
 cd "$(dirname "$0")/../.."
-source tools/private_apt.sh
+source tools/setup/private_apt.sh
 export PATH=$PATH:/usr/sbin:/sbin
 folder=$2
 MODULES_TO_BOOT=(virtio_pci virtio_blk virtio_rng crc32c_generic ext4 9pnet_virtio 9p)

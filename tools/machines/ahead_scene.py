@@ -8,7 +8,7 @@ from pathlib import Path
 from tools.machines.qemu import Machine
 from tools.machines.scenes import Cluster, until
 
-CHURN = Path(__file__).parents[2] / "tests/io/churn.py"
+CHURN = Path(__file__).parents[2] / "tests/support/scenes/churn.py"
 
 
 def ahead(first: Machine, second: Machine) -> None:

@@ -201,7 +201,7 @@ ROWS = (
         "event_kind_hidden",
         "an eventfd before Linux 6.5, which does not show whether it is a semaphore",
         "omview tries it out while the job is frozen, and rolls the move back if it is one.",
-        io("old_kernels", "a_semaphore_among_eventfds_is_found_in_the_frozen_job"),
+        io("old_kernels", "a_semaphore_among_eventfds_is_found_in_the_frozen_job", folder="capture"),
         "{owner} has an eventfd, and this kernel does not show whether that is a semaphore",
         "Few are. If it is one, the move is rolled back.",
     ),

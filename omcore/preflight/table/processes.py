@@ -32,7 +32,11 @@ ROWS = (
     ),
     carried("signals", "signal handlers, blocked and pending signals, interval timers", kind("signals")),
     carried((), "a timer that runs out during the move", state("timers_that_run_out")),
-    carried((), "the moments of timers, and their overruns", io("timing", "it_is_the_same[overruns]")),
+    carried(
+        (),
+        "the moments of timers, and their overruns",
+        io("timing", "it_is_the_same[overruns]", folder="capture/kinds"),
+    ),
     carried((), "a signal that comes during the move, and ends a wait", state("signals_that_end_waits")),
     carried(words("clock", "0 1 7 11 cpu"), "POSIX timers on the real-time, monotonic, boot, TAI and CPU clocks", HELD),
     carried(
@@ -199,7 +203,7 @@ ROWS = (
         "restartable sequences before Linux 5.13",
         "{owner} uses restartable sequences (rseq), which Linux lets CRIU save only from version 5.13 on",
         "Start it with GLIBC_TUNABLES=glibc.pthread.rseq=0, or boot a newer kernel.",
-        io("old_kernels", "a_job_with_restartable_sequences_moves_or_is_refused_beforehand"),
+        io("old_kernels", "a_job_with_restartable_sequences_moves_or_is_refused_beforehand", folder="capture"),
         never=True,
     ),
     refused(

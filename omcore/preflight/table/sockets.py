@@ -29,7 +29,7 @@ ROWS = (
     carried(
         words("tcp", "fin_wait1 fin_wait2 close_wait last_ack closing syn_sent"),
         "half-open and half-closed connections in a network of its own",
-        "tests/io/test_table.py::test_half_closed_connections_go_along_in_a_network_of_its_own",
+        "tests/preflight/test_table.py::test_half_closed_connections_go_along_in_a_network_of_its_own",
     ),
     carried((), "half-closed connections inside the job", state("half_closed_connection")),
     carried((), "a connection that is over, with its unread bytes", state("finished_connection")),
@@ -203,7 +203,7 @@ ROWS = (
         "TCP connections, with `--tcp close`",
         "TCP connection of {owner} to {thing} closes",
         "omview run --net home keeps connections.",
-        io("pod_tcp", "an_outside_connection_is_closed_where_that_was_asked_for"),
+        io("pod_tcp", "an_outside_connection_is_closed_where_that_was_asked_for", folder="pods"),
     ),
     lost(
         "tcp_listen",

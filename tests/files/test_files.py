@@ -1,0 +1,320 @@
+"""The two ends of a parcel on real files: what is read at a source, kept at a destination, and where it is put."""
+
+from __future__ import annotations
+
+import hashlib
+import os
+import shutil
+import socket
+import stat
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+
+from omcore.errors import Refused, TransportError
+from omcore.files.checksums import sum_files
+from omcore.files.home_mount import mount_checks
+from omcore.files.missing import find_lacking
+from omcore.files.parcel import MAX_FILES
+from omcore.files.placement import MAX_ENTRIES, losses, place
+from omcore.files.store import FileStore, in_place
+from omcore.host.criu import Criu
+from omcore.preflight.needs import NeededFile, Needs
+from omcore.types import Account, ShippedFile, replace
+
+pytestmark = pytest.mark.io
+
+SHELL = os.path.realpath("/bin/sh")
+ordinary = pytest.mark.skipif(os.geteuid() != 0, reason="becomes another user")
+
+
+def shipped(path: str | Path, content: bytes, mode: int = 0o644) -> ShippedFile:
+    digest = hashlib.blake2b(content, digest_size=28, person=b"omview-file").hexdigest()
+    return ShippedFile(str(path), len(content), mode, digest)
+
+
+# ---- source
+
+
+@pytest.fixture
+def tree(tmp_path: Path) -> Path:
+    (tmp_path / "bin").mkdir()
+    (tmp_path / "bin/tool").write_bytes(b"program")
+    (tmp_path / "bin/tool").chmod(0o755)
+    (tmp_path / "secret").write_bytes(b"secret")
+    return tmp_path
+
+
+async def test_a_file_is_what_it_is(tree: Path) -> None:
+    assert await sum_files(str(tree), ["/bin/tool"]) == (shipped("/bin/tool", b"program", 0o755),)
+
+
+def _link(tree: Path) -> str:
+    (tree / "bin/link").symlink_to("/etc/passwd")
+    return "/bin/link"
+
+
+def _link_on_the_way(tree: Path) -> str:
+    (tree / "etc").symlink_to("/etc")
+    return "/etc/passwd"
+
+
+def _fifo(tree: Path) -> str:
+    os.mkfifo(tree / "fifo")
+    return "/fifo"
+
+
+def _socket(tree: Path) -> str:
+    with socket.socket(socket.AF_UNIX) as sock:
+        sock.bind(str(tree / "socket"))
+    return "/socket"
+
+
+def _setuid(tree: Path) -> str:
+    (tree / "bin/tool").chmod(0o4755)
+    return "/bin/tool"
+
+
+def _huge(tree: Path) -> str:
+    (tree / "huge").touch()
+    os.truncate(tree / "huge", 2**40)
+    return "/huge"
+
+
+@pytest.mark.parametrize(
+    ("make", "words"),
+    [
+        (_link, "not a regular file"),
+        (_link_on_the_way, "cannot be read"),
+        (_fifo, "not a regular file"),
+        (_socket, "not a regular file"),
+        (_setuid, "setuid"),
+        (_huge, "size limit"),
+        (lambda _: "/bin", "not a regular file"),
+        (lambda _: "/gone", "cannot be read"),
+        (lambda _: "/bin/../secret", "absolute path"),
+        (lambda _: "secret", "absolute path"),
+    ],
+)
+async def test_what_does_not_travel(tree: Path, make: Callable[[Path], str], words: str) -> None:
+    with pytest.raises(Refused, match=words):
+        await sum_files(str(tree), ["/bin/tool", make(tree)])
+
+
+async def test_a_device_is_not_even_opened() -> None:
+    with pytest.raises(Refused, match="not a regular file"):
+        await sum_files("/", ["/dev/null"])
+
+
+async def test_too_many_files_are_not_read(tree: Path) -> None:
+    with pytest.raises(Refused, match=str(MAX_FILES)):
+        await sum_files(str(tree), ["/bin/tool"] * (MAX_FILES + 1))
+
+
+@ordinary
+async def test_they_are_read_as_their_owner_and_not_as_root() -> None:
+    other = Account(61234, 61234)
+    assert await sum_files("/", [SHELL], other)
+    with pytest.raises(Refused, match="Permission denied"):
+        await sum_files("/", ["/etc/shadow"], other)
+
+
+# ---- the store
+
+
+@pytest.fixture
+def store(tmp_path: Path) -> FileStore:
+    return FileStore(tmp_path / "store", 1000)
+
+
+def arrive(store: FileStore, *files: tuple[ShippedFile, bytes]) -> None:
+    """As a stream would leave them."""
+    store.make_room([file for file, _ in files], ())
+    directory = store.coming()
+    for file, content in files:
+        (directory / file.name).write_bytes(content)
+        (directory / file.name).chmod(0o600)
+    store.take(directory, [file for file, _ in files])
+
+
+def test_a_users_files_leave_disk_for_others(tmp_path: Path) -> None:
+    half = ShippedFile("/big", shutil.disk_usage(tmp_path).free // 2, 0o644, "0" * 56)
+    FileStore(tmp_path / "ana", 1 << 60, share=0.75).make_room([half], ())
+    with pytest.raises(Refused, match="has room for"):
+        FileStore(tmp_path / "bob", 1 << 60, share=0.25).make_room([half], ())
+
+
+def test_what_came_once_need_not_come_again(store: FileStore) -> None:
+    one, two = shipped("/a", b"one", 0o755), shipped("/b", b"two")
+    assert store.lacking([one, two]) == (one, two)
+    arrive(store, (one, b"one"), (two, b"two"))
+    assert store.lacking([one, two]) == ()
+    assert store.path(one).read_bytes() == b"one"
+    assert stat.S_IMODE(store.path(one).stat().st_mode) == 0o755
+    assert stat.S_IMODE(store.directory.stat().st_mode) == 0o700
+    assert [path.name for path in store.directory.iterdir() if path.is_dir()] == []
+
+
+@pytest.mark.parametrize("content", [b"onf", b"ones", b""])
+def test_another_content_than_announced_is_not_kept_nor_anything_beside_it(store: FileStore, content: bytes) -> None:
+    one, two = shipped("/a", b"one"), shipped("/b", b"two")
+    with pytest.raises(TransportError, match="was announced"):
+        arrive(store, (two, b"two"), (one, content))
+    assert list(store.directory.iterdir()) == []
+
+
+def test_what_was_damaged_comes_again(store: FileStore) -> None:
+    one = shipped("/a", b"one")
+    arrive(store, (one, b"one"))
+    store.path(one).write_bytes(b"ond")
+    assert store.holds(one)  # by name and size
+    assert store.lacking([one]) == (one,)
+    assert not store.path(one).exists()
+
+
+def test_a_link_in_the_store_is_no_content(store: FileStore, tmp_path: Path) -> None:
+    one = shipped("/a", b"one")
+    store.make_room([one], ())
+    (tmp_path / "elsewhere").write_bytes(b"one")
+    store.path(one).symlink_to(tmp_path / "elsewhere")
+    assert store.lacking([one]) == (one,)
+    arrive(store, (one, b"one"))
+    assert not store.path(one).is_symlink()
+
+
+def test_a_link_among_what_arrived_is_refused(store: FileStore, tmp_path: Path) -> None:
+    one = shipped("/a", b"one")
+    store.make_room([one], ())
+    (tmp_path / "elsewhere").write_bytes(b"one")
+    directory = store.coming()
+    (directory / one.name).symlink_to(tmp_path / "elsewhere")
+    with pytest.raises(TransportError):
+        store.take(directory, [one])
+    assert (tmp_path / "elsewhere").exists()
+
+
+def test_the_store_is_bounded_and_forgets_what_was_used_longest_ago(store: FileStore) -> None:
+    contents = [bytes([n]) * 400 for n in range(4)]
+    files = [shipped(f"/{n}", content) for n, content in enumerate(contents)]
+    for n in (0, 1):
+        arrive(store, (files[n], contents[n]))
+        os.utime(store.path(files[n]), (n, n))
+    store.lacking([files[0]])  # used now
+    arrive(store, (files[2], contents[2]))
+    assert [store.holds(file) for file in files] == [True, False, True, False]
+    with pytest.raises(Refused) as full:
+        store.make_room([files[3]], keep={files[0].name, files[2].name})
+    assert store.holds(files[0])
+    with pytest.raises(Refused) as much:
+        store.make_room([replace(files[3], size=1001)], ())
+    assert "keep_files_bytes" in full.value.hint
+    assert "keep_files_bytes" in much.value.hint
+
+
+def test_a_starting_engine_sweeps_what_was_on_its_way(store: FileStore) -> None:
+    one = shipped("/a", b"one")
+    arrive(store, (one, b"one"))
+    (store.coming() / one.name).write_bytes(b"o")
+    store.sweep()
+    assert [path.name for path in store.directory.iterdir()] == [one.name]
+
+
+# ---- places
+
+
+def test_a_namesake_is_mounted_over_and_a_missing_one_needs_a_cover(tmp_path: Path) -> None:
+    (tmp_path / "lib").mkdir()
+    (tmp_path / "lib/here").write_bytes(b"other")
+    (tmp_path / "alias").symlink_to("lib")
+    here, gone = shipped(tmp_path / "alias/here", b"1"), shipped(tmp_path / "lib/deep/er/gone", b"2")
+    found = place([here], (), ())
+    assert found.covers == ()
+    assert found.binds == ((here.name, f"{tmp_path}/lib/here"),)
+    found = place([here, gone], ("/",), ())
+    assert found.covers == (f"{tmp_path}/lib",)
+    assert (gone.name, f"{tmp_path}/lib/deep/er/gone") in found.binds
+    assert [check.code for check in losses(found)] == ["directory_covered"]
+
+
+def test_a_link_in_its_place_is_hidden_and_not_followed(tmp_path: Path) -> None:
+    (tmp_path / "lib.so").symlink_to("/etc/passwd")
+    found = place([shipped(tmp_path / "lib.so", b"1")], (), ())
+    assert found.covers == (str(tmp_path),)
+    assert found.binds[0][1] == f"{tmp_path}/lib.so"
+
+
+@pytest.mark.parametrize("path", ["/proc/x", "/sys/x", "/dev/x", "/run/x", "/dev/shm/x", "/tmp/gone", "/no-such/x"])
+def test_places_that_are_no_place(path: str) -> None:
+    with pytest.raises(Refused):
+        place([shipped(path, b"1")], (), ())
+
+
+def test_engine_directories_cwds_and_directories_in_the_way(tmp_path: Path) -> None:
+    (tmp_path / "keys").mkdir()
+    (tmp_path / "link").symlink_to("keys")
+    for path in ("keys/node.key", "link/node.key"):
+        with pytest.raises(Refused):
+            place([shipped(tmp_path / path, b"1")], (), (str(tmp_path / "keys"),))
+    for working in ("", "keys", "keys/.."):
+        with pytest.raises(Refused, match="make no files"):
+            place([shipped(tmp_path / "gone", b"1")], (str(tmp_path / working),), ())
+    with pytest.raises(Refused, match="not a regular file"):
+        place([shipped(tmp_path / "keys", b"1")], (), ())
+
+
+def test_a_directory_with_too_many_entries(tmp_path: Path) -> None:
+    for number in range(MAX_ENTRIES + 1):
+        (tmp_path / str(number)).symlink_to("x")
+    with pytest.raises(Refused, match=str(MAX_ENTRIES)):
+        place([shipped(tmp_path / "gone", b"1")], (), ())
+
+
+# ---- what is lacking
+
+
+def needs(*files: NeededFile) -> Needs:
+    return Needs("x", os.uname().machine, 0, 0, "root", 0, (), files, ())
+
+
+def test_what_differs_goes_along_and_what_is_written_must_be_the_same_file(tmp_path: Path) -> None:
+    path = tmp_path / "file"
+    path.write_bytes(b"here!")
+    info = path.stat()
+    same = NeededFile(str(path), 5, info.st_mode, mtime_ns=info.st_mtime_ns)
+    written = NeededFile(str(path), -1, info.st_mode, "", info.st_ino, info.st_mtime_ns)
+    assert find_lacking(needs(same, written)).paths == ()
+    assert find_lacking(needs(same, written)).checks == ()
+    for other in (replace(same, size=6), replace(same, mode=stat.S_IFREG | 0o600), replace(same, mtime_ns=1)):
+        assert find_lacking(needs(other)).paths == (str(path),)
+    for other in (
+        replace(written, inode=info.st_ino + 1),
+        replace(written, mtime_ns=info.st_mtime_ns + 1),
+        replace(written, path=f"{path}-gone"),
+    ):
+        found = find_lacking(needs(other))
+        assert found.paths == ()
+        assert [(check.code, check.fatal) for check in found.checks] == [("file_written", True)]
+    directory = find_lacking(needs(NeededFile(f"{path}-gone", -1, stat.S_IFDIR | 0o755)))
+    assert directory.paths == ()
+    assert directory.checks[0].fatal
+
+
+def test_what_a_node_needs_to_mount_a_home_s_files(monkeypatch: pytest.MonkeyPatch) -> None:
+    ours = Criu(("/x/criu/root/usr/lib/ld.so", "--library-path", "/x", "/x/criu/root/usr/sbin/criu"), (4, 2))
+    monkeypatch.setattr("shutil.which", lambda *_, **__: None)
+    assert "sshfs_missing" in {check.code for check in mount_checks(ours)}
+    monkeypatch.setattr("shutil.which", lambda *_, **__: "/usr/bin/sshfs")
+    assert {check.code for check in mount_checks(ours)} <= {"fuse_missing"}
+    assert "criu_system" in {check.code for check in mount_checks(Criu(("/usr/sbin/criu",), (4, 2)))}
+
+
+def test_in_place_is_by_content_and_mode(tmp_path: Path) -> None:
+    path = tmp_path / "file"
+    path.write_bytes(b"here")
+    path.chmod(0o644)
+    assert in_place(shipped(path, b"here"))
+    assert not in_place(shipped(path, b"hers"))
+    assert not in_place(shipped(path, b"here", 0o600))
+    (tmp_path / "link").symlink_to(path)
+    assert not in_place(shipped(tmp_path / "link", b"here"))

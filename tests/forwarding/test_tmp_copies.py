@@ -1,0 +1,56 @@
+"""No part gets a copy of /tmp unless its user has asked for one or is told."""
+
+import pytest
+
+from omcore.adoption.balancer_rules import why_stays
+from omcore.host.linux import procfs
+from tests.forwarding.kit import python
+from tests.support.engines.kit import meet
+from tests.support.tiers import long_except
+from tests.support.workers.kit import MARKS, job, pod_of
+
+pytestmark = MARKS
+
+TWO_CHILDREN = """
+import socket
+for _ in range(2):
+    if not os.fork():
+        {}
+        leave()
+        os._exit(0)
+print(os.wait()[1], os.wait()[1])
+"""
+RUNS = "subprocess.Popen(['sleep', '99']); time.sleep(1.1)"
+MANUAL = {
+    "a child": ("", RUNS, "it runs programs"),
+    "asked": ("copy", "os.system(':')", ""),
+    "live": ("live", RUNS, ""),
+    "a unix listener": ("", "s = socket.socket(socket.AF_UNIX); s.bind(f'/tmp/s{os.getpid()}'); s.listen()", "listens"),
+}
+
+
+@pytest.mark.parametrize("case", long_except(MANUAL, "a child"))
+async def test_a_manual_move_names_a_copy(root, ash, birch, case):
+    tmp, has, why = MANUAL[case]
+    await meet(ash, birch)
+    async with job(ash, root, "env", f"OMVIEW_TMP={tmp}", *python(TWO_CHILDREN.format(has))) as made:
+        moved = await ash.client.move_part(made.id, *await made.workers(), "birch")
+        assert pod_of(birch, moved.job).is_worker == (tmp == "live")
+        assert [why in text for text in moved.losses if "a copy of" in text] == [True] * bool(why)
+
+
+@pytest.mark.parametrize(
+    ("tmp", "has", "why"),
+    [
+        ("", "os.open('.', os.O_RDONLY)", "a copy of its job's /tmp"),
+        ("copy", "os.open('.', os.O_RDONLY)", ""),
+        ("copy", "s = socket.socket(type=socket.SOCK_DGRAM); s.bind(('127.0.0.1', 0))", "listens at port"),
+    ],
+    ids=["unasked", "asked", "udp"],
+)
+async def test_balancing_makes_a_copy_only_on_request(root, ash, tmp, has, why):
+    async with job(ash, root, "env", f"OMVIEW_TMP={tmp}", *python(TWO_CHILDREN.format(has))) as made:
+        await made.workers(2)
+        found = await ash.node.jobs.part_runner.look(made.id, procfs.children(pod_of(ash, made.id).root_pid)[0])
+        said = why_stays(found.standing, found.checks, 1.0)
+        assert why in said if why else not said

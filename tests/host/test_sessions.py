@@ -1,0 +1,185 @@
+"""Sessions of a real sshd, as an engine sees them: where they come from, what runs in them, who came and went."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import shlex
+import shutil
+import subprocess
+from collections.abc import AsyncIterator, Callable, Iterator
+from contextlib import asynccontextmanager
+from pathlib import Path
+
+import pytest
+
+from omcore.common.paths import SHARED_MEMORY
+from omcore.errors import UsageError
+from omcore.host.sensors.sessions import parse_connection
+from omcore.protocol.requests import SessionsSeen
+from omcore.types import Connection, SessionView, replace
+from omview.model.sessions import paths
+from tests.support import sshkit
+from tests.support.addkit import OMVIEW
+from tests.support.engines.kit import Engine, pair
+from tests.support.sshkit import Sshd
+
+pytestmark = [
+    pytest.mark.io,
+    pytest.mark.slow,
+    pytest.mark.skipif(not os.access(SHARED_MEMORY, os.W_OK), reason="images need a tmpfs"),
+    pytest.mark.skipif(sshkit.SSHD is None or shutil.which("ssh") is None, reason="no sshd: make apt"),
+    pytest.mark.xdist_group("sshd"),  # they share /run/sshd
+]
+
+
+@pytest.fixture
+def there(root: Path) -> Iterator[Sshd]:
+    place = root / "ssh"
+    place.mkdir(mode=0o700)
+    with sshkit.sshd(place) as server:
+        yield server
+
+
+@asynccontextmanager
+async def logged_in(*words: str) -> AsyncIterator[asyncio.subprocess.Process]:
+    """An ssh that is there for as long as the context lasts, unless it ends by itself."""
+    client = await asyncio.create_subprocess_exec(
+        *words, stdin=subprocess.PIPE, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL
+    )
+    try:
+        yield client
+    finally:
+        if client.returncode is None:
+            client.kill()
+        await client.wait()
+
+
+async def seen(engine: Engine, true: Callable[[SessionsSeen], object]) -> SessionsSeen:
+    """Ask until it is as wished."""
+    async with asyncio.timeout(30):
+        while True:
+            answer = await engine.client.sessions()
+            if true(answer):
+                return answer
+
+
+def running(answer: SessionsSeen, command: str) -> list[SessionView]:
+    return [one for one in answer.sessions if one.front.endswith(command)]
+
+
+def deepest(answer: SessionsSeen) -> list[SessionView]:
+    return [one for one in answer.sessions if one.front == "sleep 1001.7" and one.key.node == 1]
+
+
+async def test_a_session_and_the_one_that_was_made_from_it(ash: Engine, birch: Engine, there: Sshd) -> None:
+    await pair(ash, birch)
+    inner = shlex.join(there.words("sleep", "1001.7"))
+    async with logged_in(*there.words(inner)):
+        answer = await seen(birch, lambda answer: deepest(answer) and deepest(answer)[0].tty)
+        deep = deepest(answer)
+        assert len(deep) == 1
+        assert deep[0].tty.startswith("pts/")
+        assert deep[0].ssh
+        assert deep[0].idle_s is not None
+        assert deep[0].rss_bytes > 0
+        assert deep[0].procs[0].front
+        assert deep[0].came_by is not None
+        assert (deep[0].came_by.port, deep[0].came_by.far_address) == (there.port, "127.0.0.1")
+        view = await birch.client.snapshot()
+        ways = {path.session.key: [hop.name for hop in path.hops] for path in paths(answer, view)}
+        assert ways[deep[0].key][-2:] == ["ash", "ash"]  # through the session that made it
+        assert len(ways[deep[0].key]) == 3
+
+
+async def test_without_a_terminal_there_is_a_session_too_and_nobody_idles_in_it(ash: Engine, there: Sshd) -> None:
+    async with logged_in(*there.words("exec -a cat1002 cat", terminal=False)):
+        answer = await seen(ash, lambda answer: running(answer, "cat1002"))
+        (one,) = running(answer, "cat1002")
+        assert (one.tty, one.idle_s, one.count) == ("", None, 1)
+
+
+async def test_who_comes_and_goes_is_told(ash: Engine, there: Sshd) -> None:
+    await seen(ash, lambda answer: True)
+    async with logged_in(*there.words("sleep", "1003.7")):
+        answer = await seen(ash, lambda answer: running(answer, "sleep 1003.7"))
+        (one,) = running(answer, "sleep 1003.7")
+        opened = [event for event in answer.events if event.opened and event.tty == one.tty]
+        assert opened
+        assert opened[0].user == one.user
+    answer = await seen(ash, lambda answer: any(not e.opened and e.tty == one.tty for e in answer.events))
+    assert not running(answer, "sleep 1003.7")
+    assert any(event.kind == "session" for event in (await ash.client.snapshot()).events)
+
+
+async def test_what_runs_as_a_job_is_called_by_its_own_name_and_not_by_what_stands_for_it(
+    ash: Engine, there: Sshd, root: Path
+) -> None:
+    (root / "faces").mkdir()
+    (root / "faces/omview").symlink_to(ash.places.runtime)
+    run = f"XDG_RUNTIME_DIR={root}/faces {OMVIEW} run -- sleep 1009.7"
+    async with logged_in(*there.words(run)):
+        # An earlier look at the session may still hold programs of the shell's start-up files.
+        answer = await seen(
+            ash, lambda answer: [one for one in answer.sessions if one.front == "sleep 1009.7" and one.count == 1]
+        )
+        (one,) = [one for one in answer.sessions if one.front == "sleep 1009.7"]
+        assert [proc.command for proc in one.procs if proc.front][-1:] == ["sleep 1009.7"]
+        (job,) = (await ash.client.snapshot()).jobs
+        await ash.client.signal(job.id, 9)  # its terminal ends with it, and waits for no engine that is gone
+        await seen(ash, lambda answer: not [one for one in answer.sessions if one.front == "sleep 1009.7"])
+
+
+async def test_a_line_appears_in_its_terminal_and_a_disconnect_ends_it(ash: Engine, birch: Engine, there: Sshd) -> None:
+    await pair(ash, birch)
+    client = await asyncio.create_subprocess_exec(
+        *there.words("sleep", "1005.7"), stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL
+    )
+    try:
+        answer = await seen(birch, lambda answer: [one for one in running(answer, "sleep 1005.7") if one.key.node == 1])
+        one = next(one for one in running(answer, "sleep 1005.7") if one.key.node == 1)
+        assert await birch.client.tell(one.key, "the node goes down at \x1b[2Jsix")  # by the other node
+        assert client.stdout is not None
+        async with asyncio.timeout(20):
+            line = await client.stdout.readuntil(b"six")
+        assert b"on birch, " in line
+        assert b"\x1b" not in line
+        with pytest.raises(UsageError, match="has ended"):
+            await ash.client.tell(replace(one.key, start=one.key.start + 1), "x")
+        await birch.client.signal_process(one.holder, 15)
+        async with asyncio.timeout(20):
+            assert await client.wait() != 0
+    finally:
+        if client.returncode is None:
+            client.kill()
+            await client.wait()
+
+
+async def test_a_process_that_only_calls_itself_so_is_no_session(ash: Engine) -> None:
+    liar = await asyncio.create_subprocess_exec(
+        "bash", "-c", "exec -a 'sshd: root@pts/77' sleep 1004.7", stdin=subprocess.DEVNULL
+    )
+    try:
+        answer = await seen(ash, lambda answer: True)
+        assert not any("1004.7" in one.front for one in answer.sessions)
+        assert not any(one.holder.pid == liar.pid for one in answer.sessions)
+    finally:
+        liar.kill()
+        await liar.wait()
+
+
+@pytest.mark.parametrize(
+    ("text", "line"),
+    [
+        ("10.0.0.7 50000 10.0.0.1 22", Connection("10.0.0.1", 22, "10.0.0.7", 50000)),
+        ("::ffff:10.0.0.7 50000 ::1 22", Connection("::1", 22, "10.0.0.7", 50000)),
+        ("", None),
+        ("10.0.0.7 50000 10.0.0.1", None),
+        ("10.0.0.7 0 10.0.0.1 22", None),
+        ("10.0.0.7 99999 10.0.0.1 22", None),
+        ("\x1b[2J 1 2 3", None),
+        ("10.0.0.7 x 10.0.0.1 22", None),
+    ],
+)
+def test_what_a_session_says_of_its_connection(text: str, line: Connection | None) -> None:
+    assert parse_connection(text) == line

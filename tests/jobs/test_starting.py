@@ -1,0 +1,151 @@
+"""A job that is being started: neither lost nor doubled, whoever hangs up, asks, or does not answer meanwhile."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from typing import Any
+
+import pytest
+
+from omcore.client import connect
+from omcore.common.paths import SHARED_MEMORY
+from omcore.errors import NotTrusted, PeerUnreachable
+from omcore.handoff import messages as handoff
+from omcore.jobs import start as starting
+from omcore.jobs.runner.copy_pods import CopyPods
+from omcore.protocol import messages
+from omcore.types import JobState
+from tests.support.engines.kit import Engine, attached, heard, pair, spec, until
+from tests.support.queuekit import GATE, lines, output, submit, wait
+
+pytestmark = [
+    pytest.mark.io,
+    pytest.mark.slow,
+    pytest.mark.skipif(not os.access(SHARED_MEMORY, os.W_OK), reason="images need a tmpfs"),
+]
+
+
+async def test_a_face_that_hangs_up_leaves_no_job_half_begun(ash: Engine) -> None:
+    face = await connect(ash.places.socket)
+    face.run(spec("sh", "-c", "exit 4"))
+    await face.drain()
+    while True:  # the very moment that it begins
+        if ash.node.jobs.homes:
+            break
+        await asyncio.sleep(0)
+    await face.close()
+    view = await ash.until(lambda view: bool(view.jobs) and view.jobs[0].state is JobState.ENDED)
+    assert view.jobs[0].status == 4
+
+
+async def test_a_question_about_a_job_that_is_being_started_is_not_denied(
+    ash: Engine, birch: Engine, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    await pair(ash, birch)
+    create, may = CopyPods.create, asyncio.Event()
+
+    async def slow(self: CopyPods, *args: Any) -> Any:
+        await may.wait()
+        return await create(self, *args)
+
+    monkeypatch.setattr(CopyPods, "create", slow)
+    asked = heard(birch, (messages.AskOwner, handoff.Probe), monkeypatch)
+    starting = asyncio.create_task(attached(ash.client.run(spec("sleep", "60", on="birch"))))
+    await until(lambda: birch.node.jobs.copies)
+    (home,) = ash.node.jobs.homes.values()
+    ash.node.post(birch.node.me, messages.AskOwner(home.id))
+    ash.node.post(birch.node.me, handoff.Probe(job=home.id, epoch=home.epoch, nonce=7))
+    await until(lambda: len(asked) == 2)
+    may.set()
+    job = await starting
+    assert ash.node.jobs.homes[job].end is None
+    assert birch.node.jobs.copies[job].record is not None
+    await ash.client.signal(job, 15)
+    view = await ash.until(lambda view: view.jobs[0].state is JobState.ENDED)
+    assert view.jobs[0].status == -15
+
+
+async def test_a_job_whose_start_is_not_answered_is_found_again(
+    ash: Engine, birch: Engine, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    await pair(ash, birch)
+    monkeypatch.setattr(starting, "LAUNCH_S", 2.0)
+    post = birch.node.context._post
+
+    def lossy(node: Any, message: object) -> None:
+        if not isinstance(message, messages.Answer | messages.Owner):
+            post(node, message)
+
+    birch.node.context._post = lossy
+    stream = ash.client.run(spec("sleep", "60", on="birch"))
+    with pytest.raises(PeerUnreachable, match="may not have started"):
+        await attached(stream)
+    birch.node.context._post = post
+    (job,) = ash.node.jobs.homes
+    await ash.until(lambda view: bool(view.jobs) and view.jobs[0].state is JobState.RUNNING)
+    await ash.client.signal(job, 15)
+    await ash.until(lambda view: view.jobs[0].state is JobState.ENDED)
+
+
+async def test_a_job_that_never_started_is_lost_not_there_for_ever(
+    ash: Engine, birch: Engine, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    await pair(ash, birch)
+    monkeypatch.setattr(starting, "LAUNCH_S", 1.0)
+    received = birch.node.calls.received
+    monkeypatch.setattr(birch.node.calls, "received", lambda sender, message: None)
+    stream = ash.client.run(spec("sleep", "60", on="birch"))
+    with pytest.raises(PeerUnreachable, match="may not have started"):
+        await attached(stream)
+    monkeypatch.setattr(birch.node.calls, "received", received)
+    await ash.until(lambda view: bool(view.jobs) and view.jobs[0].state is JobState.LOST)
+
+
+@pytest.mark.parametrize("second_answer", ["its own", "an older engine's", "unsure of its roster"])
+@pytest.mark.parametrize("then", [GATE, ":"])
+async def test_a_task_runs_once_if_the_answer_dies_with_the_runners_engine(ash, birch, work, second_answer, then):
+    await pair(ash, birch)
+    lost, received = [], ash.node.calls.received
+    errors = {
+        "an older engine's": ("UsageError", "That job cannot be started twice."),
+        "unsure of its roster": ("NotTrusted", "birch was started a moment ago."),
+    }
+
+    def network(sender, message):
+        if isinstance(message, messages.Answer):
+            if message.body and isinstance(messages.PEER.decode(message.body), messages.Launched):
+                lost.append(message.number)
+                if message.number == lost[0]:
+                    return
+            elif message.number in lost and second_answer in errors:
+                message = messages.Answer(message.number, b"", *errors[second_answer])
+        received(sender, message)
+
+    ash.node.calls.received = network
+    job = await submit(ash, work, [f"echo x >>log; {then}; echo done"], on="birch")
+    await until(lambda: lost)
+    await birch.revive()
+    await until(lambda: not any(home.launching for home in ash.node.jobs.homes.values()))
+    (work / "go").touch()
+    assert (await wait(ash, job)).status == 0
+    assert (lines(work / "log"), await output(ash, job, 1)) == (["x"], (b"done\n", b""))
+
+
+async def test_a_refusal_is_final_although_the_launch_waited_for_its_turn(ash, birch, monkeypatch):
+    await pair(ash, birch)
+    context = ash.node.context
+    now = context.now
+
+    async def wait_turn(node, kind):
+        if kind is messages.Launch:
+            context.now = lambda: now() + 1
+
+    def refuse(*_):
+        raise NotTrusted("Not here.")
+
+    monkeypatch.setattr("omcore.runtime.rpc.AGAIN_S", 60)  # a slow machine must not cause a repeat
+    context.wait_turn, birch.node.answers.nodes[messages.Launch] = wait_turn, refuse
+    with pytest.raises(NotTrusted, match="Not here"):
+        await attached(ash.client.run(spec("true", on="birch")))
+    assert not ash.node.jobs.homes

@@ -1,0 +1,117 @@
+"""A file of commands run as jobs, so many at a time: lines whole, failures kept, none lost."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import signal
+from pathlib import Path
+
+import pytest
+
+from omcore.errors import Refused, UsageError
+from omcore.types import RunSpec
+from omview.cli.list_file import read_commands
+from omview.cli.run_each import Each
+from tests.support.engines.commands import each, run
+from tests.support.engines.kit import Engine, attached, pair, spec, until
+
+pytestmark = [pytest.mark.io, pytest.mark.xdist_group("engines")]
+
+
+async def test_all_run_their_lines_stay_whole_and_failures_are_named(
+    ash: Engine, capfd: pytest.CaptureFixture[str]
+) -> None:
+    lines = [f"printf {n}; printf x; echo {n}" for n in range(8)]
+    work = each([*lines, "exit 3", "kill -9 $$", "printf half"], at_once=3)
+    await run(ash, work)
+    out, err = capfd.readouterr()
+    assert sorted(out.split()) == sorted([*(f"{n}x{n}" for n in range(8)), "half"])
+    assert (work.tally.done, work.tally.failed) == (9, ["exit 3", "kill -9 $$"])
+    assert "omview: exit 3: exit status 3\n" in err
+    assert "omview: kill -9 $$: ended by SIGKILL\n" in err
+    assert "11 commands in " in work.tally.summary("")
+
+
+async def test_never_more_than_the_bound_run_and_input_is_empty(ash: Engine, tmp_path: Path) -> None:
+    begin, end = tmp_path / "begin", tmp_path / "end"
+    line = f"cat; echo >> {begin}; while ! test -e {tmp_path}/go; do sleep 0.01; done; echo >> {end}"
+    work = each([line] * 5, at_once=2)
+    running = asyncio.create_task(run(ash, work))
+    await until(lambda: begin.exists() and len(begin.read_text()) == 2)
+    assert (work.tally.running, end.exists()) == (2, False)
+    (tmp_path / "go").touch()
+    await running
+    assert (work.tally.done, len(begin.read_text())) == (5, 5)
+
+
+async def test_what_cannot_start_is_a_failure_and_the_others_go_on(
+    ash: Engine, capfd: pytest.CaptureFixture[str]
+) -> None:
+    work = each(["true", "true"], on="nowhere")
+    await run(ash, work)
+    assert work.tally.failed == ["true", "true"]
+    assert "There is no node 'nowhere'" in capfd.readouterr().err
+
+
+async def test_after_an_interrupt_none_begins_and_none_is_forgotten(ash: Engine) -> None:
+    work = each(["sleep 1000", "true", "false"], at_once=1)
+    running = asyncio.create_task(run(ash, work))
+    await ash.until(lambda view: any(job.state == "running" and job.pid for job in view.jobs))
+    os.kill(os.getpid(), signal.SIGINT)
+    await running
+    assert work.stopping
+    assert work.tally.failed == ["sleep 1000", "true", "false"]
+
+
+def test_blank_lines_and_comments_are_no_commands(tmp_path: Path) -> None:
+    file = tmp_path / "commands"
+    file.write_text("# first\n\necho 1\n  # indented\n  echo '#2'\n")
+    assert read_commands(str(file)) == ["echo 1", "  echo '#2'"]
+    file.write_text("# nothing\n")
+    with pytest.raises(UsageError, match="There is no command"):
+        read_commands(str(file))
+    file.write_bytes(b"echo gr\xfcn")
+    with pytest.raises(UsageError, match="not UTF-8"):
+        read_commands(str(file))
+    file.write_bytes("\ufeff# first\r\necho 'a\u2028b\x0cc'\r\n".encode())  # as editors of other systems save it
+    assert read_commands(str(file)) == ["echo 'a\u2028b\x0cc'"]
+    file.write_bytes(b"# first\recho 1 \\\r  2\recho 3\r")
+    assert read_commands(str(file)) == ["echo 1 \\\n  2", "echo 3"]
+    file.write_bytes(b"true\r\n\r\nif true; then\r\n")
+    with pytest.raises(UsageError, match="line 3: `fi` is missing. Nothing was run"):
+        read_commands(str(file))
+    with pytest.raises(UsageError, match="cannot be read: No such file"):
+        read_commands(str(tmp_path / "none"))
+
+
+async def test_the_best_node_is_where_there_is_room_and_what_was_placed_counts_at_once(
+    ash: Engine, birch: Engine
+) -> None:
+    await pair(ash, birch)
+    await ash.client.set_node("ash", ("speed", "4"))
+    await ash.until(lambda view: view.nodes[0].sample.speed == 4.0)
+    first = await ash.client.best(0, 9)
+    assert [place.name for place in first] == ["ash", "birch"]
+    assert first[0].pace < first[1].pace
+    chosen = (ash.node.placement.find("best", 0) for _ in range(1000))
+    assert next(chosen) == ash.node.me
+    assert birch.node.me in chosen  # both see this machine's load, and the higher it is, the more jobs fill ash
+    await ash.client.set_node("birch", ("block", "on"))
+    await ash.until(lambda view: view.nodes[1].info.settings.block)
+    assert [place.name for place in await ash.client.best(0, 9)] == ["ash"]
+    with pytest.raises(Refused, match="No node with 8388608 MiB to spare"):
+        await ash.client.run(RunSpec(("true",), "/", (), on="best", mem_bytes=1 << 43)).__anext__()
+    with pytest.raises(UsageError):
+        await ash.client.best(-1, 1)
+    job = await attached(ash.client.run(spec("/bin/sleep", "1000", on="best", detach=True)))
+    assert ash.node.jobs.homes[job].runner == ash.node.me
+
+
+async def test_a_reader_that_leaves_is_no_internal_error(ash: Engine, monkeypatch: pytest.MonkeyPatch) -> None:
+    def broken(*_: object) -> None:
+        raise BrokenPipeError
+
+    monkeypatch.setattr(Each, "_write", broken)
+    with pytest.raises(BrokenPipeError):
+        await run(ash, each(["echo a"]))

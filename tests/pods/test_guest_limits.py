@@ -1,0 +1,130 @@
+"""Guests that want everything: attack case 30.  The machine that took them in stays usable."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+from msgspec.structs import replace
+
+from omcore.common.paths import SHARED_MEMORY
+from omcore.errors import MigrationError, PodError
+from omcore.handoff.records import FIRST
+from omcore.pods.control import limits
+from omcore.types import JobId
+from tests.support.engines.faults import Reader
+from tests.support.engines.kit import Engine, attached, pair, spec, until
+
+TASKS, MEMORY = 40, 96 << 20
+
+
+def _can_limit() -> bool:
+    job = JobId(os.urandom(16).hex())
+    try:
+        limits.limit(job, FIRST, TASKS, MEMORY)
+    except PodError:
+        return False
+    limits.lift(job, FIRST)
+    return True
+
+
+pytestmark = [
+    pytest.mark.io,
+    pytest.mark.slow,
+    pytest.mark.skipif(not os.access(SHARED_MEMORY, os.W_OK), reason="images need a tmpfs"),
+    pytest.mark.skipif(not _can_limit(), reason="this user may not make cgroups with limits"),
+]
+
+BOMB = """
+import os, sys, time
+while not os.path.exists(sys.argv[1]):
+    time.sleep(0.01)
+count = 0
+try:
+    while count < 4000:
+        if os.fork() == 0:
+            time.sleep(1000)
+        count += 1
+except BlockingIOError:
+    print(count, flush=True)
+"""
+
+HOG = """
+import os, sys, time
+while not os.path.exists(sys.argv[1]):
+    time.sleep(0.01)
+kept = []
+while len(kept) < 4000:
+    kept.append(bytearray(b"x") * (1 << 20))
+"""
+
+
+async def _guest(home: Engine, host: Engine, program: str, root: Path) -> Reader:
+    await pair(home, host)
+    host.node.context.config = replace(host.config, guest_tasks=TASKS, guest_memory=MEMORY)
+    stream = home.client.run(spec(sys.executable, "-c", program, str(root / "go")))
+    await home.client.migrate(await attached(stream), host.config.name)
+    (root / "go").touch()
+    return Reader(stream)
+
+
+async def test_a_guest_that_forks_without_end_finds_one(ash, birch, root, monkeypatch):
+    """Even if another engine sweeps the empty cgroups away before the guest is in them."""
+    join = limits._join
+
+    def swept_first(groups, shim):
+        monkeypatch.setattr(limits, "_join", join)
+        limits.sweep()
+        join(groups, shim)
+
+    monkeypatch.setattr(limits, "_join", swept_first)
+    reader = await _guest(ash, birch, BOMB, root)
+    assert (await reader.ended()).status == 0
+    assert 0 < reader.numbers()[0] < TASKS
+    await _still_usable(birch)
+
+
+@pytest.mark.long
+async def test_a_guest_that_wants_all_memory_is_killed_alone(ash: Engine, birch: Engine, root: Path) -> None:
+    reader = await _guest(ash, birch, HOG, root)
+    assert (await reader.ended()).status in (-9, 137)
+    await _still_usable(birch)
+
+
+async def _still_usable(engine: Engine) -> None:
+    reader = Reader(stream := engine.client.run(spec("/bin/echo", "7")))
+    await attached(stream)
+    assert (await reader.ended()).status == 0
+    assert reader.numbers() == [7]
+    await until(lambda: not list(limits.places()))
+
+
+async def test_no_guest_comes_where_a_limit_cannot_be_kept(
+    ash: Engine, birch: Engine, root: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setitem(limits._FILES, "pids", ("nothing", "nothing"))
+    with pytest.raises(MigrationError, match="guest_tasks cannot be enforced"):
+        await _guest(ash, birch, BOMB, root)
+    await until(lambda: not any(copy.pods for copy in birch.node.jobs.copies.values()))
+
+
+def test_a_guest_joins_its_users_group_although_that_is_swept_away(monkeypatch):
+    make, made = limits._make, []
+
+    def swept_once(place):
+        made.append(make(place))
+        if len(made) == 1:
+            place.rmdir()
+        return place
+
+    monkeypatch.setattr(limits, "_make", swept_once)
+    with subprocess.Popen(["cat"], stdin=subprocess.PIPE) as shim:
+        limits.share_cores(JobId(os.urandom(16).hex()), FIRST, 61999, shim.pid)
+        groups = Path(f"/proc/{shim.pid}/cgroup").read_text()
+    limits.sweep()
+    if not made:
+        pytest.skip("this user may not make cgroups that share cores")
+    assert made[0].name in groups

@@ -1,0 +1,66 @@
+"""Jobs on a machine as labs have them: shares that are mounted late, and users from a directory."""
+
+import shutil
+
+import pytest
+
+from tests.support.pods.rootless import AS_USER, UID, run_as_user
+
+pytestmark = [pytest.mark.io, *AS_USER]
+
+DIRECTORY_USER = "200123"
+SCRATCH = "mount -t tmpfs -o mode=1777 none /mnt; cd /mnt\n"
+# An automounter mounts in the machine's own namespace, whose mounts systemd has made shared.
+AUTOMOUNTER = """
+mount --make-shared /mnt; mkdir share; mkfifo -m 666 ask done
+(: <ask; mount -t tmpfs none share; printf onetwo >share/data; : >done) &
+"""
+LDAP = f"""
+mount -t tmpfs -o mode=755 none /run; mkdir db /run/nslcd /run/nscd
+cat >slapd.conf <<END
+include /etc/ldap/schema/core.schema
+include /etc/ldap/schema/cosine.schema
+include /etc/ldap/schema/nis.schema
+modulepath /usr/lib/ldap
+moduleload back_mdb
+database mdb
+suffix o=lab
+directory /mnt/db
+END
+/usr/sbin/slapadd -f slapd.conf <<END
+dn: o=lab
+objectClass: organization
+o: lab
+
+dn: uid=ana,o=lab
+objectClass: account
+objectClass: posixAccount
+cn: Ana
+uid: ana
+uidNumber: {DIRECTORY_USER}
+gidNumber: {DIRECTORY_USER}
+homeDirectory: /mnt
+END
+/usr/sbin/slapd -f slapd.conf -h ldapi://%2fmnt%2fldap
+printf 'uri ldapi://%%2fmnt%%2fldap\\nbase o=lab\\n' >nslcd.conf; mount --bind nslcd.conf /etc/nslcd.conf
+printf 'passwd: files ldap\\ngroup: files\\n' >nsswitch.conf; mount --bind nsswitch.conf /etc/nsswitch.conf
+/usr/sbin/nslcd
+"""
+NSCD = "mount -t tmpfs -o mode=755 none /var/cache/nscd; /usr/sbin/nscd\n"
+
+
+@pytest.mark.parametrize("uid", [UID, "0"])
+def test_a_share_that_the_machine_mounts_later_is_seen_and_is_no_obstacle(uid):
+    run_as_user("sitescenes", "late_mount", uid, machine=SCRATCH + AUTOMOUNTER)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("cache", ["", NSCD], ids=["nslcd", "nscd"])
+def test_a_user_of_a_directory_has_a_name_and_moves_after_asking_for_it(cache):
+    if not (shutil.which("slapd", path="/usr/sbin") and shutil.which("nscd", path="/usr/sbin")):
+        pytest.skip("no slapd or nscd: `make test-all` installs them")
+    run_as_user("sitescenes", "own_name", DIRECTORY_USER, machine=SCRATCH + LDAP + cache)
+
+
+def test_a_connection_that_a_service_has_closed_does_not_hold_a_job():
+    run_as_user("sitescenes", "hung_up", machine=SCRATCH)

@@ -1,0 +1,57 @@
+"""Processes that have one file open on a network file system stay together if one of them writes."""
+
+import os
+import shutil
+import subprocess
+import sys
+
+import pytest
+
+from omcore.adoption.part_rules import may_leave
+from omcore.files.home_mount import sftp_server
+from omcore.host.linux import procfs
+from omcore.preflight.preflight import examine
+from omcore.preflight.survey import look_at
+
+pytestmark = [
+    pytest.mark.io,
+    pytest.mark.skipif(
+        os.geteuid() != 0 or not shutil.which("sshfs") or not sftp_server() or not os.path.exists("/dev/fuse"),
+        reason="it mounts a file system with sshfs",
+    ),
+]
+# The child opens the file by itself, so the two do not share a position.  The kernel here may have no NFS.
+JOB = """
+printf '#!/bin/sh\\nexec %s\\n' "$SFTP" >server; chmod +x server; mkdir local network; : >local/log
+sshfs -o "ssh_command=$PWD/server,subtype=nfs" "server:$PWD/local" network
+eval "exec $PARENT"
+eval 'exec "$PYTHON" -Sc "$READY" 5>&1 </dev/null >/dev/null 2>&1 3<&-' "$CHILD" &
+wait
+"""
+READY = "import os, signal; os.write(5, b'up'); signal.pause()"
+
+
+@pytest.mark.parametrize(
+    ("parent", "child", "stays"),
+    [
+        ("3>>network/log", "4>>network/log", True),
+        ("3<network/log", "4>>network/log", True),
+        ("3<>network/log", "4<network/log", True),
+        ("3<network/log", "4<network/log", False),
+        ("3>>network/other", "4>>network/log", False),
+        ("3>>network/log", ">>network/log", False),  # the deputy writes it
+    ],
+)
+def test_a_part_does_not_leave_a_writer(tmp_path, parent, child, stays):
+    words = {"SFTP": sftp_server(), "PARENT": parent, "CHILD": child, "PYTHON": sys.executable, "READY": READY}
+    command = ["unshare", "--mount", "--pid", "--fork", "--kill-child", "sh", "-ec", JOB]
+    with subprocess.Popen(command, cwd=tmp_path, env=os.environ | words, stdout=subprocess.PIPE) as job:
+        try:
+            assert job.stdout.read(2) == b"up"
+            (shell,) = procfs.children(job.pid)
+            (part,) = [pid for pid in procfs.children(shell) if b"signal.pause" in procfs.read(pid, "cmdline")]
+            checks = list(may_leave(look_at(part, part=True), examine(part), os.uname().machine))
+        finally:
+            job.kill()
+    texts = [check.text for check in checks if check.code == "network_shared"]
+    assert [f"{tmp_path}/network/log" in text for text in texts] == [True] * stays

@@ -1,0 +1,144 @@
+"""Short tasks share a job.  Each still runs once, with its own result, and leaves nothing to the next."""
+
+import signal
+
+import pytest
+
+from omcore.protocol.messages import NextTask, TaskDone
+from omcore.types import replace
+from tests.support.engines.kit import pair, until
+from tests.support.queuekit import GATE, lines, nothing_is_reserved, output, row, submit, tasks, wait
+
+pytestmark = pytest.mark.criu
+long = pytest.mark.long
+
+
+@pytest.fixture(autouse=True)
+def _short_on_any_machine(monkeypatch):
+    monkeypatch.setattr("omcore.scheduling.queue.series.SHORT_S", 60.0)
+
+
+def counting(count):
+    return [f"echo {n} >>log; cat; echo out{n}; echo err{n} >&2" for n in range(1, count + 1)]
+
+
+async def each_ran_once(at, job, work, count):
+    assert (await wait(at, job)).status == 0
+    assert sorted(map(int, lines(work / "log"))) == list(range(1, count + 1))
+    assert [(task.state, task.status, task.runs) for task in await tasks(at, job)] == [("done", 0, 1)] * count
+    for n in range(1, count + 1):
+        assert await output(at, job, n) == (b"out%d\n" % n, b"err%d\n" % n)
+
+
+def intercept(engine, wanted):
+    """Keep the first message for which `wanted` holds from this engine."""
+    caught, received = [], engine.node.jobs.received
+
+    def network(sender, message):
+        if caught or not wanted(message):
+            received(sender, message)
+        else:
+            caught.append(message)
+
+    engine.node.jobs.received = network
+    return caught
+
+
+def is_order(message):
+    return isinstance(message, NextTask) and message.task
+
+
+async def test_many_tasks_take_few_jobs(ash, birch, work):
+    await pair(ash, birch)
+    job = await submit(ash, work, counting(120))
+    await each_ran_once(ash, job, work, 120)
+    found = await tasks(ash, job)
+    assert {task.node for task in found if not task.job} == {"ash", "birch"}
+    assert len({task.job for task in found}) < 60
+    await nothing_is_reserved(ash, birch)
+
+
+async def test_a_task_inherits_nothing_from_the_one_before(ash, work):
+    look = "ls -A /run/lock; cat /proc/sysvipc/shm; grep -l sleep /proc/[0-9]*/comm; ls /proc/self/fd; pwd; umask"
+    leave = ["touch /run/lock/x", "ipcmk -M 1 >/dev/null", "setsid sleep 600 &", "cd /; umask 7; exec 0<&- 1>&-"]
+    job = await submit(ash, work, [line for one in ("true", *leave) for line in (look, one, look)], at_once=1)
+    assert (await wait(ash, job)).status == 0
+    assert len({await output(ash, job, n) for n in range(1, 16) if n % 3 != 2}) == 1
+
+
+async def test_failures_and_long_output_belong_to_their_own_task(ash, work):
+    unusual = ["echo a; exit 3", "echo b; kill -9 0", "seq 99999"]
+    job = await submit(ash, work, [line for one in unusual for line in ("echo 1", "echo 2", one)], at_once=1)
+    await wait(ash, job)
+    assert [task.status for task in await tasks(ash, job)] == [0, 0, 3, 0, 0, -9, 0, 0, 0]
+    wanted = b"a\n", b"b\n", b"".join(b"%d\n" % n for n in range(1, 100000))
+    assert [(await output(ash, job, n))[0] for n in range(1, 10)] == [x for w in wanted for x in (b"1\n", b"2\n", w)]
+
+
+async def test_a_long_task_after_short_ones_is_an_ordinary_job(ash, birch, work):
+    await pair(ash, birch)
+    slow = f"echo before; {GATE}; echo after"
+    job = await submit(ash, work, [*counting(4), slow, "true"], at_once=1, on="ash")
+    view = await ash.until(lambda view: "sweep.5" in [one.name for one in view.jobs])
+    task = next(one for one in view.jobs if one.name == "sweep.5")
+    await ash.revive()
+    await until(lambda: row(ash, task.id).state_word == "running")
+    assert (row(ash, task.id).name, row(ash, task.id).command[-1]) == ("sweep.5", slow)
+    await ash.client.migrate(task.id, "birch")
+    (work / "go").touch()
+    assert (await wait(ash, job)).status == 0
+    assert ((await tasks(ash, job))[4].node, await output(ash, job, 5)) == ("birch", (b"before\nafter\n", b""))
+
+
+async def test_no_job_is_ever_shown_for_two_tasks(ash, work):
+    job, shown = await submit(ash, work, counting(60)), set()
+    while row(ash, job).status is None:
+        shown |= {(task.job, f"sweep.{task.number}") for task in await tasks(ash, job) if task.job}
+        shown |= {(one.id, one.name) for one in ash.node.jobs.jobs.home_views()}
+    assert len(shown) == len(dict(shown)) > 2
+
+
+@pytest.mark.parametrize("lost", [TaskDone, NextTask])
+@pytest.mark.parametrize("then", ["", *(pytest.param(one, marks=long) for one in ("home", "runner", "power"))])
+async def test_a_lost_message_neither_skips_nor_repeats_a_task(ash, birch, work, lost, then):
+    await pair(ash, birch)
+    caught = intercept(birch, is_order) if lost is NextTask else intercept(ash, lambda one: isinstance(one, lost))
+    job = await submit(ash, work, counting(12), at_once=1, on="birch")
+    await until(lambda: caught)
+    if then:
+        await {"home": ash.revive, "runner": birch.revive, "power": ash.reboot}[then]()
+    await each_ran_once(ash, job, work, 12)
+    await nothing_is_reserved(ash, birch)
+
+
+@long
+async def test_messages_that_come_twice_repeat_no_task(ash, work):
+    def twice(sender, message, received=ash.node.jobs.received):
+        for _ in range(1 + isinstance(message, TaskDone | NextTask)):
+            received(sender, message)
+
+    ash.node.jobs.received = twice
+    await each_ran_once(ash, await submit(ash, work, counting(12)), work, 12)
+
+
+@long
+async def test_only_a_jobs_runner_can_report_its_task(ash, birch, work):
+    await pair(ash, birch)
+
+    def forged(sender, message, received=ash.node.jobs.received):
+        if isinstance(message, TaskDone):
+            received(birch.node.me, replace(message, out=b"forged"))
+        received(sender, message)
+
+    ash.node.jobs.received = forged
+    await each_ran_once(ash, await submit(ash, work, counting(12), on="ash"), work, 12)
+
+
+@long
+async def test_a_killed_list_calls_no_task_done_that_has_not_run(ash, work):
+    caught = intercept(ash, is_order)
+    job = await submit(ash, work, counting(500), at_once=1)
+    await until(lambda: caught)
+    await ash.client.signal(job, signal.SIGTERM)
+    assert (await wait(ash, job)).queue.cancelled
+    assert {str(task.number) for task in await tasks(ash, job, "done")} <= set(lines(work / "log"))

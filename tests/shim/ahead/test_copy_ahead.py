@@ -1,0 +1,172 @@
+"""Memory that is copied while the job runs arrives exactly, whatever the job does meanwhile."""
+
+import os
+import re
+import signal
+import sys
+import time
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from omcore.errors import CheckpointFailed, MigrationError
+from omcore.host.linux import written_pages
+from omcore.moves.driver.preflight import Preflight
+from omcore.pods.control.pod import Pod
+from omcore.protocol.messages import NeedsChecked
+from omcore.types import Pace, replace
+from tests.support.engines.copy_ahead import CHURN, MIB, Job, mostly_ahead, there_and_back
+from tests.support.engines.kit import Engine, pair, spec, until
+from tests.support.pods.kit import CRIU
+from tests.support.systemkit import ANA, as_user, in_own_world, job_spec, system_engines
+from tests.support.trees import files_below
+
+pytestmark = [
+    pytest.mark.io,
+    pytest.mark.criu,
+    pytest.mark.skipif(CRIU is None, reason="no CRIU"),
+    pytest.mark.skipif(not written_pages.available(), reason="this kernel cannot watch writes"),
+]
+HOLDS = "import ctypes, os, time; data = bytearray(b'x') * (96 << 20); os.write(1, b'exec\\n')\n"
+
+
+@pytest.fixture
+async def job(ash: Engine, birch: Engine) -> Job:
+    await pair(ash, birch)
+    return await Job(ash, spec(sys.executable, *CHURN)).start()
+
+
+def watched(pid: int) -> bool:
+    return " uw " in Path(f"/proc/{pid}/smaps").read_text()
+
+
+async def test_every_page_arrives_whatever_the_job_does_meanwhile(job: Job) -> None:
+    await there_and_back(job, Pace(MIB, "zstd"))
+
+
+KINDS = """
+import ctypes, mmap, os, sys, zlib
+plain, huge, locked = areas = [mmap.mmap(-1, size << 20, mmap.MAP_PRIVATE) for size in (48, 48, 2)]
+huge.madvise(mmap.MADV_HUGEPAGE)
+assert not ctypes.CDLL(None).mlock(ctypes.byref(ctypes.c_char.from_buffer(locked)), len(locked))
+sums = [area.write(os.urandom(len(area))) and zlib.crc32(area) for area in areas]
+os.write(1, b"exec\\n")
+for line in sys.stdin:
+    assert sums == [zlib.crc32(area) for area in areas]
+    os.write(1, line.encode())
+"""
+
+
+@pytest.mark.long
+async def test_small_huge_and_locked_pages_arrive_in_mappings_as_they_were(ash: Engine, birch: Engine) -> None:
+    await pair(ash, birch)
+    job = await Job(ash, spec(sys.executable, "-c", KINDS)).start()
+
+    def mappings(engine: Engine) -> set[tuple[str, str]]:
+        smaps = Path(f"/proc/{engine.node.jobs.copies[job.id].root_pid()}/smaps").read_text()
+        return set(re.findall(r"^Size: +(49152|2048) kB$.*?^VmFlags:(.*?)$", smaps, re.MULTILINE | re.DOTALL))
+
+    before = mappings(ash)
+    assert any(" hg " in flags for _, flags in before)
+    assert mostly_ahead(await ash.client.migrate(job.id, "birch"))
+    await job.do("check")
+    assert mappings(birch) == before
+
+
+async def of_an_ordinary_user() -> None:
+    async with system_engines() as (ash, _):
+        ana = await as_user(ash, ANA)
+        await there_and_back(await Job(ash, replace(job_spec(""), command=("/usr/bin/python3", *CHURN)), ana).start())
+        await ana.close()
+
+
+@pytest.mark.long
+@pytest.mark.skipif(os.geteuid() != 0, reason="as an ordinary user all the other tests are this")
+def test_it_takes_no_privilege() -> None:
+    in_own_world("tests.shim.ahead.test_copy_ahead", "of_an_ordinary_user", limited=True)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("word", ["exec", "rewrite"])
+async def test_a_job_that_replaces_all_its_memory_gets_the_plain_move(job: Job, word: str) -> None:
+    move = await job.moving("birch", Pace(48 * MIB))
+    await job.do(word)
+    moved = await move
+    assert moved.ahead is not None
+    assert moved.ahead.given_up
+    await job.do("check")
+
+
+async def test_a_cancelled_move_leaves_no_trace(job: Job, ash: Engine, birch: Engine) -> None:
+    pid = ash.node.jobs.copies[job.id].root_pid()
+    descriptors = os.listdir(f"/proc/{pid}/fd")
+    move = await job.moving("birch", Pace(rate=MIB))
+    await job.do("check")  # input reaches it meanwhile
+    assert watched(pid)
+    await ash.client.cancel_move(job.id)
+    with pytest.raises(MigrationError, match="cancelled"):
+        await move
+    await until(lambda: not (watched(pid) or any(files_below(one.places.images, ".img") for one in (ash, birch))))
+    assert os.listdir(f"/proc/{pid}/fd") == descriptors
+    await job.do("check", "trap")
+
+
+@pytest.mark.long
+async def test_a_source_that_is_killed_in_the_freeze_goes_on_from_its_own_images(
+    job: Job, ash: Engine, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    copy = ash.node.jobs.copies[job.id]
+
+    async def fails(pod: Pod, images: Path, *_: float) -> float:
+        monkeypatch.undo()
+        assert files_below(images, "ahead.img")
+        assert copy.pod is not None
+        os.kill(copy.pod.shim_pid, signal.SIGKILL)
+        await until(lambda: copy.pod is None)
+        raise CheckpointFailed("not today")
+
+    monkeypatch.setattr(Pod, "restore", fails)
+    assert (await ash.client.migrate(job.id, "birch")).ahead is None  # the second try is a plain one
+    assert "not today" in ash.node.jobs.migrator.moves(0.0)[1].error
+    await job.do("check")
+
+
+@pytest.mark.long
+async def test_plain_for_an_older_engine_and_on_request(job: Job, monkeypatch: pytest.MonkeyPatch) -> None:
+    for to, pace in (("birch", Pace(ahead=False)), ("home", Pace(freeze_s=600.0))):
+        assert (await job.client.migrate(job.id, to, pace=pace)).ahead is None
+    check = Preflight.check
+
+    async def older(*arguments: Any) -> NeedsChecked:
+        return replace(await check(*arguments), ahead=None)
+
+    monkeypatch.setattr(Preflight, "check", older)
+    assert (await job.client.plan(job.id)).targets[0].ahead_why_not == "birch has an older omview"
+    assert (await job.client.migrate(job.id, "birch")).ahead is None
+    await job.do("check")
+
+
+@pytest.mark.long
+async def test_the_forecast_tells_a_quiet_job_from_a_busy_one(ash: Engine, birch: Engine) -> None:
+    await pair(ash, birch)
+    found = []
+    for rest in ("time.sleep(600)", "while True: data[::4096] = bytes(len(data) // 4096)"):
+        job = await Job(ash, spec(sys.executable, "-c", HOLDS + rest)).start()
+        found.append((await ash.client.plan(job.id)).targets[0])
+        spared = ash.node.jobs.copies[job.id].source.ahead.spared(96 * MIB, 100e6)  # as the balancer asks
+        assert bool(spared) == bool(found[-1].ahead_bytes)
+        await ash.client.signal(job.id, 9)
+    assert found[0].ahead_bytes > 90 * MIB
+    assert "faster than" in found[1].ahead_why_not
+
+
+@pytest.mark.long
+async def test_a_wait_is_not_cut_short_by_the_rounds(ash: Engine, birch: Engine) -> None:
+    await pair(ash, birch)
+    began = time.monotonic()
+    waits = HOLDS + "os.write(1, b'%d' % ctypes.CDLL(None).poll(None, 0, 3000)); time.sleep(600)"
+    job = await Job(ash, spec(sys.executable, "-c", waits)).start()
+    assert mostly_ahead(await ash.client.migrate(job.id, "birch"))
+    assert await job.line() == "0"
+    assert time.monotonic() - began >= 3

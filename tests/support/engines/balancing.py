@@ -1,0 +1,40 @@
+"""Engines that balance, and a job that keeps one busy."""
+
+from __future__ import annotations
+
+from omcore.types import LoadSample, replace
+from tests.support.engines.kit import Engine, until
+
+BUSY = ("/bin/sh", "-c", "while :; do :; done")
+
+
+class Level:
+    """A host sensor that tells of a load of our choice; all the rest is the real one's."""
+
+    def __init__(self, engine: Engine, load: float) -> None:
+        self._real = engine.node.host
+        self.load = self.raw_load = load
+
+    def sample(self, now: float, own: list[int], guests: list[int]) -> LoadSample:
+        return replace(self._real.sample(now, own, guests), load=self.load, cores=1.0)
+
+    def memory_wait(self) -> None:
+        return None
+
+    def swap_free(self) -> int:
+        return 0
+
+    def __getattr__(self, name):
+        return getattr(self._real, name)
+
+
+async def told(engine: Engine, load: float) -> None:
+    """Let an engine measure this from now on; what it measured of the machine, which may be busy, is forgotten."""
+    engine.node.host = engine.node.jobs.jobs.host = Level(engine, load)  # type: ignore[assignment]
+    await until(lambda: engine.node.sample.load == load)
+    engine.node.balancer._balancer.filters.export = load
+
+
+async def balanced(engine: Engine, load: float) -> None:
+    await told(engine, load)
+    assert "balance" in await engine.client.set_node(str(engine.node.info.number), ("balance", "on"))

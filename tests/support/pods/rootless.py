@@ -1,0 +1,81 @@
+"""Runs scenes as an ordinary user, from a copy of the sources."""
+
+from __future__ import annotations
+
+import atexit
+import functools
+import os
+import shutil
+import subprocess
+import sys
+import tempfile
+from pathlib import Path
+
+import msgspec
+import pytest
+
+from omcore.common.paths import find_paths
+from omcore.host.criu import find_criu
+
+ROOT = Path(__file__).parents[3]
+SYSTEM_PYTHON = "/usr/bin/python3"
+UID = "61234"  # nobody's: a number is all that the kernel asks for
+
+
+def system_python_is_ours() -> bool:
+    """Whether it is of our version, so that it can use our msgspec, which is partly machine code."""
+    code = f"import sys; exit(sys.version_info[:2] != {tuple(sys.version_info[:2])})"
+    return subprocess.run([SYSTEM_PYTHON, "-c", code], check=False).returncode == 0
+
+
+AS_USER = [
+    pytest.mark.criu,
+    pytest.mark.skipif(os.geteuid() != 0, reason="as an ordinary user all the other tests are this"),
+    pytest.mark.skipif(find_criu() is None, reason="no CRIU"),
+    pytest.mark.skipif(
+        not Path(SYSTEM_PYTHON).exists() or not system_python_is_ours(),
+        reason="no Python of this version that another user can run",
+    ),
+]
+
+
+@functools.cache
+def readable_copy() -> tuple[Path, str]:
+    """A copy of the sources that every user can read, made once for this process; and the CRIU for it."""
+    place = Path(tempfile.mkdtemp(prefix="omview-rootless-", dir="/dev/shm"))
+    atexit.register(shutil.rmtree, place)
+    for origin, name in ((ROOT / "omcore", "omcore"), (Path(msgspec.__file__).parent, "msgspec")):
+        shutil.copytree(origin, place / name)  # with the bytecode: compiling takes most of a shim's start
+    shutil.copytree(ROOT / "tests", place / "tests", ignore=shutil.ignore_patterns("__pycache__", "__snapshots__"))
+    criu = os.environ.get("OMVIEW_CRIU", "")
+    if not criu and find_paths().criu.is_dir():  # root's own, which nobody else can read
+        criu = str(shutil.copytree(find_paths().criu, place / "criu", symlinks=True))
+    subprocess.run(["chmod", "-R", "a+rX", str(place)], check=True)
+    return place, criu
+
+
+def run_as_user(module: str, scenario: str, uid: str = UID, machine: str = "") -> None:
+    """Run a scenario of a module in `scenes/` as an ordinary user, with the system's Python.
+
+    `machine` is a script that root runs first, in mount and PID namespaces that end with the scenario.
+    """
+    place, criu = readable_copy()
+    apart = ["unshare", "--mount-proc", "--pid", "--fork", "--kill-child", "sh", "-ec", f'({machine}); "$@"', "-"]
+    become = ["setpriv", f"--reuid={uid}", f"--regid={uid}", "--clear-groups", "--bounding-set=-all", "--inh-caps=-all"]
+    done = subprocess.run(
+        [
+            *(apart if machine else []),
+            *(become if int(uid) else []),
+            SYSTEM_PYTHON,
+            "-m",
+            f"tests.support.scenes.{module}",
+            scenario,
+        ],
+        cwd=place,
+        env={"PATH": "/usr/bin:/bin", "HOME": "/", "OMVIEW_CRIU": criu},
+        capture_output=True,
+        text=True,
+        timeout=100,
+        check=False,
+    )
+    assert done.returncode == 0, done.stderr

@@ -1,0 +1,63 @@
+"""Queued jobs and lists on real engines of two cores each."""
+
+import asyncio
+
+from omcore.types import Resources, replace
+from tests.support.engines.kit import WAIT_S, spec, until
+
+GATE = "until test -e go; do sleep 0.05; done"
+
+
+async def queue(at, name, *command, cores=1, mem=0, gpus=0, **more):
+    run = spec(*command or ("sleep", "600"), detach=True)
+    return (await at.client.start(replace(run, name=name, queue=Resources(cores, mem, gpus), **more))).job
+
+
+async def submit(at, cwd, lines, name="sweep", retries=0, at_once=0, **more):
+    return (await at.client.submit(replace(spec(), name=name, cwd=str(cwd), **more), lines, retries, at_once)).job
+
+
+def row(at, job):
+    return next(view for view in at.node.jobs.jobs.home_views() if view.id == job)
+
+
+async def runs(at, job):
+    await until(lambda: row(at, job).state_word == "running")
+    return job
+
+
+async def waits(at, job, words):
+    await until(lambda: row(at, job).state_word == "waiting" and words in row(at, job).note)
+    return job
+
+
+async def wait(at, job):
+    async with asyncio.timeout(WAIT_S):
+        return await at.client.wait(job)
+
+
+async def tasks(at, job, state=None):
+    return [task async for task in at.client.tasks(job, state)]
+
+
+async def output(at, job, number):
+    """Both streams, whole."""
+    data, more = [b"", b""], True
+    while more:
+        piece = await at.client.task_output(job, number, (*map(len, data), 0))
+        data, more = [old + new for old, (_, new) in zip(data, piece.streams, strict=False)], piece.more
+    return tuple(data)
+
+
+def free_memory(at):
+    reservations = at.node.jobs.reservations
+    return reservations.admission.free(reservations.usage()).mem_bytes
+
+
+async def nothing_is_reserved(*engines):
+    for one in (engine.node.jobs.reservations for engine in engines):
+        await until(lambda one=one: not (one.reserved() or one.admission.grants or one.admission.wants), 20)
+
+
+def lines(path):
+    return path.read_text().split() if path.exists() else []

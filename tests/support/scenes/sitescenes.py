@@ -1,0 +1,67 @@
+"""Run by test_site.py on a machine of its making, with the system's Python: no pytest in here."""
+
+import asyncio
+import os
+import socket
+import sys
+from pathlib import Path
+
+from omcore.preflight.findings import examine
+from omcore.preflight.preflight import judge
+from tests.support.pods.kit import home
+from tests.support.scenes.podrootless import said
+
+ANSWERS = "import os, pwd, socket, sys\nfor line in sys.stdin: print(eval(line), flush=True)"
+
+
+async def ask(job, question):
+    lines = job.sink.out().count(b"\n")
+    job.type(f"{question}\n".encode())
+    await job.sink.until(said(job, lines + 1))
+    assert not job.sink.ended, job.sink.out("err").decode()
+    return job.sink.out().decode().splitlines()[-1]
+
+
+def objections(job):
+    return [check.code for check in judge(examine(job.pod.root_pid))[1] if check.fatal or check.loss]
+
+
+async def late_mount():
+    async with home() as here:
+        job = await here.start([sys.executable, "-c", ANSWERS])
+        assert await ask(job, "os.listdir('/mnt/share')") == "[]"
+        await asyncio.to_thread(Path("/mnt/ask").write_text, "")
+        await asyncio.to_thread(Path("/mnt/done").read_text)
+        assert await ask(job, "(file := open('/mnt/share/data', 'rb', 0)).read(2)") == "b'on'"
+        assert objections(job) == []
+        await job.hop()
+        assert await ask(job, "file.read()") == "b'etwo'"
+
+
+async def own_name():
+    async with home() as here:
+        job = await here.start([sys.executable, "-c", ANSWERS])
+        for _ in range(2):
+            assert await ask(job, "pwd.getpwuid(os.getuid()).pw_name") == "ana"
+            assert objections(job) == []
+            await job.hop()
+        assert await ask(job, "pwd.getpwnam('ana').pw_uid") == str(os.getuid())
+
+
+async def hung_up():
+    async with home() as here:
+        with socket.create_server("/mnt/service", family=socket.AF_UNIX) as service:
+            job = await here.start([sys.executable, "-c", ANSWERS])
+            await ask(job, "(call := socket.socket(socket.AF_UNIX)).connect('/mnt/service')")
+            assert objections(job) == ["unix_external"]
+            with service.accept()[0] as line:
+                line.send(b"bye")
+                line.shutdown(socket.SHUT_RDWR)
+                assert objections(job) == ["unix_external"]
+            assert objections(job) == []
+        await job.hop()
+        assert await ask(job, "call.recv(9), call.recv(9)") == "(b'bye', b'')"
+
+
+if __name__ == "__main__":
+    asyncio.run(globals()[sys.argv[1]]())

@@ -1,0 +1,104 @@
+"""What checkpoints cost, for `make bench-checkpoint`: the freeze, the CPU, and the time to go on after a reboot."""
+
+from __future__ import annotations
+
+import json
+import re
+import statistics
+import subprocess
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+from omcore.setup.lab.record import HostStatus
+from tools.bench import saved as bench_saved
+from tools.bench.lab import OMVIEW, PROGRAMS, PYTHON, Hosts, Number, compile_all, hosts, wait_for
+
+LAB, ROUNDS = "bench-checkpoint", 5
+PYTHON_MIB = 8
+CORE_PERCENT = {"whole": 0.49, "changes": 0.31}  # as in docs/performance.md
+
+
+@contextmanager
+def ticking(made: Hosts, mib: int, on: str = "node1") -> Iterator[str]:
+    """Run a job of this size, all of it random bytes, with a first checkpoint; yield its name."""
+    name, ticker = f"{on}-{mib}", (PYTHON, str(PROGRAMS / "ticker.py"), str(mib - PYTHON_MIB), "0.1")
+    made.on("node1", OMVIEW, "run", "-d", "--name", name, "--on", on, "--checkpoint", "1h", "--keep", "1", *ticker)
+    wait_for(lambda: "READY" in made.on("node1", OMVIEW, "logs", name), 120)
+    made.on("node1", OMVIEW, "checkpoint", name)
+    yield name
+    made.on("node1", OMVIEW, "kill", name)
+    wait_for(lambda: made.on("node1", OMVIEW, "checkpoints", "--json").strip() == "[]")
+
+
+def freeze(made: Hosts, mib: int, most_s: float) -> Number:
+    """From the order to dump until the job runs again; it still runs while CRIU starts."""
+    times = []
+    with ticking(made, mib) as name:
+        for _ in range(ROUNDS):
+            made.on("node1", OMVIEW, "checkpoint", name)
+            times.append(json.loads(made.on("node1", OMVIEW, "checkpoints", name, "--json"))[0]["freeze_s"])
+    return Number(f"{mib} MiB stand still", statistics.median(times), most_s, "s", f"longest {max(times):.3f}")
+
+
+def busy_s(host: HostStatus) -> float:
+    """Return the CPU time of a host's engine and jobs so far."""
+    for group in host.cgroup:
+        if found := re.search(r"usage_usec (\d+)", Path(group, "cpu.stat").read_text()):
+            return int(found[1]) / 1e6
+    raise SystemExit("the hosts have no control groups of version 2: run this as root")
+
+
+def costs(made: Hosts) -> Iterator[Number]:
+    """What one checkpoint costs the job's node, and each of the two other keepers."""
+    used: dict[str, list[list[float]]] = {"whole": [], "changes": []}
+    with ticking(made, 400) as name:
+        while len(used["whole"]) < 2:
+            before = list(map(busy_s, made.status.hosts))
+            said = made.on("node1", OMVIEW, "checkpoint", name)
+            each = [busy_s(host) - then for host, then in zip(made.status.hosts, before, strict=True)]
+            used["changes" if "of changes" in said else "whole"].append(each)
+    for kind, rows in used.items():
+        runner, *keepers = map(statistics.median, zip(*rows, strict=True))
+        why = f"{runner:.2f} s on its node, {max(keepers):.2f} s on each other keeper"
+        yield Number(
+            f"400 MiB each 10 minutes, {kind}", runner / 6, bench_saved.NOISE * CORE_PERCENT[kind], "% of a core", why
+        )
+
+
+def comeback(made: Hosts, node: str, what: str) -> Number:
+    """From the rebooted node's engine answering until the job runs."""
+
+    def restored() -> int:
+        return made.on("node1", OMVIEW, "audit", "--json").count('"restored"')
+
+    with ticking(made, 16, node):
+        before = restored()
+        subprocess.run([OMVIEW, "lab", "off", "--name", LAB, node], check=True)
+        wait_for(lambda: '"lost"' in made.on("node3", OMVIEW, "nodes", "--json"))
+        made.on(node, OMVIEW, "serve", "--daemon")
+        began = time.monotonic()
+        wait_for(lambda: restored() > before, 60)
+        return Number(f"goes on after a reboot of {what}", time.monotonic() - began, 5.0, "s", "16 MiB")
+
+
+def numbers(made: Hosts) -> Iterator[Number]:
+    """Measure all of them."""
+    for mib, most_s in ((16, 0.05), (256, 0.3), (1024, 1.2)):
+        yield freeze(made, mib, most_s)
+    yield from costs(made)
+    yield from bench_saved.numbers(made)
+    yield comeback(made, "node2", "runner")
+    yield comeback(made, "node1", "home")
+
+
+def main() -> int:
+    """Print each figure beside its limit; 1 if one is over."""
+    compile_all()
+    kept = True
+    with hosts(LAB, 3) as made:
+        for number in numbers(made):
+            print(number, flush=True)
+            kept &= number.kept
+    return int(not kept)

@@ -1,0 +1,156 @@
+"""What the queue costs and gains, beside GNU parallel and task-spooler.  `python -m tools.bench queue [PART...]`.
+
+CPU time is that of the whole machine, so nothing else may run.
+"""
+
+from __future__ import annotations
+
+import json
+import math
+import os
+import subprocess
+import sys
+import time
+from collections.abc import Callable
+
+import psutil
+
+from tools.bench.lab import OMVIEW, PYTHON, Hosts, Number, compile_all, hosts, wait_for
+
+LAB, MIB = "bench-queue", 1 << 20
+TASKS, MANY, WAITING = 2000, 20_000, 100_000
+MIXED, MIXED_S = (20, 100, 250), 15
+SPIN = "while :; do :; done"
+SHELLS = ("sh", "bash", "zsh")
+
+
+def _cpu_s() -> float:
+    times = psutil.cpu_times()
+    return float(times.user + times.nice + times.system + times.irq + times.softirq)
+
+
+def _each_ms(work: Callable[[], object], count: int) -> float:
+    before = _cpu_s()
+    work()
+    return (_cpu_s() - before) / count * 1e3
+
+
+def _submit(made: Hosts, name: str, line: str, count: int, *options: str) -> None:
+    words = made.words("node1", OMVIEW, "run", "-d", "--name", name, "--each", "-", *options)
+    lines = "".join(f"{line} {number}\n" for number in range(count))
+    subprocess.run(words, input=lines, text=True, stdout=subprocess.DEVNULL, check=True)
+
+
+def _ours(count: int) -> float:
+    def work() -> None:
+        _submit(made, "list", "/bin/true", count)
+        made.on("node1", OMVIEW, "wait", "list")
+
+    with hosts(LAB, 3) as made:
+        return _each_ms(work, count)
+
+
+def _theirs(script: str) -> float:
+    environment = {**os.environ, "TS_SOCKET": f"/tmp/{LAB}-{os.getpid()}", "TS_SLOTS": "6"}
+    return _each_ms(
+        lambda: subprocess.run(["sh", "-c", script], env=environment, capture_output=True, check=True), TASKS
+    )
+
+
+def trivial(long: bool = False) -> list[Number]:
+    """CPU time for each task that does nothing, on three hosts."""
+    parallel = _theirs(f"seq {TASKS} | parallel -j6 /bin/true")
+    spooler = _theirs(f"for n in $(seq {TASKS}); do tsp -n /bin/true $n; done; tsp -w; tsp -K")
+    ours = _ours(TASKS)
+    why = f"{ours:.1f} ms; GNU parallel {parallel:.1f} ms, task-spooler {spooler:.1f} ms"
+    found = [Number(f"CPU for each of {TASKS:,} tasks", ours / parallel, 2.0, "x parallel", why)]
+    if long:
+        found.append(Number(f"  for each of {MANY:,}", (many := _ours(MANY)) / ours, 1.1, "x that", f"{many:.1f} ms"))
+    return found
+
+
+def waiting() -> list[Number]:
+    """A long list behind jobs that hold all cores."""
+
+    def idle_percent() -> float:
+        time.sleep(3)
+        before = sum(engine.cpu_times()[:2])
+        time.sleep(20)
+        return float(sum(engine.cpu_times()[:2]) - before) / 20 * 100
+
+    with hosts(LAB, 3, 1.0) as made:
+        engine = psutil.Process(made.status.hosts[0].engine_pid)
+        _submit(made, "full", "sleep 600", 3)
+        idle, size, began = idle_percent(), engine.memory_info().rss, time.monotonic()
+        _submit(made, "list", "/bin/true", WAITING)
+        took_s, busy = time.monotonic() - began, idle_percent()
+        return [
+            Number(f"accepting {WAITING:,} tasks", took_s, 5.0, "s", "with the start of the command"),
+            Number("  more memory in the engine", (engine.memory_info().rss - size) / MIB, 50.0, "MiB", ""),
+            Number("  its CPU while they wait", busy, idle + 0.2, "% of a core", f"{idle:.2f} % before"),
+        ]
+
+
+def mixed() -> list[Number]:
+    """Eight tasks each of three sizes, on three hosts with two cores and 600 MiB."""
+    with hosts(LAB, 3, 2.0, memory_bytes=600 * MIB) as made:
+        for size in MIXED:
+            program = f"import signal; signal.signal(14, lambda *_: 0); signal.alarm({MIXED_S})"
+            program += f"; held = bytes([1]) * ({size - 8} << 20); signal.pause()"
+            _submit(made, f"m{size}", f"{PYTHON} -Sc '{program}'", 8, "--mem", f"{size}M")
+        subprocess.run(made.words("node1", OMVIEW, "wait", *(f"m{size}" for size in MIXED)), check=False)
+        tasks = [one for size in MIXED for one in json.loads(made.on("node1", OMVIEW, "tasks", "--json", f"m{size}"))]
+    took_s = max(one["started"] + one["took_s"] for one in tasks) - min(one["started"] for one in tasks)
+    best_s = math.ceil(len(tasks) / 6) * MIXED_S
+    return [
+        Number("24 mixed tasks", took_s / best_s, 1.15, "x the best", f"{took_s:.1f} s; the best packing {best_s} s"),
+        Number("  killed", sum(one["status"] != 0 or one["runs"] > 1 for one in tasks), 0, "tasks", ""),
+    ]
+
+
+def owner() -> list[Number]:
+    """Two busy guests, when a program of the machine's owner begins to compute."""
+    with hosts(LAB, 2, 2.0) as made:
+        made.on("node1", OMVIEW, "node", "node2", "lend", "idle")
+        _submit(made, "guest", f"{SPIN} #", 2, "--on", "node2")
+        wait_for(lambda: "2 running" in made.on("node1", OMVIEW, "jobs"))
+        words = made.words("node2", "sh", "-c", f"read x; timeout 6 sh -c '{SPIN}'")
+        with subprocess.Popen(words, stdin=subprocess.PIPE) as program:
+            time.sleep(4)
+            on_host = psutil.Process(made.status.hosts[1].pid).children(recursive=True)
+            guests = [one for one in on_host if one.name() in SHELLS and one.status() == psutil.STATUS_RUNNING]
+            if len(guests) != 2 or program.stdin is None:
+                raise SystemExit("the guests do not compute")
+            program.stdin.close()
+            began = time.monotonic()
+            wait_for(lambda: all(one.status() == psutil.STATUS_STOPPED for one in guests))
+            took_s, before = time.monotonic() - began, sum(sum(one.cpu_times()[:2]) for one in guests)
+            time.sleep(4)
+            used = (sum(sum(one.cpu_times()[:2]) for one in guests) - before) / 4 * 100
+    return [
+        Number("guests yield to the owner after", took_s, 2.0, "s", "by load, the slowest sign"),
+        Number("  their CPU then", used, 5.0, "% of a core", ""),
+    ]
+
+
+PARTS: dict[str, Callable[[], list[Number]]] = {
+    "waiting": waiting,
+    "mixed": mixed,
+    "owner": owner,
+    "trivial": trivial,
+    "long": lambda: trivial(long=True),
+}
+
+
+def main() -> int:
+    """Run these parts, or all; 1 if a goal is missed."""
+    names = sys.argv[1:]
+    if not PARTS.keys() >= set(names):
+        raise SystemExit(f"The parts are: {' '.join(PARTS)}")
+    compile_all()
+    kept = True
+    for name in names or [name for name in PARTS if name != "trivial"]:
+        for number in PARTS[name]():
+            print(number, flush=True)
+            kept &= number.kept
+    return int(not kept)

@@ -1,0 +1,1 @@
+"""Long checks outside of pytest."""
