@@ -1,1 +1,1 @@
-"""Random programs, run plainly and as jobs that move: see docs/testing.md."""
+"""Random programs, run plainly and as jobs that move: see docs/design/testing.md."""

@@ -15,9 +15,8 @@ from collections import namedtuple
 from contextlib import suppress
 from pathlib import Path
 
+from omcore import requests  # the public name, which a release given by --omview has too
 from omcore.errors import EngineUnreachable, NotMovable, OmError, Refused
-from omcore.protocol import requests
-from omcore.protocol.requests import Restore
 from omcore.types import JobState, Pace
 from tests.generated.hosts import ARGUMENT, below, status_of
 from tests.generated.left_out import environment, port_outlived_the_reboot
@@ -336,7 +335,7 @@ class Job(Plain):
         hosts.reboot(self._node_of(self._id))
         hosts.until(lambda view: any(job.id == self._id and job.state in OVER for job in view.jobs))
         good = self._listed_as_good()
-        if self._try("restart", hosts.client.restore(Restore(self._id))):
+        if self._try("restart", hosts.client.restore(requests.Restore(self._id))):
             return
         self.events[-1] = self.events[-1]._replace(outcome="refused")
         if good and self._has_reported_the_loss() and "/errors has grown" in self.events[-1].reason:
