@@ -67,6 +67,7 @@ class TransportError(OmError):
     """A network or authentication failure."""
 
     title = "No connection"
+    cut = False  # the other end of an image stream has ended it, and may know why
 
 
 class PeerUnreachable(TransportError):

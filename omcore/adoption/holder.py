@@ -87,5 +87,5 @@ def main() -> None:
     syscalls.forbid_new_privileges()
     signal.pthread_sigmask(signal.SIG_BLOCK, (signal.SIGTERM, signal.SIGHUP, signal.SIGINT))  # it must roll back first
     holder = Holder(*map(int, sys.argv[-3:]))
-    serve(0, {"save": holder.save, "replace": holder.replace}, holder.tree.undo)
+    serve(0, {"save": holder.save, "replace": holder.replace}, holder.tree.undo.roll_back)
     os._exit(0)  # the copy stays frozen until we have ended

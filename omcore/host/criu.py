@@ -36,8 +36,8 @@ COMMON = (
 TCP = {"": (), "close": ("--tcp-close", "--skip-in-flight"), "keep": ("--tcp-established",), "inner": ("--tcp-close",)}
 """CRIU's options for each TCP mode: no connections allowed, closed, kept, or reopened by the pod."""
 TO_PAGE_SERVER = ("--page-server", f"--ps-socket={PAGES_FD}")
-PAGE_SERVER_VERSIONS = ((4, 2),)
-"""The versions with which `transfer/page_server.py` was tested.  Its protocol is no public interface of CRIU."""
+TESTED_VERSIONS = ((4, 2),)
+"""`transfer/page_server.py` and `capture/kinds/memory/inherited.py` rely on the insides of these versions."""
 _SYSTEM_PLACES = ("/usr/local/sbin", "/usr/local/bin", "/usr/sbin", "/usr/bin", "/sbin", "/bin")
 
 

@@ -31,7 +31,6 @@ from omcore.preflight.job_facts import Findings, Held, Task
 from omcore.preflight.mappings import Mappings
 from omcore.preflight.outsiders import Members
 from omcore.preflight.process_state import ends
-from omcore.preflight.room import bytes_in
 from omcore.preflight.shared_memory import find_sharers
 from omcore.preflight.table import Fate, row_of
 from omcore.types import replace
@@ -253,7 +252,7 @@ class _Examination:
             )
         )
         self._numbers.add(int((status.get("NSpid", "").split() or [str(pid)])[-1]))
-        found.rss_bytes += stat.rss_pages * PAGE_BYTES + bytes_in(status, "VmSwap")
+        found.rss_bytes += stat.rss_pages * PAGE_BYTES + procfs.bytes_in(status, "VmSwap")
         found.cpu_s = max(found.cpu_s, cpu_ns(pid) / 1e9)
         if stat.state in "ZX":
             found.hold("zombie", who)

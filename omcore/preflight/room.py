@@ -18,23 +18,18 @@ SPARE_BYTES = 64 << 20
 _LEAST_STREAMED = 32 << 20
 
 
-def bytes_in(status: dict[str, str], *rows: str) -> int:
-    """Return the sum of these rows of /proc/PID/status."""
-    return sum(int(status.get(row, "0").split()[0]) << 10 for row in rows)
-
-
 def streamed_bytes(pids: Iterable[int], rss_bytes: int) -> int:
     """Return the part of these processes' size that needs no second copy in a streamed move; 0 if that is little."""
     if rss_bytes < _LEAST_STREAMED:
         return 0
-    size = rss_bytes - sum(bytes_in(procfs.status_or_empty(pid), "RssShmem", "VmLck", "VmStk") for pid in pids)
+    size = rss_bytes - sum(procfs.bytes_in(procfs.status_or_empty(pid), "RssShmem", "VmLck", "VmStk") for pid in pids)
     return size if size >= _LEAST_STREAMED else 0
 
 
-def needs_images(findings: Findings) -> bool:
+def needs_images(findings: Findings, leaves_job: bool) -> bool:
     """Return whether a job holds something that its stopped original cannot give up and take back."""
-    cannot_unlock = bool(findings.locks) and any(task.seccomp for task in findings.tasks)
-    return findings.worker or cannot_unlock or "lock LEASE" in findings.holds or "fd fifo" in findings.holds
+    cannot_unlock = leaves_job or findings.worker or any(task.seccomp for task in findings.tasks)
+    return (bool(findings.locks) and cannot_unlock) or "lock LEASE" in findings.holds or "fd fifo" in findings.holds
 
 
 def to_arrive(rss_bytes: int, streamed: int) -> int:

@@ -87,7 +87,7 @@ def judged(findings: Findings, question: Look) -> Seen:
     use = use_of(question.history, findings.tasks if question.mixed and not question.glance else [])
     needs = replace(needs_of(findings, question.criu, question.machine), processor=use)
     streamed = 0
-    if question.may_stream and not needs_images(findings):
+    if question.may_stream and not needs_images(findings, question.part):
         streamed = streamed_bytes((task.pid for task in findings.tasks), findings.rss_bytes)
     room = tuple(image_room(findings.rss_bytes - streamed, question.images))
     if room:

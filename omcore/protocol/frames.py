@@ -76,6 +76,9 @@ JOB_FDS = (21, 22, 23)
 """Descriptors of the job's ends of new pipes, in criu."""
 TTY_FD = 24
 """Descriptor of the new pty's slave, in criu."""
+VERDICT_PIPE = "verdict"
+VERDICT_RESUME, VERDICT_REPLACE = b"r", b"x"
+"""What an engine tells the holder of a streamed part: see `shim/leaving/verdict.py`."""
 PAGES_FD, STATUS_FD = 25, 26
 """Descriptors of the page stream of a lazy move and of the pipe on which criu says that it is ready, in criu."""
 GATE_FD = 27

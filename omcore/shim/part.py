@@ -2,6 +2,8 @@
 
 save      CRIU writes its images.  It is stopped from then on, and held by ptrace, so that no signal resumes it
 replace   its root becomes a deputy by one execve(); what is below it is killed.  From here on it is elsewhere
+
+A streamed part leaves no images to fall back on.  So it is replaced only after the commit (`leaving/verdict.py`).
 """
 
 from __future__ import annotations
@@ -24,7 +26,9 @@ from omcore.forwarding import sockets
 from omcore.forwarding.semaphores import SemaphoreWaits
 from omcore.host.linux import syscalls
 from omcore.host.linux.ptrace import SeizeError
+from omcore.shim.ahead.protocol import MEMORY_SOCKET
 from omcore.shim.departure import IDLE, InCall, Shared
+from omcore.shim.leaving import verdict
 from omcore.shim.leaving.held_tree import STOPS_S, HeldTree, serve
 from omcore.shim.leaving.scripted_criu import ScriptedCriu
 from omcore.shim.namespaces import Hardening, Host
@@ -32,12 +36,15 @@ from omcore.shim.trapped.cpu_times import CpuTimes
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from omcore.shim.protocol import ReplacePartCall, SavePartCall
 
 _IDLE_S = 2.0
 _PAUSE_S = 0.0002
 _STARTS = 5  # of CRIU, for a worker that is between two tasks each time
 _NAME = "omview-part"
+_NO_PROGRAM = f"{DEPUTY}.trial".encode()
 
 
 def send_off(
@@ -124,10 +131,26 @@ class Departure:
         self.host = host
         self.hardening = hardening
         self.tree = HeldTree(root, hardening.userns)
+        self._line = -1
+        self._pages = self._verdict = -1  # of a streamed move
+        self._replace_later: Callable[[], None] | None = None
 
     def serve(self, line: int) -> None:
         """Serve the engine's calls until it disconnects, and then roll back unless the part has been replaced."""
-        serve(line, {"save": self._save, "replace": self._replace}, self.tree.undo)
+        self._line = line
+        serve(line, {"save": self._save, "replace": self._replace}, self._conclude)
+
+    def _conclude(self) -> None:
+        """Roll back, unless the part's copy may run.  If this raises, our exit kills a part that awaits its verdict."""
+        if self._replace_later:
+            os.close(self._line)
+            if not verdict.may_resume(self._verdict):
+                try:
+                    self._replace_later()
+                except (Refused, OSError) as error:
+                    self.tree.tell_user(f"process {self.root} is killed, because its deputy cannot start: {error}")
+                return
+        self.tree.undo.roll_back()
 
     def _save(self, call: SavePartCall) -> dict[str, object]:
         """Write the part's images to a host directory, and leave the part stopped."""
@@ -135,6 +158,9 @@ class Departure:
         images = self.host.open(call["images"], os.O_RDONLY | os.O_DIRECTORY)
         try:
             with self.tree.undo:
+                if call.get("streamed"):
+                    self._verdict = verdict.open_pipe(images)
+                    self._pages = syscalls.connect_to(f"/proc/self/fd/{images}/{MEMORY_SOCKET}")
                 try:
                     held_s = self._dump_at_work(call, images, parent)
                     return {
@@ -148,6 +174,8 @@ class Departure:
                     raise Refused(str(error)) from error
         finally:
             os.close(images)
+            if self._pages >= 0:
+                os.close(self._pages)
 
     def _check(self, found: list[processes.Task]) -> int:
         """Return the part's parent; raises Refused if it cannot leave.  Only the answer for the frozen part counts."""
@@ -174,7 +202,7 @@ class Departure:
         argv = [*call["argv"], *sockets.criu_words([task.pid for task in self.tree.tasks()], call.get("relayed", []))]
         if self.shared and self.shared.keeper >= 0:  # CRIU would read shared memory in search of a build-id
             argv.append("--file-validation=filesize")
-        criu = ScriptedCriu(argv, call["timeout"])
+        criu = ScriptedCriu(argv, call["timeout"], pages=self._pages)
         return self.tree.dump(criu, images, parent, call.get("patience", 1), lambda: not waits.any())
 
     def _finish(self, call: SavePartCall, images: int) -> int:
@@ -197,6 +225,8 @@ class Departure:
         network_paths.save(images, [task.pid for task in found if not task.ended], self.watch.changed())
         relay = {**outsider.streams_at_rest(tty, call["names"], pty), "shared": call["shared"]}
         own = {"last": call["first"], "relay": relay, "processor": self.history}
+        if call.get("streamed"):
+            own |= {"streamed": True, "ahead": b""}
         size = self.tree.carried.save(images, found, self.tree.clock, own)
         if self.shared:
             living = [task.pid for task in found if not task.ended]
@@ -215,5 +245,14 @@ class Departure:
         looks = deputy_looks.environment(self.root)
         deputy_looks.show(self.root)  # PID 1 undoes that if the process stays
         then = [("the descriptors that it shares", self.shared.close)] if self.shared else []
-        self.tree.replace(DEPUTY.encode(), words, looks, *then)
+
+        def replace() -> None:
+            self.tree.replace(DEPUTY.encode(), words, looks, *then)
+
+        if call.get("on_verdict"):
+            _install_program(_NO_PROGRAM, b"not a program\n")
+            self.tree.keep(_NO_PROGRAM, words, looks)
+            self._replace_later = replace
+        else:
+            replace()
         return {}

@@ -98,6 +98,7 @@ class RestoreCall(CriuCall, ImagesCall, Proof):
     """Restore a job, and leave it stopped.  `fetch` is the command of the page daemon of a lazy move."""
 
     fetch: list[str]
+    tested_criu: NotRequired[bool]
 
 
 class PartCall(Call):
@@ -128,7 +129,7 @@ class BorrowCall(Call):
 
 
 class SavePartCall(CriuCall, ImagesCall):
-    """Have the process of `PartCall` save the part.  The last fields are those of `control.part.Streams`."""
+    """Have the process of `PartCall` save the part.  `tty` to `in_turns` are those of `control.part.Streams`."""
 
     first: int
     scratch: Selection
@@ -141,6 +142,7 @@ class SavePartCall(CriuCall, ImagesCall):
     relayed: NotRequired[list[int]]
     trapped: NotRequired[bool]
     in_turns: NotRequired[list[str]]
+    streamed: NotRequired[bool]
 
 
 class ReplacePartCall(Call):
@@ -148,6 +150,7 @@ class ReplacePartCall(Call):
 
     program: bytes
     words: list[str]
+    on_verdict: NotRequired[bool]  # only prepare that, and hold the part until its move is decided
 
 
 class AdoptedTree(TypedDict):

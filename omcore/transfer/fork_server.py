@@ -41,7 +41,7 @@ from omcore.files.regular_files import Unfit
 from omcore.host.forking.loop import serve
 from omcore.transfer.compression import known
 from omcore.transfer.connect import Lines
-from omcore.transfer.frames import HEADER, READY, TO_DEST, Frames, TransferError, Unanswered
+from omcore.transfer.frames import HEADER, READY, TO_DEST, Frames, StreamCut, TransferError, Unanswered
 from omcore.transfer.receive import receive
 from omcore.transfer.reports import Say, speaker
 from omcore.transfer.send import send
@@ -125,7 +125,7 @@ def _do(task: dict[str, Any], lines: Lines, say: Say) -> int:
         signal.signal(signal.SIGTERM, signal.SIG_IGN)
         text = f"{error.strerror or error}" if isinstance(error, OSError) else str(error)
         with contextlib.suppress(OSError):  # the engine is gone
-            say("failed", text=text, unanswered=isinstance(error, Unanswered))
+            say("failed", text=text, unanswered=isinstance(error, Unanswered), cut=isinstance(error, StreamCut))
         return 1
     return 0
 

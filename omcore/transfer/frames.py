@@ -58,6 +58,10 @@ class TransferError(Exception):
     """A transfer failed; the message is shown to the user."""
 
 
+class StreamCut(TransferError):
+    """The peer has closed the connection, or has died."""
+
+
 class Unanswered(TransferError):
     """The peer's port did not respond at all, as happens behind a firewall."""
 
@@ -137,7 +141,7 @@ class TransferConnection:
         except BlockingIOError:
             raise TransferError("the other end has stopped reading") from None
         except ConnectionError:
-            raise TransferError(STREAM_CUT) from None
+            raise StreamCut(STREAM_CUT) from None
 
     def receive(self, *kinds: int) -> tuple[int, memoryview]:
         """Return the next frame, which must be one of `kinds`; the content is valid until the next call."""
@@ -160,9 +164,9 @@ class TransferConnection:
             except BlockingIOError:
                 raise TransferError("the transfer has stalled") from None
             except ConnectionError:
-                raise TransferError(STREAM_CUT) from None
+                raise StreamCut(STREAM_CUT) from None
             if count == 0:
-                raise TransferError(STREAM_CUT)
+                raise StreamCut(STREAM_CUT)
             view = view[count:]
 
 

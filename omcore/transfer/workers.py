@@ -228,7 +228,9 @@ class Worker:
                 return report
             if report["event"] == "failed":
                 self._reusable = False
-                raise (PeerUnreachable if report.get("unanswered") else TransportError)(report["text"])
+                error = (PeerUnreachable if report.get("unanswered") else TransportError)(report["text"])
+                error.cut = report.get("cut", False)
+                raise error
             if report["event"] == "progress" and self._on_progress:
                 self._on_progress(report["done"], report["total"])
 

@@ -58,6 +58,19 @@ if not os.fork():
     areas[0][5000:5005] = b"child"
     time.sleep(600)
 """
+GENERATIONS = """
+for depth in range(2):
+    done, says = os.pipe()
+    if os.fork():
+        os.read(done, 1)
+        break
+    parent, areas[0][5000 * depth] = says, depth
+    areas[0].madvise(mmap.MADV_DONTNEED, 1 + depth << 20, mmap.PAGESIZE)
+    areas.append([bytes(1000) for _ in range(2000)])
+if len(areas) > 1:
+    os.write(parent, b"!")
+    time.sleep(600)
+"""
 LOCKS = """
 whole, record, of_file = [open(f"{sys.argv[1]}/{name}", "w+") for name in ("whole", "record", "of_file")]
 fcntl.flock(whole, fcntl.LOCK_EX)
@@ -131,6 +144,31 @@ async def test_a_parent_and_its_fork_keep_their_own_pages(start, birch, monkeypa
     await job.do("check")
 
 
+@pytest.mark.parametrize("short", [False, pytest.param(True, marks=pytest.mark.long)])
+async def test_pages_stay_shared_with_forks_whose_heaps_have_grown(start, ash, birch, monkeypatch, short):
+    job = await start(after=GENERATIONS)
+    monkeypatch.setattr(Preflight, "_is_short", lambda *_: short)
+
+    def used(engine):
+        tables = (procfs.parse_table(procfs.read(pid, "smaps_rollup")) for pid in tree(pid_at(engine, job)))
+        return sum(procfs.bytes_in(table, "Pss_Anon") for table in tables)
+
+    before = used(ash)
+    for engine, name in ((birch, "birch"), (ash, "home")):
+        assert (await job.client.migrate(job.id, name, pace=PLAIN)).verified
+        assert used(engine) < before + 20 * MIB
+
+
+async def test_a_rehearsal_is_left_out_if_the_image_has_just_taken_its_room(start, monkeypatch):
+    job, rehearse, rehearsed = await start(LOCKS), Pod.rehearse, []
+    monkeypatch.setattr(Preflight, "_is_short", lambda *_: False)
+    monkeypatch.setattr(Pod, "rehearse", lambda *arguments: rehearsed.append(arguments[1]) or rehearse(*arguments))
+    await job.client.migrate(job.id, "birch", pace=PLAIN)
+    monkeypatch.setattr(JobContext, "free_now", lambda _: 0)
+    await job.client.migrate(job.id, "home", pace=PLAIN)
+    assert len([images for images in rehearsed if job.id in images.name]) == 1
+
+
 @pytest.mark.long
 @pytest.mark.skipif(not written_pages.available(), reason="this kernel cannot watch writes")
 async def test_memory_is_copied_ahead_all_the_same(start, ash):
@@ -163,7 +201,7 @@ async def test_a_move_that_ends_in_mid_stream_resumes_the_job_at_once(start, ash
         await job.client.cancel_move(job.id)
     else:
         os.kill(ash.node.jobs.copies[job.id].source._sender._worker.pid, signal.SIGKILL)
-    with pytest.raises(MigrationError, match=f"{how}|stream was cut"):
+    with pytest.raises(MigrationError, match=how):
         async with asyncio.timeout(30):
             await move
     await job.do("check")

@@ -177,6 +177,11 @@ def status(of: int | str) -> dict[str, str]:
     return parse_table(read(of, "status"))
 
 
+def bytes_in(table: dict[str, str], *rows: str) -> int:
+    """Return the sum of these rows of a file such as /proc/PID/status, which gives them in kB."""
+    return sum(int(table.get(row, "0").split()[0]) << 10 for row in rows)
+
+
 def status_or_empty(of: int | str) -> dict[str, str]:
     """Read /proc/OF/status; return {} if the process has exited or is not readable."""
     try:

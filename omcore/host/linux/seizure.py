@@ -6,6 +6,7 @@ program resumes with its original registers and memory.
 
 from __future__ import annotations
 
+import errno
 import fcntl
 import os
 import struct
@@ -29,13 +30,17 @@ from omcore.host.linux.ptrace import (
 from omcore.host.linux.thread_hold import ThreadHold
 
 _CONT_SYSCALL, _SETOPTIONS = 24, 0x4200
-_SYSGOOD, _TRACEEXEC = 0x01, 0x10
+_SYSGOOD, _TRACEEXEC, _EXITKILL = 0x01, 0x10, 0x100000
 _SIGTRAP, _SIGSTOP, _SIGKILL = 5, 19, 9
 _EVENT_EXEC = _SIGTRAP | 4 << 8
 _SYSCALL_STOP = _SIGTRAP | 0x80
 _WAIT_S = 10.0
 _MOST_CODE = 4 << 20  # bytes of a mapping that are searched for a system call instruction
 _RED_ZONE = 256  # below the stack pointer, x86-64 keeps 128 bytes that are in use
+
+
+class NotAProgram(SeizeError):
+    """An execve() was permitted, but the file has no known format."""
 
 
 def block(at: int, path: bytes, argv: list[bytes], env: list[bytes]) -> tuple[bytes, int, int, int]:
@@ -106,6 +111,7 @@ class Seizure:
         self.pids = pids
         self.hold = hold or ThreadHold()
         self.late: list[int] = []  # signals that cannot be blocked and came meanwhile: sent again at the end
+        self._options = _SYSGOOD | _TRACEEXEC
 
     def take(self, freeze: str) -> None:
         """Seize every thread of the frozen tree, thaw its cgroup, and await the stops; raises SeizeError, OSError."""
@@ -122,6 +128,12 @@ class Seizure:
             if set(procfs.status(pid)["Uid"].split()) != {str(self.uid)}:
                 raise SeizeError(f"PID {pid} now belongs to a different process")
 
+    def tie_to_us(self) -> None:
+        """Make the kernel kill the tree, and not resume it, if we die while we hold it; raises SeizeError."""
+        self._options |= _EXITKILL
+        for thread in self.hold.threads:
+            ptrace(_SETOPTIONS, thread, 0, self._options)
+
     def replace(self, path: bytes, argv: list[bytes], env: list[bytes], machine: Machine) -> None:
         """Make the root process exec another program.  On SeizeError the old one is unchanged and still stopped."""
         root = self.root
@@ -134,7 +146,7 @@ class Seizure:
             kept = maps.read(at, size)
             data, *addresses = block(at, path, argv, env)
             closing = [fd for fd in (0, 1, 2) if _closes_on_exec(root, fd, self.uid)]  # all three in Node.js
-            ptrace(_SETOPTIONS, root, 0, _SYSGOOD | _TRACEEXEC)
+            ptrace(_SETOPTIONS, root, 0, self._options)
 
             def run(name: str, *arguments: int) -> None:
                 set_registers(root, machine.calling(before, call, name, *arguments))
@@ -182,7 +194,8 @@ class Seizure:
                     return
                 if what == _SYSCALL_STOP and inside:
                     if code := machine.get(registers(root, machine), "result"):
-                        raise SeizeError(f"its {name}() failed: {os.strerror(2**64 - code)}")
+                        kind = NotAProgram if 2**64 - code == errno.ENOEXEC else SeizeError
+                        raise kind(f"its {name}() failed: {os.strerror(2**64 - code)}")
                     return
                 inside = inside or what == _SYSCALL_STOP
                 if what != _SYSCALL_STOP and 0 < what < 65 and what != _SIGTRAP:

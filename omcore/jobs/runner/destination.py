@@ -19,7 +19,7 @@ from omcore.host.criu import code_of
 from omcore.jobs.context import JobContext
 from omcore.jobs.move_terms import MoveTerms, terms_of
 from omcore.jobs.runner.interfaces import JobCopy
-from omcore.jobs.runner.source import failure_of, holds_what_others_wait_for
+from omcore.jobs.runner.source import await_reason, failure_of, holds_what_others_wait_for
 from omcore.jobs.store import PodFiles
 from omcore.pods.control.pod import Pod
 from omcore.preflight.room import POD_BYTES
@@ -129,6 +129,7 @@ class Destination:
             await receiver.sealed()
         except OmError as error:
             self._jobs.events.stream_broke(action.source)
+            await await_reason(error, lambda: receiver is self._receiver)
             if receiver is self._receiver:
                 self._copy.feed(inputs.StreamBroken(action.session, error.text, error.hint, error.code))
         else:

@@ -31,11 +31,14 @@ class Part(Protocol):
     def seen(self) -> Seen:
         """Return what the part needs on another node."""
 
-    async def save(self, images: Path, timeout: float, scratch: Scratch | None) -> DumpReport:
+    async def save(self, images: Path, timeout: float, scratch: Scratch | None, streamed: bool = False) -> DumpReport:
         """Dump the part like a pod.  On CheckpointFailed it keeps running."""
 
     async def look_again(self, unasked: bool) -> Frozen:
         """Judge the saved part, just before it is replaced; raises CheckpointFailed."""
+
+    async def keep(self) -> None:
+        """Have a streamed part held until `HeldPart` gives the verdict; raises OmError."""
 
     async def replace(self) -> None:
         """Replace the part with its deputy.  On CheckpointFailed the part is unchanged and still stopped."""

@@ -17,9 +17,8 @@ from omcore.errors import OmError, PodError
 from omcore.handoff import inputs, outputs
 from omcore.handoff.messages import Drop, Reclaim
 from omcore.handoff.participant import Participant
-from omcore.handoff.records import CopyState, End, Epoch, Record, first_record
+from omcore.handoff.records import FIRST, CopyState, End, Epoch, Record, first_record
 from omcore.handoff.source import LATE
-from omcore.host.criu import PAGE_SERVER_VERSIONS
 from omcore.host.linux import freezer
 from omcore.jobs import processors
 from omcore.jobs.context import JobContext
@@ -128,12 +127,6 @@ class LocalCopy:
     def is_being_saved(self) -> bool:
         """Whether the job is frozen for a checkpoint or a save, or about to be."""
         return self.checkpoint is not None and not self.checkpoint.done()
-
-    @property
-    def can_stream(self) -> bool:
-        """Whether the job's pod and this node's CRIU can send its memory without storing it."""
-        criu = self._jobs.criu
-        return bool(self.pod and self.pod.can_stream and criu and criu.version[:2] in PAGE_SERVER_VERSIONS)
 
     def _shims(self) -> list[int]:
         return [one.shim_pid for one in (*self.pods.values(), self.part, self.pods.trial) if one]
@@ -261,6 +254,8 @@ class LocalCopy:
                 facts = inputs.Facts(pod=record.pod, heir=heir)
         else:
             freezer.forget(self.id)
+            if record.part and record.pod == FIRST and record.move and self.source.find_held(record.move):
+                facts = inputs.Facts(pod=record.pod, heir=heir)
         for piece in self._jobs.records.put_away_pieces(self.id):
             self._jobs.image_cleanup.remove(piece)
         images = self._jobs.records.whole_images(self.id)
@@ -317,6 +312,7 @@ class LocalCopy:
                 faults.destroying(self.record, "before_kill")
                 self.destination.call_off(action.pod)
                 self.pods.kill(action.pod)
+                self.source.replace_held()
                 faults.destroying(self.record, "killed")
             case outputs.DeleteImages():
                 faults.destroying(self.record, "before_delete")
@@ -549,6 +545,7 @@ class LocalCopy:
         """Disconnect from the job's pods when the engine exits.  They keep running."""
         self._driver.close()
         self.streams.close()
+        self.source.close()
         self.drop_stream()
         for pod in self.pods.values():
             await pod.close()

@@ -8,11 +8,13 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import time
+from collections.abc import Callable
 from pathlib import Path
 
 from omcore.capture.temp_files.files import RUN
 from omcore.common import faults
-from omcore.errors import IN_A_MOMENT, TRANSIENT, CheckpointFailed, OmError
+from omcore.errors import IN_A_MOMENT, TRANSIENT, CheckpointFailed, OmError, TransportError
 from omcore.handoff import inputs, outputs
 from omcore.handoff.records import CopyState, Epoch
 from omcore.host.linux import freezer
@@ -20,6 +22,7 @@ from omcore.jobs.context import JobContext
 from omcore.jobs.move_terms import MoveTerms, terms_of
 from omcore.jobs.runner.ahead import CopyAhead
 from omcore.jobs.runner.frozen_check import Frozen, check_written_files, lost_numbers
+from omcore.jobs.runner.held_part import HeldPart
 from omcore.jobs.runner.interfaces import JobCopy
 from omcore.jobs.runner.rehearsal import rehearse
 from omcore.pods.control.pod import DumpReport, Pod, Scratch
@@ -53,6 +56,7 @@ class Source:
         self._frozen_at = 0.0
         self._terms, self._tcp_fate = MoveTerms(), ""  # of the latest dump
         self._apart: tuple[str, ...] = ()  # the places whose files travel in the images
+        self._held: HeldPart | None = None
         self.ahead = CopyAhead(copy, jobs)
 
     @property
@@ -68,6 +72,25 @@ class Source:
         if self._sender is not None:
             self._context.spawn(self._sender.close())
             self._sender = None
+
+    def find_held(self, move: Epoch) -> bool:
+        """Take charge of the original of a streamed part; False if none is held for this move."""
+        self._held = HeldPart.find(self._jobs.records.images(self._copy.id, move))
+        return self._held is not None
+
+    def replace_held(self) -> None:
+        """Put a deputy in the place of a streamed part's original, if there is one."""
+        held, self._held = self._held, None
+        if held is not None:
+            held.replace()
+            part, self._copy.part = self._copy.part, None
+            if part is not None:
+                self._context.spawn(part.let_go())
+
+    def close(self) -> None:
+        """Leave a held part to the next engine."""
+        if self._held is not None:
+            self._held.close()
 
     async def _open_stream(self, action: outputs.StartDump, terms: MoveTerms) -> None:
         """Connect to the destination while the job still runs, to keep the worker's start out of the freeze."""
@@ -143,6 +166,7 @@ class Source:
                 await self._copy.network.leave(pod)
         except (OmError, OSError, AssertionError) as error:
             self._jobs.criu_logs.note(self._copy.id, self._copy.home(), error)
+            await await_reason(error, lambda: self._copy.freezes(action.epoch))
             self._copy.feed(inputs.DumpFailed(action.epoch, *failure_of(error)))
         else:
             self._copy.feed(inputs.DumpDone(action.epoch, terms.lazy or bool(terms.streamed_bytes)))
@@ -157,14 +181,15 @@ class Source:
         within_s = DUMP_S * self._context.patience()
         scratch = self._jobs.events.scratch(self._copy.id, terms.scratch)
         self._apart = scratch.elsewhere if scratch else ()
+        if pod is not None:
+            async with self._copy.pods.address_lock:
+                await self._copy.pods.address(pod, self._jobs.addresses.silence)
+                await self._copy.network.cut(pod, self._copy.machine.patience)
+        if terms.streamed_bytes:
+            return await self._stream(pod, images, within_s + self._copy.machine.max_freeze_s, scratch)
         if pod is None:
             assert self._copy.part is not None
             return await self._copy.part.save(images, within_s, scratch)
-        async with self._copy.pods.address_lock:
-            await self._copy.pods.address(pod, self._jobs.addresses.silence)
-            await self._copy.network.cut(pod, self._copy.machine.patience)
-        if terms.streamed_bytes:
-            return await self._stream(pod, images, within_s + self._copy.machine.max_freeze_s, scratch)
         if not terms.lazy:
             return await pod.dump(images, within_s, tcp, "", scratch, terms.ahead is not None, terms.pace.verify)
         await pod.before_freeze()
@@ -182,14 +207,18 @@ class Source:
             raise CheckpointFailed(text, "Move it without --lazy.")
         return report
 
-    async def _stream(self, pod: Pod, images: Path, within_s: float, scratch: Scratch | None) -> DumpReport:
+    async def _stream(self, pod: Pod | None, images: Path, within_s: float, scratch: Scratch | None) -> DumpReport:
         """Dump the job straight into the image stream."""
         if self._sender is None or self._copy.machine.state is not CopyState.FROZEN:
             raise CheckpointFailed("the move was rolled back")
         ahead, verify = self._terms.ahead is not None, self._terms.pace.verify
         serving = self._serving = asyncio.create_task(self._sender.served())
         try:
-            report = await pod.dump(images, within_s, self._tcp_fate, "", scratch, ahead, verify, streamed=True)
+            if pod is None:
+                assert self._copy.part is not None
+                report = await self._copy.part.save(images, within_s, scratch, streamed=True)
+            else:
+                report = await pod.dump(images, within_s, self._tcp_fate, "", scratch, ahead, verify, streamed=True)
             await serving
         except CheckpointFailed as error:
             await asyncio.wait({serving}, timeout=_REASON_S if error.in_criu else 0)
@@ -198,6 +227,8 @@ class Source:
             raise
         finally:
             serving.cancel()
+        if pod is None and _has_entries(images / "filelocks.img"):
+            raise CheckpointFailed("it has just locked a file", IN_A_MOMENT, code=TRANSIENT)
         if _has_entries(images / "fifo-data.img"):
             raise CheckpointFailed("it has just put bytes into a named pipe", IN_A_MOMENT, code=TRANSIENT)
         return report
@@ -219,8 +250,8 @@ class Source:
             if not self._copy.freezes(action.epoch):
                 return
             self._copy.shipped_bytes(sent.size_bytes, sent.size_bytes)
-            is_killed = not self._terms.streamed_bytes and holds_what_others_wait_for(directory)
-            if self._copy.part or is_killed:  # the original ends before the restore
+            ends_before_restore = self._copy.part or holds_what_others_wait_for(directory)
+            if ends_before_restore and not self._terms.streamed_bytes:
                 await rehearse(self._copy, self._jobs, action.epoch, self._apart)
                 if not self._copy.freezes(action.epoch):
                     return
@@ -228,13 +259,19 @@ class Source:
                 await self._settle(action.epoch, await part.look_again(self._terms.unasked))
                 if not self._copy.freezes(action.epoch):
                     return
-                await part.replace()  # both nodes have the images; from now on neither runs the part
+                if not self._terms.streamed_bytes:
+                    await part.replace()  # both nodes have the images; from now on neither runs the part
+                elif self.find_held(action.epoch):
+                    await part.keep()
+                else:
+                    raise CheckpointFailed("the process that sends it has ended")
         except (OmError, OSError) as error:
+            await await_reason(error, lambda: self._copy.freezes(action.epoch))
             self._copy.feed(inputs.ShipFailed(action.epoch, *failure_of(error)))
         else:
             self._copy.feed(inputs.ShipDone(action.epoch))
             record = self._copy.record
-            if self._copy.part and record is not None and record.state is CopyState.SEALED:
+            if self._copy.part and self._copy.part.gone and record is not None and record.state is CopyState.SEALED:
                 self._copy.only_images(record.pod)
 
     async def _look_again(self, move: Epoch) -> None:
@@ -300,10 +337,16 @@ class Source:
             await asyncio.wait({self.dumping})
         if (part := self._copy.part) is not None:
             await part.let_go()
-            if part.gone:
-                self._copy.only_images(action.pod)
-            else:
-                self._copy.feed(inputs.ResumeDone(action.pod))
+        held, self._held = self._held, None
+        if held is not None:
+            await held.resume()
+        if part is not None and not part.gone:
+            self._copy.feed(inputs.ResumeDone(action.pod))
+        elif part is not None:
+            self._copy.only_images(action.pod)
+        elif held is not None:  # from before this engine started, so nothing else would end the part
+            self._copy.feed(inputs.ResumeDone(action.pod))
+            self._copy.only_images(action.pod)
         else:
             await self._copy.let_go(action.pod, "frozen")
         # Close last: home must get our reason before the destination reports a broken stream.
@@ -323,6 +366,14 @@ def _has_entries(image: Path) -> bool:
         return image.stat().st_size > 8  # two magic numbers
     except OSError:
         return False
+
+
+async def await_reason(error: Exception, is_open: Callable[[], bool]) -> None:
+    """After a cut stream, give the other node a moment to end the move with the cause, such as a lack of memory."""
+    if isinstance(error, TransportError) and error.cut:
+        deadline = time.monotonic() + _REASON_S
+        while is_open() and time.monotonic() < deadline:  # noqa: ASYNC110
+            await asyncio.sleep(_REASON_S / 50)
 
 
 def failure_of(error: BaseException) -> tuple[str, str, str]:

@@ -148,7 +148,8 @@ class Preflight:
                 raise NotMovable("The job does not run here.")
             owner = self._jobs.records.owner(job)
             if copy is not None and copy.part is not None:
-                looked = self.answered(copy.part.seen())
+                seen = copy.part.seen()
+                looked = self.answered(seen if may_stream else replace(seen, streamed_bytes=0))
             elif copy is not None and copy.pod is not None and copy.pod.awaited:
                 raise NotMovable(_only_background(copy.pod.awaited), "End such a line with `wait`, or leave out the &.")
             else:
@@ -157,7 +158,7 @@ class Preflight:
                 before = None if glance else await asyncio.to_thread(outline, pid)
                 counts = await self._system_v(copy)
                 history = copy.pod.history if copy and copy.pod else ""
-                may_stream = may_stream and copy is not None and copy.can_stream
+                may_stream = may_stream and bool(copy and copy.pod and copy.pod.can_stream)
                 looked = await self.look(pid, counts, tcp_fate, owner, glance, history, may_stream)
                 if copy is not None and not glance:
                     copy.second_look.note(before, looked.checks)

@@ -3,6 +3,8 @@
 It moves as every job does, with two differences.  It is saved alone (`shim/part.py`).  And when all of it has been
 sent, just before the destination may restore it, it becomes its deputy by one execve().  Before that call the process
 is the job, and every failure lets it resume where it is.  After it the images are the job.
+
+A streamed process is replaced only after the commit, by `jobs/runner/held_part.py`.
 """
 
 from __future__ import annotations
@@ -93,7 +95,7 @@ class Leaver:
         origin = Origin(self.pid, self._inspection.standing.start, self.gone)
         replace_file(self._jobs.records.root / self._job / ORIGIN, pack(origin), sync=False)
 
-    async def save(self, images: Path, timeout: float, scratch: Scratch | None) -> DumpReport:
+    async def save(self, images: Path, timeout: float, scratch: Scratch | None, streamed: bool = False) -> DumpReport:
         """Stop the process and write its images; on OmError it keeps running."""
         criu, records, surroundings = self._jobs.criu, self._jobs.records, self._inspection.standing
         if criu is None:
@@ -112,7 +114,7 @@ class Leaver:
         )
         async with self._lock:
             self.seen()
-            done = await self._line.save(criu, images, streams, scratch, self._jobs.first_number(), timeout)
+            done = await self._line.save(criu, images, streams, scratch, self._jobs.first_number(), timeout, streamed)
         log.info("part saved pid=%d parent_ms=%.1f ms=%.1f", self.pid, done["parent"] / 1e3, done["took"] / 1e3)
         faults.point("source.part.saved")
         return DumpReport(done["bytes"], done["tasks"], done["took"] / 1e6, 0.0)
@@ -131,13 +133,26 @@ class Leaver:
             raise CheckpointFailed(why)
         return Frozen(losses, seen.needs if seen else None)
 
-    async def replace(self) -> None:
-        """Replace the process with its deputy; on OmError the process is unchanged."""
+    def _deputy(self) -> tuple[bytes, list[str]]:
+        """Return the deputy's program and its arguments."""
         surroundings = self._inspection.standing
         digits = "".join(map(str, surroundings.tty_fds)), "".join(map(str, surroundings.pipe_fds))
         witness = "+witness" if self._new_home and surroundings.has_children else ""
         words = [self._job, *digits, ("shared" if shares_input(surroundings) else "own") + witness]
-        program = Path(__file__).with_name(f"deputy-{os.uname().machine}").read_bytes()
+        return Path(__file__).with_name(f"deputy-{os.uname().machine}").read_bytes(), words
+
+    async def keep(self) -> None:
+        """Have the process held until its verdict, even if this engine dies; raises OmError."""
+        async with self._lock:
+            self.seen()
+            faults.point("source.part.armed")
+            await self._line.replace(*self._deputy(), on_verdict=True)
+            await self._line.close()
+
+    async def replace(self) -> None:
+        """Replace the process with its deputy; on OmError the process is unchanged."""
+        surroundings = self._inspection.standing
+        program, words = self._deputy()
         async with self._lock:
             self.seen()
             faults.point("source.part.armed")
@@ -154,7 +169,7 @@ class Leaver:
                 self.write_down()
 
     async def let_go(self) -> None:
-        """Resume the process unless it was replaced, and leave nothing of omview's behind in its job's pod."""
+        """Resume the process unless it was replaced or awaits its verdict."""
         async with self._lock:
             await self._line.close()
             self.over = True
@@ -169,7 +184,7 @@ def _ties(surroundings: Surroundings) -> tuple[object, ...]:
 def recovered(records: RecordStore, record: Record) -> Record:
     """After a restart, update a leaving part's record by whether a deputy has replaced its process.  Blocking."""
     path = records.root / record.job / ORIGIN
-    if record.pod != FIRST or record.move is None or not path.exists():
+    if record.pod != FIRST or record.move is None or record.part or not path.exists():
         return record
     origin = unpack(path.read_bytes(), Origin)
     if origin.gone or record.state is CopyState.SEALED or is_deputy_in_place(origin.pid, origin.start, record.job):

@@ -116,7 +116,13 @@ class PartRunner:
         paging = workers and pod is not None and pod.knows_paging
         older = (node for node, info in self._context.cluster.infos.items() if info.criu and info.knows < KNOWS_TRAPS)
         traps = workers and pod is not None and pod.knows_traps and all(map(self._context.is_lost, older))
-        return replace(question, paging=paging, traps=traps, no_live_tmp=self._why_no_worker(workers, history))
+        return replace(
+            question,
+            may_stream=pod is not None and pod.can_stream,
+            paging=paging,
+            traps=traps,
+            no_live_tmp=self._why_no_worker(workers, history),
+        )
 
     def _why_no_worker(self, known: bool, history: str) -> str:
         if not known:
@@ -141,7 +147,14 @@ class PartRunner:
         load = self._jobs.host.runnable_below(pid) / self._context.sample.cores
         apart = self._jobs.records.files(question.job).apart
         examined = Examined(
-            seen.movable, inspection.checks, pack(seen.needs), seen.rss_bytes, load, seen.tasks, apart=apart
+            seen.movable,
+            inspection.checks,
+            pack(seen.needs),
+            seen.rss_bytes,
+            load,
+            seen.tasks,
+            apart=apart,
+            streamed_bytes=seen.streamed_bytes,
         )
         return PartExamined(examined, inspection.standing.name, pid)
 

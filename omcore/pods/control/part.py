@@ -10,7 +10,7 @@ from typing import Any
 import msgspec
 
 from omcore.errors import IN_A_MOMENT, TRANSIENT, CheckpointFailed, PodError
-from omcore.host.criu import Criu, dump_argv, explain, last_errors
+from omcore.host.criu import TO_PAGE_SERVER, Criu, dump_argv, explain, last_errors
 from omcore.host.linux import procfs
 from omcore.pods.control.pod import Pod, Scratch
 from omcore.pods.control.reply_errors import failure_code
@@ -110,7 +110,14 @@ class Departure:
         return cls(HolderLine(reader, writer, pod.directory), inner, pod, round(patience))
 
     async def save(
-        self, criu: Criu, images: Path, streams: Streams, scratch: Scratch | None, first: int, timeout: float
+        self,
+        criu: Criu,
+        images: Path,
+        streams: Streams,
+        scratch: Scratch | None,
+        first: int,
+        timeout: float,
+        streamed: bool = False,
     ) -> dict[str, int]:
         """Stop the part and write its images; raises CheckpointFailed or PodError, after which it resumes.
 
@@ -120,7 +127,7 @@ class Departure:
         call = SavePartCall(
             op="save",
             images=str(images),
-            argv=argv,
+            argv=[*argv, *(TO_PAGE_SERVER if streamed else ())],
             timeout=max(1, round(timeout)),
             first=first,
             scratch=(scratch or Scratch()).selection(),
@@ -133,12 +140,14 @@ class Departure:
             relayed=list(streams.relayed),
             trapped=streams.trapped,
             in_turns=list(streams.in_turns),
+            streamed=streamed,
         )
         return await self._line.ask(timeout + _REPLACE_S * self._patience, call)
 
-    async def replace(self, program: bytes, words: list[str]) -> None:
+    async def replace(self, program: bytes, words: list[str], on_verdict: bool = False) -> None:
         """Replace the part with this deputy program; raises CheckpointFailed, or PodError if there is no answer."""
-        await self._line.ask(_REPLACE_S * self._patience, ReplacePartCall(op="replace", program=program, words=words))
+        call = ReplacePartCall(op="replace", program=program, words=words, on_verdict=on_verdict)
+        await self._line.ask(_REPLACE_S * self._patience, call)
 
     async def close(self) -> None:
         """Disconnect.  A part that was not replaced then resumes."""

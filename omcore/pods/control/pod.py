@@ -35,6 +35,7 @@ from omcore.errors import (
 )
 from omcore.host.criu import (
     TCP,
+    TESTED_VERSIONS,
     TO_PAGE_SERVER,
     Criu,
     Stdio,
@@ -146,7 +147,7 @@ class Pod:
         self.stopped = 0  # signal that stopped the root; 0: it runs
         self.status: int | None = None
         self.fetching = False  # it was restored lazily, and its memory is not all here
-        self.can_stream = False
+        self._knows_streaming = False
         self.copies_ahead = False  # False for the shim of an older omview
         self.has_deputies = False  # a process has left its job
         self.paused = False  # frozen so that the machine's owner can work
@@ -311,7 +312,7 @@ class Pod:
         # ended only with the event Ended, which comes after all output
         self.phase = state["phase"] if state["phase"] != "ended" or self.phase == "ended" else "running"
         self.stopped = state["stopped"]
-        self.can_stream = state.get("streamed", False)
+        self._knows_streaming = state.get("streamed", False)
         self.copies_ahead = state.get("ahead", False)
         self.paused = state.get("paused") is True
         self.has_deputies = state.get("deputies", False)
@@ -616,7 +617,15 @@ class Pod:
             raise CheckpointFailed("the image has no readable relay state", "", str(error)) from error
         argv = restore_argv(self._need_criu(), stdio, self._userns)
         fetch = fetch_argv(self._need_criu()) if stdio.lazy else []
-        call = RestoreCall(op="restore", images=str(images), argv=argv, fetch=fetch, timeout=_seconds(timeout), **proof)
+        call = RestoreCall(
+            op="restore",
+            images=str(images),
+            argv=argv,
+            fetch=fetch,
+            timeout=_seconds(timeout),
+            tested_criu=self._has_tested_criu,
+            **proof,
+        )
         answer = await self._checked_call(call)
         self.told = tuple(answer["told"])
         return float(answer["criu_s"]) / 1e6
@@ -639,6 +648,15 @@ class Pod:
         if not answer["ok"]:
             raise checkpoint_error(answer)
         return answer
+
+    @property
+    def _has_tested_criu(self) -> bool:
+        return self.criu is not None and self.criu.version[:2] in TESTED_VERSIONS
+
+    @property
+    def can_stream(self) -> bool:
+        """Whether the shim and this node's CRIU can send memory without storing it."""
+        return self._knows_streaming and self._has_tested_criu
 
     def _need_criu(self) -> Criu:
         if self.criu is None:

@@ -230,7 +230,7 @@ class Balancing:
             pinned = figures.why_not or "it cannot move" if figures.movable in STAYS else self._workers.why_stays(job)
             load, known = self._jobs.host.runnable(figures.pid), jobs.settings.of(job)
             size = figures.rss_bytes or 0
-            is_streamed = size > self._free_bytes // 2 and copy.can_stream
+            is_streamed = size > self._free_bytes // 2 and copy.pod is not None and copy.pod.can_stream
             found.append(
                 Candidate(
                     id=job,

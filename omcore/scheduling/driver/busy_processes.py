@@ -26,6 +26,7 @@ from omcore.jobs.store import new_job_id
 from omcore.moves.adopting.adopt import Adoptions
 from omcore.moves.parts.runner import PartRunner
 from omcore.pods.control.part import inner_pid
+from omcore.preflight.room import streamed_bytes
 from omcore.preflight.survey import identify
 from omcore.scheduling.driver.child_checks import UNKNOWN, Child, ChildChecks, objection
 from omcore.types import JobId, NodeId, replace
@@ -103,7 +104,9 @@ class BusyProcesses:
             if now >= one.look_at and not one.leaving:
                 one.look_at = math.inf
                 self._context.spawn(self._look(one))
-            found = replace(job or Candidate(one.id), id=one.id, pinned=one.why_stays, moved_s=None, streamed_bytes=0)
+            found = replace(job or Candidate(one.id), id=one.id, pinned=one.why_stays, moved_s=None)
+            if found.streamed_bytes:
+                found = replace(found, streamed_bytes=streamed_bytes(tree(unit.pid), unit.rss_bytes))
             unfit = found.unfit | self._without_live_tmp() if one.child.live else found.unfit
             return replace(found, unfit=unfit, load=unit.load, cpu_s=unit.cpu_s, rss_bytes=unit.rss_bytes)
 

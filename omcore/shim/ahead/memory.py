@@ -36,14 +36,13 @@ def _can_be_copied(mapping: procfs.Mapping) -> bool:
     return plain and mapping.permissions == "rw-p" and mapping.size >= _LEAST_MAPPING
 
 
-def _sizes(pid: int, name: str) -> dict[str, int]:
-    rows = procfs.parse_rows(procfs.read(pid, name))
-    return {row: int(value[:-3]) << 10 for row, value in rows if value.endswith(" kB") and row != "Name"}
+def _rollup(pid: int) -> dict[str, str]:
+    return procfs.parse_table(procfs.read(pid, "smaps_rollup"))
 
 
 def written_unseen(pid: int, mappings: Mappings) -> bool:
     """Return whether the kernel or a device may write to a process's pages past their protection; raises OSError."""
-    return mappings.rings or _sizes(pid, "status").get("VmPin", 0) > 0
+    return mappings.rings or procfs.bytes_in(procfs.status(pid), "VmPin") > 0
 
 
 def candidates(found: list[processes.Task], known: tuple[int, ...] = ()) -> dict[int, int]:
@@ -54,10 +53,10 @@ def candidates(found: list[processes.Task], known: tuple[int, ...] = ()) -> dict
     sizes = {}
     for pid in (task.pid for task in found if task.pid not in known):
         try:
-            size = _sizes(pid, "status").get("RssAnon", 0)
+            size = procfs.bytes_in(procfs.status(pid), "RssAnon")
             if size < _LEAST_PROCESS or written_unseen(pid, Mappings(pid)):
                 continue
-            if len(found) == 1 or _sizes(pid, "smaps_rollup").get("Pss_Anon", 0) > 0.75 * size:
+            if len(found) == 1 or procfs.bytes_in(_rollup(pid), "Pss_Anon") > 0.75 * size:
                 sizes[pid] = size
         except OSError:
             continue  # it has ended, or hides its memory
@@ -71,7 +70,7 @@ def touched(pid: int, reset: bool) -> int:
             with open(f"/proc/{pid}/clear_refs", "w", encoding="utf-8") as file:
                 file.write("2")  # only the accessed bits of anonymous pages; soft-dirty bits stay
             return 0
-        sizes = _sizes(pid, "smaps_rollup")
+        sizes = _rollup(pid)
     except OSError:
         return 0
-    return max(0, sizes.get("Referenced", 0) - sizes.get("Rss", 0) + sizes.get("Anonymous", 0))
+    return max(0, procfs.bytes_in(sizes, "Referenced", "Anonymous") - procfs.bytes_in(sizes, "Rss"))

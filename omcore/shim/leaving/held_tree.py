@@ -4,6 +4,7 @@ Its parent must not see a child that was stopped, or a shell would say so.  So t
 from the moment in which CRIU has read all of the tree until we hold that: some milliseconds.
 
 Any failure before the deputy's execve() is rolled back: if the engine disconnects or we die, the tree resumes.
+Only after `keep` does it wait for a verdict instead, and die with us.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ from omcore.capture.transaction import Transaction, repair
 from omcore.host.linux import ptrace
 from omcore.host.linux.polling import events
 from omcore.host.linux.ptrace import SeizeError
-from omcore.host.linux.seizure import Seizure
+from omcore.host.linux.seizure import NotAProgram, Seizure
 from omcore.host.linux.thread_hold import ThreadHold
 from omcore.protocol import frames
 
@@ -39,8 +40,8 @@ if TYPE_CHECKING:
 _PARENT_S, STOPS_S = 2.0, 5.0
 
 
-def serve(line: int, handlers: dict[str, Callable[[Any], dict[str, object]]], undo: Transaction) -> None:
-    """Serve the engine's calls on the socket `line` until it disconnects, and then roll back what is not committed."""
+def serve(line: int, handlers: dict[str, Callable[[Any], dict[str, object]]], finish: Callable[[], object]) -> None:
+    """Serve the engine's calls on the socket `line` until it disconnects, and then call `finish` whatever happened."""
     splitter = frames.Splitter()
     try:
         while data := os.read(line, frames.MAX_DATA):
@@ -55,7 +56,13 @@ def serve(line: int, handlers: dict[str, Callable[[Any], dict[str, object]]], un
     except (ConnectionError, frames.FrameError):
         return
     finally:
-        undo.roll_back()
+        finish()
+
+
+def _machine() -> ptrace.Machine:
+    if (machine := ptrace.MACHINES.get(os.uname().machine)) is None:
+        raise Refused(f"this processor architecture is not supported: {os.uname().machine}")
+    return machine
 
 
 def _forget_stops(hold: ThreadHold, asleep: list[int], waits: interrupted_calls.Waits, news: ChildNews) -> None:
@@ -103,9 +110,10 @@ class HeldTree:
         self.pids: list[int] = []  # once it is held
         self.carried = CarriedState(root, rootless)
         self.signals: list[int] = []  # pending for the root, and in its image
-        self.undo = Transaction(self._tell_user)
+        self.undo = Transaction(self.tell_user)
         self._around = around
         self._held = ThreadHold()
+        self._seizure = Seizure(root, self.pids, os.getuid(), self._held)
         self._stopping = False  # CRIU leaves the tree stopped, and we do not hold all of it yet
 
     def tasks(self) -> list[processes.Task]:
@@ -116,7 +124,7 @@ class HeldTree:
             found += [other for other in every if other.ppid == task.pid]
         return found
 
-    def _tell_user(self, text: str) -> None:
+    def tell_user(self, text: str) -> None:
         """Write a message from omview to the root's standard error."""
         if (fd := processes.borrow(self.root, 2)) >= 0:
             with open(fd, "wb", buffering=0) as stream:
@@ -179,7 +187,7 @@ class HeldTree:
         if criu.wait():
             return False
         if self._stopping:
-            self.pids = [task.pid for task in self.tasks()]
+            self.pids[:] = [task.pid for task in self.tasks()]
             self._held.take_stopped(self.pids, within_s)
             for pid in reversed(self.pids):
                 if pid not in self.carried.asleep and pid in self._held.threads:
@@ -197,13 +205,24 @@ class HeldTree:
         self.undo.on_rollback("its robust mutexes", self.carried.memory.exits.arm)
         self.carried.memory.exits.disarm_original(frozen=False)
 
+    def keep(self, no_program: bytes, words: list[bytes], environment: list[bytes]) -> None:
+        """Prepare for a `replace` that comes only when the copy runs, and so must not fail.  Raises Refused.
+
+        `no_program` is an executable file beside the deputy, which the kernel rejects only after all other checks.
+        """
+        try:
+            try:
+                self._seizure.replace(no_program, words, environment, _machine())
+            except NotAProgram:
+                self._seizure.tie_to_us()
+        except SeizeError as error:
+            raise Refused(str(error)) from error
+
     def replace(self, program: bytes, words: list[bytes], environment: list[bytes], *then: Repair) -> None:
         """Make the root execute its deputy, and kill the rest.  On failure the tree is unchanged and still held."""
-        if (machine := ptrace.MACHINES.get(os.uname().machine)) is None:
-            raise Refused(f"this processor architecture is not supported: {os.uname().machine}")
-        seizure = Seizure(self.root, self.pids, os.getuid(), self._held)
+        seizure = self._seizure
         try:
-            seizure.replace(program, words, environment, machine)
+            seizure.replace(program, words, environment, _machine())
         except SeizeError as error:
             raise Refused(str(error)) from error
         self.undo.commit()
@@ -213,7 +232,7 @@ class HeldTree:
             ("its processes", seizure.kill_others),
             ("the stop of its deputy", seizure.leave),
         ]
-        repair(last_steps, self._tell_user)  # the tree is gone from here, so the move must continue
+        repair(last_steps, self.tell_user)  # the tree is gone from here, so the move must continue
 
     def _resume_on_rollback(self) -> None:
         """Register how the tree resumes unchanged.  Each undo does nothing if the dump has not come that far."""

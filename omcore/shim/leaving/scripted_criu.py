@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 
 from omcore.capture.kinds.memory.criu_calls import CriuCalls
+from omcore.protocol.frames import PAGES_FD
 from omcore.shim import exec
 
 TYPE_CHECKING = False
@@ -26,7 +27,8 @@ read go </proc/$PPID/fd/{_TOLD}
 class ScriptedCriu:
     """One run of CRIU, whose trapped calls are served while we wait for it.  Call `end` whatever happens."""
 
-    def __init__(self, argv: list[str], timeout_s: int, in_pod: bool = True) -> None:
+    def __init__(self, argv: list[str], timeout_s: int, in_pod: bool = True, pages: int = -1) -> None:
+        self._pages = pages  # the socket to the page server of a streamed move
         self._argv, self._timeout_s, self._in_pod = argv, timeout_s, in_pod
         self._calls = CriuCalls()
         self._pid = 0  # unless it has yet to be reaped
@@ -46,6 +48,8 @@ class ScriptedCriu:
             self._said, theirs_said = os.pipe2(os.O_CLOEXEC)
             theirs_told, self._told = os.pipe2(os.O_CLOEXEC)
             more = {_SAID: theirs_said, _TOLD: theirs_told}
+            if self._pages >= 0:
+                more[PAGES_FD] = os.dup(self._pages)
             argv = [*self._argv, *options, "--action-script", self._script]
             self._pid = exec.start_criu(argv, images, None, more=more, first=first)
             return self._pid

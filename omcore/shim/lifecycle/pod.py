@@ -186,6 +186,8 @@ class Pod:
             return "S" if found == "T" and self.pause.in_effect and pid not in self.freezer.carried.asleep else found
 
         def state(pid: int) -> str:
+            if self.parts.senders and int(procfs.status_or_empty(pid).get("TracerPid", 0)) in self.parts.senders:
+                return "t"  # the original of a streamed part, which its deputy has yet to replace
             tasks = self.job.tracer.as_untraced(deputy_looks.as_they_are([pid]))
             found = unpaused(pid, part.deputy_state(tasks))
             witnesses = self.job.tracer.as_untraced(procfs.stats(procfs.children(pid))) if found == "T" else []

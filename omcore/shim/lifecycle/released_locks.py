@@ -4,14 +4,13 @@ from __future__ import annotations
 
 import fcntl
 import os
-import struct
 
 from omcore.capture.failures import Refused
+from omcore.capture.kinds.memory import record_locks
 from omcore.capture.kinds.memory.calls import Inside
 from omcore.capture.tracing.agent import CallFailed
 from omcore.host.linux import procfs
 
-_FLOCK = struct.Struct("HHQQI4x")
 _COMMANDS = {"POSIX": fcntl.F_SETLK, "OFDLCK": fcntl.F_OFD_SETLK}
 
 
@@ -24,7 +23,7 @@ class _Lock:
         if self._kind not in ("FLOCK", *_COMMANDS):
             raise Refused.for_now("it has just taken a lease")
         self._exclusive = mode == "WRITE"
-        self._range = int(first), 0 if last == "EOF" else int(last) - int(first) + 1
+        self._range = record_locks.range_of(first, last)
 
     def set(self, held: bool) -> None:
         """Take or release the lock without waiting; raises CallFailed if it is somebody else's."""
@@ -34,7 +33,7 @@ class _Lock:
                 agent.call("flock", self.fd, (how if held else fcntl.LOCK_UN) | fcntl.LOCK_NB)
             else:
                 how = fcntl.F_WRLCK if self._exclusive else fcntl.F_RDLCK
-                lock = _FLOCK.pack(how if held else fcntl.F_UNLCK, os.SEEK_SET, *self._range, 0)
+                lock = record_locks.packed(how if held else fcntl.F_UNLCK, *self._range)
                 agent.call("fcntl", self.fd, _COMMANDS[self._kind], agent.argument(lock))
 
 

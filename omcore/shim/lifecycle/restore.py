@@ -12,7 +12,7 @@ from omcore.capture.compare.check import Comparison
 from omcore.capture.failures import Refused
 from omcore.capture.kind import WholeJob
 from omcore.capture.kinds.descriptors import listings, proc_files
-from omcore.capture.kinds.memory import library_numbers, vdso
+from omcore.capture.kinds.memory import inherited, library_numbers, vdso
 from omcore.capture.kinds.network import socket_names, tcp
 from omcore.capture.kinds.proc_view import deputy_looks
 from omcore.capture.transaction import Transaction, repair
@@ -136,6 +136,8 @@ class Restorer:
         job.leftovers.of_task = bool(saved.get("is_task"))
         job.relay = Relay.load(saved["relay"])
         carried.before_restore(images, saved, call.get("last_copy", False), self._until_restored, self._stand_ins.hold)
+        if call.get("tested_criu") and not call["fetch"] and len(saved["pids"]) > 1:
+            inherited.mark(images)
         if hardening.own_net:
             self._until_restored.on_rollback("its network", lambda: pod_interface.narrow(False))
             pod_interface.narrow(True)

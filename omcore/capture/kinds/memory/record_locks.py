@@ -25,6 +25,16 @@ _FLOCK = struct.Struct("HHQQI4x")
 _WAIT_S, _PAUSE_S = 5.0, 0.01  # for another process that has taken the lock in between
 
 
+def range_of(first: str, last: str) -> tuple[int, int]:
+    """Return the start and length of a lock, from the last two words of its line in /proc."""
+    return int(first), 0 if last == "EOF" else int(last) - int(first) + 1
+
+
+def packed(kind: int, start: int, length: int) -> bytes:
+    """Return a `struct flock`."""
+    return _FLOCK.pack(kind, os.SEEK_SET, start, length, 0)
+
+
 def add_missing(images: int, pids: list[int]) -> None:
     """Add the locks that CRIU has left out of the images of these stopped processes; raises OSError or ValueError."""
     held = {}
@@ -42,8 +52,7 @@ def add_missing(images: int, pids: list[int]) -> None:
             held.pop((int(lock[_PID]), int(lock[_FD])), None)
     for (pid, fd), locks in held.items():
         for _, _, _, kind, *_, first, last in locks:
-            length = 0 if last == "EOF" else int(last) - int(first) + 1
-            values = _POSIX, fcntl.F_WRLCK if kind == "WRITE" else fcntl.F_RDLCK, pid, fd, int(first), length
+            values = _POSIX, fcntl.F_WRLCK if kind == "WRITE" else fcntl.F_RDLCK, pid, fd, *range_of(first, last)
             entries.append(criu_images.message(enumerate(values, _KIND)))
     if held:
         criu_images.write_entries(images, _IMAGE, entries)
@@ -64,7 +73,7 @@ def take_again(images: int, pids: list[int]) -> None:
     for pid, locks in lost.items():
         with Inside(pid) as agent:
             for fd, kind, start, length in criu_images.rows(locks, 4):
-                _take(agent, fd, _FLOCK.pack(kind, os.SEEK_SET, start, length, 0), until)
+                _take(agent, fd, packed(kind, start, length), until)
 
 
 def _take(agent: Agent, fd: int, lock: bytes, until: float) -> None:
