@@ -59,6 +59,7 @@ class Host:
         self._agent: asyncio.subprocess.Process | None = None
         self._turn = asyncio.Lock()
         self.restarts = 0
+        self.image_room = "50%"
 
     async def start(self) -> None:
         """Put our hands into it."""
@@ -197,7 +198,8 @@ class Host:
         for again in range(9, -1, -1):  # it may grow between our look and our word
             stat = os.statvfs(self.root / place.lstrip("/"))
             used = (stat.f_blocks - stat.f_bfree) * stat.f_frsize
-            size = "50%" if free is None else str(max(4096, used + free))  # 0 would be: no limit, for ever
+            usual = self.image_room if place == "/dev/shm" else "50%"
+            size = usual if free is None else str(max(4096, used + free))  # 0 would be: no limit, for ever
             if _run(*self.inside("-m"), "mount", "-o", f"remount,size={size}", place, check=not again):
                 return
 

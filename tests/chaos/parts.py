@@ -10,13 +10,13 @@ import time
 from omcore.errors import OmError
 from omcore.types import JobState
 from tests.chaos.hosts import IN_MEMORY
-from tests.chaos.plan import SHARERS_FROM, WORKERS_FROM, Fault
+from tests.chaos.plan import Fault
 from tests.chaos.run import MOVE_S, SETTLE_S, Run
 
 CHILD = """
 import os, sys, time
 shared, stop, status, out = sys.argv[1:]
-number, memory = 0, os.urandom(4 << 20)
+number, memory = 0, os.urandom(MIB << 20)
 while not os.path.exists(stop):
     with open(shared, "a") as file:
         print(number, os.uname().nodename, file=file)
@@ -56,9 +56,9 @@ class PartRun(Run):
     async def _begin(self) -> None:
         os.mknod(self.file("shared"))
         files = self.file("shared"), self.file("stop"), str(self.plan.status), self.file("pid"), self.file("out0")
-        script = SCRIPT.replace("OUT", "3 3>&1 >/dev/null" if self.plan.seed >= WORKERS_FROM else "1")
-        command = ["--", "sh", "-c", script, CHILD]
-        if self.plan.seed >= SHARERS_FROM:
+        script = SCRIPT.replace("OUT", "3 3>&1 >/dev/null" if self.plan.worker else "1")
+        command = ["--", "sh", "-c", script, CHILD.replace("MIB", str(self.plan.mib))]
+        if self.plan.shares:
             command = ["--share-memory", "--", "sh", "-c", script.replace('& echo $! >"$4";', '"$4" &'), SHARER]
         words = ["omview", "run", "--detach", "--name", self.name, "--on", self.plan.source]
         await self.home.do("call", [*words, *command, *files])

@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from random import Random
+
+import msgspec
+
+from omcore.types import replace
 
 POINTS = (
     "home.move_begin.before_sync", "home.move_begin.after_sync", "home.prepare.before_send",
@@ -57,6 +60,9 @@ LOCKS_FROM = 5_000_000
 STALLS_FROM = 6_000_000
 """From this seed on an engine stands still for a minute."""
 
+STREAMED_FROM = 7_000_000
+"""From this seed on no host has room for an image, so the job or its child is streamed."""
+
 KILLING = ("source.seal.before_kill", "source.seal.killed")
 """Reached where the original must end before its copy is restored."""
 
@@ -78,8 +84,7 @@ _VOIDED = ("home.abort", "home.discard", "dest.restore.failed", "dest.void", "de
 _UNDONE = ("home.undone", "source.undo")
 
 
-@dataclass(frozen=True, slots=True)
-class Fault:
+class Fault(msgspec.Struct, frozen=True):
     """At its `point` `action` is done to the node in `role`, and taken back after `seconds`."""
 
     point: str
@@ -91,8 +96,7 @@ class Fault:
         return f"{self.action} {self.role} at {self.point} ({self.seconds:.1f} s)"
 
 
-@dataclass(frozen=True, slots=True)
-class Plan:
+class Plan(msgspec.Struct, frozen=True):
     """One run."""
 
     seed: int
@@ -110,6 +114,9 @@ class Plan:
     heir: bool = False  # its home is gone for good, and who runs it takes it over
     part: str = ""  # with a part: the faults strike as the "child" leaves, or as the "rest" follows
     lock: str = ""  # the function of `fcntl` by which the job locks a file
+    worker: bool = False
+    shares: bool = False  # memory with its parent
+    streamed: bool = False
 
     @property
     def faults(self) -> tuple[Fault, ...]:
@@ -126,7 +133,8 @@ class Plan:
         """What is special about its job."""
         reboots = any(fault.action == "reboot" and self.host(fault.role) == self.home for fault in self.faults)
         named = (("terminal", self.terminal), ("lazy", self.lazy), ("home reboots", reboots), ("taken over", self.heir))
-        return tuple(word for word, so in (*named, ("with a part", self.part), ("with a lock", self.lock)) if so)
+        more = ("with a part", self.part), ("with a lock", self.lock), ("streamed", self.streamed)
+        return tuple(word for word, so in (*named, *more) if so)
 
     def host(self, role: str) -> str:
         """The host in this role."""
@@ -139,6 +147,8 @@ class Plan:
 
 def draw(seed: int) -> Plan:
     """The plan of a seed; every point is the main one in turn."""
+    if seed >= STREAMED_FROM:
+        return _streamed(seed)
     if seed >= STALLS_FROM:
         return _stall(seed)
     if seed >= LOCKS_FROM:
@@ -174,6 +184,19 @@ def draw(seed: int) -> Plan:
     return Plan(
         seed, home, source, dest, third, mib, children, status, back, terminal=terminal, lazy=lazy, chains=tuple(chains)
     )
+
+
+def _streamed(seed: int) -> Plan:
+    """The faults of another seed, for a job that leaves no images to fall back on."""
+    turn, kind = divmod(seed - STREAMED_FROM, 7)
+    plain = (3 * turn + share for share in range(3))
+    plan = draw([*plain, *(first + turn for first in (PARTS_FROM, WORKERS_FROM + 50, AHEAD_FROM, LOCKS_FROM))][kind])
+    before_locks_go = {point: "dest.sealed.after_record" for point in KILLING}
+    chains = tuple(
+        tuple(replace(fault, point=before_locks_go.get(fault.point, fault.point)) for fault in chain)
+        for chain in plan.chains
+    )
+    return replace(plan, seed=seed, mib=max(36, plan.mib), children=0, lazy=False, streamed=True, chains=chains)
 
 
 def _ahead(seed: int) -> Plan:
@@ -245,7 +268,23 @@ def _part(seed: int) -> Plan:
     )
     cause = (Fault("dest.restore.start", "criu", "dest", 0),) if point.startswith((*_VOIDED, *_UNDONE)) else ()
     chain = (*cause, Fault(point, action, role, dice.choice((0.1, 0.5, 2.0, 6.0))))
-    return Plan(seed, home, source, dest, third, 4, 0, 77, False, False, False, (chain,), part=when)
+    return Plan(
+        seed,
+        home,
+        source,
+        dest,
+        third,
+        4,
+        0,
+        77,
+        False,
+        False,
+        False,
+        (chain,),
+        part=when,
+        worker=seed >= WORKERS_FROM,
+        shares=shares,
+    )
 
 
 def _heir(seed: int) -> Plan:

@@ -27,6 +27,7 @@ LAZY_PATIENCE = 10
 """The pages of a lazy move come one by one, which takes minutes on a busy machine."""
 QUIET_S = 10.0
 MOVE_S = 75.0
+IMAGE_ROOM = "24m"
 RUNS = itertools.count()
 NOT_JUDGED = "not judged"
 """The outcome of a run that broke off before its last check.  It always has a problem."""
@@ -112,6 +113,8 @@ class Run:
         try:
             for host in self.lab.hosts.values():
                 await host.serve()
+                host.image_room = IMAGE_ROOM if self.plan.streamed else "50%"
+                host.fill("/dev/shm", None)
             await self._meet()
             watch.start()
             await self._begin()
@@ -428,7 +431,7 @@ class Run:
     def _may_die(self, state: str, host: Host) -> None:
         """Where a copy's death is the job's, or nobody can know."""
         self._may_lose_pages(host)
-        if self.plan.lazy and host is self.host("source"):
+        if (self.plan.lazy or self.plan.streamed) and host is self.host("source"):
             self.legal |= {"lost", "killed"}  # the images are not all of it
         if host.name in (self.plan.dest, self.plan.third):
             self.may_lose |= {"doubt", "killed"}  # the word to go on may come before the news of its death

@@ -16,7 +16,7 @@ from omcore.errors import OmError
 from omcore.host.criu import find_criu
 from tests.generated.as_user import run_as
 from tests.generated.campaign import Campaign
-from tests.generated.draw import EVENTS, TOPICS, draw, sharing
+from tests.generated.draw import EVENTS, TOPICS, draw, large, sharing
 from tests.generated.hosts import Hosts
 from tests.generated.resumes import steps as resumes
 from tests.generated.steps import parse, show, split
@@ -37,12 +37,14 @@ def with_moves(steps, how):
 def case_of(seed, asked):
     """Every fifth seed gives a case of resumes, unless the options ask for something else."""
     events = [one for one in asked.events if one != "resumes"]
-    narrowed = events or asked.topics or asked.suspend or asked.freeze or asked.sharing
+    narrowed = events or asked.topics or asked.suspend or asked.freeze or asked.sharing or asked.streamed
     if {*asked.events} == {"resumes"} or (seed % 5 == 0 and ("resumes" in asked.events or not narrowed)):
         return resumes.draw(seed)
     steps = draw(seed, asked.topics, events)
     if asked.suspend or asked.freeze:
         steps = with_moves(steps, "suspended" if asked.suspend else "frozen")
+    if asked.streamed:
+        steps = large(with_moves(steps, "verified"))
     return sharing(steps) if asked.sharing else steps
 
 
@@ -60,6 +62,7 @@ def options():
     add("--suspend", action="store_true", help="suspend and resume the job before each move")
     add("--freeze", action="store_true", help="after each move the node's owner returns for a moment")
     add("--sharing", action="store_true", help="children inherit all memory and leave with --share-memory")
+    add("--streamed", action="store_true", help="large jobs, no room for their images, and all memory verified")
     add("--replay", type=case, action="append", metavar="STEPS", help="run these steps, as a failure prints them")
     add("--show", action="store_true", help="print the steps of the seeds, and run nothing")
     add("--shrink", type=float, default=120, metavar="SECONDS", help="for each new kind of finding; 0: do not")
@@ -108,7 +111,7 @@ def main():
     os.chdir("/")
     minutes = asked.minutes or (float("inf") if asked.seeds or asked.replay else 1)
     print(f"omview of {Path(omcore.__file__).parents[1]}, as {pwd.getpwuid(os.getuid()).pw_name}", flush=True)
-    with nullcontext() if os.getuid() else wide_pipes(), Hosts() as hosts:
+    with nullcontext() if os.getuid() else wide_pipes(), Hosts(asked.streamed) as hosts:
         campaign, end = Campaign(hosts, asked.patience, asked.shrink), time.monotonic() + 60 * minutes
         try:
             for label, steps in itertools.takewhile(lambda _: time.monotonic() < end, cases):

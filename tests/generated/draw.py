@@ -181,3 +181,9 @@ def sharing(steps):
     """The case with --share-memory, and with children that inherit all mappings."""
     inheriting = ((*step[:3], "sharing") if step[1:2] + step[3:] == ("fork", "bare") else step for step in steps)
     return comparable([("start", "sharing"), *(step for step in inheriting if step[0] not in ("move", "rollback"))])
+
+
+def large(steps):
+    """The case with so much memory that its moves can be streamed."""
+    first = sum(step[0] == "start" for step in steps)
+    return comparable([*steps[:first], ("/", "ballast", "1"), *steps[first:]])

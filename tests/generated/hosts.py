@@ -6,6 +6,7 @@ import os
 import signal
 import socket
 import struct
+import subprocess
 import sys
 import tempfile
 import traceback
@@ -62,7 +63,8 @@ def below(pid):
 class Hosts:
     """Three hosts for many cases.  `directory` is one that all of them see."""
 
-    def __init__(self):
+    def __init__(self, little_room=False):
+        self._little_room = little_room
         self.name = f"generated-{os.getpid()}"
         self.directory = Path(tempfile.mkdtemp(prefix=".omview-generated-", dir=Path.home()))
         self._door = str(self.directory / "faults")
@@ -90,6 +92,10 @@ class Hosts:
         varied = {"varied": True} if "varied" in inspect.signature(lab.up).parameters else {}  # an older checkout
         self.lab = lab.up(self.name, len(NODES), cpu=None, **varied)
         del os.environ[faults.VARIABLE]
+        for host in self.lab.hosts if self._little_room else ():
+            user = ["nsenter", "-t", str(self.lab.holder), "-U", "--preserve-credentials"] if self.lab.rootless else []
+            remount = ["mount", "--options-mode=ignore", "-o", "remount,size=96m", "/dev/shm"]
+            subprocess.run([*user, "nsenter", "-t", str(host.pid), "-m", *remount], check=True)
         self.at_home(ARGUMENT).write_text("input\n")
         self.client = self.wait(self.connect(NODES[0]))
         self._until_all_are_up()

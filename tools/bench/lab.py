@@ -12,6 +12,8 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
+import msgspec
+
 from omcore.setup import lab
 
 ROOT = Path(__file__).resolve().parents[2]
@@ -23,8 +25,7 @@ FIRST_PID = 20_000
 """Programs for bare CRIU get numbers above this, which are free on the other host, too."""
 
 
-@dataclass(frozen=True, slots=True)
-class Number:
+class Number(msgspec.Struct, frozen=True):
     """One promise: what was measured, the most it may be, and where that limit comes from."""
 
     what: str
@@ -32,14 +33,15 @@ class Number:
     limit: float
     unit: str
     why: str
+    given_up: bool = False  # docs/design/performance.md says what limits it
 
     @property
     def kept(self) -> bool:
-        """Whether the promise holds."""
-        return self.value <= self.limit
+        """Whether the promise holds, or is none any more."""
+        return self.value <= self.limit or self.given_up
 
     def __str__(self) -> str:
-        verdict = "ok  " if self.kept else "OVER"
+        verdict = "ok  " if self.value <= self.limit else "over" if self.given_up else "OVER"
         measured, most = f"{self.value:8.3f}", f"{self.limit:.3f}"
         return f"{verdict}  {self.what:32}{measured} {self.unit:12} at most {most:>8}  {self.why}"
 

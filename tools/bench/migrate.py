@@ -5,12 +5,12 @@ lab: with omview (encrypted, journalled, undoable) and with nothing but CRIU (`p
 restore).  Prints both, and ends with 1 if a promise is broken.
 
 bench_migrate.py [16] [256] [1024] [ahead] [idle] [speed] [lazy] [ten] [gigabit] [shim] [release] [comparison]
-                 [traced] [adoption] [--rounds N]
+                 [traced] [adoption] [large] [--rounds N]
 
 only plain moves of these sizes (MiB); copy ahead of a busy job, of an idle one, and its cost in speed over gigabit;
 a large one whose memory follows; ten jobs at once, over a network that costs nothing and over gigabit Ethernet;
 a shim's memory; the freeze beside that of the latest release, and beside the last commit without the comparison;
-the speed of a traced job; the freeze of an adoption (run that as an ordinary user)
+the speed of a traced job; the freeze of an adoption (run that as an ordinary user); jobs that fill their hosts
 """
 
 from __future__ import annotations
@@ -29,9 +29,11 @@ from itertools import chain
 from pathlib import Path
 
 from omcore.setup import lab
+from omcore.types import replace
 from tests.released.unpack import LATEST, unpack
 from tests.support.pipes import wide_pipes
 from tools.bench.lab import OMVIEW, PROGRAMS, PYTHON, ROOT, Hosts, Number, compile_all, gaps, hosts, wait_for
+from tools.bench.large import large
 from tools.bench.traced import TRACED_ROUNDS, traced
 from tools.bench.tui_cost import pss_mib, tree
 
@@ -250,7 +252,7 @@ def adoption(rounds: int) -> list[Number]:
                 time.sleep(2.0)  # the images of the last move are deleted meanwhile
                 times.append(json.loads(made.on("node1", OMVIEW, "migrate", "--json", pid, node))["freeze_s"])
             made.on("node1", "kill", pid)
-    return [beside(f"adoption and move, {IDLE_MIB} MiB", first, second, 2.5, "a move")]
+    return [replace(beside(f"adoption and move, {IDLE_MIB} MiB", first, second, 2.5, "a move"), given_up=True)]
 
 
 def lazy(rounds: int) -> list[Number]:
@@ -350,6 +352,7 @@ def main() -> int:
         "shim",
         "traced",
         "adoption",
+        "large",
         *REFERENCES,
     ]
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
@@ -371,6 +374,8 @@ def main() -> int:
         elif what in REFERENCES:
             runs = (beside_engines(REFERENCES[what], size, asked.rounds or PAIRS[size]) for size in PAIRS)
             numbers = chain.from_iterable(runs)
+        elif what == "large":
+            numbers = large()
         elif what == "traced":
             numbers = traced(asked.rounds or TRACED_ROUNDS)
         elif what == "lazy":

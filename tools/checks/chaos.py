@@ -30,6 +30,7 @@ from tests.chaos.plan import (
     POINTS,
     SHARERS_FROM,
     STALLS_FROM,
+    STREAMED_FROM,
     TAIL,
     TAKEOVER,
     WORKERS_FROM,
@@ -144,7 +145,7 @@ async def main() -> int:
         return 0
     seeds = [int(seed) for seed in asked.seeds.split(",") if seed] or list(range(asked.first, asked.first + asked.runs))
     if not asked.seeds and asked.first < PARTS_FROM:
-        for start in (PARTS_FROM, AHEAD_FROM, WORKERS_FROM, SHARERS_FROM, LOCKS_FROM):
+        for start in (PARTS_FROM, AHEAD_FROM, WORKERS_FROM, SHARERS_FROM, LOCKS_FROM, STREAMED_FROM):
             seeds += range(start + asked.first, start + asked.first + asked.runs // 5)
         seeds += range(STALLS_FROM + asked.first, STALLS_FROM + asked.first + asked.runs // 20)
         if asked.first < HEIRS_FROM:

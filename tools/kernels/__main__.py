@@ -14,6 +14,8 @@ from omcore.preflight.table.proofs import WORDS_ONLY
 from tools.kernels import machine
 
 MAIN_JOB = "tests/kernels"
+LARGE_JOBS = ["tests/e2e/test_large_jobs.py", "-k", "80_percent or 60_percent"]
+_VARIABLES = "OMVIEW_TEST_SAVED=/share/saved OMVIEW_TEST_HOST_MIB=1024"
 _PYTEST = "python3 -m pytest -p no:cacheprovider -p no:hypothesispytest -p no:xdist.looponfail --color=no -vv -rfEs"
 
 
@@ -26,7 +28,7 @@ def cases_of_table() -> list[str]:
 def _passes(kernel: str, words: list[str]) -> bool:
     print(f"\nLinux {kernel}", flush=True)
     began = time.monotonic()
-    passed = machine.run(kernel, f"OMVIEW_TEST_SAVED=/share/saved {_PYTEST} {shlex.join(words)}")
+    passed = machine.run(kernel, f"{_VARIABLES} {_PYTEST} {shlex.join(words)}")
     print(f"Linux {kernel} {'passed' if passed else 'FAILED'} after {time.monotonic() - began:.0f} s", flush=True)
     return passed
 
@@ -49,6 +51,8 @@ def main() -> int:
     runs = [(kernel, options.tests or usual) for kernel in options.kernels]
     if not options.tests:  # the earlier kernels have not yet seen the files that the later ones saved
         runs += [(kernel, [MAIN_JOB, "-k", "saved_under_another"]) for kernel in options.kernels[:-1]]
+    if not (options.tests or options.quick):
+        runs += [(kernel, LARGE_JOBS) for kernel in options.kernels]
     failed = [kernel for kernel, words in runs if not _passes(kernel, words)]
     if failed:
         print(f"\nfailed: Linux {', '.join(dict.fromkeys(failed))}")

@@ -39,6 +39,14 @@ mount --bind /omview/criu /home/ana/.local/share/omview/criu
 printf '%s\n' '#!/usr/bin/python3' 'import sys' 'from omview.__main__ import main' 'sys.exit(main())' >/usr/bin/omview
 chmod +x /usr/bin/omview
 
+if grep -q test_large_jobs /share/command; then # swap, and a control group such as systemd delegates to a user
+    modprobe zram && echo 1G >/sys/block/zram0/disksize && mkswap -q /dev/zram0 && swapon /dev/zram0
+    echo +memory >/sys/fs/cgroup/cgroup.subtree_control
+    mkdir -p /sys/fs/cgroup/ana/login
+    chown -R ana: /sys/fs/cgroup/ana
+    echo 0 >/sys/fs/cgroup/ana/login/cgroup.procs
+fi
+
 cd /omview
 setpriv --reuid ana --regid ana --init-groups --reset-env env LANG=C.UTF-8 setsid bash /share/command </dev/null 2>&1 |
     cat >>/share/output &
