@@ -130,7 +130,7 @@ bench-loss: venv apt
 monkey: venv
 	@$(BIN)/python -m tests.omview.app.monkey --seeds $(or $(SEEDS),1)
 
-# Move programs that people run, as root and as a user; writes docs/what-moves.md: KINDS="redis java"
+# Move programs that people run, as root and as a user; writes docs/reference/what-moves.md: KINDS="redis java"
 test-kinds: venv apt criu
 	@$(BIN)/python -m tools.checks.kinds $(KINDS)
 	@[ -n "$(KINDS)" ] || $(MAKE) test-suites

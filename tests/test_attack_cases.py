@@ -41,7 +41,7 @@ def test_every_case_has_a_guard_that_can_be_taken_out() -> None:
 
 
 def test_the_security_page_names_tests_that_exist() -> None:
-    named = set(re.findall(r"`(test_\w+)`", (TESTS.parent / "docs/security.md").read_text()))
+    named = set(re.findall(r"`(test_\w+)`", (TESTS.parent / "docs/design/security.md").read_text()))
     there = {name for path in TESTS.rglob("test_*.py") for name in re.findall(r"def (test_\w+)", path.read_text())}
     assert named
     assert named <= there

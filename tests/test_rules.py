@@ -200,7 +200,7 @@ def test_folders_stay_small() -> None:
 
 
 def test_every_file_that_the_docs_name_exists() -> None:
-    for page in (ROOT / "README.md", *ROOT.glob("docs/*.md")):
+    for page in (ROOT / "README.md", *ROOT.glob("docs/**/*.md")):
         for name in re.findall(r"`((?:omcore|omview|tests|tools)/[\w./-]*)`", page.read_text()):
             assert (ROOT / name).exists(), f"{page.name}: {name}"
 

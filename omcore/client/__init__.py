@@ -4,7 +4,8 @@
         async for view in client.snapshots():
             print([node.name for node in view.nodes])
 
-`Client` defines the requests, `SocketClient` sends them, and `Stream` is a multi-part reply.  See `docs/api.md`.
+`Client` defines the requests, `SocketClient` sends them, and `Stream` is a multi-part reply.
+See `docs/reference/api.md`.
 """
 
 from omcore.client.api import Client

@@ -1,4 +1,4 @@
-"""Node and job metrics for Prometheus, as listed in docs/metrics.md.  Unknown values are omitted."""
+"""Node and job metrics for Prometheus, as listed in docs/reference/metrics.md.  Unknown values are omitted."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Runs commands on another machine through the user's own OpenSSH, and validates host names (docs/security.md).
+"""Runs commands on another machine through the user's own OpenSSH, and validates host names (docs/design/security.md).
 
 The user's ssh configuration and host key checks apply unchanged; neither the agent nor X11 is forwarded.
 Output from the other machine is limited in size here, and callers must treat it as untrusted.

@@ -1,1 +1,1 @@
-"""Proof of cluster membership: keys, passes, the roster and invitations (see docs/security.md)."""
+"""Proof of cluster membership: keys, passes, the roster and invitations (see docs/design/security.md)."""

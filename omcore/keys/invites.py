@@ -1,4 +1,4 @@
-"""Open invitations and the join handshake (see docs/security.md).
+"""Open invitations and the join handshake (see docs/design/security.md).
 
 The token itself is never stored: only the public half of its one-time key, when it expires, and which node used it.
 """

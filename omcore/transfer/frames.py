@@ -1,4 +1,4 @@
-"""The frames of an image stream, and the connection that carries them (see docs/security.md).
+"""The frames of an image stream, and the connection that carries them (see docs/design/security.md).
 
 The caller says `transfer 16 | stream u8`, then both sides send frames `length u32 | type u8 | ciphertext + tag`.
 AES-256-GCM; key = BLAKE2b-256(transfer key, person "omview-bulk-1", stream u32 | direction u8); nonce = stream u32 |

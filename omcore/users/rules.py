@@ -1,4 +1,4 @@
-"""Rules for what a user may do to a process or job, and when a node may speak for a user (docs/security.md).
+"""Rules for what a user may do to a process or job, and when a node may speak for a user (docs/design/security.md).
 
 Pure: decides from the kernel's answers and the user database.  A user who may signal a process may
 signal or lock it; only one who may read its memory may migrate or adopt it.  The kernel is asked about

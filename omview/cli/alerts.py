@@ -1,4 +1,4 @@
-"""`omview alerts`: lists this engine's alert rules, or tests a new one.  docs/json.md describes --json."""
+"""`omview alerts`: lists this engine's alert rules, or tests a new one.  docs/reference/json.md describes --json."""
 
 from __future__ import annotations
 

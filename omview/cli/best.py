@@ -1,4 +1,4 @@
-"""`omview best`: where to start a program.  docs/json.md describes --json."""
+"""`omview best`: where to start a program.  docs/reference/json.md describes --json."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`omview board`: what nodes know of each other, and how old it is.  docs/json.md describes --json."""
+"""`omview board`: what nodes know of each other, and how old it is.  docs/reference/json.md describes --json."""
 
 from __future__ import annotations
 

@@ -10,6 +10,7 @@ from omview import format as fmt
 from omview.cli.can_move_name import by_name
 from omview.cli.connect import view_with, with_client
 from omview.cli.find import SHORT_ID, find_job, find_node, find_part, node_name
+from omview.cli.help_links import point_to_manual
 from omview.cli.output import Cell, Column, as_json, paint, print_json, print_table, wants_colour
 from omview.cli.staying import reason_for, sentence
 from omview.json_text import Json
@@ -66,6 +67,8 @@ def can_move(
         print_json(plan_fields(view, plan, targets, answer))
     else:
         _print(view, plan, targets, answer, wanted)
+        checks = (*plan.checks, *(check for target in targets for check in target.checks))
+        point_to_manual(check.code for check in checks if check.fatal)
     return 1 if answer is Verdict.NO else 0
 
 

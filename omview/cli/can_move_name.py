@@ -15,14 +15,14 @@ from omcore.protocol.requests import MovesCounted
 from omview.cli.connect import with_client
 from omview.cli.output import print_json
 
-PAGE = manual() / "what-moves.md"
+PAGE = manual() / "reference/what-moves.md"
 """A link to the page in docs/; a wheel has a copy."""
 NO_SUBJECTS = {"", "a", "the", "three", "common", "mkdir", "chmod"}
 """Leading words of a row that do not name the tested program. `mkdir` and `chmod` only set up the test."""
 
 
 class Tried(msgspec.Struct, frozen=True):
-    """A row of the table of tested programs in docs/what-moves.md."""
+    """A row of the table of tested programs in docs/reference/what-moves.md."""
 
     program: str
     command: str

@@ -1,4 +1,4 @@
-"""`omview decisions` and `omview why`: what the balancers decided, and why.  docs/json.md describes --json."""
+"""`omview decisions` and `omview why`: what the balancers decided, and why.  See docs/reference/json.md."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`omview drain` and `undrain`: empties a node before a reboot, and brings jobs back.  docs/json.md has the fields."""
+"""`omview drain` and `undrain`: empties a node before a reboot, and brings jobs back.  See docs/reference/json.md."""
 
 from __future__ import annotations
 

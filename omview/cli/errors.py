@@ -25,7 +25,10 @@ def run_reporting_errors(work: Callable[[], Any]) -> int:
         result = work()
         sys.stdout.flush()
     except OmError as error:
+        from omview.cli.help_links import point_to_manual
+
         complain(error.text, error.hint)
+        point_to_manual([error.code])
         return error.exit_code
     except KeyboardInterrupt:
         return INTERRUPTED

@@ -1,4 +1,4 @@
-"""The listings: `omview nodes`, `omview jobs`, `omview ps`. Fields of their --json: docs/json.md."""
+"""The listings: `omview nodes`, `omview jobs`, `omview ps`. Fields of their --json: docs/reference/json.md."""
 
 from __future__ import annotations
 

@@ -19,6 +19,7 @@ from omview import format as fmt
 from omview.cli.connect import close_stream, view_with, with_client
 from omview.cli.dry_run import print_dry_run
 from omview.cli.find import SHORT_ID, find_job, find_node, find_part, node_name
+from omview.cli.help_links import NOT_MOVED
 from omview.cli.move_arguments import best_for, check_order, is_process, means_best, plan_for
 from omview.cli.output import as_json, paint, print_json, wants_colour
 from omview.json_text import Json
@@ -190,7 +191,8 @@ def migrate(
         for loss in result.losses:
             click.echo(f"omview: warning: {clean(loss, 400)}.", err=True)
     else:
-        raise OmError(result.error or f"{name} was not moved, and no reason was given.", result.hint, code=result.code)
+        reason = result.error or f"{name} was not moved, and no reason was given."
+        raise OmError(reason, result.hint, code=result.code or NOT_MOVED)
     return 0 if result.ok else 1
 
 

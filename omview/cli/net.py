@@ -1,4 +1,4 @@
-"""`omview net`: shows the traffic with each node. docs/json.md describes --json."""
+"""`omview net`: shows the traffic with each node. docs/reference/json.md describes --json."""
 
 from __future__ import annotations
 

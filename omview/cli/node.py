@@ -1,4 +1,4 @@
-"""`omview node`: shows and changes a node's settings at run time. docs/json.md describes --json."""
+"""`omview node`: shows and changes a node's settings at run time. docs/reference/json.md describes --json."""
 
 from __future__ import annotations
 

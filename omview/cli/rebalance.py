@@ -1,4 +1,4 @@
-"""`omview rebalance`: makes all moves that would help the cluster now.  docs/json.md describes --json."""
+"""`omview rebalance`: makes all moves that would help the cluster now.  docs/reference/json.md describes --json."""
 
 from __future__ import annotations
 

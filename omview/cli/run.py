@@ -187,8 +187,8 @@ def run(
     descriptors above 2; omview warns if it cannot pass one.
 
     With --each, every line of FILE is a command for your bash or zsh, run without input. A command may span lines, as
-    in a script. By default, one runs per core of the cluster. Failed commands are written to a file that you can pass
-    to --each again, and the exit status is 1.
+    in a script. By default, one runs per core of the cluster. Without -d, failed commands are written to a file that
+    you can pass to --each again, and the exit status is 1.
 
     With -d and --each, the list survives a logout or a reboot, and each line waits for room as with -q. See `omview
     help queue`.

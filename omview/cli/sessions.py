@@ -1,4 +1,4 @@
-"""`omview sessions`, `tell` and `disconnect`: who is logged in to which node.  docs/json.md describes --json."""
+"""`omview sessions`, `tell` and `disconnect`: who is logged in to which node.  See docs/reference/json.md."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`omview tasks`: shows the tasks of a list.  Fields of --json: docs/json.md."""
+"""`omview tasks`: shows the tasks of a list.  Fields of --json: docs/reference/json.md."""
 
 from __future__ import annotations
 

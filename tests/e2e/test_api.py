@@ -1,4 +1,4 @@
-"""The programs in docs/api.md run as anybody's would: saved to a file, beside a real engine."""
+"""The programs in docs/reference/api.md run as anybody's would: saved to a file, beside a real engine."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from tests.support.lab.cluster import Cluster, counted, finish
 
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.slow]
 
-PAGE = Path(__file__).parents[2] / "docs" / "api.md"
+PAGE = Path(__file__).parents[2] / "docs/reference/api.md"
 
 
 def begin(cluster: Cluster, title: str, *words: str) -> subprocess.Popen[bytes]:

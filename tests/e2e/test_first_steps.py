@@ -1,23 +1,18 @@
-"""The README's quick start and the tutorial, typed into the terminals of an ordinary user who has no CRIU.
+"""The README's first example and the guide's first pages, typed into the terminal of an ordinary user who has no CRIU.
 
 Two hosts are namespaces with an sshd on the loopback, each with its own home and without the checkout. Left out:
 
 - `make`, and the installation with git, apt and pipx (see test_install.py). omview is installed as `add` does it.
 - Debian's mirror: a stand-in for apt-get delivers this machine's CRIU as a package.
-- The tutorial's adoption, which needs root, and the app.
-- The output that the pages show. Checked are exit statuses, and that the first job prints its new node.
 """
 
 import contextlib
 import os
-import re
-import select
 import shlex
 import shutil
 import socket
 import subprocess
 import tempfile
-import time
 from pathlib import Path
 
 import pytest
@@ -29,9 +24,11 @@ from omcore.setup.remote.install import bring, command
 from tests.support import covering
 from tests.support.addkit import MARKS, PRIVSEP, SSHD, fits
 from tests.support.sshkit import _wait_for
+from tests.support.transcript import BASHRC, Terminal, steps
 
 pytestmark = [
     pytest.mark.long,
+    pytest.mark.timeout(600),
     *MARKS,
     pytest.mark.criu,
     pytest.mark.lab,
@@ -41,7 +38,6 @@ pytestmark = [
 
 PROJECT = Path(__file__).parents[2]
 UID = 61237
-PROMPT = r"<status (\d+)>"
 APT_GET = '#!/bin/sh\nfor word; do case $word in Dir::Cache=*) cp {deb} "${{word#*=}}/archives";; esac; done\n'
 
 
@@ -87,7 +83,7 @@ def start(top, host, number, stack):
         probe.bind(("127.0.0.1", 0))
         port = probe.getsockname()[1]
     write(top / host / ".config/omview/config.toml", f'listen = ["127.0.0.{number}"]\nport = 0\n')
-    write(top / host / ".bashrc", "PS1='<status $?>'\n")
+    write(top / host / ".bashrc", BASHRC)
     sh(f"mkdir -m 700 {host}/run; chown -R {UID}:{UID} {host}", top)
     write(
         top / f"sshd.{host}",
@@ -108,58 +104,33 @@ def start(top, host, number, stack):
     return f"Host {host}\nPort {port}\n"
 
 
-class Terminal:
+def log_in(stack):
     """A shell on `desk`, in a directory that stands for the clone and that `ash` lacks."""
-
-    def __init__(self, stack):
-        words = ["ssh", "-tt", "desk", "mkdir -p omview; cd omview; stty cols 120 rows 40; TERM=dumb exec bash"]
-        self.ssh = stack.enter_context(subprocess.Popen(words, stdin=subprocess.PIPE, stdout=subprocess.PIPE))
-        stack.callback(self.ssh.kill)
-        self.expect(PROMPT)
-
-    def expect(self, pattern):
-        text, end = "", time.monotonic() + 200
-        while not (found := re.search(pattern, text)):
-            assert time.monotonic() < end, text
-            if select.select([self.ssh.stdout], [], [], 1)[0]:
-                assert (data := os.read(self.ssh.stdout.fileno(), 65536)), text
-                text += data.decode(errors="replace")
-        print(text)
-        return found
-
-    def type(self, line, until):
-        os.write(self.ssh.stdin.fileno(), f"{line}\n".encode())
-        return self.expect(until)
+    shell = "mkdir -p omview; cd omview; stty cols 120 rows 40; TERM=dumb exec bash"
+    return Terminal(stack, ["ssh", "-tt", "desk", shell])
 
 
-def follow(lines, source, destination):
-    """Type the lines. A job in the foreground keeps its terminal, and a second one is opened."""
-    moved = False
+def follow(page):
     with contextlib.ExitStack() as stack:
-        first = terminal = Terminal(stack)
+        terminal = log_in(stack)
+        for line, shown in steps(page):
+            terminal.check(line, shown)
+
+
+def follow_readme():
+    *lines, kill = quick_start()
+    with contextlib.ExitStack() as stack:
+        terminal = log_in(stack)
         for line in lines:
-            if line.startswith("omview run") and not {"-d", "--detach"} & set(line.split()):
-                assert terminal.type(line, rf"{PROMPT}|{source}\r")[1] is None, line
-                terminal = Terminal(stack)
-                continue
-            assert terminal.type(line, PROMPT)[1] == "0", line
-            if line.startswith("omview migrate"):
-                moved = first.expect(rf"{destination}\r")
-            elif line.startswith("omview kill -INT"):
-                assert first.expect(PROMPT)[1] == "130"
-    assert moved
+            assert terminal.type(line)[0] == 0, line
+        terminal.expect(r"ash\r")
+        assert terminal.type(kill)[0] == 0
 
 
 def quick_start():
     blocks = (PROJECT / "README.md").read_text("utf-8").split("```")[1::2]
     block = next(block for block in blocks if "omview add" in block)
     return block.partition("pipx install")[2].splitlines()[1:]
-
-
-def tutorial():
-    sections = (PROJECT / "docs/tutorial.md").read_text("utf-8").split("\n## ")
-    text = "".join(section for section in sections if not section.startswith(("Install", "Adopt")))
-    return re.findall(r"^\$ (.*)", text, re.MULTILINE)
 
 
 async def test_the_tutorial_and_the_quick_start_work_as_typed(hosts):
@@ -170,6 +141,7 @@ async def test_the_tutorial_and_the_quick_start_work_as_typed(hosts):
 
     criu = hosts / "desk/.local/share/omview/criu"
     assert not criu.exists()
-    follow(tutorial(), "node1", "node2")
+    follow("tutorial")
     shutil.rmtree(criu)
-    follow(quick_start(), "desk", "ash")
+    follow("install")
+    follow_readme()

@@ -143,7 +143,7 @@ def test_installed_it_works_and_removed_it_is_gone(shell: Shell, way: str) -> No
     finally:
         shell(f"omview lab down {lab}")
     shell(f"omview serve --daemon; omview serve --stop; omview completion --remove; {uninstall}")
-    shell(re.findall(r"^rm -rf ~.*", (PROJECT / "docs/install.md").read_text("utf-8"), re.MULTILINE)[0])
+    shell(re.findall(r"^rm -rf ~.*", (PROJECT / "docs/reference/systems.md").read_text("utf-8"), re.MULTILINE)[0])
     assert (
         shell("find . -path ./.cache -prune -o -path ./run -prune -o -name 'omview*' -print -o -name _omview -print")
         == ""

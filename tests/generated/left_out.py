@@ -28,7 +28,7 @@ def comparable(steps):
 
 
 def environment(steps):
-    """docs/what-is-carried.md: a job keeps its start times only if it asks, or is known to need them."""
+    """what-is-carried.md: a job keeps its start times only if it asks, or is known to need them."""
     found = {"OMVIEW_START_TIMES": "1"} if any(step[1:2] == ("same_start",) for step in steps) else {}
     return found | dict(setting for option, setting in _SETTINGS.items() if ("start", option) in steps)
 
@@ -39,17 +39,17 @@ def port_outlived_the_reboot(reason):
 
 
 def may_be_refused(steps):
-    """docs/what-is-carried.md: a job with System V objects has no parts, and an ordinary user's does not move."""
+    """what-is-carried.md: a job with System V objects has no parts, and an ordinary user's does not move."""
     return any(step[1:] == ("begin_change", "system_v") for step in steps)
 
 
 def documented(name, expected, got, steps):
-    """The row of docs/what-is-carried.md that allows this difference in an operation's answer, or ""."""
+    """The row of docs/reference/what-is-carried.md that allows this difference in an operation's answer, or ""."""
     in_tmp = name != "locks" or any(map(_in_tmp, filter(is_operation, steps)))
     if any(step[0] == "part" for step in steps) and (name, got) in _OF_WORKERS and in_tmp:
-        return "what is different for a worker, in docs/spread.md"
+        return "what is different for a worker, in docs/reference/behaviour.md"
     if any(step[0] == "part" for step in steps) and (name, expected) == ("lease", "EINVAL"):
-        return "a worker's pipes are regular files, in docs/spread.md"
+        return "a worker's pipes are regular files, in docs/reference/behaviour.md"
     if "ECONNRESET" in str(expected) or (name in ("ready", "events") and _without_reset(expected) == got):
         return "an unread reset of a unix connection"
     if (expected, got) == (["EINTR"], [1]) and any(step[1:2] == ("stop",) for step in steps):
@@ -116,7 +116,7 @@ def _without_reset(events):
 
 
 def _without_unseen_state_of_timers(steps):
-    """docs/what-is-carried.md: the pending signal of a deleted POSIX timer, and the ignored one of a periodic timer."""
+    """what-is-carried.md: the pending signal of a deleted POSIX timer, and the ignored one of a periodic timer."""
     expired = [step for step in steps if step[1:2] == ("timer",) and step[4] == "0"]
     unseen = {(step[0], "timer_delete", step[2]) for step in expired}
     unseen |= {(step[0], "handle", step[6], how) for step in expired if step[5] != "0" for how in ("ignore", "default")}
@@ -124,14 +124,14 @@ def _without_unseen_state_of_timers(steps):
 
 
 def _without_inexact_lazy_moves(steps):
-    """docs/what-is-carried.md: a lazy move does not see an unused protection key.  docs/moving.md: timers are late."""
+    """what-is-carried.md: a lazy move does not see an unused protection key.  behaviour.md: timers are late."""
     if not any(step[1:2] == ("key_allocate",) or step[1:] == ("begin_change", "timers") for step in steps):
         return steps
     return [(*step[:2], "plain") if step[0] == "move" and step[2] == "lazy" else step for step in steps]
 
 
 def _with_one_connection_over_a_restart(steps):
-    """docs/checkpoints.md: if one TCP connection has no other end in the job, a restart resets all of them."""
+    """behaviour.md: if one TCP connection has no other end in the job, a restart resets all of them."""
     last = max((at for at, step in enumerate(steps) if step == ("restart",)), default=0)
     further = [at for at, step in enumerate(steps[:last]) if step[1:2] == ("tcp_pair",)][1:]
     return [step for at, step in enumerate(steps) if at not in further]
@@ -158,7 +158,7 @@ def _faults_of_parts_not_fixed_yet(step, left, leaving, steps):
 
 
 def _what_is_different_for_a_part(step, left, leaving, steps):
-    """The section of that name in docs/spread.md."""
+    """The section of that name in docs/reference/behaviour.md."""
     if ("start", "sharing") in steps and step[1:2] + step[4:] == ("advise", "remove"):
         # That gathers the workers, and waits for one that has since locked the memory or made it code.
         return any(one[1:2] == ("lock_page",) or one[-1] == "rx" for one in steps)
@@ -188,7 +188,7 @@ def _held_on_both_sides(path, part, steps):
 
 
 def _without_what_a_restart_cannot_repeat(steps):
-    """docs/checkpoints.md: closed files do not go back, also in home's /tmp; a job with checkpoints has no parts."""
+    """behaviour.md: closed files do not go back, also in home's /tmp; a job with checkpoints has no parts."""
     kept, since = [], None
     for step in steps:
         if step[0] == "restart" and since is None:

@@ -156,7 +156,7 @@ def test_only_cases_with_parts_or_restarts_lose_steps():
 
 
 def test_only_what_the_manual_names_is_excused():
-    manual = (Path(__file__).parents[2] / "docs/what-is-carried.md").read_text()
+    manual = (Path(__file__).parents[2] / "docs/reference/what-is-carried.md").read_text()
     steps = parse("/ timerfd 11 real 0 0 relative; / watch 10 11 in edge; / watch 10 12 in edge")
     for name, plain, job in (("ready", 0x1D, 0x15), ("write", "ECONNREFUSED", "ENOTCONN"), ("events", [], [[11, 1]])):
         assert f"| {documented(name, plain, job, steps) or 'no row'} |" in manual

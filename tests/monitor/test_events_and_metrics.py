@@ -45,7 +45,7 @@ from tests.support.gpukit import AMD, card
 
 pytestmark = [pytest.mark.io, pytest.mark.xdist_group("engines")]
 
-DOCS = Path(__file__).parents[2] / "docs"
+DOCS = Path(__file__).parents[2] / "docs/reference"
 parsed: Callable[[str], Iterable[Metric]] = text_string_to_metric_families
 
 

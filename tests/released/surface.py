@@ -48,9 +48,9 @@ def _command(path: str, command: Any, more: Iterable[str] = ()) -> Lines:
 
 
 def documented() -> Lines:
-    """The tables of docs/json.md: a heading names the verb, the first column its fields."""
+    """The tables of docs/reference/json.md: a heading names the verb, the first column its fields."""
     listing = ""
-    for line in (ROOT / "docs/json.md").read_text("utf-8").splitlines():
+    for line in (ROOT / "docs/reference/json.md").read_text("utf-8").splitlines():
         if line.startswith("## "):
             listing = ", ".join(re.findall(r"`([^`]+)`", line))
         elif listing and line.startswith("| `"):
@@ -66,14 +66,14 @@ def documented() -> Lines:
 
 
 def settings() -> Lines:
-    """Keys of config.toml, and the variables that the guide names."""
+    """Keys of config.toml, and the variables that the manual names."""
     config = import_module("omcore.config").Config()
     for name in config.__struct_fields__:
         yield f"config {name}"
         for inner in getattr(getattr(config, name), "__struct_fields__", ()):
             yield f"config {name}.{inner}"
-    guide = (ROOT / "docs/guide.md").read_text("utf-8")
-    yield from (f"variable {name}" for name in set(re.findall(r"\b(OMVIEW_[A-Z_]+|NO_COLOR)\b", guide)))
+    page = (ROOT / "docs/reference/settings.md").read_text("utf-8")
+    yield from (f"variable {name}" for name in set(re.findall(r"\b(OMVIEW_[A-Z_]+|NO_COLOR)\b", page)))
 
 
 def client() -> Lines:

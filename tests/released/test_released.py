@@ -38,7 +38,9 @@ def test_every_json_field_is_still_printed_and_is_in_the_manual() -> None:
     objects = {line.rpartition(".")[0] for line in printed if "omview audit" not in line}
     assert len(objects) > 25
     assert sorted(line for line in PRINTED - OF_FAILURES - printed if line.rpartition(".")[0] in objects) == []
-    described = set(re.findall(r"\w+", " ".join((surface.ROOT / "docs/json.md").read_text("utf-8").split("`")[1::2])))
+    described = set(
+        re.findall(r"\w+", " ".join((surface.ROOT / "docs/reference/json.md").read_text("utf-8").split("`")[1::2]))
+    )
     assert sorted(line for line in printed if line.rpartition(".")[2] not in described) == []
 
 

@@ -1,4 +1,4 @@
-"""Promises of docs/security.md, tried with the commands that people type."""
+"""Promises of docs/design/security.md, tried with the commands that people type."""
 
 from __future__ import annotations
 

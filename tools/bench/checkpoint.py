@@ -17,7 +17,7 @@ from tools.bench.lab import OMVIEW, PROGRAMS, PYTHON, Hosts, Number, compile_all
 
 LAB, ROUNDS = "bench-checkpoint", 5
 PYTHON_MIB = 8
-CORE_PERCENT = {"whole": 0.49, "changes": 0.31}  # as in docs/performance.md
+CORE_PERCENT = {"whole": 0.49, "changes": 0.31}  # as in docs/design/performance.md
 
 
 @contextmanager

@@ -1,5 +1,6 @@
 """`make test-kinds`: move programs that people run, and small ones of every kind, as root and as an ordinary user;
-write down in docs/what-moves.md what became of them.  KINDS="redis java" repeats just these, and the page stays whole.
+write down in docs/reference/what-moves.md what became of them.
+KINDS="redis java" repeats just these, and the page stays whole.
 
 Installs the packages that they need.  Some of the small ones go to an engine on another distribution of Linux, too,
 which debootstrap makes the first time (minutes).

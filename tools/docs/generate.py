@@ -26,9 +26,17 @@ MADE = "`make docs` writes this page from the code."
 SETTINGS = """Settings are in `~/.config/omview/config.toml`, and for the system engine in `/etc/omview/config.toml`.
 None is needed. An engine reads them when it starts; `omview serve --restart` applies a change.
 Keys that begin with `gossip.` should be the same on all nodes."""
+VARIABLES = """## Environment variables
+
+| variable | effect |
+|---|---|
+| `OMVIEW_NAME`, `OMVIEW_LOG_LEVEL` | override the settings `name` and `log_level` |
+| `OMVIEW_CRIU` | names a CRIU of your own |
+| `OMVIEW_DEBIAN_MIRROR` | says where `omview doctor --fix` fetches CRIU |
+| `NO_COLOR` | turns colours off |"""
 HOLDINGS = """Before a move, an adoption or a checkpoint, omview lists what each process holds and looks it up in this
 table. `omview can-move JOB` shows the result. [What moves](what-moves.md) has the programs that were tried."""
-DIFFERENCES = """Before the commit, omview [compares the copy with the original](moving.md#the-comparison).
+DIFFERENCES = """Before the commit, omview [compares the copy with the original](behaviour.md#the-comparison).
 These differences are accepted. Any other that it finds rolls the move back."""
 FATES = {
     Fate.CARRIED: ("Carried", "A test moves each of these and checks it afterwards.", ""),
@@ -135,17 +143,21 @@ def made() -> dict[str, str]:
         f".TP\n\\fB{key}\\fP = {roff(default)}{roff(f'{meaning} Allowed: {allowed}.')}"
         for key, default, meaning, allowed in known
     )
-    return {
+    reference = {
         "commands.md": f"# Commands\n\n{MADE}\n"
         + "".join(f"\n## {name}\n\n```\n{text}\n```\n" for name, text in verbs),
         "settings.md": f"# Settings\n\n{SETTINGS}\n\n{MADE}\n\n"
         + "| key | default | meaning | allowed |\n|---|---|---|---|\n"
-        + "".join(f"| `{key}` | `{default}` | {meaning} | {allowed} |\n" for key, default, meaning, allowed in known),
+        + "".join(f"| `{key}` | `{default}` | {meaning} | {allowed} |\n" for key, default, meaning, allowed in known)
+        + f"\n{VARIABLES}\n",
         "limits.md": limits.page(MADE),
         "what-is-carried.md": holdings(),
         "what-may-differ.md": f"# What may differ\n\n{DIFFERENCES}\n\n{MADE}\n\n| what | why |\n|---|---|\n"
         + "".join(f"| {row.what} | {row.why} |\n" for row in expected.TABLE),
         "keys.md": f"# Keys of the app\n\n[The app](app.md) says how to change a key by its id. {MADE}\n{keys()}",
+    }
+    return {
+        **{f"reference/{name}": text for name, text in reference.items()},
         "man/man1/omview.1": man("omview", 1, "use Linux machines as one", verbs_man, "omview-config(5), criu(8)"),
         "man/man5/omview-config.5": man("omview-config", 5, "the settings of omview", settings_man, "omview(1)"),
     }

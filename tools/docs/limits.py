@@ -67,7 +67,7 @@ ROWS = (
 def page(made: str) -> str:
     """Return the page; `made` says where it comes from."""
     rows = (f"| {what} | {_amount(pkgutil.resolve_name(name), unit)} | {then} |\n" for what, name, unit, then in ROWS)
-    return f"# Limits\n\n{LEAD}\n\n{made}\n\n| what | at most | beyond that |\n|---|---|---|\n{''.join(rows)}"
+    return f"# Maximum sizes\n\n{LEAD}\n\n{made}\n\n| what | at most | beyond that |\n|---|---|---|\n{''.join(rows)}"
 
 
 def _amount(number: int, unit: str) -> str:

@@ -13,18 +13,18 @@ JOB_S = 900
 
 def follow_readme(first: Machine, second: Machine, user: str) -> str:
     """After `give_installation`, add the second machine and move a job there; returns what `add` printed."""
-    _install, *setup, run, migrate = readme_commands(second.name)
+    _install, *setup, start, migrate, kill = readme_commands(second.name)
     said = first.run(_in_login_shell("cd clone", *setup, "pwd"), user)
-    # A shared connection would give the terminal the modes of our pipe, in which Ctrl-C sends no signal.
-    words = [*first.logins.words(user), "-Snone", "-tt", _in_login_shell(f"cd {said.splitlines()[-1]}", run)]
-    with subprocess.Popen(["timeout", str(JOB_S), *words], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as terminal:
-        try:
-            _read_until(terminal, first.name)
-            first.run(_in_login_shell(migrate), user)
-            _read_until(terminal, second.name)
-        finally:
-            terminal.communicate(b"\x03")
-    assert terminal.returncode != 124, "Ctrl-C did not end the job"
+    # One shell types all three, because of `$!`.  It has job control, as a person's has, and waits for Enter between.
+    script = _in_login_shell(f"cd {said.splitlines()[-1]}", "set -m", start, "read", migrate, "read", kill)
+    words = ["timeout", str(JOB_S), *first.logins.words(user), "-Snone", "-tt", script]
+    with subprocess.Popen(words, stdin=subprocess.PIPE, stdout=subprocess.PIPE, bufsize=0) as terminal:
+        assert terminal.stdin
+        for machine in (first, second):
+            _read_until(terminal, machine.name)
+            terminal.stdin.write(b"\n")
+        rest, _ = terminal.communicate()
+    assert terminal.returncode == 0, rest
     return said
 
 

@@ -1,4 +1,4 @@
-"""Twenty programs of docs/what-moves.md go from x to h and back, with no option."""
+"""Twenty programs of docs/reference/what-moves.md go from x to h and back, with no option."""
 
 from __future__ import annotations
 

@@ -232,7 +232,7 @@ TABLE = (
     Expected(
         "The host name, and the numbers of devices, inodes and mounts",
         "They belong to the node. An SQLite database must keep its inode number. For other programs that "
-        "[compare these numbers](moving.md#device-and-inode-numbers), a change is named as a loss.",
+        "[compare these numbers](behaviour.md#device-and-inode-numbers), a change is named as a loss.",
     ),
     Expected(
         "The device and inode numbers that glibc's loader has noted for each library",
@@ -244,7 +244,7 @@ TABLE = (
         _stream,
     ),
     Expected(
-        "The pipes, semaphores, common logs, locked files and files in `/tmp` that a [worker](spread.md#workers) has",
+        "The pipes, semaphores, common logs, locked files and files in `/tmp` of a [worker](behaviour.md#workers)",
         "They stay in its job, and files in its pod act as proxies.",
         _forwarded,
     ),
@@ -260,7 +260,7 @@ TABLE = (
     ),
     Expected(
         "The path of a library that was shipped to a node with a newer C library",
-        "It is kept beside the node's own; see [files](files.md).",
+        "It is kept beside the node's own; see [files](behaviour.md#files).",
         _shipped_library,
     ),
     Expected(
@@ -338,7 +338,7 @@ TABLE = (
     Expected(
         "The supplementary groups, unless the job is root's",
         "The job has exactly those that its user has on the new node: the engine's, or with "
-        "[one engine for all users](all-users.md) those of the user database. They decide which files it can open.",
+        "[the system engine](all-users.md) those of the user database. They decide which files it can open.",
     ),
     Expected(
         "The local time zone, unless `TZ` is set",
@@ -360,7 +360,7 @@ TABLE = (
     ),
     Expected(
         "The moments and overruns of timers, in a few cases",
-        "Linux does not show all about a timer; see [timers](moving.md#timers).",
+        "Linux does not show all about a timer; see [timers](behaviour.md#timers).",
     ),
     Expected(
         "`setpgid()` of a child that has called `exec` succeeds, instead of failing with `EACCES`",
@@ -373,7 +373,7 @@ TABLE = (
     ),
     Expected(
         "On another kind of processor: a size in the dynamic loader, and a new page for each signal frame",
-        "They make room for its registers; see [processors](processors.md).",
+        "They make room for its registers; see [processors](behaviour.md#processors).",
     ),
 )
 

@@ -2,7 +2,7 @@
 
 Preflight lists what a job holds as keys.  A key is either the kernel's word with its kind before it ("fd eventfd",
 "vm lo"), or the name of a situation that takes more than a word to recognise ("stray").  `make docs` writes
-docs/what-is-carried.md from the rows.
+docs/reference/what-is-carried.md from the rows.
 """
 
 from __future__ import annotations

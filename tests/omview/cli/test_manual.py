@@ -1,4 +1,4 @@
-"""The manual answers questions without a network, and its links and commands lead somewhere."""
+"""The manual answers questions without a network, and the commands in it exist."""
 
 from __future__ import annotations
 
@@ -10,11 +10,16 @@ from pathlib import Path
 import click
 import pytest
 
-from omview.cli.help import pages, search
+from omview.cli.help_links import CODES
+from omview.cli.help_pages import pages, search, topic
 from omview.cli.root import root
 
 PAGES = pages()
-README = (Path(__file__).parents[3] / "README.md").read_text("utf-8").replace("](docs/", "](")
+README = (Path(__file__).parents[3] / "README.md").read_text("utf-8")
+RELEASED = """adopting all-users alternatives api app architecture balancing checkpoints cluster commands copy-ahead
+files filters from-openmosix glossary guide install json keys limits maintenance metrics moving network nfs performance
+processors queue recovery remote running saving security settings simulator slurm spread testing troubleshooting
+tutorial watching what-is-carried what-may-differ what-moves"""
 
 
 @pytest.mark.parametrize(
@@ -26,35 +31,47 @@ README = (Path(__file__).parents[3] / "README.md").read_text("utf-8").replace("]
         ("how do I update ten nodes", "add --list"),
         ("why was my job moved last night", "omview why JOB"),
         ("how do I remove it all", "pipx uninstall"),
+        ("conda", "conda activate"),
+        ("timeout", "timeout 1s"),
+        ("why did my job not move", "omview can-move"),
+        ("io_uring", "UV_USE_IO_URING"),
     ],
 )
 def test_the_first_section_found_has_the_answer(question: str, answer: str) -> None:
-    assert answer in search(PAGES, question)[0][1]
+    assert answer in search(question)[0][1]
 
 
 @pytest.mark.parametrize(
     ("words", "status", "said"),
-    [("", 0, "# The manual"), ("files", 0, "# Files on"), ("key rotate", 0, "--node"), ("xyzzy", 1, "says nothing")],
+    [("", 0, "# The manual"), ("files", 0, "# Files and"), ("key rotate", 0, "--node"), ("xyzzy", 1, "says nothing")],
 )
 def test_help_shows_a_page_or_a_command(words: str, status: int, said: str) -> None:
     done = subprocess.run([sys.executable, "-m", "omview", "help", *words.split()], capture_output=True, text=True)
     assert (done.returncode, said in done.stdout + done.stderr) == (status, True)
 
 
-def test_every_page_is_in_the_index() -> None:
-    assert set(PAGES) - set(re.findall(r"\(([\w-]+)\.md\)", PAGES["guide"])) == {"guide"}
+def test_the_guide_is_searched_first_and_the_design_is_not() -> None:
+    assert [page for page, _ in search("firewall ports")][:2] == ["install", "cluster"]
+    assert "BLAKE2b" in PAGES["security"]
+    assert search("BLAKE2b") == []
 
 
-def test_every_link_leads_to_a_page_and_a_heading() -> None:
-    known = {**PAGES, "README": README, "CHANGELOG": ""}
-    broken = []
-    for name, text in known.items():
-        for page, anchor in re.findall(r"\]\((?:([\w-]+)\.md)?(?:#([\w-]+))?\)", text):
-            headings = re.findall(r"^#+ (.*)", known.get(page or name, ""), re.MULTILINE)
-            anchors = {re.sub(r"[^\w -]", "", heading.lower()).replace(" ", "-") for heading in headings}
-            if (page or name) not in known or anchor not in {"", *anchors}:
-                broken.append(f"{name}: {page}#{anchor}")
-    assert broken == []
+def test_every_released_topic_finds_its_page() -> None:
+    assert [name for name in RELEASED.split() if not topic(name)] == []
+
+
+def test_a_section_is_shown_with_its_subsections_only() -> None:
+    headings = re.findall(r"^#+ .*", topic("behaviour workers"), re.MULTILINE)
+    assert headings == ["## Workers", "### When a worker returns to its job", "### Sockets"]
+
+
+def test_a_link_is_shown_as_the_command_that_follows_it() -> None:
+    shown = subprocess.check_output([sys.executable, "-m", "omview", "help", "running"], text=True)
+    assert "placement rules (`help behaviour placement-rules`)" in shown
+
+
+def test_refusals_point_to_sections_that_exist() -> None:
+    assert [anchor for anchor in CODES if not topic(f"behaviour {anchor}")] == []
 
 
 def test_every_quoted_command_and_option_exists() -> None:

@@ -1,0 +1,37 @@
+"""Points from a refusal to the section of docs/reference/behaviour.md that explains it."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Iterable
+
+from omcore.errors import FILES_CHANGED
+
+NOT_MOVED = "not_moved"  # stands in where the engine gives a failed move no code
+CODES = {
+    "connections": "tcp_established tcp_inside tcp_reset tcp_waiting port_taken unix_external socket_name",
+    "files": "cwd_missing file_build file_link file_missing file_mode file_size directory_covered sshfs_missing",
+    "files-after-a-restart": FILES_CHANGED,
+    "files-in-tmp": "sqlite_copy listing",
+    "io_uring": "io_uring io_uring_kernel",
+    "large-jobs": "no_memory no_room",
+    "lazy-moves": "lazy",
+    "moves": NOT_MOVED,
+    "parts": "fuse_missing jobserver input_shared output_turns network_shared tty_keys",
+    "placement-rules": "locked",
+    "processors": "cpu bits32 traced_job",
+    "the-checks": "arch page_size criu_old",
+    "ubuntu-and-yama": "yama",
+    "what-does-not-come-along": "unknown device",
+    "what-is-not-adopted": "container init low_code session_leader socket_named sshd pipe_outside",
+    "workers": "worker worker_holds",
+}
+"""The codes of checks and errors, by the anchor of their section."""
+
+
+def point_to_manual(codes: Iterable[str]) -> None:
+    """Tell a person at a terminal where the refusals with these codes are explained."""
+    refused = set(codes)
+    for anchor, explained in CODES.items():
+        if refused.intersection(explained.split()) and sys.stderr.isatty():
+            print(f"  more: omview help behaviour {anchor}", file=sys.stderr)
