@@ -12,7 +12,9 @@ import struct
 from omcore.common.libc import checked, libc
 from omcore.host.linux.call_numbers import NATIVE
 
-_NUMBERS = {name: NATIVE[name] for name in ("seccomp", "ioctl", "openat", "linkat", "capget") if name in NATIVE}
+_NUMBERS: dict[str, int] = {
+    name: NATIVE[name] for name in ("seccomp", "ioctl", "openat", "linkat", "capget") if name in NATIVE
+}
 _SET_FILTER, _LISTENER, _KEEP_SPECULATION = 1, 8, 4
 _LOAD, _IF_EQUAL, _RETURN = 0x20, 0x15, 0x06
 _NUMBER_AT, _FIRST_AT, _SECOND_AT, _THIRD_AT = 0, 16, 24, 32
