@@ -11,6 +11,8 @@ NEEDS_CRIU = "needs_criu"  # a node lacks a suitable CRIU
 BUG = "bug"  # a shim has met an error that nobody foresaw
 MAY_HAVE_STARTED = "may_have_started"  # an older runner knows the job that it is asked to start
 
+RESTART_SYSTEM_ENGINE = "omview was updated, and its engine must be restarted: sudo omview serve --restart"
+
 
 class OmError(Exception):
     """Base class of all expected errors; caught at the edges: driver loop, CLI, UI worker.

@@ -25,6 +25,11 @@ def error_code(text: str, hint: str) -> str:
     return MAY_HAVE_STARTED if text == "That job cannot be started twice." else ""
 
 
+def misses_own_files(text: str) -> bool:
+    """Return whether an engine for all users looks for files of omview that an update has moved."""
+    return "A deputy's files cannot be written: No such file or directory" in text
+
+
 def criu_was_late(text: str) -> bool:
     """Return whether a shim says that it has killed CRIU at its deadline."""
     return "took longer" in text

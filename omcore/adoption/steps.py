@@ -18,7 +18,7 @@ from omcore.adoption.rules import replaceable
 from omcore.capture import failures
 from omcore.capture.criu_images import log_of
 from omcore.capture.tracing import interrupted_calls
-from omcore.errors import BUG, CheckpointFailed
+from omcore.errors import BUG, RESTART_SYSTEM_ENGINE, CheckpointFailed, Refused
 from omcore.host.criu import Criu, explain, last_errors
 from omcore.host.linux import freezer
 from omcore.preflight import live_tmp, relayed_sockets, workers
@@ -59,6 +59,8 @@ class Save(msgspec.Struct, frozen=True):
 
 def stand(question: Look) -> Inspection:
     """Inspect a process that is to be adopted or to leave its job as a part; takes a few milliseconds."""
+    if question.unasked:  # that engine traps no calls, and relies on checks of a script that are not made here
+        raise Refused(RESTART_SYSTEM_ENGINE)
     surroundings = look_at(question.pid, question.spaces, question.part)
     if question.pid == 1 or surroundings.kernel or not surroundings.alive:
         return Inspection(surroundings)

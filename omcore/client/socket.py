@@ -27,6 +27,8 @@ def error_of(failed: requests.Failed) -> OmError:
     kind = getattr(errors, failed.kind, OmError)
     if not (isinstance(kind, type) and issubclass(kind, OmError)):
         kind = OmError
+    if failed.code is None and older_wording.misses_own_files(failed.text):
+        failed = replace(failed, text=errors.RESTART_SYSTEM_ENGINE, hint="")
     code = older_wording.error_code(failed.text, failed.hint) if failed.code is None else failed.code
     error = kind(failed.text, failed.hint, code=code, missing=failed.missing)
     error.node = failed.node

@@ -43,6 +43,7 @@ class Look(msgspec.Struct, frozen=True):
     rootless: bool = False  # CRIU would save it without any capability
     from_outside: bool = False  # check only its surroundings: Yama would deny the rest, and log that
     may_stream: bool = False
+    unasked: bool = False  # set only by the balancer of an engine that was started before an update
 
 
 class Seen(msgspec.Struct, frozen=True):

@@ -135,7 +135,14 @@ def handlers() -> dict[str, Callable[[dict[str, Any], list[int]], dict[str, Any]
 
     named = {_name(step): partial(handle, step, _types(step)[0]) for step in map(_load, STEPS)}
     # An engine that was started before an update knows these two packages as folders of `moves`.
-    return named | {f"moves.{name}": named[name] for name in named if name.startswith(("preflight.", "files."))}
+    moved = {f"moves.{name}": named[name] for name in named if name.startswith(("preflight.", "files."))}
+    # It has other questions and answers for the files of checkpoints, and would put those back wrongly.
+    changed = [name.replace(".files.", ".") for name in named if name.startswith("checkpoints.recovery.files.")]
+    return named | moved | dict.fromkeys(changed, _ask_for_restart)
+
+
+def _ask_for_restart(task: dict[str, Any], descriptors: list[int]) -> dict[str, Any]:
+    return {"error": Refused.__name__, "text": [errors.RESTART_SYSTEM_ENGINE, ""]}
 
 
 def _enter(terms: Terms, task: dict[str, Any]) -> None:

@@ -101,18 +101,18 @@ class SharedLab:
 
 
 @contextmanager
-def shared_lab(name, *settings, python=sys.executable, owner="", files=(8192, 8192)):
+def shared_lab(name, *settings, python=sys.executable, owner="", files=(8192, 8192), same_groups=False):
     """node1 and node2, with the users ana and bob; the engines are those that `python` imports.
 
-    `files` has the limit on open files of each engine.
+    `files` has the limit on open files of each engine.  Earlier releases can move jobs only with `same_groups`.
     """
     with tempfile.TemporaryDirectory(prefix="omview-", dir="/var/tmp") as disk:
         Path(disk, "shared").mkdir()
         Path(disk, "shared").chmod(0o1777)
-        yield from _lab(name, settings, disk, python, owner, files)
+        yield from _lab(name, settings, disk, python, owner, files, same_groups)
 
 
-def _lab(name, settings, disk, python, owner, files):
+def _lab(name, settings, disk, python, owner, files, same_groups):
     closed = {
         next((above for above in reversed(place.parents) if not above.stat().st_mode & stat.S_IXOTH), None)
         for place in covering.needed()
@@ -120,7 +120,7 @@ def _lab(name, settings, disk, python, owner, files):
     words = {
         "passwd": PASSWD,
         "group": GROUP,
-        "group2": _GROUP_OF_NODE2,
+        "group2": GROUP if same_groups else _GROUP_OF_NODE2,
         "criu": str(find_paths().criu),
         "python": python,
     }
