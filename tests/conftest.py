@@ -56,8 +56,5 @@ def pytest_runtest_protocol(item):
 
 
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Labs first and one after the other: two at once starve each other, and late ones would be the tail."""
-    for item in items:
-        if item.get_closest_marker("lab"):
-            item.add_marker(pytest.mark.xdist_group("lab"))
+    """Run the labs first, because late ones would be the tail."""
     items.sort(key=lambda item: item.get_closest_marker("lab") is None)

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # A cluster of three hosts on this machine with a few jobs, and the app on the first one. Leaves nothing behind.
-# Beside the app, demo_story.py has the loads balanced and starts a list.
+# Beside the app, story.py has the loads balanced and starts a list.
 # Without a terminal it moves a job from host to host and prints what happens, in place of the app.
 # usage: demo.sh [COMMAND...]    COMMAND runs on node1 in place of the app
 set -eu
