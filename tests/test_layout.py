@@ -1,6 +1,7 @@
 """Tests lie where their source lies, and share code only through kits."""
 
 import re
+import tomllib
 from pathlib import Path
 
 import pytest
@@ -31,6 +32,15 @@ def test_the_folders_are_those_of_the_source():
     folders = {path.parent.relative_to(ROOT / "tests") for path in ROOT.glob("tests/*/**/test_*.py")}
     of_omcore = [folder for folder in folders if folder.parts[0] not in {*WHOLE_PRODUCT, "omview", "tools"}]
     assert [folder for folder in of_omcore if not (ROOT / "omcore" / folder).is_dir()] == []
+
+
+def test_the_map_shows_the_layers_of_the_contract():
+    contract = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]["importlinter"]["contracts"][0]
+    layers = []
+    for line in (ROOT / "docs/design/architecture.md").read_text().split("```\n")[1].splitlines():
+        name = line[2:].split()[0]
+        layers.append(f"{layers.pop()} | {name}" if line[0] in "│└" else name)
+    assert layers == contract["layers"]
 
 
 def test_each_make_target_is_in_the_help_or_on_the_testing_page():
