@@ -16,6 +16,7 @@ from omcore.types import (
     ClusterView,
     Considered,
     DecisionView,
+    JobState,
     JobView,
     MoveView,
     Step,
@@ -149,6 +150,9 @@ def why(job: str, until: str, as_json: bool) -> None:
         click.echo("\n".join(spread) + "\n" * bool(lately or found.moves))
     if not (lately or spread or note or any(job.name == name and (job.queue or job.suspended) for job in view.jobs)):
         click.echo(f"No balancer decided anything about {name} lately; `omview decisions` shows the others.")
+        runners = {one.node for one in view.jobs if one.name == name and one.state is JobState.RUNNING}
+        for node in (one for one in view.nodes if one.number in runners and not one.info.settings.balance):
+            click.echo(f"Balancing is off on {node.name}. To switch it on: omview node all balance on")
     story: list[tuple[float, DecisionView | MoveView]] = [(one.age_s, one) for one in lately]
     story += [(move.started_age_s, move) for move in found.moves if move.by != "balancer"][:SHOWN]
     for at, (_, one) in enumerate(sorted(story, key=lambda pair: pair[0])):

@@ -11,7 +11,7 @@ from omcore.errors import OmError, UsageError
 from omcore.types import NodeView
 from omview.cli.connect import first_view, with_client
 from omview.cli.drain import carry_out
-from omview.cli.find import find_node, find_nodes, is_node_list
+from omview.cli.find import find_nodes, is_node_list
 from omview.cli.listing import settings_fields
 from omview.cli.output import as_json, print_json
 from omview.json_text import Json
@@ -36,7 +36,7 @@ ALONE = ("expel", "bring", "isolate", "rejoin")
 def node(node: str, words: tuple[str, ...], as_json: bool) -> int:
     """Show or change the settings of NODE. Changes apply at once and survive restarts.
 
-    To change several nodes, give a list such as gpu[1-4],birch, or `all`.
+    For several nodes, give a list such as gpu[1-4],birch, or `all`.
 
     \b
     balance on|off     move jobs away automatically when the node is busy
@@ -69,12 +69,13 @@ def node(node: str, words: tuple[str, ...], as_json: bool) -> int:
 
     if words:
         return with_client(partial(_change, node, words, as_json))
-    found = find_node(with_client(first_view), node)
+    view = with_client(first_view)
+    several = is_node_list(view, node)
+    nodes = find_nodes(view, node)
     if as_json:
-        print_json(_fields(found))
+        print_json([_fields(found) for found in nodes] if several else _fields(nodes[0]))
     else:
-        for line in lines(found):
-            click.echo(line)
+        click.echo("\n\n".join("\n".join([f"{found.name}:"] * several + lines(found)) for found in nodes))
     return 0
 
 

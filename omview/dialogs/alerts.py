@@ -84,7 +84,7 @@ class AlertDialog(ScrolledDialog):
         if self.rules is None:
             return [[("Asking the engine for its rules …", "muted")]]
         if not self.rules:
-            return [[("No rules yet. In config.toml:  ", "muted"), (f'alerts = ["{EXAMPLE}"]', "text")]]
+            return [[("No rules yet. In config.toml:", "muted")], [(f'alerts = ["{EXAMPLE}"]', "text")]]
         return [line for rule in self.rules for line in [*self._about(rule, width, tried=False), []]]
 
     def _about(self, rule: RuleView, width: int, *, tried: bool) -> list[Ink]:

@@ -64,6 +64,7 @@ def test_why_shows_what_was_thought_of_each_node(decided: FakeClient, omview: Om
 def test_nothing_decided_is_said_in_a_sentence(client: FakeClient, omview: Omview) -> None:
     assert "omview node all balance on" in omview("decisions").out
     assert "No balancer decided anything about worker lately" in omview("why", "worker").out
+    assert "Balancing is off on " in omview("why", "worker").out
 
 
 def test_why_of_nobody_is_refused(client: FakeClient, omview: Omview) -> None:

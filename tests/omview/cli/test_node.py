@@ -113,3 +113,8 @@ def test_a_change_is_reported_as_json(client: FakeClient, omview: Omview) -> Non
     birch = {"name": "birch", "number": 2, "result": "2: stay on"}
     assert json.loads(omview("node", "birch", "stay", "on", "--json").out) == birch
     assert json.loads(omview("node", "ash,birch", "stay", "on", "--json").out)[1:] == [birch]
+
+
+def test_the_settings_of_several_nodes_are_shown(stubborn: FakeClient, omview: Omview) -> None:
+    assert f"\n\nbirch:\n{omview('node', 'birch').out}" in omview("node", "all").out
+    assert [one["settings"]["stay"] for one in json.loads(omview("node", "ash,birch", "--json").out)] == [False, True]
