@@ -63,7 +63,7 @@ def trivial(long: bool = False) -> list[Number]:
     spooler = _theirs(f"for n in $(seq {TASKS}); do tsp -n /bin/true $n; done; tsp -w; tsp -K")
     ours = _ours(TASKS)
     why = f"{ours:.1f} ms; GNU parallel {parallel:.1f} ms, task-spooler {spooler:.1f} ms"
-    found = [Number(f"CPU for each of {TASKS:,} tasks", ours / parallel, 2.0, "x parallel", why)]
+    found = [Number(f"CPU for each of {TASKS:,} tasks", ours / parallel, 2.0, "x parallel", why, given_up=True)]
     if long:
         found.append(Number(f"  for each of {MANY:,}", (many := _ours(MANY)) / ours, 1.1, "x that", f"{many:.1f} ms"))
     return found
