@@ -101,6 +101,8 @@ def job_there(now: Situation) -> str:
 def output(now: Situation) -> str:
     if now.just_run:
         return live(now)
+    if now.job is not None and now.job.queue is not None and now.job.queue.is_list:
+        return f"it is a list of tasks; for task N, type omview logs {now.job.name}.N"
     if now.job is not None:
         return _no_process(now.job) or live(now)
     return "only the output of jobs is kept" if now.proc is not None else HIDDEN

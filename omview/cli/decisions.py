@@ -146,6 +146,7 @@ def why(job: str, until: str, as_json: bool) -> None:
     if note:
         click.echo(f"{name}: {clean(note, 1000).rstrip('.')}." + "\n" * bool(lately or found.moves))
     spread = [line for one in view.jobs if one.name == name for line in staying.story(view, one)]
+    spread = spread or _former_parts(view, name)
     if spread:
         click.echo("\n".join(spread) + "\n" * bool(lately or found.moves))
     if not (lately or spread or note or any(job.name == name and (job.queue or job.suspended) for job in view.jobs)):
@@ -159,6 +160,13 @@ def why(job: str, until: str, as_json: bool) -> None:
         if at:
             click.echo()
         _explain(view, one) if isinstance(one, DecisionView) else click.echo(_requested_move_line(view, one))
+
+
+def _former_parts(view: ClusterView, name: str) -> list[str]:
+    """Return a line for each recent move of a job's parts, whose decisions are kept under their own names."""
+    moves = [move for move in view.moves if move.name.startswith(f"{name}/") and move.step is Step.DONE][:SHOWN]
+    lines = [f"{_ago(move.started_age_s)}: {move.name} went to {node_name(view, move.dest)}" for move in moves]
+    return [clean(line, 400) for line in (*lines, f"For the reasons: omview why {moves[0].name}")] if moves else []
 
 
 async def _about(client: Client, word: str, age_s: float) -> tuple[ClusterView, Decisions, str, str]:

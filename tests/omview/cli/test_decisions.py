@@ -10,6 +10,7 @@ from omcore.errors import EngineUnreachable
 from omcore.protocol.requests import Decisions
 from omcore.types import Considered, DecisionView, JobId, MoveView, Rule, Step, Thought, replace
 from tests.omview.cli.fake import WORKER, FakeClient, Omview
+from tests.support import demo
 
 FIELDS = "node age_s rule load job name to why gain_s outcome considered weighed move"
 MOVED = DecisionView(
@@ -111,3 +112,8 @@ def test_why_finds_last_nights_moves_of_a_job_that_no_list_has(client: FakeClien
     text = omview("why", "night").out
     assert text.index("was asked for by a drain: moved, frozen 0.50 s") < text.index("night went to birch")
     assert "not a time" in omview("why", "night", "--until", "dawn").err
+
+
+def test_why_names_the_parts_that_have_ended(client: FakeClient, omview: Omview) -> None:
+    client.view = replace(client.view, moves=(replace(demo.MOVES[1], name="worker/77", dest=2),))
+    assert omview("why", "worker").out.endswith("worker/77 went to birch\nFor the reasons: omview why worker/77\n")
