@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import mmap
+import os
 import socket
 import statistics
 import tempfile
@@ -163,4 +164,7 @@ def large() -> Iterator[Number]:
         yield _child()
         yield from _balanced()
         yield _forked()
-        yield from _idle(Path(room))
+        if os.geteuid():
+            print("The freeze is not measured, because its reference, bare CRIU, needs root.")
+        else:
+            yield from _idle(Path(room))
