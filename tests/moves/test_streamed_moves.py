@@ -276,6 +276,10 @@ async def of_an_ordinary_user():
         for to in ("birch", "home"):
             await ana.migrate(job.id, to, pace=PLAIN)
             await job.do("check")
+        script = "sh", "-c", '"$@"; true', "-", "/usr/bin/python3", "-c", PROGRAM.format(before="", after="")
+        job = await Job(ash, replace(job_spec(""), command=script), ana).start()
+        await ana.move_part(job.id, tree(pid_at(ash, job))[1], "birch")
+        await job.do("check")
         await ana.close()
 
 
