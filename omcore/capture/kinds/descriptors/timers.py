@@ -21,6 +21,7 @@ if TYPE_CHECKING:
 
 _NAMES = ("anon_inode:[timerfd]", "anon_inode:timerfd")
 _REALTIME = 0
+_READINGS = 8  # a very fast timer expires during each
 _CANCELLED_WHEN_SET = 2  # TFD_TIMER_CANCEL_ON_SET: it ends, too, when somebody sets the machine's clock
 
 SAVED = 7
@@ -62,16 +63,26 @@ def look(found: Iterable[tuple[int, int]], clock: Clock) -> list[Timer]:
     timers = []
     for (pid, number), fd in borrow_each(found):
         try:
-            # The kernel counts here what ran out unread, as it does when the program reads it.
-            left, every = syscalls.timer(fd)
-            fields = procfs.fdinfo(pid, number)
-            kind, flags, ticks = int(fields["clockid"]), int(fields["settime flags"], 8), int(fields["ticks"])
-            if every and ticks and not left:  # not disarmed, which clears the ticks: it ran out while we asked
-                left = every
-            timers.append([pid, number, kind, flags, _now(kind, clock) + left if left else 0, every, ticks])
+            timers.append([pid, number, *_read(pid, number, fd, clock)])
         except (OSError, KeyError):
             continue
     return timers
+
+
+def _read(pid: int, number: int, fd: int, clock: Clock) -> list[int]:
+    """Read a timer until it has not expired meanwhile.  Such an expiry would count as past and as still to come."""
+    fields = procfs.fdinfo(pid, number)
+    kind = int(fields["clockid"])
+    ticks = int(fields["ticks"])
+    for _ in range(_READINGS):
+        left, every = syscalls.timer(fd)  # the kernel counts here what ran out unread, as it does in a read()
+        now = _now(kind, clock)
+        before, ticks = ticks, int(procfs.fdinfo(pid, number)["ticks"])
+        if ticks == before:
+            break
+    if every and ticks and not left:  # not disarmed, which clears the ticks: it ran out while we asked
+        left = every
+    return [kind, int(fields["settime flags"], 8), now + left if left else 0, every, ticks]
 
 
 def set_again(timers: list[Timer], clock: Clock) -> None:
