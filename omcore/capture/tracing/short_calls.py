@@ -78,10 +78,8 @@ def _left(thread: int, number: int, arguments: list[int], done: int) -> Vectors:
 def _waits_for_all(thread: int, number: int, arguments: list[int]) -> bool:
     if number not in (X86_64["read"], X86_64["recvfrom"], *WRITES):
         return number == X86_64["getrandom"]
-    fd, flags = (
-        arguments[0] & 0xFFFFFFFF,
-        {X86_64["sendto"]: arguments[3], X86_64["recvfrom"]: arguments[3], X86_64["sendmsg"]: arguments[2]},
-    )
+    fd = arguments[0] & 0xFFFFFFFF
+    flags = {X86_64["sendto"]: arguments[3], X86_64["recvfrom"]: arguments[3], X86_64["sendmsg"]: arguments[2]}
     file = os.stat(f"/proc/{thread}/fd/{fd}")
     device = stat.S_ISCHR(file.st_mode)
     if number == X86_64["read"]:

@@ -53,6 +53,8 @@ class HeldJob:
                 raise SeizeError("its processes stop and continue all the time")
             self.release()
             time.sleep(_PAUSE_S)
+            if self._traced:
+                self._job.tracer.let_run(_PAUSE_S)
             self.waits = Waits(processes.pids(), self._job.clock(), self.waits.lasting())
 
     def _take_traced(self) -> None:

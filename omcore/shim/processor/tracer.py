@@ -195,6 +195,13 @@ class Tracer:
         for pid, threads in holding.by_process(held).items():
             self._release(pid, threads)
 
+    def let_run(self, seconds: float) -> None:
+        """Serve the released threads for a moment.  Each stops for us once more before it takes a signal."""
+        until = time.monotonic() + seconds
+        while time.monotonic() < until:
+            self._reap()
+            time.sleep(_PAUSE_S)
+
     def _release(self, pid: int, threads: list[int]) -> None:
         for thread in sorted(threads, key=pid.__ne__):
             ptrace.try_interrupt(thread)  # the next stop tells whether a signal has stopped its process

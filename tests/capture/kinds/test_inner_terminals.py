@@ -23,7 +23,7 @@ print("up", flush=True)
 for line in sys.stdin:
     print("got", line, end="", flush=True)
 """
-SLEEPS = '$began = time; $| = 1; print "up\\n"; sleep 3; print time - $began >= 3 ? "slept" : "woke early"'
+SLEEPS = '$began = time; $| = 1; print "up\\n"; sleep 3; print time - $began >= 3 ? "slept" : "woke early"; <STDIN>'
 
 
 async def answers(job: Job, word: bytes) -> None:
@@ -98,6 +98,7 @@ async def test_a_sleep_that_looks_at_nothing_is_not_cut_short(moves: bool) -> No
         else:
             await job.pod.dump(here.images(), 20)
             await job.pod.undo()
+        job.eof()
         assert await job.sink.status() == 0
         assert job.sink.out() == b"up\nslept"
 
