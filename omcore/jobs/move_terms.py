@@ -39,7 +39,7 @@ class MoveTerms(msgspec.Struct, frozen=True):
     park: bool = False  # home's disk has its images before its copy at the source is killed
     user: str = ""  # the job's owner, according to home's user database
     about: About = msgspec.field(default_factory=About)
-    scratch: Scratch | None = None  # of its files in /tmp and its like; None: an engine is too old to take them along
+    scratch: Scratch | None = None  # of its temporary files; None if an engine is too old to move them
     ahead: AheadTerms | None = None  # None: a plain or lazy move
     may_crowd: bool = False  # it may arrive although all cores are reserved
     unasked: bool = False  # no person has asked for it, so it must lose nothing
