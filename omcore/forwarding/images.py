@@ -4,7 +4,16 @@ from __future__ import annotations
 
 import os
 
-from omcore.capture import criu_images
+from omcore.capture import criu_images, mapping_images
+from omcore.capture.mapping_images import (
+    ACCESS,
+    BACKING,
+    OFFSET,
+    PROTECTION,
+    START,
+    STATUS,
+    Entry,
+)
 from omcore.capture.temp_files.files import SEMAPHORES, SERVED
 from omcore.forwarding import holdings
 from omcore.host.linux import procfs
@@ -20,7 +29,6 @@ if TYPE_CHECKING:
 _TYPE, _ID, _AS_REGULAR = 1, 2, 3  # file_entry
 _FLAGS, _POSITION, _OWNER, _NAME = 2, 3, 5, 6  # reg_file_entry
 _FILE, _KIND, _NUMBER = 1, 3, 4  # fdinfo_entry
-_VMAS, _START, _OFFSET, _MAPPED, _PROTECTION, _STATUS, _ACCESS = 14, 1, 3, 4, 5, 7, 10  # mm_entry, vma_entry
 _REGULAR, _SHARED_FILE = 1, 1 | 1 << 7  # a kind of file, and the status of a mapping
 _NO_POSITION = 2**64 - 1  # CRIU then does not seek, which a pipe would refuse
 _NOBODY = criu_images.message((field, 0) for field in range(1, 6))  # gets SIGIO
@@ -96,23 +104,18 @@ def _mappings(
     images: int, pid: int, files: dict[int | bytes, ImageEntry], in_deputy: Callable[[int, procfs.Mapping], int]
 ) -> None:
     """Redirect mappings to the server.  Semaphores get PROT_NONE: bypassing the wrappers must crash, not see a copy."""
-    changes: dict[int | bytes, ImageEntry] = {}
+    changes: dict[int, Entry] = {}
     for one in procfs.maps(pid):
         number = max(map(int, files)) + 1 if one.shared else 0
         if holdings.is_semaphore(one):
             files[number] = _regular(number, SEMAPHORES, os.O_RDONLY, 0)
-            changes[one.start] = {_PROTECTION: 0, _OFFSET: 0, _MAPPED: number}
+            changes[one.start] = {PROTECTION: 0, OFFSET: 0, BACKING: number}
         elif one.shared and holdings.is_forwarded(one.path):
             files[number] = _regular(number, f"{SERVED}/{in_deputy(pid, one)}", os.O_RDONLY, 0)
-            changes[one.start] = {_MAPPED: number}
+            changes[one.start] = {BACKING: number}
 
-    def changed(field: int, value: int | bytes) -> int | bytes:
-        if field != _VMAS or (vma := dict(criu_images.fields(value)))[_START] not in changes:
-            return value
-        return criu_images.message((vma | changes[vma[_START]] | {_STATUS: _SHARED_FILE, _ACCESS: os.O_RDONLY}).items())
-
-    if changes:
-        criu_images.rewrite(images, f"mm-{pid}.img", changed)
+    shared = {STATUS: _SHARED_FILE, ACCESS: os.O_RDONLY}
+    mapping_images.change(images, pid, changes, lambda one: changes[one[START]] | shared)
 
 
 def _keep_deleted_files_local(images: int, files: dict[int | bytes, ImageEntry], carried: Container[int | str]) -> None:

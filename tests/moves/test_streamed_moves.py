@@ -18,6 +18,7 @@ from omcore.moves.driver.preflight import Preflight
 from omcore.pods.control.pod import Pod
 from omcore.shim.ahead import streamed
 from omcore.types import Pace, replace
+from tests.moves.restore_kit import after_each_restore
 from tests.support.engines.copy_ahead import CHURN, MIB, Job, there_and_back
 from tests.support.engines.kit import pair, spec, until
 from tests.support.pods.kit import CRIU
@@ -89,17 +90,6 @@ async def start(ash, birch, root, monkeypatch):
         return await Job(ash, spec(sys.executable, "-c", PROGRAM.format(before=before, after=after), str(root))).start()
 
     return started
-
-
-def after_each_restore(patch, action):
-    restore = Pod.restore
-
-    async def and_then(pod, images, *arguments):
-        took = await restore(pod, images, *arguments)
-        await action(pod, images)
-        return took
-
-    patch.setattr(Pod, "restore", and_then)
 
 
 def pid_at(engine, job):

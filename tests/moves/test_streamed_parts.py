@@ -13,7 +13,7 @@ from omcore.host.linux import procfs
 from omcore.host.linux.proc import tree
 from omcore.jobs.runner.held_part import HeldPart
 from omcore.moves.driver.preflight import Preflight
-from omcore.pods.control.pod import Pod
+from tests.moves.restore_kit import after_each_restore
 from tests.support.engines.kit import meet, until
 from tests.support.workers.kit import MARKS, again_in_a_moment, job
 
@@ -65,17 +65,6 @@ async def start(root, ash, birch, cedar, monkeypatch):
     return started
 
 
-def when_restored(patch, action):
-    restore = Pod.restore
-
-    async def and_then(*arguments):
-        took = await restore(*arguments)
-        await action()
-        return took
-
-    patch.setattr(Pod, "restore", and_then)
-
-
 def is_held_whole(pid):
     return procfs.state(pid) == "t" and procfs.bytes_in(procfs.status(pid), "RssAnon") > 40 << 20
 
@@ -84,11 +73,11 @@ def is_held_whole(pid):
 async def test_it_survives_a_late_rollback_and_then_leaves_and_returns(start, ash, monkeypatch, kind):
     async with start(*kind) as made:
 
-        async def fail():
+        async def fail(*_):
             raise CheckpointFailed(f"whole: {is_held_whole(made.original)}")
 
         with monkeypatch.context() as patch:
-            when_restored(patch, fail)
+            after_each_restore(patch, fail)
             with pytest.raises(OmError, match="whole: True"):
                 await made.send(made.pid, "birch")
         part = await made.send(made.pid, "birch")
@@ -105,13 +94,13 @@ async def test_the_original_waits_for_the_next_engine(start, ash, cedar, monkeyp
         await again_in_a_moment(lambda: ash.client.migrate(made.id, "cedar"))
         original, seen = tree(cedar.node.jobs.copies[made.id].root_pid())[1], []
 
-        async def restart():
+        async def restart(*_):
             await cedar.revive()
             seen.append(is_held_whole(original))
             if fails:
                 raise CheckpointFailed("not today")
 
-        when_restored(monkeypatch, restart)
+        after_each_restore(monkeypatch, restart)
         with pytest.raises(OmError, match="not today") if fails else nullcontext():
             await made.send(made.pid, "birch")
         await made.works_away(made.pid)
@@ -136,11 +125,11 @@ async def test_a_late_deputy_does_not_count_as_a_dead_one(start, ash, monkeypatc
 async def test_the_original_dies_with_its_holder_rather_than_run_beside_its_copy(start, monkeypatch):
     async with start() as made:
 
-        async def kill():
+        async def kill(*_):
             os.kill(int(procfs.status(made.original)["TracerPid"]), signal.SIGKILL)
             await until(lambda: made.rest)
 
-        when_restored(monkeypatch, kill)
+        after_each_restore(monkeypatch, kill)
         with suppress(OmError):
             await made.send(made.pid, "birch")
         assert await made.end() == (0, ["True -9"])

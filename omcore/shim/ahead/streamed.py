@@ -9,16 +9,23 @@ from __future__ import annotations
 
 import os
 
-from omcore.capture import criu_images
+from omcore.capture import criu_images, mapping_images
 from omcore.capture.failures import Refused
 from omcore.capture.kinds.memory import page_images, spans
+from omcore.capture.mapping_images import (
+    END,
+    FLAGS,
+    PRIVATE_WITHOUT_FILE,
+    PROTECTION,
+    START,
+    STATUS,
+)
 from omcore.host.linux import syscalls
 from omcore.host.linux.written_pages import PAGE
 from omcore.shim.ahead import protocol
 
-_VMAS, _START, _END, _RIGHTS, _FLAGS, _STATUS = 14, 1, 2, 5, 6, 7  # of mm_entry and vma_entry in CRIU's images/*.proto
-_THREAD, _SEQUENCE, _POINTER, _SIZE = 5, 15, 1, 2  # of core_entry, thread_core_entry and rseq_entry
-_PLAIN, _HEAP = 0x201, 0x20  # the status of private memory without a file
+_THREAD, _SEQUENCE, _POINTER, _SIZE = 5, 15, 1, 2  # of core_entry, thread_core_entry and rseq_entry in CRIU's images
+_HEAP = 0x20  # in the status of a mapping
 _READ_WRITE = 3
 _STACK_LOCKED_OR_HUGETLB = 0x42100
 _STEP = 4 << 20
@@ -79,11 +86,7 @@ def _images_in(images: int, sizes: dict[str, int]) -> list[_Image]:
 def _shares_of_criu(images: int, found: list[_Image], free_bytes: int) -> list[spans.Spans]:
     """Return the pages of each image that CRIU restores.  Only it can share pages between a parent and its child."""
     plain = [_plain_mappings(images, image.pid) if image.pid else [] for image in found]
-    seen: set[tuple[int, int]] = set()
-    inherited: spans.Spans = []
-    for mappings in plain:
-        inherited += seen.intersection(mappings)
-        seen.update(mappings)
+    inherited = list(mapping_images.common(plain))
     areas, space = thread_areas(images), os.fstatvfs(images)
     room = min(free_bytes, space.f_bavail * space.f_frsize)
     for unfilled, most in ((spans.joined(areas + inherited), room // 2), (areas, room)):
@@ -98,13 +101,12 @@ def _shares_of_criu(images: int, found: list[_Image], free_bytes: int) -> list[s
 
 
 def _plain_mappings(images: int, pid: int) -> spans.Spans:
-    (memory,) = criu_images.messages(images, f"mm-{pid}.img")
     return [
-        (int(one[_START]), int(one[_END]))
-        for one in (dict(criu_images.fields(data)) for field, data in memory if field == _VMAS)
-        if int(one[_STATUS]) & ~_HEAP == _PLAIN
-        and one[_RIGHTS] == _READ_WRITE
-        and not int(one[_FLAGS]) & _STACK_LOCKED_OR_HUGETLB
+        (one[START], one[END])
+        for one in mapping_images.read(images, pid)
+        if one[STATUS] & ~_HEAP == PRIVATE_WITHOUT_FILE
+        and one[PROTECTION] == _READ_WRITE
+        and not one[FLAGS] & _STACK_LOCKED_OR_HUGETLB
     ]
 
 

@@ -12,9 +12,13 @@ import errno
 import os
 import sys
 
-from omcore.capture import criu_images
+from omcore.capture import criu_images, mapping_images
 from omcore.capture.kinds.memory import keys
 from omcore.capture.kinds.memory.calls import Helpers, Inside
+from omcore.capture.mapping_images import (
+    ACCESS,
+    FLAGS,
+)
 from omcore.capture.tracing.agent import PRIVATE_ANONYMOUS, CallFailed
 from omcore.host.linux.ptrace import SeizeError
 
@@ -30,7 +34,6 @@ _MLOCK_ONFAULT, _SET_VMA, _MAP_LOCKED = 1, 0x53564D41, 0x2000
 _FUTURE, _FUTURE_ON_FAULT, _DONT_NEED = 2, 6, 4  # of mlockall(), and of madvise()
 _SET_MDWE, _GET_MDWE = 65, 66  # of prctl(): memory deny write execute
 _NAMED, _LONGEST_NAME = "[anon:", 80
-_VMAS, _START, _FLAGS, _ACCESS = 14, 1, 6, 10  # fields of mm_entry and vma_entry in CRIU's images/*.proto
 
 
 def fix_images(images: int, pid: int, mappings: list[Mapping]) -> None:
@@ -38,19 +41,8 @@ def fix_images(images: int, pid: int, mappings: list[Mapping]) -> None:
     # A memfd with a seal against writing cannot be sealed again while it has a mapping that could become writable.
     read_only = {one.start for one in mappings if one.deleted and one.shared and "mw" not in one.flags}
     on_fault = {one.start for one in mappings if "lf" in one.flags}  # a plain lock would fill them
-
-    def fixed(field: int, value: int | bytes) -> int | bytes:
-        if field != _VMAS:
-            return value
-        vma = dict(criu_images.fields(value))
-        if vma[_START] in read_only:
-            vma[_ACCESS] = os.O_RDONLY
-        if vma[_START] in on_fault:
-            vma[_FLAGS] = int(vma[_FLAGS]) & ~_MAP_LOCKED
-        return criu_images.message(vma.items())
-
-    if read_only or on_fault:
-        criu_images.rewrite(images, f"mm-{pid}.img", fixed)
+    mapping_images.change(images, pid, read_only, lambda _: {ACCESS: os.O_RDONLY})
+    mapping_images.change(images, pid, on_fault, lambda one: {FLAGS: one[FLAGS] & ~_MAP_LOCKED})
 
 
 def disputed(mapped: dict[int, list[Mapping]]) -> set[int]:

@@ -9,13 +9,15 @@ from __future__ import annotations
 
 import os
 
-from omcore.capture import criu_images, processes
+from omcore.capture import mapping_images, processes
 from omcore.capture.kinds.memory.calls import Inside
 from omcore.capture.kinds.memory.contents import PAGE
+from omcore.capture.mapping_images import (
+    PROTECTION,
+)
 from omcore.host.linux import procfs
 from omcore.host.linux.ptrace import SeizeError
 
-_VMAS, _START, _PROTECTION = 14, 1, 5  # fields of mm_entry and vma_entry in CRIU's images/*.proto
 _EXECUTE, _DONT_NEED = 4, 4
 
 
@@ -58,12 +60,7 @@ def save(images: int, hidden: dict[int, set[int]], mappings: dict[int, list[proc
 
 
 def _make_executable(images: int, pid: int, starts: set[int]) -> None:
-    def corrected(field: int, value: int | bytes) -> int | bytes:
-        if field != _VMAS or (vma := dict(criu_images.fields(value)))[_START] not in starts:
-            return value
-        return criu_images.message((vma | {_PROTECTION: int(vma[_PROTECTION]) | _EXECUTE}).items())
-
-    criu_images.rewrite(images, f"mm-{pid}.img", corrected)
+    mapping_images.change(images, pid, starts, lambda one: {PROTECTION: one[PROTECTION] | _EXECUTE})
 
 
 def _follow_the_file(pid: int, start: int) -> None:

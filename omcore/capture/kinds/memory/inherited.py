@@ -9,11 +9,20 @@ from __future__ import annotations
 
 import os
 
-from omcore.capture import criu_images
+from omcore.capture import mapping_images
+from omcore.capture.mapping_images import (
+    BACKING,
+    DESCRIPTOR,
+    END,
+    FLAGS,
+    OFFSET,
+    PRIVATE_WITHOUT_FILE,
+    PROTECTION,
+    START,
+    STATUS,
+    Entry,
+)
 
-_VMAS = 14  # of mm_entry in CRIU's images/mm.proto
-_START, _END, _STATUS, _LAST_REQUIRED = 1, 2, 7, 8  # of vma_entry
-_PRIVATE_WITHOUT_FILE = 0x201
 _PAGE = os.sysconf("SC_PAGE_SIZE")
 _LEAST_PROCESS = 16 << 20
 _LEAST_MAPPING = 1 << 20
@@ -25,32 +34,23 @@ def mark(images: int) -> None:
     sizes = (os.stat(name, dir_fd=images).st_size for name in names if name.startswith("pages-"))
     if sum(size >= _LEAST_PROCESS for size in sizes) < 2:
         return
-    memories = {name: criu_images.messages(images, name)[0] for name in names if name.startswith("mm-")}
-    large = {name: _large_mappings(memory) for name, memory in memories.items()}
-    seen: set[tuple[int, int]] = set()
-    common: set[tuple[int, int]] = set()
-    for mappings in large.values():
-        common |= seen.intersection(mappings)
-        seen.update(mappings)
-    for name, memory in memories.items():
-        for (start, end), index in reversed(large[name].items()):
-            if (start, end) in common and memory[index - 1] != (empty := _empty_entry(start - _PAGE)):
-                memory.insert(index, empty)
-        criu_images.write_entries(images, name, [criu_images.message(memory)])
+    memories = {pid: mapping_images.read(images, pid) for pid in mapping_images.pids(images)}
+    large = ([(one[START], one[END]) for one in mappings if _is_large(one)] for mappings in memories.values())
+    common = mapping_images.common(large)
+    for pid, mappings in memories.items():
+        marked: list[Entry] = []
+        for one in mappings:
+            inherited = _is_large(one) and (one[START], one[END]) in common
+            if inherited and (empty := _empty_entry(one[START] - _PAGE)) not in marked[-1:]:
+                marked.append(empty)
+            marked.append(one)
+        mapping_images.write(images, pid, marked)
 
 
-def _large_mappings(memory: criu_images.Fields) -> dict[tuple[int, int], int]:
-    """Return the index in `memory` for the start and end of each large private mapping."""
-    found = {}
-    for index, (field, data) in enumerate(memory):
-        if field == _VMAS:
-            mapping = dict(criu_images.fields(data))
-            start, end, status = int(mapping[_START]), int(mapping[_END]), int(mapping[_STATUS])
-            if end - start >= _LEAST_MAPPING and status & _PRIVATE_WITHOUT_FILE == _PRIVATE_WITHOUT_FILE:
-                found[start, end] = index
-    return found
+def _is_large(mapping: Entry) -> bool:
+    private = mapping[STATUS] & PRIVATE_WITHOUT_FILE == PRIVATE_WITHOUT_FILE
+    return private and mapping[END] - mapping[START] >= _LEAST_MAPPING
 
 
-def _empty_entry(address: int) -> tuple[int, bytes]:
-    zeros = [(field, 0) for field in range(_END + 1, _LAST_REQUIRED + 1)]
-    return _VMAS, criu_images.message([(_START, address), (_END, address), *zeros])
+def _empty_entry(address: int) -> Entry:
+    return {START: address, END: address} | dict.fromkeys((OFFSET, BACKING, PROTECTION, FLAGS, STATUS, DESCRIPTOR), 0)

@@ -9,9 +9,14 @@ from __future__ import annotations
 import ctypes
 import os
 
-from omcore.capture import criu_images
+from omcore.capture import criu_images, mapping_images
 from omcore.capture.kinds.memory import nameless, page_images, segment_numbers
 from omcore.capture.kinds.memory.calls import Inside
+from omcore.capture.mapping_images import (
+    BACKING,
+    START,
+    STATUS,
+)
 from omcore.common.libc import libc
 from omcore.host.linux import procfs
 
@@ -28,7 +33,7 @@ _DESTROYED = 0o1000  # of the mode: it goes with the last process that has it
 _HUGE_PAGES, _READ_ONLY, _IN_PLACE_OF = 0o4000, 0o10000, 0o40000
 _PAGE = os.sysconf("SC_PAGE_SIZE")
 _ADVICE = {"rr": 1, "sr": 2, "dc": 10, "hg": 14, "nh": 15, "dd": 16}  # for madvise(), by the word in VmFlags
-_VMAS, _START, _SHMID, _STATUS, _OF_MEMFD = 14, 1, 4, 7, 1 << 14  # of mm_entry and vma_entry in CRIU's images/*.proto
+_OF_MEMFD = 1 << 14  # in the status of a mapping
 _FILE_ID, _MEMFD, _ITS_INODE, _INODE_SHMID, _INODE_ID = 2, 20, 5, 5, 7  # of file_entry and the entries of memfd.proto
 
 
@@ -128,13 +133,10 @@ def _attach(agent: Agent, number: int, flags: int, size: int, pieces: list[procf
 
 def _shmid(images: int, pid: int, start: int) -> int:
     """Return CRIU's ID for the memory that a process has mapped at this address."""
-    (memory,) = criu_images.messages(images, f"mm-{pid}.img")
-    vma = {one[_START]: one for one in (dict(criu_images.fields(data)) for field, data in memory if field == _VMAS)}[
-        start
-    ]
-    if not int(vma[_STATUS]) & _OF_MEMFD:
-        return int(vma[_SHMID])  # an older pod has saved it as anonymous memory
-    file = {one[_FILE_ID]: one for one in map(dict, criu_images.messages(images, "files.img"))}[vma[_SHMID]]
+    vma = {one[START]: one for one in mapping_images.read(images, pid)}[start]
+    if not vma[STATUS] & _OF_MEMFD:
+        return vma[BACKING]  # an older pod has saved it as anonymous memory
+    file = {one[_FILE_ID]: one for one in map(dict, criu_images.messages(images, "files.img"))}[vma[BACKING]]
     inodes = {one[_INODE_ID]: one for one in map(dict, criu_images.messages(images, "memfd.img"))}
     return int(inodes[dict(criu_images.fields(file[_MEMFD]))[_ITS_INODE]][_INODE_SHMID])
 

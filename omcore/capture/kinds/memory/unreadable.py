@@ -9,8 +9,11 @@ from __future__ import annotations
 
 import os
 
-from omcore.capture import criu_images
+from omcore.capture import criu_images, mapping_images
 from omcore.capture.kinds.memory.contents import PAGE, View
+from omcore.capture.mapping_images import (
+    STATUS,
+)
 from omcore.host.linux import procfs
 
 TYPE_CHECKING = False
@@ -19,7 +22,6 @@ if TYPE_CHECKING:
 
 DISGUISE = b"[vsyscall]"
 _PAGES = "unreadable-pages.img"
-_VMAS, _START, _STATUS = 14, 1, 7  # fields of mm_entry and vma_entry in CRIU's images/*.proto
 _REGULAR, _VSYSCALL = 1, 4
 _KEY = b"\nProtectionKey:"
 
@@ -85,9 +87,4 @@ def restore(images: int, saved: Any, pids: list[int]) -> None:
 
 
 def _unmask(images: int, pid: int, starts: set[int]) -> None:
-    def unmasked(field: int, value: int | bytes) -> int | bytes:
-        if field != _VMAS or (vma := dict(criu_images.fields(value)))[_START] not in starts:
-            return value
-        return criu_images.message((vma | {_STATUS: int(vma[_STATUS]) & ~_VSYSCALL | _REGULAR}).items())
-
-    criu_images.rewrite(images, f"mm-{pid}.img", unmasked)
+    mapping_images.change(images, pid, starts, lambda one: {STATUS: one[STATUS] & ~_VSYSCALL | _REGULAR})
