@@ -16,6 +16,7 @@ from omcore.types import (
     ClusterView,
     Considered,
     DecisionView,
+    EventView,
     JobState,
     JobView,
     MoveView,
@@ -154,12 +155,22 @@ def why(job: str, until: str, as_json: bool) -> None:
         runners = {one.node for one in view.jobs if one.name == name and one.state is JobState.RUNNING}
         for node in (one for one in view.nodes if one.number in runners and not one.info.settings.balance):
             click.echo(f"Balancing is off on {node.name}. To switch it on: omview node all balance on")
-    story: list[tuple[float, DecisionView | MoveView]] = [(one.age_s, one) for one in lately]
-    story += [(move.started_age_s, move) for move in found.moves if move.by != "balancer"][:SHOWN]
+    requested = [move for move in found.moves if move.by != "balancer"][:SHOWN]
+    story: list[tuple[float, DecisionView | str]] = [(one.age_s, one) for one in lately]
+    story += [(move.started_age_s, _requested_move_line(view, move)) for move in requested]
+    story += [(one.age_s, clean(f"{_ago(one.age_s)}: {one.text}", 1000)) for one in _resumes(view, name, age_s)]
     for at, (_, one) in enumerate(sorted(story, key=lambda pair: pair[0])):
         if at:
             click.echo()
-        _explain(view, one) if isinstance(one, DecisionView) else click.echo(_requested_move_line(view, one))
+        _explain(view, one) if isinstance(one, DecisionView) else click.echo(one)
+
+
+def _resumes(view: ClusterView, name: str, age_s: float) -> list[EventView]:
+    """Return the recent events in which a job came back without a move, as from a checkpoint."""
+    ages = (job.age_s + (job.ended_at and time.time() - job.ended_at) for job in view.jobs if job.name == name)
+    started_s = min(ages, default=0.0)  # events know only names, which an earlier job may have had
+    events = (one for one in view.events if (one.kind, one.subject) == ("back", name))
+    return [one for one in events if age_s <= one.age_s <= started_s][:SHOWN]
 
 
 def _former_parts(view: ClusterView, name: str) -> list[str]:

@@ -8,7 +8,7 @@ import pytest
 
 from omcore.errors import EngineUnreachable
 from omcore.protocol.requests import Decisions
-from omcore.types import Considered, DecisionView, JobId, MoveView, Rule, Step, Thought, replace
+from omcore.types import Considered, DecisionView, EventView, JobId, MoveView, Rule, Step, Thought, replace
 from tests.omview.cli.fake import WORKER, FakeClient, Omview
 from tests.support import demo
 
@@ -117,3 +117,12 @@ def test_why_finds_last_nights_moves_of_a_job_that_no_list_has(client: FakeClien
 def test_why_names_the_parts_that_have_ended(client: FakeClient, omview: Omview) -> None:
     client.view = replace(client.view, moves=(replace(demo.MOVES[1], name="worker/77", dest=2),))
     assert omview("why", "worker").out.endswith("worker/77 went to birch\nFor the reasons: omview why worker/77\n")
+
+
+def test_why_tells_of_a_restart_but_not_that_of_an_earlier_namesake(client, omview):
+    (job,) = (replace(one, age_s=60.0) for one in client.view.jobs if one.name == "worker")
+    back = EventView(1, 2.0, "back", "worker", "worker has resumed on birch from checkpoint 3.")
+    others = replace(back, age_s=job.age_s + 1), replace(back, subject="other"), replace(back, kind="started")
+    client.view = replace(client.view, jobs=(job,), events=(back, *others))
+    assert omview("why", "worker").out.count(f" ago: {back.text}\n") == 1
+    assert back.text not in omview("why", "worker", "--until", "1h").out
