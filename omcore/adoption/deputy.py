@@ -341,7 +341,7 @@ def _say(text: str) -> None:
         return
 
 
-def _release_inherited() -> None:
+def _release_inherited(served: str) -> None:
     """Release the descriptors and working directory inherited from the adopted program."""
     for name in os.listdir("/proc/self/fd"):
         if int(name) > 2:
@@ -351,9 +351,12 @@ def _release_inherited() -> None:
                 continue  # the listing's own
     for fd in (0, 1, 2):
         try:
-            os.fstat(fd)
+            if not stat.S_ISREG(os.fstat(fd).st_mode) or str(fd) in served:
+                continue
+            os.close(fd)  # the job has this file itself, and a second writer would stand in the way of its moves
         except OSError:
-            os.open("/dev/null", os.O_WRONLY if fd == 0 else os.O_RDONLY)  # gets the lowest free number, `fd`
+            pass
+        os.open("/dev/null", os.O_WRONLY if fd == 0 else os.O_RDONLY)  # gets the lowest free number, `fd`
     os.chdir("/")
     try:
         with open("/proc/self/comm", "w", encoding="ascii") as file:
@@ -366,13 +369,13 @@ def main(words: list[str]) -> None:
     """Run the deputy.  The arguments are the engine's socket, the job, the descriptors of its terminal and of its
     pipes (as in "012"), and "front" if one of the adopted processes was in the foreground.
     """
-    _release_inherited()
+    engine, job, tty, pipes, place = words
+    _release_inherited(pipes)
     try:
         while os.waitpid(-1, os.WNOHANG)[0]:
             continue  # the rest of the tree
     except ChildProcessError:
         pass
-    engine, job, tty, pipes, place = words
     if place == "front" and tty:
         _take_foreground(int(tty[0]))
     try:
