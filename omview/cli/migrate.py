@@ -145,9 +145,13 @@ def migrate(
         check_order(view, job, node)
         if means_best(view, node):
             node = await best_for(client, view, await plan_for(client, view, job, choice, container))
-        part = find_part(view, job)
-        if part is not None or is_process(view, job):
-            if tcp or paced or lazy is not None or park:
+        part, word = find_part(view, job), job
+        only_for_jobs = tcp or paced or lazy is not None or park
+        if only_for_jobs and is_process(view, job):
+            plan = await client.plan_process(int(job), container)
+            word = plan.job if plan.job and not plan.part_of else job
+        if part is not None or is_process(view, word):
+            if only_for_jobs:
                 raise UsageError(
                     "--tcp, --limit, --compress, --freeze, --no-ahead, --verify, --lazy and --park-images"
                     " are for jobs.",
@@ -156,7 +160,7 @@ def migrate(
             if part is None:
                 return await _adopt(client, view, job, node, files, container, allow_unknown)
             return job, await client.move_part(part[0].id, part[1], node, files, allow_unknown)
-        found = find_job(view, job)
+        found = find_job(view, word)
         name = found.name or found.id[:SHORT_ID]
         to = "home" if node == "home" else find_node(view, node).name
         source = node_name(view, found.node)
