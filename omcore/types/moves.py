@@ -186,7 +186,7 @@ class Check(msgspec.Struct, frozen=True):
     @property
     def error_code(self) -> str:
         """The `OmError.code` of a request that this check refuses."""
-        return TRANSIENT if self.transient else NEEDS_CRIU if self.code in _OF_CRIU else ""
+        return TRANSIENT if self.transient else NEEDS_CRIU if self.code in _OF_CRIU else self.code
 
     @staticmethod
     def refusal(code: str, text: str, hint: str = "", transient: bool = False) -> Check:

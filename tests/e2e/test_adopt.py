@@ -69,6 +69,7 @@ def test_a_program_in_a_shell_goes_and_comes_home(cluster: Cluster, shell: Scree
     shell.type("print('there', os.getpid())\r")
     shell.wait(rf"there {pid}\b")
     assert cluster.omview("node1", "migrate", pid, "node3").returncode == 0  # its deputy's PID means the job
+    assert cluster.omview("node1", "migrate", pid, "node2", "--no-ahead").returncode == 0
     shell.type("print('farther', os.getpid())\r")
     shell.wait(rf"farther {pid}\b")
     assert cluster.omview("node2", "migrate", job, "home").returncode == 0
@@ -214,3 +215,21 @@ def test_a_suspended_program_outlives_its_login(cluster, shell):
     assert (done := cluster.omview("node1", "resume", job, "--on", "node2")).returncode == 0, done.stderr
     cluster.omview("node1", "kill", "-s", "USR1", job)
     assert "NODE2" in cluster.omview("node1", "logs", "-f", job).stdout
+
+
+@pytest.mark.parametrize("then", ["true", "rm /var/tmp/own.log"])
+def test_its_deputy_is_no_second_writer_of_its_log(cluster, shell, then):
+    shell.wait(r"\$ ")
+    shell.type("sh -c 'echo pid $$. >/dev/tty; exec sleep 600' >/var/tmp/own.log 2>&1 &\r")
+    pid = re.search(r"pid (\d+)\.", shell.wait(r"pid \d+\."))[1]
+    assert (done := cluster.omview("node1", "migrate", pid, "home")).returncode == 0, done.stderr
+    assert cluster.on("node1", "sh", "-c", then).returncode == 0
+    done = cluster.omview("node1", "migrate", pid, "node2")
+    assert (done.returncode, done.stderr) == (0, "")
+    cluster.omview("node1", "kill", pid)
+
+
+def test_a_refusal_points_to_its_section_of_the_manual(shell):
+    shell.wait(r"\$ ")
+    shell.type(f"exec 3< <(sleep 600); sleep 600 & {sys.executable} -m omview migrate $! node2\r")
+    assert "behaviour what-is-not-adopted" in shell.wait(r"more: omview help behaviour \S+\s")

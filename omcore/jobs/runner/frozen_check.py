@@ -13,7 +13,7 @@ from typing import NamedTuple
 
 from omcore.capture.temp_files.files import place_of
 from omcore.common.text import clean
-from omcore.errors import CheckpointFailed
+from omcore.errors import TRANSIENT, CheckpointFailed
 from omcore.host.linux import proc, procfs
 from omcore.jobs.context import JobContext
 from omcore.jobs.move_terms import MoveTerms
@@ -122,7 +122,7 @@ def lasting(checks: Iterable[Check]) -> list[Check]:
 def losses_of(checks: Sequence[Check], allow_unknown: bool, unasked: bool) -> tuple[Check, ...]:
     """Return the losses among the checks of a frozen job; raises `CheckpointFailed` if one prevents its move."""
     if found := first_obstacle(checks, allow_unknown, unasked):
-        raise CheckpointFailed(found.text, found.hint, code=found.error_code)
+        raise CheckpointFailed(found.text, found.hint, code=TRANSIENT if found.transient else "")
     return tuple(check for check in checks if check.loss)
 
 

@@ -95,7 +95,7 @@ class Adoptions:
         surroundings, seen = inspection.standing, inspection.seen
         refusals = tuple(guard(surroundings, await self._adopter(pid, account, asker), container))
         if seen is None:
-            raise UsageError(f"{refusals[-1].text}.", refusals[-1].hint)
+            raise UsageError(f"{refusals[-1].text}.", refusals[-1].hint, code=refusals[-1].error_code)
         looked = self._preflight.answered(seen)
         checks = (*refusals, *inspection.checks, *looked.checks)
         noted = () if first_obstacle(checks, allow_unknown=True) else notes(surroundings)
