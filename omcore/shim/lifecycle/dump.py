@@ -368,21 +368,19 @@ class Dumper:
 
     def undo(self, call: Call) -> None:
         """Resume the dumped job, unless it lacks a lock: then it stays frozen, and the engine calls again."""
-        if awaited := self._take_locks_again():
+        awaited = ""
+        if self._dump.locks is not None:
+            try:
+                self._freezer.leave_stopped()
+                awaited = self._dump.locks.take_again()
+            except Exception as error:  # it must neither run without them, nor be given up
+                failures.report(error)
+                awaited = "its files"
+        if awaited:
             self.hold()
         else:
             self._pending.roll_back()
         self._engine.succeed(call, awaited=awaited)
-
-    def _take_locks_again(self) -> str:
-        if self._dump.locks is None:
-            return ""
-        try:
-            self._freezer.leave_stopped()
-            return self._dump.locks.take_again()
-        except Exception as error:  # it must neither run without them, nor be given up
-            failures.report(error)
-            return "its files"
 
 
 def _is_move(call: DumpCall) -> bool:
