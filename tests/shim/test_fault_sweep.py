@@ -1,8 +1,10 @@
 """A bug in the shim costs the move, never the job."""
 
+import fcntl
 import logging
 import random
 import signal
+from io import FileIO
 
 import pytest
 
@@ -93,6 +95,22 @@ async def test_an_undo_that_always_fails_skips_no_other(monkeypatch, caplog, met
         assert one.job.sink.out().splitlines()[1] == (b"1 ['signals']" if "go_on" in method else b"1 []")
         assert LOSS in one.job.sink.out("err")
     assert f"in broken | Unforeseen: {method}" in caplog.text
+
+
+async def test_a_job_whose_locks_are_not_taken_again_waits_for_the_next_try(monkeypatch, tmp_path):
+    async with home() as here:
+        faults = Faults(here, monkeypatch)
+        job = await here.start(["flock", str(tmp_path / "lock"), "sh", "-c", "echo up; read word"])
+        await job.sink.until(job.sink.out)
+        await job.pod.dump(here.images(), 20)
+        await job.pod.release_locks()
+        faults.order("break shim.lifecycle.released_locks:ReleasedLocks.take_again 1")
+        assert (await job.pod.undo(), job.pod.phase) == ("its files", "frozen")
+        assert (await job.pod.undo(), job.pod.phase) == ("", "running")
+        with FileIO(tmp_path / "lock") as file, pytest.raises(BlockingIOError):
+            fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        job.type(b"go\n")
+        assert await job.sink.status() == 0
 
 
 @pytest.mark.parametrize(
