@@ -12,6 +12,7 @@ from collections.abc import Iterator
 
 import msgspec
 
+from omcore.capture.temp_files.files import PLACES, place_of
 from omcore.common.text import clean
 from omcore.host.linux.kernel.yama import ANCESTOR, SETTING
 from omcore.host.linux.ptrace import MACHINES
@@ -23,6 +24,8 @@ from omcore.types.moves import AS_USERS_JOB
 LEAST_MEMORY = 256 << 20
 """The deputy's interpreter must start under the limits of the program it stands for."""
 _SSHD = ("sshd", "sshd-session", "sshd-auth")
+_TRAVELS = "which moves with it and comes back when it ends", "Meanwhile, read the file on the job's node."
+_OPENED_BY_NAME = "which another node opens by that name", "If the nodes do not share it, use --files home."
 _OURS = ("omview-pod", "omview-deputy", "omview-holder", ANCESTOR)
 _STOP_WITH_CHILD = ("su", "runuser", "sudo")
 _CONTAINERS = ("/docker", "/libpod", "/lxc", "/kubepods", "/machine.slice", "/containerd", "/crio")
@@ -236,14 +239,15 @@ def _sockets(findings: Findings) -> Iterator[Check]:
 
 
 def _stdio(surroundings: Surroundings, who: str) -> Iterator[Check]:
-    names = ("input", "output", "errors")
+    names = ("input", "output", "error")
     for fd, end in enumerate(surroundings.ends):
         if end.kind == "other":
             text = f"Its standard {names[fd]} is {clean(end.path, 80)}, which a deputy cannot forward"
             yield Check.refusal("stdio", text, "Use its own terminal, a pipe, a file or /dev/null.")
         elif end.kind == "file":
-            text = f"Its standard {names[fd]} is the file {clean(end.path, 120)}: another node uses its own file"
-            yield Check.warning("stdio_file", text, "To keep this file, use --files home.", loss=True)
+            fate, hint = _TRAVELS if place_of(end.path) in PLACES else _OPENED_BY_NAME
+            text = f"Its standard {names[fd]} is the file {clean(end.path, 120)}, {fate}"
+            yield Check.warning("stdio_file", text, hint, loss=True)
     yield from _turns(surroundings, who)
     for path in surroundings.terminals[:1]:
         text = f"{who} has a terminal open that is not its own: {clean(path, 60)}"

@@ -158,18 +158,18 @@ def why(job: str, until: str, as_json: bool) -> None:
     requested = [move for move in found.moves if move.by != "balancer"][:SHOWN]
     story: list[tuple[float, DecisionView | str]] = [(one.age_s, one) for one in lately]
     story += [(move.started_age_s, _requested_move_line(view, move)) for move in requested]
-    story += [(one.age_s, clean(f"{_ago(one.age_s)}: {one.text}", 1000)) for one in _resumes(view, name, age_s)]
+    story += [(one.age_s, clean(f"{_ago(one.age_s)}: {one.text}", 1000)) for one in _interruptions(view, name, age_s)]
     for at, (_, one) in enumerate(sorted(story, key=lambda pair: pair[0])):
         if at:
             click.echo()
         _explain(view, one) if isinstance(one, DecisionView) else click.echo(one)
 
 
-def _resumes(view: ClusterView, name: str, age_s: float) -> list[EventView]:
-    """Return the recent events in which a job came back without a move, as from a checkpoint."""
+def _interruptions(view: ClusterView, name: str, age_s: float) -> list[EventView]:
+    """Return the recent events in which a job was in trouble or came back, for example from a checkpoint."""
     ages = (job.age_s + (job.ended_at and time.time() - job.ended_at) for job in view.jobs if job.name == name)
     started_s = min(ages, default=0.0)  # events know only names, which an earlier job may have had
-    events = (one for one in view.events if (one.kind, one.subject) == ("back", name))
+    events = (one for one in view.events if one.subject == name and one.kind in ("error", "back"))
     return [one for one in events if age_s <= one.age_s <= started_s][:SHOWN]
 
 
@@ -209,12 +209,15 @@ def _process(view: ClusterView, word: str) -> tuple[JobView, int] | None:
 
 
 def _note(job: JobView) -> str:
-    """Return the remark that `omview why` prints for a part or a queued, suspended or frozen job; otherwise ""."""
+    """Return the remark that `omview why` prints for a part or a queued, suspended, frozen or locked job."""
     if job.queue is not None:
         return "; ".join(filter(None, (job.queue.words * job.queue.is_list, job.note))) or "it is about to start"
     if job.suspended:
         return f"it is suspended {job.suspended}" + (f"; {job.note}" if job.note_about == "waiting" else "")
-    return job.note if job.part_of or job.frozen else ""
+    if job.part_of or job.frozen:
+        return job.note
+    locked = job.locked and job.state is not JobState.ENDED
+    return f"it is locked, and stays where it is until `omview unlock {job.name}`" if locked else ""
 
 
 def _ago(age_s: float) -> str:

@@ -45,7 +45,7 @@ def say_doubts(jobs: Iterable[JobView]) -> None:
         elif job.files_note:
             click.echo(f"\n{paint(f'! {job.name}:', 'busy', wants_colour())} {clean(job.files_note, 1000)}.")
         elif job.staying and not (job.wishes.together or job.locked):
-            click.echo(f"\nProcesses of {job.name} stay with it: {sentence(job.staying[0])}")
+            click.echo(f"\nSome processes of {job.name} stay with it: {sentence(job.staying[0])}")
         if job.checkpoints and job.state not in (JobState.LOST, JobState.ENDED):
             _say_checkpoints(job, job.checkpoints)
 

@@ -10,6 +10,7 @@ from collections.abc import Sequence
 import click
 
 from omcore.errors import UsageError
+from omview.cli.help_links import sections_on
 from omview.cli.help_pages import ALIASES, pages, search, topic
 
 WIDEST = 120
@@ -38,7 +39,7 @@ def show_help(ctx: click.Context, words: tuple[str, ...]) -> None:
         click.echo(full_help(ctx.find_root()))
     elif command := _command(ctx.find_root(), asked.split()):
         click.echo(command.get_help())
-    elif found := search(asked):
+    elif found := search(asked) or [(page, topic(page)) for page in sections_on([asked])]:
         _show("\n\n---\n\n".join(f"{text}\n\nMore: `omview help {page}`" for page, text in found))
     else:
         raise UsageError(f"The manual says nothing about {asked[:60]!a}.", "omview help lists its pages.")

@@ -10,7 +10,8 @@ from omcore.errors import FILES_CHANGED
 NOT_MOVED = "not_moved"  # stands in where the engine gives a failed move no code
 CODES = {
     "connections": "tcp_established tcp_inside tcp_reset tcp_waiting port_taken unix_external socket_name",
-    "files": "cwd_missing file_build file_link file_missing file_mode file_size directory_covered sshfs_missing",
+    "files": "cwd_missing file_build file_link file_missing file_mode file_size directory_covered sshfs_missing "
+    "stdio_file",
     "files-after-a-restart": FILES_CHANGED,
     "files-in-tmp": "sqlite_copy listing",
     "io_uring": "io_uring io_uring_kernel",
@@ -29,9 +30,13 @@ CODES = {
 """The codes of checks and errors, by the anchor of their section."""
 
 
+def sections_on(codes: Iterable[str]) -> list[str]:
+    """Return the topics of `omview help` that explain these codes."""
+    asked = set(codes)
+    return [f"behaviour {anchor}" for anchor, explained in CODES.items() if asked.intersection(explained.split())]
+
+
 def point_to_manual(codes: Iterable[str]) -> None:
     """Tell a person at a terminal where the refusals with these codes are explained."""
-    refused = set(codes)
-    for anchor, explained in CODES.items():
-        if refused.intersection(explained.split()) and sys.stderr.isatty():
-            print(f"  more: omview help behaviour {anchor}", file=sys.stderr)
+    for section in sections_on(codes) if sys.stderr.isatty() else ():
+        print(f"  more: omview help {section}", file=sys.stderr)

@@ -50,7 +50,7 @@ class Choice(NamedTuple):
     def cost(self, idle_s: float) -> str:
         """Describe the work that a restart repeats.  `idle_s` is how long the job has not run, or 0 if unknown."""
         work = f"up to {lasting(max(1.0, self.age_s - idle_s))} of work" if idle_s else "the work since then"
-        return f"checkpoint {self.serial[1]} of {lasting(self.age_s)} ago: {work} will be repeated"
+        return f"checkpoint {self.serial[1]} ({lasting(self.age_s)} old): {work} will be repeated"
 
 
 def choose(found: dict[Serial, dict[NodeId, Kept]], number: int) -> Choice:

@@ -130,7 +130,7 @@ class Suspensions:
         if unpacked.libraries:
             home.write_down(replace(home.meta, files="ship"))
         self._context.audit.note("resumed", job=home.id, program=name)
-        self._context.cluster.event("back", name, "resumed")
+        self._context.cluster.event("back", name, f"resumed on {self._context.info.name} after being suspended")
         home.terminal.tell(Notice(f"{name} has resumed", routine=True))
         stays = await self._move(home, node, asked=bool(request.on))
         resumed = f"{name} has resumed on {self._context.cluster.name(home.runner)}."

@@ -126,3 +126,8 @@ def test_why_tells_of_a_restart_but_not_that_of_an_earlier_namesake(client, omvi
     client.view = replace(client.view, jobs=(job,), events=(back, *others))
     assert omview("why", "worker").out.count(f" ago: {back.text}\n") == 1
     assert back.text not in omview("why", "worker", "--until", "1h").out
+
+
+def test_why_names_a_lock(client, omview):
+    client.view = replace(client.view, jobs=tuple(replace(job, locked=True) for job in client.view.jobs))
+    assert omview("why", "worker").out == "worker: it is locked, and stays where it is until `omview unlock worker`.\n"

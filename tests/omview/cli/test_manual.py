@@ -74,6 +74,10 @@ def test_refusals_point_to_sections_that_exist() -> None:
     assert [anchor for anchor in CODES if not topic(f"behaviour {anchor}")] == []
 
 
+def test_the_code_of_a_check_finds_its_section(omview):
+    assert "omview help behaviour files" in omview("help", "stdio_file").out
+
+
 def test_every_quoted_command_and_option_exists() -> None:
     unknown = []
     for name, text in {**PAGES, "README": README}.items():
