@@ -12,7 +12,8 @@ import time
 import tracemalloc
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any
+
+import click
 
 MOST_CPU_S = 1.0
 """For one text, with coverage and allocations traced, which is tens of times slower than usual."""
@@ -40,14 +41,14 @@ def parsers() -> dict[str, Callable[[str], object]]:
     from omcore.types import JobWishes, NodeSettings
     from omview.cli import sizes
 
-    none: Any = None
+    context, option = click.Context(click.Command("run")), click.Option(["--mem"])
     return {
         "filter of processes": lambda text: query.parse(text, fields.PROCESSES),
         "filter of nodes": lambda text: query.parse(text, fields.NODES),
         "rule": alert_rules.parse_rule,
         "host list": hostlist.expand,
-        "duration": lambda text: sizes.seconds(none, none, text),
-        "size": lambda text: sizes.size(none, none, text),
+        "duration": lambda text: sizes.seconds(context, option, text),
+        "size": lambda text: sizes.size(context, option, text),
         "map": lambda text: parse_map(text, "map"),
         "port": ports.parse_port,
         "job settings": lambda text: job_settings.changed(JobWishes(), text.split(), {"n1": 1}),
@@ -59,7 +60,6 @@ def parsers() -> dict[str, Callable[[str], object]]:
 def fuzz(seconds: int) -> None:
     """Inside the environment of `fuzz.py`: does not return."""
     import atheris
-    import click
 
     from omcore.errors import OmError
 
