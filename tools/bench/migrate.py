@@ -303,8 +303,9 @@ def ten(rounds: int, network: Sequence[str] = ()) -> list[Number]:
                 f"  {TEN} jobs, hop {count + 1}: {ours[-1]:.3f} s, bare {bare[-1]:.3f} s", file=sys.stderr, flush=True
             )
     where = " over gigabit" if network else ""
+    total = beside(f"{TEN} jobs of {TEN_MIB} MiB at once{where}, until the last", ours, bare, TEN_LIMIT)
     return [
-        beside(f"{TEN} jobs of {TEN_MIB} MiB at once{where}, until the last", ours, bare, TEN_LIMIT),
+        replace(total, given_up=not network),
         beside(f"each of them is frozen{where}", our_gaps, bare_gaps, TEN_FREEZE),
     ]
 
