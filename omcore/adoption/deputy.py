@@ -1,6 +1,6 @@
 """The deputy: the program that replaces an adopted process while its job runs elsewhere.
 
-It keeps the PID, parent, terminal and descriptors of the original.  It forwards standard input, output and error,
+It keeps the PID, parent, terminal and pipes of the original.  It forwards standard input, output and error,
 signals, the window size, ^Z and the exit status.  The engine identifies it by the PID that the kernel reports.
 It uses one thread, one poll() and no engine code, because it may wait in a shell for weeks and must stay cheap.
 """
