@@ -12,14 +12,7 @@ import os
 from omcore.capture import criu_images, mapping_images
 from omcore.capture.failures import Refused
 from omcore.capture.kinds.memory import page_images, spans
-from omcore.capture.mapping_images import (
-    END,
-    FLAGS,
-    PRIVATE_WITHOUT_FILE,
-    PROTECTION,
-    START,
-    STATUS,
-)
+from omcore.capture.mapping_images import END, FLAGS, PRIVATE_WITHOUT_FILE, PROTECTION, START, STATUS
 from omcore.host.linux import syscalls
 from omcore.host.linux.written_pages import PAGE
 from omcore.shim.ahead import protocol

@@ -15,10 +15,7 @@ import sys
 from omcore.capture import criu_images, mapping_images
 from omcore.capture.kinds.memory import keys
 from omcore.capture.kinds.memory.calls import Helpers, Inside
-from omcore.capture.mapping_images import (
-    ACCESS,
-    FLAGS,
-)
+from omcore.capture.mapping_images import ACCESS, FLAGS
 from omcore.capture.tracing.agent import PRIVATE_ANONYMOUS, CallFailed
 from omcore.host.linux.ptrace import SeizeError
 

@@ -12,9 +12,7 @@ import os
 from omcore.capture import mapping_images, processes
 from omcore.capture.kinds.memory.calls import Inside
 from omcore.capture.kinds.memory.contents import PAGE
-from omcore.capture.mapping_images import (
-    PROTECTION,
-)
+from omcore.capture.mapping_images import PROTECTION
 from omcore.host.linux import procfs
 from omcore.host.linux.ptrace import SeizeError
 

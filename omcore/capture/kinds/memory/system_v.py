@@ -12,11 +12,7 @@ import os
 from omcore.capture import criu_images, mapping_images
 from omcore.capture.kinds.memory import nameless, page_images, segment_numbers
 from omcore.capture.kinds.memory.calls import Inside
-from omcore.capture.mapping_images import (
-    BACKING,
-    START,
-    STATUS,
-)
+from omcore.capture.mapping_images import BACKING, START, STATUS
 from omcore.common.libc import libc
 from omcore.host.linux import procfs
 

@@ -11,9 +11,7 @@ import os
 
 from omcore.capture import criu_images, mapping_images
 from omcore.capture.kinds.memory.contents import PAGE, View
-from omcore.capture.mapping_images import (
-    STATUS,
-)
+from omcore.capture.mapping_images import STATUS
 from omcore.host.linux import procfs
 
 TYPE_CHECKING = False

@@ -7,11 +7,7 @@ mapping.  CRIU asks for that in one piece, and with write access even if it has 
 from __future__ import annotations
 
 from omcore.capture import criu_images, mapping_images
-from omcore.capture.mapping_images import (
-    END,
-    FLAGS,
-    START,
-)
+from omcore.capture.mapping_images import END, FLAGS, START
 from omcore.host.linux import procfs
 
 TYPE_CHECKING = False
