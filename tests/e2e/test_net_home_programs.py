@@ -110,7 +110,7 @@ def big_file(scene: Scene, megabytes: int) -> str:
 def ssh(scene: Scene) -> list[str]:
     """Start an sshd on node3; return the words that log in there."""
     key = scene.place / "key"
-    scene.sh("node3", f"mkdir -p /run/sshd; ssh-keygen -q -t ed25519 -N '' -f {key}")
+    scene.sh("node3", f"mkdir -pm755 /run/sshd; ssh-keygen -q -t ed25519 -N '' -f {key}")
     settings = [f"-oAuthorizedKeysFile={key}.pub", "-oStrictModes=no", "-oPidFile=none"]
     scene.beside("node3", str(SSHD), "-De", "-f/dev/null", "-p2222", f"-h{key}", *settings, ready="listening")
     (known := scene.place / "known").write_text(f"[{SERVER}]:2222 {Path(f'{key}.pub').read_text()}")

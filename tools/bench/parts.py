@@ -53,7 +53,7 @@ def ssh_everywhere(made: Hosts) -> Iterator[str]:
         Path(place, "known").write_text("* " + Path(place, "key.pub").read_text())
         options = f"-f /dev/null -h {place}/key -o AuthorizedKeysFile={place}/key.pub -o StrictModes=no -o PidFile=none"
         for host in made.status.hosts:
-            serve = f"mkdir -p /run/sshd; exec /usr/sbin/sshd -De {options} -o SetEnv=HOME={place}"
+            serve = f"mkdir -pm755 /run/sshd; exec /usr/sbin/sshd -De {options} -o SetEnv=HOME={place}"
             made.on(host.name, OMVIEW, "run", "--detach", "--", "sh", "-c", serve)
         yield f"ssh -F /dev/null -i {place}/key -o UserKnownHostsFile={place}/known -o BatchMode=yes"
 

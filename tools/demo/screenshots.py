@@ -244,7 +244,7 @@ def people(made: Hosts) -> Iterator[None]:
             undo.callback(process.terminate)
 
         for host in (second, third):
-            start(host.name, f"mkdir -p /run/sshd; exec /usr/sbin/sshd -D -f {place}/sshd")
+            start(host.name, f"mkdir -pm755 /run/sshd; exec /usr/sbin/sshd -D -f {place}/sshd")
         time.sleep(3.0)
         start("node1", f"exec {ssh} {second.address} top")
         start("node1", f"exec {ssh} {second.address} {ssh} {third.address} less /etc/services")

@@ -37,7 +37,7 @@ for home in /run/home/ana /run/root; do
     mkdir -p $home/.local/share/omview $home/.config/omview
     cp -a /opt/criu $home/.local/share/omview
 done
-mkdir -p /run/sshd /run/user/1000
+mkdir -pm755 /run/sshd /run/user/1000
 chown -hR ana: /run/home/ana /run/user/1000
 printf '%032x\n' "$NUMBER" >/run/machine-id
 for path in /home /root /etc/machine-id; do mount --bind "/run/${path##*/}" $path; done
