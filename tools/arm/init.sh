@@ -20,6 +20,7 @@ mount -t cgroup2 cgroup /sys/fs/cgroup
 printf 'root:x:0:0:root:/root:/bin/bash\nana:x:1000:1000::/tmp:/bin/bash\nnobody:x:65534:65534::/:/usr/sbin/nologin\n' >/etc/passwd
 printf 'root:x:0:\ntty:x:5:\nana:x:1000:\nnogroup:x:65534:\n' >/etc/group
 echo 0123456789abcdef0123456789abcdef >/etc/machine-id
+ln -s mawk /usr/bin/awk # its package was only unpacked
 hostname arm
 ip link set lo up
 depmod
