@@ -210,7 +210,7 @@ class HomeStreams:
         again = sum(self.terminal.rewind(stream, offset) for stream, offset in zip(STREAMS, began, strict=True))
         self._home.write_down(replace(self._home.meta, floor=floor))
         where = self._context.cluster.name(self._home.runner)
-        text = f"it resumes on {where} from the freeze, and writes the last {again} bytes of its output anew"
+        text = f"it resumes on {where} from the freeze, and writes the last {again} bytes of its output again"
         self.terminal.tell(requests.Notice(text, routine=True))
         self._home.note = text
         self._context.cluster.event("back", self._home.meta.name, text)
