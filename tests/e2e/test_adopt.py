@@ -217,10 +217,10 @@ def test_a_suspended_program_outlives_its_login(cluster, shell):
     assert "NODE2" in cluster.omview("node1", "logs", "-f", job).stdout
 
 
-@pytest.mark.parametrize("then", ["true", "rm /var/tmp/own.log"])
+@pytest.mark.parametrize("then", ["true", "rm /tmp/own.log"])
 def test_its_deputy_is_no_second_writer_of_its_log(cluster, shell, then):
     shell.wait(r"\$ ")
-    shell.type("sh -c 'echo pid $$. >/dev/tty; exec sleep 600' >/var/tmp/own.log 2>&1 &\r")
+    shell.type("sh -c 'echo pid $$. >/dev/tty; exec sleep 600' >/tmp/own.log 2>&1 &\r")
     pid = re.search(r"pid (\d+)\.", shell.wait(r"pid \d+\."))[1]
     assert (done := cluster.omview("node1", "migrate", pid, "home")).returncode == 0, done.stderr
     assert cluster.on("node1", "sh", "-c", then).returncode == 0
