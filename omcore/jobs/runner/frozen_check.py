@@ -122,6 +122,7 @@ def lasting(checks: Iterable[Check]) -> list[Check]:
 def losses_of(checks: Sequence[Check], allow_unknown: bool, unasked: bool) -> tuple[Check, ...]:
     """Return the losses among the checks of a frozen job; raises `CheckpointFailed` if one prevents its move."""
     if found := first_obstacle(checks, allow_unknown, unasked):
+        # The code of the check would prevent the second try of a move that was copied ahead.
         raise CheckpointFailed(found.text, found.hint, code=TRANSIENT if found.transient else "")
     return tuple(check for check in checks if check.loss)
 
