@@ -244,7 +244,8 @@ class Balancer:
         del self._leaving[leaving.offer.job]
         if all(said in LASTING for said in leaving.refused.values()):
             self._pause(leaving.offer.job, now)
-        return [self._decided(leaving, now, "all nodes that were asked refused")]
+        reasons = ", or ".join(sorted(set(leaving.refused.values())))
+        return [self._decided(leaving, now, f"each node that was asked refused: {reasons}")]
 
     def _pause(self, job: JobId, now: float) -> None:
         _, length = self._pauses.get(job, (0.0, 0.0))

@@ -62,6 +62,7 @@ def test_a_no_is_followed_by_the_next_node_and_then_by_a_reason() -> None:
     assert isinstance(said, Decision)
     assert said.dest is None
     assert {one.why for one in said.considered} == {Refusal.LOAD.value, Refusal.FULL.value}
+    assert all(one.why in said.why for one in said.considered)
 
 
 def test_a_job_that_nobody_may_take_is_not_asked_for_each_second() -> None:
