@@ -22,6 +22,7 @@ from omview.cli.find import find_job, find_task, node_name
 from omview.terminal.delivery import DIFFERS, Deliveries
 
 BUFFERED = "Without a terminal, many programs hold their output back until they end. For Python, use python3 -u."
+REDIRECTED = "If its output was redirected to a file, look there."
 
 
 @click.command()
@@ -67,7 +68,9 @@ async def _logs(word: str, follow: bool, last: int | None) -> None:
 async def _print_job(client: SocketClient, job: JobView, follow: bool, last: int | None) -> None:
     signal.signal(signal.SIGPIPE, signal.SIG_DFL)
     starts = {} if last is None else await _starts_of_last(client.logs(job.id), last)
-    if job.stdio == "pipes" and _is_cut_short(job.status) and not await _has_output(client, job.id):
+    if job.adopted_pid and not await _has_output(client, job.id):
+        _say(f"omview has seen no output of {job.name} since it was adopted. {REDIRECTED}")
+    elif job.stdio == "pipes" and _is_cut_short(job.status) and not await _has_output(client, job.id):
         _say(f"{job.name} has printed nothing. {BUFFERED}")
     stream = client.logs(job.id, follow)
     deliveries = Deliveries()

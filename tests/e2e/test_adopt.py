@@ -226,6 +226,7 @@ def test_its_deputy_is_no_second_writer_of_its_log(cluster, shell, then):
     assert cluster.on("node1", "sh", "-c", then).returncode == 0
     done = cluster.omview("node1", "migrate", pid, "node2")
     assert (done.returncode, done.stderr) == (0, "")
+    assert "redirected to a file" in cluster.omview("node1", "logs", pid).stderr
     cluster.omview("node1", "kill", pid)
 
 
