@@ -143,12 +143,14 @@ def migrate(
         nonlocal name, node
         view = await view_with(client, job)
         check_order(view, job, node)
+        plan = None
         if means_best(view, node):
-            node = await best_for(client, view, await plan_for(client, view, job, choice, container))
+            plan = await plan_for(client, view, job, choice, container)
+            node = await best_for(client, view, plan)
         part, word = find_part(view, job), job
         only_for_jobs = tcp or paced or lazy is not None or park
         if only_for_jobs and is_process(view, job):
-            plan = await client.plan_process(int(job), container)
+            plan = plan or await client.plan_process(int(job), container)
             word = plan.job if plan.job and not plan.part_of else job
         if part is not None or is_process(view, word):
             if only_for_jobs:
