@@ -87,7 +87,7 @@ bench-spread: venv apt criu
 	@bash tools/setup/apt.sh parallel python3-distributed python3-numpy
 	@$(BIN)/python -m tools.bench spread $(PARTS)
 
-# What checkpoints cost: freeze, CPU, and the time to go on after a reboot
+# What checkpoints cost: freeze, CPU, and the time to resume after a reboot
 bench-checkpoint: venv apt criu
 	@$(BIN)/python -m tools.bench checkpoint
 
@@ -153,7 +153,7 @@ test-suites: venv apt criu
 test-guards: venv criu
 	@$(BIN)/python -m tools.checks.guards $(GUARDS)
 
-# Build the small deputy of parts anew, after a change of deputy.c (gcc for x86_64 and aarch64)
+# Rebuild the small deputy of parts, after a change of deputy.c (gcc for x86_64 and aarch64)
 deputy:
 	@bash tools/setup/deputy.sh
 

@@ -1,7 +1,7 @@
 """`make bench-balance`: what balancing achieves in virtual time, beside published and reference figures.
 
 Prints a row a number, as it comes, and ends with 1 if one is out of its bounds.  Some minutes on two free cores.
-bench_balance.py [identical] [random] [fork] [herd] [still] [tails] [memory]    only these
+python -m tools.bench balance [identical] [random] [fork] [herd] [still] [tails] [memory]    only these
 
 Sources: "arithmetic" is the optimum that free moves would reach; "reference" an independent simulation of the same
 rules (MOSIX margin, age rule); "promised" this project's own bound.  Nodes have one core of speed 1.

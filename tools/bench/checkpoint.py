@@ -1,4 +1,4 @@
-"""What checkpoints cost, for `make bench-checkpoint`: the freeze, the CPU, and the time to go on after a reboot."""
+"""What checkpoints cost, for `make bench-checkpoint`: the freeze, the CPU, and the time to resume after a reboot."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def freeze(made: Hosts, mib: int, most_s: float) -> Number:
         for _ in range(ROUNDS):
             made.on("node1", OMVIEW, "checkpoint", name)
             times.append(json.loads(made.on("node1", OMVIEW, "checkpoints", name, "--json"))[0]["freeze_s"])
-    return Number(f"{mib} MiB stand still", statistics.median(times), most_s, "s", f"longest {max(times):.3f}")
+    return Number(f"freeze at {mib} MiB", statistics.median(times), most_s, "s", f"longest {max(times):.3f}")
 
 
 def busy_s(host: HostStatus) -> float:
@@ -80,7 +80,7 @@ def comeback(made: Hosts, node: str, what: str) -> Number:
         made.on(node, OMVIEW, "serve", "--daemon")
         began = time.monotonic()
         wait_for(lambda: restored() > before, 60)
-        return Number(f"goes on after a reboot of {what}", time.monotonic() - began, 5.0, "s", "16 MiB")
+        return Number(f"resumes after a reboot of {what}", time.monotonic() - began, 5.0, "s", "16 MiB")
 
 
 def numbers(made: Hosts) -> Iterator[Number]:

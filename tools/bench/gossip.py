@@ -2,7 +2,7 @@
 
 Prints a row a number, as it comes, and ends with 1 if one is out of its bounds.  About an hour, and 6 GB of memory, on
 two free cores; ten thousand nodes take most of it.
-bench_gossip.py [ages] [big] [spread] [crash] [faults] [cost] [serf]    only these
+python -m tools.bench gossip [ages] [big] [spread] [crash] [faults] [cost] [serf]    only these
 
 Sources: "published" are Levy, Barak et al. (ROSS 2014) and Amar, Barak et al. (2009); "reference" is an independent
 simulation of the same rules; "promised" is this project's own bound.  u is one gossip interval, here a second.

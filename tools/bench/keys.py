@@ -3,7 +3,7 @@
 The app runs in a terminal of its own, with invented processes of which a part changes each second.  For each key the
 table has the median time until the last byte of the picture came, the worst, and the CPU time that went into it.
 Beside 2,000 stands htop, with as many real processes that sleep.
-bench_keys.py [COUNT ...]      only so many processes
+python -m tools.bench keys [COUNT ...]      only so many processes
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ from omcore.types import ProcDelta, ProcKey, ProcView, replace
 from tests.support import demo
 from tools.bench.lab import Number
 
-COUNTS = {2_000: 0.05, 100_000: 1.0}  # so many are ordered anew in more than a blink
+COUNTS = {2_000: 0.05, 100_000: 1.0}  # sorting so many takes a noticeable time
 """Processes, and the most seconds a key may take with them."""
 KEYS = {
     "down": "j",

@@ -3,7 +3,7 @@
 Brings up N hosts, lets each drop a share of what arrives (nftables), and waits; every engine's log tells whom it gave
 up.  Ends with 1 if anybody was.  Nothing is left afterwards.
 
-bench_loss.py [-n 8] [--loss 0.05] [--minutes 10]
+python -m tools.bench loss [-n 8] [--loss 0.05] [--minutes 10]
 """
 
 from __future__ import annotations

@@ -1,11 +1,11 @@
 """`make bench-migrate`: what a move costs, beside the same move with bare CRIU, turn by turn in one run.
 
-Moves a program that touches its memory all the time and measures its own standstill, to and fro between two hosts of a
+Moves a program that touches its memory all the time and measures its own freeze, back and forth between two hosts of a
 lab: with omview (encrypted, journalled, undoable) and with nothing but CRIU (`programs/bare_hop.py`: dump, sendfile,
 restore).  Prints both, and ends with 1 if a promise is broken.
 
-bench_migrate.py [16] [256] [1024] [ahead] [idle] [speed] [lazy] [ten] [gigabit] [shim] [release] [comparison]
-                 [traced] [adoption] [large] [--rounds N]
+python -m tools.bench migrate [16] [256] [1024] [ahead] [idle] [speed] [lazy] [ten] [gigabit] [shim]
+    [release] [comparison] [traced] [adoption] [large] [--rounds N]
 
 only plain moves of these sizes (MiB); copy ahead of a busy job, of an idle one, and its cost in speed over gigabit;
 a large one whose memory follows; ten jobs at once, over a network that costs nothing and over gigabit Ethernet;
@@ -45,7 +45,7 @@ TEN_MIB = 16
 TEN_PAUSE = "0.05"  # s between two looks of a ticker: of twenty, ten of which wait for their turn, little is to be seen
 TEN_LIMIT = 1.3
 TEN_ROUNDS = 6
-TEN_FREEZE = 0.75  # of what each stands still where all go at once
+TEN_FREEZE = 0.75  # of the freeze of each where all go at once
 GIGABIT = ("tbf", "rate", "1gbit", "burst", "1mb", "latency", "50ms")
 SHIM_MIB = 12.0
 LAZY_MIB, LAZY_S, LAZY_ROUNDS = 1024, 0.4, 5
@@ -277,7 +277,7 @@ def lazy(rounds: int) -> list[Number]:
 
 
 def ten(rounds: int, network: Sequence[str] = ()) -> list[Number]:
-    """Ten jobs at once, beside the same ten with bare CRIU: until the last has come, and how long each stands still.
+    """Ten jobs at once, beside the same ten with bare CRIU: until the last has come, and how long each is frozen.
 
     `network`: what `tc` makes of both hosts' link; nothing: it is as fast as the processor.
     """

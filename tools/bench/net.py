@@ -5,7 +5,7 @@ state and places of its own below one temporary directory; waits until every one
 descriptors, memory, CPU and traffic of each while nothing happens; kills one (SIGKILL) and reads from the others' logs
 when they gave it up.  Ends with 1 if a promise is broken.  Nothing is left afterwards, whatever happens.
 
-bench_net.py [-n 64] [--seconds 20] [--kills 1] [--discover]
+python -m tools.bench net [-n 64] [--seconds 20] [--kills 1] [--discover]
 """
 
 from __future__ import annotations

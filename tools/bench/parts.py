@@ -102,7 +102,7 @@ def leaving() -> list[Number]:
         held = [float(ms) for ms in re.findall(r"parent_ms=([\d.]+)", log)]
         memory = made.on("node1", "sh", "-c", "for p in $(pgrep -x omview-deputy); do cat /proc/$p/smaps_rollup; done")
     return [
-        Number("a child of 16 MiB stands still", statistics.median(frozen), 0.25, "s", f"longest {max(frozen):.3f}"),
+        Number("a child of 16 MiB is frozen", statistics.median(frozen), 0.25, "s", f"longest {max(frozen):.3f}"),
         Number("  its parent", statistics.median(held), 20, "ms", f"longest {max(held):.1f}"),
         Number("  its deputy", max(map(int, re.findall(r"Pss: +(\d+)", memory))), 64, "KiB", "PSS"),
         Number("  from one child to the next", took / CHILDREN, 0.5, "s", "asked for one after the other"),

@@ -1,7 +1,7 @@
 """`make bench`: the numbers the project promises, each against its reference in the same run.
 
 Prints a table and ends with 1 if a promise is broken.  Runs in a lab of its own; about four minutes.
-bench.py [start] [hop] [idle] [plain] [tui] [costs]    only these
+python -m tools.bench promises [start] [hop] [idle] [plain] [tui] [costs]    only these
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """`make bench-shares`: what one user can do to another on an engine for all users, and what jobs leave in it.
 
-bench_shares.py [abuse] [short] [sleeping]
+python -m tools.bench shares [abuse] [short] [sleeping]
 """
 
 from __future__ import annotations

@@ -6,8 +6,8 @@ same minute), and beside no balancing at all (computed: all on one host).  Then 
 drained, and one whose jobs want more memory than its control group allows must send some away before the kernel
 kills one.  First of all: what balancing itself costs a node.
 
-bench_spread.py [cost] [eight] [nine] [drain] [usher] [twelve] [leaving] [short] [make] [pool] [task] [tiny]
-    [trapped] [matrix] [--cpu CORES] [--work SECONDS]
+python -m tools.bench spread [cost] [eight] [nine] [drain] [usher] [twelve] [leaving] [short] [make]
+    [pool] [task] [tiny] [trapped] [matrix] [--cpu CORES] [--work SECONDS]
 """
 
 from __future__ import annotations

@@ -19,7 +19,7 @@ if ! "$python" -c 'import ensurepip, venv' 2>/dev/null; then
 fi
 
 pip() { .venv/bin/python -m pip "$@"; }
-pip --version >/dev/null 2>&1 || { rm -rf .venv; "$python" -m venv .venv; } # a half-made one is made anew
+pip --version >/dev/null 2>&1 || { rm -rf .venv; "$python" -m venv .venv; } # a half-made one is replaced
 echo "installing omview and its tools into .venv ..."
 # Dependency groups came with pip 25.1; Debian 12 ships 23.  -qq: errors only, no word on this machine's settings.
 pip install -qq --disable-pip-version-check --upgrade 'pip>=25.1' &&
