@@ -51,8 +51,11 @@ def enable(faults: int) -> None:
 
 
 def watch(faults: int, start: int, end: int) -> None:
-    """Register a mapping with the userfaultfd, so that `scan` can track writes to its pages; raises OSError."""
+    """Register a mapping with the userfaultfd, and mark all its pages as written; raises OSError."""
     fcntl.ioctl(faults, _REGISTER, struct.pack("4Q", start, end - start, _MODE_PROTECT, 0))
+    # mremap() can end a mapping's registration and leave its pages marked as protected.  They then become writable
+    # and keep that mark, so `scan` would neither protect them nor ever report a write.
+    unprotect(faults, start, end)
 
 
 def unprotect(faults: int, start: int, end: int) -> None:

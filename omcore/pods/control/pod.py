@@ -313,7 +313,7 @@ class Pod:
         self.phase = state["phase"] if state["phase"] != "ended" or self.phase == "ended" else "running"
         self.stopped = state["stopped"]
         self._knows_streaming = state.get("streamed", False)
-        self.copies_ahead = state.get("ahead", False)
+        self.copies_ahead = state.get("remaps", False)  # a shim that knows only "ahead" can miss writes
         self.paused = state.get("paused") is True
         self.has_deputies = state.get("deputies", False)
         self.knows_workers = state.get("workers", False)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from bisect import bisect_left, bisect_right
 
 from omcore.capture import processes
 from omcore.capture.kinds.memory import spans
@@ -12,8 +13,8 @@ from omcore.host.linux import procfs, ptrace, written_pages
 from omcore.host.linux.written_pages import PAGE, WATCHED, WRITTEN
 from omcore.shim.ahead.memory import Mappings
 
-Protected = tuple[list[tuple[int, int, int]], Spans, Spans]
-"""What a round found in the held process: its runs of pages, newly watched mappings, and `Watch._thread_areas`."""
+Protected = tuple[list[tuple[int, int, int]], Spans]
+"""What a round found in the held process: its runs of pages, and `Watch._thread_areas`."""
 
 
 def userfaultfd_of(pid: int) -> int:
@@ -62,14 +63,13 @@ class Watch:
         fresh = [span for span in mappings.private if not written_pages.is_watched(self._pagemap, span[0])]
         for start, end in fresh:
             written_pages.watch(self._faults, start, end)
-        return written_pages.scan(self._pagemap, 0, mappings.end, protect=True), fresh, self._thread_areas()
+        return written_pages.scan(self._pagemap, 0, mappings.end, protect=True), self._thread_areas()
 
     def begin_round(self, protected: Protected) -> Spans:
         """Return the pages to copy in this round.  Slow if they are scattered, so call it after the job has resumed."""
-        runs, fresh, areas = protected
+        runs, areas = protected
         clean = [(start, end) for start, end, kind in runs if not kind & WRITTEN]
-        # Some kernels let mremap() carry a page's protection to its new address, in a mapping that is not watched.
-        self._stored = spans.without(spans.common(clean, self._stored), fresh)
+        self._stored = spans.common(clean, self._stored)
         self._asked = spans.without(spans.joined([run[:2] for run in runs]), self._stored)
         if areas:
             self._stored, self._asked = spans.without(self._stored, areas), spans.without(self._asked, areas)
@@ -103,6 +103,8 @@ class Watch:
             runs = [run for run in written_pages.scan(pagemap, 0, mappings.end) if not run[2] & WRITTEN]
             watched = [(start, end) for start, end, kind in runs if kind & WATCHED]
             good = spans.common(watched, spans.common(self._stored, mappings.private))
+            if unwatched := [(start, end) for start, end, kind in runs if not kind & WATCHED]:
+                self._watch_mappings_with(unwatched)
             for start, end in spans.without([run[:2] for run in runs], good):
                 written_pages.unprotect(self._faults, start, end)
                 if not all(kind & WRITTEN for _, _, kind in written_pages.scan(pagemap, start, end)):
@@ -110,3 +112,11 @@ class Watch:
             return good
         finally:
             os.close(pagemap)
+
+    def _watch_mappings_with(self, pages: Spans) -> None:
+        """Watch the mappings that hold these pages, because only there can their protection be removed."""
+        mappings = procfs.maps(self.pid)
+        starts = [one.start for one in mappings]
+        places = {n for start, end in pages for n in range(bisect_right(starts, start) - 1, bisect_left(starts, end))}
+        for place in places:
+            written_pages.watch(self._faults, mappings[place].start, mappings[place].end)

@@ -16,7 +16,7 @@ from omcore.moves.driver.preflight import Preflight
 from omcore.pods.control.pod import Pod
 from omcore.protocol.messages import NeedsChecked
 from omcore.types import Pace, replace
-from tests.support.engines.copy_ahead import CHURN, MIB, Job, mostly_ahead, there_and_back
+from tests.support.engines.copy_ahead import CHURN, MIB, REMAPS, Job, mostly_ahead, there_and_back
 from tests.support.engines.kit import Engine, pair, spec, until
 from tests.support.pods.kit import CRIU
 from tests.support.systemkit import ANA, as_user, in_own_world, job_spec, system_engines
@@ -43,6 +43,23 @@ def watched(pid: int) -> bool:
 
 async def test_every_page_arrives_whatever_the_job_does_meanwhile(job: Job) -> None:
     await there_and_back(job, Pace(MIB, "zstd"))
+
+
+async def test_a_remapping_after_the_last_round_does_not_waste_the_copy(ash, birch, monkeypatch):
+    await pair(ash, birch)
+    job = await Job(ash, spec(sys.executable, "-c", REMAPS, "96")).start()
+    process, dump = Path(f"/proc/{ash.node.jobs.copies[job.id].root_pid()}"), Pod.dump
+
+    async def remaps_first(*arguments, **options):
+        before = (process / "maps").read_text()
+        (process / "fd/0").write_text("join\n")
+        await until(lambda: (process / "maps").read_text() != before)
+        return await dump(*arguments, **options)
+
+    monkeypatch.setattr(Pod, "dump", remaps_first)
+    assert mostly_ahead(await ash.client.migrate(job.id, "birch", pace=Pace(verify=True)))
+    assert await job.line() == "join"
+    await job.do("check")
 
 
 KINDS = """

@@ -11,7 +11,9 @@ from omcore.types import MoveResult, Pace, RunSpec
 from tests.support.engines.kit import Engine, attached, until
 
 MIB = 1 << 20
-CHURN = "-c", (Path(__file__).parents[3] / "tests/support/scenes/churn.py").read_text(), "96"
+SCENES = Path(__file__).parents[1] / "scenes"
+CHURN = "-c", (SCENES / "churn.py").read_text(), "96"
+REMAPS = (SCENES / "remaps.py").read_text()
 SLOW = Pace(rate=64 * MIB)
 
 
