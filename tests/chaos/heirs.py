@@ -21,6 +21,7 @@ class HeirRun(Run):
         super().__init__(lab, plan, other)
         self.heir = ""  # who takes it over, or has
         self.taken_over = False
+        self.errors_at_old_home = b""
 
     def host(self, role: str) -> Host:
         """The host in this role; "heir" is the new home."""
@@ -72,7 +73,7 @@ class HeirRun(Run):
                 journal = self.host("heir").journal(self.job)
                 if journal is not None and journal.generation and "is the home of" in said:
                     self.note(f"taken over: {said}")
-                    self.taken_over = True
+                    self.taken_over, self.errors_at_old_home = True, self._read("err")
                     await self._sit_again()
                     return
             await asyncio.sleep(0.2)
@@ -81,7 +82,15 @@ class HeirRun(Run):
     async def _printed(self, said: bytes, whole: bool, again: bool) -> tuple[bytes, list[bytes]]:
         """What was read at the new home, to its end: the rest was printed at the old one."""
         seen = self._read(f"out{self.rebooted}")
-        lines = self._read("err").splitlines()
+        old, new = (
+            [line for line in text.splitlines() if not line.startswith(b"omview:")]
+            for text in (self.errors_at_old_home, self._read("err").removeprefix(self.errors_at_old_home))
+        )
+        # The old home may have shown its last lines and died before the runner heard of that.
+        repeated = next((count for count in range(1, len(old) + 1) if old[-count:] == new[:count]), 0)
+        if repeated:
+            self.note(f"both homes showed {repeated} lines")
+        lines = old + new[repeated:]
         if whole and not (seen and is_end(seen, said, again)):
             self.problem(f"who connected after the takeover did not see the end, but {seen[-40:]!r}")
         return said, lines
