@@ -68,10 +68,8 @@ async def _logs(word: str, follow: bool, last: int | None) -> None:
 async def _print_job(client: SocketClient, job: JobView, follow: bool, last: int | None) -> None:
     signal.signal(signal.SIGPIPE, signal.SIG_DFL)
     starts = {} if last is None else await _starts_of_last(client.logs(job.id), last)
-    if job.adopted_pid and not await _has_output(client, job.id):
-        _say(f"omview has seen no output of {job.name} since it was adopted. {REDIRECTED}")
-    elif job.stdio == "pipes" and _is_cut_short(job.status) and not await _has_output(client, job.id):
-        _say(f"{job.name} has printed nothing. {BUFFERED}")
+    if (explanation := _why_empty(job)) and not await _has_output(client, job.id):
+        _say(explanation)
     stream = client.logs(job.id, follow)
     deliveries = Deliveries()
     targets = {name: deliveries.open(name, fd) for name, fd in (("out", 1), ("err", 2), ("tty", 1))}
@@ -90,6 +88,14 @@ async def _print_job(client: SocketClient, job: JobView, follow: bool, last: int
         _say(f"{job.name}: {job.note}")
     if any(target.differs for target in targets.values()):
         raise Refused(DIFFERS.capitalize(), f"See: omview logs {job.id}")
+
+
+def _why_empty(job: JobView) -> str:
+    """Explain why this job's log may be empty although the program has printed something; "" if it cannot be."""
+    buffered = BUFFERED if job.stdio == "pipes" and _is_cut_short(job.status) else ""
+    if job.adopted_pid:
+        return f"omview has seen no output of {job.name} since it was adopted. {REDIRECTED} {buffered}".rstrip()
+    return buffered and f"{job.name} has printed nothing. {buffered}"
 
 
 def _is_cut_short(status: int | None) -> bool:
