@@ -1011,14 +1011,15 @@ gcc -O1 -fopenmp omp.c -o omp""",
         name="xargs",
         about="xargs with three short programs at a time",
         alive=("xargs",),
-        command="seq 250 | xargs -P 3 -I{} sh -c 'sleep 0.05; echo {} >{}.n'; cat *.n | sort -n | md5sum",
+        command="{ seq 250; read go; seq 251 260; } | xargs -P 3 -I{} sh -c 'sleep 0.1; echo {} >{}.n';"
+        " cat *.n | sort -n | md5sum",
     ),
     Program(
         name="stress-ng",
         about="stress-ng, CPU and memory",
         packages="stress-ng",
         alive=("stress-ng",),
-        command="stress-ng -q --cpu 1 --vm 1 --vm-bytes 32M --verify -t 9",
+        command="stress-ng -q --cpu 1 --vm 1 --vm-bytes 32M --verify -t 25",
     ),
 )
 
