@@ -19,6 +19,7 @@ from omcore.host.linux.procfs import DELETED
 from omcore.preflight import (
     losses,
     mapped_locks,
+    memory_files,
     outsiders,
     priorities,
     process_state,
@@ -118,6 +119,7 @@ class _Examination:
         found.highest_pid = max(self._numbers, default=0)
         self._outside_proc_directories()
         self._mapped_files()
+        memory_files.note_excess(found, pids)
         found.compared = compared_files(pids)
         found.sockets = SocketReader(self._descriptors.sockets, self._members).read()
         for _ in range(_SOCKET_LOOKS):

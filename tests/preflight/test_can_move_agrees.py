@@ -8,7 +8,7 @@ import stat
 import pytest
 
 from omcore.errors import NotMovable
-from omcore.preflight import inventory
+from omcore.preflight import inventory, memory_files
 from omcore.preflight.needs import NeededFile, check_needs, differs, needs_of
 from omcore.preflight.preflight import examine, judge
 from omcore.transfer.image_files import MAX_FILES
@@ -110,9 +110,29 @@ async def test_a_child_that_has_ended_moves_or_is_refused(end, core, moves):
 async def test_the_most_memory_files_move_and_more_are_refused(ash, birch, work):
     assert inventory.MOST_IMAGES == MAX_FILES
     await pair(ash, birch)
-    job = await Job.start(ash, work, f"{MEMORY_FILES}add(2036)")
+    most = min(2036, memory_files.most()) if os.geteuid() else 2036
+    job = await Job.start(ash, work, f"{MEMORY_FILES}add({most})")
     assert codes(ash.node.jobs.copies[job.id].root_pid()) == {"many_nameless"}
     assert (await ash.client.migrate(job.id, "birch")).ok
     await job.do("add(1)")
-    with pytest.raises(NotMovable, match="2037 memory"):
+    with pytest.raises(NotMovable, match=f"{most + 1} memory"):
         await ash.client.migrate(job.id, "ash")
+
+
+MAPPED = "fd = os.open('x', os.O_RDWR | os.O_CREAT); os.ftruncate(fd, 4096); mapped(fd, 1)"
+
+
+@pytest.mark.parametrize(
+    ("make", "counts"),
+    [
+        ("os.memfd_create('x')", True),
+        ("mapped(-1, 1)", True),
+        (f"{MAPPED}; os.unlink('x'); os.close(fd)", True),
+        (f"{MAPPED}; os.unlink('x')", False),
+        (f"{MAPPED}; os.link('x', str(n)); os.unlink('x'); os.close(fd)", False),
+    ],
+)
+async def test_only_files_that_are_restored_in_memory_count_towards_a_users_limit(make, counts, monkeypatch):
+    monkeypatch.setattr(memory_files, "most", lambda: 9)
+    async with memorykit.running(f"for n in range(10): {make}\nserve()") as (_, job, _):
+        assert ("memory_files" in examine(job.pod.root_pid, rootless=True).holds) == counts

@@ -77,6 +77,13 @@ ROWS = (
         "If it cannot pause that long: omview lock",
     ),
     refused(
+        "memory_files",
+        "without root, more memory files or shared mappings than `net.core.wmem_max` allows: often about 540",
+        "{owner} has {thing}",
+        "Ask root to raise this on all nodes: sysctl net.core.wmem_max=4194304",
+        io("can_move_agrees", "the_most_memory_files_move_and_more_are_refused"),
+    ),
+    refused(
         "address_space",
         "a process that has used up its address space (`ulimit -v`)",
         "{owner} has used all of its {thing} of address space, and saving it takes a little more",

@@ -13,6 +13,7 @@ import tempfile
 from contextlib import asynccontextmanager
 from pathlib import Path
 
+from omcore.preflight import memory_files
 from tests.support.pods.kit import home
 from tests.support.scenes.carried import says, undone
 
@@ -263,7 +264,7 @@ serve()
 """
 
 MANY = """
-starts = [mapped(-1, 1) for _ in range(1500)]
+starts = [mapped(-1, 1) for _ in range(COUNT)]
 for number, start in enumerate(starts):
     put(start, number % 251)
 checks["bytes"] = lambda: all(ctypes.string_at(start, 1)[0] == number % 251 for number, start in enumerate(starts))
@@ -417,7 +418,7 @@ async def wide():
 
 
 async def many():
-    await survives(MANY)
+    await survives(f"COUNT = {min(1500, memory_files.most())}{MANY}")
 
 
 async def huge_pages():
