@@ -144,16 +144,18 @@ def deleted(first: Machine, second: Machine) -> None:
     first.run(f"touch {bea.place}/close", "bea")
     bea.hear("closed")
     assert (found := bea.names()) == ["close"], found
-    _restore_on_first(bea)
+    _restore_on_first(bea, "close")
 
 
-def _restore_on_first(bea: Work) -> None:
+def _restore_on_first(bea: Work, awaited: str) -> None:
+    """The file `awaited` is removed meanwhile, because omview would ask whether the job has made it."""
     first, second = bea.first, bea.second
     second.cut()
-    first.run(f"touch {bea.place}/end", "bea")
+    first.run(f"rm {bea.place}/{awaited}", "bea")
     try:
         until("the job is doubtful", lambda: "may be lost" in bea.say("jobs"))
         bea.say(f"restore {bea.name} --yes")
+        first.run(f"cd {bea.place}; touch {awaited} end", "bea")
         bea.hear("right")
     finally:
         second.start()
@@ -184,7 +186,7 @@ def server(first: Machine, second: Machine) -> None:
     bea.say(f"checkpoint {bea.name}")
     first.run(f"touch {bea.place}/write", "bea")
     bea.hear("written")
-    _restore_on_first(bea)
+    _restore_on_first(bea, "write")
 
 
 def stall(first: Machine, second: Machine) -> None:

@@ -153,6 +153,15 @@ async def test_an_automatic_restart_waits_if_an_input_that_it_never_named_is_gon
     assert job.runs_on(ash) == []
 
 
+async def test_the_temporary_names_of_deleted_files_on_nfs_may_come_and_go(ash, work):
+    shell(work, f"touch link_remap.14.7beb666edc06 .nfs{1:024x}")
+    await (way := Checkpointed(ash, work)).start("names = os.listdir()")
+    shell(work, "rm link_remap.* .nfs*; touch link_remap.15")
+    await way.stop()
+    await way.resume()
+    assert tree(work) == {"link_remap.15": ""}
+
+
 async def test_a_refusal_names_all_changes_and_its_hint_spares_the_users_files(ash, work, monkeypatch):
     monkeypatch.setattr("omcore.checkpoints.recovery.files.directories.MOST_CLOSED", 0)  # as in an older directory
     shell(work, "mkdir run; touch -d 2001-01-01 script.sh run/older.input")

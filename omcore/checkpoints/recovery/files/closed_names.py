@@ -25,6 +25,8 @@ from omcore.checkpoints.recovery.files.saved_files import Saved, SavedFiles, abo
 _SLACK_NS = 10**9  # the times of files come from a coarse clock
 _SERVER_AHEAD_NS = 900 * 10**9  # a file server stamps files by its own clock
 _CACHE = "__pycache__"  # Python makes it again, and checks what it finds there
+_OF_A_DELETED_FILE = re.compile(r"/(link_remap\.\d+(\.[0-9a-f]{12})?|\.nfs[0-9a-f]{24})$")
+"""CRIU and NFS give such a name to a deleted file while it is open.  An image holds those that its job needs."""
 
 
 class Names:
@@ -95,6 +97,7 @@ class Names:
 
     def _near(self, files: list[Saved]) -> list[Saved]:
         files = [file for file in files if _CACHE not in file.path.split("/") and self._counts(file.path)]
+        files = [file for file in files if not _OF_A_DELETED_FILE.search(file.path)]
         known = set(on_known_ways(self._sources, files, self._saved.searched, ())) if self._sources else set()
         return [file for file in files if file in known or file.path in self._logs]
 
