@@ -34,7 +34,7 @@ def prepare(surroundings: Surroundings, findings: Findings, possible: bool) -> l
     surroundings.trapped = findings.trapped = True
     try:
         locked, in_turns = kept_files.locked(surroundings.pids), _in_turns(surroundings)
-    except OSError:  # a process has ended
+    except OSError:  # a process cannot be read
         return []
     losses = _unmappable(findings, locked)
     kept = locked | in_turns

@@ -32,14 +32,19 @@ def locked(pids: Iterable[int]) -> set[str]:
                 found.add(path)
             elif kinds or fd <= 2:
                 unfit.add(path)
-        except FileNotFoundError:
+        except (FileNotFoundError, ProcessLookupError):
             continue  # it was closed
     return keepable(found - unfit, pids)
 
 
 def keepable(paths: set[str], pids: Iterable[int]) -> set[str]:
     """Return those of these files that still have their names, and are not mapped; raises OSError."""
-    mapped = {one.path for pid in pids for one in procfs.maps(pid)} if paths else set()
+    mapped: set[str] = set()
+    for pid in pids if paths else ():
+        try:
+            mapped.update(one.path for one in procfs.maps(pid))
+        except (FileNotFoundError, ProcessLookupError):
+            continue  # it has ended
     return {path for path in paths - mapped if path.isprintable() and not path.endswith(procfs.DELETED)}
 
 

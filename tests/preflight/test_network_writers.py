@@ -1,5 +1,6 @@
 """Processes that have one file open on a network file system stay together if one of them writes."""
 
+import fcntl
 import os
 import shutil
 import subprocess
@@ -9,6 +10,7 @@ import pytest
 
 from omcore.adoption.part_rules import may_leave
 from omcore.files.home_mount import sftp_server
+from omcore.forwarding import kept_files
 from omcore.host.linux import procfs
 from omcore.preflight.preflight import examine
 from omcore.preflight.survey import look_at
@@ -55,3 +57,10 @@ def test_a_part_does_not_leave_a_writer(tmp_path, parent, child, stays):
             job.kill()
     texts = [check.text for check in checks if check.code == "network_shared"]
     assert [f"{tmp_path}/network/log" in text for text in texts] == [True] * stays
+
+
+def test_a_child_that_has_just_ended_does_not_keep_a_deputy_from_taking_a_file(tmp_path):
+    (child := subprocess.Popen(["true"])).wait()
+    with open(tmp_path / "log", "a") as log:
+        fcntl.flock(log, fcntl.LOCK_EX)
+        assert log.name in kept_files.locked([child.pid, os.getpid()])
