@@ -70,7 +70,7 @@ def classic(first: Machine, second: Machine) -> None:
 def begin_typed(machine: Machine) -> str:
     """Have ana start the program in a shell, without omview, its output in a file; its PID."""
     line = f"sh -c 'echo $$ >typed.pid; exec python3 {FOLDER}/steady.py' | cat >typed.out"
-    machine.run(f"rm -f typed.out; nohup sh -c {shlex.quote(line)} </dev/null >/dev/null 2>&1 &")
+    machine.run(f"rm -f typed.out; touch typed.out; nohup sh -c {shlex.quote(line)} </dev/null >/dev/null 2>&1 &")
     until("the program counts", lambda: len(typed(machine)) > 1)
     return machine.run("cat typed.pid").strip()
 
