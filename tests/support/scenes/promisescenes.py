@@ -5,6 +5,7 @@ The client is used where there is no verb: for keys of the app, and for requests
 
 from __future__ import annotations
 
+import asyncio
 import json
 import os
 import resource
@@ -287,7 +288,13 @@ async def who_has_used_his_time_waits_alone() -> None:
     cpu_shares.SHARE, cpu_shares.ALONE, user_shares.PER_S = 1e-7, 1, 1e6
     async with system_cluster(ash={}, birch={}, cedar={}) as (ash, birch, _):
         bob = await as_user(ash, BOB)
-        views = bob.open(requests.Follow())
+        views = []
+
+        async def follow():  # an inbox that nobody reads would fill up, and then stand still in any case
+            async for view in bob.open(requests.Follow()):
+                views.append(view.number)
+
+        following = asyncio.create_task(follow())
         jobs = [
             await start(at, BOB, on, "while echo; do sleep 0.05; done", "--on", on)
             for at, on in ((ash, "cedar"), (birch, "ash"))
@@ -300,9 +307,10 @@ async def who_has_used_his_time_waits_alone() -> None:
                 bob.open(requests.AskBest())
             await ash.client.best()
         await omview(ash, ANA, "run", "--", "true")
-        before = views.inbox.qsize(), [log.end for log in logs]
+        before = len(views), [log.end for log in logs]
         assert await omview(ash, ANA, "run", "--", "sh", "-c", "sleep 0.3; echo served") == "served\n"
-        assert (views.inbox.qsize(), [log.end for log in logs]) == before
+        assert (len(views), [log.end for log in logs]) == before
+        assert following.cancel()
 
 
 async def unread_input_is_bounded() -> None:
