@@ -66,6 +66,7 @@ FOUND = (
     "/ tcp_pair 10 17; / shutdown 10 1; move node3 plain; / write 17 8 1; / look; / close 17; / look",
     "/ tcp_pair 13 17; move node2 lazy; / write 13 8 1",
     "move node3 plain; / listen 15 tmp/b packet; rollback node3 killed; / put tmp/b 3 10 now",
+    "/ listen 14 tmp/b packet; move node3 plain; rollback node3 killed; / remove tmp/b",
     "/ fork b bare; /b listen 12 work/a datagram; / connect 12 work/a; part /b node2; / write 12 1 3",
     "/ fork b bare; / fork a bare; / kill b KILL; / unblock CHLD; rollback node3 sent; move node2 plain",
     "/ fork b bare; / fork a bare; / kill b KILL; / unblock CHLD; part /a node2",

@@ -7,6 +7,7 @@ All paths are examined before any is changed, because a change to one name shows
 
 from __future__ import annotations
 
+import _socket
 import errno
 import os
 import stat
@@ -132,6 +133,9 @@ class Merge:
         try:
             with Spot(path) as spot, spot.open() as handle:
                 here = handle.state(read=any(one and one.mtime == handle.info.st_mtime_ns for one in seen))
+                # A restore that was rolled back has bound the socket again, which gave its file a new time.
+                if here.kind == stat.S_IFSOCK and any(map(here.same_content, seen)) and _is_unbound(handle.path):
+                    return True
         except OSError:
             return False
         return any(map(here.same_writing, seen))
@@ -267,6 +271,15 @@ def _in_the_way(name: Name) -> bool:
     if info.st_uid in (os.geteuid(), job.uid) or any(one and one.kind == stat.S_IFDIR for one in name.seen[:1]):
         return False
     return job.mode & 0o005 != 0o005 or not (name.used or os.access(name.path, os.W_OK | os.X_OK, effective_ids=True))
+
+
+def _is_unbound(path: str) -> bool:
+    """Return whether no socket is bound to this file.  Its owner would not notice the datagram socket that asks."""
+    probe = _socket.socket(_socket.AF_UNIX, _socket.SOCK_DGRAM)
+    try:
+        return probe.connect_ex(path) == errno.ECONNREFUSED
+    finally:
+        probe.close()
 
 
 def _swap(spot: Spot, new: str, old: str, atomic: bool) -> None:
