@@ -104,6 +104,7 @@ class Trial:
             os.mkdir(self.tmp)
             os.chdir(self.tmp)
             os.environ["TMPDIR"] = self.tmp
+            os.environ["TZ"] = "UTC"  # what-may-differ.md: without it, a job takes each node's zone
             os.environ.pop("PYTHONPATH", None)
             for number in (signal.SIGHUP, signal.SIGINT, signal.SIGQUIT):
                 signal.signal(number, signal.default_int_handler if number == signal.SIGINT else signal.SIG_DFL)
