@@ -155,13 +155,17 @@ async def test_it_ends_as_a_plain_run_does(cluster: Cluster, place: Path, patter
 
 
 @pytest.mark.long
-async def test_a_sub_make_stays_with_its_tokens(cluster: Cluster, place: Path) -> None:
-    job = start(cluster, place, "make -j4")
+@pytest.mark.parametrize("view", ["copy", pytest.param("live", marks=needs_forwarding)])
+async def test_a_sub_make_leaves_only_if_its_tokens_come_back(cluster: Cluster, place: Path, view: str) -> None:
+    job = start(cluster, place, f"OMVIEW_TMP={view} make -j4")
     await child(place, "c")
     make = cluster.on("node1", "pgrep", "-f", "^make -s b c").stdout.strip()
-    assert "may hold tokens of make's jobserver" in cluster.omview("node1", "migrate", make, "node2").stderr
+    if view == "live":
+        cluster.migrate(make, "node2")
+    else:
+        assert "may hold tokens of make's jobserver" in cluster.omview("node1", "migrate", make, "node2").stderr
     (place / "go").touch()
-    assert finish(job)[::2] == (0, b"")
+    assert finish(job)[::2] == (0, b"")  # make complains if a token is missing
 
 
 @pytest.mark.long
