@@ -88,11 +88,8 @@ def _run(chosen: list[Case], names: list[str], options: list[str]) -> Iterator[s
     chosen = [case for case in chosen if not _unmet(case.needs)]
     cluster.copy_working_tree()
     if "--without" not in options:
-        _prepare([])
-        with ThreadPoolExecutor() as pool:  # the programs need only h, so the other guests start meanwhile
-            others = pool.submit(_prepare, chosen)
-            yield from (_row(f"program:{name}", partial(programs.try_out, name)) for name in names)
-            others.result()
+        _prepare(chosen)  # all of them first: while guests boot, a move to another one can time out
+        yield from (_row(f"program:{name}", partial(programs.try_out, name)) for name in names)
         yield from (_row(case.name, partial(_passes, case)) for case in chosen)
     if "--with" not in options and (removals := {case: case.without for case in chosen if case.without}):
         cluster.make_measures_removable()
