@@ -39,7 +39,7 @@ def note_excess(found: Findings, pids: list[int]) -> None:
 
 def _count(pids: list[int]) -> int:
     """Count the memfds, and the mapped files that become one because they have neither a name nor a descriptor."""
-    mappings, inodes = {}, set()
+    mappings, inodes = {}, set[int]()
     for pid in pids:
         with contextlib.suppress(OSError):  # it has ended, or closed a descriptor
             mappings[pid] = procfs.maps(pid)
