@@ -80,7 +80,7 @@ ROWS = (
         "memory_files",
         "without root, more memory files or shared mappings than `net.core.wmem_max` allows: often about 540",
         "{owner} has {thing}",
-        "Ask root to raise this on all nodes: sysctl net.core.wmem_max=4194304",
+        "Ask root to raise the sysctl net.core.wmem_max on all nodes, to 1024 times their number.",
         io("can_move_agrees", "the_most_memory_files_move_and_more_are_refused"),
     ),
     refused(
