@@ -10,9 +10,9 @@ from functools import partial
 from omcore.capture.temp_files.files import SEMAPHORES
 from omcore.forwarding.holdings import is_forwarded, is_semaphore
 from omcore.host.linux import io_uring, procfs
+from omcore.host.linux.build_id import build_id
 from omcore.host.linux.procfs import DELETED, Mapping
 from omcore.preflight.descriptors import HELPED, SECRET, device_name, object_kind
-from omcore.preflight.elf import build_id
 from omcore.preflight.job_facts import Findings, Held, MappedFile
 from omcore.preflight.shared_memory import Key, Shared, memory_key
 

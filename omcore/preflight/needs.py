@@ -23,6 +23,7 @@ from omcore.forwarding import fuse
 from omcore.forwarding.holdings import is_in_view
 from omcore.host.criu import Criu
 from omcore.host.linux import io_uring
+from omcore.host.linux.build_id import build_id
 from omcore.host.linux.memory import ARCSTATS, available_bytes
 from omcore.host.linux.proc import read_bytes
 from omcore.host.linux.process_numbers import limit
@@ -32,7 +33,6 @@ from omcore.host.processor.kind import kind_of
 from omcore.host.processor.rules import TRACED_WORKER
 from omcore.preflight import priorities
 from omcore.preflight.compatibility import FATAL_KERNEL, compare, cpu_checks, criu_says, versions
-from omcore.preflight.elf import build_id
 from omcore.preflight.file_numbers import changed_numbers
 from omcore.preflight.inventory import DEPUTY
 from omcore.preflight.job_facts import ComparedFile, Findings, OpenFile

@@ -42,7 +42,7 @@ from omcore.common.text import clean, mib
 from omcore.errors import CheckpointFailed
 from omcore.files.volumes import identity
 from omcore.host.linux import proc, procfs
-from omcore.preflight.elf import build_id
+from omcore.host.linux.build_id import build_id
 from omcore.preflight.file_numbers.compared_numbers import compared_paths
 from omcore.preflight.file_positions import position
 from omcore.preflight.findings import read_sockets
