@@ -91,6 +91,12 @@ def test_the_app_and_its_engine_start_without_what_the_first_picture_does_not_ne
     assert loaded.stdout.strip() == ""
 
 
+def test_an_engine_does_not_load_what_only_the_doctor_needs() -> None:
+    script = "import omview.cli.serve, omcore.engine.node.node, sys; print('importlib.metadata' in sys.modules)"
+    loaded = subprocess.run([sys.executable, "-c", script], cwd=ROOT, capture_output=True, text=True, check=True)
+    assert loaded.stdout.strip() == "False"
+
+
 def test_a_listing_starts_without_openssl() -> None:
     """It is a fifth of what asyncio costs, and hashlib would load it again."""
     script = "from omview.cli.root import root; import sys; root.get_command(None, 'nodes')"

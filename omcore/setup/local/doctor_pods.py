@@ -5,7 +5,6 @@ The kernel is asked about running processes.  Versions are compared with a dated
 
 from __future__ import annotations
 
-import importlib.metadata
 import os
 from collections.abc import Iterable
 from pathlib import Path
@@ -113,6 +112,8 @@ def _capability(number: int) -> str:
 
 def part_lines(criu: Criu | None, cryptography: str | None = None) -> Lines:
     """Check the versions of third-party libraries and programs."""
+    import importlib.metadata  # with email and zipfile, which every engine would keep in memory
+
     found = cryptography or importlib.metadata.version("cryptography")
     if _numbers(found) < OLDEST_CRYPTOGRAPHY:
         yield DoctorLine("bad", "cryptography", f"{found}: too old (list of {AS_OF})", "pip install -U cryptography")
