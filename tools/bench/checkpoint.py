@@ -6,40 +6,75 @@ import json
 import re
 import statistics
 import subprocess
+import tempfile
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
+from omcore.checkpoints.recovery.files.closed_logs import LOOK_S, MOST_ENTRIES
 from omcore.setup.lab.record import HostStatus
 from tools.bench import saved as bench_saved
-from tools.bench.lab import OMVIEW, PROGRAMS, PYTHON, Hosts, Number, compile_all, hosts, wait_for
+from tools.bench.lab import BARE_IMAGES, OMVIEW, PROGRAMS, PYTHON, Hosts, Number, compile_all, hosts, wait_for
+from tools.bench.programs.bare_hop import find
 
 LAB, ROUNDS = "bench-checkpoint", 5
 PYTHON_MIB = 8
-CORE_PERCENT = {"whole": 0.49, "changes": 0.31}  # as in docs/design/performance.md
+CORE_PERCENT = {"whole": 0.49, "changes": 0.31}  # of a slow machine
 
 
 @contextmanager
-def ticking(made: Hosts, mib: int, on: str = "node1") -> Iterator[str]:
+def directory(files: int = 0) -> Iterator[Path]:
+    """Make a working directory that all hosts share.  A checkpoint looks at its files during the freeze."""
+    with tempfile.TemporaryDirectory(prefix=".omview-bench-", dir=Path.home()) as place:
+        for number in range(files):
+            Path(place, str(number)).touch()
+        yield Path(place)
+
+
+@contextmanager
+def ticking(made: Hosts, mib: int, on: str = "node1", files: int = 0) -> Iterator[str]:
     """Run a job of this size, all of it random bytes, with a first checkpoint; yield its name."""
-    name, ticker = f"{on}-{mib}", (PYTHON, str(PROGRAMS / "ticker.py"), str(mib - PYTHON_MIB), "0.1")
-    made.on("node1", OMVIEW, "run", "-d", "--name", name, "--on", on, "--checkpoint", "1h", "--keep", "1", *ticker)
-    wait_for(lambda: "READY" in made.on("node1", OMVIEW, "logs", name), 120)
-    made.on("node1", OMVIEW, "checkpoint", name)
-    yield name
-    made.on("node1", OMVIEW, "kill", name)
-    wait_for(lambda: made.on("node1", OMVIEW, "checkpoints", "--json").strip() == "[]")
+    name, ticker = f"{on}-{mib}-{files}", (PYTHON, str(PROGRAMS / "ticker.py"), str(mib - PYTHON_MIB), "0.1")
+    options = ("-d", "--name", name, "--on", on, "--checkpoint", "1h", "--keep", "1")
+    with directory(files) as place:
+        made.on("node1", "env", "-C", str(place), OMVIEW, "run", *options, *ticker)
+        wait_for(lambda: "READY" in made.on("node1", OMVIEW, "logs", name), 120)
+        made.on("node1", OMVIEW, "checkpoint", name)
+        yield name
+        made.on("node1", OMVIEW, "kill", name)
+        wait_for(lambda: made.on("node1", OMVIEW, "checkpoints", "--json").strip() == "[]")
 
 
-def freeze(made: Hosts, mib: int, most_s: float) -> Number:
-    """From the order to dump until the job runs again; it still runs while CRIU starts."""
-    times = []
-    with ticking(made, mib) as name:
+def freeze_s(made: Hosts, mib: int, files: int = 0) -> float:
+    """Return the median time from the order to dump until the job runs again; it still runs while CRIU starts."""
+    times: list[float] = []
+    with ticking(made, mib, files=files) as name:
         for _ in range(ROUNDS):
             made.on("node1", OMVIEW, "checkpoint", name)
             times.append(json.loads(made.on("node1", OMVIEW, "checkpoints", name, "--json"))[0]["freeze_s"])
-    return Number(f"freeze at {mib} MiB", statistics.median(times), most_s, "s", f"longest {max(times):.3f}")
+    return statistics.median(times)
+
+
+def bare_freeze_s(made: Hosts, mib: int) -> float:
+    """Return the median time that `criu dump --leave-running` takes to write such a job into /dev/shm."""
+    script = f'mkdir {BARE_IMAGES}; a=$(date +%s%N); "$@"; echo $(($(date +%s%N) - a)); rm -r {BARE_IMAGES}'
+    with directory() as place:
+        pid = made.start_bare(place / "log", str(mib - PYTHON_MIB), "0.1")
+        dump = (*find(), "dump", "-t", pid, "-D", BARE_IMAGES, "--manage-cgroups=ignore", "--leave-running")
+        times = [int(made.on("node1", "sh", "-ec", script, "-", *dump)) / 1e9 for _ in range(ROUNDS)]
+        made.on("node1", "kill", pid)
+    return statistics.median(times)
+
+
+def freezes(made: Hosts) -> Iterator[Number]:
+    """Measure three sizes in an empty directory, and the smallest among as many files as a checkpoint looks at."""
+    took = {}
+    for mib, most_s in ((16, 0.05), (256, 0.3), (1024, 1.2)):
+        took[mib] = freeze_s(made, mib)
+        yield Number(f"freeze at {mib} MiB", took[mib], most_s, "s", f"bare CRIU {bare_freeze_s(made, mib):.3f} s")
+    crowded_s, why = freeze_s(made, 16, MOST_ENTRIES), f"{took[16]:.3f} s in an empty directory"
+    yield Number(f"freeze among {MOST_ENTRIES:,} files", crowded_s, took[16] + 2 * LOOK_S, "s", why)
 
 
 def busy_s(host: HostStatus) -> float:
@@ -85,8 +120,7 @@ def comeback(made: Hosts, node: str, what: str) -> Number:
 
 def numbers(made: Hosts) -> Iterator[Number]:
     """Measure all of them."""
-    for mib, most_s in ((16, 0.05), (256, 0.3), (1024, 1.2)):
-        yield freeze(made, mib, most_s)
+    yield from freezes(made)
     yield from costs(made)
     yield from bench_saved.numbers(made)
     yield comeback(made, "node2", "runner")

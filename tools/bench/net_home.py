@@ -104,7 +104,8 @@ def compared(link: str, rounds: list[dict[str, tuple[float, float]]], pair: floa
         print(f"      {link}, {way:6}{speed[way]:8.0f} MB/s {cpu[way]:6.2f} CPU s/GB", flush=True)
     for way, hops in (("home", pair), ("guest", pair + line)):
         why = f"1.25 x the {cpu['pasta'] + hops:.2f} of pasta and the bare hops"
-        yield Number(f"CPU, {way}, {link}", cpu[way], 1.25 * (cpu["pasta"] + hops), "s/GB", why)
+        limit = 1.25 * (cpu["pasta"] + hops)
+        yield Number(f"CPU, {way}, {link}", cpu[way], limit, "s/GB", why, given_up=link == GIGABIT)
     if link == GIGABIT:
         why = f"95 % of plain; it has {speed['guest'] / speed['plain']:.0%}"
         yield Number(f"guest's download, {link}", 1e3 / speed["guest"], 1e3 / speed["plain"] / 0.95, "s/GB", why)

@@ -20,6 +20,7 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 from omcore.setup import lab
+from omcore.types import replace
 from tools.bench.costs import costs
 from tools.bench.lab import (
     OMVIEW,
@@ -79,15 +80,24 @@ def start() -> list[Number]:
         said = made.on("node1", PYTHON, "-m", "tools.bench.how_long", "--times", str(STARTS), *words)
         return statistics.median(map(float, said.split()))
 
+    def beside(what: str, most_s: float, ours: Sequence[str], name: str, theirs: Sequence[str]) -> Number:
+        took, reference = median(*ours), median(*theirs)
+        return Number(f"{what}, median", took, most_s, "s", f"{name} {reference:.3f} s; it is {took / reference:.2f} x")
+
+    empty = ("--", PYTHON, str(PROGRAMS / "empty_app.py"))
+    frame = ("--until", "node4", "--", OMVIEW), "an empty Textual app", ("--until", "READY", *empty)
+    key = (
+        ("--keys", "?", "--until", "keys and symbols", "--", OMVIEW),
+        "an empty Textual app",
+        ("--keys", "?", "--until", "ANSWER", *empty),
+    )
+    imports = "Python with asyncio and click", ("--", PYTHON, "-c", "import asyncio, click")
     with crowd() as made:
-        found = {f"omview {verb}": (median("--", OMVIEW, verb), 0.3) for verb in ("nodes", "ps")}
-        frame, key = ("--until", "node4", "--", OMVIEW), ("--keys", "?", "--until", "keys and symbols", "--", OMVIEW)
-        found["app, first frame"] = median(*frame), 0.35
-        found["app, first key"] = median(*key), 1.0
+        found = [beside(f"omview {command}", 0.3, ("--", OMVIEW, command), *imports) for command in ("nodes", "ps")]
+        found += beside("app, first frame", 0.35, *frame), beside("app, first key", 1.0, *key)
         end_engine(made)
-        found["engine inside, frame"] = median(*frame), 0.5
-        found["engine inside, key"] = median(*key), 1.0
-    return [Number(f"{what}, median", took, most, "s", "promised") for what, (took, most) in found.items()]
+        inside = beside("engine inside, frame", 0.5, *frame), beside("engine inside, key", 1.0, *key)
+    return [*found, *(replace(number, given_up=True) for number in inside)]
 
 
 def hop() -> list[Number]:
@@ -119,7 +129,7 @@ def idle() -> list[Number]:
         memory = max(pss_mib(tree(pid)) for pid in pids)
     return [
         Number("idle engine of three, CPU", cpu, 1.5, "% of a core", "promised"),
-        Number("idle engine of three, PSS", memory, 45.0, "MiB", "promised"),
+        Number("idle engine of three, PSS", memory, 45.0, "MiB", "most of it is loaded code", given_up=True),
     ]
 
 

@@ -23,7 +23,7 @@ CPU_S = {
     256: {"save --keep-running": 1.0, "save": 1.5, "resume": 1.3},
     2048: {"save --keep-running": 4.8, "save": 10.0, "resume": 3.9},
 }
-"""By size in MiB, as in docs/design/performance.md."""
+"""What a slow machine needs, by size in MiB."""
 NOISE = 1.5  # a limit is this many times the recorded figure
 Costs = dict[str, list[tuple[float, float]]]
 

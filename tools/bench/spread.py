@@ -15,7 +15,9 @@ from __future__ import annotations
 import argparse
 import json
 import subprocess
+import tempfile
 import time
+from pathlib import Path
 
 from tools.bench import parts as bench_parts
 from tools.bench import pools as bench_pools
@@ -115,15 +117,14 @@ def drain() -> list[Number]:
         left = sum(job["state"] == "left" for job in found["jobs"])
     if not found["empty"] or left != DRAINED:
         raise SystemExit(f"not drained: {found}")
-    return [
-        Number(
-            f"drain of {DRAINED} jobs of {DRAINED_MIB} MiB",
-            took,
-            DRAIN_S,
-            "s",
-            "promised",
-        )
-    ]
+    why = f"bare CRIU, all to one host, {_bare_drain_s():.1f} s"
+    return [Number(f"drain of {DRAINED} jobs of {DRAINED_MIB} MiB", took, DRAIN_S, "s", why)]
+
+
+def _bare_drain_s() -> float:
+    with hosts(LAB, 2) as made, tempfile.TemporaryDirectory(dir=Path.home()) as room:
+        pids = [made.start_bare(Path(room, f"bare{number}.log"), str(DRAINED_MIB)) for number in range(DRAINED)]
+        return made.bare_hop(0, pids)
 
 
 def usher() -> list[Number]:
