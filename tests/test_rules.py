@@ -75,34 +75,30 @@ def banned(tree: ast.AST) -> list[str]:
     return found
 
 
+def loaded_by(script):
+    words = [sys.executable, "-c", f"{script}; import sys; print(*sys.modules)"]
+    return set(subprocess.check_output(words, cwd=ROOT, text=True).split())
+
+
 @pytest.mark.parametrize("module", ["omcore.client", "omview.cli.root", "omview.cli.listing", "omview.cli.migrate"])
 def test_what_a_listing_needs_loads_nothing_heavy(module: str) -> None:
-    script = f"import {module}, sys; print(*[name for name in {HEAVY!r} if name in sys.modules])"
-    loaded = subprocess.run([sys.executable, "-c", script], cwd=ROOT, capture_output=True, text=True, check=True)
-    assert loaded.stdout.strip() == ""
+    assert loaded_by(f"import {module}") & {module, *HEAVY} == {module}
 
 
 def test_the_app_and_its_engine_start_without_what_the_first_picture_does_not_need() -> None:
     """As `omview` alone does it: each of these was a fiftieth of the start."""
     script = "from omcore.common import startup; startup.without_tls(); import omview.cli.errors, omview.cli.open_app"
-    script += "; import omview.app"
-    script += "; import omcore.engine.node.node, sys; print(*{'click', 'plotext', 'psutil', 'ssl'} & set(sys.modules))"
-    loaded = subprocess.run([sys.executable, "-c", script], cwd=ROOT, capture_output=True, text=True, check=True)
-    assert loaded.stdout.strip() == ""
+    assert not loaded_by(f"{script}, omview.app, omcore.engine.node.node") & {"click", "plotext", "psutil", "ssl"}
 
 
 def test_an_engine_does_not_load_what_only_the_doctor_needs() -> None:
-    script = "import omview.cli.serve, omcore.engine.node.node, sys; print('importlib.metadata' in sys.modules)"
-    loaded = subprocess.run([sys.executable, "-c", script], cwd=ROOT, capture_output=True, text=True, check=True)
-    assert loaded.stdout.strip() == "False"
+    assert "importlib.metadata" not in loaded_by("import omview.cli.serve, omcore.engine.node.node")
 
 
 def test_a_listing_starts_without_openssl() -> None:
     """It is a fifth of what asyncio costs, and hashlib would load it again."""
-    script = "from omview.cli.root import root; import sys; root.get_command(None, 'nodes')"
-    script += "; print(*{'asyncio', 'ssl', '_ssl', 'hashlib'} & set(sys.modules))"
-    loaded = subprocess.run([sys.executable, "-c", script], cwd=ROOT, capture_output=True, text=True, check=True)
-    assert loaded.stdout.strip() == "asyncio"
+    loaded = loaded_by("from omview.cli.root import root; root.get_command(None, 'nodes')")
+    assert loaded & {"asyncio", "ssl", "_ssl", "hashlib"} == {"asyncio"}
 
 
 def test_each_library_is_imported_by_its_owner_only() -> None:
