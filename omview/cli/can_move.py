@@ -11,6 +11,7 @@ from omview.cli.can_move_name import by_name
 from omview.cli.connect import view_with, with_client
 from omview.cli.find import SHORT_ID, find_job, find_node, find_part, node_name
 from omview.cli.help_links import point_to_manual
+from omview.cli.move_arguments import is_process
 from omview.cli.output import Cell, Column, as_json, paint, print_json, print_table, wants_colour
 from omview.cli.staying import reason_for, sentence
 from omview.json_text import Json
@@ -46,7 +47,7 @@ def can_move(
 
     async def ask(client: Client) -> tuple[ClusterView, MovePlan, int | None]:
         view = await view_with(client, what)
-        if what.isdecimal() and len(what) <= 10 and all(job.name != what for job in view.jobs):
+        if is_process(view, what):
             plan = await client.plan_process(int(what))
         elif (part := find_part(view, what)) is not None:
             plan = await client.plan_part(part[0].id, part[1])

@@ -11,10 +11,12 @@ import time
 import click
 
 from omcore.client import Client, SocketClient, connect
+from omcore.client.waiting import has_ended
 from omcore.common.exit_status import end_like
 from omcore.common.text import clean, mib
 from omcore.engine.launch import connect_or_start
 from omcore.errors import Refused, UsageError
+from omcore.host.linux import procfs
 from omcore.protocol.requests import Resume, ResumeFile, Save, Suspend
 from omcore.types import ClusterView, JobView, SavedView, replace
 from omview.cli.connect import view_with, with_client
@@ -125,9 +127,7 @@ def resume(
 async def _job_or_adopted(client: Client, word: str, directory: str = "") -> tuple[ClusterView, JobView]:
     """Return the job that `word` names.  A PID is adopted, unless it could not be saved in `directory` anyway."""
     view = await view_with(client, word)
-    if is_process(view, word) and not (
-        len(word) >= SHORTEST_PREFIX and any(one.id.startswith(word) for one in view.jobs)
-    ):
+    if _means_process(view, word):
         plan = await client.plan_process(pid := int(word))
         if plan.part_of:
             raise UsageError(f"Process {pid} is one of a job's.", f"Name that job: {plan.part_of[:SHORT_ID]}")
@@ -141,6 +141,30 @@ async def _job_or_adopted(client: Client, word: str, directory: str = "") -> tup
             _warn(". ".join([f"process {pid} is adopted", *changes, *result.losses]) + ".")
         view = await view_with(client, word)
     return view, find_job(view, word)
+
+
+def _means_process(view: ClusterView, word: str) -> bool:
+    """Return True if `word` is a PID here, not the beginning of a job's id.  Raises UsageError if it could be both."""
+    if not is_process(view, word):
+        return False
+    begun = [job for job in view.jobs if len(word) >= SHORTEST_PREFIX and job.id.startswith(word)]
+    if begun and not _is_own_program(int(word)):
+        return False
+    live = [job for job in begun if not has_ended(job)]
+    if live and (job := find_job(view, word)).adopted_pid != int(word):
+        raise UsageError(
+            f"{word} is both a process and the beginning of the id of {clean(job.name, 64)}.",
+            f"Name that job as {job.id[:SHORT_ID]}, or adopt the process first: omview migrate {word} home",
+        )
+    return True
+
+
+def _is_own_program(pid: int) -> bool:
+    try:
+        os.kill(pid, 0)
+        return bool(procfs.read(pid, "cmdline"))  # a kernel thread has none
+    except OSError:
+        return False
 
 
 def _job_meant(view: ClusterView, word: str, is_path: bool) -> JobView | None:
