@@ -8,9 +8,10 @@ from pathlib import Path
 
 import pytest
 
-from omcore.errors import NotMovable, OmError, UsageError
+from omcore.errors import NotMovable, OmError, Refused, UsageError
 from omcore.host.linux import procfs
 from omcore.host.linux.kernel import yama
+from omcore.moves.adopting import adopt
 from omcore.moves.adopting.ptrace_hold import PtraceHold
 from omcore.types import ProcKey, replace
 from tests.support.adoptkit import CAN_ADOPT, adopted, asking, goes_on, is_deputy, job_on
@@ -30,6 +31,13 @@ def filtered():
     done.set(), threading.Event().wait()
 done = threading.Event()
 threading.Thread(target=filtered, daemon=True).start(), done.wait()
+import asking
+"""
+LOCKING = """
+import fcntl, signal
+lock = open("lock", "w")
+signal.signal(signal.SIGUSR1, lambda *_: fcntl.flock(lock, fcntl.LOCK_EX))
+signal.signal(signal.SIGUSR2, lambda *_: fcntl.flock(lock, fcntl.LOCK_UN))
 import asking
 """
 
@@ -73,6 +81,49 @@ async def test_the_filter_of_one_thread_is_not_hidden(root, ash, shell):
     (root / "filtered.py").write_text(FILTERED)
     pid = await shell.run(asking(root).replace("asking", "filtered"))
     with pytest.raises(NotMovable, match="seccomp"):
+        await ash.client.adopt(pid, "home")
+    await goes_on(ash, pid, shell)
+
+
+async def locking_before_freezes(root, shell, monkeypatch, times):
+    """Start a program that takes its lock just before so many freezes, and releases it after each."""
+    (root / "locking.py").write_text(LOCKING)
+    pid = await shell.run(asking(root).replace("asking", "locking"))
+    left = iter(range(times))
+
+    async def tell(number, locked):
+        os.kill(pid, number)
+        await until(lambda: locked == ("FLOCK" in Path(f"/proc/{pid}/fdinfo/3").read_text()))
+
+    async def freeze(hold, real=PtraceHold.freeze):
+        if next(left, None) is not None:
+            await tell(signal.SIGUSR1, True)
+        await real(hold)
+
+    async def thaw(hold, real=PtraceHold.thaw):
+        await real(hold)
+        await tell(signal.SIGUSR2, False)
+
+    monkeypatch.setattr(PtraceHold, "freeze", freeze)
+    monkeypatch.setattr(PtraceHold, "thaw", thaw)
+    return pid, left
+
+
+@as_user
+async def test_freezes_that_meet_a_lock_do_not_use_up_the_wait_for_its_release(root, ash, shell, monkeypatch):
+    pid, left = await locking_before_freezes(root, shell, monkeypatch, 3)
+    monkeypatch.setattr(adopt, "UNLOCKED_S", 0.01)
+    await adopted(ash, pid, "home")
+    assert not list(left)
+    shell.type("quit\n")
+    await shell.ends_with("42")
+
+
+@as_user
+async def test_a_program_that_has_a_lock_at_every_freeze_is_given_up(root, ash, shell, monkeypatch):
+    pid, _ = await locking_before_freezes(root, shell, monkeypatch, 1000)
+    monkeypatch.setattr(adopt, "RELOCKED_S", 0.5)
+    with pytest.raises(Refused, match="held a lock each time that it was frozen"):
         await ash.client.adopt(pid, "home")
     await goes_on(ash, pid, shell)
 

@@ -64,6 +64,8 @@ ASK_S, SETTLE_S = 10.0, 0.5
 UNASKED_MOVES = 3  # per hour, for a program that the balancer adopted
 UNLOCKED_S, LOCK_PAUSE_S = 5.0, 0.03
 """How long to wait for a moment in which a program holds no file lock, and how long it runs between checks."""
+RELOCKED_S = 60.0
+"""How long to keep trying, at a user's request, with a program that has a lock again by the time it is frozen."""
 _ELSEWHERE_ONLY = "stdio_file"  # a loss only on a node that has another file of that name
 _DEPUTY_PAUSE_S = 0.005
 _OF_THE_HOLD = ("stopped", "traced")
@@ -313,19 +315,26 @@ class Adoptions:
             return CgroupHold(self._jobs, criu, job, look)
         return PtraceHold(self._jobs, criu, job, look, ancestor)
 
-    async def _freeze_without_lock(self, hold: Hold, look: Look) -> Inspection:
+    async def _freeze_without_lock(self, hold: Hold, look: Look, unasked: bool) -> Inspection:
         """Freeze a program at a moment when it holds no file lock, and inspect it; raises Refused."""
-        lock, until = _lock(look.checks), self._context.now() + UNLOCKED_S * self._context.patience()
+        now, patience, name = self._context.now, self._context.patience(), _name(look.standing)
+        lock, locked_since = _lock(look.checks), now()
+        until = locked_since + (UNLOCKED_S if unasked else RELOCKED_S) * patience
         while True:
-            if frozen := hold.is_cheap or lock is None:
+            was_free = lock is None
+            if frozen := hold.is_cheap or was_free:
                 await hold.freeze()
             inspection = await self._inspect(look.standing.pid, look.account)
             if (lock := _lock(inspection.checks)) is None and frozen:
                 return inspection
-            if lock is not None and self._context.now() > until:
-                name = _name(look.standing)
+            if was_free:
+                locked_since = now()
+            if lock is not None and now() > locked_since + UNLOCKED_S * patience:
                 text = f"{name} cannot be adopted: it holds a lock all the time, so its copy cannot take it."
                 raise Refused(text, lock.hint)
+            if lock is not None and now() > until:
+                text = f"{name} cannot be adopted now: it held a lock each time that it was frozen."
+                raise Refused(text, "Try again, or start it with: omview run COMMAND")
             if frozen:
                 await hold.thaw()
             # Its sleep runs out while it is frozen, so equal pauses would meet the same point of its cycle each time.
@@ -335,7 +344,7 @@ class Adoptions:
         self, hold: Hold, look: Look, allow_unknown: bool, unasked: bool
     ) -> tuple[Surroundings, list[Check]]:
         """Freeze the process tree, and return its surroundings and losses now; raises Refused if it must stay."""
-        surroundings, inspection = look.standing, await self._freeze_without_lock(hold, look)
+        surroundings, inspection = look.standing, await self._freeze_without_lock(hold, look, unasked)
         faults.point("source.adopt.held")
         now = inspection.standing
         if not now.alive or _fixed_facts(now) != _fixed_facts(surroundings):
