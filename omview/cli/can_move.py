@@ -9,9 +9,9 @@ from omcore.types import FILES, Check, ClusterView, Files, Forecast, MoveChoice,
 from omview import format as fmt
 from omview.cli.can_move_name import by_name
 from omview.cli.connect import view_with, with_client
-from omview.cli.find import SHORT_ID, find_job, find_node, find_part, node_name
+from omview.cli.find import SHORT_ID, find_node, find_part, node_name
 from omview.cli.help_links import point_to_manual
-from omview.cli.move_arguments import is_process
+from omview.cli.move_arguments import plan_for
 from omview.cli.output import Cell, Column, as_json, paint, print_json, print_table, wants_colour
 from omview.cli.staying import reason_for, sentence
 from omview.json_text import Json
@@ -47,15 +47,10 @@ def can_move(
 
     async def ask(client: Client) -> tuple[ClusterView, MovePlan, int | None]:
         view = await view_with(client, what)
-        if is_process(view, what):
-            plan = await client.plan_process(int(what))
-        elif (part := find_part(view, what)) is not None:
-            plan = await client.plan_part(part[0].id, part[1])
-            if reason := reason_for(*part):
-                note = Check.warning("balancing", f"Balancing leaves it with its job: {sentence(reason)}")
-                plan = replace(plan, checks=(*plan.checks, note))
-        else:
-            plan = await client.plan(find_job(view, what).id, MoveChoice(files, tcp or "", lazy))
+        plan = await plan_for(client, view, what, MoveChoice(files, tcp or "", lazy), container=False)
+        if (part := find_part(view, what)) is not None and (reason := reason_for(*part)):
+            note = Check.warning("balancing", f"Balancing leaves it with its job: {sentence(reason)}")
+            plan = replace(plan, checks=(*plan.checks, note))
         if to is None:
             return view, plan, None
         home = next((job.home for job in view.jobs if job.id == (plan.job or plan.part_of)), view.number)
