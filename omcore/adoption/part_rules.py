@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from omcore.adoption.rules import inner_connections
 from omcore.common.text import clean
 from omcore.forwarding.holdings import is_forwarded
 from omcore.host.linux.ptrace import MACHINES
@@ -51,6 +52,7 @@ def may_leave(surroundings: Surroundings, findings: Findings, arch: str) -> Iter
     for sock in [one for one in findings.sockets if one.sort == "unix/dgram" and one.local][:1]:
         text = f"{clean(sock.owner, 40)} receives messages at {clean(sock.local, 120)}, which its job could not reach"
         yield Check.refusal("socket_named", text, _WHOLE)
+    yield from inner_connections(findings, _WHOLE)
     if surroundings.jobserver and not surroundings.worker and _may_hold_tokens(findings):
         text = f"{who} may hold tokens of make's jobserver, which the rest of its job would miss"
         yield Check.refusal("jobserver", text, "Move the programs that it runs instead; balancing does.")

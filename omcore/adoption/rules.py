@@ -225,6 +225,13 @@ def replaceable(surroundings: Surroundings, findings: Findings) -> Iterator[Chec
             break
 
 
+def inner_connections(findings: Findings, hint: str) -> Iterator[Check]:
+    """Refuse a tree that has both ends of a TCP connection: only the pod of a whole job saves those."""
+    for sock in [one for one in findings.sockets if one.inside][:1]:
+        text = f"{clean(sock.owner, 40)} has a TCP connection inside the program, to {clean(sock.peer, 60)}"
+        yield Check.refusal("tcp_inside", f"{text}, which only a whole job can take along", hint)
+
+
 def _sockets(findings: Findings) -> Iterator[Check]:
     """Check the sockets: two copies can share a port, but not a socket file or a whole interface."""
     for sock in findings.sockets:
@@ -232,6 +239,7 @@ def _sockets(findings: Findings) -> Iterator[Check]:
             text = f"{clean(sock.owner, 40)} has a {sock.kind} socket ({clean(sock.local or 'no address yet', 60)})"
             yield Check.refusal("socket", f"{text}, which its copy cannot share", "Have it closed, or " + _OR_AS_JOB)
             break
+    yield from inner_connections(findings, _AS_JOB)
     served = next((sock for sock in findings.sockets if sock.kind == "tcp" and sock.port), None)
     if served is not None:
         text = f"{clean(served.owner, 40)} serves port {served.port}: connections may be refused briefly"

@@ -158,8 +158,6 @@ def _connections(findings: Findings, tcp: str) -> _Holds:
     """Yield the TCP connections that prevent a move or would break; those in a private network move with the job."""
     connected = [s for s in findings.sockets if s.kind == "tcp" and s.state == "established" and not s.own_net]
     fate = "close" if tcp == CLOSED else fate_of_connections(findings.sockets, findings.rootless, tcp)
-    if fate == "inner" and not findings.in_pod:
-        fate = ""  # only a whole job has a pod that does this
     outside = [s for s in connected if not s.inside]
     inside = [s for s in connected if s.inside]
     if fate == "close":

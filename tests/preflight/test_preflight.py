@@ -160,6 +160,8 @@ def test_connections_inside_need_root_or_a_network_of_their_own(start: Start) ->
     assert sum(sock.inside for sock in found.sockets) == 2
     assert fate_of_connections(*read_sockets(pid)[:1], rootless=False, tcp="refuse") == "keep"
     found.rootless = True
+    assert not [check for check in judge(found)[1] if check.fatal]
+    found.sockets = [replace(sock, renewable=False) for sock in found.sockets]
     assert "inside the job" in text(found, "tcp_inside")
     found.sockets = [replace(sock, own_net=True) for sock in found.sockets]
     assert judge(found)[0] is Movable.YES

@@ -323,6 +323,20 @@ async def test_a_child_stays_whose_named_pipe_its_job_may_open_later(root: Path,
     assert made.complete("bb") == []
 
 
+async def test_a_child_with_both_ends_of_a_connection_is_refused_beforehand(
+    root: Path, ash: Engine, birch: Engine
+) -> None:
+    await pair(ash, birch)
+    door = "import socket; door = socket.create_server(('127.0.0.1', 0))"
+    ends = "ends = socket.create_connection(door.getsockname()), door.accept()"
+    (root / "talks.py").write_text(f"{door}\n{ends}\nimport works")
+    async with job(ash, root, f"cd $1; {sys.executable} talks.py bb & echo $! >bb.pid; wait") as made:
+        await made.works("bb")
+        with pytest.raises(NotMovable, match="TCP connection inside the program"):
+            await made.send("bb", "birch")
+    assert made.complete("bb") == []
+
+
 HEARS = """
 import os, signal, time
 name = "child" if os.fork() else "grandchild"
