@@ -55,6 +55,7 @@ class Seen(msgspec.Struct, frozen=True):
     rss_bytes: int
     tasks: int
     streamed_bytes: int = 0
+    lock_or_fifo: bool = False  # the original keeps those until it ends
 
 
 class Compare(msgspec.Struct, frozen=True):
@@ -93,7 +94,8 @@ def judged(findings: Findings, question: Look) -> Seen:
     room = tuple(image_room(findings.rss_bytes - streamed, question.images))
     if room:
         movable = Movable.FIX if movable in (Movable.YES, Movable.LOSS) else movable
-    return Seen(movable, (*room, *checks), needs, findings.rss_bytes, len(findings.tasks), streamed)
+    lock_or_fifo = bool(findings.locks) or "fd fifo" in findings.holds
+    return Seen(movable, (*room, *checks), needs, findings.rss_bytes, len(findings.tasks), streamed, lock_or_fifo)
 
 
 def compare(question: Compare) -> tuple[Check, ...]:

@@ -110,6 +110,23 @@ def test_what_it_has_found_stays_fixed(who):
 @pytest.mark.lab
 @pytest.mark.long
 @pytest.mark.skipif(not fuse.may_mount() or os.uname().machine != "x86_64", reason="it takes /dev/fuse and x86-64")
+def test_what_cannot_move_is_refused_before_it_is_frozen():
+    cases = {
+        "/ begin_change system_v; / fork b bare; part /b node2": "its job uses System V",
+        "/ named_pipe tmp/b; / open 13 tmp/b r; move node1 lazy": "its memory cannot follow",
+        "/ create 10 work/a rw 9 7; / flock 10 write; move node1 lazy": "its memory cannot follow",
+        "/ fork a inheriting; part /a node1; /a fork b inheriting; part /a/b node2": "it belongs to a worker",
+    }
+    _, said = generate("--shrink", "0", *(word for case in cases for word in ("--replay", case)))
+    assert " in case " not in said, said
+    assert f"Refusals: {len(cases)}" in said, said
+    assert all(reason in said for reason in cases.values()), said
+
+
+@pytest.mark.criu
+@pytest.mark.lab
+@pytest.mark.long
+@pytest.mark.skipif(not fuse.may_mount() or os.uname().machine != "x86_64", reason="it takes /dev/fuse and x86-64")
 def test_a_sharer_moves_on_until_it_locks_the_memory():
     case = "start sharing; / map_anonymous 0 2 shared 8; / fork b inheriting; part /b node2; /b store 1 0 3; "
     status, said = generate("--shrink", "0", "--replay", f"{case}part /b node3; /b lock_page 0; part /b node2")

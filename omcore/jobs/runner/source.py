@@ -203,8 +203,8 @@ class Source:
             raise
         await asyncio.to_thread(freezer.hold, cgroup)
         if holds_what_others_wait_for(images):
-            text = "it holds file locks or has bytes in a named pipe, which stay until its memory has come"
-            raise CheckpointFailed(text, "Move it without --lazy.")
+            text = "it holds a file lock or has a named pipe open, which stays until its memory has come"
+            raise CheckpointFailed(text, "Move it with --plain.")
         return report
 
     async def _stream(self, pod: Pod | None, images: Path, within_s: float, scratch: Scratch | None) -> DumpReport:

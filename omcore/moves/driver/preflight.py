@@ -59,6 +59,7 @@ class PreflightResult(msgspec.Struct):
     rss_bytes: int
     tasks: int
     streamed_bytes: int = 0
+    lock_or_fifo: bool = False
 
     @property
     def why_not(self) -> str:
@@ -156,7 +157,7 @@ class Preflight:
                 network = self._jobs.records.network(job)
                 tcp_fate = "keep" if network.at_home else tcp or network.tcp
                 before = None if glance else await asyncio.to_thread(outline, pid)
-                counts = await self._system_v(copy)
+                counts = await self.system_v(copy)
                 history = copy.pod.history if copy and copy.pod else ""
                 may_stream = may_stream and bool(copy and copy.pod and copy.pod.can_stream)
                 looked = await self.look(pid, counts, tcp_fate, owner, glance, history, may_stream)
@@ -214,10 +215,17 @@ class Preflight:
             )
             movable = Movable.FIX if movable in (Movable.YES, Movable.LOSS) else movable
         return PreflightResult(
-            self._context.now(), movable, checks, seen.needs, seen.rss_bytes, seen.tasks, seen.streamed_bytes
+            self._context.now(),
+            movable,
+            checks,
+            seen.needs,
+            seen.rss_bytes,
+            seen.tasks,
+            seen.streamed_bytes,
+            seen.lock_or_fifo,
         )
 
-    async def _system_v(self, copy: LocalCopy | None) -> tuple[int, int, int]:
+    async def system_v(self, copy: LocalCopy | None) -> tuple[int, int, int]:
         """Have the pod count its System V objects.  A busy or exiting pod is asked again before the dump."""
         pod = copy.pod if copy else None
         try:
@@ -257,6 +265,8 @@ class Preflight:
         reason, hint = freezer.why_not_send() if question.lazy else ("", "")
         if question.lazy and looked.needs.rings:
             reason, hint = "it uses io_uring", "omview migrate --plain"
+        if question.lazy and looked.lock_or_fifo:
+            reason, hint = "it holds a file lock or has a named pipe open", "omview migrate --plain"
         if reason:
             checks = (Check.refusal("lazy", f"its memory cannot follow: {reason}", hint), *checks)
         apart, found = self._jobs.records.files(job).apart, scratch.Measured()

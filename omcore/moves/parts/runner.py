@@ -96,7 +96,11 @@ class PartRunner:
             checks.append(Check.refusal("home_files", text, "Bring the job home first: omview migrate JOB home"))
         if (history := history_of(question.history)) and history.lacking(history.last):
             checks.append(Check.refusal("traced_job", *TRACED_JOB))
-        if inspection.seen.needs.worker and not inspection.standing.worker:
+        if any(await self._preflight.system_v(self._jobs.copies.get(job))):
+            text = "its job uses System V memory, queues or semaphores"
+            checks.append(Check.refusal("sysv", text, "Move all of the job."))
+        pod = self._jobs.running_pod(job)
+        if (pod is not None and pod.is_worker) or (inspection.seen.needs.worker and not inspection.standing.worker):
             text = "it belongs to a worker, or to a part that sees its job's /tmp live"
             hint = "Move all of that part. One that is started with OMVIEW_TMP=copy can have parts of its own."
             checks.append(Check.refusal("worker_holds", text, hint))
