@@ -92,6 +92,10 @@ FOUND = (
     "/ listen 14 work/b datagram; / remove work/b; / listen 12 work/b datagram; / close 12; rollback node1 killed",
     "/ listen 14 work/b stream; / remove work/b; / listen 12 work/b stream; / close 12; move node2 plain",
     "/ fork a bare; /a fork a inheriting; /a lead session; part /a node3; /a end a 0; /a wait a ended; part /a node3",
+    "/ create 10 work/a r 8192 1; / map_file 5 1 private rw 10 0; rollback node2 dumped; "
+    "/ create 11 work/b rw 8192 2; / map_file 5 1 shared rw 11 0; move node3 plain; / store 5 0 3; / look",
+    "/ nameless 16 tmp 0 4; / reopen 13 16 r; / map_file 5 1 private rw 13 0; / nameless 13 tmp 4096 4; "
+    "rollback node2 dumped; / map_file 5 1 shared rw 13 0; move node3 plain",
 )
 """Cases that once showed a fault, and that no other test has."""
 

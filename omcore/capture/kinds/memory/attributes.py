@@ -15,7 +15,7 @@ import sys
 from omcore.capture import criu_images, mapping_images
 from omcore.capture.kinds.memory import keys
 from omcore.capture.kinds.memory.calls import Helpers, Inside
-from omcore.capture.mapping_images import ACCESS, FLAGS
+from omcore.capture.mapping_images import ACCESS, FLAGS, START
 from omcore.capture.tracing.agent import PRIVATE_ANONYMOUS, CallFailed
 from omcore.host.linux.ptrace import SeizeError
 
@@ -34,12 +34,32 @@ _NAMED, _LONGEST_NAME = "[anon:", 80
 
 
 def fix_images(images: int, pid: int, mappings: list[Mapping]) -> None:
-    """Keep CRIU from adding write access or full locks to restored mappings; raises OSError or ValueError."""
+    """Keep CRIU from changing the write access or the locks of restored mappings; raises OSError or ValueError."""
+    _correct_access(images, pid, mappings)
     # A memfd with a seal against writing cannot be sealed again while it has a mapping that could become writable.
     read_only = {one.start for one in mappings if one.deleted and one.shared and "mw" not in one.flags}
     on_fault = {one.start for one in mappings if "lf" in one.flags}  # a plain lock would fill them
     mapping_images.change(images, pid, read_only, lambda _: {ACCESS: os.O_RDONLY})
     mapping_images.change(images, pid, on_fault, lambda one: {FLAGS: one[FLAGS] & ~_MAP_LOCKED})
+
+
+def _correct_access(images: int, pid: int, mappings: list[Mapping]) -> None:
+    """Correct how CRIU will open each mapped file.
+
+    It reads that from a link in /proc/PID/map_files.  Once somebody has looked at such a link, Linux may keep its mode
+    for whatever is mapped at the same addresses later.
+    """
+    by_start, entries, changed = {one.start: one for one in mappings}, mapping_images.read(images, pid), False
+    for entry in entries:
+        if ACCESS not in entry or (one := by_start.get(entry[START])) is None or not one.path.startswith("/"):
+            continue
+        was_writable = entry[ACCESS] == os.O_RDWR
+        # A private mapping needs only reading, so it matters only that the file can be opened.
+        writable = "mw" in one.flags if one.shared else was_writable and (one.deleted or os.access(one.path, os.W_OK))
+        if writable != was_writable:
+            entry[ACCESS], changed = os.O_RDWR if writable else os.O_RDONLY, True
+    if changed:
+        mapping_images.write(images, pid, entries)
 
 
 def disputed(mapped: dict[int, list[Mapping]]) -> set[int]:
