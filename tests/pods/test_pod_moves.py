@@ -31,9 +31,11 @@ sys.exit(number % 256)
 
 async def test_a_dump_that_is_undone_loses_nothing() -> None:
     async with home() as here:
-        job = await here.start(["sh", "-c", "sleep 0.1; while read x; do echo got $x; done; exit 4"])
+        script = "sleep 0.1 & echo forked; wait; while read x; do echo got $x; done; exit 4"
+        job = await here.start(["sh", "-c", script])
         job.type(b"one\ntwo\n")
-        await job.sink.until(lambda: job.sink.taken == 8)
+        # A fork during the dump makes it fail, and only an engine tries again.
+        await job.sink.until(lambda: job.sink.taken == 8 and b"forked" in job.sink.out())
         for round_ in range(2):
             report = await job.pod.dump(here.images(), 20)
             assert report.image_bytes > 10_000
@@ -44,7 +46,7 @@ async def test_a_dump_that_is_undone_loses_nothing() -> None:
             assert job.pod.phase == "running"
         job.eof()
         assert await job.sink.status() == 4
-        assert job.sink.out() == b"got one\ngot two\ngot frozen0\ngot frozen1\n"
+        assert job.sink.out() == b"forked\ngot one\ngot two\ngot frozen0\ngot frozen1\n"
 
 
 async def test_criu_knows_the_kernel_before_a_job_stands_still() -> None:
