@@ -23,6 +23,7 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any
 
+    from omcore.capture.mapping_images import Entry
     from omcore.capture.tracing.agent import Agent
     from omcore.host.linux.procfs import Mapping
 
@@ -35,31 +36,32 @@ _NAMED, _LONGEST_NAME = "[anon:", 80
 
 def fix_images(images: int, pid: int, mappings: list[Mapping]) -> None:
     """Keep CRIU from changing the write access or the locks of restored mappings; raises OSError or ValueError."""
-    _correct_access(images, pid, mappings)
-    # A memfd with a seal against writing cannot be sealed again while it has a mapping that could become writable.
-    read_only = {one.start for one in mappings if one.deleted and one.shared and "mw" not in one.flags}
-    on_fault = {one.start for one in mappings if "lf" in one.flags}  # a plain lock would fill them
-    mapping_images.change(images, pid, read_only, lambda _: {ACCESS: os.O_RDONLY})
-    mapping_images.change(images, pid, on_fault, lambda one: {FLAGS: one[FLAGS] & ~_MAP_LOCKED})
+    by_start, entries = {one.start: one for one in mappings}, mapping_images.read(images, pid)
+    corrected = [_corrected(entry, one) if (one := by_start.get(entry[START])) else entry for entry in entries]
+    if corrected != entries:
+        mapping_images.write(images, pid, corrected)
 
 
-def _correct_access(images: int, pid: int, mappings: list[Mapping]) -> None:
-    """Correct how CRIU will open each mapped file.
+def _corrected(entry: Entry, mapping: Mapping) -> Entry:
+    """Return CRIU's entry for a mapping, with the right mode for opening its file and no lock that would fill it."""
+    if ACCESS in entry and mapping.path.startswith("/"):
+        entry = entry | {ACCESS: os.O_RDWR if _opens_for_writing(entry, mapping) else os.O_RDONLY}
+    if "lf" in mapping.flags:
+        entry = entry | {FLAGS: entry[FLAGS] & ~_MAP_LOCKED}
+    return entry
 
-    It reads that from a link in /proc/PID/map_files.  Once somebody has looked at such a link, Linux may keep its mode
-    for whatever is mapped at the same addresses later.
+
+def _opens_for_writing(entry: Entry, mapping: Mapping) -> bool:
+    """Return whether a mapped file is to be opened for writing.
+
+    CRIU reads that from a link in /proc/PID/map_files.  Once somebody has looked at such a link, Linux may keep its
+    mode for whatever is mapped at the same addresses later.
     """
-    by_start, entries, changed = {one.start: one for one in mappings}, mapping_images.read(images, pid), False
-    for entry in entries:
-        if ACCESS not in entry or (one := by_start.get(entry[START])) is None or not one.path.startswith("/"):
-            continue
-        was_writable = entry[ACCESS] == os.O_RDWR
-        # A private mapping needs only reading, so it matters only that the file can be opened.
-        writable = "mw" in one.flags if one.shared else was_writable and (one.deleted or os.access(one.path, os.W_OK))
-        if writable != was_writable:
-            entry[ACCESS], changed = os.O_RDWR if writable else os.O_RDONLY, True
-    if changed:
-        mapping_images.write(images, pid, entries)
+    if mapping.shared:
+        # Not by the file's mode: a memfd cannot be sealed against writing while a mapping of it could become writable.
+        return "mw" in mapping.flags
+    # A private mapping needs only reading, so it matters only that the file can be opened.
+    return entry[ACCESS] == os.O_RDWR and (mapping.deleted or os.access(mapping.path, os.W_OK))
 
 
 def disputed(mapped: dict[int, list[Mapping]]) -> set[int]:
