@@ -5,7 +5,7 @@ import re
 import time
 from collections import namedtuple
 
-from tests.generated.left_out import comparable, documented
+from tests.generated.left_out import comparable, documented, object_came_after_the_check
 from tests.generated.run import Job, Plain
 from tests.generated.steps import is_operation
 
@@ -35,7 +35,7 @@ def examine(hosts, steps, patience_s):
     if found and (again := differences(plain, Plain(hosts, steps, patience_s).run())):
         return [one._replace(kind="unstable") for one in again], job.events
     for event in job.events:
-        if event.outcome == "failed":
+        if event.outcome == "failed" and not object_came_after_the_check(event.reason, steps):
             kind = "compared" if COMPARED.search(event.reason) else "failed"
             found.append(Finding(kind, general(event.reason), f"{event.kind}: {event.reason}"))
     return found, job.events

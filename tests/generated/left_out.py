@@ -43,6 +43,11 @@ def may_be_refused(steps):
     return any(step[1:] == ("begin_change", "system_v") for step in steps)
 
 
+def object_came_after_the_check(reason, steps):
+    """System V objects come and go in such a case, so one may be there at the freeze that no earlier check saw."""
+    return may_be_refused(steps) and "uses System V" in reason
+
+
 def documented(name, expected, got, steps):
     """The row of docs/reference/what-is-carried.md that allows this difference in an operation's answer, or ""."""
     in_tmp = name != "locks" or any(map(_in_tmp, filter(is_operation, steps)))

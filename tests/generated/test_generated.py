@@ -116,7 +116,6 @@ def test_what_it_has_found_stays_fixed(who):
 @pytest.mark.skipif(not fuse.may_mount() or os.uname().machine != "x86_64", reason="it takes /dev/fuse and x86-64")
 def test_what_cannot_move_is_refused_before_it_is_frozen():
     cases = {
-        "/ begin_change system_v; / fork b bare; part /b node2": "its job uses System V",
         "/ named_pipe tmp/b; / open 13 tmp/b r; move node1 lazy": "its memory cannot follow",
         "/ create 10 work/a rw 9 7; / flock 10 write; move node1 lazy": "its memory cannot follow",
         "/ fork a inheriting; part /a node1; /a fork b inheriting; part /a/b node2": "it belongs to a worker",

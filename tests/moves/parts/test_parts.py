@@ -214,6 +214,16 @@ async def test_a_child_that_made_a_terminal_is_refused_beforehand(root: Path, as
 
 
 @pytest.mark.long
+async def test_a_child_of_a_job_with_a_semaphore_is_refused_beforehand(root: Path, ash: Engine, birch: Engine) -> None:
+    await pair(ash, birch)
+    script = f"cd $1; ipcmk --semaphore 1 >/dev/null; {sys.executable} works.py bb; echo over"
+    async with job(ash, root, script) as made:
+        with pytest.raises(NotMovable, match="cannot leave its job: its job uses System V"):
+            await ash.client.adopt(await made.works("bb"), "birch")
+    assert made.complete("bb") == ["over"]
+
+
+@pytest.mark.long
 async def test_a_blocked_sigcont_is_still_pending_elsewhere(root: Path, ash: Engine, birch: Engine) -> None:
     await pair(ash, birch)
     blocks = "import atexit, os, signal as s; s.pthread_sigmask(s.SIG_BLOCK, [18]); os.kill(os.getpid(), 18)"
