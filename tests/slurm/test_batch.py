@@ -250,6 +250,8 @@ def is_saved_with_its_parts(site, meanwhile=":"):
     (work.path / "spin.py").write_text(spin)
     script = "for n in 1 2 3; do python spin.py & done; wait; echo one; until [ -e end ]; do sleep 1; done; echo two"
     work.submit("-N 2", f"taskset -c {min(os.sched_getaffinity(0))} omview batch -- sh -c '{script}'")
+    work.logged("saved")  # the early periodic save: deleting its files meanwhile would rightly make it fail
+    (work.path / "away").unlink(missing_ok=True)
     work.until((work.path / "away").exists)
     for node in NODES:
         site.root(meanwhile, node)
