@@ -67,7 +67,8 @@ async def test_each_scope(root, service):
             with pytest.raises(NotMovable, match="ptrace_scope is 2"):
                 await client.adopt(pid, "home")
             await set_scope(1)
-            assert not any(check.fatal for check in (await client.plan_process(pid)).checks)
+            for _ in range(20):  # each begins while the permission for the one before is being withdrawn
+                assert [check.text for check in (await client.plan_process(pid)).checks if check.fatal] == []
             assert ((await client.adopt(pid, "home")).ok, is_deputy(pid)) == (True, True)
             await until(lambda: not may_trace(pid) and not may_trace(procfs.stat(pid).ppid))
             await answers_and_ends(shell, pid)

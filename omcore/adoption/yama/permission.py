@@ -22,14 +22,20 @@ def ancestor_of(pid: int) -> int:
     )
 
 
-def ask(pid: int) -> socket.socket:
-    """Get the permission for a tree and its parent, until the returned socket is closed; raises OSError."""
+def await_turn(pid: int) -> socket.socket:
+    """Connect to the ancestor of a process, which then serves nobody else until the socket closes; raises OSError."""
     with socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET) as line:
         line.settimeout(_ANSWER_S)
         line.connect(address(ancestor_of(pid)))
         if syscalls.peer_uid(line.fileno()) != os.getuid():
             raise OSError(errno.EACCES, f"another user has the socket of {ANCESTOR}")
         _await_yes(line.fileno())
+        return line.dup()
+
+
+def ask(pid: int) -> socket.socket:
+    """Get the permission for a tree and its parent, until the returned socket is closed; raises OSError."""
+    with await_turn(pid) as line:
         # Those have named a tracer themselves, as Open MPI does, and must keep it.
         open_already = filter(_may_trace, (procfs.stat(pid).ppid, *procfs.family(pid)))
         line.send(b" ".join(b"%d" % one for one in (pid, *open_already)))

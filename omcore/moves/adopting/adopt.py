@@ -107,6 +107,10 @@ class Adoptions:
     async def _close_look(self, pid: int, container: bool, asker: int) -> AsyncIterator[tuple[Look, int]]:
         """Check all of a process.  Also yields the connection to its ancestor if Yama requires one, or else -1."""
         look = await self.look(pid, container, asker)
+        if _scope() and any(check.fatal and check.code in _OF_THE_HOLD for check in look.checks):
+            # Its ancestor stops it for a moment to give or withdraw a permission, as it does just after can-move.
+            with contextlib.suppress(OSError), await asyncio.to_thread(permission.await_turn, pid):
+                look = await self.look(pid, container, asker)
         if not _scope() or look.fatal:
             yield look, -1
             return
