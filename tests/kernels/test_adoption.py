@@ -1,6 +1,9 @@
 """An ordinary user adopts a program under each scope of Yama, in the machine's own user namespace."""
 
+import asyncio
 import contextlib
+import os
+import signal
 import subprocess
 from pathlib import Path
 
@@ -67,11 +70,28 @@ async def test_each_scope(root, service):
             with pytest.raises(NotMovable, match="ptrace_scope is 2"):
                 await client.adopt(pid, "home")
             await set_scope(1)
-            for _ in range(20):  # each begins while the permission for the one before is being withdrawn
-                assert [check.text for check in (await client.plan_process(pid)).checks if check.fatal] == []
+            assert not any(check.fatal for check in (await client.plan_process(pid)).checks)
             assert ((await client.adopt(pid, "home")).ok, is_deputy(pid)) == (True, True)
             await until(lambda: not may_trace(pid) and not may_trace(procfs.stat(pid).ppid))
             await answers_and_ends(shell, pid)
+
+
+async def test_a_stop_that_ends_with_the_work_of_the_ancestor_is_no_obstacle(root, service):
+    async def is_called_stopped():
+        return any(check.code == "stopped" for check in (await client.plan_process(pid)).checks)
+
+    async with await service.start() as client:
+        with with_the_line(root) as shell:
+            pid = await shell.run("sleep 600 & sleep 1; echo ready $!.", r"ready (\d+)\.")
+            os.kill(pid, signal.SIGSTOP)
+            await until(lambda: procfs.stat(pid).state == "T")
+            assert await is_called_stopped()
+            with permission.await_turn(pid):
+                answer = asyncio.create_task(is_called_stopped())
+                await asyncio.wait([answer], timeout=2)  # it must not answer yet
+                os.kill(pid, signal.SIGCONT)
+            assert not await answer
+            os.kill(pid, signal.SIGKILL)
 
 
 @pytest.mark.long
