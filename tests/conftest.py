@@ -10,6 +10,7 @@ from pathlib import Path
 
 import hypothesis
 import pytest
+import pytest_asyncio
 
 pytest.register_assert_rewrite("tests.support")
 pytest_plugins = [
@@ -55,6 +56,12 @@ def pytest_runtest_protocol(item):
         return (yield)
 
 
+@pytest.hookimpl(tryfirst=True)  # xdist reads the groups
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Run the labs first, because late ones would be the tail."""
+    """Run the labs first, or they would be the tail.  Tests that share engines need one loop and one worker."""
+    for item in items:
+        if item.get_closest_marker("shares_engines") and pytest_asyncio.is_async_test(item):
+            item.add_marker(pytest.mark.asyncio(loop_scope="module"), append=False)
+            if not item.get_closest_marker("xdist_group"):
+                item.add_marker(pytest.mark.xdist_group(item.path.stem))
     items.sort(key=lambda item: item.get_closest_marker("lab") is None)

@@ -5,7 +5,7 @@ import pytest
 from tests.support.engines.kit import meet
 from tests.support.workers.kit import MARKS, again_in_a_moment, job, plainly
 
-pytestmark = MARKS
+pytestmark = [*MARKS, pytest.mark.shares_engines]
 SCENES = {
     "pipes": "ends breaks polled large forked",
     "signals": "signals",

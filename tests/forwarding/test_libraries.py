@@ -11,7 +11,7 @@ from omcore.errors import NotMovable
 from tests.support.engines.kit import meet, until
 from tests.support.workers.kit import MARKS, PROGRAMS, job
 
-pytestmark = [*MARKS, pytest.mark.long]
+pytestmark = [*MARKS, pytest.mark.long, pytest.mark.shares_engines]
 DEBIANS = "/usr/bin/python3"
 
 

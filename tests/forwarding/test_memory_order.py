@@ -7,7 +7,7 @@ from omcore.forwarding.memory import pager, regions
 from tests.support.engines.kit import meet, until
 from tests.support.workers.kit import MARKS, build_in, job, pod_of, sharing_job
 
-pytestmark = [*MARKS, pytest.mark.long]
+pytestmark = [*MARKS, pytest.mark.long, pytest.mark.shares_engines]
 
 _DROPS = "        (fd, address), at = self._file(region), offset\n"
 _DROPS_LATE = """

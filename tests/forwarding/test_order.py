@@ -5,7 +5,7 @@ import pytest
 from tests.support.engines.kit import meet
 from tests.support.workers.kit import MARKS, build_in, job
 
-pytestmark = [*MARKS, pytest.mark.long]
+pytestmark = [*MARKS, pytest.mark.long, pytest.mark.shares_engines]
 
 _ASKS = "        call.then = then\n"
 FAULTS = {  # lines that are added to `CallConnection.ask`

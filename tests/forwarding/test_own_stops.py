@@ -10,7 +10,7 @@ from tests.support.engines.kit import meet, until
 from tests.support.tiers import long_except
 from tests.support.workers.kit import MARKS, job, pod_of
 
-pytestmark = MARKS
+pytestmark = [*MARKS, pytest.mark.shares_engines]
 
 START = """
 def stop(number=signal.SIGSTOP):

@@ -10,7 +10,7 @@ from tests.support.engines.kit import meet, until
 from tests.support.tiers import long_except
 from tests.support.workers.kit import MARKS, job
 
-pytestmark = MARKS
+pytestmark = [*MARKS, pytest.mark.shares_engines]
 
 
 async def judged(ash, made, code):
@@ -73,6 +73,7 @@ else:
 """
 
 
+@pytest.mark.smoke
 async def test_a_worker_leaves_with_resized_pipes_that_have_no_reader(root, ash, birch):
     await meet(ash, birch)
     async with job(ash, root, *python(RESIZED)) as made:

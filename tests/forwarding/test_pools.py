@@ -6,7 +6,7 @@ from tests.support.engines.kit import meet
 from tests.support.tiers import long_except
 from tests.support.workers.kit import MARKS, again_in_a_moment, job
 
-pytestmark = MARKS
+pytestmark = [*MARKS, pytest.mark.shares_engines]
 KINDS = [(kind, method) for kind in ("pool", "executor", "queue") for method in ("fork", "spawn", "forkserver")]
 QUICK = [("executor", "spawn"), ("queue", "forkserver")]
 

@@ -12,7 +12,7 @@ from tests.support.engines.kit import meet, until
 from tests.support.tiers import long_except
 from tests.support.workers.kit import MARKS, again_in_a_moment, job, plainly
 
-pytestmark = MARKS
+pytestmark = [*MARKS, pytest.mark.shares_engines]
 SCENES = (
     "memory",
     "logged_database",

@@ -9,7 +9,7 @@ from tests.support.engines.kit import meet
 from tests.support.tiers import long_except
 from tests.support.workers.kit import MARKS, PROGRAMS, job
 
-pytestmark = MARKS
+pytestmark = [*MARKS, pytest.mark.shares_engines]
 REASONS = {
     "value": r"shares memory with .*/dev/shm/pym-",
     "memory": r"shares memory with its workers, or may: /dev/shm/psm_",

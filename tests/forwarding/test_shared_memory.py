@@ -17,7 +17,7 @@ from omcore.pods.control.pod import Pod
 from tests.support.engines.kit import meet, until
 from tests.support.workers.kit import MARKS, again_in_a_moment, break_a_line, lines, pod_of, sharing_job
 
-pytestmark = MARKS
+pytestmark = [*MARKS, pytest.mark.shares_engines]
 KINDS = ["array spawn", "array forkserver", "anonymous", "memfd", "named", "named spawn"]
 
 

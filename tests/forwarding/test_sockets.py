@@ -8,7 +8,7 @@ from tests.support.engines.kit import meet
 from tests.support.tiers import long_except
 from tests.support.workers.kit import MARKS, PROGRAMS, again_in_a_moment, job
 
-pytestmark = MARKS
+pytestmark = [*MARKS, pytest.mark.shares_engines]
 COMMANDS = {
     "unix": ("connected.py", "unix", "echo"),
     "tcp": ("connected.py", "tcp", "echo"),

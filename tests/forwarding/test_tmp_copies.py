@@ -9,7 +9,7 @@ from tests.support.engines.kit import meet
 from tests.support.tiers import long_except
 from tests.support.workers.kit import MARKS, job, pod_of
 
-pytestmark = MARKS
+pytestmark = [*MARKS, pytest.mark.shares_engines]
 
 TWO_CHILDREN = """
 import socket

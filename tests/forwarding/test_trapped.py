@@ -11,7 +11,7 @@ from tests.support.engines.kit import meet
 from tests.support.tiers import long_except
 from tests.support.workers.kit import MARKS, PROGRAMS, again_in_a_moment, job
 
-pytestmark = MARKS
+pytestmark = [*MARKS, pytest.mark.shares_engines]
 STAY_AWAY = (
     *("relatives", "group", "signals_all_the_time", "clocks", "hot_clock", "directory_lock", "var_lock", "kept_lock"),
     *("seeks_in_output", "inherited_log", "background", "looks", "debugger", "temporary_files"),

@@ -11,7 +11,12 @@ from tests.support.engines.kit import Engine, attached, pair, spec
 from tests.support.pods.kit import CRIU
 from tests.support.trees import files_below
 
-pytestmark = [pytest.mark.io, pytest.mark.criu, pytest.mark.skipif(CRIU is None, reason="no CRIU")]
+pytestmark = [
+    pytest.mark.io,
+    pytest.mark.criu,
+    pytest.mark.skipif(CRIU is None, reason="no CRIU"),
+    pytest.mark.shares_engines,
+]
 HOLDER = "import os; data = os.urandom(6 << 20); print('up', flush=True); __import__('time').sleep(1000)"
 
 

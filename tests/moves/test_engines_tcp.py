@@ -23,6 +23,7 @@ pytestmark = [
     pytest.mark.criu,
     pytest.mark.skipif(find_criu() is None, reason="no CRIU"),
     pytest.mark.skipif(not os.access(SHARED_MEMORY, os.W_OK), reason="images need a tmpfs"),
+    pytest.mark.shares_engines,
 ]
 
 

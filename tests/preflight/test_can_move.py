@@ -17,7 +17,12 @@ from omcore.protocol import requests
 from omcore.types import JobId, Movable, MovePlan, Verdict, verdict
 from tests.support.engines.kit import Engine, attached, ended, pair, spec
 
-pytestmark = [pytest.mark.io, pytest.mark.criu, pytest.mark.skipif(find_criu() is None, reason="no CRIU")]
+pytestmark = [
+    pytest.mark.io,
+    pytest.mark.criu,
+    pytest.mark.skipif(find_criu() is None, reason="no CRIU"),
+    pytest.mark.shares_engines,
+]
 
 WAIT = "import sys; print('up', flush=True); sys.stdin.readline()"
 

@@ -17,7 +17,7 @@ from tests.support.engines.parts import job, the_part
 from tests.support.userkit import as_nobody
 from tests.support.workers import kit
 
-pytestmark = [pytest.mark.io, pytest.mark.criu, pytest.mark.slow]
+pytestmark = [pytest.mark.io, pytest.mark.criu, pytest.mark.slow, pytest.mark.shares_engines]
 
 START = """
 import os, signal, sys, time

@@ -27,7 +27,7 @@ from tests.support.engines.parts import SCRIPT, WORKS, job, the_part
 from tests.support.userkit import as_nobody
 from tests.support.workers.kit import needs_forwarding
 
-pytestmark = [pytest.mark.io, pytest.mark.criu, pytest.mark.slow]
+pytestmark = [pytest.mark.io, pytest.mark.criu, pytest.mark.slow, pytest.mark.shares_engines]
 
 FAMILY = f"""
 cd $1
@@ -51,6 +51,7 @@ def nothing_runs(engine: Engine) -> bool:
     return not any(copy.root_pid() for copy in engine.node.jobs.copies.values())
 
 
+@pytest.mark.smoke
 async def test_a_child_goes_on_elsewhere_and_comes_home(root: Path, ash: Engine, birch: Engine) -> None:
     await pair(ash, birch)
     async with job(ash, root) as made:

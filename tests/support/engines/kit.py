@@ -25,6 +25,7 @@ from omcore.types import ClusterView, JobId, NodeState, RunSpec
 
 TALKATIVE = GossipSettings(interval_s=0.2)
 """So that news are everywhere at once, and not after seconds."""
+ADDRESSES = {"ash": "127.0.0.1", "birch": "127.0.0.2", "cedar": "127.0.0.3"}
 LOOK_S = 0.005  # between two looks at what is outside of this process
 
 WAIT_S = 60.0  # for what takes a moment: only a test that fails waits so long
@@ -201,8 +202,13 @@ def looking(loop: Any, look: Callable[[], None]) -> Iterator[None]:
         selector.looks.remove(look)
 
 
+async def _join(one: Engine, other: Engine) -> None:
+    if not one.node.cluster.number(other.node.me):  # shared engines have met before
+        await other.client.join(await one.client.invite())
+
+
 async def pair(one: Engine, other: Engine) -> None:
-    await other.client.join(await one.client.invite())
+    await _join(one, other)
     for engine in (one, other):
         await engine.names("ash", "birch")
 
@@ -210,7 +216,7 @@ async def pair(one: Engine, other: Engine) -> None:
 async def meet(*engines: Engine) -> None:
     """All join the first one's cluster."""
     for engine in engines[1:]:
-        await engine.client.join(await engines[0].client.invite())
+        await _join(engines[0], engine)
     for engine in engines:
         await engine.names(*(other.node.info.name for other in engines))
 
