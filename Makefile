@@ -10,9 +10,11 @@ BIN := .venv/bin
 STAMP := .venv/.installed
 # Three at a time, also on two cores: many tests wait.
 PYTEST := $(BIN)/python -m pytest -n 3 --dist loadgroup --durations=8
+# Tests are chosen by their markers, which pyproject.toml explains.
+FAST := not (long or slow or criu or lab or io)
 SLURM := slurmctld slurmd sbatch=slurm-client munged=munge
 
-.PHONY: help venv apt criu demo test-fast test test-all compile-tests check docs test-install format bench bench-migrate bench-balance bench-spread bench-checkpoint bench-queue bench-shares bench-caches bench-gossip bench-net bench-net-home test-net-home bench-loss bench-keys fuzz monkey test-guards test-suites test-generated test-kinds test-workloads test-arm test-kernels test-machines test-processors test-slurm chaos deputy screenshots build clean
+.PHONY: help venv apt criu demo test-fast test test-rest test-all compile-tests check docs test-install format bench bench-migrate bench-balance bench-spread bench-checkpoint bench-queue bench-shares bench-caches bench-gossip bench-net bench-net-home test-net-home bench-loss bench-keys fuzz monkey test-guards test-suites test-generated test-kinds test-workloads test-arm test-kernels test-machines test-processors test-slurm chaos deputy screenshots build clean
 
 help: ## List the everyday targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## /{printf "  make %-13s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -35,12 +37,15 @@ demo: venv apt criu ## A cluster of three hosts on this machine, some jobs, and 
 	@bash tools/demo/run.sh
 
 test-fast: venv ## The tests that need neither CRIU nor root: three minutes at most
-	@$(PYTEST) -m "not (long or slow or criu or lab or io)"
+	@$(PYTEST) -m "$(FAST)"
 
-test: venv apt criu ## What every change must pass: make check, the fast tests, real moves; 12 to 20 minutes on two cores
+test: venv apt criu ## Before a commit: make check, the fast tests, and a real move of each kind; five minutes on two cores
 	@$(MAKE) -j2 check compile-tests
+	@$(PYTEST) -rfEs -m "smoke or $(FAST)"
+
+test-rest: venv apt criu ## What CI runs after make test: all other tests that are not marked `long`
 	@bash tools/setup/apt.sh g++ parallel zsh
-	@$(PYTEST) -rfEs -m "not long"
+	@$(PYTEST) -rfEs -m "not (long or smoke or $(FAST))"
 
 test-all: venv apt criu ## Every test, also those marked `long`
 	@$(MAKE) -j2 check compile-tests

@@ -114,6 +114,7 @@ INNER = "PS1='in> ' bash --norc --noprofile -i -c 'echo me=$$; exec bash --norc 
 MOST_DEPUTY_BYTES = 8 << 20
 
 
+@pytest.mark.smoke
 async def test_a_shell_notices_nothing(root: Path, ash: Engine, birch: Engine, shell: Shell) -> None:
     await pair(ash, birch)
     pid = await shell.run(asking(root))

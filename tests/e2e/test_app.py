@@ -88,6 +88,7 @@ def app(cluster: Cluster) -> Iterator[Tmux]:
     window.close()
 
 
+@pytest.mark.smoke
 def test_m_moves_the_job_under_the_cursor_and_h_brings_it_home(cluster: Cluster, app: Tmux) -> None:
     job = cluster.ticker("walker")
     app.wait(r"(?s)node1.*node2.*node3")

@@ -16,6 +16,7 @@ from tests.support.lab.cluster import SECONDS, Cluster, Screen, counted, finish
 pytestmark = [pytest.mark.lab, pytest.mark.criu, pytest.mark.slow]
 
 
+@pytest.mark.smoke
 def test_a_python_job_hops_and_comes_home_and_its_output_is_whole(cluster: Cluster) -> None:
     job = cluster.ticker("ticker", 7)
     for to, name in (("node2", "node2"), ("node3", "node3"), ("home", "node1")):

@@ -105,6 +105,7 @@ def stored(engine):
     return sum(path.stat().st_size for path in Path(engine.places.images).rglob("*.img"))
 
 
+@pytest.mark.smoke
 async def test_every_kind_of_memory_arrives_and_no_node_keeps_a_copy(start, ash, birch, monkeypatch):
     job, seen = await start(KINDS, HOLES), []
 

@@ -18,6 +18,7 @@ from tests.support.recoverykit import Job, power_off
 pytestmark = [pytest.mark.slow, pytest.mark.criu]
 
 
+@pytest.mark.smoke
 async def test_after_its_node_rebooted_it_goes_on_at_the_same_terminal_with_the_same_input(
     ash: Engine, birch: Engine, work: Path
 ) -> None:

@@ -22,6 +22,7 @@ pytestmark = pytest.mark.criu
 MEMORY = "import zlib; data = os.urandom(5 << 20)"
 
 
+@pytest.mark.smoke
 async def test_a_job_resumes_under_an_engine_that_never_knew_it(ash, birch, work):
     job = await start(ash, work, MEMORY)
     before = await job.do("os.getpid(), zlib.crc32(data)")

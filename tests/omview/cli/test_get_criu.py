@@ -124,7 +124,7 @@ def test_the_mirror_is_known_before_any_list_was_fetched(tmp_path: Path, monkeyp
 
 @pytest.mark.criu
 def test_make_criu_finds_it_done(capsys: pytest.CaptureFixture[str]) -> None:
-    """`make test` got it before; the real thing runs by its own loader."""
+    """`make criu` got it before; the real thing runs by its own loader."""
     if prefix_version(find_paths().criu) < MINIMUM:
         pytest.skip("this user has no CRIU of his own: make criu")
     assert main() == 0

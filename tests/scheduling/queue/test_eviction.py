@@ -64,6 +64,7 @@ async def frozen(at, job, yes=True):
 
 
 @long
+@pytest.mark.smoke
 async def test_a_small_job_moves_so_that_a_large_one_fits(ash, birch):
     await pair(ash, birch)
     small = [await runs(ash, await queue(ash, node, on=node)) for node in ("ash", "birch")]

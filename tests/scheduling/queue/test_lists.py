@@ -14,6 +14,7 @@ pytestmark = pytest.mark.criu
 long = pytest.mark.long
 
 
+@pytest.mark.smoke
 async def test_each_result_is_kept_and_only_failed_lines_run_again(ash, work):
     commands = ["echo once >>log; echo grün; echo e >&2", "echo x >>log; test -e ok", "mkdir d && kill -9 $$; true"]
     job = await submit(ash, work, [*commands, "seq 50000", f"head -c {CHUNK} /dev/zero"], retries=2)

@@ -41,6 +41,7 @@ def watched(pid: int) -> bool:
     return " uw " in Path(f"/proc/{pid}/smaps").read_text()
 
 
+@pytest.mark.smoke
 async def test_every_page_arrives_whatever_the_job_does_meanwhile(job: Job) -> None:
     await there_and_back(job, Pace(MIB, "zstd"))
 
