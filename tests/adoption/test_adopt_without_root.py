@@ -46,7 +46,8 @@ import asking
 @pytest.mark.timeout(1800)
 @pytest.mark.parametrize("which", ["not long", pytest.param("long", marks=pytest.mark.long)])
 def test_all_of_it_works_without_a_privilege(which):
-    files = [f"{HERE}/test_adopt{end}.py" for end in ("", "_carried", "_crashes", "_siblings", "_without_root")]
+    ends = "", "_carried", "_crashes", "_siblings", "_starts", "_surroundings", "_without_root"
+    files = [f"{HERE}/test_adopt{end}.py" for end in ends]
     words = [sys.executable, "-m", "pytest", "-n0", "-q", "-p", "no:cacheprovider", "-m", which, *files]
     done = as_nobody(words, HERE.parents[1], 1750)
     assert done.returncode == 0, done.stdout[-8000:] + done.stderr[-2000:]
