@@ -1,8 +1,7 @@
-"""The deputy: the program that replaces an adopted process while its job runs elsewhere.
+"""The deputy of an adopted program as engines before 0.2 start it.  Today's is `omcore/moves/parts/deputy.c`.
 
-It keeps the PID, parent, terminal and pipes of the original.  It forwards standard input, output and error,
-signals, the window size, ^Z and the exit status.  The engine identifies it by the PID that the kernel reports.
-It uses one thread, one poll() and no engine code, because it may wait in a shell for weeks and must stay cheap.
+Such an engine keeps running while its files are updated, and may then still start this one.  So this file,
+`deputystart.py` and `deputy_output.py` stay unchanged as long as those engines are supported.
 """
 
 from __future__ import annotations

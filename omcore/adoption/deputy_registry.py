@@ -16,7 +16,7 @@ from pathlib import Path
 
 import msgspec
 
-from omcore.adoption.deputy_program import DEPUTY
+from omcore.adoption.deputy_program import job_behind
 from omcore.common.file_server import bounded, deferred
 from omcore.common.stored import replace_file
 from omcore.errors import PodError, RemoteProtocolError
@@ -29,6 +29,7 @@ from omcore.jobs.store import valid_job_id
 from omcore.pods.control.pod import Pod
 from omcore.preflight.preflight import DEPUTY as PART_DEPUTY
 from omcore.protocol.codec import from_json, to_json
+from omcore.protocol.frames import ALONE
 from omcore.types import JobId, replace
 
 log = logging.getLogger(__name__)
@@ -36,6 +37,7 @@ log = logging.getLogger(__name__)
 ADOPTED = "adopted"
 SOCKET = "deputies.sock"
 TRACED_S = 10.0
+_EARLIER_DEPUTY = b"/deputystart.py"
 
 
 class Adopted(msgspec.Struct, frozen=True):
@@ -47,6 +49,7 @@ class Adopted(msgspec.Struct, frozen=True):
     back: tuple[tuple[int, str], ...] = ()  # (PID, cgroup.procs file) to which a rollback returns each process
     in_place: bool = False
     boot: str = ""  # the boot in which the deputy was started; "" if unknown
+    nice: int | None = None  # of the program at its adoption
 
 
 class DeputyRegistry:
@@ -57,6 +60,7 @@ class DeputyRegistry:
         self._context = jobs.context
         self._deputies: dict[JobId, Adopted] = {}
         self._stopped: set[JobId] = set()  # whose deputy was stopped by a signal that nobody can catch
+        self._reniced: set[JobId] = set()
         self._watched: dict[JobId, int] = {}
 
     # -- lookup
@@ -95,6 +99,7 @@ class DeputyRegistry:
             self._died(job)
             return
         self._watched[job] = descriptor
+        self._jobs.homes[job].streams.descriptors.has_deputy = True
         asyncio.get_running_loop().add_reader(descriptor, self._died, job)
 
     def _died(self, job: JobId) -> None:
@@ -102,8 +107,11 @@ class DeputyRegistry:
         self._unwatch(job)
         self._deputies.pop(job, None)
         self._stopped.discard(job)
+        self._reniced.discard(job)
         deferred((self._jobs.homes_store.root / job / ADOPTED).unlink)(missing_ok=True)
         home = self._jobs.homes.get(job)
+        if home is not None:
+            home.streams.descriptors.has_deputy = False
         if home is not None and home.end is None:
             self._context.spawn(self._kill_job(home))
 
@@ -121,16 +129,19 @@ class DeputyRegistry:
             os.close(descriptor)
 
     def tick(self) -> None:
-        """Stop each job whose deputy got SIGSTOP, which a deputy cannot report.  Called once a second."""
+        """Pass on what a deputy cannot report: SIGSTOP, and a new nice value.  Called once a second."""
         for job, adopted in tuple(self._deputies.items()):
             home, now = self._jobs.homes.get(job), stat(adopted.pid)
             if home is None or home.end is not None or now is None:
                 continue
+            if job in self._reniced or adopted.nice not in (None, now.nice):
+                self._reniced.add(job)
+                home.streams.descriptors.tell_nice(now.nice)
             if now.state != "T":
                 self._stopped.discard(job)  # the deputy reports its own SIGCONT
             elif job not in self._stopped and not home.streams.stopped:
                 self._stopped.add(job)
-                home.signal(signal.SIGSTOP)
+                home.signal(signal.SIGSTOP | (ALONE if _witness_runs(adopted.pid) else 0))
 
     def stopped_itself(self, job: JobId) -> bool:
         """Return whether the job was stopped because its deputy was, and not the other way round."""
@@ -198,6 +209,11 @@ class DeputyRegistry:
         replace_file(self._jobs.homes_store.directory(job) / ADOPTED, to_json(adopted), sync=False)
 
 
+def _witness_runs(deputy: int) -> bool:
+    """Return whether a stopped deputy's process group goes on: see `moves/parts/witness.c`."""
+    return any((child := stat(pid)) is not None and child.state in "RS" for pid in procfs.children(deputy))
+
+
 def is_deputy_in_place(pid: int, start: int, job: JobId) -> bool:
     """Return whether a process has become this job's deputy.  Blocks while the process is still traced."""
     until = time.monotonic() + TRACED_S
@@ -207,11 +223,14 @@ def is_deputy_in_place(pid: int, start: int, job: JobId) -> bool:
             return False
         try:
             words = Path(f"/proc/{pid}/cmdline").read_bytes().split(b"\0")
+            exe = os.readlink(f"/proc/{pid}/exe")
             traced = procfs.status(pid)["TracerPid"] != "0"
         except OSError:
             return False
+        if job_behind(exe) == job:
+            return True
         of_part = words[0] == PART_DEPUTY.encode()
-        if job.encode() in words and (of_part or any(word.endswith(b"/" + DEPUTY.name.encode()) for word in words)):
+        if job.encode() in words and (of_part or any(word.endswith(_EARLIER_DEPUTY) for word in words)):
             return True
         if not traced or time.monotonic() > until:
             return False

@@ -77,7 +77,9 @@ class Holder:
     def replace(self, call: ReplaceProgramCall) -> dict[str, object]:
         """Replace the program with its deputy.  On failure it is unchanged and still held."""
         self.tree.disarm()
-        self.tree.replace(call["words"][0], call["words"], call["environment"])
+        path = call.get("name") or call["words"][0]
+        code, keeps = call.get("code", b""), call.get("keeps", [])
+        self.tree.replace(path, call["words"], call["environment"], code=code, keeps=keeps)
         return {}
 
 

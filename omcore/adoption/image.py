@@ -35,7 +35,9 @@ def describe(surroundings: Surroundings, history: str) -> AdoptedTree:
     """Return what `pod_image.convert` must know of a tree."""
     tty = list(surroundings.tty_fds)
     key = surroundings.ends[tty[0]].key if tty else ""
-    return AdoptedTree(tty=tty, key=key, names=names(surroundings), history=history)
+    channels = [[one.fd, "in" if one.reads else "out", one.inode, 0, 0, b""] for one in surroundings.further_pipes]
+    relay = {"shared": surroundings.shares_pipe, "channels": channels}
+    return AdoptedTree(tty=tty, key=key, names=names(surroundings), history=history, relay=relay, keyboard=True)
 
 
 def finish(

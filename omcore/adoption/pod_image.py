@@ -7,12 +7,14 @@ Blocking, and for the standard library only.
 from __future__ import annotations
 
 import os
+import signal
 from random import Random
 
 from omcore.capture import clocks, criu_images, outsider, processes
 from omcore.capture.kinds.descriptors import terminal_files
 from omcore.capture.kinds.process import settings
 from omcore.capture.state import CarriedState
+from omcore.capture.terminal import in_line_mode
 from omcore.host.linux import procfs
 from omcore.host.linux.process_numbers import LOWEST, choose_first, limit
 from omcore.shim.protocol import AdoptedTree
@@ -42,17 +44,24 @@ def convert(images: int, found: list[procfs.Stat], carried: CarriedState, tree: 
             row[_NO_NEW_PRIVS_COLUMN:] = ["1"] if row else []
     last = choose_first(procfs.pids(), (LOWEST, limit()), Random())  # the next ones here are for others
     own = {"last": last, "papers": credentials, "relay": relay_state(found, tree), "processor": tree["history"]}
+    if root.pid in carried.asleep:
+        own["stopped"] = int(signal.SIGTSTP)
+    if tree.get("relay", {}).get("channels"):
+        own["version"] = 4  # an older pod would leave them out
     carried.fix_images(images, found, settings.usual())
     return carried.save(images, found, clocks.Clock(clocks.offset(), root.pid), own)
 
 
 def relay_state(found: list[procfs.Stat], tree: AdoptedTree) -> dict[str, object]:
     """Describe the streams and the terminal for the shim.  A tree in the background gets the foreground in its pod."""
-    tty, pty = tree["tty"], None
+    tty, pty, keyboard = tree["tty"], None, None
     if tty:
         root, front = found[0], front_group(found)
         pty = outsider.terminal(root.pid, tty[0], tree["key"], root.pid if front in (0, root.pgid) else front)
-    return outsider.streams_at_rest(tty, tree["names"], pty)
+        if not front:  # the terminal has the mode of the shell, or of another program
+            pty[1] = in_line_mode(pty[1])
+        keyboard = [0, pty[1]] if tree.get("keyboard") else None
+    return outsider.streams_at_rest(tty, tree["names"], pty) | tree.get("relay", {}) | {"keyboard": keyboard}
 
 
 def front_group(found: list[procfs.Stat]) -> int:

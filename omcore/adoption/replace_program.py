@@ -28,12 +28,12 @@ def seize(task: dict[str, Any]) -> str:
     if machine is None:
         return f"this processor architecture is not supported: {os.uname().machine}"
     hold = Seizure(task["root"], task["pids"], task["uid"])
-    exits = Exits()
+    exits, code = Exits(), task.get("code", b"")
     try:
         hold.take(task["freeze"])
         exits.find({pid: procfs.maps(pid) for pid in hold.pids}, None)
         exits.disarm_original(frozen=False)
-        hold.replace(task["path"], task["argv"], task["env"], machine)
+        hold.replace(task["path"], task["argv"], task["env"], machine, code=code, keeps=task.get("keeps", []))
     except (SeizeError, OSError) as error:
         exits.arm()
         hold.leave()
@@ -41,6 +41,8 @@ def seize(task: dict[str, Any]) -> str:
     hold.drop_signals(task.get("signals", []))
     hold.kill_others()
     _move_back(task["root"], task["cgroups"])
+    if code:
+        hold.run_until_named(machine)
     hold.leave()
     return ""
 

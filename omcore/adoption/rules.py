@@ -12,6 +12,7 @@ from collections.abc import Iterator
 
 import msgspec
 
+from omcore.adoption.deputy_program import job_behind
 from omcore.capture.temp_files.files import PLACES, place_of
 from omcore.common.text import clean
 from omcore.host.linux.kernel.yama import ANCESTOR, SETTING
@@ -21,12 +22,12 @@ from omcore.preflight.surroundings import Surroundings
 from omcore.types import Check
 from omcore.types.moves import AS_USERS_JOB
 
-LEAST_MEMORY = 256 << 20
-"""The deputy's interpreter must start under the limits of the program it stands for."""
+LEAST_MEMORY = 16 << 20
+"""The deputy must start under the limits of the program it stands for."""
 _SSHD = ("sshd", "sshd-session", "sshd-auth")
 _TRAVELS = "which moves with it and comes back when it ends", "Meanwhile, read the file on the job's node."
 _OPENED_BY_NAME = "which another node opens by that name", "If the nodes do not share it, use --files home."
-_OURS = ("omview-pod", "omview-deputy", "omview-holder", ANCESTOR)
+_OURS = ("omview-pod", "omview-deputy", "omview-witness", "omview-holder", ANCESTOR)
 _STOP_WITH_CHILD = ("su", "runuser", "sudo")
 _CONTAINERS = ("/docker", "/libpod", "/lxc", "/kubepods", "/machine.slice", "/containerd", "/crio")
 _BATCH = ("slurm", "condor", "pbs", "torque", "lsf", "sge")
@@ -48,7 +49,6 @@ class Adopter(msgspec.Struct, frozen=True):
     group_path: str = ""  # of its own control group
     asker: int = 0  # the process that asked; 0: not known
     system: bool = False  # it is the engine for all users
-    has_deputy: bool = True  # the process's owner can run one
     scope: int = 0  # of Yama, where that applies to this engine
     has_ancestor: bool = False  # the process descends from `omview shell`
     groups: tuple[int, ...] = ()  # the primary one first
@@ -105,9 +105,6 @@ def _owner(surroundings: Surroundings, adopter: Adopter, who: str) -> Iterator[C
         yield Check.refusal("other_user", text, "The engine for all users adopts it: omview serve --system")
     elif adopter.uid != 0:
         yield from _without_root(surroundings, adopter, who)
-    if not adopter.has_deputy:
-        text = f"{_user(owner)} cannot run Python here, which the deputy needs"
-        yield Check.refusal("no_python", text, "Install the system package python3.")
 
 
 def _without_root(surroundings: Surroundings, adopter: Adopter, who: str) -> Iterator[Check]:
@@ -172,7 +169,7 @@ def _infrastructure(surroundings: Surroundings, adopter: Adopter, who: str) -> I
         yield Check.refusal("asker", f"{who} includes this omview command", "Ask from another terminal.")
     elif surroundings.ppid == adopter.pid:
         yield Check.refusal("engine", f"{who} works for this engine", "Name another process.")
-    elif surroundings.name in _OURS or _is_omview(surroundings.command):
+    elif surroundings.name in _OURS or job_behind(surroundings.exe) or _is_omview(surroundings.command):
         yield Check.refusal("engine", f"{who} belongs to omview", "Jobs are moved by their names: omview jobs")
     elif surroundings.name in _SSHD or os.path.basename(surroundings.exe) in _SSHD:
         yield Check.refusal(
@@ -197,8 +194,8 @@ def _contained(path: str) -> bool:
 def replaceable(surroundings: Surroundings, findings: Findings) -> Iterator[Check]:
     """Yield why a deputy cannot replace the process, or why its restored copy cannot briefly exist beside it."""
     who = clean(f"{surroundings.name} {surroundings.pid}", 60)
-    if surroundings.state in "Tt":
-        yield Check.refusal("stopped", f"{who} is stopped", "Resume it first: fg, or kill -CONT")
+    if surroundings.state == "t":
+        yield Check.refusal("stopped", f"{who} is stopped by a debugger", "Detach the debugger first.")
     if surroundings.bits32:
         yield Check.refusal("bits32", f"{who} is a 32-bit program, which a deputy cannot replace", _AS_JOB)
     if surroundings.low_code:
@@ -264,18 +261,15 @@ def _stdio(surroundings: Surroundings, who: str) -> Iterator[Check]:
         text = f"{who} is connected with {clean(other, 60)} by the named pipe {clean(path, 120)}"
         yield Check.refusal("fifo", text, "Name the program that both belong to, or " + _OR_AS_JOB)
     carried = {surroundings.ends[fd].inode for fd in surroundings.pipe_fds}
+    carried |= {pipe.inode for pipe in surroundings.further_pipes}
     for inode in surroundings.both:
         yield Check.refusal("pipe", f"{who} holds both ends of the pipe at its standard streams ({inode})", _AS_JOB)
     for inode, holders in surroundings.outside.items():
         other = clean(f"{holders[0].name} {holders[0].pid}", 60)
         if inode not in carried:
-            text = f"{who} is connected with {other} by a pipe that is not one of its standard streams"
+            text = f"{who} is connected with {other} by a pipe that a deputy could not take over"
             yield Check.refusal("pipe_outside", text, _AS_JOB)
             break
-    reader = next((h for h in surroundings.outside.get(surroundings.ends[0].inode, ()) if h.reads), None)
-    if surroundings.ends[0].kind == "pipe" and reader is not None:
-        text = f"{clean(f'{reader.name} {reader.pid}', 60)} reads from the same pipe as {who}"
-        yield Check.refusal("input_shared", text, "A deputy would consume the input of both.")
 
 
 def _turns(surroundings: Surroundings, who: str) -> Iterator[Check]:

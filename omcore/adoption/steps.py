@@ -200,11 +200,3 @@ def _why_not_saved(images: Path) -> CheckpointFailed:
         os.close(directory)
     sentence, hint = explain(told)
     return CheckpointFailed(f"It cannot be saved: {sentence}.", hint, "\n".join(last_errors(told)[-8:]))
-
-
-def runs(command: tuple[str, ...]) -> bool:
-    """Return whether a command starts and exits with status 0."""
-    try:
-        return subprocess.run(command, capture_output=True, timeout=10, cwd="/", check=False).returncode == 0
-    except (OSError, subprocess.TimeoutExpired):
-        return False

@@ -14,6 +14,10 @@ from omcore.capture import criu_images
 from omcore.capture.terminal import pack_terminal
 from omcore.host.linux import syscalls
 
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from typing import Any
+
 _TREE = "pstree.img"
 _GROUP, _SESSION = 3, 4  # fields of pstree_entry in CRIU's images/pstree.proto
 _SHIM_SESSION = 1
@@ -59,7 +63,7 @@ def streams_at_rest(tty: list[int], names: list[int | str], pty: list[object] | 
     }
 
 
-def terminal(pid: int, number: int, key: str, front: int, raw: bool = False) -> list[object]:
+def terminal(pid: int, number: int, key: str, front: int, raw: bool = False) -> list[Any]:
     """Return name, settings, size and foreground group of the terminal at a process's descriptor `number`.
 
     `raw`: turn off output processing, because the original terminal still does it.

@@ -17,6 +17,7 @@ _WINSIZE = struct.Struct("HHHH")
 _QUIET_IN = termios.ICRNL | termios.INLCR | termios.IGNCR | termios.IXON | termios.ISTRIP
 _QUIET_LOCAL = termios.ECHO | termios.ECHONL | termios.ISIG | termios.IEXTEN
 _TERM_FLAGS = struct.Struct("4I")
+_USUAL_KEYS = {termios.VINTR: 3, termios.VQUIT: 28, termios.VSUSP: 26, termios.VLNEXT: 22}  # line editors unset these
 
 
 class Pty:
@@ -145,6 +146,19 @@ def pack_terminal(fd: int, raw: bool = False) -> bytes:
         oflag &= ~termios.OPOST
     codes = bytes(c[0] if isinstance(c, bytes) else int(c) & 0xFF for c in chars)
     return _TERM_FLAGS.pack(iflag, oflag, cflag, lflag) + codes
+
+
+def in_line_mode(packed: bytes) -> bytes:
+    """Return packed settings as a shell restores them for a command: with lines, echo and signals."""
+    given, output, control, local = _TERM_FLAGS.unpack_from(packed)
+    codes = bytearray(packed[_TERM_FLAGS.size :])
+    if not local & termios.ICANON:
+        given |= termios.ICRNL | termios.IXON
+        output |= termios.OPOST | termios.ONLCR
+        for index, usual in _USUAL_KEYS.items():
+            codes[index] = codes[index] or usual
+    local |= termios.ICANON | termios.ECHO | termios.ISIG | termios.IEXTEN
+    return _TERM_FLAGS.pack(given, output, control, local) + codes
 
 
 def read_all(fd: int) -> bytes:

@@ -15,6 +15,7 @@ from omcore.jobs.ownership import check_owner
 from omcore.jobs.registry import Jobs
 from omcore.protocol import messages, requests
 from omcore.protocol.codec import CHUNK, UPDATE
+from omcore.protocol.frames import ALONE
 from omcore.runtime.handlers import Caller, Handlers
 from omcore.types import Actor, JobId, RunSpec
 
@@ -232,7 +233,7 @@ def _heard(job: HomeJob, seat: Seat, message: Any) -> None:
             job.streams.resize(message.rows, message.cols)
         case requests.SendSignal():
             if (job.end is None or job.suspended) and 1 <= message.signum <= 64:
-                job.signal(message.signum)
+                job.signal(message.signum | ALONE if message.alone else message.signum)
         case requests.CloseOutput():
             job.streams.close_output(message.stream)
         case _:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import itertools
 import os
 import select
 import stat as st
@@ -15,7 +16,8 @@ from omcore.host.linux.proc import children, read_bytes, stat, tree
 from omcore.preflight import process_state, shared_files
 from omcore.preflight.file_positions import Position, SharedPosition, is_carried, is_shared, position
 from omcore.preflight.outsiders import other_end_is_outside
-from omcore.preflight.surroundings import End, Holder, Surroundings
+from omcore.preflight.surroundings import End, FurtherPipe, Holder, Surroundings
+from omcore.protocol.pieces import MOST_DESCRIPTORS
 
 _TTY_ALIAS = os.makedev(5, 0)  # /dev/tty
 _SENDERS = ("omview-part", "omview-pod")  # a fork of the pod's PID 1 has its name for a moment
@@ -62,7 +64,10 @@ def read_connections(found: Surroundings, part: bool) -> None:
     if own or fifos or common:
         found.outside, found.fifos, turns = _holders(own, fifos, common, found.pids, others)
         _outputs(found, files, turns, part)
-    if part:
+    if not part:
+        _keep_inner_pipes(found)
+        found.further_pipes = _further_pipes(found, own, stdio)
+    else:
         for inode in own.keys() - found.outside.keys() - stdio:
             reads = True in own[inode]
             is_open = partial(_has_other_end, ends[inode], inode, reads)
@@ -75,6 +80,31 @@ def read_connections(found: Surroundings, part: bool) -> None:
                 found.network_shared += shared
             else:
                 found.scratch_shared += shared
+
+
+def _keep_inner_pipes(found: Surroundings) -> None:
+    """Leave to CRIU the standard streams that lead to the tree's own processes, as after `exec > >(tee log)`."""
+    inner = set(found.both) - found.outside.keys()
+    first, second, third = (
+        End("inner", end.path, end.inode) if end.kind == "pipe" and end.inode in inner else end for end in found.ends
+    )
+    found.ends, found.both = (first, second, third), tuple(inode for inode in found.both if inode not in inner)
+
+
+def _further_pipes(found: Surroundings, own: dict[int, set[bool]], stdio: set[int]) -> tuple[FurtherPipe, ...]:
+    """Return the other pipes to the outside of which the tree has one end only."""
+    wanted = {f"pipe:[{inode}]": inode for inode in found.outside.keys() - stdio if len(own[inode]) == 1}
+    if not wanted:
+        return ()
+    taken = {int(fd) for fd, _ in _descriptors(found.pid)}
+    free = (fd for fd in itertools.count(3) if fd not in taken)
+    pipes = []
+    for pid in found.pids:
+        for fd, path in _descriptors(pid):
+            if inode := wanted.pop(path, 0):
+                kept_at = int(fd) if pid == found.pid else next(free)
+                pipes.append(FurtherPipe(kept_at, inode, reads=True in own[inode], holder=(pid, int(fd))))
+    return tuple(pipes[:MOST_DESCRIPTORS])
 
 
 def stdin_at_eof(pid: int) -> bool:

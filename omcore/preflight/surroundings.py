@@ -14,6 +14,7 @@ from omcore.preflight.file_positions import SharedPosition
 class End(msgspec.Struct, frozen=True):
     """The target of the root process's stdin, stdout or stderr."""
 
+    # "inner" is a pipe between the processes of an adopted tree.
     kind: str  # "tty", "pipe", "output" (a file that others write, too), "file", "null", "closed", "other"
     path: str = ""
     inode: int = 0
@@ -26,6 +27,15 @@ class Holder(msgspec.Struct, frozen=True):
     pid: int
     name: str
     reads: bool
+
+
+class FurtherPipe(msgspec.Struct, frozen=True):
+    """A pipe to the outside that is none of the root's standard streams.  The deputy keeps it at `fd`."""
+
+    fd: int
+    inode: int
+    reads: bool
+    holder: tuple[int, int]  # a process of the tree that has it, and its descriptor
 
 
 class Surroundings(msgspec.Struct):
@@ -66,6 +76,7 @@ class Surroundings(msgspec.Struct):
     outside: dict[int, list[Holder]] = {}  # by inode: who else holds that pipe
     places: dict[int, str] = {}  # by inode: which descriptor of whom that pipe is, "Descriptor 3 of cat 4711"
     both: tuple[int, ...] = ()  # pipes of 0, 1, 2 of which the tree itself holds the other end
+    further_pipes: tuple[FurtherPipe, ...] = ()
     turns: tuple[SharedPosition, ...] = ()  # files in which a process outside has the same position
     foreign: tuple[str, ...] = ()  # kinds of namespaces that are neither the machine's nor the engine's own
     apart: tuple[str, ...] = ()  # kinds that are the machine's, and the engine has others
@@ -100,6 +111,11 @@ class Surroundings(msgspec.Struct):
     def outputs(self) -> set[str]:
         """The paths of the output files that stay with the deputy, which writes them."""
         return {end.path for end in self.ends if end.kind == "output"}
+
+    @property
+    def shares_pipe(self) -> bool:
+        """Whether a process outside may read from the pipe that is its standard input."""
+        return self.ends[0].kind == "pipe" and any(one.reads for one in self.outside.get(self.ends[0].inode, ()))
 
     @property
     def tty_fds(self) -> tuple[int, ...]:

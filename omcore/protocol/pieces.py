@@ -1,4 +1,4 @@
-"""The protocol between `omview run` and a job's shim for the job's descriptors above 2.
+"""The protocol between a job's shim and `omview run` or a deputy, for the job's descriptors above 2.
 
 Each such descriptor is a pipe in the pod, which stands for a file or pipe that only `omview run` has.  The engines pass
 pieces along without reading them and may lose or repeat any, so all state is at the two ends.  The shim sends one piece
@@ -26,6 +26,11 @@ LOST = 2
 
 ALL = 0
 """In place of a descriptor.  With MORE: `omview run` has connected.  With END: it is gone for good."""
+KEYS = 1
+"""In place of a descriptor: the terminal of an adopted job (`shim/keyboard.py`).  With END, from its home: the
+job's node is too old to report on that."""
+NICE = 2
+"""In place of a descriptor, from the home of an adopted job: the offset is the nice value of its deputy, plus 20."""
 
 _HEAD = struct.Struct("<IQB")
 

@@ -182,7 +182,8 @@ class EngineConnection:
                 self._waiting += rest
 
     def _all_told(self, relay: Relay) -> bool:
-        return all(s.eof_sent for s in relay.streams.values()) and relay.channels.settled()
+        terminal_is_restored = relay.keyboard is None or relay.keyboard.settled()
+        return all(s.eof_sent for s in relay.streams.values()) and relay.channels.settled() and terminal_is_restored
 
     def close(self) -> None:
         """Close the connection to the engine."""

@@ -21,7 +21,8 @@ from omcore.host.processor.kind import kind_of
 from omcore.protocol import frames
 from omcore.shim.engine_link import call_in
 from omcore.shim.inherited.channels import Channels
-from omcore.shim.input_demand import Demand
+from omcore.shim.input_demand import Demand, KeysDemand
+from omcore.shim.keyboard import Keyboard
 from omcore.shim.lifecycle.job import KILL
 from omcore.shim.lifecycle.pod import Pod
 from omcore.shim.namespaces import enter, lock
@@ -49,7 +50,7 @@ class Loop:
         self._children = syscalls.watch_children()
         self._poll = select.poll()
         self._watched: dict[int, int] = {}
-        self._demand = Demand()
+        self._demand, self._keys_demand = Demand(), KeysDemand()
         self._blocked = False
         self._shutting_down = self._over = False
         self._failed = self._hurry = False  # something has raised in this turn; in the one before
@@ -87,6 +88,7 @@ class Loop:
             self._stay_paused()
         due = self._tend_running_job() if job.phase == "running" else []
         due.append(self._attempt(self._look_at_channels))
+        due.append(self._attempt(self._look_at_keyboard))
         self._attempt(self._push, self._hang_up)
         if job.phase == "running":
             self._attempt(pod.restorer.store.close)
@@ -123,6 +125,7 @@ class Loop:
         due = [self._attempt(pod.reaper.tend_family)]
         if job.phase == "running" and (relay := job.relay):
             due.append(self._attempt(lambda: self._demand.look(relay)))
+            due.append(self._attempt(lambda: self._keys_demand.look(relay)))
             due.append(self._attempt(job.tracer.tick, job.abort_for))
             due.append(self._attempt(job.tracer.trapped.report_usage) if job.tracer.trapped else None)
             due.append(self._attempt(pod.parts.tend_memory, pod.parts.give_up_memory))
@@ -137,8 +140,18 @@ class Loop:
         """Queue the due messages about descriptors above 2; return the milliseconds until the next are due, or None."""
         if (channels := self._serving()) is None:
             return None
-        send = self._engine.link.queue_piece if self._engine.link and self._engine.link.ready else None
-        return channels.look(self._job.phase == "ended", self._job.killed, send)
+        return channels.look(self._job.phase == "ended", self._job.killed, self._piece_sender())
+
+    def _keyboard(self) -> Keyboard | None:
+        relay = self._job.relay
+        return relay.keyboard if relay and self._job.phase in ("running", "ended") else None
+
+    def _look_at_keyboard(self) -> int | None:
+        keyboard = self._keyboard()
+        return keyboard.look(self._job.phase == "ended", self._piece_sender()) if keyboard else None
+
+    def _piece_sender(self) -> Callable[[bytes], None] | None:
+        return self._engine.link.queue_piece if self._engine.link and self._engine.link.ready else None
 
     def _shutdown_left_ms(self) -> int:
         """Terminate the job at shutdown when no engine can move it; return the milliseconds that it has left."""
@@ -329,6 +342,9 @@ class Loop:
         elif kind == frames.K_PIECE:
             if channels := self._serving():
                 channels.answered(payload, self._job.phase == "ended")
+            if keyboard := self._keyboard():
+                keyboard.answered(payload, self._job.phase == "ended")
+            self._job.follow_deputy(payload)
         elif kind == frames.K_SIGNAL and self._job.phase == "ended":
             self._job.killed |= frames.SIGNAL.unpack(payload)[1] == KILL  # its end may be waiting for a channel
         elif self._job.phase in ("restored", "restoring", "ended"):

@@ -160,6 +160,8 @@ class AdoptedTree(TypedDict):
     key: str
     names: list[int | str]
     history: str
+    relay: NotRequired[dict[str, Any]]  # further entries for the state of its streams
+    keyboard: NotRequired[bool]  # its deputy follows the mode of its terminal
 
 
 class SaveProgramCall(CriuCall, ImagesCall):
@@ -171,8 +173,15 @@ class SaveProgramCall(CriuCall, ImagesCall):
     probes: str  # the directory for CRIU's cache of kernel features
 
 
-class ReplaceProgramCall(Call):
-    """Have `adoption/holder.py` put a deputy in the place of the saved program."""
+class DeputyProgram(TypedDict):
+    """What replaces an adopted program.  Without `code`, as from an engine before 0.2, the first word is its path."""
 
     words: list[bytes]
     environment: list[bytes]
+    name: NotRequired[bytes]  # of the file in memory
+    code: NotRequired[bytes]
+    keeps: NotRequired[list[list[int]]]  # see `Seizure.replace`
+
+
+class ReplaceProgramCall(Call, DeputyProgram):
+    """Have `adoption/holder.py` put a deputy in the place of the saved program."""

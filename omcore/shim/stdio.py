@@ -15,6 +15,7 @@ from omcore.capture.terminal import Pty
 from omcore.host.linux.polling import events
 from omcore.protocol.frames import MAX_DATA, STREAMS, WINDOW
 from omcore.shim.inherited.channels import Channels
+from omcore.shim.keyboard import Keyboard
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -37,6 +38,7 @@ class Stream:
         self.kept = bytearray()
         self.sent = 0
         self.eof_sent = False
+        self._omitted: list[bytes] = []
 
     @property
     def made(self) -> int:
@@ -61,10 +63,18 @@ class Stream:
         except OSError:  # EIO: the last slave end of the pty is closed
             data = b""
         if data:
+            while self._omitted and self._omitted[0] in data:
+                data = data.replace(self._omitted.pop(0), b"", 1)
             self.kept += data
             return True
         self.close()
         return False
+
+    def omit(self, echo: bytes) -> None:
+        """Leave out the next `echo` that comes after all output so far."""
+        while self.fd >= 0 and len(self.kept) < 2 * WINDOW and self.read(2 * WINDOW):
+            pass
+        self._omitted.append(echo)
 
     def close(self) -> None:
         """Close the reading end of the stream."""
@@ -196,6 +206,7 @@ class Relay:
         self.job_fds: dict[int, int] = {}  # the job's ends; closed once the job has them
         self.streams: dict[str, Stream] = {}
         self.channels = Channels(self.say)
+        self.keyboard: Keyboard | None = None
         self.signals_taken = 0
         self.inodes = [0, 0, 0]
         self.capacity = [0, 0, 0]
@@ -296,6 +307,7 @@ class Relay:
             "signals": self.signals_taken,
             "channels": self.channels.save(),
             "channel_failed": self.channels.failed,
+            "keyboard": self.keyboard.save() if self.keyboard else None,
             "pty": [pty.key, pty.pack(), *pty.size(), pty.foreground()] if pty else None,
         }
 
@@ -319,4 +331,7 @@ class Relay:
         if relay.pty and saved["pty"]:
             relay.pty.resize(saved["pty"][2], saved["pty"][3])
             relay.pty.apply(saved["pty"][1])
+        if relay.pty and saved.get("keyboard"):
+            typed, first = saved["keyboard"]
+            relay.keyboard = Keyboard(relay.pty, relay.streams["tty"], int(typed), bytes(first))
         return relay

@@ -61,6 +61,7 @@ from omcore.types.net import BoardRow, BoardView, Drop, Link, LinkState, NetView
 from omcore.types.nodes import (
     KNOWS_ADOPTION,
     KNOWS_GPUS,
+    KNOWS_KEYBOARD,
     KNOWS_NEWS,
     KNOWS_PROOF,
     KNOWS_QUEUE,
@@ -122,6 +123,7 @@ __all__ = [
     "EventView",
     "FILES",
     "KNOWS_GPUS",
+    "KNOWS_KEYBOARD",
     "KNOWS_NEWS",
     "KNOWS_PROOF",
     "KNOWS_QUEUE",

@@ -29,6 +29,8 @@ KNOWS_ADOPTION = 7
 """The `NodeInfo.knows` level from which an engine adopts a program at another node's request."""
 KNOWS_STREAMING = 8
 """The `NodeInfo.knows` level from which an engine takes a job whose memory no image holds."""
+KNOWS_KEYBOARD = 9
+"""The `NodeInfo.knows` level from which an engine's pods report on the terminal of an adopted job."""
 
 VIEW_ONLY = "view only"
 """How `NodeView.why_not` begins for a machine without an engine, which is looked at by plain ssh."""

@@ -25,6 +25,7 @@ from omview.terminal.caller import Caller, window_size
 from omview.terminal.courier import Connect, Courier, DescriptorSession
 from omview.terminal.delivery import DIFFERS, Deliveries
 from omview.terminal.input_feed import InputFeed
+from omview.terminal.witness import Witness
 from omview.terminal.writer import Writer
 
 FORWARDED = (
@@ -38,6 +39,7 @@ FORWARDED = (
 )
 LOOK_S = 0.2
 """How often `omview run` in the background checks whether it has the terminal now."""
+KEY_SIGNALS: dict[int, int] = {signal.SIGINT: 0x03, signal.SIGQUIT: 0x1C}
 STREAM_FDS = {"out": 1, "err": 2}
 ORDER = ("out", "err", "tty")
 
@@ -100,7 +102,9 @@ class Attachment:
         self._foreground_timer: asyncio.TimerHandle | None = None
         self._may_leave = False  # ^C ends this command, because the job is queued or no engine answers
         self._size: tuple[int, int] | None = None  # of the window, as the engine was told last
-        self._pending_signals: list[int] = []  # received while the job was not attached
+        self._pending_signals: list[requests.SendSignal] = []  # received while the job was not attached
+        self._witness: Witness | None = None
+        self._typed_signals: set[int] = set()  # their keys have reached only the job's terminal
         self._watched: tuple[int, ...] = ()
         self._status = 0  # when the caller leaves: 0, or minus the signal that made us leave
         self._left = asyncio.Event()
@@ -127,6 +131,7 @@ class Attachment:
     async def _live(self, client: SocketClient, request: requests.Run | requests.Attach) -> int:
         loop = asyncio.get_running_loop()
         self._watched = (*not_ignored(FORWARDED), signal.SIGWINCH, signal.SIGCONT)
+        self._witness = Witness() if self._own else None
         for number in self._watched:
             loop.add_signal_handler(number, self._signalled, number)
         signal.pthread_sigmask(signal.SIG_UNBLOCK, self._watched)  # the job has the caller's mask, and decides itself
@@ -141,7 +146,7 @@ class Attachment:
                     stream.cancel()
                     break
                 try:
-                    return await follow
+                    return self._with_group(await follow)
                 except EngineUnreachable:
                     if self._job is None:
                         raise
@@ -156,6 +161,8 @@ class Attachment:
             return self._status
         finally:
             leave.cancel()
+            if self._witness:
+                self._witness.close()
             self._input.close()
             if self._descriptors:
                 self._descriptors.cancel()
@@ -218,7 +225,7 @@ class Attachment:
         """Show that the job is queued.  Until it starts, signals apply to this command."""
         self._may_leave = True
         while self._pending_signals:
-            self._signalled(self._pending_signals.pop(0))
+            self._signalled(self._pending_signals.pop(0).signum)
         if text:
             self._say(text)
 
@@ -230,8 +237,8 @@ class Attachment:
             self._close_output(name)
         for name in () if first and self._own else ORDER:
             self._writer(name).catch_up(item.shown.get(name, 0) if first else 0)
-        for number in self._pending_signals:
-            self._stream_signal(number)
+        for pending in self._pending_signals:
+            self._stream_signal(pending.signum, pending.alone)
         self._pending_signals.clear()
         self._input.connected(item)
         if first:
@@ -375,6 +382,8 @@ class Attachment:
             if leave:
                 self._say("detached; the job keeps running")
                 self._leave(0)
+        if self._own and self._raw:
+            self._typed_signals |= {number for number, key in KEY_SIGNALS.items() if key in data}
         self._input.window.add(data)
         self._input.push()
 
@@ -397,11 +406,18 @@ class Attachment:
         elif number == signal.SIGCONT:
             self._start_reading()
         elif self._own and not self._may_leave:
-            self._stream_signal(number)
+            self._stream_signal(number, alone=self._witness is not None and self._witness.is_alone(number))
         elif number == signal.SIGTSTP:
             self._pause(number)
         else:
             self._leave(-number)
+
+    def _with_group(self, status: int) -> int:
+        """If the user's ^C has ended the job, give it to the script or pipeline around us too, as a terminal would."""
+        if -status in self._typed_signals and -status in self._watched and self._raw and self._raw.raw:
+            self._raw.leave()
+            os.kill(0, -status)
+        return status
 
     def _tell_size(self) -> None:
         """Send the window size if it changed."""
@@ -416,12 +432,12 @@ class Attachment:
         self._status = status
         self._left.set()
 
-    def _stream_signal(self, number: int) -> None:
+    def _stream_signal(self, number: int, alone: bool = False) -> None:
         """Send a signal to the job, or queue it until the job is attached."""
         if self._stream is None or self._job is None:
-            self._pending_signals.append(number)
+            self._pending_signals.append(requests.SendSignal(number, alone))
         else:
-            self._stream.send(requests.SendSignal(number))
+            self._stream.send(requests.SendSignal(number, alone))
 
     def _suspend(self, signum: int) -> None:
         """Stop as the job was stopped, so that the shell notices; when we are continued, so is the job."""

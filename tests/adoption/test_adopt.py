@@ -14,12 +14,11 @@ from pathlib import Path
 
 import pytest
 
-from omcore.adoption import deputy_frames, deputy_registry, image
-from omcore.adoption.deputy_program import Program
+from omcore.adoption import deputy_frames, deputy_program, deputy_registry, image
 from omcore.errors import CheckpointFailed, NotMovable, Refused
 from omcore.host.linux import procfs, ptrace, seizure, systemd
 from omcore.moves.adopting import adopt
-from omcore.protocol import frames, requests
+from omcore.protocol import frames
 from omcore.types import JobState
 from tests.support.adoptkit import (
     CAN_ADOPT,
@@ -111,7 +110,7 @@ while True:
 """
 """Answers each datagram from where it came, from a socket with a far end, and from one that has no port yet."""
 INNER = "PS1='in> ' bash --norc --noprofile -i -c 'echo me=$$; exec bash --norc --noprofile -i'"
-MOST_DEPUTY_BYTES = 8 << 20
+MOST_DEPUTY_BYTES = 256 << 10
 
 
 @pytest.mark.smoke
@@ -416,21 +415,6 @@ async def test_the_door_is_for_deputies_only(root: Path, ash: Engine, shell: She
     await shell.ends_with("42")
 
 
-@pytest.mark.long
-async def test_a_deputy_that_fails_begins_anew(root: Path, ash: Engine, shell: Shell) -> None:
-    pid = await shell.run(asking(root))
-    await adopted(ash, pid, "home")
-    (home,) = ash.node.jobs.homes.values()
-    await seen(ash, lambda: home.terminal.attached)
-    home.terminal.tell(requests.JobEnded("no number", "not really"))  # type: ignore[arg-type]
-    await shell.see("deputy restarts")
-    shell.type("again\n")
-    await shell.see(rf"got again {pid}")
-    assert is_deputy(pid)
-    shell.type("quit\n")
-    await shell.ends_with("42")
-
-
 async def test_what_cannot_be_saved_goes_on(
     root: Path, ash: Engine, shell: Shell, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -455,9 +439,11 @@ async def test_without_a_deputy_in_its_place_it_goes_on(
     root: Path, ash: Engine, shell: Shell, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     pid = await shell.run(asking(root))
-    monkeypatch.setattr(adopt, "OURS", Program("/no/such/python", "deputystart.py"))
-    with pytest.raises(CheckpointFailed, match="No deputy can be put in its place: .* No such file"):
+    monkeypatch.setattr(deputy_program, "code", lambda: b"no program")
+    before = os.listdir(f"/proc/{pid}/fd")
+    with pytest.raises(CheckpointFailed, match="No deputy can be put in its place: .* Exec format error"):
         await ash.client.adopt(pid, "home")
+    assert os.listdir(f"/proc/{pid}/fd") == before
     await goes_on(ash, pid, shell)
 
 
@@ -577,12 +563,9 @@ async def test_guard_rails(root: Path, ash: Engine, shell: Shell) -> None:
     assert "works for this engine" in await refusal(ash, sleeper.pid)
     sleeper.kill()
     await sleeper.wait()
-    shell.type("\x1a")
-    await shell.see("Stopped")
-    assert "is stopped" in await refusal(ash, pid)
-    shell.type("kill %1; fg\n")
-    await shell.see(r"\$ ")
-    await shell.see(r"\$ ")
+    await adopted(ash, pid, "home")
+    (witness,) = procfs.children(pid)
+    assert "belongs to omview" in await refusal(ash, witness)
 
 
 async def test_a_dry_plan_touches_nothing(root: Path, ash: Engine, birch: Engine, shell: Shell) -> None:
@@ -638,8 +621,8 @@ async def test_standard_streams_that_close_on_exec_stay_open(root, ash, shell, m
     )
     pid = await shell.run(f"{sys.executable} like_node.py")
     with monkeypatch.context() as patch:
-        patch.setattr(adopt, "OURS", Program("/no/such/python", "deputystart.py"))
-        with pytest.raises(CheckpointFailed, match="No such file"):
+        patch.setattr(deputy_program, "code", lambda: b"no program")
+        with pytest.raises(CheckpointFailed, match="Exec format error"):
             await ash.client.adopt(pid, "home")
     await adopted(ash, pid, "home")
     shell.type("word\r")

@@ -8,7 +8,6 @@ import sys
 
 import pytest
 
-from omcore.adoption import deputy_program
 from omcore.common import missing_calls
 from omcore.host.linux import syscalls
 from tests.support.python_builds import ALL_HAVE, SOME_LACK, removal
@@ -16,7 +15,10 @@ from tests.support.sources import ROOT, TREES
 
 SPELLINGS = {name: name for name in ALL_HAVE} | {"posix": "os", "_signal": "signal", "_socket": "socket"}
 WITHOUT_ADDITIONS = (
-    *(f"omcore/{name}" for name in deputy_program._FILES),
+    *(f"omcore/adoption/{name}.py" for name in ("deputystart", "deputy", "deputy_frames", "deputy_output")),
+    *(f"omcore/protocol/{name}.py" for name in ("frames", "input_window")),
+    "omcore/host/linux/raw_terminal.py",
+    "omcore/common/exit_status.py",
     "omcore/files/sftp_jail.py",
     "omcore/setup/remote/installer.py",
 )

@@ -102,7 +102,7 @@ def asking(root: Path) -> str:
 
 def is_deputy(pid: int) -> bool:
     """Whether the process has become one."""
-    return b"deputystart.py" in Path(f"/proc/{pid}/cmdline").read_bytes()
+    return os.readlink(f"/proc/{pid}/exe").startswith("/memfd:omview-deputy ")
 
 
 def maps_of(pid: int) -> str:

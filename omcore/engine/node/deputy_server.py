@@ -26,7 +26,7 @@ from omcore.jobs.registry import Jobs
 from omcore.jobs.store import valid_job_id
 from omcore.moves.parts.deputy_watch import DeputyWatch
 from omcore.moves.parts.tunnel import Tunnels
-from omcore.protocol import frames, requests
+from omcore.protocol import frames, pieces, requests
 from omcore.protocol.frames import STREAMS
 from omcore.protocol.messages import MOST_PARTS, DeputyBytes
 from omcore.protocol.messages.terminal import PartStop
@@ -40,6 +40,7 @@ SPARE_CONNECTIONS = 8  # of a job: for deputies whose parts this home does not k
 SPARE_OF_USER = 64  # for all jobs of one user together
 GREET_S = 10.0
 READ = 65536
+MOST_UNSENT = 1 << 20
 
 
 class DeputyServer:
@@ -98,12 +99,13 @@ class DeputyServer:
         self._writers.add(writer)
         try:
             with _serving(writer):
-                line = _DeputyConnection(reader, writer)
+                line = _AdoptedConnection(reader, writer)
                 job, offsets = await line.greeting()
                 home = self._jobs.homes.get(job)
                 if home is not None and self._deputies.job_of(line.pid) == job:
-                    line.muted = lambda: self._deputies.stopped_itself(job)
-                    await self._relay(home, line, offsets)
+                    line.home, line.muted = home, lambda: self._deputies.stopped_itself(job)
+                    with home.streams.descriptors.served_by(line.write_piece) as line.to_runner:
+                        await self._relay(home, line, offsets)
         finally:
             self._writers.discard(writer)
 
@@ -114,7 +116,7 @@ class DeputyServer:
             line = _PartConnection(reader, writer)
             job, offsets = await line.greeting()
             if home := self._jobs.part_known_as(whole, job):
-                line.part, line.watch, line.on_end = home, self._watch, lambda: self._name_killed(home)
+                line.home, line.watch, line.on_end = home, self._watch, lambda: self._name_killed(home)
                 line.tell_family()
                 home.streams.on_family.add(line.tell_family)
                 self._watch.stoppers.add((home.id, line.stop))
@@ -170,13 +172,14 @@ def _serving(writer: asyncio.StreamWriter) -> Iterator[None]:
 class _DeputyConnection:
     """A deputy's connection, with the interface of `control_socket.Channel` that a job's terminal expects."""
 
+    home: HomeJob
+
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self._reader = reader
         self._writer = writer
         self._splitter = frames.Splitter()
         self._ready: list[tuple[int, bytes]] = []
         self._inbox: asyncio.Queue[Any] = asyncio.Queue(256)
-        self.muted: Callable[[], bool] = lambda: False  # if True, omit stop reports: the deputy stopped first
 
     @property
     def pid(self) -> int:
@@ -205,7 +208,21 @@ class _DeputyConnection:
         """Queue the deputy's messages for `receive`."""
         while True:
             kind, payload = await self.next()
+            await self._heard(kind, payload)
+
+    async def _heard(self, kind: int, payload: bytes) -> None:
+        if kind != wire.K_SIGNALLED or len(payload) == 1:
             await self._inbox.put(_request(kind, payload))
+            return
+        number, signum = frames.SIGNAL.unpack(payload)  # numbered, because it comes again on a new connection
+        if number != self.home.deputy_signals and frames.is_signal(signum):
+            self.home.deputy_signals = number
+            await self._pass_on(signum)
+        self._writer.write(frames.frame(wire.K_SIGNAL_TAKEN))
+        await self._writer.drain()
+
+    async def _pass_on(self, signum: int) -> None:
+        await self._inbox.put(requests.SendSignal(signum & ~frames.ALONE, alone=bool(signum & frames.ALONE)))
 
     async def receive(self) -> Any:
         """Return the deputy's next message."""
@@ -213,8 +230,11 @@ class _DeputyConnection:
 
     def write(self, message: object) -> None:
         """Queue a message without waiting."""
-        if not self._writer.is_closing() and not (isinstance(message, requests.Stopped) and self.muted()):
-            self._writer.write(_encode(message))
+        if self._writer.is_closing():
+            return
+        self._writer.write(_encode(message))
+        if isinstance(message, requests.InputState) and message.typed >= 0:
+            self._writer.write(frames.frame(wire.K_WANTED, frames.WANTED.pack(message.typed, message.wanted)))
 
     async def send(self, message: object) -> None:
         """Send a message."""
@@ -223,20 +243,44 @@ class _DeputyConnection:
             await self._writer.drain()
 
 
-class _PartConnection(_DeputyConnection):
-    """The connection of a part's deputy.  It breaks with every move of the job, so signals are numbered."""
+class _AdoptedConnection(_DeputyConnection):
+    """The connection of an adopted program's deputy."""
 
-    part: HomeJob
+    muted: Callable[[], bool]  # if True, omit stop reports: the deputy stopped first
+    to_runner: Callable[[bytes], None]
+
+    def write(self, message: object) -> None:
+        if not (isinstance(message, requests.Stopped) and self.muted()):
+            super().write(message)
+
+    def write_piece(self, piece: bytes) -> None:
+        """Queue a piece.  It is dropped if the deputy lags, and the job's shim sends it again."""
+        has_room = not self._writer.is_closing() and self._writer.transport.get_write_buffer_size() < MOST_UNSENT
+        if has_room and pieces.unpack(piece):
+            self._writer.write(frames.frame(wire.K_PIECE, piece))
+
+    async def _heard(self, kind: int, payload: bytes) -> None:
+        if kind == wire.K_WINDOW:  # at once, as the keys that follow it
+            self.home.streams.resize(*frames.SIZE.unpack(payload))
+        elif kind != wire.K_PIECE:
+            await super()._heard(kind, payload)
+        elif pieces.unpack(payload):
+            self.to_runner(payload)
+
+
+class _PartConnection(_DeputyConnection):
+    """The connection of a part's deputy.  It breaks with every move of the job."""
+
     watch: DeputyWatch
     on_end: Callable[[], None] | None = None  # called before the deputy learns of its part's end
 
     def tell_family(self) -> None:
         """Tell the deputy whether its part has had a child, and which signals it has sent to its parent."""
-        family = self.part.streams.family
+        family = self.home.streams.family
         if (family.forked or family.count) and not self._writer.is_closing():
             head = wire.FAMILY.pack(family.count % (1 << 63), family.forked)
             self._writer.write(frames.frame(wire.K_FAMILY, head, family.signals[-frames.PARENT_SIGNALS :]))
-        self.watch.family_changed(self.part)
+        self.watch.family_changed(self.home)
 
     def stop(self, stop: PartStop) -> None:
         """Ask the deputy to stop as its part has."""
@@ -248,18 +292,9 @@ class _PartConnection(_DeputyConnection):
     def pid(self) -> int:
         return 0
 
-    async def hear(self) -> None:
-        while True:
-            kind, payload = await self.next()
-            if kind != wire.K_SIGNALLED:
-                await self._inbox.put(_request(kind, payload))
-                continue
-            number, signum = frames.SIGNAL.unpack(payload)
-            if number != self.part.deputy_signals and self.part.end is None and frames.is_signal(signum):
-                self.part.deputy_signals = number
-                self.watch.pass_on(self.part, signum)
-            self._writer.write(frames.frame(wire.K_SIGNAL_TAKEN))
-            await self._writer.drain()
+    async def _pass_on(self, signum: int) -> None:
+        if self.home.end is None:
+            self.watch.pass_on(self.home, signum)
 
     def write(self, message: object) -> None:
         if self._writer.is_closing() or message == requests.Stopped(signal.SIGSTOP):  # `DeputyWatch` handles that
@@ -269,8 +304,6 @@ class _PartConnection(_DeputyConnection):
         if isinstance(message, requests.JobEnded) and self.on_end:
             self.on_end()
         super().write(message)
-        if isinstance(message, requests.InputState) and message.typed >= 0:
-            self._writer.write(frames.frame(wire.K_WANTED, frames.WANTED.pack(message.typed, message.wanted)))
         if isinstance(message, requests.InputState) and max(message.closed) >= 0:
             self._writer.write(frames.frame(wire.K_CLOSED, wire.CLOSED.pack(*message.closed)))
 

@@ -110,7 +110,7 @@ from omcore.scheduling.driver.placement import Placement
 from omcore.scheduling.driver.rebalance import Rebalancing
 from omcore.scheduling.queue.lending import Lending
 from omcore.types import (
-    KNOWS_STREAMING,
+    KNOWS_KEYBOARD,
     Drop,
     LoadSample,
     NodeId,
@@ -743,7 +743,7 @@ def own_info(
         settings=settings,
         ports=open_ports(config, addresses),
         firewall=firewall_here(),
-        knows=KNOWS_STREAMING,
+        knows=KNOWS_KEYBOARD,
         queue_gpus=len(cuda_devices(config.queue_gpus)),
         live_tmp=not system and platform.machine() == holdings.MACHINE and fuse.may_mount(),
         processor=str(this_kind() or ""),

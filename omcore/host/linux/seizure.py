@@ -29,12 +29,20 @@ from omcore.host.linux.ptrace import (
 )
 from omcore.host.linux.thread_hold import ThreadHold
 
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Callable, Sequence
+
 _CONT_SYSCALL, _SETOPTIONS = 24, 0x4200
 _SYSGOOD, _TRACEEXEC, _EXITKILL = 0x01, 0x10, 0x100000
 _SIGTRAP, _SIGSTOP, _SIGKILL = 5, 19, 9
 _EVENT_EXEC = _SIGTRAP | 4 << 8
 _SYSCALL_STOP = _SIGTRAP | 0x80
 _WAIT_S = 10.0
+_MOST_ERRNO, _MOST_STOPS = 4095, 10_000
+_FD_PATH_BYTES = 32
+_MFD_CLOEXEC, _MFD_EXEC = 1, 0x10
+_NOEXEC_SETTING = "/proc/sys/vm/memfd_noexec"  # came with MFD_EXEC, in Linux 6.3
 _MOST_CODE = 4 << 20  # bytes of a mapping that are searched for a system call instruction
 _RED_ZONE = 256  # below the stack pointer, x86-64 keeps 128 bytes that are in use
 
@@ -134,36 +142,61 @@ class Seizure:
         for thread in self.hold.threads:
             ptrace(_SETOPTIONS, thread, 0, self._options)
 
-    def replace(self, path: bytes, argv: list[bytes], env: list[bytes], machine: Machine) -> None:
-        """Make the root process exec another program.  On SeizeError the old one is unchanged and still stopped."""
+    def replace(
+        self,
+        path: bytes,
+        argv: list[bytes],
+        env: list[bytes],
+        machine: Machine,
+        code: bytes = b"",
+        keeps: Sequence[Sequence[int]] = (),
+    ) -> None:
+        """Make the root process exec another program.  On SeizeError the old one is unchanged and still stopped.
+
+        With `code`, the program is a new file in memory, whose name is `path`.  It inherits 0, 1, 2 and `keeps`.
+        Each of those is a number in the root, then a process of the tree that has the file, and its number there.
+        """
         root = self.root
         maps = Maps(root, self.uid)
         try:
             before, blocked = registers(root, machine), mask(root)
             call = maps.call(machine)
-            size = len(block(0, path, argv, env)[0])
+            size = len(block(0, path + bytes(_FD_PATH_BYTES), argv, env)[0])
             at = maps.room(machine.get(before, "sp"), size)
             kept = maps.read(at, size)
-            data, *addresses = block(at, path, argv, env)
-            closing = [fd for fd in (0, 1, 2) if _closes_on_exec(root, fd, self.uid)]  # all three in Node.js
+            own = [fd for fd, pid, _ in keeps if pid == root]
+            closing = [fd for fd in (0, 1, 2, *own) if _closes_on_exec(root, fd, self.uid)]  # 0 to 2 in Node.js
             ptrace(_SETOPTIONS, root, 0, self._options)
+            undo: list[tuple[str, tuple[int, ...]]] = []
 
-            def run(name: str, *arguments: int) -> None:
+            def run(name: str, *arguments: int) -> int:
                 set_registers(root, machine.calling(before, call, name, *arguments))
                 if "asked" not in machine.places:
                     no_restart(root)
-                self._run(machine, name)
+                return self._run(machine, name)
 
             try:
                 mask(root, ALL_SIGNALS)  # signals stay pending for the new program
+                for fd, pid, theirs in sorted(keeps):
+                    if pid != root:
+                        _borrow(run, fd, pid, theirs)
+                        undo.append(("close", (fd,)))
+                if code:
+                    maps.write(at, path + b"\0")
+                    fd = run("memfd_create", at, _MFD_CLOEXEC | (_MFD_EXEC if os.path.exists(_NOEXEC_SETTING) else 0))
+                    undo.append(("close", (fd,)))
+                    self._fill(fd, code)
+                    path = b"/proc/self/fd/%d" % fd
+                data, *addresses = block(at, path, argv, env)
                 maps.write(at, data)
                 for fd in closing:
+                    undo.append(("fcntl", (fd, fcntl.F_SETFD, fcntl.FD_CLOEXEC)))
                     run("fcntl", fd, fcntl.F_SETFD, 0)
                 run("execve", *addresses)
             except SeizeError:
                 try:
-                    for fd in closing if root in self.hold.threads else ():
-                        run("fcntl", fd, fcntl.F_SETFD, fcntl.FD_CLOEXEC)
+                    for name, arguments in undo if root in self.hold.threads else ():
+                        run(name, *arguments)
                 finally:
                     if root in self.hold.threads:
                         maps.write(at, kept)
@@ -173,34 +206,57 @@ class Seizure:
         finally:
             maps.close()
 
-    def _run(self, machine: Machine, name: str) -> None:
-        """Run the root process until its system call has succeeded or failed."""
-        root, inside = self.root, False
-        ptrace(_CONT_SYSCALL, root)
+    def _fill(self, fd: int, code: bytes) -> None:
+        try:
+            with open(open_as(self.uid, f"/proc/{self.root}/fd/{fd}", os.O_WRONLY), "wb") as file:
+                file.write(code)
+        except OSError as error:
+            raise SeizeError(f"its deputy cannot be written: {error.strerror}") from error
+
+    def run_until_named(self, machine: Machine) -> None:
+        """Let the new program run until it has set its name, also if the old one was stopped."""
+        number = "asked" if "asked" in machine.places else "number"
+        try:
+            for _ in range(_MOST_STOPS):
+                in_call = self._next_stop("prctl") == _SYSCALL_STOP
+                if in_call and machine.get(registers(self.root, machine), number) == machine.numbers["prctl"]:
+                    while self._next_stop("prctl") != _SYSCALL_STOP:
+                        pass
+                    return
+        except SeizeError:
+            return  # it was killed, or will do that by itself
+
+    def _run(self, machine: Machine, name: str) -> int:
+        """Run the root process until its system call has ended; return its result, or raise SeizeError."""
+        inside = False
+        while (what := self._next_stop(name)) != _EVENT_EXEC:
+            if what == _SYSCALL_STOP and inside:
+                result = machine.get(registers(self.root, machine), "result")
+                if (code := 2**64 - result) <= _MOST_ERRNO:
+                    kind = NotAProgram if code == errno.ENOEXEC else SeizeError
+                    raise kind(f"its {name}() failed: {os.strerror(code)}")
+                return result
+            inside = inside or what == _SYSCALL_STOP
+        return 0
+
+    def _next_stop(self, name: str) -> int:
+        """Run the root process until it enters or leaves a call, or stops otherwise; return the kind of its stop."""
+        ptrace(_CONT_SYSCALL, self.root)
         until = time.monotonic() + _WAIT_S
         while True:
             pid, status = os.waitpid(-1, WALL | os.WNOHANG)
             if pid == 0:
                 if time.monotonic() > until:
                     raise SeizeError(f"its {name}() does not return")
-                time.sleep(0.0002)
+                time.sleep(0.0001)
             elif not os.WIFSTOPPED(status):
                 self.hold.threads.pop(pid, None)  # the other threads end with the old program
-                if pid == root:
+                if pid == self.root:
                     raise SeizeError("it was killed")
-            elif pid == root:
-                what = status >> 8
-                if what == _EVENT_EXEC:
-                    return
-                if what == _SYSCALL_STOP and inside:
-                    if code := machine.get(registers(root, machine), "result"):
-                        kind = NotAProgram if 2**64 - code == errno.ENOEXEC else SeizeError
-                        raise kind(f"its {name}() failed: {os.strerror(2**64 - code)}")
-                    return
-                inside = inside or what == _SYSCALL_STOP
-                if what != _SYSCALL_STOP and 0 < what < 65 and what != _SIGTRAP:
+            elif pid == self.root:
+                if 0 < (what := status >> 8) < 65 and what != _SIGTRAP:
                     self.late.append(what)
-                ptrace(_CONT_SYSCALL, root)
+                return what
 
     def drop_signals(self, saved: list[int]) -> None:
         """Discard the pending signals that were saved in the image, or the deputy would deliver them a second time."""
@@ -240,6 +296,23 @@ class Seizure:
         self.hold.release()
         for number in self.late:
             _kill(self.root, number, self.uid)
+
+
+def _borrow(run: Callable[..., int], fd: int, pid: int, theirs: int) -> None:
+    """Give the process that makes the calls of `run` another one's descriptor, as the lowest free number `fd`."""
+    process = run("pidfd_open", pid, 0)
+    try:
+        borrowed = run("pidfd_getfd", process, theirs, 0)
+    finally:
+        run("close", process)
+    if borrowed == fd:
+        return
+    try:
+        if (got := run("fcntl", borrowed, fcntl.F_DUPFD, fd)) != fd:
+            run("close", got)
+            raise SeizeError("it has just opened or closed a file")
+    finally:
+        run("close", borrowed)
 
 
 def open_as(uid: int, path: str, flags: int) -> int:

@@ -1,11 +1,11 @@
-"""Relays the data of a job's descriptors above 2 between its runner and the `omview run` that holds them."""
+"""Relays the data of a job's descriptors above 2 between its runner and the `omview run` or deputy that holds them."""
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
 import os
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 
 from omcore.protocol import pieces, requests
 from omcore.runtime.control_socket import Channel
@@ -21,11 +21,17 @@ class DescriptorRelay:
         self._to_runner = to_runner
         self._waiting: asyncio.Queue[bytes] | None = None
         self.unknown_to_runner = False  # its engine is too old, and has started the job without them
+        self.has_deputy = False  # which is waited for as long as it lives: it may be stopped
+        self._to_deputy: Callable[[bytes], None] | None = None
         self._pid = 0
         self._missed_since: float | None = None
 
     def from_runner(self, piece: bytes, now: float) -> None:
         """Forward descriptor data from the runner to `omview run`; if that has gone, have the runner end them all."""
+        if self._to_deputy is not None:
+            self._to_deputy(piece)
+        if self.has_deputy:
+            return
         if self._waiting is not None:
             with contextlib.suppress(asyncio.QueueFull):
                 self._waiting.put_nowait(piece)
@@ -34,6 +40,26 @@ class DescriptorRelay:
             self._missed_since = now
         if now - self._missed_since > ABSENT_S or (self._pid and _has_ended(self._pid)):
             self._to_runner(pieces.pack(pieces.ALL, 0, pieces.END))
+
+    @contextlib.contextmanager
+    def served_by(self, to_deputy: Callable[[bytes], None]) -> Iterator[Callable[[bytes], None]]:
+        """Connect an adopted job's deputy, and yield where its answers go.  Pieces keep their order with output."""
+        self._to_deputy = to_deputy
+        self._to_runner(pieces.pack(pieces.ALL, 0))
+        try:
+            yield self._to_runner
+        finally:
+            if self._to_deputy is to_deputy:
+                self._to_deputy = None
+
+    def tell_nice(self, nice: int) -> None:
+        """Give the job's root the nice value of its deputy.  This may get lost, so the caller repeats it."""
+        self._to_runner(pieces.pack(pieces.NICE, nice + 20))
+
+    def runner_is_older(self) -> None:
+        """Tell the deputy that nobody reports on the job's terminal, so that it forwards all keys from now on."""
+        if self._to_deputy is not None:
+            self._to_deputy(pieces.pack(pieces.KEYS, 0, pieces.END))
 
     async def serve(self, line: Channel, ended: asyncio.Event) -> None:
         """Connect this front end with the job until the job has ended."""

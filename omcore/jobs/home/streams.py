@@ -29,7 +29,7 @@ from omcore.protocol.messages import (
     Welcome,
 )
 from omcore.protocol.messages.terminal import Family
-from omcore.types import NodeId, replace
+from omcore.types import KNOWS_KEYBOARD, NodeId, replace
 
 SYNC_S = 0.2
 """Minimum interval between syncs of a log that nobody reads.  Unsynced output is not acknowledged."""
@@ -131,6 +131,8 @@ class HomeStreams:
             self._home.checkpoints.took_input(message.taken, message.hello)
         self.terminal.took_signals(message.sig_taken)
         self.older_runner = message.wanted is None
+        if (info := self._context.cluster.infos.get(sender)) and info.knows < KNOWS_KEYBOARD:
+            self.descriptors.runner_is_older()
         self.terminal.want(*message.wanted or (0, 0))
         self.terminal.closed(message.closed)
         self._home.files_are(clean(message.note, 600), clean(message.notice, 900))

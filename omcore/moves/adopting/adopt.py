@@ -22,8 +22,7 @@ import signal
 import time
 from collections.abc import AsyncIterator
 
-from omcore.adoption import pod_image
-from omcore.adoption.deputy_program import OURS, Program, program_for
+from omcore.adoption import deputy_program
 from omcore.adoption.deputy_registry import Adopted, DeputyRegistry, is_deputy_in_place
 from omcore.adoption.rules import LOCKED, Adopter, guard, notes
 from omcore.adoption.steps import Inspection, stand
@@ -33,9 +32,9 @@ from omcore.common.text import clean
 from omcore.errors import NEEDS_CRIU, CheckpointFailed, NotMovable, OmError, PodError, Refused, UsageError
 from omcore.files import scratch
 from omcore.handoff.records import FIRST, first_record
-from omcore.host.linux import freezer, procfs
+from omcore.host.linux import freezer
 from omcore.host.linux.kernel import yama
-from omcore.host.linux.proc import TICKS_PER_S, stat
+from omcore.host.linux.proc import TICKS_PER_S
 from omcore.host.linux.user_name import user_name
 from omcore.jobs.guests import refuse_job
 from omcore.jobs.home.home_job import HomeJob
@@ -50,7 +49,6 @@ from omcore.moves.driver.migrate import Migrator
 from omcore.moves.driver.node_checks import no_way_back
 from omcore.moves.driver.preflight import Preflight
 from omcore.preflight.obstacles import first_obstacle
-from omcore.preflight.preflight import DEPUTY
 from omcore.preflight.surroundings import Surroundings
 from omcore.preflight.survey import group_path, machine_spaces
 from omcore.protocol.codec import pack as pack_wire
@@ -67,7 +65,6 @@ UNLOCKED_S, LOCK_PAUSE_S = 5.0, 0.03
 RELOCKED_S = 60.0
 """How long to keep trying, at a user's request, with a program that has a lock again by the time it is frozen."""
 _ELSEWHERE_ONLY = "stdio_file"  # a loss only on a node that has another file of that name
-_DEPUTY_PAUSE_S = 0.005
 _OF_THE_HOLD = ("stopped", "traced")
 
 
@@ -80,7 +77,6 @@ class Adoptions:
         self._preflight = preflight
         self._migrator = migrator
         self._context = jobs.context
-        self._programs: dict[int, Program | None] = {}
         self._in_progress: dict[int, asyncio.Task[tuple[HomeJob, MoveResult]]] = {}
 
     # -- looking
@@ -138,21 +134,10 @@ class Adoptions:
             group_path=group_path(os.getpid()),
             asker=asker,
             system=self._jobs.permissions.system,
-            has_deputy=await self.program(account) is not None,
             scope=(scope := _scope()),
             has_ancestor=scope == 1 and bool(permission.ancestor_of(pid)),
             groups=(os.getgid(), *os.getgroups()),
         )
-
-    async def program(self, account: Account | None) -> Program | None:
-        """Return how to start a deputy for this user, or None if they cannot run one."""
-        if account is None:
-            return OURS
-        if self._programs.get(account.uid) is None:
-            copy = self._context.paths.runtime / "deputy"
-            owner = self._jobs.permissions.as_user(account)
-            self._programs[account.uid] = await asyncio.to_thread(program_for, owner, copy)
-        return self._programs[account.uid]
 
     async def plan(self, pid: int, container: bool = False, asker: int = 0) -> MovePlan:
         """Return the plan for adopting and moving a process, without changing it."""
@@ -244,10 +229,9 @@ class Adoptions:
         job, token = unasked or new_job_id(), secrets.token_bytes(16)
         record = first_record(job, self._context.me, token)
         images = jobs.records.images(job, FIRST)
-        program = await self.program(account)
-        assert program is not None  # otherwise a check would have failed
         hold = self._hold(job, look, ancestor)
-        adopted = await hold.recorded(Adopted(surroundings.pid, surroundings.start, boot=jobs.incarnation.decode()))
+        adopted = Adopted(surroundings.pid, surroundings.start, boot=jobs.incarnation.decode(), nice=surroundings.nice)
+        adopted = await hold.recorded(adopted)
         meta = replace(
             self._meta(job, surroundings, files), wishes=JobWishes(moves_hour=UNASKED_MOVES if unasked else -1)
         )
@@ -270,7 +254,7 @@ class Adoptions:
             async def replace_it() -> None:
                 faults.point("source.adopt.armed")
                 try:
-                    await self._replace(hold, surroundings, job, program)
+                    await self._replace(hold, surroundings, job)
                 except asyncio.CancelledError:
                     if _has_committed(hold.tracer, surroundings, job):
                         undo.pop_all()  # the next engine resumes the copy
@@ -285,7 +269,6 @@ class Adoptions:
         await asyncio.to_thread(shutil.rmtree, images, True)
         home.launched()
         jobs.events.runs(job)
-        await _await_deputy(surroundings.pid)
         name = self._context.info.name
         self._context.cluster.event("adopted", home.meta.name, f"process {surroundings.pid} is its deputy now")
         by = {"by": "balancer", "user": meta.user} if unasked else {}
@@ -362,23 +345,13 @@ class Adoptions:
             )
         return now, [check for check in checks if check.loss and check.code != _ELSEWHERE_ONLY]
 
-    async def _replace(self, hold: Hold, surroundings: Surroundings, job: JobId, program: Program) -> None:
+    async def _replace(self, hold: Hold, surroundings: Surroundings, job: JobId) -> None:
         """Replace the program with its deputy.  Raises CheckpointFailed if the program is still there."""
-        digits = "".join(map(str, surroundings.tty_fds)), "".join(map(str, surroundings.pipe_fds))
-        front = "front" if pod_image.front_group(procfs.stats(surroundings.pids)) else "behind"
-        words = (*program.words, str(self._deputies.socket), job, *digits, front)
-        problem = await hold.replace(surroundings, [*map(os.fsencode, words)]) or "no reason was given"
+        deputy = deputy_program.program(surroundings, job, self._deputies.socket)
+        problem = await hold.replace(surroundings, deputy) or "no reason was given"
         # Trust what the kernel shows, whatever happened to the tracer.
         if not await asyncio.to_thread(_has_committed, hold.tracer, surroundings, job):
             raise CheckpointFailed(f"No deputy can be put in its place: {clean(problem, 200)}.")
-
-
-async def _await_deputy(pid: int) -> None:
-    """Wait until a deputy has closed the program's files and taken its name, or a move would find them shared."""
-    for _ in range(round(ASK_S / _DEPUTY_PAUSE_S)):
-        if (now := stat(pid)) is None or now.comm == DEPUTY or now.state in "ZT":
-            return
-        await asyncio.sleep(_DEPUTY_PAUSE_S)
 
 
 def _scope() -> int:
@@ -411,6 +384,8 @@ def _fixed_facts(surroundings: Surroundings) -> tuple[object, ...]:
     return (
         surroundings.start,
         surroundings.ends,
+        [(pipe.inode, pipe.reads) for pipe in surroundings.further_pipes],
+        surroundings.shares_pipe,
         surroundings.session,
         surroundings.tty,
         surroundings.uids,

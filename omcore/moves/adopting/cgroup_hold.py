@@ -17,9 +17,10 @@ from omcore.host.criu import Criu
 from omcore.host.forking.client import STANDALONE
 from omcore.host.linux import freezer
 from omcore.jobs.registry import Jobs
-from omcore.moves.adopting.hold import DEPUTY_ENVIRONMENT, REPLACE_S, Look
+from omcore.moves.adopting.hold import REPLACE_S, Look
 from omcore.preflight.surroundings import Surroundings
 from omcore.protocol.frames import pack, unpack
+from omcore.shim.protocol import DeputyProgram
 from omcore.types import JobId, replace
 
 
@@ -66,15 +67,17 @@ class CgroupHold:
         self._shared = saved.shared
         return saved.image_bytes
 
-    async def replace(self, now: Surroundings, words: list[bytes]) -> str:
+    async def replace(self, now: Surroundings, deputy: DeputyProgram) -> str:
         task = {
             "root": now.pid,
             "uid": now.uids[0],
             "pids": list(now.pids),
             "freeze": str(self._place / "cgroup.freeze"),
-            "path": words[0],
-            "argv": words,
-            "env": DEPUTY_ENVIRONMENT,
+            "path": deputy["name"],
+            "argv": deputy["words"],
+            "env": deputy["environment"],
+            "code": deputy["code"],
+            "keeps": deputy["keeps"],
             "signals": image.signals(self._images, now.pid),
             "cgroups": [path for pid, path in self._back if pid == now.pid],
         }

@@ -12,9 +12,9 @@ from omcore.capture.tracing import interrupted_calls
 from omcore.moves.driver.preflight import PreflightResult
 from omcore.preflight.obstacles import first_obstacle
 from omcore.preflight.surroundings import Surroundings
+from omcore.shim.protocol import DeputyProgram
 from omcore.types import Account, Check
 
-DEPUTY_ENVIRONMENT = [b"LC_ALL=C.UTF-8", b"PATH=/usr/bin:/bin"]
 REPLACE_S = 60.0
 
 
@@ -55,7 +55,7 @@ class Hold(Protocol):
     async def save(self, now: Surroundings) -> int:
         """Complete the image of the frozen program, and return its size."""
 
-    async def replace(self, now: Surroundings, words: list[bytes]) -> str:
+    async def replace(self, now: Surroundings, deputy: DeputyProgram) -> str:
         """Try to make it execute its deputy; return the reason for a failure, if one is known."""
 
     async def end(self, replaced: bool) -> None:

@@ -19,10 +19,10 @@ from omcore.host.criu import Criu
 from omcore.host.forking.client import STANDALONE
 from omcore.host.linux import procfs
 from omcore.jobs.registry import Jobs
-from omcore.moves.adopting.hold import DEPUTY_ENVIRONMENT, REPLACE_S, Look
+from omcore.moves.adopting.hold import REPLACE_S, Look
 from omcore.pods.control.part import HolderLine
 from omcore.preflight.surroundings import Surroundings
-from omcore.shim.protocol import ReplaceProgramCall, SaveProgramCall
+from omcore.shim.protocol import DeputyProgram, ReplaceProgramCall, SaveProgramCall
 from omcore.types import JobId
 from omcore.users.run_as import DUMP_S
 
@@ -111,12 +111,10 @@ class PtraceHold:
     async def save(self, now: Surroundings) -> int:
         return self._size
 
-    async def replace(self, now: Surroundings, words: list[bytes]) -> str:
+    async def replace(self, now: Surroundings, deputy: DeputyProgram) -> str:
         problem = ""
         try:
-            await self._line.ask(
-                REPLACE_S, ReplaceProgramCall(op="replace", words=words, environment=DEPUTY_ENVIRONMENT)
-            )
+            await self._line.ask(REPLACE_S, ReplaceProgramCall(op="replace", **deputy))
         except OmError as error:
             problem = error.text
         await self.end(replaced=not problem)

@@ -1,8 +1,9 @@
-/* The deputy of a part of a job: what stands where a process was that goes on elsewhere.
+/* The deputy of a part of a job, or of an adopted program: what stands where a process was that goes on elsewhere.
 
 It has that one's PID, parent, process group and descriptors 0, 1, 2.  What the part prints goes out at 1 and 2, what
 comes in at 0 goes to it, signals are passed on, and it ends as the part ends.  It speaks the frames of
-omcore/adoption/deputy_frames.py, as deputy.py does for adopted programs.  It moves with its job, and dials again there.
+omcore/adoption/deputy_frames.py.  That of a part moves with its job, and dials again there.  What is different for an
+adopted program is in adopted.c.
 
 Without a C library it is some KiB, of which a waiting one touches a few pages.  `make deputy` builds it.
 Words: its name, the part, the streams that are a terminal and those that are pipes or files, as in "12", and whether
@@ -15,6 +16,7 @@ part waits for.  The deputy of a worker has a sixth word, the descriptors on whi
 #include <asm/poll.h>
 #include <asm/resource.h>
 #include <asm/signal.h>
+#include <asm/termbits.h>
 #include <linux/fcntl.h>
 #include <linux/fs.h>
 #include <linux/futex.h>
@@ -52,13 +54,14 @@ static long call(long n, long a, long b, long c, long d, long e) {
 }
 __asm__(".globl _start\n_start: mov x0,sp\n and sp,x0,#-16\n bl begin\n");
 #endif
-enum { HELLO = 32, TYPED = 33, TYPED_EOF = 34, WROTE = 35, SIGNALLED = 36, WINDOW = 37, BROKEN = 38 };
+enum { HELLO = 32, TYPED = 33, TYPED_EOF = 34, WROTE = 35, SIGNALLED = 36, WINDOW = 37, BROKEN = 38, PIECE = 39 };
 enum {
     ATTACHED = 48,
     PRINTED = 49,
     REWOUND = 50,
     INPUT = 51,
     STOPPED = 52,
+    NOTICE = 53,
     ENDED = 54,
     SIGNAL_TAKEN = 55,
     WANTED = 56,
@@ -68,6 +71,7 @@ enum {
 };
 enum { GONE = POLLERR | POLLHUP, FRAME = 65536, LINE_MS = 50, FULL_MS = 1000, PAUSE_MS = 50, MOST_PAUSE_MS = 500 };
 enum { END_KEY = 4 };
+enum { MORE, END, LOST, KEYS = 1, MOST_DATA = 240 << 10 }; /* of omcore/protocol/pieces.py */
 enum { ROOM = 5 * FRAME }; /* all that home sends ahead: a full pipe must not hold up what else it has to say */
 
 struct poll {
@@ -85,14 +89,15 @@ struct stream {
 
 static struct stream out[3]; /* out, err, terminal: as numbered in frames */
 static uint8_t frame[FRAME + 64], kept[FRAME]; /* kept: read at 0, and not yet taken by the part for good */
+static uint8_t piece[MOST_DATA];
 static uint64_t kept_at, wanted_at, read_at, pause = PAUSE_MS;
 static struct __attribute__((packed)) {
     uint64_t number;
     uint8_t signal;
 } passing; /* signal 0: home has taken the last one */
 static long kept_size, sent, wanted, line = -1, input = -1, signals;
-static uint8_t ever, numbered, at_end, told_to_stop, shared, typed_in, goes_on, over;
-static const char *job;
+static uint8_t ever, numbered, at_end, told_to_stop, shared, typed_in, goes_on, over, adopted, has_terminal_input;
+static const char *job, *door_path = "/run/omview-deputies";
 static char *usage; /* the first word of our environment, if there is any: see capture/kinds/proc_view/deputy_looks.py */
 
 void *memmove(void *to, const void *from, uint64_t size) {
@@ -170,6 +175,13 @@ static void say(uint8_t kind, const void *first, long size, const void *then, lo
     put(then, more);
 }
 
+static void say_piece(uint32_t number, uint64_t offset, uint8_t flag, const void *data, long size) {
+    uint8_t head[13] = {[12] = flag};
+    memcpy(head, &number, 4);
+    memcpy(head + 4, &offset, 8);
+    say(PIECE, head, sizeof head, data, size);
+}
+
 static uint8_t *text(uint8_t *at, const char *word) {
     while (*word) *at++ = (uint8_t)*word++;
     return at;
@@ -191,11 +203,12 @@ static uint8_t *number(uint8_t *at, long value) { /* as `pack` of frames.py writ
 }
 
 static void dial(void) {
-    static const struct {
+    struct {
         short family;
-        char path[32];
-    } door = {AF_UNIX, "/run/omview-deputies"};
+        char path[108];
+    } door = {AF_UNIX, ""};
     uint8_t *at = frame;
+    for (unsigned i = 0; i < sizeof door.path && door_path[i]; i++) door.path[i] = door_path[i];
     line = call(SYS_socket, AF_UNIX, SOCK_STREAM | O_CLOEXEC, 0, 0, 0);
     if (line < 0 || call(SYS_connect, line, (long)&door, sizeof door, 0, 0) < 0) {
         hang_up();
@@ -206,6 +219,17 @@ static void dial(void) {
     say(HELLO, 0, 0, frame, at - frame);
     if (passing.signal) say(SIGNALLED, &passing, 9, 0, 0);
 }
+
+static int own(int fd, int flags) { /* through a description of our own, which never makes us wait */
+    uint8_t path[40];
+    number(text(path, "/proc/self/fd"), fd)[-1] = 0;
+    path[13] = '/';
+    long mine = call(SYS_openat, AT_FDCWD, (long)path, flags | O_CLOEXEC | O_NONBLOCK | O_NOCTTY, 0, 0);
+    return mine < 0 ? fd : (int)mine;
+}
+
+#include "keyboard.c"
+#include "pipes.c"
 
 /* ---- output */
 
@@ -262,6 +286,7 @@ static void printed(long size) {
     if (known < size) {
         size -= known;
         s->received += (uint64_t)size;
+        if (where[0] == 2) size = without_returns(frame + known, size);
         if (!s->broken) {
             memcpy(s->data + s->size, frame + known, (uint64_t)size);
             s->size += size;
@@ -284,7 +309,7 @@ static void push(void) {
 
 static long to_read(void) {
     long room = FRAME - kept_size;
-    if (!ever || at_end || (shared && wanted_at != kept_at + (uint64_t)kept_size)) return 0;
+    if (!ever || at_end || input < 0 || all_keys > is_raw || (shared && wanted_at != kept_at + (uint64_t)kept_size)) return 0;
     return shared && wanted < room && !(typed_in && wanted) ? wanted : room; /* a terminal gives one line */
 }
 
@@ -295,7 +320,7 @@ static void read_input(void) {
         read_at = now() + MOST_PAUSE_MS;
         return;
     } /* in the background */
-    if (typed_in && n == 0) kept[kept_size + n++] = END_KEY;
+    if (typed_in && n == 0 && !all_keys) kept[kept_size + n++] = END_KEY;
     if (n <= 0) at_end = 1;
     else kept_size += n;
     push();
@@ -374,6 +399,7 @@ static void close_when_written(struct stream *s) {
 /* ---- signals, and the end */
 
 #include "witness.c"
+#include "adopted.c"
 
 static void usual(int signal, int blocked) { /* with its usual effect from now on */
     long action[4] = {0};
@@ -384,9 +410,13 @@ static void usual(int signal, int blocked) { /* with its usual effect from now o
 
 static void stop(int signal) {
     if (goes_on || (!out[2].used && !told_to_stop)) return;
+    int with_group = adopted && !told_to_stop && signal != SIGSTOP; /* the job has read ^Z as a key */
     told_to_stop = 0;
+    if (adopted && out[2].size) print(2);
+    if (is_raw) restore_line_mode();
+    if (signal == SIGSTOP) signal = SIGTSTP;
     usual(signal, 0);
-    call(SYS_kill, call(SYS_getpid, 0, 0, 0, 0, 0), signal, 0, 0, 0);
+    call(SYS_kill, with_group ? 0 : call(SYS_getpid, 0, 0, 0, 0, 0), signal, 0, 0, 0);
     usual(signal, 1);
     call(SYS_kill, call(SYS_getpid, 0, 0, 0, 0, 0), SIGCONT, 0, 0,
          0); /* passed on, also where the kernel did not stop us */
@@ -401,8 +431,9 @@ static void signalled(void) {
     uint8_t what[128];
     if (call(SYS_read, signals, (long)what, 128, 0, 0) != 128 || is_wake_up(what) || outlives(what[0])) return;
     uint8_t n = what[0], alone = is_alone(n);
-    if (n == SIGWINCH && out[2].used && !call(SYS_ioctl, out[2].fd, TIOCGWINSZ, (long)what, 0, 0))
-        say(WINDOW, what, 4, 0, 0);
+    if (n == SIGWINCH || (adopted && n == SIGCONT)) tell_size();
+    if (n == SIGCONT) terminal_regained();
+    if (adopted && is_own_timer(what)) return;
     if (n == SIGPIPE || n == SIGCHLD || n == SIGWINCH || n == SIGTTIN || n == SIGTTOU) return;
     told_to_stop = n == SIGTSTP || (told_to_stop && n != SIGCONT);
     goes_on |= n == SIGCONT;
@@ -422,6 +453,8 @@ static void family(long size) { /* it comes again on each new line, so the signa
     if (count > passed) passed = count;
 }
 
+static const uint8_t *behind_value; /* where the text begins, if that was the length of one */
+
 static long value(long size, const char *word, int *none) { /* what `pack` wrote behind this key */
     for (long at = 0; at + 1 < size; at++) {
         long i = 0;
@@ -435,6 +468,7 @@ static long value(long size, const char *word, int *none) { /* what `pack` wrote
         }
         while (at + i < size && frame[at + i] >= '0' && frame[at + i] <= '9')
             found = found * 10 + frame[at + i++] - '0';
+        behind_value = frame + at + i + 1;
         return sign * found;
     }
     *none = 1;
@@ -456,6 +490,8 @@ static __attribute__((noreturn)) void end(long status) {
 
 static void finish(long size) {
     int none;
+    long length = value(size, "s4;text", &none);
+    const uint8_t *words = behind_value;
     long status = value(size, "s6;status", &none);
     over = 1;
     hang_up();
@@ -466,7 +502,9 @@ static void finish(long size) {
             if (out[i].later && wait > 0) call(SYS_ppoll, 0, 0, (long)rest, 0, 0);
             else if (out[i].file || call(SYS_ppoll, (long)&p, 1, 0, 0, 0) == 1) print(i);
         }
-    end(none ? -SIGKILL : status); /* none: it was lost with its node */
+    if (is_raw || none || length) restore_line_mode();
+    if (adopted && length && length <= frame + size - words) tell_user(words, length);
+    end(!none ? status : adopted ? 255 : -SIGKILL); /* none: it was lost with its node */
 }
 
 static void hear(void) {
@@ -475,6 +513,10 @@ static void hear(void) {
     int none;
     if (!get(head, 5)) return;
     memcpy(&size, head, 4);
+    if (head[4] == PIECE) {
+        hear_piece(size);
+        return;
+    }
     if (size > FRAME + 9) {
         hang_up();
         return;
@@ -492,6 +534,8 @@ static void hear(void) {
         long typed = value(size, "s5;typed", &none);
         if (none) typed = -1;
         ever = 1;
+        alone_since = told_alone = 0;
+        if (adopted) tell_size();
         pause = PAUSE_MS;
         if (!numbered) from_here(typed);
         else {
@@ -514,6 +558,7 @@ static void hear(void) {
     else if (head[4] == SIGNAL_TAKEN) passing.signal = goes_on = 0;
     else if (head[4] == STOPPED && size == 1) stop(frame[0]);
     else if (head[4] == OWN_STOP && size == 25) stop_like_part();
+    else if (head[4] == NOTICE && adopted) tell_user(frame, size);
     else if (head[4] == ENDED) finish(size);
 }
 
@@ -530,13 +575,6 @@ static int outlives(int signal) {
 
 /* ---- its life */
 
-static int own(int fd, int flags) { /* through a description of our own, which never makes us wait */
-    char path[] = "/proc/self/fd/0";
-    path[14] = (char)('0' + fd);
-    long mine = call(SYS_openat, AT_FDCWD, (long)path, flags | O_CLOEXEC | O_NONBLOCK | O_NOCTTY, 0, 0);
-    return mine < 0 ? fd : (int)mine;
-}
-
 static void begin_stream(int i, int fd) {
     out[i].used = 1;
     out[i].file =
@@ -545,38 +583,48 @@ static void begin_stream(int i, int fd) {
         out[i].file || i == 2 ? fd : own(fd, O_WRONLY); /* CRIU would give a terminal's O_NONBLOCK to the whole job */
 }
 
+static void begin_part(char **words, long count) {
+    if (count > 5) keep(words[5]);
+    else call(SYS_close_range, 3, 0xffffffff, 0, 0, 0);
+    call(SYS_chdir, (long)"/", 0, 0, 0, 0);
+    if (count < 5) end(255);
+    job = words[1];
+    usage = words[count + 1];
+    if (has(words[4], '+')) call_witness();
+    int carries = 0;
+    for (const char *c = words[3]; *c; c++) carries |= call(SYS_lseek, *c - '0', 0, SEEK_CUR, 0, 0) < 0;
+    if (count > 5) begin_calls(carries);
+    typed_in = *words[2] == '0';
+    if (typed_in) input = 0;
+}
+
+static void begin_streams(const char *of_terminal, const char *served, const char *whose_input) {
+    for (const char *c = served; *c; c++) {
+        if (*c == '0') input = own(0, O_RDONLY);
+        else begin_stream(*c - '1', *c - '0');
+    }
+    for (const char *c = of_terminal; *c; c++) begin_stream(2, *c - '0');
+    shared = *whose_input == 's';
+    at_end = input < 0 && !has_terminal_input;
+}
+
 __attribute__((noreturn, used)) void begin(long *stack) {
-    char **words = (char **)(stack + 1);
+    char **words = (char **)(stack + 1), **settings = words + stack[0] + 1;
     uint64_t all = ~0UL, dial_at = 0;
     long ignore[4] = {1, 0, 0, 0};
     call(SYS_rt_sigprocmask, SIG_SETMASK, (long)&all, 0, 8, 0);
     call(SYS_rt_sigaction, SIGCHLD, (long)ignore, 0, 8, 0);
     while (call(SYS_wait4, -1, 0, WNOHANG, 0, 0) > 0) {
     } /* the rest of the tree */
-    if (stack[0] > 5) keep(words[5]);
-    else call(SYS_close_range, 3, 0xffffffff, 0, 0, 0);
-    call(SYS_chdir, (long)"/", 0, 0, 0, 0);
-    if (stack[0] < 5) end(255);
-    job = words[1];
-    usage = words[stack[0] + 1];
     first_word = words[0];
-    for (const char *c = words[4]; *c; c++)
-        if (*c == '+') call_witness();
-    int carries = 0;
-    for (const char *c = words[3]; *c; c++) carries |= call(SYS_lseek, *c - '0', 0, SEEK_CUR, 0, 0) < 0;
-    if (stack[0] > 5) begin_calls(carries);
+    adopted = *settings && **settings == 'O';
+    if (adopted) begin_adopted(words, settings);
+    else begin_part(words, stack[0]);
     signals = call(SYS_signalfd4, -1, (long)&all, 8, O_CLOEXEC | O_NONBLOCK, 0);
-    for (const char *c = words[3]; *c; c++) {
-        if (*c == '0') input = own(0, O_RDONLY);
-        else begin_stream(*c - '1', *c - '0');
-    }
-    for (const char *c = words[2]; *c; c++) begin_stream(2, *c - '0');
-    typed_in = *words[2] == '0';
-    if (typed_in) input = 0;
-    shared = *words[4] == 's';
-    at_end = input < 0;
+    if (adopted) begin_streams(settings[OF_TERMINAL], settings[OF_STREAMS], settings[OF_INPUT]);
+    else begin_streams(words[2], words[3], words[4]);
     for (;;) {
-        struct poll p[6] = {{(int)signals, POLLIN, 0}};
+        struct poll p[7 + MOST_PIPES] = {{(int)signals, POLLIN, 0}};
         long n = 1, wait = -1, from[6];
         int room = 1;
         uint64_t t = now();
@@ -587,6 +635,9 @@ __attribute__((noreturn, used)) void begin(long *stack) {
         }
         if (line < 0) wait = (long)(dial_at - t);
         else if (read_at > t) wait = (long)(read_at - t);
+        if (adopted) tell_if_alone(t);
+        int in_front = terminal < 0 || tend_terminal();
+        if (!in_front && (wait < 0 || wait > FOREGROUND_MS)) wait = FOREGROUND_MS;
         if (passing.signal) p[0].fd = -1; /* the kernel keeps the next ones */
         for (int i = 0; i < 3; i++) {
             close_when_written(&out[i]);
@@ -603,13 +654,19 @@ __attribute__((noreturn, used)) void begin(long *stack) {
         if (to_read() && read_at <= t) p[n++] = (struct poll){(int)input, POLLIN, 0};
         long inputs = n;
         if (line >= 0) p[n++] = (struct poll){(int)line, room ? POLLIN : 0, 0};
+        long keys = n;
+        p[n++] = (struct poll){in_front && wants_keys() ? (int)terminal : -1, POLLIN, 0};
+        for (int i = 0; i < pipe_count; i++) p[n++] = awaited_by(&pipes[i]);
         long time[2] = {wait / 1000, wait % 1000 * 1000000 + 1000};
         if (call(SYS_ppoll, (long)p, n, wait < 0 ? 0 : (long)time, 0, 0) <= 0) continue;
         if (p[0].came) signalled();
         for (long i = 1; i < outputs; i++)
             if (p[i].came) print((int)from[i]);
         if (inputs > outputs && p[outputs].came) read_input();
-        if (n > inputs && p[inputs].came && line >= 0) {
+        if (p[keys].came && wants_keys()) read_keys();
+        for (int i = 0; i < pipe_count; i++)
+            if (p[keys + 1 + i].came) serve_pipe(&pipes[i]);
+        if (keys > inputs && p[inputs].came && line >= 0) {
             if (room) hear();
             else if (p[inputs].came & GONE) hang_up();
         }

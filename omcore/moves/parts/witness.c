@@ -3,7 +3,7 @@
 Linux does not say which it was.  So the deputy has a child in the same group, the witness, which only sleeps with all
 signals blocked.  A signal that is pending there too was for the group.  A new witness then takes its place.
 
-A deputy has one only from its part's first child on: when a deputy is killed, the job's first process inherits the
+The deputy of a part has one only from its part's first child on: when a deputy is killed, the job's first process inherits the
 witness, as it would inherit that child.  The shim tells the two kinds of SIGSTOP apart by the witness's state.  */
 
 enum { ALONE = 0x80 };
@@ -11,13 +11,15 @@ enum { ALONE = 0x80 };
 static long witness;
 static uint64_t for_group; /* signals that a witness has seen, and the deputy not yet */
 static char *first_word;
+static long words_size; /* of an adopted program, which pgrep must find only once */
 
 static void call_witness(void) {
     long deputy = call(SYS_getpid, 0, 0, 0, 0, 0);
     if ((witness = call(SYS_clone, SIGCHLD, 0, 0, 0, 0))) return;
     call(SYS_prctl, PR_SET_PDEATHSIG, SIGKILL, 0, 0, 0);
     call(SYS_prctl, PR_SET_NAME, (long)"omview-witness", 0, 0, 0);
-    memcpy(first_word, "omview-group ", 13); /* as long as "omview-deputy", by which engines know a deputy */
+    if (adopted) memset(first_word, 0, (uint64_t)words_size);
+    else memcpy(first_word, "omview-group ", 13); /* as long as "omview-deputy", by which engines know a deputy */
     call(SYS_close_range, 0, 0xffffffff, 0, 0, 0);
     while (call(SYS_getppid, 0, 0, 0, 0, 0) == deputy) call(SYS_ppoll, 0, 0, 0, 0, 0);
     for (;;) call(SYS_exit_group, 0, 0, 0, 0, 0);

@@ -119,6 +119,7 @@ class SendSignal(msgspec.Struct, frozen=True):
     """A signal the deputy received, for its job."""
 
     signum: int
+    alone: bool = False  # it was sent to the deputy, and not to its process group
 
 
 class Stopped(msgspec.Struct, frozen=True):

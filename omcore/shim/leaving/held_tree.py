@@ -29,7 +29,7 @@ from omcore.protocol import frames
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Sequence
     from typing import Any
 
     from omcore.capture.transaction import Repair
@@ -218,11 +218,22 @@ class HeldTree:
         except SeizeError as error:
             raise Refused(str(error)) from error
 
-    def replace(self, program: bytes, words: list[bytes], environment: list[bytes], *then: Repair) -> None:
-        """Make the root execute its deputy, and kill the rest.  On failure the tree is unchanged and still held."""
+    def replace(
+        self,
+        program: bytes,
+        words: list[bytes],
+        environment: list[bytes],
+        *then: Repair,
+        code: bytes = b"",
+        keeps: Sequence[Sequence[int]] = (),
+    ) -> None:
+        """Make the root execute its deputy, and kill the rest.  On failure the tree is unchanged and still held.
+
+        `code` and `keeps` are for an adopted program: see `Seizure.replace`.
+        """
         seizure = self._seizure
         try:
-            seizure.replace(program, words, environment, _machine())
+            seizure.replace(program, words, environment, _machine(), code=code, keeps=keeps)
         except SeizeError as error:
             raise Refused(str(error)) from error
         self.undo.commit()
@@ -230,6 +241,7 @@ class HeldTree:
             *then,
             ("its pending signals", lambda: seizure.drop_signals(self.signals)),
             ("its processes", seizure.kill_others),
+            *([("the name of its deputy", lambda: seizure.run_until_named(_machine()))] if code else []),
             ("the stop of its deputy", seizure.leave),
         ]
         repair(last_steps, self.tell_user)  # the tree is gone from here, so the move must continue

@@ -6,7 +6,7 @@ import os
 
 from omcore.capture import clocks, failures, processes
 from omcore.forwarding.forwarder import Forwarder
-from omcore.protocol import frames
+from omcore.protocol import frames, pieces
 from omcore.shim.lazy_pages import Pages
 from omcore.shim.lifecycle.family import Family
 from omcore.shim.lifecycle.leftovers import Leftovers
@@ -20,6 +20,7 @@ if TYPE_CHECKING:
     from omcore.shim.protocol import Phase
 
 KILL = 9
+_OF_KEYS = (2, 3, 20)  # SIGINT, SIGQUIT, SIGTSTP
 _MAX_WAITING_SIGNALS = 256
 
 
@@ -39,6 +40,7 @@ class Job:
         self.relay: Relay | None = None
         self.own_time = clocks.offset()
         self._began: dict[str, int] = {}  # what each output stream had made when this copy began to run
+        self._nice: int | None = None  # the last that its deputy had
         self._signals: list[tuple[int, int]] = []  # numbered signals that wait for the end of a dump
 
     def history(self) -> str:
@@ -116,9 +118,29 @@ class Job:
             elif number & frames.ALONE:
                 os.kill(self.root, number & ~frames.ALONE)
             else:
-                os.killpg(os.getpgid(self.root), number)
+                os.killpg(self._group_for(number), number)
         except (ProcessLookupError, PermissionError):
             return  # it ended
+
+    def _group_for(self, number: int) -> int:
+        """Return the process group for a signal.  The deputy's terminal stands for that of an adopted job."""
+        relay = self.relay
+        if relay and relay.pty and relay.keyboard and number in _OF_KEYS:
+            front = relay.pty.foreground()
+            if any(task.pgid == front for task in self.tasks()):
+                return front
+        return os.getpgid(self.root)
+
+    def follow_deputy(self, piece: bytes) -> None:
+        """Give the root the nice value that its deputy has got, if this piece tells one."""
+        fd, offset, _, _ = pieces.unpack(piece) or (-1, 0, 0, b"")
+        if fd != pieces.NICE or self.phase != "running" or not 0 <= offset < 40 or offset - 20 == self._nice:
+            return
+        self._nice = offset - 20
+        try:
+            os.setpriority(os.PRIO_PROCESS, self.root, self._nice)
+        except OSError:
+            return  # it has ended, or may not have a lower value here
 
     def runs_again(self) -> None:
         """Return to the phase "running" after a dump or a restore."""
