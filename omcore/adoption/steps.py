@@ -200,3 +200,11 @@ def _why_not_saved(images: Path) -> CheckpointFailed:
         os.close(directory)
     sentence, hint = explain(told)
     return CheckpointFailed(f"It cannot be saved: {sentence}.", hint, "\n".join(last_errors(told)[-8:]))
+
+
+def runs(command: tuple[str, ...]) -> bool:
+    """Return whether a command starts and exits with status 0.  An engine before 0.2 tests `deputy.py` by that."""
+    try:
+        return subprocess.run(command, capture_output=True, timeout=10, cwd="/", check=False).returncode == 0
+    except (OSError, subprocess.TimeoutExpired):
+        return False

@@ -17,7 +17,8 @@ _WINSIZE = struct.Struct("HHHH")
 _QUIET_IN = termios.ICRNL | termios.INLCR | termios.IGNCR | termios.IXON | termios.ISTRIP
 _QUIET_LOCAL = termios.ECHO | termios.ECHONL | termios.ISIG | termios.IEXTEN
 _TERM_FLAGS = struct.Struct("4I")
-_USUAL_KEYS = {termios.VINTR: 3, termios.VQUIT: 28, termios.VSUSP: 26, termios.VLNEXT: 22}  # line editors unset these
+_USUAL_KEYS = {termios.VINTR: 3, termios.VQUIT: 28, termios.VSUSP: 26, termios.VLNEXT: 22, termios.VDISCARD: 15}
+"""Line editors unset these."""
 
 
 class Pty:

@@ -61,8 +61,10 @@ async def test_after_it_the_new_one_does(root: Path, service: Service, shell: Sh
         assert no_group_left(pid)
         shell.type("new\n")
         await shell.see(rf"got new {pid}")
-        (job,) = (await client.snapshot()).jobs
-        assert job.state is JobState.RUNNING
+        async with asyncio.timeout(SECONDS):
+            async for view in client.snapshots():
+                if (job := view.jobs[0]).state is JobState.RUNNING:
+                    break
         assert freezer.frozen(pid, job.id) is None
         shell.type("quit\n")
         await shell.ends_with("42")

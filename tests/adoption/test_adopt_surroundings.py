@@ -121,3 +121,13 @@ async def test_a_signal_for_omview_run_reaches_whom_it_would_have_reached(target
     start = f"RUN='env {places} {sys.executable} -m omview run --on birch --'"
     row.files["bashrc"] = start
     assert await play(row, work / "job") == plain
+
+
+@pytest.mark.long
+async def test_ctrl_c_for_omview_run_ends_the_script_around_it(work, root, ash):
+    files = {"run.sh": "$RUN perl sim.pl\nrm input\n", "input": "precious"}
+    row = Row("run", "bash run.sh", r"\[130\]", BEGAN, (ctrl_c,), "bash", files=files)
+    plain = await play_plainly(row, work)
+    (root / "omview").symlink_to(ash.places.runtime)
+    row.files["bashrc"] = f"export RUN='env XDG_RUNTIME_DIR={root} HOME={root} {sys.executable} -m omview run --'"
+    assert await play(row, work / "job") == plain

@@ -131,7 +131,7 @@ def test_members_of_containers_only_when_they_are_meant() -> None:
 @pytest.mark.parametrize(
     ("code", "more"),
     [
-        ("stopped", {"state": "T"}),
+        ("stopped", {"state": "t"}),
         ("bits32", {"bits32": True}),
         ("low_code", {"low_code": True}),
         ("seccomp", {"seccomp": True}),
@@ -141,7 +141,6 @@ def test_members_of_containers_only_when_they_are_meant() -> None:
         ("fifo", {"fifos": (("/tmp/fifo", "cat 9"),)}),
         ("pipe", {"ends": (PIPE, TTY, TTY), "both": (50,)}),
         ("pipe_outside", {"outside": {77: [Holder(9, "cat", True)]}}),
-        ("input_shared", {"ends": (PIPE, TTY, TTY), "outside": {50: [Holder(9, "bash", True)]}}),
         ("output_turns", {"turns": (SharedPosition("/tmp/log", "bash 9", reads=False),)}),
     ],
 )

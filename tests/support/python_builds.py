@@ -70,7 +70,7 @@ ALL_HAVE = {
     "termios": """
         BRKINT ECHO ECHOE ECHONL FIONREAD ICANON ICRNL IEXTEN IGNBRK IGNCR INLCR ISIG ISTRIP IXON ONLCR OPOST PARMRK
         TCOOFF TCOON TCSADRAIN TCSAFLUSH TCSANOW TIOCGWINSZ TIOCOUTQ TIOCPKT TIOCSCTTY TIOCSWINSZ VEOF VERASE VKILL VMIN
-        VTIME error tcflow tcgetattr tcgetwinsize tcsetattr
+        VTIME VDISCARD VINTR VLNEXT VQUIT VSUSP error tcflow tcgetattr tcgetwinsize tcsetattr
     """,
     "time": """
         CLOCK_BOOTTIME CLOCK_MONOTONIC clock_gettime clock_gettime_ns localtime monotonic monotonic_ns process_time

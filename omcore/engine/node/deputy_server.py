@@ -41,6 +41,7 @@ SPARE_OF_USER = 64  # for all jobs of one user together
 GREET_S = 10.0
 READ = 65536
 MOST_UNSENT = 1 << 20
+_SIGNAL_TAKEN = object()
 
 
 class DeputyServer:
@@ -218,15 +219,20 @@ class _DeputyConnection:
         if number != self.home.deputy_signals and frames.is_signal(signum):
             self.home.deputy_signals = number
             await self._pass_on(signum)
-        self._writer.write(frames.frame(wire.K_SIGNAL_TAKEN))
-        await self._writer.drain()
+        await self._confirm_signal()
 
     async def _pass_on(self, signum: int) -> None:
         await self._inbox.put(requests.SendSignal(signum & ~frames.ALONE, alone=bool(signum & frames.ALONE)))
 
+    async def _confirm_signal(self) -> None:
+        await self._inbox.put(_SIGNAL_TAKEN)
+
     async def receive(self) -> Any:
         """Return the deputy's next message."""
-        return await self._inbox.get()
+        while (message := await self._inbox.get()) is _SIGNAL_TAKEN:  # so the message before it has been handled
+            self._writer.write(frames.frame(wire.K_SIGNAL_TAKEN))
+            await self._writer.drain()
+        return message
 
     def write(self, message: object) -> None:
         """Queue a message without waiting."""
@@ -250,7 +256,8 @@ class _AdoptedConnection(_DeputyConnection):
     to_runner: Callable[[bytes], None]
 
     def write(self, message: object) -> None:
-        if not (isinstance(message, requests.Stopped) and self.muted()):
+        is_stop = isinstance(message, requests.Stopped)
+        if not (is_stop and (self.muted() or signal.SIGCONT in self.home.terminal.signals_after(0))):
             super().write(message)
 
     def write_piece(self, piece: bytes) -> None:
@@ -295,6 +302,10 @@ class _PartConnection(_DeputyConnection):
     async def _pass_on(self, signum: int) -> None:
         if self.home.end is None:
             self.watch.pass_on(self.home, signum)
+
+    async def _confirm_signal(self) -> None:
+        self._writer.write(frames.frame(wire.K_SIGNAL_TAKEN))
+        await self._writer.drain()
 
     def write(self, message: object) -> None:
         if self._writer.is_closing() or message == requests.Stopped(signal.SIGSTOP):  # `DeputyWatch` handles that

@@ -408,8 +408,10 @@ static void usual(int signal, int blocked) { /* with its usual effect from now o
     call(SYS_rt_sigprocmask, SIG_SETMASK, (long)&mask, 0, 8, 0);
 }
 
+static int is_continued(void);
+
 static void stop(int signal) {
-    if (goes_on || (!out[2].used && !told_to_stop)) return;
+    if (goes_on || (adopted && is_continued()) || (!out[2].used && !told_to_stop)) return;
     int with_group = adopted && !told_to_stop && signal != SIGSTOP; /* the job has read ^Z as a key */
     told_to_stop = 0;
     if (adopted && out[2].size) print(2);
