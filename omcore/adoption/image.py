@@ -22,7 +22,7 @@ def dump_argv(criu: Criu, surroundings: Surroundings, images: Path, cgroup: Path
     """Return the command line that saves a tree of this host, and leaves it frozen in `cgroup`, or else stopped."""
     argv = [*criu.command, "dump", *COMMON, "--shell-job", "-t", str(surroundings.pid)]
     argv += ["-D", str(images), "-o", "dump.log"]
-    for key in sorted({end.key for end in surroundings.ends if end.kind == "tty"}):
+    for key in sorted({end.key for end in surroundings.ends if end.kind == "tty"} | {*surroundings.dead_terminals}):
         argv += ["--external", f"tty[{key}]"]
     if cgroup is None:
         return [*argv, "--unprivileged"]

@@ -6,9 +6,7 @@ inherit, so it counts as a loss only with a sign that the part reads on.  `part_
 
 from __future__ import annotations
 
-import contextlib
 import os
-import re
 from collections import defaultdict
 from collections.abc import Iterator
 
@@ -16,10 +14,9 @@ from omcore.common.text import clean
 from omcore.host.linux import procfs
 from omcore.preflight.connections import neighbours
 from omcore.preflight.file_positions import Position, is_shared, positions
+from omcore.preflight.shells import is_shell
 from omcore.preflight.surroundings import Surroundings
 from omcore.types import Check
-
-_SHELL = re.compile(r"(a|da|ba|z|m?k|t?c|fi)?sh[\d.]*|busybox")
 
 
 def checks(surroundings: Surroundings) -> Iterator[Check]:
@@ -51,12 +48,6 @@ def _likely_read(files: list[Position], surroundings: Surroundings) -> list[Posi
     if not files:
         return []
     pid = surroundings.pid
-    if procfs.is_fork(pid, surroundings.ppid) and not surroundings.worker and not _is_shell(pid):
+    if procfs.is_fork(pid, surroundings.ppid) and not surroundings.worker and not is_shell(pid):
         return files
-    return [file for file in files if _is_shell(file.pid) and not file.flags & os.O_CLOEXEC]  # but not its script
-
-
-def _is_shell(pid: int) -> bool:
-    with contextlib.suppress(OSError):  # it has ended
-        return bool(_SHELL.fullmatch(os.path.basename(os.readlink(f"/proc/{pid}/exe").removesuffix(procfs.DELETED))))
-    return False
+    return [file for file in files if is_shell(file.pid) and not file.flags & os.O_CLOEXEC]  # but not its script

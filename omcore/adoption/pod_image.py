@@ -23,7 +23,7 @@ _FIFO_DATA = "fifo-data.img"
 _HEADER = 8  # two magic numbers
 _BOUNDING, _NO_NEW_PRIVS = 12, 18  # of creds_entry in images/creds.proto
 _NO_NEW_PRIVS_COLUMN = processes.PAPERS.index("NoNewPrivs")
-_FOREGROUND = 8  # the field of proc_pid_stat(5)
+_TERMINAL, _FOREGROUND = 7, 8  # fields of proc_pid_stat(5)
 
 
 def convert(images: int, found: list[procfs.Stat], carried: CarriedState, tree: AdoptedTree, rootless: bool) -> int:
@@ -32,8 +32,9 @@ def convert(images: int, found: list[procfs.Stat], carried: CarriedState, tree: 
     `rootless`: the pod has a user namespace, where no job can gain privileges.  Raises OSError or ValueError.
     """
     root, names = found[0], os.listdir(images)
+    terminal_files.replace_dead(images)
     terminal_files.correct(images, [task.pid for task in found], tree["key"], keys_come=0 in tree["tty"])
-    outsider.join_pod(images, root.pid, root.sid, root.pgid)
+    outsider.join_pod(images, root.pid, root.sid, root.pgid, has_terminal=bool(root.field(_TERMINAL)))
     if _FIFO_DATA in names:  # what is in them is still there for the restored program
         os.truncate(f"/proc/self/fd/{images}/{_FIFO_DATA}", _HEADER)
     credentials = processes.credentials(found)

@@ -17,6 +17,7 @@ from omcore.capture.temp_files.files import PLACES, place_of
 from omcore.common.text import clean
 from omcore.host.linux.kernel.yama import ANCESTOR, SETTING
 from omcore.host.linux.ptrace import MACHINES
+from omcore.preflight.descriptors import PSEUDOTERMINALS
 from omcore.preflight.job_facts import Findings
 from omcore.preflight.surroundings import Surroundings
 from omcore.types import Check
@@ -70,7 +71,7 @@ def guard(surroundings: Surroundings, adopter: Adopter, container: bool = False)
     if not surroundings.alive:
         yield Check.refusal("gone", f"There is no process {pid}", "PIDs are those of this machine.")
         return
-    if surroundings.tty and (surroundings.session == pid or (surroundings.parent == ANCESTOR and surroundings.eldest)):
+    if _is_login(surroundings):
         text = f"{who} leads the session of its terminal, as a login shell does: the whole login would move with it"
         yield Check.refusal("session_leader", text, "Name a program that was started in it.")
     yield from _infrastructure(surroundings, adopter, who)
@@ -92,6 +93,17 @@ def guard(surroundings: Surroundings, adopter: Adopter, container: bool = False)
     if surroundings.unreadable:
         yield Check.refusal("unreadable", f"{who} may not be read", "Ask as a user who may read its memory.")
     yield from _owner(surroundings, adopter, who)
+
+
+def _is_login(surroundings: Surroundings) -> bool:
+    """Return whether a process is the shell of a window or leads a console, unlike that of `tmux new PROGRAM`."""
+    if not surroundings.tty:
+        return False
+    if surroundings.parent == ANCESTOR and surroundings.eldest:
+        return True
+    is_shell = surroundings.controls_jobs or surroundings.command[0].startswith("-")
+    is_console = os.major(surroundings.tty) not in PSEUDOTERMINALS
+    return surroundings.session == surroundings.pid and (is_shell or is_console)
 
 
 def _owner(surroundings: Surroundings, adopter: Adopter, who: str) -> Iterator[Check]:
@@ -253,6 +265,8 @@ def _stdio(surroundings: Surroundings, who: str) -> Iterator[Check]:
             fate, hint = _TRAVELS if place_of(end.path) in PLACES else _OPENED_BY_NAME
             text = f"Its standard {names[fd]} is the file {clean(end.path, 120)}, {fate}"
             yield Check.warning("stdio_file", text, hint, loss=True)
+    if surroundings.dead_terminals:
+        yield Check.warning("dead_terminal", "Its terminal has been closed, and /dev/null takes its place")
     yield from _turns(surroundings, who)
     for path in surroundings.terminals[:1]:
         text = f"{who} has a terminal open that is not its own: {clean(path, 60)}"
@@ -274,6 +288,9 @@ def _stdio(surroundings: Surroundings, who: str) -> Iterator[Check]:
 
 def _turns(surroundings: Surroundings, who: str) -> Iterator[Check]:
     """Check for file offsets shared with other processes, which a move would stop sharing."""
+    for idle in surroundings.idle_files:
+        text = f"{who} has inherited {clean(idle.path, 120)} from {clean(idle.owner, 60)}, and has not written there"
+        yield Check.warning("idle_file", f"{text}: if both do later, one overwrites the other", loss=True)
     for turns in surroundings.turns:
         path, other = clean(turns.path, 120), clean(turns.owner, 60)
         if turns.reads:

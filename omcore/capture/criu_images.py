@@ -49,19 +49,20 @@ def rows(value: Any, length: int) -> list[list[int]]:
     return value  # type: ignore[no-any-return]
 
 
-def free_terminal(images: int) -> None:
+def free_terminal(images: int, ended: int = 0) -> None:
     """Make CRIU restore the job's inherited terminal without a session.
 
     The session leader is the shim (or a shell), outside the image: CRIU would look for it among the restored tasks
     ("No task found with sid 1").  With session 0 it takes the inherited terminal as it is, and the shim, leader of the
     new pod's session, already has that as its controlling terminal.  The terminals that the job made itself (script,
-    tmux) keep their sessions: their leaders are in the image, and get them back.
+    tmux) keep their sessions: their leaders are in the image, and get them back.  `ended`: a session that
+    is not restored, although its leader may be.
     """
     try:
         found = messages(images, _TTY)
     except FileNotFoundError:
         return
-    names = set(os.listdir(images))
+    names = set(os.listdir(images)) - {f"core-{ended}.img"}
     write_entries(images, _TTY, [message(_without_session(entry, names)) for entry in found])
 
 

@@ -23,20 +23,22 @@ _GROUP, _SESSION = 3, 4  # fields of pstree_entry in CRIU's images/pstree.proto
 _SHIM_SESSION = 1
 
 
-def join_pod(images: int, root: int, session: int, group: int) -> None:
+def join_pod(images: int, root: int, session: int, group: int, has_terminal: bool = False) -> None:
     """Give the processes of an image the session of a pod's shim, and their root a group of its own.
 
     `session`, `group`: those of the root when it was saved.  Raises OSError, or ValueError for what is no image.
-    Sessions and groups that the tree created are kept.
+    Sessions and groups that the tree created are kept, except the session of a root that `has_terminal`: in a pod, the
+    controlling terminal belongs to the shim's session.
     """
+    joins = session != root or has_terminal
 
     def own(field: int, value: int | bytes) -> int | bytes:
-        if field == _SESSION and value == session and session != root:
+        if field == _SESSION and value == session and joins:
             return _SHIM_SESSION
         return root if field == _GROUP and value == group else value
 
     criu_images.rewrite(images, _TREE, own)
-    criu_images.free_terminal(images)
+    criu_images.free_terminal(images, ended=session if joins else 0)
 
 
 def streams_at_rest(tty: list[int], names: list[int | str], pty: list[object] | None) -> dict[str, object]:

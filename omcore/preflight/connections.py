@@ -45,8 +45,11 @@ def read_connections(found: Surroundings, part: bool) -> None:
                 found.makes_terminal = True
             elif path.startswith(("/dev/pts/", "/dev/tty")):
                 about = os.stat(f"/proc/{pid}/fd/{fd}")
-                if about.st_rdev == found.tty:
-                    found.tty_key = f"{about.st_rdev:x}:{about.st_dev:x}"
+                key = f"{about.st_rdev:x}:{about.st_dev:x}"
+                if about.st_rdev == found.tty or key in (found.ends[one].key for one in found.tty_fds):
+                    found.tty_key = key
+                elif path.endswith(procfs.DELETED) and not part:
+                    found.dead_terminals = tuple(sorted({*found.dead_terminals, key}))
                 elif about.st_rdev != _TTY_ALIAS and path not in terminals:
                     terminals.append(path)
             elif path.startswith("/") and st.S_ISFIFO(os.stat(f"/proc/{pid}/fd/{fd}").st_mode):

@@ -26,7 +26,7 @@ READS_KEYS = "reads"
 
 _PLAIN_DEVICES = {(1, 3), (1, 5), (1, 7), (1, 8), (1, 9)}  # CRIU opens these numbers again, whatever their names
 _TERMINAL_DEVICES = {(5, 0), (5, 1), (5, 2)}
-_PSEUDOTERMINALS = range(136, 144)
+PSEUDOTERMINALS = range(136, 144)
 _TERMINALS = ("/dev/pts/", "/dev/tty", "/dev/console", "/dev/ptmx")
 _NAMESPACE = re.compile(r"(mnt|pid|user|net|ipc|uts|cgroup|time):\[\d+\]")
 _PIDFD_THREAD = os.O_EXCL
@@ -204,7 +204,7 @@ class Descriptors:
         """Return the preflight table's key for a descriptor that has a path."""
         if st.S_ISCHR(s.st_mode):
             number = os.major(s.st_rdev), os.minor(s.st_rdev)
-            if number in _TERMINAL_DEVICES or number[0] in _PSEUDOTERMINALS:
+            if number in _TERMINAL_DEVICES or number[0] in PSEUDOTERMINALS:
                 return "fd terminal"
             return "fd device" if number in _PLAIN_DEVICES else "device"
         if st.S_ISREG(s.st_mode):

@@ -24,6 +24,7 @@ from omcore.preflight import (
     priorities,
     process_state,
     relayed_sockets,
+    shells,
     unopened_paths,
 )
 from omcore.preflight.descriptors import Descriptors
@@ -38,7 +39,6 @@ from omcore.types import replace
 
 _FIRST_USER_NAMESPACE = "user:[4026531837]"  # PROC_USER_INIT_INO
 _NAMESPACES = tuple(sorted(kind for kind in os.listdir("/proc/self/ns") if not kind.endswith("_for_children")))
-_AT_A_PROMPT = 1 << 19 | 1 << 21
 _CAP_SYS_RESOURCE = 24
 _OF_A_PROCESS = re.compile(r"/proc/(\d+)")
 _SIGKILL = 1 << 8
@@ -262,7 +262,7 @@ class _Examination:
             if how := process_state.inexact_end(pid):
                 found.hold("exit_status", who, how)
             return  # a zombie has nothing but its exit status
-        if stat.tty_nr and stat.session not in (pid, self._session) and _controls_jobs(status):
+        if stat.tty_nr and stat.session not in (pid, self._session) and shells.controls_jobs(status):
             found.hold("inner_shell", who)
         try:
             priorities.add_limits(found.limits, pid, who, status)
@@ -376,11 +376,6 @@ def _is_shim(pid: int) -> bool:
     if status.get("Name") == SERVER:
         return _is_shim(int(status["PPid"]))
     return status.get("Name") == "omview-pod" and status.get("NSpid", "").split()[1:][-1:] == ["1"]
-
-
-def _controls_jobs(status: dict[str, str]) -> bool:
-    """Return whether a process ignores SIGTSTP and SIGTTOU, as all shells do at their prompt."""
-    return int(status.get("SigIgn", "0"), 16) & _AT_A_PROMPT == _AT_A_PROMPT
 
 
 def _name(pid: int) -> str:

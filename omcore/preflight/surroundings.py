@@ -52,6 +52,7 @@ class Surroundings(msgspec.Struct):
     parent: str = ""
     parent_session: int = 0
     parent_closed: bool = False  # we may not read it, and so not trace it
+    controls_jobs: bool = False  # it is an interactive shell
     eldest: bool = False  # of its parent's children
     session: int = 0
     group: int = 0
@@ -72,12 +73,14 @@ class Surroundings(msgspec.Struct):
     ends: tuple[End, End, End] = (End("closed"), End("closed"), End("closed"))
     makes_terminal: bool = False
     terminals: tuple[str, ...] = ()  # other terminals than its own that the tree has open
+    dead_terminals: tuple[str, ...] = ()  # CRIU's names for those whose window has been closed
     fifos: tuple[tuple[str, str], ...] = ()  # named pipes that a process outside has open, too: path, "cat 4711"
     outside: dict[int, list[Holder]] = {}  # by inode: who else holds that pipe
     places: dict[int, str] = {}  # by inode: which descriptor of whom that pipe is, "Descriptor 3 of cat 4711"
     both: tuple[int, ...] = ()  # pipes of 0, 1, 2 of which the tree itself holds the other end
     further_pipes: tuple[FurtherPipe, ...] = ()
     turns: tuple[SharedPosition, ...] = ()  # files in which a process outside has the same position
+    idle_files: tuple[SharedPosition, ...] = ()  # those of them that it has only inherited: see `idle_files.py`
     foreign: tuple[str, ...] = ()  # kinds of namespaces that are neither the machine's nor the engine's own
     apart: tuple[str, ...] = ()  # kinds that are the machine's, and the engine has others
     group_path: str = ""  # of its control group

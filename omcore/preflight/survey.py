@@ -12,10 +12,13 @@ from collections.abc import Mapping
 
 from omcore.capture.kinds.memory import first_code
 from omcore.capture.processes import seccomp_mode
+from omcore.capture.terminal import MASTERS
 from omcore.host.linux import cgroups, procfs
 from omcore.host.linux.proc import Stat, io_counters, read_bytes, stat, tree
+from omcore.preflight import idle_files, shells
 from omcore.preflight.connections import link_target, name_of, read_connections
 from omcore.preflight.surroundings import End, Surroundings
+from omcore.types import replace
 
 KERNEL_THREAD = 0x00200000  # PF_KTHREAD
 NAMESPACES = ("mnt", "pid", "user", "net", "ipc", "uts", "cgroup")
@@ -47,7 +50,11 @@ def look_at(pid: int, machine: Mapping[str, str] | None = None, part: bool = Fal
         _read_identity(found, now)
         if not found.kernel:
             _read_context(found, machine or {})
+            if not part:
+                _choose_terminal(found)
             read_connections(found, part)
+            if not part:
+                idle_files.set_aside(found)
             _read_behaviour(found)
     except (FileNotFoundError, ProcessLookupError):
         found.alive = False
@@ -76,6 +83,7 @@ def _read_identity(found: Surroundings, now: Stat) -> None:
         found.split_session = any(one.sid == parent.session for one in procfs.stats(found.pids))
     found.users = tuple(sorted({uid for one in found.pids for uid in _uids(one)}))
     status = procfs.status_or_empty(pid)
+    found.controls_jobs = shells.controls_jobs(status)
     found.uids = _uids(pid)
     found.gid = int(status["Gid"].split()[0]) if "Gid" in status else 0
     found.groups = tuple(map(int, status.get("Groups", "").split()))
@@ -120,6 +128,16 @@ def _end(pid: int, fd: int, tty: int) -> End:
     if st.S_ISREG(s.st_mode):
         return End("file", path, s.st_ino)
     return End("other", path)
+
+
+def _choose_terminal(found: Surroundings) -> None:
+    """Count a dead terminal as /dev/null.  Without a controlling terminal, the first live one is forwarded."""
+    others = [end for end in found.ends if end.kind == "other" and end.key and end.path.startswith("/dev/pts/")]
+    kinds = {end.key: "null" for end in others if end.path.endswith(procfs.DELETED)}
+    if others and not found.tty and not any(link in MASTERS for _, _, link in procfs.descriptors(found.pids)):
+        kinds |= dict.fromkeys([end.key for end in others if end.key not in kinds][:1], "tty")
+    first, second, third = (replace(end, kind=kinds.get(end.key, end.kind)) for end in found.ends)
+    found.ends = first, second, third
 
 
 def _read_behaviour(found: Surroundings) -> None:

@@ -10,6 +10,7 @@ import msgspec
 from omcore import older_wording
 from omcore.errors import NEEDS_CRIU, TRANSIENT
 from omcore.types.ids import Files, JobId
+from omcore.types.processes import ProcView
 
 
 class Step(StrEnum):
@@ -236,6 +237,7 @@ class MovePlan(msgspec.Struct, frozen=True):
     tcp: str = "refuse"
     lazy: bool = False
     part_of: JobId = JobId("")  # the job that process `pid` would leave
+    ancestor: ProcView | None = None  # if process `pid` is refused: one above it that can be adopted, together with it
 
 
 class ShippedFile(msgspec.Struct, frozen=True):

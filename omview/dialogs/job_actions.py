@@ -164,6 +164,7 @@ async def _ask_adopt(om: AppContext, proc: ProcView, view: ClusterView, whole: J
             om.ask(_adopt(om, job, proc, answer[0]), "migrate")
 
     dialog = MigrateDialog(job, view, None, adopts=whole is None)
+    dialog.instead = lambda above: ask_adopt(om, replace(above, key=replace(above.key, node=proc.key.node)))
     om.push_screen(dialog, answered)
     try:
         plan = await (client.plan_part(whole.id, job.pid) if whole else client.plan_process_at(proc.key))

@@ -18,6 +18,7 @@ from omcore.types import (
     JobView,
     MoveChoice,
     MovePlan,
+    ProcView,
     replace,
 )
 from omview import format as fmt
@@ -46,6 +47,7 @@ class MigrateDialog(Question[tuple[int, MoveChoice]]):
         Binding("c", "other('tcp')", show=False),
         Binding("l", "other('lazy')", show=False),
         Binding("p", "alone", show=False),
+        Binding("a", "ancestor", show=False),
     ]
 
     def __init__(
@@ -60,6 +62,7 @@ class MigrateDialog(Question[tuple[int, MoveChoice]]):
         super().__init__()
         self.job, self.view, self.adopts, self.ask = job, view, adopts, ask
         self.alone: tuple[str, Callable[[], object]] | None = None  # label and callback to move just one process
+        self.instead: Callable[[ProcView], object] | None = None  # callback to move the plan's ancestor
         self.choice = NO_CHOICE
         self.asking = False  # waiting for a new plan after an option changed
         self.preferred = to
@@ -149,6 +152,12 @@ class MigrateDialog(Question[tuple[int, MoveChoice]]):
             self.dismiss(None)
             self.alone[1]()
 
+    def action_ancestor(self) -> None:
+        """Switch to a dialog that moves the ancestor which the plan offers."""
+        if self.instead is not None and self.plan is not None and self.plan.ancestor is not None:
+            self.dismiss(None)
+            self.instead(self.plan.ancestor)
+
     def _options(self, plan: MovePlan) -> list[str]:
         """Return the options that would make a difference for this job."""
         if self.ask is None:
@@ -211,7 +220,11 @@ class MigrateDialog(Question[tuple[int, MoveChoice]]):
             buttons(sheet, bottom, "Cancel", "Yes, move it", on_no=self.on_no)
         else:
             _close(sheet, bottom, "Cancel" if self.able else "Close")
-        if self.able and sheet.width >= 76:
+        if self.instead is not None and (above := self.plan.ancestor) is not None:
+            offer = fmt.cut(f"move it with {fmt.with_pid(above.name, above.key.pid)}", sheet.width - 20)
+            sheet.hit(3, bottom, fmt.cells(offer) + 2, 1, "key", "a")
+            sheet.ink(3, bottom, [("a ", "accent b"), (offer, "text b")])
+        elif self.able and sheet.width >= 76:
             keys: Ink = [("↑↓", "accent b"), (" or ", "muted"), ("digit", "accent b"), (" node   ", "muted")]
             if self.on_no is None:
                 keys += [("enter", "accent b"), (" select", "muted")]

@@ -42,6 +42,7 @@ from omcore.jobs.ownership import check_policy
 from omcore.jobs.registry import Jobs
 from omcore.jobs.start import shown_command
 from omcore.jobs.store import Meta, new_job_id
+from omcore.moves.adopting import ancestors
 from omcore.moves.adopting.cgroup_hold import CgroupHold
 from omcore.moves.adopting.hold import Hold, Look
 from omcore.moves.adopting.ptrace_hold import PtraceHold
@@ -148,7 +149,18 @@ class Adoptions:
         examined = Examined(looked.movable, look.checks, needs, looked.rss_bytes, load, looked.tasks, apart=())
         targets = await self._migrator.forecast_process(examined)
         number, name = self._context.info.number, looked.needs.name
-        return MovePlan(JobId(""), number, looked.rss_bytes, targets, look.checks, name, look.standing.pid)
+        plan = MovePlan(JobId(""), number, looked.rss_bytes, targets, look.checks, name, look.standing.pid)
+        if look.fatal and (above := await self._movable_ancestor(look, container, asker)):
+            checks = ancestors.with_offer(look.checks, above, "NODE", container)
+            return replace(plan, checks=checks, ancestor=ancestors.as_row(above, number))
+        return plan
+
+    async def _movable_ancestor(self, refused: Look, container: bool, asker: int) -> Look | None:
+        async def look_closely(pid: int) -> Look:
+            async with self._close_look(pid, container, asker) as (look, _):
+                return look
+
+        return await ancestors.nearest(refused.standing, look_closely)
 
     async def _check_destination(self, look: Look, dest: NodeId, files: Files, unasked: bool) -> None:
         """Raise Refused if the destination cannot run the process."""
@@ -190,16 +202,22 @@ class Adoptions:
                 name = _name(look.standing)
                 if start and look.standing.start != start:
                     raise UsageError(f"Process {pid} has ended.")
-                if (fatal := first_obstacle(look.checks, allow_unknown, bool(unasked))) is not None:
-                    raise NotMovable(f"{name} cannot be adopted: {fatal.text}.", fatal.hint, code=fatal.error_code)
-                check_policy(self._jobs, files or "check")
-                if dest != self._context.me:
-                    await self._check_destination(look, dest, files or "check", bool(unasked))
-                try:
-                    return await self._adopt(look, ancestor, files or "check", unasked, allow_unknown)
-                except OSError as error:
-                    text = f"{name} cannot be adopted: {error.strerror or error}."
-                    raise PodError(text, "It keeps running unchanged.") from error
+                if (fatal := first_obstacle(look.checks, allow_unknown, bool(unasked))) is None:
+                    return await adopt_checked(look, ancestor)
+            # Only now: under Yama, one permission is given at a time.
+            if not unasked and (above := await self._movable_ancestor(look, container, asker)):
+                (fatal,) = ancestors.with_offer((fatal,), above, to, container)
+            raise NotMovable(f"{name} cannot be adopted: {fatal.text}.", fatal.hint, code=fatal.error_code)
+
+        async def adopt_checked(look: Look, ancestor: int) -> tuple[HomeJob, MoveResult]:
+            check_policy(self._jobs, files or "check")
+            if dest != self._context.me:
+                await self._check_destination(look, dest, files or "check", bool(unasked))
+            try:
+                return await self._adopt(look, ancestor, files or "check", unasked, allow_unknown)
+            except OSError as error:
+                text = f"{_name(look.standing)} cannot be adopted: {error.strerror or error}."
+                raise PodError(text, "It keeps running unchanged.") from error
 
         # The caller may disconnect at any moment, which must not leave an adoption half done.
         work = self._in_progress[pid] = asyncio.create_task(check_and_adopt())

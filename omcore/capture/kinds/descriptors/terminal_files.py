@@ -29,7 +29,7 @@ _FILES, _INFO = "files.img", "tty-info.img"
 _REGULAR, _TERMINAL = 1, 11  # fd_types in CRIU's images/fdinfo.proto
 _KIND, _ID, _AS_REGULAR, _AS_TERMINAL = 1, 2, 3, 19  # fields of file_entry
 _INFO_ID, _FLAGS, _OWNER, _PATH_ID = 2, 3, 4, 6  # of tty_file_entry in images/tty.proto
-_TYPE, _RDEV, _PTY, _DEV = 2, 8, 12, 13  # of tty_info_entry
+_TYPE, _RDEV, _SETTINGS, _PTY, _DEV = 2, 8, 9, 12, 13  # of tty_info_entry
 _IS_PTY, _IS_EXTERNAL = 1, 5
 _FD_ID, _FD_KIND, _FD_NUMBER = 1, 3, 4  # of fdinfo_entry
 _NO_POSITION = 2**64 - 1  # in a reg_file_entry (images/regfile.proto), for a file that cannot seek
@@ -51,17 +51,10 @@ def correct(images: int, pids: Iterable[int], key: str, keys_come: bool = True) 
     `key`: CRIU's name of the terminal that the next pod replaces; "" if there is none.  `keys_come`: what the user
     types will reach that terminal.
     """
-    try:
-        infos = {info[1]: info for info in map(dict, criu_images.messages(images, _INFO))}
-    except FileNotFoundError:
+    if not (infos := _infos(images)):
         return
     files = criu_images.entries(images, _FILES)
-    terminals = {
-        at: dict(criu_images.fields(dict(criu_images.fields(entry))[_AS_TERMINAL]))
-        for at, entry in enumerate(files)
-        if entry.startswith(bytes((_KIND << 3, _TERMINAL)))
-    }
-    external = {at: file for at, file in terminals.items() if infos[file[_INFO_ID]][_TYPE] == _IS_EXTERNAL}
+    external = {at: file for at, file in _terminals(files).items() if infos[file[_INFO_ID]][_TYPE] == _IS_EXTERNAL}
     aliases = {at for at, file in external.items() if infos[file[_INFO_ID]][_RDEV] == _ALIAS_DEVICE}
     plain = (at for at, file in external.items() if at not in aliases and int(file[_FLAGS]) & _TELLING == os.O_RDWR)
     external.pop(next(plain, -1), None)  # this one may be the pod's own file
@@ -83,6 +76,44 @@ def correct(images: int, pids: Iterable[int], key: str, keys_come: bool = True) 
                 name = ALIAS
         files[at] = _regular(file, int(file[1]), name)
         regular.add(file[1])
+    _write(images, files, infos, regular)
+
+
+def replace_dead(images: int) -> None:
+    """Edit the images so that a terminal that has hung up is restored as /dev/null; raises OSError or ValueError.
+
+    Both are at the end of their input.  Writes to the terminal failed, and now succeed.
+    """
+    infos = _infos(images)
+    if not (dead := {number for number, info in infos.items() if _SETTINGS not in info}):
+        return
+    files, regular = criu_images.entries(images, _FILES), set()
+    for at, file in _terminals(files).items():
+        if file[_INFO_ID] in dead:
+            files[at] = _regular(file, int(file[1]), os.devnull)
+            regular.add(file[1])
+    _write(images, files, {number: info for number, info in infos.items() if number not in dead}, regular)
+
+
+def _infos(images: int) -> dict[Any, ImageEntry]:
+    """Return the tty_info_entry of each terminal, by its ID."""
+    try:
+        return {info[1]: info for info in map(dict, criu_images.messages(images, _INFO))}
+    except FileNotFoundError:
+        return {}
+
+
+def _terminals(files: list[bytes]) -> dict[int, ImageEntry]:
+    """Return the tty_file_entry of each open terminal file, by its place in `files`."""
+    return {
+        at: dict(criu_images.fields(dict(criu_images.fields(entry))[_AS_TERMINAL]))
+        for at, entry in enumerate(files)
+        if entry.startswith(bytes((_KIND << 3, _TERMINAL)))
+    }
+
+
+def _write(images: int, files: list[bytes], infos: dict[Any, ImageEntry], regular: set[Any]) -> None:
+    """Write the edited images.  `regular`: the IDs of the files that are no terminals any more."""
     criu_images.write_entries(images, _FILES, files)
     criu_images.write_entries(images, _INFO, [criu_images.message(info.items()) for info in infos.values()])
     for table in (name for name in os.listdir(images) if name.startswith("fdinfo-")):
