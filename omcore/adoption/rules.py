@@ -13,6 +13,7 @@ from collections.abc import Iterator
 import msgspec
 
 from omcore.adoption.deputy_program import job_behind
+from omcore.adoption.hints import AS_JOB, NEXT_TIME
 from omcore.capture.temp_files.files import PLACES, place_of
 from omcore.common.text import clean
 from omcore.host.linux.kernel.yama import ANCESTOR, SETTING
@@ -33,8 +34,8 @@ _STOP_WITH_CHILD = ("su", "runuser", "sudo")
 _CONTAINERS = ("/docker", "/libpod", "/lxc", "/kubepods", "/machine.slice", "/containerd", "/crio")
 _BATCH = ("slurm", "condor", "pbs", "torque", "lsf", "sge")
 LOCKED = "lock"
-_AS_JOB = "Start it with: omview run COMMAND"
-_OR_AS_JOB = "start it with: omview run COMMAND"
+_ONCE_CLOSED = f"It can move when it has closed that. {NEXT_TIME}"
+_PRLIMIT = {"RLIMIT_AS": "--as", "RLIMIT_DATA": "--data"}
 _PRIVATE = ("/run/", "/var/run/")
 
 
@@ -76,7 +77,7 @@ def guard(surroundings: Surroundings, adopter: Adopter, container: bool = False)
         yield Check.refusal("session_leader", text, "Name a program that was started in it.")
     yield from _infrastructure(surroundings, adopter, who)
     if surroundings.session == 0:
-        yield Check.refusal("session", f"{who} belongs to a session that this engine cannot see", _AS_JOB)
+        yield Check.refusal("session", f"{who} belongs to a session that this engine cannot see", AS_JOB)
     if surroundings.foreign:
         kinds = ", ".join(surroundings.foreign)
         text = f"{who} is in namespaces of its own ({kinds}), as members of a container and jobs of others are"
@@ -129,7 +130,7 @@ def _without_root(surroundings: Surroundings, adopter: Adopter, who: str) -> Ite
     watches = surroundings.parent_session == surroundings.session or surroundings.parent in _STOP_WITH_CHILD
     if surroundings.parent_closed and surroundings.ppid > 1 and watches:
         text = f"Its parent, {clean(surroundings.parent, 40)}, cannot be traced, and would see {who} stop"
-        yield Check.refusal("parent", text, "Name one of its children, or " + _OR_AS_JOB)
+        yield Check.refusal("parent", text, f"Name one of its children. {NEXT_TIME}")
 
 
 def parent_to_hold(surroundings: Surroundings) -> int:
@@ -162,14 +163,14 @@ def _engine_obstacles(adopter: Adopter) -> Iterator[tuple[str, str, str]]:
         )
     if adopter.arch not in MACHINES:
         known = " and ".join(sorted(MACHINES))
-        yield "arch", f"On {clean(adopter.arch, 20)} nothing can be put in a program's place: only on {known}", _AS_JOB
+        yield "arch", f"On {clean(adopter.arch, 20)} nothing can be put in a program's place: only on {known}", AS_JOB
     if not adopter.has_criu:
         yield "no_criu", "There is no CRIU here", "omview doctor --fix"
     if adopter.uid == 0 and adopter.lacks:
         text = f"This engine lacks {' and '.join(adopter.lacks)}, which adoption needs"
         yield "no_capability", text, "An engine that root starts manually has them: omview serve --daemon"
     elif adopter.uid == 0 and adopter.no_freezer:
-        yield "no_freezer", f"It cannot be frozen: {adopter.no_freezer}", _AS_JOB
+        yield "no_freezer", f"It cannot be frozen: {adopter.no_freezer}", AS_JOB
 
 
 def _infrastructure(surroundings: Surroundings, adopter: Adopter, who: str) -> Iterator[Check]:
@@ -209,28 +210,29 @@ def replaceable(surroundings: Surroundings, findings: Findings) -> Iterator[Chec
     if surroundings.state == "t":
         yield Check.refusal("stopped", f"{who} is stopped by a debugger", "Detach the debugger first.")
     if surroundings.bits32:
-        yield Check.refusal("bits32", f"{who} is a 32-bit program, which a deputy cannot replace", _AS_JOB)
+        yield Check.refusal("bits32", f"{who} is a 32-bit program, which a deputy cannot replace", AS_JOB)
     if surroundings.low_code:
         yield Check.refusal(
-            "low_code", f"{who} has a file mapped as code below its program, where CRIU would write", _AS_JOB
+            "low_code", f"{who} has a file mapped as code below its program, where CRIU would write", AS_JOB
         )
     if surroundings.seccomp:
         yield Check.refusal(
-            "seccomp", f"{who} filters its system calls (seccomp), which may forbid what is needed", _AS_JOB
+            "seccomp", f"{who} filters its system calls (seccomp), which may forbid what is needed", AS_JOB
         )
     for name, value in surroundings.limits:
         if value < LEAST_MEMORY:
             text = f"{who} has a limit of {value >> 20} MiB ({name}), under which no deputy could start"
-            yield Check.refusal("limit", text, "Raise it: prlimit")
+            hint = f"Raise it: prlimit --pid {surroundings.pid} {_PRLIMIT[name]}={LEAST_MEMORY}:"
+            yield Check.refusal("limit", text, hint)
     yield from _stdio(surroundings, who)
     for lock in findings.locks[:1]:
         text = f"{clean(lock.owner, 40)} holds a lock on {clean(lock.thing, 120)}: adoption waits for its release"
-        yield Check.warning(LOCKED, text, "If it never releases it: " + _OR_AS_JOB)
+        yield Check.warning(LOCKED, text, f"It can move when it has released it. {NEXT_TIME}")
     yield from _sockets(findings)
     inside = [file.path for file in findings.files if not file.deleted]
     for path in (*inside, *findings.directories, *(mapped.path for mapped in findings.mapped)):
         if path.startswith(_PRIVATE):
-            yield Check.refusal("run_private", f"It uses {clean(path, 120)}, and /run is private to each job", _AS_JOB)
+            yield Check.refusal("run_private", f"It uses {clean(path, 120)}, and /run is private to each job", AS_JOB)
             break
 
 
@@ -246,9 +248,9 @@ def _sockets(findings: Findings) -> Iterator[Check]:
     for sock in findings.sockets:
         if sock.kind in ("raw", "packet") or (sock.kind == "unix" and sock.local):
             text = f"{clean(sock.owner, 40)} has a {sock.kind} socket ({clean(sock.local or 'no address yet', 60)})"
-            yield Check.refusal("socket", f"{text}, which its copy cannot share", "Have it closed, or " + _OR_AS_JOB)
+            yield Check.refusal("socket", f"{text}, which its copy cannot share", _ONCE_CLOSED)
             break
-    yield from inner_connections(findings, _AS_JOB)
+    yield from inner_connections(findings, AS_JOB)
     served = next((sock for sock in findings.sockets if sock.kind == "tcp" and sock.port), None)
     if served is not None:
         text = f"{clean(served.owner, 40)} serves port {served.port}: connections may be refused briefly"
@@ -260,7 +262,7 @@ def _stdio(surroundings: Surroundings, who: str) -> Iterator[Check]:
     for fd, end in enumerate(surroundings.ends):
         if end.kind == "other":
             text = f"Its standard {names[fd]} is {clean(end.path, 80)}, which a deputy cannot forward"
-            yield Check.refusal("stdio", text, "Use its own terminal, a pipe, a file or /dev/null.")
+            yield Check.refusal("stdio", text, AS_JOB)
         elif end.kind == "file":
             fate, hint = _TRAVELS if place_of(end.path) in PLACES else _OPENED_BY_NAME
             text = f"Its standard {names[fd]} is the file {clean(end.path, 120)}, {fate}"
@@ -270,19 +272,19 @@ def _stdio(surroundings: Surroundings, who: str) -> Iterator[Check]:
     yield from _turns(surroundings, who)
     for path in surroundings.terminals[:1]:
         text = f"{who} has a terminal open that is not its own: {clean(path, 60)}"
-        yield Check.refusal("terminal", text, "Have it closed, or " + _OR_AS_JOB)
+        yield Check.refusal("terminal", text, _ONCE_CLOSED)
     for path, other in surroundings.fifos[:1]:
         text = f"{who} is connected with {clean(other, 60)} by the named pipe {clean(path, 120)}"
-        yield Check.refusal("fifo", text, "Name the program that both belong to, or " + _OR_AS_JOB)
+        yield Check.refusal("fifo", text, _ONCE_CLOSED)
     carried = {surroundings.ends[fd].inode for fd in surroundings.pipe_fds}
     carried |= {pipe.inode for pipe in surroundings.further_pipes}
     for inode in surroundings.both:
-        yield Check.refusal("pipe", f"{who} holds both ends of the pipe at its standard streams ({inode})", _AS_JOB)
+        yield Check.refusal("pipe", f"{who} holds both ends of the pipe at its standard streams ({inode})", AS_JOB)
     for inode, holders in surroundings.outside.items():
         other = clean(f"{holders[0].name} {holders[0].pid}", 60)
         if inode not in carried:
             text = f"{who} is connected with {other} by a pipe that a deputy could not take over"
-            yield Check.refusal("pipe_outside", text, _AS_JOB)
+            yield Check.refusal("pipe_outside", text, AS_JOB)
             break
 
 
@@ -295,10 +297,12 @@ def _turns(surroundings: Surroundings, who: str) -> Iterator[Check]:
         path, other = clean(turns.path, 120), clean(turns.owner, 60)
         if turns.reads:
             text = f"{who} and {other} read {path} in turns: from now on each reads all of the rest"
-            yield Check.warning("input_turns", text, "Give it an input of its own: < /dev/null", loss=True)
+            yield Check.warning(
+                "input_turns", text, "If it reads from there, move the whole loop or script.", loss=True
+            )
         else:
             text = f"{who} and {other} write into {path} in turns: one would overwrite what the other writes"
-            yield Check.refusal("output_turns", text, "Have both append to it (>>), or " + _OR_AS_JOB)
+            yield Check.refusal("output_turns", text, "It has to finish here. Next time, have both append to it (>>).")
 
 
 def _user(uid: int) -> str:

@@ -496,7 +496,7 @@ async def test_a_connection_to_itself_is_named_beforehand(root: Path, ash: Engin
     pid = await shell.run(asking(root).replace("asking", "talking"))
     plan = await ash.client.plan_process(pid)
     assert [(one.code, one.hint) for one in plan.checks if one.fatal] == [
-        ("tcp_inside", "Start it with: omview run COMMAND")
+        ("tcp_inside", "It has to finish here. Next time, start it with: omview run COMMAND")
     ]
     with pytest.raises(NotMovable, match="TCP connection inside the program"):
         await ash.client.adopt(pid, "home")

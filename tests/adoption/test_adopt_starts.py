@@ -10,6 +10,8 @@ from tests.support.adoptkit import CAN_ADOPT
 from tests.support.startkit import (
     FG,
     FINISH,
+    PANE_ENDS,
+    TMUX,
     WAIT,
     Row,
     close_window,
@@ -37,7 +39,6 @@ STEPS = {"run.sh": "#!/bin/bash\nperl sim.pl early\npython3 sim.py\necho status 
 ALL_STEPS = ENDED + ".*status 3.*early ended"
 MAKEFILE = {"Makefile": "all: one two\none:\n\t@sh other.sh\ntwo:\n\t@STATUS=0 exec perl sim.pl\n"}
 MAKEFILE["other.sh"] = "until [ -s result ]; do sleep 0.05; done; echo other ended\n"
-TMUX = "tmux -S socket -f /dev/null"
 DISOWN = (ctrl_z, command("bg; disown"))
 KERNEL = """
 import sim, socket, subprocess, sys
@@ -145,13 +146,7 @@ ROWS = [
     Row("31a-tmux-shell-command", f"{TMUX} new -d 'perl sim.pl >log; echo $? >status'", LOGGED + ".*status: 3",
         (prompt,), (go,), needs=("tmux",)),
     Row("31b-tmux-program", f"{TMUX} new -d perl sim.pl \\; set remain-on-exit", ENDED + ".*dead 3", (prompt,),
-        (
-            go,
-            elsewhere(f"until {TMUX} display -p '#{{pane_dead_status}}' | grep -q .; do sleep 0.05; done"),
-            elsewhere(f"{TMUX} capture-pane -p -S - | grep sim; {TMUX} display -p 'dead #{{pane_dead_status}}'"),
-            elsewhere(f"{TMUX} kill-server"),
-        ),
-        needs=("tmux",)),
+        (go, *PANE_ENDS), needs=("tmux",)),
     Row("31c-screen-program", "screen -L -Logfile log -dmS sim perl sim.pl", LOGGED, (prompt,), (go,),
         needs=("screen",)),
     Row("31d-leaky-editor", "python3 launch.py editor perl sim.pl", STATUS),

@@ -26,6 +26,8 @@ from tests.support.engines.kit import Engine, pair, until
 
 PROGRAMS = Path(__file__).with_name("scenes") / "started"
 WAIT_S = 30.0
+TMUX = "tmux -S socket -f /dev/null"
+_PANE_STATUS = "#{pane_dead_status}#{pane_dead_signal}"
 _PROMPT = r"\[[\d ]+\]\$ "
 _BASHRC = f"""
 PS1='[${{PIPESTATUS[*]}}]$ ' TIMEFORMAT=timed
@@ -133,9 +135,11 @@ def elsewhere(line: str) -> Step:
 
     async def step(run: Run) -> None:
         environment = {**os.environ, "PID": str(run.pid), "SCREENDIR": str(run.place / ".screen")}
+        words = ["timeout", str(WAIT_S), "bash", "-c", line]
         done = await asyncio.to_thread(
-            subprocess.run, ["bash", "-c", line], cwd=run.place, env=environment, capture_output=True, text=True
+            subprocess.run, words, cwd=run.place, env=environment, capture_output=True, text=True
         )
+        assert done.returncode != 124, f"this did not end: {line}"
         run.screen += f"<{done.stdout}{done.stderr}{done.returncode}>"
 
     return step
@@ -162,10 +166,24 @@ async def has_terminal(run: Run) -> None:
     await until(lambda: procfs.stat(run.shell.pid).field(8) != run.shell.pid, WAIT_S)
 
 
+def tmux(words: str) -> Step:
+    return elsewhere(f"{TMUX} {words}")
+
+
+def pane_shows(text: str) -> Step:
+    return elsewhere(f"until {TMUX} capture-pane -p -S - | grep -qF '{text}'; do sleep 0.05; done")
+
+
 prompt = see(_PROMPT)
 ctrl_c, ctrl_z = keys("\x03", _PROMPT), keys("\x1a", _PROMPT)
 FINISH = (go, prompt)
 FG = (keys("fg\n", "\n.*\n"), has_terminal)
+# tmux 3.3 can miss the end of a pane's program, until another child of it ends.
+PANE_ENDS = (
+    elsewhere(f"until {TMUX} run true \\; display -p '{_PANE_STATUS}' | grep -q .; do sleep 0.05; done"),
+    elsewhere(f"{TMUX} capture-pane -p -S - | grep . | grep -v 'is dead'; {TMUX} display -p 'dead {_PANE_STATUS}'"),
+    tmux("kill-server"),
+)
 WAIT = (begin("wait $!"), *FINISH)
 
 

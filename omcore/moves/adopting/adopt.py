@@ -24,6 +24,7 @@ from collections.abc import AsyncIterator
 
 from omcore.adoption import deputy_program
 from omcore.adoption.deputy_registry import Adopted, DeputyRegistry, is_deputy_in_place
+from omcore.adoption.hints import NEXT_TIME, for_running_program
 from omcore.adoption.rules import LOCKED, Adopter, guard, notes
 from omcore.adoption.steps import Inspection, stand
 from omcore.adoption.yama import permission
@@ -96,7 +97,7 @@ class Adoptions:
         if seen is None:
             raise UsageError(f"{refusals[-1].text}.", refusals[-1].hint, code=refusals[-1].error_code)
         looked = self._preflight.answered(seen)
-        checks = (*refusals, *inspection.checks, *looked.checks)
+        checks = (*refusals, *inspection.checks, *map(for_running_program, looked.checks))
         noted = () if first_obstacle(checks, allow_unknown=True) else notes(surroundings)
         return Look(account, surroundings, looked, (*noted, *checks), inspection.waits)
 
@@ -115,7 +116,7 @@ class Adoptions:
             line = await asyncio.to_thread(permission.ask, pid)
         except OSError as error:
             text = f"{_name(look.standing)} cannot be traced: {error.strerror or 'omview-shell does not answer'}."
-            raise Refused(text, "Try again, or start it with: omview run COMMAND") from error
+            raise Refused(text, f"Try again. {NEXT_TIME}") from error
         with line:
             yield await self.look(pid, container, asker, permitted=True), line.fileno()
 
@@ -339,7 +340,7 @@ class Adoptions:
                 raise Refused(text, lock.hint)
             if lock is not None and now() > until:
                 text = f"{name} cannot be adopted now: it held a lock each time that it was frozen."
-                raise Refused(text, "Try again, or start it with: omview run COMMAND")
+                raise Refused(text, f"Try again. {NEXT_TIME}")
             if frozen:
                 await hold.thaw()
             # Its sleep runs out while it is frozen, so equal pauses would meet the same point of its cycle each time.
@@ -354,7 +355,7 @@ class Adoptions:
         now = inspection.standing
         if not now.alive or _fixed_facts(now) != _fixed_facts(surroundings):
             raise Refused(f"{_name(surroundings)} has just changed what it is connected to.", "Try again.")
-        checks = (*inspection.checks, *(inspection.seen.checks if inspection.seen else ()))
+        checks = (*inspection.checks, *map(for_running_program, inspection.seen.checks if inspection.seen else ()))
         if isinstance(hold, PtraceHold):
             checks = tuple(check for check in checks if check.code not in _OF_THE_HOLD)
         if (fatal := first_obstacle(checks, allow_unknown, unasked)) is not None:

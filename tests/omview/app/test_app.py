@@ -177,6 +177,22 @@ async def test_a_process_that_is_no_job_is_adopted_if_it_may_be() -> None:
         assert [call for call in client.calls if call[0] == "adopt"] == [("adopt", 31190, "4")]
 
 
+async def test_a_refused_process_can_move_with_the_ancestor_that_the_plan_offers() -> None:
+    class Offering(demo.DemoClient):
+        async def plan_process(self, pid, container=False):
+            plan = await super().plan_process(pid)
+            return replace(plan, checks=()) if pid == 77 else replace(plan, ancestor=make)
+
+    first = demo.processes()[0]
+    make, client = replace(first, key=replace(first.key, pid=77), name="make", command="make -j2"), Offering(STILL)
+    async with running(client, "3", "slash", *"sshd: ana", "enter", "m", size=(80, 24)) as (app, pilot):
+        await shows(app, pilot, "a move it with make (PID 77)")
+        await pilot.press("a")
+        await shows(app, pilot, "Adopt and move make")
+        await pilot.press("y")
+        assert await asked(client, pilot, "adopt") == ("adopt", 77, "4")
+
+
 async def test_a_asks_and_makes_a_process_a_job_where_it_is() -> None:
     client = demo.DemoClient(STILL)
     async with running(client, "3", "slash", *"sshd: ana", "enter", "a") as (app, pilot):

@@ -1,0 +1,79 @@
+"""A refusal gives a next step that works for a program that runs already."""
+
+import asyncio
+import re
+import resource
+import socket
+import subprocess
+
+import pytest
+
+from omcore.adoption.hints import for_running_program
+from omcore.errors import NotMovable
+from omcore.preflight.table import ROWS
+from omcore.types import Check
+from tests.support.adoptkit import CAN_ADOPT, asking
+from tests.support.engines.kit import pair
+from tests.support.startkit import Row, play, play_plainly
+from tests.support.tiers import long_except
+
+pytestmark = [pytest.mark.io, pytest.mark.shares_engines, *CAN_ADOPT]
+
+WRITER = "import os, sim\nsim.pause()\nos.write(3, b'program\\n')\n"
+PASSER = '$^F = 3; open LOG, ">log"; syswrite LOG, $ENV{FIRST}; system @ARGV; syswrite LOG, "parent\\n"'
+SHARING = {
+    "script": ("bash -c 'exec 3>log; timeout 1h python3 writer.py; echo parent >&3'", "bash"),
+    "argument": ("perl passer.pl python3 writer.py --log-fd 3", "perl"),
+    "variable": ("LOG_FD=3 perl passer.pl python3 writer.py", "perl"),
+    "written": ("FIRST=first perl passer.pl python3 writer.py", "perl"),
+}
+
+
+@pytest.mark.parametrize("how", long_except([*SHARING], "script"))
+async def test_the_ancestor_that_is_offered_moves(how, work, ash, birch):
+    async def move(run):
+        plan = await ash.client.plan_process(run.pid)
+        with pytest.raises(NotMovable, match="in turns") as caught:
+            await ash.client.adopt(run.pid, "birch")
+        pid = plan.ancestor.key.pid
+        assert caught.value.hint == f"Move it together with {name} {pid}: omview migrate {pid} birch"
+        assert [one.hint for one in plan.checks if one.fatal] == [caught.value.hint.replace("birch", "NODE")]
+        run.pid = pid
+        assert (await ash.client.adopt_at(plan.ancestor.key, "birch")).ok
+
+    line, name = SHARING[how]
+    row = Row(how, line, "program\nparent", files={"writer.py": WRITER, "passer.pl": PASSER})
+    await pair(ash, birch)
+    assert await play(row, work / "moved", move) == await play_plainly(row, work)
+
+
+async def test_neither_a_prompt_nor_an_ancestor_that_is_refused_too_is_offered(root, ash, shell):
+    with socket.create_server(("127.0.0.1", 0)) as door:
+        (root / "calling.py").write_text(
+            f"import socket\nline = socket.create_connection({door.getsockname()})\nimport asking"
+        )
+        pid = await shell.run(f"timeout --foreground 1h {asking(root).replace('asking', 'calling')}")
+        with door.accept()[0]:
+            plan = await ash.client.plan_process(pid)
+    assert plan.ancestor is None
+    assert [one.hint for one in plan.checks if one.fatal] == [
+        "It can move when that is closed. Next time, start it with: omview run --net home COMMAND"
+    ]
+
+
+@pytest.mark.long
+async def test_the_command_that_raises_a_limit_works(root, ash, shell):
+    pid = await shell.run(asking(root))
+    resource.prlimit(pid, resource.RLIMIT_DATA, (1 << 20, resource.RLIM_INFINITY))
+    (hint,) = (one.hint for one in (await ash.client.plan_process(pid)).checks if one.code == "limit")
+    await asyncio.to_thread(subprocess.run, hint.removeprefix("Raise it: ").split(), check=True)
+    assert "limit" not in [one.code for one in (await ash.client.plan_process(pid)).checks]
+
+
+def test_no_hint_of_preflight_takes_it_for_a_job_or_for_not_started():
+    for row in ROWS:
+        for hint in (row.hint, *row.hints.values()):
+            hint = for_running_program(Check.refusal(row.code, "", hint, row.transient)).hint
+            assert not re.search("omview lock|--tcp", hint)
+            if re.search(r"omview run|\b[Ss]tart|\b[Rr]un\b", hint):
+                assert hint.startswith("Only a new start helps") or "Next time" in hint
