@@ -6,7 +6,21 @@ from omcore.types import Check, replace
 
 NEXT_TIME = "Next time, start it with: omview run COMMAND"
 AS_JOB = f"It has to finish here. {NEXT_TIME}"
-_CONNECTED = "It can move when that is closed. Next time, start it with: omview run --net home COMMAND"
+_WHEN_ENDED = "It can move when that process has ended."
+_INSTEAD = {
+    "cpu_clock": "Leave it here if it relies on its CPU time.",
+    "leaderless": _WHEN_ENDED,
+    "many_nameless": "Leave it here if it cannot pause that long.",
+    "setuid": _WHEN_ENDED,
+    "shared_memory": "It can move when the other process has ended.",
+    "shared_object": "It can move when one of them has closed that.",
+    "stray": _WHEN_ENDED,
+    "tcp_closes": "Leave it here if it needs that connection.",
+    "tcp_established": "It can move when that is closed. Next time, start it with: omview run --net home COMMAND",
+    "tcp_listen": "Leave it here if its clients must find it on this node.",
+    "unix_external": "It can move when it has closed that. sssd hangs up after an idle minute.",
+    "weak_root": "Ask the engine of that user, or give this one the capability.",
+}
 _NEEDS_NEW_START = frozenset(
     "aio chroot deleted_mapping foreign_mount foreign_uid io_uring main_thread multipath namespaces pipe_shared "
     "program_in_memory rseq scratch_shared seccomp sysv tcp_inside tty_keys unix_deleted unix_relative".split()
@@ -17,10 +31,6 @@ def for_running_program(check: Check) -> Check:
     """Return a check of preflight with a hint that applies before an adoption."""
     if check.transient or not check.hint:
         return check
-    if check.code == "tcp_established":  # --tcp close is for jobs, and it cannot become one
-        return replace(check, hint=_CONNECTED)
     if check.code in _NEEDS_NEW_START:
         return replace(check, hint=f"Only a new start helps. {check.hint}")
-    if check.code == "many_nameless":
-        return replace(check, hint="Leave it here if it cannot pause that long.")
-    return replace(check, hint=check.hint.replace(" (omview lock)", ""))
+    return replace(check, hint=_INSTEAD.get(check.code, check.hint.replace(" (omview lock)", "")))

@@ -8,8 +8,9 @@ from __future__ import annotations
 
 import os
 import re
+from collections.abc import Iterator
 
-from omcore.host.linux.proc import read_bytes
+from omcore.host.linux.proc import read_bytes, stat
 from omcore.preflight.file_positions import Position, positions
 from omcore.preflight.shells import is_shell
 from omcore.preflight.surroundings import Surroundings
@@ -18,12 +19,19 @@ from omcore.preflight.surroundings import Surroundings
 def set_aside(found: Surroundings) -> None:
     """Move the idle files from `found.turns` to `found.idle_files`."""
     written = {one.path for one in found.turns if not one.reads}
-    if not written or found.like_parent or is_shell(found.ppid):  # a shell passes descriptors on purpose
+    if not written or found.like_parent:
         return
     inherited = {file.path for file in positions([found.ppid], written) if file.fd > 2}
     used = {file.path for file in positions(found.pids, inherited) if _may_be_used(file)}
+    # A shell passes descriptors on purpose, also through programs such as timeout.
+    used |= {file.path for file in positions(filter(is_shell, _ancestors(found.pid)), inherited)}
     found.idle_files = tuple(one for one in found.turns if one.path in inherited - used)
     found.turns = tuple(one for one in found.turns if one not in found.idle_files)
+
+
+def _ancestors(pid: int) -> Iterator[int]:
+    while (now := stat(pid)) is not None and (pid := now.ppid):
+        yield pid
 
 
 def _may_be_used(file: Position) -> bool:

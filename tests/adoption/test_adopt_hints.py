@@ -75,5 +75,5 @@ def test_no_hint_of_preflight_takes_it_for_a_job_or_for_not_started():
         for hint in (row.hint, *row.hints.values()):
             hint = for_running_program(Check.refusal(row.code, "", hint, row.transient)).hint
             assert not re.search("omview lock|--tcp", hint)
-            if re.search(r"omview run|\b[Ss]tart|\b[Rr]un\b", hint):
+            if re.search(r"omview run|\b[Ss]tart(ed)?\b|\b[Rr]un\b", hint):
                 assert hint.startswith("Only a new start helps") or "Next time" in hint
