@@ -316,9 +316,10 @@ class MigrateDialog(Question[tuple[int, MoveChoice]]):
             sheet.right(load_x + 34, y, [(fmt.gib(self.here.mem_free_bytes) + " GiB", "faint")])
             home = "it is here, and at home" if self.job.home == self.here.node else "it is here"
             sheet.put(freeze + 3, y, home, "faint")
-        for refusing in self.others[: 3 if sheet.height >= 26 else 1]:
+        with_reason = [target for target in self.others if target.reason]  # the others would take it
+        for refusing in with_reason[: 3 if sheet.height >= 26 else 1]:
             y += 1
-            more = len(self.others) - 1 if sheet.height < 26 else 0
+            more = len(with_reason) - 1 if sheet.height < 26 else 0
             text = f"{node_name(self.view, refusing.node)} refuses: {refusing.reason} {refusing.hint}".strip()
             sheet.put(5, y, fmt.cut(text + (f" ({more} more)" if more else ""), sheet.width - 8), "muted")
         return y + 1
