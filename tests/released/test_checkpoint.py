@@ -9,7 +9,7 @@ import time
 import pytest
 
 from tests.released.install import install
-from tests.released.unpack import LATEST, SECOND
+from tests.released.unpack import LATEST, SECOND, THIRD
 from tests.support.lab.cluster import OMVIEW, SECONDS
 from tests.support.tiers import long_except
 
@@ -28,7 +28,7 @@ print(given.read())
 """
 
 
-@pytest.mark.parametrize("commit", long_except((SECOND, LATEST), LATEST))
+@pytest.mark.parametrize("commit", long_except((SECOND, THIRD, LATEST), LATEST))
 def test_a_checkpoint_of_a_release_is_restored(mixed, commit):
     released, work = install(mixed, commit), mixed.shared / f"checkpointed-{commit}"
     work.mkdir()

@@ -1,4 +1,4 @@
-"""An update replaces omview's files under running engines of the last release, which are restarted only later."""
+"""An update replaces omview's files under running engines of a release, which are restarted only later."""
 
 import os
 import shlex
@@ -15,7 +15,7 @@ from omcore.adoption.steps import stand
 from omcore.errors import RESTART_SYSTEM_ENGINE, Refused
 from omcore.forwarding import fuse
 from omcore.preflight.steps import Look
-from tests.released.unpack import LATEST, ROOT, unpack
+from tests.released.unpack import LATEST, ROOT, THIRD, unpack
 from tests.support.lab.all_users import shared_lab
 from tests.support.userkit import _OPEN_FUSE
 from tools.bench.lab import wait_for
@@ -59,8 +59,9 @@ class Program:
 class Installation:
     """Two nodes whose engines and commands all come from one directory, and the jobs of a user there."""
 
-    def __init__(self, lab, place, command, owner, stack):
+    def __init__(self, lab, commit, place, command, owner, stack):
         self.lab = lab
+        self.commit = commit
         self.place = place
         self.command = shlex.join(command)
         self.owner = owner
@@ -92,7 +93,7 @@ class Installation:
         for name in ("omcore", "omview"):
             shutil.rmtree(packages / name)
             shutil.copytree(ROOT / name, packages / name)
-        assert f"{LATEST} still runs" in self.omview("nodes")
+        assert f"{self.commit} still runs" in self.omview("nodes")
 
     def restart(self):
         for number, node in enumerate(NODES, 1):
@@ -109,14 +110,19 @@ class Installation:
             assert job.process.returncode == 0
 
 
+@pytest.fixture(params=[THIRD, LATEST])
+def commit(request):
+    return request.param
+
+
 @pytest.fixture
-def installed(owner):
+def installed(commit, owner):
     with ExitStack() as stack:
         place = Path(stack.enter_context(tempfile.TemporaryDirectory(dir="/opt")))  # all hosts and users see it
         place.chmod(0o755)
-        command = unpack(LATEST, place) or pytest.skip("it takes the history of git")
+        command = unpack(commit, place) or pytest.skip("it takes the history of git")
         with shared_lab(f"update{os.getpid()}", python=command[0], owner=owner, same_groups=True) as lab:
-            yield Installation(lab, place, command, owner, stack)
+            yield Installation(lab, commit, place, command, owner, stack)
 
 
 @pytest.mark.parametrize("owner", ["ana", ""], ids=["own engines", "engines for all"])
@@ -159,6 +165,7 @@ def test_helpers_that_an_earlier_move_has_started_keep_working(installed):
     installed.finish()
 
 
+@pytest.mark.parametrize("commit", [THIRD])  # its engine knows files and questions that are gone
 @pytest.mark.parametrize("owner", [""], ids=["engines for all"])
 def test_adoption_and_checkpoints_ask_for_the_restart(installed):
     installed.update()

@@ -2,16 +2,32 @@
 
 from __future__ import annotations
 
+import platform
 import subprocess
 import time
 
 import pytest
 
+from omcore.forwarding import fuse
 from tests.released.install import install
-from tests.released.unpack import FIRST, LATEST, SECOND
+from tests.released.unpack import FIRST, LATEST, SECOND, THIRD
 from tests.support.lab.cluster import SECONDS, Cluster, counted, finish
 
 pytestmark = [pytest.mark.lab, pytest.mark.slow, pytest.mark.xdist_group("mixed")]
+
+SIGNALS_ITS_PARENT = """
+import os, signal, sys, time
+signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGUSR1])
+parent, home = os.getpid(), os.uname().nodename
+if not os.fork():
+    print(os.getpid(), flush=True)
+    while os.uname().nodename == home:
+        time.sleep(0.05)
+    os.kill(parent, signal.SIGUSR1)
+    os._exit(5)
+status = os.waitstatus_to_exitcode(os.wait()[1])
+print(status, signal.sigtimedwait([signal.SIGUSR1], 0) is not None)
+"""
 
 
 def moves(mixed: Cluster, job: str, to: str, home: str = "node1") -> None:
@@ -27,10 +43,11 @@ def moves(mixed: Cluster, job: str, to: str, home: str = "node1") -> None:
     [
         pytest.param(FIRST, "older omview", marks=pytest.mark.long),
         pytest.param(SECOND, f"0.1.0+{SECOND}", marks=pytest.mark.long),
+        pytest.param(THIRD, f"0.1.0+{THIRD}", marks=pytest.mark.long),
         (LATEST, f"0.1.0+{LATEST}"),
         pytest.param("HEAD", "9.0", marks=pytest.mark.long),
     ],
-    ids=[FIRST, SECOND, LATEST, "ahead"],
+    ids=[FIRST, SECOND, THIRD, LATEST, "ahead"],
 )
 def test_jobs_move_between_versions_and_outlive_the_update(mixed: Cluster, commit: str, version: str) -> None:
     other = install(mixed, commit)
@@ -56,6 +73,20 @@ def test_jobs_move_between_versions_and_outlive_the_update(mixed: Cluster, commi
         ended, out, _ = finish(job)
         assert ended == status
         counted(out)
+
+
+@pytest.mark.skipif(platform.machine() != "x86_64" or not fuse.may_mount(), reason="it takes x86-64 and /dev/fuse")
+def test_a_part_with_trapped_calls_moves_from_and_to_the_last_release(mixed: Cluster) -> None:
+    """Only such a part has version 8 of relay.img.  Without the trap its signal would not reach its parent."""
+    released = install(mixed, LATEST)
+    mixed.omview("node2", "serve", "--stop")
+    assert (started := mixed.on("node2", *released, "serve", "--daemon")).returncode == 0, started.stderr
+    for home, omview, to in (("node2", released, "node1"), ("node1", ("omview",), "node2")):
+        program = ("env", "OMVIEW_TMP=live", "python3", "-c", SIGNALS_ITS_PARENT)
+        words = mixed.words(home, *omview, "run", "--name", f"from-{home}", "--", *program)
+        job = subprocess.Popen(words, cwd=mixed.shared, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE)
+        moves(mixed, f"from-{home}/{int(job.stdout.readline())}", to, home)
+        assert finish(job)[:2] == (0, b"5 True\n")
 
 
 @pytest.mark.long

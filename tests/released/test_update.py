@@ -1,4 +1,4 @@
-"""What the last release has saved, suspended or begun continues after its engines were replaced by today's."""
+"""What a release has saved, suspended or begun continues after its engines were replaced by today's."""
 
 from __future__ import annotations
 
@@ -7,9 +7,10 @@ import json
 import pytest
 
 from tests.released.install import install
-from tests.released.unpack import LATEST
+from tests.released.unpack import LATEST, THIRD
 from tests.support.lab.cluster import SECONDS
 from tests.support.lab.making import lab_of_three
+from tests.support.tiers import long_except
 from tools.bench.lab import wait_for
 
 pytestmark = [pytest.mark.lab, pytest.mark.slow, pytest.mark.xdist_group("mixed")]
@@ -41,15 +42,21 @@ def written(lab, name):
     return path.read_text() if (path := lab.shared / name).exists() else ""
 
 
-@pytest.fixture(scope="module")
-def lab(shared):
-    yield from lab_of_three(shared)
+@pytest.fixture(scope="module", params=long_except((THIRD, LATEST), LATEST))
+def commit(request):
+    return request.param
 
 
 @pytest.fixture(scope="module")
-def updated(lab):
+def lab(shared, commit):
+    (shared / commit).mkdir()
+    yield from lab_of_three(shared / commit)
+
+
+@pytest.fixture(scope="module")
+def updated(lab, commit):
     """A lab that was updated with a saved file, a suspended job, and a list with ended, running and waiting tasks."""
-    released = install(lab, LATEST)
+    released = install(lab, commit)
 
     def old(*words, node="node1"):
         said = lab.on(node, "env", "-C", str(lab.shared), *released, *words)
@@ -68,7 +75,7 @@ def updated(lab):
     old("run", "-d", "--name", "sweep", "--each", "list", "-j", "2", "--only", "node2")
     wait_for(lambda: len(written(lab, "ran").split()) == 3, SECONDS)
     for node in OLD_NODES:
-        assert f"{LATEST} still runs" in lab.omview(node, "nodes").stderr
+        assert f"{commit} still runs" in lab.omview(node, "nodes").stderr
         assert (said := lab.omview(node, "serve", "--restart")).returncode == 0, said.stderr
     return lab
 

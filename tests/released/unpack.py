@@ -6,7 +6,7 @@ import sysconfig
 from pathlib import Path
 
 ROOT = Path(__file__).parents[2]
-FIRST, SECOND, LATEST = "5f3bac1", "9fb4ecb", "e597673c"  # the releases
+FIRST, SECOND, THIRD, LATEST = "5f3bac1", "9fb4ecb", "e597673c", "1b011be7"  # the releases
 
 
 def unpack(commit: str, place: Path) -> tuple[str, ...] | None:
@@ -18,7 +18,7 @@ def unpack(commit: str, place: Path) -> tuple[str, ...] | None:
     (packages,) = place.glob("lib/*/site-packages")
     (packages / "libraries.pth").write_text(sysconfig.get_path("purelib"))
     subprocess.run(["tar", "-xC", packages], input=packed.stdout, check=True)
-    if commit in (SECOND, LATEST):
+    if commit in (SECOND, THIRD, LATEST):
         (packages / "omcore/_version.py").write_text(f'__version__ = version = "0.1.0+{commit}"')
     if commit == "HEAD":
         (packages / "omcore/_version.py").write_text('__version__ = version = "9.0"')
