@@ -74,7 +74,7 @@ format: venv ## Rewrite the code in the house format
 	@$(BIN)/ruff format .
 	@$(BIN)/ruff check --fix .
 
-bench: venv criu ## Measure the numbers the project promises, each against its reference
+bench: venv criu ## Measure the numbers the project promises, beside the last release
 	@bash tools/setup/apt.sh htop
 	@$(BIN)/python -m tools.bench promises
 
@@ -92,9 +92,9 @@ bench-spread: venv apt criu
 	@bash tools/setup/apt.sh parallel python3-distributed python3-numpy
 	@$(BIN)/python -m tools.bench spread $(PARTS)
 
-# What checkpoints cost: freeze, CPU, and the time to resume after a reboot
+# What checkpoints cost: freeze, CPU, and the time to resume after a reboot: PARTS="freeze cost saved reboot"
 bench-checkpoint: venv apt criu
-	@$(BIN)/python -m tools.bench checkpoint
+	@$(BIN)/python -m tools.bench checkpoint $(PARTS)
 
 # What the queue costs, beside GNU parallel and task-spooler: PARTS="waiting mixed owner trivial long"
 bench-queue: venv apt criu

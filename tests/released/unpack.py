@@ -1,5 +1,6 @@
 """Another commit of omview, ready to run."""
 
+import shutil
 import subprocess
 import sys
 import sysconfig
@@ -9,9 +10,14 @@ ROOT = Path(__file__).parents[2]
 FIRST, SECOND, THIRD, LATEST = "5f3bac1", "9fb4ecb", "e597673c", "1b011be7"  # the releases
 
 
-def unpack(commit: str, place: Path) -> tuple[str, ...] | None:
-    """Unpack a commit beside our libraries; returns its `omview`, or None without the history of git."""
-    packed = subprocess.run(["git", "-C", ROOT, "archive", commit, "omcore", "omview"], capture_output=True)
+def unpack(commit: str, place: Path, *more: str) -> tuple[str, ...] | None:
+    """Unpack a commit beside our libraries; returns its `omview`, or None without the history of git.
+
+    `more` names folders to unpack besides the product's.
+    """
+    if shutil.which("git") is None:
+        return None
+    packed = subprocess.run(["git", "-C", ROOT, "archive", commit, "omcore", "omview", *more], capture_output=True)
     if packed.returncode:
         return None
     subprocess.run([sys.executable, "-m", "venv", "--without-pip", place], check=True)

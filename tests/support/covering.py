@@ -6,12 +6,15 @@ import shlex
 import sys
 from pathlib import Path
 
+import msgspec
+
 from omcore.common.paths import find_paths
 
 
 def needed() -> list[Path]:
-    """The directories that tests run from: the clone, its Python and CRIU."""
-    places = Path(__file__).parents[2], Path(sys.prefix), Path(sys.base_prefix), find_paths().criu
+    """The directories that tests run from: the clone, its Python with the libraries, and CRIU."""
+    libraries = Path(msgspec.__file__).parents[1]  # an unpacked release borrows those of the clone
+    places = Path(__file__).parents[2], libraries, Path(sys.prefix), Path(sys.base_prefix), find_paths().criu
     found = {place.resolve() for place in places if place.is_dir()}
     return sorted(place for place in found if not found.intersection(place.parents))
 

@@ -1,6 +1,6 @@
 """`make bench-balance`: what balancing achieves in virtual time, beside published and reference figures.
 
-Prints a row a number, as it comes, and ends with 1 if one is out of its bounds.  Some minutes on two free cores.
+Some minutes on two free cores.
 python -m tools.bench balance [identical] [random] [fork] [herd] [still] [tails] [memory]    only these
 
 Sources: "arithmetic" is the optimum that free moves would reach; "reference" an independent simulation of the same
@@ -9,6 +9,7 @@ rules (MOSIX margin, age rule); "promised" this project's own bound.  Nodes have
 
 from __future__ import annotations
 
+import sys
 from functools import partial
 from random import Random
 from statistics import fmean
@@ -17,7 +18,9 @@ from omcore.decisions.config import BalanceConfig
 from omcore.simulator.balancing_cluster import BalanceSim, Machine, Outcome, Policy
 from omcore.simulator.workload import Job as Work
 from omcore.simulator.workload import arriving, lengths, together
-from tools.bench.rows import Job, Row, most, near, report
+from tools.bench.judge import Number
+from tools.bench.lab import Part, chosen
+from tools.bench.rows import Job, as_parts, between, least, most, near
 
 CONFIG = BalanceConfig()
 GIB = 1 << 30
@@ -33,7 +36,7 @@ def run(jobs: list[Work], nodes: int, policy: Policy = Policy.BALANCE, seed: int
     return BalanceSim([Machine()] * nodes, policy=policy, seed=seed).run(jobs)
 
 
-def identical(count: int, optimal: float, moves: int) -> list[Row]:
+def identical(count: int, optimal: float, moves: int) -> list[Number]:
     """Check 11: jobs of 300 s on 16 nodes, a table of MOSIX's kind."""
     jobs = [Work(300.0, node=index % 16, rss_bytes=sized(1.0)) for index in range(count)]
     found = [run(jobs, 16, seed=seed) for seed in range(5)]
@@ -47,7 +50,7 @@ def identical(count: int, optimal: float, moves: int) -> list[Row]:
     ]
 
 
-def drawn(count: int) -> list[Row]:
+def drawn(count: int) -> list[Number]:
     """Check 12: lengths drawn from 0 to 600 s."""
     gained, lost, moves = [], [], []
     for seed in range(10):
@@ -57,25 +60,23 @@ def drawn(count: int) -> list[Row]:
         lost.append(found.makespan / run(jobs, 16, Policy.OPTIMAL).makespan)
         moves.append(found.migrations / count)
     return [
-        Row(12, f"{count} random jobs on 16 nodes: static/ours", fmean(gained), 1.25, 1.25, 9.0, "reference"),
+        least(12, f"{count} random jobs on 16 nodes: static/ours", fmean(gained), 1.25, "reference"),
         most(12, "  ours/free moves", fmean(lost), 1.06),
         most(12, "  moves per job", fmean(moves), 0.6),
     ]
 
 
-def fork(nodes: int, cost_s: float, limit: float, reference: float) -> list[Row]:
+def fork(nodes: int, cost_s: float, limit: float, reference: float) -> list[Number]:
     """Check 13: as many jobs of 300 s as nodes, all born on one."""
     found = run([Work(300.0, rss_bytes=sized(cost_s))] * nodes, nodes)
     return [
-        Row(
-            13, f"{nodes} jobs born on one node, {cost_s} s a move", found.makespan, reference, 300, limit, "reference"
-        ),
+        between(13, f"{nodes} jobs born on one node, {cost_s} s a move", found.makespan, reference, 300, limit),
         most(13, "  moves per job", found.migrations / nodes, 2),
         most(13, "  moves of one job", found.moves_most, 3),
     ]
 
 
-def herd() -> list[Row]:
+def herd() -> list[Number]:
     """Check 14: an idle node joins 128 with two jobs each."""
     sim, peak = BalanceSim([Machine()] * 129, joins={128: 20.0}), 0
 
@@ -91,7 +92,7 @@ def herd() -> list[Row]:
     ]
 
 
-def still(noise: float, limit: float) -> list[Row]:
+def still(noise: float, limit: float) -> list[Number]:
     """Check 15: loads that differ by one job, with noise."""
     jobs = [Work(1e7, node=index % 16, rss_bytes=sized(1.0)) for index in range(24)]
     span, runs = 600.0 if not noise else 4000.0, 3
@@ -101,7 +102,7 @@ def still(noise: float, limit: float) -> list[Row]:
     return [most(15, f"loads differ by one job, noise +-{noise}: moves per s", moves / (16 * span * runs), limit)]
 
 
-def tails(busy: float, slowdown: float, tolerance: float, stale_s: float = 0.0) -> list[Row]:
+def tails(busy: float, slowdown: float, tolerance: float, stale_s: float = 0.0) -> list[Number]:
     """Check 17: heavy-tailed jobs arriving unevenly."""
     rng, count = Random(3), 100_000
     jobs = arriving(count, lengths("pareto"), "uneven", 16, busy, rng, lambda rng: int(rng.expovariate(1.0) * 110e6))
@@ -115,11 +116,11 @@ def tails(busy: float, slowdown: float, tolerance: float, stale_s: float = 0.0) 
     if not stale_s:
         static = run(jobs, 16, Policy.STATIC, seed=2)
         rows.append(most(17, "  delay, of that without moves", fmean(found.delays) / fmean(static.delays), 0.35))
-        rows.append(Row(18, "  youngest that moved, CPU s", found.youngest_s, 0.3 / 16, 0.3 / 16, 1e9, "age rule"))
+        rows.append(least(18, "  youngest that moved, CPU s", found.youngest_s, 0.3 / 16, "age rule"))
     return rows
 
 
-def memory() -> list[Row]:
+def memory() -> list[Number]:
     """Check 19: a node filled to 105 %, the only other one with more load."""
     crowded = [Work(400.0, rss_bytes=int(1.05 * GIB)) for _ in range(10)]
     busy = [Work(400.0, node=1, rss_bytes=GIB // 10) for _ in range(12)]
@@ -164,6 +165,6 @@ GROUPS: dict[str, list[Job]] = {
 }
 
 
-def main() -> int:
-    """Measure, and print the figures."""
-    return report(GROUPS)
+def parts() -> dict[str, Part]:
+    """Return the parts that the command line asks for."""
+    return chosen(as_parts(GROUPS), sys.argv[1:])

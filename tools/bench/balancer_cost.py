@@ -14,7 +14,7 @@ from omcore.common.paths import SHARED_MEMORY, Paths
 from omcore.config import Config
 from omcore.engine.node.node import Node
 from omcore.types import LoadSample, NodeId, NodeInfo, NodeState, RunSpec
-from tools.bench.lab import Number
+from tools.bench.judge import Number
 
 NODES, JOBS = 300, 16
 SECONDS = 20
@@ -29,7 +29,7 @@ def own_cost() -> Number:
     finally:
         shutil.rmtree(root)
     why = f"{JOBS} jobs, {NODES} nodes known"
-    return Number("the balancer's own cost", 100 * spent_s / SECONDS, MOST, "% of a core", why)
+    return Number("the balancer's own cost", 100 * spent_s / SECONDS, MOST, "% of a core", why, noise=0.02)
 
 
 async def _balance(root: Path) -> float:

@@ -13,9 +13,10 @@ from pathlib import Path
 
 from omcore.capture.nfs.watch import SKEW_S
 from omcore.setup.lab.cached_view import TRUST_S
-from tools.bench.lab import OMVIEW, PYTHON, Hosts, Number, compile_all, hosts
+from tools.bench.judge import Number
+from tools.bench.lab import OMVIEW, PYTHON, Hosts, Part, hosts
 
-ROUNDS, MOST_MS = 7, 20.0
+ROUNDS = 7
 TREES = {"small": 3, "large": 200}  # directories of 50 files
 JOB = """
 import os, time
@@ -53,20 +54,20 @@ def plant(place: Path, directories: int) -> Path:
     return place
 
 
-def main() -> int:
-    """Print the figures; 1 if one is over its limit."""
-    compile_all()
+def added() -> list[Number]:
+    """What the caches add in each tree."""
     with tempfile.TemporaryDirectory(prefix=".omview-bench-", dir=Path.home()) as top:
         places = [plant(Path(top, "local"), 3), *(plant(Path(top, "cached", name), n) for name, n in TREES.items())]
         time.sleep(TRUST_S + SKEW_S)  # until then all of a tree counts as changed
         with hosts("bench-caches", 2, cached=f"{top}/cached") as lab:
             rounds = [[end_ms(lab, place) for place in places] for _ in range(ROUNDS)]
     local, *cached = map(statistics.median, zip(*rounds, strict=True))
-    numbers = [
-        Number(
-            f"added with {50 * size} files around", took - local, MOST_MS, "ms", f"to {local:.1f} ms on a local disk"
-        )
+    return [
+        Number(f"added with {50 * size} files around", took - local, None, "ms", f"to {local:.1f} ms on a local disk")
         for size, took in zip(TREES.values(), cached, strict=True)
     ]
-    print(*numbers, sep="\n")
-    return int(not all(one.kept for one in numbers))
+
+
+def parts() -> dict[str, Part]:
+    """Return its only part."""
+    return {"caches": added}

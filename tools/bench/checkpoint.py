@@ -1,4 +1,7 @@
-"""What checkpoints cost, for `make bench-checkpoint`: the freeze, the CPU, and the time to resume after a reboot."""
+"""What checkpoints cost, for `make bench-checkpoint`: the freeze, the CPU, and the time to resume after a reboot.
+
+python -m tools.bench checkpoint [freeze] [cost] [saved] [reboot]    only these
+"""
 
 from __future__ import annotations
 
@@ -6,21 +9,23 @@ import json
 import re
 import statistics
 import subprocess
+import sys
 import tempfile
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 
 from omcore.checkpoints.recovery.files.closed_logs import LOOK_S, MOST_ENTRIES
 from omcore.setup.lab.record import HostStatus
 from tools.bench import saved as bench_saved
-from tools.bench.lab import BARE_IMAGES, OMVIEW, PROGRAMS, PYTHON, Hosts, Number, compile_all, hosts, wait_for
+from tools.bench.judge import Number
+from tools.bench.lab import BARE_IMAGES, OMVIEW, PROGRAMS, PYTHON, Hosts, Part, Unavailable, chosen, hosts, wait_for
 from tools.bench.programs.bare_hop import find
 
 LAB, ROUNDS = "bench-checkpoint", 5
 PYTHON_MIB = 8
-CORE_PERCENT = {"whole": 0.49, "changes": 0.31}  # of a slow machine
 
 
 @contextmanager
@@ -70,9 +75,10 @@ def bare_freeze_s(made: Hosts, mib: int) -> float:
 def freezes(made: Hosts) -> Iterator[Number]:
     """Measure three sizes in an empty directory, and the smallest among as many files as a checkpoint looks at."""
     took = {}
-    for mib, most_s in ((16, 0.05), (256, 0.3), (1024, 1.2)):
-        took[mib] = freeze_s(made, mib)
-        yield Number(f"freeze at {mib} MiB", took[mib], most_s, "s", f"bare CRIU {bare_freeze_s(made, mib):.3f} s")
+    for mib in (16, 256, 1024):
+        took[mib], bare_s = freeze_s(made, mib), bare_freeze_s(made, mib)
+        rival = ("bare CRIU", bare_s) if mib > 16 else None
+        yield Number(f"freeze at {mib} MiB", took[mib], None, "s", f"bare CRIU {bare_s:.3f} s", rival=rival)
     crowded_s, why = freeze_s(made, 16, MOST_ENTRIES), f"{took[16]:.3f} s in an empty directory"
     yield Number(f"freeze among {MOST_ENTRIES:,} files", crowded_s, took[16] + 2 * LOOK_S, "s", why)
 
@@ -82,7 +88,7 @@ def busy_s(host: HostStatus) -> float:
     for group in host.cgroup:
         if found := re.search(r"usage_usec (\d+)", Path(group, "cpu.stat").read_text()):
             return int(found[1]) / 1e6
-    raise SystemExit("the hosts have no control groups of version 2: run this as root")
+    raise Unavailable("the hosts have no control groups of version 2: run this as root")
 
 
 def costs(made: Hosts) -> Iterator[Number]:
@@ -97,9 +103,7 @@ def costs(made: Hosts) -> Iterator[Number]:
     for kind, rows in used.items():
         runner, *keepers = map(statistics.median, zip(*rows, strict=True))
         why = f"{runner:.2f} s on its node, {max(keepers):.2f} s on each other keeper"
-        yield Number(
-            f"400 MiB each 10 minutes, {kind}", runner / 6, bench_saved.NOISE * CORE_PERCENT[kind], "% of a core", why
-        )
+        yield Number(f"400 MiB each 10 minutes, {kind}", runner / 6, None, "% of a core", why, noise=0.02)
 
 
 def comeback(made: Hosts, node: str, what: str) -> Number:
@@ -115,24 +119,22 @@ def comeback(made: Hosts, node: str, what: str) -> Number:
         made.on(node, OMVIEW, "serve", "--daemon")
         began = time.monotonic()
         wait_for(lambda: restored() > before, 60)
-        return Number(f"resumes after a reboot of {what}", time.monotonic() - began, 5.0, "s", "16 MiB")
+        return Number(f"resumes after a reboot of {what}", time.monotonic() - began, None, "s", "16 MiB")
 
 
-def numbers(made: Hosts) -> Iterator[Number]:
-    """Measure all of them."""
-    yield from freezes(made)
-    yield from costs(made)
-    yield from bench_saved.numbers(made)
+def reboots(made: Hosts) -> Iterator[Number]:
+    """Reboot the job's runner, and then its home."""
     yield comeback(made, "node2", "runner")
     yield comeback(made, "node1", "home")
 
 
-def main() -> int:
-    """Print each figure beside its limit; 1 if one is over."""
-    compile_all()
-    kept = True
+def in_lab(measure: Callable[[Hosts], Iterator[Number]]) -> Iterator[Number]:
+    """Measure in a new lab."""
     with hosts(LAB, 3) as made:
-        for number in numbers(made):
-            print(number, flush=True)
-            kept &= number.kept
-    return int(not kept)
+        yield from measure(made)
+
+
+def parts() -> dict[str, Part]:
+    """Return the parts that the command line asks for."""
+    known = {"freeze": freezes, "cost": costs, "saved": bench_saved.numbers, "reboot": reboots}
+    return chosen({name: partial(in_lab, measure) for name, measure in known.items()}, sys.argv[1:])

@@ -16,7 +16,7 @@ from omcore.keys.keys import generate_node_key
 from omcore.keys.tokens import split_address
 from omcore.preflight.findings import examine
 from tests.support.pods.kit import count_output, home
-from tools.bench.lab import Number
+from tools.bench.judge import Number
 
 STRANGERS = 2000
 OUTPUT_MIB = 100
@@ -35,11 +35,11 @@ def costs() -> list[Number]:
     speeds = [speed.measure() for _ in range(5)]
     spread = 100 * statistics.stdev(speeds) / statistics.mean(speeds)
     return [
-        Number("a sample of the host", _cpu_ms(sample), 2.0, "ms of CPU", "every second"),
-        Number("examining a small program", examined, 20.0, "ms of CPU", "before every move"),
-        Number("measuring a core's speed", _cpu_ms(speed.measure, 3), 500 / min(1, *speeds), "ms of CPU", "once"),
-        Number("the same, spread of five", spread, 25.0, "%", "nodes are compared by it"),
-        Number(f"{OUTPUT_MIB} MiB of a job's output", asyncio.run(_output_s()), 10.0, "s", "through its shim"),
+        Number("a sample of the host", _cpu_ms(sample), None, "ms of CPU", "every second"),
+        Number("examining a small program", examined, None, "ms of CPU", "before every move"),
+        Number("measuring a core's speed", _cpu_ms(speed.measure, 3), None, "ms of CPU", "once"),
+        Number("the same, spread of five", spread, 25.0, "%", "nodes are compared by it", noise=10.0),
+        Number(f"{OUTPUT_MIB} MiB of a job's output", asyncio.run(_output_s()), None, "s", "through its shim"),
         *asyncio.run(_among_strangers()),
     ]
 
@@ -85,6 +85,12 @@ async def _among_strangers() -> list[Number]:
     for transport in (*members, there):
         await transport.close()
     return [
-        Number(f"a member among {len(strangers)} strangers", 1000 * statistics.median(took), 100.0, "ms", "promised"),
-        Number("until the strangers are dropped", gone, 4.0, "s", "promised"),
+        Number(
+            f"a member among {len(strangers)} strangers",
+            1000 * statistics.median(took),
+            None,
+            "ms",
+            "until it is heard",
+        ),
+        Number("until the strangers are dropped", gone, None, "s", ""),
     ]

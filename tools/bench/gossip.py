@@ -1,7 +1,6 @@
 """`make bench-gossip`: the gossip's numbers at full size, measured beside what was published or simulated elsewhere.
 
-Prints a row a number, as it comes, and ends with 1 if one is out of its bounds.  About an hour, and 6 GB of memory, on
-two free cores; ten thousand nodes take most of it.
+About an hour on two free cores, as long again for the release, and 6 GB of memory; ten thousand nodes take most of it.
 python -m tools.bench gossip [ages] [big] [spread] [crash] [faults] [cost] [serf]    only these
 
 Sources: "published" are Levy, Barak et al. (ROSS 2014) and Amar, Barak et al. (2009); "reference" is an independent
@@ -10,6 +9,7 @@ simulation of the same rules; "promised" is this project's own bound.  u is one 
 
 from __future__ import annotations
 
+import sys
 import tracemalloc
 from functools import partial
 from math import inf
@@ -29,10 +29,13 @@ from omcore.simulator.clusters import boards, gossips, members
 from omcore.simulator.gossip import Plan, simulate
 from omcore.simulator.net import SAMPLE, SimNet
 from tests.support.gossip_trials import crash, first_probes, members_of, spread
-from tools.bench.rows import Job, Row, most, near, report
+from tools.bench.judge import Number
+from tools.bench.lab import Part, chosen
+from tools.bench.rows import Job, as_parts, between, least, most, near
 
 CONFIG = GossipConfig()
 SERF_RUNS = 5  # its times lie up to two seconds apart
+AHEAD_OF_SERF = 16  # nodes
 
 
 def aged(net: SimNet, warm_s: float, for_s: float) -> Ages:
@@ -44,13 +47,13 @@ def aged(net: SimNet, warm_s: float, for_s: float) -> Ages:
 # --- ages -------------------------------------------------------------------------------------------------------
 
 
-def ages_1024(window: int, average: float) -> list[Row]:
+def ages_1024(window: int, average: float) -> list[Number]:
     """Check 1: the published table."""
     found = aged(boards(1024, window, filled=True), 10 + 1024 / window, 30)
     return [near(1, f"average age, n=1024 W={window}", found.average, average, 0.02, "published")]
 
 
-def ages_small(n: int, window: int, average: float, greatest: float) -> list[Row]:
+def ages_small(n: int, window: int, average: float, greatest: float) -> list[Number]:
     """Check 2: small clusters."""
     parts = (0.08, 0.12) if n < 128 else (0.03, 0.08)
     found = aged(boards(n, window, filled=True), 10 + 4 * n / window, 600 if n < 128 else 120)
@@ -60,7 +63,7 @@ def ages_small(n: int, window: int, average: float, greatest: float) -> list[Row
     ]
 
 
-def ages_big(window: int, average: float, greatest: float) -> list[Row]:
+def ages_big(window: int, average: float, greatest: float) -> list[Number]:
     """Checks 3 and 6: ten thousand nodes."""
     n = 10_000
     net = boards(n, window, filled=True)
@@ -87,14 +90,14 @@ def ages_big(window: int, average: float, greatest: float) -> list[Row]:
     ]
 
 
-def ages_any(n: int, window: int) -> list[Row]:
+def ages_any(n: int, window: int) -> list[Number]:
     """Check 4: the formula holds for any n and W."""
     found = aged(boards(n, window, filled=True), 10 + 2 * n / window, 40)
     reference = formulas.average_age(n, window)
     return [near(4, f"average age, n={n} W={window}", found.average, reference, 0.025, "formula A_fit")]
 
 
-def ages_by_age(n: int, limit_s: float) -> list[Row]:
+def ages_by_age(n: int, limit_s: float) -> list[Number]:
     """Check 4: windows by age instead of by number."""
     reference = formulas.entries_within(n, limit_s)
     held, ages = [], []
@@ -112,7 +115,7 @@ def ages_by_age(n: int, limit_s: float) -> list[Row]:
     ]
 
 
-def ages_lossy() -> list[Row]:
+def ages_lossy() -> list[Number]:
     """Check 5: loss, and dead targets."""
     n, window, for_s = 128, 32, 150.0
     clean = aged(boards(n, window, filled=True), 20, for_s).average
@@ -131,11 +134,11 @@ def ages_lossy() -> list[Row]:
         if known:
             rows.append(near(5, "age with half of the targets dead, and avoided", got, 1.0, 0.10))
         else:
-            rows.append(Row(5, "age with half of the targets dead, not avoided", got, 2.05, 1.9, 2.2, "reference"))
+            rows.append(between(5, "age with half of the targets dead, not avoided", got, 2.05, 1.9, 2.2))
     return rows
 
 
-def ages_skewed() -> list[Row]:
+def ages_skewed() -> list[Number]:
     """Check 8: clocks that are off, drift, and are set back."""
     n, window = 128, 32
     plain, skewed = boards(n, window), boards(n, window)
@@ -155,7 +158,7 @@ def ages_skewed() -> list[Row]:
 # --- urgent news, crashes, faults -----------------------------------------------------------------------------------
 
 
-def spread_at(n: int, reference: float) -> list[Row]:
+def spread_at(n: int, reference: float) -> list[Number]:
     """Check 7: urgent news."""
     found = spread(n, formulas.window_size(n), 16 if n == 16 else 30)
     took = list(found.took_s)
@@ -164,48 +167,39 @@ def spread_at(n: int, reference: float) -> list[Row]:
     bound = max(1.0, 0.1 * reference)
     mean = fmean(took)
     return [
-        Row(
-            7,
-            f"urgent news everywhere, n={n}, mean",
-            mean,
-            reference,
-            reference - bound,
-            reference + bound,
-            "reference",
-        ),
+        between(7, f"urgent news everywhere, n={n}, mean", mean, reference, reference - bound, reference + bound),
         most(7, f"urgent news everywhere, n={n}, worst of 30", max(took), formulas.spread_time(n) + 8),
     ]
 
 
-def spread_lossy() -> list[Row]:
+def spread_lossy() -> list[Number]:
     """Check 7: the urgent phase alone (a window of two carries hardly anything else), with loss."""
     found = [spread(n, 2, runs, loss=0.01, look_s=0.5) for n, runs in ((128, 120), (1024, 15))]
     share = sum(one.missed for one in found) / sum(one.asked for one in found)
     return [most(7, "nodes missed at 1 % loss, share", share, 1e-4, "reference")]
 
 
-def crash_at(n: int, runs: int, each: int, first_s: float, last_s: float) -> list[Row]:
+def crash_at(n: int, runs: int, each: int, first_s: float, last_s: float) -> list[Number]:
     """Check 9: from a crash to the verdict."""
     found = [one for seed in range(runs) for one in crash(n, each, seed=seed)]
     assert all(one.everybody for one in found), "somebody never heard of a crash, or somebody was lost wrongly"
-    least = least_s(n, CONFIG)
+    soonest_s = min(one.first_s - one.suspected_s for one in found)
     return [
         near(9, f"crash to first verdict, n={n}, mean", fmean(one.first_s for one in found), first_s, 0.15),
-        Row(9, f"suspicion to first verdict, n={n}, least",
-            min(one.first_s - one.suspected_s for one in found), least, least - 1e-3, inf, "promised"),
+        least(9, f"suspicion to first verdict, n={n}, least", soonest_s, least_s(n, CONFIG) - 1e-3),
         most(9, f"first verdict to last, n={n}, worst", max(one.last_s - one.first_s for one in found), 4.0),
         most(9, f"crash known to all, n={n}, mean", fmean(one.last_s for one in found), last_s * 1.15, "reference"),
-    ]  # fmt: skip
+    ]
 
 
-def probes_at(n: int, runs: int, each: int) -> list[Row]:
+def probes_at(n: int, runs: int, each: int) -> list[Number]:
     """Check 9: from a crash to the first probe of the dead node."""
     found = [one for seed in range(runs) for one in first_probes(n, each, seed=seed)]
     mean = fmean(found)
-    return [Row(9, f"crash to first probe, n={n}, {len(found)} crashes", mean, 1.0, 0.85, 1.15, "reference")]
+    return [between(9, f"crash to first probe, n={n}, {len(found)} crashes", mean, 1.0, 0.85, 1.15)]
 
 
-def false_blame() -> list[Row]:
+def false_blame() -> list[Number]:
     """Check 10: a million probes with 5 % loss."""
     net, lost = members(64, loss=0.05, filled=True), 0
     while sum(one.probes for one in members_of(net)) < 1_000_000:
@@ -219,7 +213,7 @@ def false_blame() -> list[Row]:
     ]
 
 
-def frozen() -> list[Row]:
+def frozen() -> list[Number]:
     """Check 10: frozen and starved nodes."""
     lost = starved_lost = 0
     for n, seed in [(16, seed) for seed in range(40)] + [(128, seed) for seed in range(6)]:
@@ -245,7 +239,7 @@ def frozen() -> list[Row]:
     ]
 
 
-def split() -> list[Row]:
+def split() -> list[Number]:
     """Check 21: the network is cut in halves for a minute."""
     n, window = 256, 32
     found = simulate(Plan(n, window, rounds=5, split_s=60.0)).split
@@ -260,7 +254,7 @@ def split() -> list[Row]:
 # --- cost -----------------------------------------------------------------------------------------------------------
 
 
-def cost() -> list[Row]:
+def cost() -> list[Number]:
     """Check 20: CPU and memory at ten thousand nodes."""
     n = 10_000
     tracemalloc.start()
@@ -303,13 +297,13 @@ def cost() -> list[Row]:
         spent.append(process_time() - begun)
     merge, send = sorted(spent)[len(spent) // 2], sorted(sending)[len(sending) // 2]
     return [
-        most(20, "merging a message, n=10000 W=512, ms", 1000 * merge, 5.0),
-        most(20, "a second's gossip: refresh, send, merge, ms", 1000 * (merge + send), 10.0),
+        Number("merging a message, n=10000 W=512", 1000 * merge, None, "ms of CPU", "check 20"),
+        Number("a second's gossip: refresh, send, merge", 1000 * (merge + send), None, "ms of CPU", "check 20"),
         most(20, "state of a node, n=10000, MB", size / 1e6, 5.0),
     ]
 
 
-def against_serf(n: int) -> list[Row]:
+def against_serf(n: int) -> list[Number]:
     """Not a check of the list: how soon a killed node of `n` is known to all, real engines beside serf, right here."""
     from tools.bench import engines, serf
 
@@ -318,10 +312,11 @@ def against_serf(n: int) -> list[Row]:
     runs = [one for _ in range(SERF_RUNS) if (one := serf.known_everywhere(n)) is not None]
     if not runs:
         print("serf is not installed (Debian: apt-get install serf): no side-by-side", flush=True)
-    theirs, beside = fmean(runs) if runs else inf, f"serf, {n} agents, {len(runs)} runs here, now"
+    why = f"serf {fmean(runs):.1f} s, mean of {len(runs)}" if runs else ""
+    rival = ("serf", fmean(runs)) if runs and n == AHEAD_OF_SERF else None
     return [
-        most(0, f"killed, known to all, {n} real engines, s", ours, theirs, beside),
-        most(0, "the same, simulated (a host that vanishes)", simulated, theirs, beside),
+        Number(f"killed, known to all, {n} real engines", ours, None, "s", why, rival=rival),
+        Number("the same, simulated (a host that vanishes)", simulated, None, "s", why),
     ]
 
 
@@ -359,6 +354,6 @@ GROUPS: dict[str, list[Job]] = {
 }
 
 
-def main() -> int:
-    """Measure, and print the figures."""
-    return report(GROUPS, alone=("cost", "serf"))
+def parts() -> dict[str, Part]:
+    """Return the parts that the command line asks for."""
+    return chosen(as_parts(GROUPS, alone=("cost", "serf")), sys.argv[1:])

@@ -8,6 +8,7 @@ python -m tools.bench keys [COUNT ...]      only so many processes
 
 from __future__ import annotations
 
+import argparse
 import asyncio
 import fcntl
 import os
@@ -22,16 +23,17 @@ import sys
 import tempfile
 import termios
 import time
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Iterator
 from contextlib import ExitStack, suppress
+from functools import partial
 from random import Random
 
 from omcore.types import ProcDelta, ProcKey, ProcView, replace
 from tests.support import demo
-from tools.bench.lab import Number
+from tools.bench.judge import Number
+from tools.bench.lab import Part
 
-COUNTS = {2_000: 0.05, 100_000: 1.0}  # sorting so many takes a noticeable time
-"""Processes, and the most seconds a key may take with them."""
+COUNTS = 2_000, 100_000  # processes
 KEYS = {
     "down": "j",
     "page": "\x1b[6~",
@@ -140,20 +142,19 @@ def htop(count: int) -> dict[str, tuple[float, float, float]]:
         return measure(["env", f"HTOPRC={settings}/htoprc", "htop", "-d", "10"], HTOP_KEYS, count)
 
 
-def main() -> int:
-    """Measure, print the table."""
-    if sys.argv[1:2] == ["--app"]:
-        show(int(sys.argv[2]))
-        return 0
-    numbers = []
-    for count in map(int, sys.argv[1:]) if sys.argv[1:] else COUNTS:
-        theirs = htop(count) if count <= min(COUNTS) and shutil.which("htop") else {}
-        ours = measure([sys.executable, "-m", "tools.bench", "keys", "--app", str(count)], KEYS, count)
-        for name, (took, worst, worked) in ours.items():
-            note = f"worst {worst * 1000:.0f} ms, CPU {worked * 1000:.0f} ms"
-            if name in theirs:
-                note += f"; htop {theirs[name][0] * 1000:.0f} ms, worst {theirs[name][1] * 1000:.0f} ms"
-            limit = COUNTS.get(count, max(COUNTS.values()))
-            numbers.append(Number(f"{name}, {count:,} processes", took, limit, "s", note))
-            print(numbers[-1], flush=True)
-    return 0 if all(number.kept for number in numbers) else 1
+def delays(count: int) -> Iterator[Number]:
+    """Time each key among so many processes."""
+    theirs = htop(count) if count <= min(COUNTS) and shutil.which("htop") else {}
+    ours = measure([sys.executable, "-c", f"from {__name__} import show; show({count})"], KEYS, count)
+    for name, (took, worst, worked) in ours.items():
+        note = f"worst {worst * 1000:.0f} ms, CPU {worked * 1000:.0f} ms"
+        if name in theirs:
+            note += f"; htop {theirs[name][0] * 1000:.0f} ms, worst {theirs[name][1] * 1000:.0f} ms"
+        yield Number(f"{name}, {count:,} processes", took * 1000, None, "ms", note)
+
+
+def parts() -> dict[str, Part]:
+    """Return the parts that the command line asks for."""
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("counts", nargs="*", type=int, default=COUNTS, metavar="COUNT")
+    return {str(count): partial(delays, count) for count in parser.parse_args().counts}

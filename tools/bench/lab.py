@@ -7,14 +7,13 @@ import signal
 import subprocess
 import sys
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
-import msgspec
-
 from omcore.setup import lab
+from tools.bench.judge import Number
 
 ROOT = Path(__file__).resolve().parents[2]
 PROGRAMS = Path(__file__).resolve().with_name("programs")
@@ -23,27 +22,30 @@ OMVIEW = str(Path(PYTHON).parent / "omview")
 BARE_IMAGES = "/dev/shm/bare"
 FIRST_PID = 20_000
 """Programs for bare CRIU get numbers above this, which are free on the other host, too."""
+Part = Callable[[], Iterable[Number]]
+"""What a benchmark measures in one go."""
 
 
-class Number(msgspec.Struct, frozen=True):
-    """One promise: what was measured, the most it may be, and where that limit comes from."""
+class Unavailable(Exception):
+    """This machine or this user cannot measure a part; the text says why."""
 
-    what: str
-    value: float
-    limit: float
-    unit: str
-    why: str
-    given_up: bool = False  # docs/design/performance.md says what limits it
 
-    @property
-    def kept(self) -> bool:
-        """Whether the promise holds, or is none any more."""
-        return self.value <= self.limit or self.given_up
+def chosen(parts: Mapping[str, Part], names: Sequence[str]) -> dict[str, Part]:
+    """Return the parts with these names, or all if none is named."""
+    if unknown := [name for name in names if name not in parts]:
+        print(f"there is no {unknown[0]!r}; there are: {' '.join(parts)}", file=sys.stderr)
+        raise SystemExit(2)
+    return {name: parts[name] for name in names or parts}
 
-    def __str__(self) -> str:
-        verdict = "ok  " if self.value <= self.limit else "over" if self.given_up else "OVER"
-        measured, most = f"{self.value:8.3f}", f"{self.limit:.3f}"
-        return f"{verdict}  {self.what:32}{measured} {self.unit:12} at most {most:>8}  {self.why}"
+
+def exit_on_sigterm() -> None:
+    """Make SIGTERM clean up as an error does.  A second one does not interrupt that."""
+
+    def end(*_: object) -> None:
+        signal.signal(signal.SIGTERM, lambda *_: None)
+        sys.exit(143)
+
+    signal.signal(signal.SIGTERM, end)
 
 
 @dataclass(frozen=True, slots=True)
@@ -108,7 +110,7 @@ def hosts(
     cached: str = "",
 ) -> Iterator[Hosts]:
     """A lab for one measurement; the arguments are those of `lab.up`."""
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))  # who ends a measurement that takes long ends its lab
+    exit_on_sigterm()  # who ends a measurement that takes long ends its lab
     made = Hosts(name, lab.up(name, count, cpu, settings=settings, memory_bytes=memory_bytes, cached=cached))
     try:
         # joining is not measured
@@ -137,6 +139,6 @@ def wait_for(done: Callable[[], bool], seconds: float = 30.0) -> None:
         time.sleep(0.1)
 
 
-def compile_all() -> None:
+def compile_all(root: Path = ROOT) -> None:
     """An installed program is compiled once, not at every start."""
-    subprocess.run([PYTHON, "-m", "compileall", "-q", "omcore", "omview"], check=True, cwd=ROOT)
+    subprocess.run([PYTHON, "-m", "compileall", "-q", "omcore", "omview"], check=True, cwd=root)

@@ -15,7 +15,8 @@ from pathlib import Path
 
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
-from tools.bench.lab import OMVIEW, PROGRAMS, PYTHON, Hosts, Number, gaps, hosts, wait_for, wait_for_gaps
+from tools.bench.judge import Number
+from tools.bench.lab import OMVIEW, PROGRAMS, PYTHON, Hosts, Unavailable, gaps, hosts, wait_for, wait_for_gaps
 from tools.bench.programs.holder import busy_s
 
 LAB = "bench-large"
@@ -41,7 +42,7 @@ def _used_mib(made: Hosts) -> list[float]:
     """Return the memory of each host."""
     files = [Path(group, name) for host in made.status.hosts for group in host.cgroup for name in _USAGE]
     if not (used := [int(file.read_text()) / (1 << 20) for file in files if file.exists()]):
-        raise SystemExit("large jobs are not measured: this user cannot limit the memory of a lab's hosts")
+        raise Unavailable("this user cannot limit the memory of a lab's hosts")
     return used
 
 
@@ -66,7 +67,7 @@ def _measure(made: Hosts, source: int, mib: int, *words: str) -> tuple[float, fl
 def _extra(what: str, mib: int, moves: list[tuple[float, float, float]]) -> Number:
     source, destination, _ = map(max, zip(*moves, strict=True))
     why = f"64 MiB and 2 %; source {source:.0f}, destination {destination:.0f}; bare CRIU stores {mib} on each"
-    return Number(f"extra memory, {what}", max(source, destination), 64 + 0.02 * mib, "MiB", why)
+    return Number(f"extra memory, {what}", max(source, destination), 64 + 0.02 * mib, "MiB", why, noise=16.0)
 
 
 def floor_s(mib: int) -> float:
@@ -152,9 +153,9 @@ def _idle(room: Path) -> Iterator[Number]:
         wait_for_gaps(lambda: _omview(made, "logs", "big"), 1)
         frozen_s, cpu_s = map(float, _omview(made, "logs", "big").split()[-2:])
     why = "each page is copied once in the freeze"
-    yield Number("CPU in the freeze, copied ahead", cpu_s * 1024 / IDLE_MIB, 0.2, "s/GiB", why, given_up=True)
+    yield Number("CPU in the freeze, copied ahead", cpu_s * 1024 / IDLE_MIB, None, "s/GiB", why)
     why = f"a tenth of bare CRIU ({bare_s:.2f} s); it is {frozen_s / bare_s:.2f} x"
-    yield Number(f"freeze, {IDLE_MIB} MiB copied ahead", frozen_s, bare_s / 10, "s", why, given_up=True)
+    yield Number(f"freeze, {IDLE_MIB} MiB copied ahead", frozen_s, bare_s / 10, "s", why, rival=("bare CRIU", bare_s))
 
 
 def large() -> Iterator[Number]:

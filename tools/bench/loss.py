@@ -1,7 +1,7 @@
-"""`make bench-loss`: a lab whose links lose packets; nobody may be given up, and the news stays fresh.
+"""`make bench-loss`: a lab whose links lose packets; is anybody given up, and does the news stay fresh?
 
 Brings up N hosts, lets each drop a share of what arrives (nftables), and waits; every engine's log tells whom it gave
-up.  Ends with 1 if anybody was.  Nothing is left afterwards.
+up.  Nothing is left afterwards.
 
 python -m tools.bench loss [-n 8] [--loss 0.05] [--minutes 10]
 """
@@ -14,8 +14,11 @@ import statistics
 import subprocess
 import sys
 import time
+from functools import partial
 
 from omcore.setup import lab
+from tools.bench.judge import Number
+from tools.bench.lab import Part
 from tools.bench.tui_cost import cpu_seconds
 
 LAB = "bench-loss"
@@ -49,40 +52,45 @@ def dropped(node: str) -> int:
     return int(words[words.index("packets") + 1])
 
 
-def main() -> int:
-    """Measure, print, clean up."""
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("-n", type=int, default=8)
-    parser.add_argument("--loss", type=float, default=0.05)
-    parser.add_argument("--minutes", type=float, default=10.0)
-    asked = parser.parse_args()
-    hosts = [host.name for host in lab.up(LAB, asked.n).hosts]
+def measure(count: int, loss: float, minutes: float) -> list[Number]:
+    """Watch a lab for so many minutes."""
+    hosts = [host.name for host in lab.up(LAB, count).hosts]
     try:
         until = time.monotonic() + 60
-        while on(hosts[0], "omview", "nodes", "--json").count('"up"') < asked.n:
+        while on(hosts[0], "omview", "nodes", "--json").count('"up"') < count:
             if time.monotonic() > until:
                 raise SystemExit("the hosts never met")
         for host in hosts:
-            on(host, "nft", "-f", "-", text=RULES.format(permille=round(1000 * asked.loss)))
+            on(host, "nft", "-f", "-", text=RULES.format(permille=round(1000 * loss)))
         pids = [host.engine_pid for host in lab.status(LAB).hosts]
         begun, before = time.monotonic(), cpu_seconds(pids)
         ages: list[float] = []
         stale = looks = 0
-        while time.monotonic() - begun < 60 * asked.minutes:
+        while time.monotonic() - begun < 60 * minutes:
             time.sleep(LOOK_S)
-            nodes = json.loads(on(hosts[looks % asked.n], "omview", "nodes", "--json"))
+            nodes = json.loads(on(hosts[looks % count], "omview", "nodes", "--json"))
             ages += [node["age_s"] for node in nodes if node["age_s"] is not None]
             stale += sum(node["state"] != "up" for node in nodes)
             looks += 1
         took = time.monotonic() - begun
         lost = sum(given_up(host) for host in hosts)
-        print(f"{asked.n} nodes, {100 * asked.loss:g} % of the packets lost, {took / 60:.1f} min")
-        print(f"{'ok  ' if not lost else 'OVER'}  given up although they ran    {lost:8}  at most 0")
-        print(f"      packets dropped               {sum(dropped(host) for host in hosts):8}")
-        print(f"      shown as not up               {100 * stale / (looks * asked.n):8.2f} % of the time")
-        print(f"      age of a figure, mean and most{statistics.fmean(ages):8.2f} s {max(ages):8.2f} s")
-        cpu = 100 * (cpu_seconds(pids) - before) / took / asked.n
-        print(f"      engine, CPU                   {cpu:8.2f} % of a core")
-        return 1 if lost else 0
+        why = f"{count} nodes, {took / 60:.1f} min, {sum(map(dropped, hosts))} packets dropped ({100 * loss:g} %)"
+        cpu = 100 * (cpu_seconds(pids) - before) / took / count
+        return [
+            Number("given up although they ran", lost, 0, "times", why),
+            Number("shown as not up", 100 * stale / (looks * count), None, "%", "of the time"),
+            Number("age of a figure, mean", statistics.fmean(ages), None, "s", f"most {max(ages):.2f} s"),
+            Number("engine, CPU", cpu, None, "% of a core", ""),
+        ]
     finally:
         lab.down(LAB)
+
+
+def parts() -> dict[str, Part]:
+    """Return its only part."""
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("-n", type=int, default=8)
+    parser.add_argument("--loss", type=float, default=0.05)
+    parser.add_argument("--minutes", type=float, default=10.0)
+    asked = parser.parse_args()
+    return {"loss": partial(measure, asked.n, asked.loss, asked.minutes)}

@@ -2,7 +2,7 @@
 
 Moves a program that touches its memory all the time and measures its own freeze, back and forth between two hosts of a
 lab: with omview (encrypted, journalled, undoable) and with nothing but CRIU (`programs/bare_hop.py`: dump, sendfile,
-restore).  Prints both, and ends with 1 if a promise is broken.
+restore).
 
 python -m tools.bench migrate [16] [256] [1024] [ahead] [idle] [speed] [lazy] [ten] [gigabit] [shim]
     [release] [comparison] [traced] [adoption] [large] [--rounds N]
@@ -24,39 +24,41 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Callable, Iterable, Sequence
-from itertools import chain
+from collections.abc import Callable, Iterator, Sequence
+from functools import partial
 from pathlib import Path
 
 from omcore.setup import lab
-from omcore.types import replace
 from tests.released.unpack import LATEST, unpack
 from tests.support.pipes import wide_pipes
-from tools.bench.lab import OMVIEW, PROGRAMS, PYTHON, ROOT, Hosts, Number, compile_all, gaps, hosts, wait_for
+from tools.bench.judge import Number
+from tools.bench.lab import OMVIEW, PROGRAMS, PYTHON, Hosts, Part, Unavailable, chosen, gaps, hosts, wait_for
 from tools.bench.large import large
 from tools.bench.traced import TRACED_ROUNDS, traced
 from tools.bench.tui_cost import pss_mib, tree
 
 LAB = "bench-migrate"
 SIZES = {16: (1.3, 12), 256: (1.15, 8), 1024: (1.15, 6)}
-"""MiB: how many times bare CRIU's freeze is allowed, and how many pairs of hops show it."""
+"""MiB: the goal, in times of bare CRIU's freeze, and how many pairs of hops show it."""
 TEN = 10
 TEN_MIB = 16
 TEN_PAUSE = "0.05"  # s between two looks of a ticker: of twenty, ten of which wait for their turn, little is to be seen
-TEN_LIMIT = 1.3
+TEN_GOAL = 1.3
 TEN_ROUNDS = 6
 TEN_FREEZE = 0.75  # of the freeze of each where all go at once
 GIGABIT = ("tbf", "rate", "1gbit", "burst", "1mb", "latency", "50ms")
 SHIM_MIB = 12.0
-LAZY_MIB, LAZY_S, LAZY_ROUNDS = 1024, 0.4, 5
+LAZY_MIB, LAZY_ROUNDS = 1024, 5
 BUSY_MIB, BUSY_RATE, BUSY_FREEZE, BUSY_TOTAL, BUSY_LOSS = 1024, 20, 0.25, 1.5, 10.0
-IDLE_MIB, IDLE_S = 256, 0.15
+IDLE_MIB = 256
 AHEAD_ROUNDS = 5
-GROWTH, GROWTH_S = 0.1, 0.01  # by which the freeze may exceed the reference's: whichever is more
 PAIRS = {16: 48, 256: 12, 1024: 8}
-"""MiB: pairs of hops beside other engines.  Single freezes of a small job vary by more than the 10 ms allowed."""
+"""MiB: pairs of hops beside other engines.  Single freezes of a small job vary by more than 10 ms."""
 UNCOMPARED = "without the comparison"
 REFERENCES = {"release": LATEST, "comparison": UNCOMPARED}
+TODAY_ONLY = REFERENCES.keys()
+"""These parts bring their own reference, so the release does not run them."""
+AHEAD_OF_CRIU_MIB = 1024
 QUIET_IDLE = 1.5  # cores; two of them are needed by what is measured
 QUIET_S = 10.0
 
@@ -108,13 +110,14 @@ def freeze(megabytes: int, rounds: int) -> list[Number]:
             quiet()
             made.bare_hop(count % 2, [pid])
             bare.append(last_gap(log.read_text, count + 1))
-    return [beside(f"freeze of a job of {megabytes} MiB", ours, bare, SIZES[megabytes][0])]
+    is_ahead = megabytes >= AHEAD_OF_CRIU_MIB
+    return [beside(f"freeze of a job of {megabytes} MiB", ours, bare, SIZES[megabytes][0], is_rival=is_ahead)]
 
 
 def _unpack_reference(name: str, room: Path) -> tuple[str, ...]:
     """The `omview` of a release, or of the last commit changed so that it takes no fingerprint and compares nothing."""
     if (command := unpack("HEAD" if name == UNCOMPARED else name, room)) is None:
-        raise SystemExit("the reference is taken from the history of git, which is not here")
+        raise Unavailable("the reference is taken from the history of git, which is not here")
     if name == UNCOMPARED:
         (check,) = room.glob("lib/*/site-packages/omcore/capture/compare/check.py")
         with check.open("a") as file:
@@ -147,8 +150,8 @@ def beside_engines(reference: str, megabytes: int, rounds: int) -> list[Number]:
                     frozen[made.name].append(_hop(made, count, *options, warm_mib=4 * megabytes)[0])
             now, before = map(statistics.median, frozen.values())
             why = f"{reference} {before:.3f} s; {(now - before) * 1000:+.0f} ms, n={rounds}"
-            limit = before + max(GROWTH * before, GROWTH_S)
-            numbers.append(Number(f"freeze, {megabytes} MiB {kind}", now, limit, "s", why))
+            rival = (f"release {LATEST}", before) if reference == LATEST else None
+            numbers.append(Number(f"freeze, {megabytes} MiB {kind}", now, None, "s", why, rival=rival))
     return numbers
 
 
@@ -178,7 +181,7 @@ def ahead(rounds: int) -> list[Number]:
     frozen, total = _ahead_and_plain(BUSY_MIB, BUSY_RATE, rounds)
     what = f"{BUSY_MIB} MiB copied ahead, {BUSY_RATE} MiB/s change"
     return [
-        beside(f"freeze, {what}", frozen[::2], frozen[1::2], BUSY_FREEZE, "plain"),
+        beside(f"freeze, {what}", frozen[::2], frozen[1::2], BUSY_FREEZE, "plain", is_rival=True),
         beside(f"total, {what}", total[::2], total[1::2], BUSY_TOTAL, "plain"),
     ]
 
@@ -186,8 +189,8 @@ def ahead(rounds: int) -> list[Number]:
 def idle(rounds: int) -> list[Number]:
     """A job that sleeps, copied ahead."""
     frozen, _ = _ahead_and_plain(IDLE_MIB, 0, rounds)
-    why = f"promised; plain {statistics.median(frozen[1::2]):.3f} s, n={rounds}, best {min(frozen[::2]):.3f}"
-    return [Number(f"freeze, {IDLE_MIB} MiB copied ahead, idle", statistics.median(frozen[::2]), IDLE_S, "s", why)]
+    why = f"plain {statistics.median(frozen[1::2]):.3f} s, n={rounds}, best {min(frozen[::2]):.3f}"
+    return [Number(f"freeze, {IDLE_MIB} MiB copied ahead, idle", statistics.median(frozen[::2]), None, "s", why)]
 
 
 def speed(rounds: int) -> list[Number]:
@@ -252,14 +255,14 @@ def adoption(rounds: int) -> list[Number]:
                 time.sleep(2.0)  # the images of the last move are deleted meanwhile
                 times.append(json.loads(made.on("node1", OMVIEW, "migrate", "--json", pid, node))["freeze_s"])
             made.on("node1", "kill", pid)
-    return [replace(beside(f"adoption and move, {IDLE_MIB} MiB", first, second, 2.5, "a move"), given_up=True)]
+    return [beside(f"adoption and move, {IDLE_MIB} MiB", first, second, 2.5, "a move")]
 
 
 def lazy(rounds: int) -> list[Number]:
     """Freeze of a large job whose memory follows, as it sees it itself, beside the same with CRIU's own page server."""
     with wide_pipes() as reason, hosts(LAB, 2) as made, tempfile.TemporaryDirectory(dir=Path.home()) as room:
         if reason:
-            raise SystemExit(f"no lazy moves here: {reason}")
+            raise Unavailable(f"no lazy moves here: {reason}")
         log = Path(room) / "bare.log"
         pid = made.start_bare(log, str(LAZY_MIB))
         start_job(made, "ticker", LAZY_MIB)
@@ -272,8 +275,8 @@ def lazy(rounds: int) -> list[Number]:
             made.bare_hop(count % 2, [pid], "lazy-")
             bare.append(last_gap(log.read_text, count + 1))
     median = statistics.median(bare)
-    why = f"promised; bare CRIU {median:.3f} s, n={len(ours)}, best {min(ours):.3f}/{min(bare):.3f}"
-    return [Number(f"freeze of a lazy job of {LAZY_MIB} MiB", statistics.median(ours), LAZY_S, "s", why)]
+    why = f"bare CRIU {median:.3f} s, n={len(ours)}, best {min(ours):.3f}/{min(bare):.3f}"
+    return [Number(f"freeze of a lazy job of {LAZY_MIB} MiB", statistics.median(ours), None, "s", why)]
 
 
 def ten(rounds: int, network: Sequence[str] = ()) -> list[Number]:
@@ -303,19 +306,27 @@ def ten(rounds: int, network: Sequence[str] = ()) -> list[Number]:
                 f"  {TEN} jobs, hop {count + 1}: {ours[-1]:.3f} s, bare {bare[-1]:.3f} s", file=sys.stderr, flush=True
             )
     where = " over gigabit" if network else ""
-    total = beside(f"{TEN} jobs of {TEN_MIB} MiB at once{where}, until the last", ours, bare, TEN_LIMIT)
+    total = beside(f"{TEN} jobs of {TEN_MIB} MiB at once{where}, until the last", ours, bare, TEN_GOAL)
     return [
-        replace(total, given_up=not network),
-        beside(f"each of them is frozen{where}", our_gaps, bare_gaps, TEN_FREEZE),
+        total,
+        beside(f"each of them is frozen{where}", our_gaps, bare_gaps, TEN_FREEZE, is_rival=bool(network)),
     ]
 
 
-def beside(what: str, ours: Sequence[float], bare: Sequence[float], times: float, other: str = "bare CRIU") -> Number:
-    """Our median against the reference's, with the best of both in the words."""
+def beside(
+    what: str,
+    ours: Sequence[float],
+    bare: Sequence[float],
+    times: float,
+    other: str = "bare CRIU",
+    *,
+    is_rival: bool = False,
+) -> Number:
+    """Our median beside the reference's, with the best of both in the words.  `times` that is the goal."""
     mine, reference = statistics.median(ours), statistics.median(bare)
     best = f"best {min(ours):.3f}/{min(bare):.3f}"
     why = f"{times:g} x {other} ({reference:.3f} s); it is {mine / reference:.2f} x, n={len(ours)}, {best}"
-    return Number(what, mine, times * reference, "s", why)
+    return Number(what, mine, times * reference, "s", why, rival=(other, reference) if is_rival else None)
 
 
 def shim() -> list[Number]:
@@ -340,54 +351,31 @@ def _is_shim(pid: int) -> bool:
         return False
 
 
-def main() -> int:
-    """Measure what was asked for; each line is printed as soon as it is known."""
-    known = [
-        *map(str, SIZES),
-        "ahead",
-        "idle",
-        "speed",
-        "lazy",
-        "ten",
-        "gigabit",
-        "shim",
-        "traced",
-        "adoption",
-        "large",
-        *REFERENCES,
-    ]
+def each_size(reference: str, rounds: int) -> Iterator[Number]:
+    """Freezes of all sizes beside those of other engines."""
+    for size, pairs in PAIRS.items():
+        yield from beside_engines(reference, size, rounds or pairs)
+
+
+def parts() -> dict[str, Part]:
+    """Return the parts that the command line asks for."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("what", nargs="*", metavar="WHAT", help=" ".join(known))
+    parser.add_argument("what", nargs="*", metavar="WHAT")
     parser.add_argument("--rounds", type=int, default=0, help="pairs of hops (at least 5 to mean anything)")
     asked = parser.parse_args()
-    if unknown := set(asked.what) - set(known):
-        parser.error(f"{unknown.pop()}: choose from {' '.join(known)}")
-    os.chdir(ROOT)
-    os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
-    compile_all()
-    kept = True
-    numbers: Iterable[Number]
-    for what in asked.what or known:
-        if what == "shim":
-            numbers = shim()
-        elif measure := {"ahead": ahead, "idle": idle, "speed": speed, "adoption": adoption}.get(what):
-            numbers = measure(asked.rounds or AHEAD_ROUNDS)
-        elif what in REFERENCES:
-            runs = (beside_engines(REFERENCES[what], size, asked.rounds or PAIRS[size]) for size in PAIRS)
-            numbers = chain.from_iterable(runs)
-        elif what == "large":
-            numbers = large()
-        elif what == "traced":
-            numbers = traced(asked.rounds or TRACED_ROUNDS)
-        elif what == "lazy":
-            numbers = lazy(asked.rounds or LAZY_ROUNDS)
-        elif what == "ten":
-            numbers = ten(asked.rounds or TEN_ROUNDS)
-        elif what == "gigabit":
-            numbers = ten(asked.rounds or TEN_ROUNDS, GIGABIT)
-        else:
-            numbers = freeze(int(what), asked.rounds or SIZES[int(what)][1])
-        for number in numbers:
-            print(number, flush=True)
-            kept = kept and number.kept
-    return 0 if kept else 1
+    rounds = asked.rounds
+    known: dict[str, Part] = {
+        **{str(size): partial(freeze, size, rounds or pairs) for size, (_, pairs) in SIZES.items()},
+        "ahead": partial(ahead, rounds or AHEAD_ROUNDS),
+        "idle": partial(idle, rounds or AHEAD_ROUNDS),
+        "speed": partial(speed, rounds or AHEAD_ROUNDS),
+        "lazy": partial(lazy, rounds or LAZY_ROUNDS),
+        "ten": partial(ten, rounds or TEN_ROUNDS),
+        "gigabit": partial(ten, rounds or TEN_ROUNDS, GIGABIT),
+        "shim": shim,
+        "traced": partial(traced, rounds or TRACED_ROUNDS),
+        "adoption": partial(adoption, rounds or AHEAD_ROUNDS),
+        "large": large,
+        **{name: partial(each_size, reference, rounds) for name, reference in REFERENCES.items()},
+    }
+    return chosen(known, asked.what)

@@ -3,7 +3,7 @@
 Starts N engines as ordinary processes (`omview serve`), each at an address of its own in 127.77.0.0/16 with keys,
 state and places of its own below one temporary directory; waits until every one sees all others; measures sockets,
 descriptors, memory, CPU and traffic of each while nothing happens; kills one (SIGKILL) and reads from the others' logs
-when they gave it up.  Ends with 1 if a promise is broken.  Nothing is left afterwards, whatever happens.
+when they gave it up.  Nothing is left afterwards, whatever happens.
 
 python -m tools.bench net [-n 64] [--seconds 20] [--kills 1] [--discover]
 """
@@ -21,13 +21,15 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 
 from omcore.common.paths import find_paths, host_tag
+from tools.bench.judge import Number
+from tools.bench.lab import Part
 from tools.bench.tui_cost import cpu_seconds, pss_mib
 
 PYTHON = sys.executable
@@ -184,9 +186,9 @@ def sockets(pid: int) -> tuple[int, int]:
     return tcp, descriptors
 
 
-def spread(values: Sequence[float]) -> str:
-    """Median and greatest."""
-    return f"median {statistics.median(values):8.2f}   most {max(values):8.2f}"
+def of_each(what: str, values: Sequence[float], unit: str, goal: float | None = None) -> Number:
+    """The greatest value of the engines, beside their median."""
+    return Number(f"{what}, most", max(values), goal, unit, f"median {statistics.median(values):.4g} of {len(values)}")
 
 
 def lost_at(engine: Engine, number: int) -> float | None:
@@ -197,8 +199,8 @@ def lost_at(engine: Engine, number: int) -> float | None:
     return time.mktime(time.strptime(found[1], "%Y-%m-%d %H:%M:%S")) + int(found[2]) / 1000
 
 
-def idle(engines: Sequence[Engine], seconds: float) -> bool:
-    """Print what each costs while nothing happens; False when a promise is broken."""
+def idle(engines: Sequence[Engine], seconds: float) -> list[Number]:
+    """What each costs while nothing happens."""
     pids = [engine.child.pid for engine in engines]
     traffic = [traffic_of(engine) for engine in engines[:4]]
     before, begun = [cpu_seconds([pid]) for pid in pids], time.monotonic()
@@ -208,12 +210,13 @@ def idle(engines: Sequence[Engine], seconds: float) -> bool:
     took_traffic = time.monotonic() - begun
     rates = [(traffic_of(e) - was) / took_traffic for e, was in zip(engines[:4], traffic, strict=True)]
     counts = [sockets(pid) for pid in pids]
-    print(f"TCP sockets (listening one included)  {spread([tcp for tcp, _ in counts])}")
-    print(f"descriptors                           {spread([fds for _, fds in counts])}")
-    print(f"memory, PSS, MiB                      {spread([pss_mib([pid]) for pid in pids])}")
-    print(f"CPU, % of a core                      {spread(cpu)}")
-    print(f"messages' bytes sent a second         {spread(rates)}   (of four engines)")
-    return max(tcp for tcp, _ in counts) <= 1 + 2 * DIALS_MOST
+    return [
+        of_each("TCP sockets with the listening one", [tcp for tcp, _ in counts], "", goal=1 + 2 * DIALS_MOST),
+        of_each("descriptors", [fds for _, fds in counts], ""),
+        of_each("memory, PSS", [pss_mib([pid]) for pid in pids], "MiB"),
+        of_each("CPU", cpu, "% of a core"),
+        of_each("messages sent", [rate / 1000 for rate in rates], "kB/s"),
+    ]
 
 
 def traffic_of(engine: Engine) -> float:
@@ -246,7 +249,7 @@ def false_losses(engines: Sequence[Engine], killed: Sequence[int]) -> list[str]:
     return [line for line in found if int(line.rpartition("=")[2]) not in killed]
 
 
-def measure(root: Path, count: int, seconds: float, kills: int, discover: bool) -> int:
+def measure(root: Path, count: int, seconds: float, kills: int, discover: bool) -> Iterator[Number]:
     """The whole bench in this directory."""
     begun = time.monotonic()
     engines = start(prepare(root, count, discover))
@@ -255,34 +258,32 @@ def measure(root: Path, count: int, seconds: float, kills: int, discover: bool) 
         took = [wait_for(partial(sees_all, engine, count), UP_S) for engine in engines]
         print(f"every one sees all others by name; asking one after the other took {sum(took):.1f} s")
         before = len(false_losses(engines, ()))  # 64 interpreters that start on two cores starve each other
-        good = idle(engines, seconds)
+        yield from idle(engines, seconds)
         killed, times = [], []
         for victim in engines[-kills:] if kills else []:
             killed.append(victim.number)
             times.append(kill(engines, victim))
+        if times:
+            yield Number("a killed one is known to all after", statistics.median(times), None, "s", f"n={len(times)}")
         lines = false_losses(engines, killed)
-        wrong = len(lines) - before
-        print(f"given up although they ran: {wrong}, and {before} while all were starting")
         for line in lines[:5]:
             print(f"  {line}")
-        verdict = "kept" if good and not wrong else "BROKEN"
-        print(f"promises: sockets at most {1 + 2 * DIALS_MOST}, no false loss: {verdict}")
-        return 0 if good and not wrong else 1
+        yield Number("given up although they ran", len(lines) - before, 0, "times", f"{before} while all were starting")
     finally:
         stop(engines)
 
 
-def main() -> int:
-    """Parse, measure, clean up."""
+def parts() -> dict[str, Part]:
+    """Return its only part."""
     parser = argparse.ArgumentParser()
     parser.add_argument("-n", type=int, default=64)
     parser.add_argument("--seconds", type=float, default=20.0)
     parser.add_argument("--kills", type=int, default=1)
     parser.add_argument("--discover", action="store_true", help="with announcements on the loopback's multicast")
     options = parser.parse_args()
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))  # so that a told end cleans up, too
-    root = Path(tempfile.mkdtemp(prefix="omnet"))
-    try:
-        return measure(root, options.n, options.seconds, options.kills, options.discover)
-    finally:
-        shutil.rmtree(root)
+
+    def net() -> Iterator[Number]:
+        with tempfile.TemporaryDirectory(prefix="omnet") as root:
+            yield from measure(Path(root), options.n, options.seconds, options.kills, options.discover)
+
+    return {"net": net}

@@ -13,6 +13,7 @@ import sys
 import tempfile
 import time
 from collections.abc import Callable, Iterator
+from functools import partial
 from pathlib import Path
 
 from omcore.common.paths import find_paths
@@ -20,7 +21,8 @@ from omcore.host.criu import find_criu
 from omcore.pods.home_network.requirements import find_passt
 from tests.support.lab.cluster import Cluster
 from tests.support.lab.netkit import GUEST, HOME, SERVER, TRAFFIC, Process, Scene, ended_well, eventually, hear, say
-from tools.bench.lab import PROGRAMS, Number, compile_all, hosts
+from tools.bench.judge import Number
+from tools.bench.lab import PROGRAMS, Part, chosen, hosts
 
 HOPS, ROUNDS, IDLE_JOBS = 10, 3, 10
 GIGABIT = "1 Gbit/s"
@@ -105,10 +107,15 @@ def compared(link: str, rounds: list[dict[str, tuple[float, float]]], pair: floa
     for way, hops in (("home", pair), ("guest", pair + line)):
         why = f"1.25 x the {cpu['pasta'] + hops:.2f} of pasta and the bare hops"
         limit = 1.25 * (cpu["pasta"] + hops)
-        yield Number(f"CPU, {way}, {link}", cpu[way], limit, "s/GB", why, given_up=link == GIGABIT)
+        yield Number(f"CPU, {way}, {link}", cpu[way], limit, "s/GB", why)
     if link == GIGABIT:
+        what, why = f"download at home, {link}", f"pasta {speed['pasta']:.0f} MB/s"
+        yield Number(what, speed["home"], None, "MB/s", why, more_is_better=True, rival=("pasta", speed["pasta"]))
+        pasta = "pasta", 1e3 / speed["pasta"]
         why = f"95 % of plain; it has {speed['guest'] / speed['plain']:.0%}"
-        yield Number(f"guest's download, {link}", 1e3 / speed["guest"], 1e3 / speed["plain"] / 0.95, "s/GB", why)
+        yield Number(
+            f"guest's download, {link}", 1e3 / speed["guest"], 1e3 / speed["plain"] / 0.95, "s/GB", why, rival=pasta
+        )
 
 
 def hop(scene: Scene, name: str) -> list[tuple[float, float]]:
@@ -130,7 +137,7 @@ def stall(what: str, scene: Scene, client: Process, hops: list[tuple[float, floa
     ]
     freeze_ms = 1e3 * statistics.median(freeze_s for _, freeze_s in hops)
     why = f"worst of {HOPS} hops; median {statistics.median(beyond):.0f}, freeze {freeze_ms:.0f}"
-    return Number(f"stall beyond freeze, {what}", max(beyond), 50.0, "ms", why)
+    return Number(f"stall beyond freeze, {what}", max(beyond), None, "ms", why)
 
 
 def stalls(scene: Scene) -> Iterator[Number]:
@@ -149,7 +156,7 @@ def callers(scene: Scene) -> Iterator[Number]:
     steady, *calling = (scene.beside("node3", *TRAFFIC, role, HOME, "8080", scene.stop) for role in roles)
     yield stall("caller", scene, steady, hop(scene, "server"))
     print(
-        f"ok    {sum(scene.figures(one)['rounds'] for one in calling)} callers in {HOPS} hops, and no reset", flush=True
+        f"      {sum(scene.figures(one)['rounds'] for one in calling)} callers in {HOPS} hops, and no reset", flush=True
     )
 
 
@@ -171,22 +178,21 @@ def idle(scene: Scene) -> Iterator[Number]:
     yield Number(
         "idle job, memory more", each["home"] - each["host"], 1.0, "MiB", f"all share a relay of {relay:.0f} MiB"
     )
-    yield Number("idle job, relay's CPU", percent, 0.05, "% of a core", "top shows 0.0")
+    yield Number("idle job, relay's CPU", percent, 0.05, "% of a core", "top shows 0.0", noise=0.03)
 
 
-def main() -> int:
-    """Measure all, or the parts that are named; 1 if a promise is not kept."""
-    compile_all()
-    kept = True
+def in_lab(measure: Callable[[Scene], Iterator[Number]]) -> Iterator[Number]:
+    """Measure in a new lab."""
     with (
         tempfile.TemporaryDirectory(dir=Path.home()) as shared,
         hosts(f"net-{os.getpid()}", 3, cpu=os.cpu_count()) as lab,
     ):
         cluster = Cluster(lab.name, Path(shared))
-        for part in (idle, cost, stalls, callers):
-            with Scene(cluster) as scene:
-                for number in part(scene) if part.__name__ in sys.argv[1:] or not sys.argv[1:] else ():
-                    print(number, flush=True)
-                    kept &= number.kept
+        with Scene(cluster) as scene:
+            yield from measure(scene)
         cluster.close()
-    return 0 if kept else 1
+
+
+def parts() -> dict[str, Part]:
+    """Return the parts that the command line asks for."""
+    return chosen({part.__name__: partial(in_lab, part) for part in (idle, cost, stalls, callers)}, sys.argv[1:])

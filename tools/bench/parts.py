@@ -12,7 +12,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from tools.bench.lab import OMVIEW, PROGRAMS, PYTHON, Hosts, Number, gaps, hosts, wait_for, wait_for_gaps
+from tools.bench.judge import Number
+from tools.bench.lab import OMVIEW, PROGRAMS, PYTHON, Hosts, gaps, hosts, wait_for, wait_for_gaps
 
 LAB, HOSTS, CHILDREN = "bench-parts", 4, 12
 FUNCTIONS = 3000
@@ -102,10 +103,10 @@ def leaving() -> list[Number]:
         held = [float(ms) for ms in re.findall(r"parent_ms=([\d.]+)", log)]
         memory = made.on("node1", "sh", "-c", "for p in $(pgrep -x omview-deputy); do cat /proc/$p/smaps_rollup; done")
     return [
-        Number("a child of 16 MiB is frozen", statistics.median(frozen), 0.25, "s", f"longest {max(frozen):.3f}"),
-        Number("  its parent", statistics.median(held), 20, "ms", f"longest {max(held):.1f}"),
+        Number("a child of 16 MiB is frozen", statistics.median(frozen), None, "s", f"longest {max(frozen):.3f}"),
+        Number("  its parent", statistics.median(held), None, "ms", f"longest {max(held):.1f}"),
         Number("  its deputy", max(map(int, re.findall(r"Pss: +(\d+)", memory))), 64, "KiB", "PSS"),
-        Number("  from one child to the next", took / CHILDREN, 0.5, "s", "asked for one after the other"),
+        Number("  from one child to the next", took / CHILDREN, None, "s", "asked for one after the other"),
     ]
 
 

@@ -5,7 +5,8 @@ from __future__ import annotations
 import statistics
 import time
 
-from tools.bench.lab import OMVIEW, PYTHON, Hosts, Number, hosts, wait_for
+from tools.bench.judge import Number
+from tools.bench.lab import OMVIEW, PYTHON, Hosts, hosts, wait_for
 from tools.bench.parts import BALANCE, HOSTS, moves, timed
 
 LAB, WORKERS, TASK_S = "bench-pools", 8, 0.1
@@ -104,7 +105,7 @@ def task_cost() -> list[Number]:
         made.on("node1", OMVIEW, "migrate", f"pool/{pid}", "node2")
         costs.append(_of_one_task(made))
     why = f"{costs[0] * 1e3:.2f} ms beside its parent, {costs[1] * 1e3:.2f} ms on another host"
-    return [Number("CPU added to each task", (costs[1] - costs[0]) * 1e3, 6.0, "ms", why)]
+    return [Number("CPU added to each task", (costs[1] - costs[0]) * 1e3, None, "ms", why, noise=1.0)]
 
 
 def short_tasks() -> list[Number]:

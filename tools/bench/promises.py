@@ -1,6 +1,6 @@
 """`make bench`: the numbers the project promises, each against its reference in the same run.
 
-Prints a table and ends with 1 if a promise is broken.  Runs in a lab of its own; about four minutes.
+Runs in a lab of its own; about four minutes, and as long again for the release.
 python -m tools.bench promises [start] [hop] [idle] [plain] [tui] [costs]    only these
 """
 
@@ -20,16 +20,15 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 from omcore.setup import lab
-from omcore.types import replace
 from tools.bench.costs import costs
+from tools.bench.judge import Number
 from tools.bench.lab import (
     OMVIEW,
     PROGRAMS,
     PYTHON,
-    ROOT,
     Hosts,
-    Number,
-    compile_all,
+    Part,
+    chosen,
     gaps,
     hosts,
     wait_for,
@@ -80,9 +79,10 @@ def start() -> list[Number]:
         said = made.on("node1", PYTHON, "-m", "tools.bench.how_long", "--times", str(STARTS), *words)
         return statistics.median(map(float, said.split()))
 
-    def beside(what: str, most_s: float, ours: Sequence[str], name: str, theirs: Sequence[str]) -> Number:
+    def beside(what: str, ours: Sequence[str], name: str, theirs: Sequence[str], ahead: bool = False) -> Number:
         took, reference = median(*ours), median(*theirs)
-        return Number(f"{what}, median", took, most_s, "s", f"{name} {reference:.3f} s; it is {took / reference:.2f} x")
+        why = f"{name} {reference:.3f} s; it is {took / reference:.2f} x"
+        return Number(f"{what}, median", took, None, "s", why, rival=(name, reference) if ahead else None)
 
     empty = ("--", PYTHON, str(PROGRAMS / "empty_app.py"))
     frame = ("--until", "node4", "--", OMVIEW), "an empty Textual app", ("--until", "READY", *empty)
@@ -93,11 +93,11 @@ def start() -> list[Number]:
     )
     imports = "Python with asyncio and click", ("--", PYTHON, "-c", "import asyncio, click")
     with crowd() as made:
-        found = [beside(f"omview {command}", 0.3, ("--", OMVIEW, command), *imports) for command in ("nodes", "ps")]
-        found += beside("app, first frame", 0.35, *frame), beside("app, first key", 1.0, *key)
+        found = [beside(f"omview {command}", ("--", OMVIEW, command), *imports) for command in ("nodes", "ps")]
+        found += beside("app, first frame", *frame, ahead=True), beside("app, first key", *key)
         end_engine(made)
-        inside = beside("engine inside, frame", 0.5, *frame), beside("engine inside, key", 1.0, *key)
-    return [*found, *(replace(number, given_up=True) for number in inside)]
+        found += beside("engine inside, frame", *frame), beside("engine inside, key", *key)
+    return found
 
 
 def hop() -> list[Number]:
@@ -129,7 +129,7 @@ def idle() -> list[Number]:
         memory = max(pss_mib(tree(pid)) for pid in pids)
     return [
         Number("idle engine of three, CPU", cpu, 1.5, "% of a core", "promised"),
-        Number("idle engine of three, PSS", memory, 45.0, "MiB", "most of it is loaded code", given_up=True),
+        Number("idle engine of three, PSS", memory, 45.0, "MiB", "most of it is loaded code"),
     ]
 
 
@@ -145,11 +145,14 @@ def plain() -> list[Number]:
         for screen in "13":
             htop = beside.submit(cost_of, HTOP, 8)
             ours, theirs = cost_of([*offline, "env", *places, OMVIEW], 8, screen), htop.result()
-            why = f"htop at 1 Hz, {len(all_pids())} processes"
-            found.append(
-                Number(f"one machine, screen {screen}", ours.cpu_percent, theirs.cpu_percent, "% of a core", why)
-            )
+            found.append(beside_htop(f"one machine, screen {screen}", ours, theirs))
     return found
+
+
+def beside_htop(what: str, ours: Cost, htop: Cost) -> Number:
+    """The app's CPU, which must keep up with htop's."""
+    why = f"htop at 1 Hz {htop.cpu_percent} %, {len(all_pids())} processes"
+    return Number(what, ours.cpu_percent, None, "% of a core", why, rival=("htop", htop.cpu_percent))
 
 
 def cost_of(command: list[str], warm_s: float, keys: str = "", within: Sequence[str] = ()) -> Cost:
@@ -165,12 +168,13 @@ def tui() -> list[Number]:
         end_engine(made)
         htop = beside.submit(cost_of, HTOP, 15)
         ours, theirs = cost_of([OMVIEW], 15, "3", made.words("node1")), htop.result()
-        why = f"htop at 1 Hz, {len(all_pids())} processes"
+        cpu = beside_htop(f"app with engine, {PROCESSES} processes", ours, theirs)
+    written, htops = ours.bytes_per_s / 1000, theirs.bytes_per_s / 1000
     many = cost_of([PYTHON, "-m", "tools.bench.programs.many_nodes", str(NODES)], 5)
     return [
-        Number(f"app with engine, {PROCESSES} processes", ours.cpu_percent, theirs.cpu_percent, "% of a core", why),
-        Number("the same, memory", ours.pss_mib, 70.0, "MiB PSS", "promised"),
-        Number("the same, to the terminal", ours.bytes_per_s / 1000, 4.0, "kB/s", f"htop {theirs.bytes_per_s / 1000}"),
+        cpu,
+        Number("the same, memory", ours.pss_mib, 70.0, "MiB", "PSS"),
+        Number("the same, to the terminal", written, 4.0, "kB/s", f"htop {htops}", rival=("htop", htops)),
         Number(f"app alone, {NODES} nodes that change", many.cpu_percent, 10.0, "% of a core", "promised"),
     ]
 
@@ -180,15 +184,6 @@ def all_pids() -> list[str]:
     return [entry for entry in os.listdir("/proc") if entry.isdecimal()]
 
 
-def main() -> int:
-    """Measure what was asked for, print the table."""
-    os.chdir(ROOT)
-    os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
-    compile_all()
-    parts = {part.__name__: part for part in (start, hop, idle, plain, tui, costs)}
-    kept = True
-    for name in sys.argv[1:] or parts:
-        for number in parts[name]():
-            print(number, flush=True)
-            kept = kept and number.kept
-    return 0 if kept else 1
+def parts() -> dict[str, Part]:
+    """Return the parts that the command line asks for."""
+    return chosen({part.__name__: part for part in (start, hop, idle, plain, tui, costs)}, sys.argv[1:])

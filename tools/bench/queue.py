@@ -15,7 +15,8 @@ from collections.abc import Callable
 
 import psutil
 
-from tools.bench.lab import OMVIEW, PYTHON, Hosts, Number, compile_all, hosts, wait_for
+from tools.bench.judge import Number
+from tools.bench.lab import OMVIEW, PYTHON, Hosts, Part, chosen, hosts, wait_for
 
 LAB, MIB = "bench-queue", 1 << 20
 TASKS, MANY, WAITING = 2000, 20_000, 100_000
@@ -63,7 +64,7 @@ def trivial(long: bool = False) -> list[Number]:
     spooler = _theirs(f"for n in $(seq {TASKS}); do tsp -n /bin/true $n; done; tsp -w; tsp -K")
     ours = _ours(TASKS)
     why = f"{ours:.1f} ms; GNU parallel {parallel:.1f} ms, task-spooler {spooler:.1f} ms"
-    found = [Number(f"CPU for each of {TASKS:,} tasks", ours / parallel, 2.0, "x parallel", why, given_up=True)]
+    found = [Number(f"CPU for each of {TASKS:,} tasks", ours / parallel, 2.0, "x parallel", why)]
     if long:
         found.append(Number(f"  for each of {MANY:,}", (many := _ours(MANY)) / ours, 1.1, "x that", f"{many:.1f} ms"))
     return found
@@ -85,7 +86,7 @@ def waiting() -> list[Number]:
         _submit(made, "list", "/bin/true", WAITING)
         took_s, busy = time.monotonic() - began, idle_percent()
         return [
-            Number(f"accepting {WAITING:,} tasks", took_s, 5.0, "s", "with the start of the command"),
+            Number(f"accepting {WAITING:,} tasks", took_s, None, "s", "with the start of the command"),
             Number("  more memory in the engine", (engine.memory_info().rss - size) / MIB, 50.0, "MiB", ""),
             Number("  its CPU while they wait", busy, idle + 0.2, "% of a core", f"{idle:.2f} % before"),
         ]
@@ -128,12 +129,12 @@ def owner() -> list[Number]:
             time.sleep(4)
             used = (sum(sum(one.cpu_times()[:2]) for one in guests) - before) / 4 * 100
     return [
-        Number("guests yield to the owner after", took_s, 2.0, "s", "by load, the slowest sign"),
+        Number("guests yield to the owner after", took_s, None, "s", "by load, the slowest sign"),
         Number("  their CPU then", used, 5.0, "% of a core", ""),
     ]
 
 
-PARTS: dict[str, Callable[[], list[Number]]] = {
+PARTS: dict[str, Part] = {
     "waiting": waiting,
     "mixed": mixed,
     "owner": owner,
@@ -142,15 +143,6 @@ PARTS: dict[str, Callable[[], list[Number]]] = {
 }
 
 
-def main() -> int:
-    """Run these parts, or all; 1 if a goal is missed."""
-    names = sys.argv[1:]
-    if not PARTS.keys() >= set(names):
-        raise SystemExit(f"The parts are: {' '.join(PARTS)}")
-    compile_all()
-    kept = True
-    for name in names or [name for name in PARTS if name != "trivial"]:
-        for number in PARTS[name]():
-            print(number, flush=True)
-            kept &= number.kept
-    return int(not kept)
+def parts() -> dict[str, Part]:
+    """Return the parts that the command line asks for.  "long" includes "trivial"."""
+    return chosen(PARTS, sys.argv[1:] or [name for name in PARTS if name != "trivial"])

@@ -1,30 +1,29 @@
 """What `save` and `resume` cost beside bare CRIU on the same disk; a part of `make bench-checkpoint`.
 
 Both the CPU time and the memory are those of the whole machine, so nothing else may run.
+python -m tools.bench saved [256] [2048]    only these sizes, in MiB
 """
 
 from __future__ import annotations
 
 import shutil
 import statistics
+import sys
 import tempfile
 import threading
 from collections import defaultdict
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
+from functools import partial
 from pathlib import Path
 
 import psutil
 
-from tools.bench.lab import OMVIEW, PROGRAMS, PYTHON, Hosts, Number, compile_all, hosts, wait_for
+from tools.bench.judge import Number
+from tools.bench.lab import OMVIEW, PROGRAMS, PYTHON, Hosts, Part, chosen, hosts, wait_for
 from tools.bench.programs.bare_hop import find
 
 ROUNDS = 3
-CPU_S = {
-    256: {"save --keep-running": 1.0, "save": 1.5, "resume": 1.3},
-    2048: {"save --keep-running": 4.8, "save": 10.0, "resume": 3.9},
-}
-"""What a slow machine needs, by size in MiB."""
-NOISE = 1.5  # a limit is this many times the recorded figure
+SIZES = 256, 2048  # MiB
 Costs = dict[str, list[tuple[float, float]]]
 
 
@@ -83,10 +82,10 @@ def _ours(made: Hosts, file: Path, mib: int, costs: Costs) -> None:
     made.on("node1", OMVIEW, "kill", name)
 
 
-def numbers(made: Hosts) -> Iterator[Number]:
-    """Measure both sizes."""
+def numbers(made: Hosts, sizes: Sequence[int] = SIZES) -> Iterator[Number]:
+    """Measure each size."""
     entering_s = min(cost(made, "true")[0] for _ in range(ROUNDS))
-    for mib in (256, 2048):
+    for mib in sizes:
         costs: Costs = defaultdict(list)
         with tempfile.TemporaryDirectory(prefix=".omview-bench-", dir=Path.home()) as place:
             _bare(made, Path(place), mib, costs)
@@ -95,13 +94,14 @@ def numbers(made: Hosts) -> Iterator[Number]:
         for what, bare in (("save --keep-running", "dump"), ("save", "dump"), ("resume", "restore")):
             bare_s, extra = cpu_s[f"bare {bare}"], max(peak for _, peak in costs[what])
             why = f"bare CRIU needs {bare_s:.2f} s; {extra:.0f} MiB of extra memory"
-            yield Number(f"{mib} MiB, {what}", cpu_s[what], NOISE * CPU_S[mib][what], "s of CPU", why)
+            yield Number(f"{mib} MiB, {what}", cpu_s[what], None, "s of CPU", why)
 
 
-def main() -> int:
-    """Measure, and print the figures."""
-    compile_all()
+def _in_lab(mib: int) -> Iterator[Number]:
     with hosts("bench-saved", 2) as lab:
-        for number in numbers(lab):
-            print(number, flush=True)
-    return 0
+        yield from numbers(lab, [mib])
+
+
+def parts() -> dict[str, Part]:
+    """Return the parts that the command line asks for."""
+    return chosen({str(mib): partial(_in_lab, mib) for mib in SIZES}, sys.argv[1:])

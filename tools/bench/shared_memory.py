@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from tools.bench.lab import OMVIEW, Number, hosts, wait_for
+from tools.bench.judge import Number
+from tools.bench.lab import OMVIEW, hosts, wait_for
 from tools.bench.parts import BALANCE, moves, timed
 from tools.bench.pools import DEBIANS
 
@@ -64,4 +65,5 @@ def product(cpu: float, side: int) -> Number:
         two, moved = timed(made.words("node1", *command)), moves(made)
     why = f"{two:.1f} s on two hosts, {moved} moves; {one:.1f} s on one; {block_ms():.1f} ms for a block"
     gain = 1.3 if side == SIDES[0] else 1.5
-    return Number(f"product of shared matrices of {side} x {side}", two / one, 1 / gain, "x one host", why)
+    what = f"product of shared matrices of {side} x {side}"
+    return Number(what, two / one, 1 / gain, "x one host", why, rival=("one host", 1.0))

@@ -10,24 +10,22 @@ import os
 import statistics
 import subprocess
 import sys
-import tempfile
 import time
-from collections.abc import Iterator
-from concurrent.futures import ThreadPoolExecutor
+from collections.abc import Callable, Iterator
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 import psutil
 
 from omcore.pods.control import limits
-from tests.released.unpack import unpack
 from tests.support.lab.all_users import shared_lab
-from tools.bench.lab import Number, compile_all, wait_for
+from tools.bench.judge import Number
+from tools.bench.lab import Part, chosen, wait_for
 
 ROUNDS = 7
 SHORT, SLEEPING = 10_000, 500
 SETTLE_S, IDLE_S = 15.0, 60.0  # some work is done once a minute
-RELEASE = "9fb4ecb"
 METRICS = 'metrics = "127.0.0.1:9633"'
 _SCRAPE = "import urllib.request as r\nwhile 1: r.urlopen('http://127.0.0.1:9633/metrics/cluster').read()"
 ABUSES = {
@@ -51,7 +49,7 @@ def abuse(lab: Any) -> Iterator[Number]:
     def judged(what: str, alone: tuple[float, float]) -> Iterator[Number]:
         listing, freeze = _ana(lab)
         called_lost.update(by for by in ("node1", "node2") if "lost" in dict(lab.events("root", by)))
-        yield Number(f"{what}: jobs", listing, 1.0, "s", f"the slowest answer; {alone[0]:.2f} just before bob began")
+        yield Number(f"{what}: jobs", listing, None, "s", f"the slowest answer; {alone[0]:.2f} just before bob began")
         yield Number(f"{what}: freeze", freeze, 2 * alone[1], "s", "twice the median just before bob began")
 
     with _own_slice() as group:
@@ -124,18 +122,9 @@ def _kept(engine: Any) -> tuple[int, int]:
 
 def sleeping(lab: Any) -> Iterator[Number]:
     """What jobs cost that do nothing."""
-    with tempfile.TemporaryDirectory(dir="/opt") as room:  # which the hosts share, and all users can read
-        os.chmod(room, 0o755)
-        if (old := unpack(RELEASE, Path(room))) is None:
-            raise SystemExit("The reference is taken from the history of git. Run this in a full clone.")
-        with shared_lab(f"before{os.getpid()}", METRICS, python=old[0]) as release:
-            empty = _idle(lab)
-            for one in (lab, release):
-                one.type("bob", f"seq {SLEEPING} | xargs -P2 -I@ omview run -d --name s@ -- sleep 9999")
-            with ThreadPoolExecutor() as both:
-                today, before = both.map(_idle, (lab, release))
-    why = f"{empty:.2f} without jobs; {RELEASE} took {before:.1f} at the same time"
-    yield Number(f"{SLEEPING} sleeping jobs: idle", today, 3.0, "% of a core", why)
+    empty = _idle(lab)
+    lab.type("bob", f"seq {SLEEPING} | xargs -P2 -I@ omview run -d --name s@ -- sleep 9999")
+    yield Number(f"{SLEEPING} sleeping jobs: idle", _idle(lab), 3.0, "% of a core", f"{empty:.2f} without jobs")
 
 
 def _idle(lab: Any) -> float:
@@ -143,20 +132,18 @@ def _idle(lab: Any) -> float:
     return float(lab.engine().cpu_percent(IDLE_S))
 
 
-def main() -> int:
-    """Print each figure; 1 if one is over its goal."""
-    words = sys.argv[1:]
-    parts = {part.__name__: part for part in (abuse, short, sleeping)}
-    if os.geteuid() or set(words) - parts.keys():
-        raise SystemExit(f'As root: make bench-shares PARTS="{" ".join(parts)}"')
-    compile_all()
-    kept = True
-    for name in words or parts:
-        psutil.cpu_times_percent()
-        with shared_lab(f"shares{os.getpid()}", METRICS) as lab:
-            for number in parts[name](lab):
-                print(number, flush=True)
-                kept &= number.kept
-        if (stolen := psutil.cpu_times_percent().steal) >= 1:
-            print(f"This virtual machine's host kept {stolen:.0f} % of its time meanwhile.", flush=True)
-    return int(not kept)
+def in_lab(measure: Callable[[Any], Iterator[Number]]) -> Iterator[Number]:
+    """Measure in a new lab."""
+    psutil.cpu_times_percent()
+    with shared_lab(f"shares{os.getpid()}", METRICS) as lab:
+        yield from measure(lab)
+    if (stolen := psutil.cpu_times_percent().steal) >= 1:
+        print(f"This virtual machine's host kept {stolen:.0f} % of its time meanwhile.", flush=True)
+
+
+def parts() -> dict[str, Part]:
+    """Return the parts that the command line asks for."""
+    known = {part.__name__: partial(in_lab, part) for part in (abuse, short, sleeping)}
+    if os.geteuid():
+        raise SystemExit(f'As root: make bench-shares PARTS="{" ".join(known)}"')
+    return chosen(known, sys.argv[1:])

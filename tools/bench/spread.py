@@ -23,17 +23,17 @@ from tools.bench import parts as bench_parts
 from tools.bench import pools as bench_pools
 from tools.bench import shared_memory as bench_shared_memory
 from tools.bench.balancer_cost import own_cost
-from tools.bench.lab import OMVIEW, PROGRAMS, PYTHON, Hosts, Number, compile_all, hosts, wait_for
+from tools.bench.judge import Number
+from tools.bench.lab import OMVIEW, PROGRAMS, PYTHON, Hosts, Part, chosen, hosts, wait_for
 
 LAB = "bench-spread"
-PARTS = "cost eight nine drain usher twelve leaving short make trapped pool task tiny matrix"
 HOSTS = 4
 BURN = "import sys\nfor n in range(int(sys.argv[1])): pass"
 CALIBRATE = 3_000_000
 AS_GOOD = 1.15  # times the ideal spread
 MIB = 1 << 20
 WORTH = 1.25  # times faster than leaving all where they were started
-DRAINED, DRAINED_MIB, DRAIN_S = 10, 64, 15.0
+DRAINED, DRAINED_MIB = 10, 64
 MEMORY_MIB, FILLED, BELOW = 2048, 1.05, 90.0  # of each host; what its jobs want of that; percent used at the end
 BESIDES, BESIDES_MIB = 12, 110  # jobs that hold their memory, while one more takes its own
 PACE_MIB_S = 8
@@ -118,7 +118,7 @@ def drain() -> list[Number]:
     if not found["empty"] or left != DRAINED:
         raise SystemExit(f"not drained: {found}")
     why = f"bare CRIU, all to one host, {_bare_drain_s():.1f} s"
-    return [Number(f"drain of {DRAINED} jobs of {DRAINED_MIB} MiB", took, DRAIN_S, "s", why)]
+    return [Number(f"drain of {DRAINED} jobs of {DRAINED_MIB} MiB", took, None, "s", why)]
 
 
 def _bare_drain_s() -> float:
@@ -158,46 +158,27 @@ def usher() -> list[Number]:
     ]
 
 
-def main() -> int:
-    """Measure what was asked for; 1 if a promise is broken."""
+def parts() -> dict[str, Part]:
+    """Return the parts that the command line asks for."""
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("what", nargs="*", default=PARTS.split())
+    parser.add_argument("what", nargs="*")
     parser.add_argument("--cpu", type=float, default=0.4)
     parser.add_argument("--work", type=float, default=8.0, help="CPU seconds of one job")
     asked = parser.parse_args()
-    compile_all()
-    numbers: list[Number] = []
-    for what in asked.what:
-        match what:
-            case "eight" | "nine":
-                found = spread({"eight": 8, "nine": 9}[what], asked.cpu, asked.work)
-            case "drain":
-                found = drain()
-            case "cost":
-                found = [own_cost()]
-            case "usher":
-                found = usher()
-            case "twelve":
-                found = bench_parts.twelve(asked.cpu, 60.0)
-            case "leaving":
-                found = bench_parts.leaving()
-            case "short":
-                found = bench_parts.short()
-            case "make":
-                found = bench_parts.compilers(asked.cpu)
-            case "trapped":
-                found = bench_parts.trapped()
-            case "matrix":
-                found = [bench_shared_memory.product(asked.cpu, side) for side in bench_shared_memory.SIDES]
-            case "pool":
-                found = bench_pools.pool(asked.cpu, 180.0)
-            case "task":
-                found = bench_pools.task_cost()
-            case "tiny":
-                found = bench_pools.short_tasks()
-            case _:
-                parser.error(f"there is no {what!r}; there are: {PARTS}")
-        for number in found:
-            print(number, flush=True)
-        numbers += found
-    return 0 if all(number.kept for number in numbers) else 1
+    known: dict[str, Part] = {
+        "cost": lambda: [own_cost()],
+        "eight": lambda: spread(8, asked.cpu, asked.work),
+        "nine": lambda: spread(9, asked.cpu, asked.work),
+        "drain": drain,
+        "usher": usher,
+        "twelve": lambda: bench_parts.twelve(asked.cpu, 60.0),
+        "leaving": bench_parts.leaving,
+        "short": bench_parts.short,
+        "make": lambda: bench_parts.compilers(asked.cpu),
+        "trapped": bench_parts.trapped,
+        "pool": lambda: bench_pools.pool(asked.cpu, 180.0),
+        "task": bench_pools.task_cost,
+        "tiny": bench_pools.short_tasks,
+        "matrix": lambda: [bench_shared_memory.product(asked.cpu, side) for side in bench_shared_memory.SIDES],
+    }
+    return chosen(known, asked.what)

@@ -18,7 +18,8 @@ from omcore.pods.control.events import Ended, Output, PodEvent
 from omcore.pods.control.pod import Pod
 from omcore.pods.control.spawn import PodSpec
 from omcore.types import JobId, RunSpec
-from tools.bench.lab import PYTHON, Number
+from tools.bench.judge import Number
+from tools.bench.lab import PYTHON
 
 TRACED_ROUNDS = 25
 COMPUTING_LOSS, MAKE_LOSS = 2.0, 10.0  # percent
@@ -42,19 +43,19 @@ def traced(rounds: int) -> Iterator[Number]:
     with tempfile.TemporaryDirectory(dir="/dev/shm") as place:
         objects = " ".join(f"{number}.o" for number in range(FILES))
         Path(place, "Makefile").write_text(f"all: {objects}\n%.o:\n\tgcc -w -O2 -c {SOURCE} -o $@\n")
-        for name, command, limit in (
+        for name, command, goal in (
             ("computing", (PYTHON, "-c", "sum(n * n for n in range(8_000_000))"), COMPUTING_LOSS),
             ("make -j", ("make", "-rsB", "-j4"), MAKE_LOSS),
         ):
-            yield from _losses(name, place, command, histories, rounds, limit)
+            yield from _losses(name, place, command, histories, rounds, goal)
         if "common" in histories and here.features & AVX512:
             narrow = {"": History(here), "common": History(here, "common", here.features & ~AVX512)}
             for name, code in NUMPY.items():
-                yield from _losses(name, place, ("python3", "-c", f"import numpy\n{code}"), narrow, 3, 100.0)
+                yield from _losses(name, place, ("python3", "-c", f"import numpy\n{code}"), narrow, 3, None)
 
 
 def _losses(
-    name: str, place: str, command: Sequence[str], histories: dict[str, History], rounds: int, limit: float
+    name: str, place: str, command: Sequence[str], histories: dict[str, History], rounds: int, goal: float | None
 ) -> Iterator[Number]:
     times: dict[str, list[float]] = {how: [] for how in histories}
     for turn in range(rounds):
@@ -63,7 +64,7 @@ def _losses(
     plain = times.pop("")
     for how, seconds in times.items():
         loss = statistics.median(100 * (1 - one / other) for one, other in zip(plain, seconds, strict=True))
-        yield Number(f"{name}, {how}", loss, limit, "% of speed", f"untraced {statistics.median(plain):.2f} s")
+        yield Number(f"{name}, {how}", loss, goal, "% of speed", f"untraced {statistics.median(plain):.2f} s")
 
 
 async def _seconds(place: str, command: Sequence[str], history: History, is_traced: bool) -> float:
