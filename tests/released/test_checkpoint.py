@@ -22,7 +22,7 @@ secret = os.urandom(8).hex()
 for word in ("one", "two", "three"):
     log.write(word.encode()), table.write(word.encode())
     print(word, secret, flush=True)
-    while not os.path.exists("after-" + word):
+    while not os.path.exists(f"{os.getcwd()}.{word}"):  # outside: a new file in here would stop the restore
         time.sleep(0.02)
 print(given.read())
 """
@@ -52,7 +52,7 @@ def test_a_checkpoint_of_a_release_is_restored(mixed, commit):
     old("checkpoint", "sim")
     assert "of changes" in old("checkpoint", "sim")
     number = str(json.loads(old("checkpoints", "--json"))[0]["number"])
-    (work / "after-one").touch()
+    work.with_suffix(".one").touch()
     printed("two")
     mixed.close()
     (mixed.shared / f"door-{mixed.name}-node1").unlink(missing_ok=True)
@@ -70,7 +70,7 @@ def test_a_checkpoint_of_a_release_is_restored(mixed, commit):
     assert said.returncode == 0, said.stderr
     assert mixed.omview("node1", "checkpoint", "sim").returncode == 0
     for word in ("two", "three"):
-        (work / f"after-{word}").touch()
+        work.with_suffix(f".{word}").touch()
     lines = mixed.omview("node1", "logs", "--follow", "sim").stdout.split()
     assert lines == ["one", secret, "two", secret, "three", secret, "data"]
     assert (work / "log").read_text() == (work / "table").read_text() == "onetwothree"
