@@ -20,6 +20,7 @@ NOISE = {
     "%": 3.0,
     "% of speed": 3.0,
     "% of a core": 0.2,
+    "KiB": 8.0,
     "MiB": 1.0,
     "kB/s": 0.2,
 }
